@@ -677,6 +677,10 @@ impl<C> Host<C> {
                 %partition,
                 "a round of collection was closed without this copy: it has caught up, and is rebuilt"
             ),
+            Event::KeptAll(partition) => tracing::warn!(
+                %partition,
+                "nobody knows what a round that this copy has missed collected: it is kept, and a deleted value may come back"
+            ),
             Event::SetAside(partition) => tracing::error!(
                 %partition,
                 "this copy has missed rounds of which no home knows any more what they collected: it is set aside"

@@ -25,10 +25,10 @@ pub use self::past::{Ghosts, Missed, PAST_ROUNDS_MAX, Past, PastCut};
 pub use self::ripe::{Ripe, is_dead, may_die, remainder, ripe};
 use super::codec::{DecodeError, Reader, Write};
 use super::record::Record;
-use crate::types::{Key, RecordHash, RoundNumber};
+use crate::types::{Key, NodeId, RecordHash, RoundNumber};
 
-/// The version of the encoding. The first one knew of no past rounds.
-const FORMAT: u8 = 2;
+/// The version of the encoding. The first one knew of no past rounds, the second of no stay.
+const FORMAT: u8 = 3;
 /// Records that one cut may list.
 pub const CUT_ENTRIES_MAX: usize = 1024;
 /// Bytes that the keys of one cut may take, and what their records had seen; one more may come on top. Every home keeps the
@@ -66,6 +66,18 @@ pub struct Rounds {
     pub applied: bool,
     /// Of which drained rounds it is remembered what they cut; some may never have closed.
     pub past: Past,
+    /// When this copy was told where the rounds are, or has caught up with them; none: it never had to.
+    pub told_in: Option<Stay>,
+}
+
+/// The time for which a disk is a member without a break, and forgets nothing. No round that is begun within it closes without
+/// that disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stay {
+    /// A disk that has forgotten something has another one.
+    pub id: NodeId,
+    /// The number of the placement version with which it has joined last; 0 if its name was a member before it.
+    pub joined: u32,
 }
 
 /// What is to be done about a message of a round.
@@ -359,6 +371,11 @@ impl Rounds {
             cut.encode(&mut out);
         }
         self.past.encode(&mut out);
+        out.bool(self.told_in.is_some());
+        if let Some(stay) = self.told_in {
+            out.put_u128_le(stay.id.0);
+            out.varint(stay.joined.into());
+        }
         out.freeze()
     }
 
@@ -377,11 +394,17 @@ impl Rounds {
         let applied = r.bool()?;
         let cut = if r.bool()? { Some(Cut::decode(&mut r)?) } else { None };
         let past = if format == 1 { Past::forgotten(number) } else { Past::decode(&mut r)? };
+        let told_in = if format >= 3 && r.bool()? {
+            let (id, joined) = (NodeId(r.u128()?), u32::try_from(r.varint()?));
+            Some(Stay { id, joined: joined.map_err(|_| DecodeError::Malformed("rounds"))? })
+        } else {
+            None
+        };
         r.end()?;
         if closed > drained || drained > number {
             return Err(DecodeError::Malformed("rounds"));
         }
-        Ok(Self { number, drained, closed, id, cut, applied, past })
+        Ok(Self { number, drained, closed, id, cut, applied, past, told_in })
     }
 }
 
@@ -424,7 +447,7 @@ mod tests {
         #[test]
         fn what_is_stored_comes_back(number: u32, back in 0..3_u64, further in 0..3_u64,
             keys in proptest::collection::vec(proptest::collection::vec(0..4_u8, 1..4), 0..6),
-            applied: bool) {
+            applied: bool, stay: Option<(u128, u32)>) {
             let number = u64::from(number);
             let drained = number.saturating_sub(back);
             let closed = drained.saturating_sub(further);
@@ -436,6 +459,7 @@ mod tests {
                 closed: RoundNumber(closed),
                 id, cut, applied,
                 past: Past::forgotten(RoundNumber(further)).with(RoundNumber(number)),
+                told_in: stay.map(|(id, joined)| Stay { id: NodeId(id), joined }),
             };
             prop_assert_eq!(Rounds::decode(rounds.encode()), Ok(rounds));
         }
@@ -461,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_that_was_closed_without_this_copy_sets_it_aside() {
+    fn a_round_that_was_closed_without_this_copy_makes_it_late() {
         let (id, n) = (CutId(1), RoundNumber);
         let fresh = Rounds::default();
         assert_eq!(fresh.judge_open(n(1), n(0), id), Verdict::Go);

@@ -290,6 +290,8 @@ pub enum Event {
     CaughtUp(Partition),
     /// No home knows any more what was collected while this node's copy of a partition was away: the copy is set aside.
     SetAside(Partition),
+    /// The same of a copy that may be the last one: it is kept whole, and something deleted may come back with it.
+    KeptAll(Partition),
 }
 
 /// What a worker has done since its start.

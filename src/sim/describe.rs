@@ -274,6 +274,7 @@ pub(super) fn event(event: &Event, nodes: &[SimNode]) -> String {
         Event::CaughtUp(partition) => {
             format!("has caught up with the rounds of {partition} that it missed")
         }
+        Event::KeptAll(partition) => format!("keeps all of its late copy of {partition}"),
         Event::SetAside(partition) => format!("sets its copy of {partition} aside"),
     }
 }

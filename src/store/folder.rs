@@ -36,8 +36,9 @@ const CLUSTER: &str = "CLUSTER";
 const ENGINE: &str = "engine";
 
 /// The version of everything in the folder; older builds refuse a newer one. Since 2, a round of collection may list records that
-/// live: builds of 1 would remove them. Since 3, the identity has a secret, which the commits in the journal are checked with.
-const FORMAT_VERSION: u32 = 3;
+/// live: builds of 1 would remove them. Since 3, the identity has a secret, which the commits in the journal are checked with. Since 4, the
+/// state of rounds has more in it: builds of 3 would take it for damaged.
+const FORMAT_VERSION: u32 = 4;
 /// What `FORMAT` begins with.
 const FORMAT_TEXT: &str = "coterie data folder, format ";
 /// The version of the two small binary files.

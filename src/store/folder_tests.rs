@@ -96,9 +96,9 @@ fn nothing_is_written_into_a_folder_that_is_not_ours() {
 fn a_newer_format_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     drop(DataFolder::open(folder.path(), &name("node-0")).unwrap());
-    std::fs::write(folder.path().join(FORMAT), format!("{FORMAT_TEXT}4\n")).unwrap();
+    std::fs::write(folder.path().join(FORMAT), format!("{FORMAT_TEXT}99\n")).unwrap();
     let error = refused(folder.path());
-    assert!(matches!(error, FolderError::Newer { found: 4, .. }));
+    assert!(matches!(error, FolderError::Newer { found: 99, .. }));
     assert!(error.to_string().contains("run the version that wrote it"));
 }
 

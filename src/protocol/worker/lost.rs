@@ -36,14 +36,9 @@ impl Lost {
         self.partitions.len()
     }
 
-    /// Whether where the rounds of a partition are was forgotten, and this node has taken part in none since.
+    /// Whether where the rounds of a partition are was forgotten, and it was not rebuilt here since.
     pub fn has_forgotten_rounds(&self, partition: Partition) -> bool {
         self.elsewhere.contains(&partition)
-    }
-
-    /// This node has opened a round of a partition, or holds what all other homes do: it knows them again.
-    pub fn knows_rounds_again(&mut self, partition: Partition) {
-        self.elsewhere.remove(&partition);
     }
 
     pub fn partitions(&self) -> Vec<Partition> {
@@ -192,7 +187,7 @@ impl Worker {
 
     fn partition_rebuilt(&mut self, partition: Partition, out: &mut Vec<Effect>) {
         if self.end_rebuilding(partition) {
-            self.lost.knows_rounds_again(partition);
+            self.lost.elsewhere.remove(&partition);
             let changes = vec![unmark(partition), self.unsaved_mark(partition)];
             self.commit_changes_for(changes, Waiter::Whole(partition), out);
         }

@@ -43,6 +43,8 @@ pub(super) struct Rescans {
     queue: VecDeque<(Partition, Why)>,
     queued: BTreeSet<Partition>,
     active: Option<Rescan>,
+    /// Partitions whose last reading has failed.
+    unreadable: BTreeSet<Partition>,
 }
 
 /// A partition that is being read.
@@ -63,6 +65,11 @@ impl Rescans {
     pub fn is_due(&self, partition: Partition) -> bool {
         let active = self.active.as_ref().is_some_and(|rescan| rescan.partition == partition);
         active || self.queued.contains(&partition)
+    }
+
+    /// Whether the last reading of a partition has failed: it is tried again and again, and nothing is to wait for it.
+    pub fn is_unreadable(&self, partition: Partition) -> bool {
+        self.unreadable.contains(&partition)
     }
 
     fn of(&mut self, partition: Partition) -> Option<&mut Rescan> {
@@ -163,6 +170,7 @@ impl Worker {
     ) {
         let Ok(page) = result else {
             // A block that cannot be read must not keep anybody from the partitions that wait.
+            self.rescans.unreadable.insert(partition);
             if let Some(rescan) = self.rescans.active.take()
                 && self.rescans.queued.insert(partition)
             {
@@ -221,6 +229,7 @@ impl Worker {
     /// All of a partition is read.
     fn rescan_done(&mut self, now: Now, pause: u64, out: &mut Vec<Effect>) {
         let Some(Rescan { partition, why, tree, .. }) = self.rescans.active.take() else { return };
+        self.rescans.unreadable.remove(&partition);
         let scrubbed = (why == Why::Scrub).then_some(now.wall);
         // Where it is to be read again, or is being set aside, what was read is not what is left.
         let holds = !self.rescans.queued.contains(&partition) && !self.collect.is_late(partition);
@@ -248,7 +257,7 @@ impl Worker {
         let interval = self.config.tuning.scrub_interval / 1_000;
         // A time that has not come was told by a clock that was wrong.
         let since = |at: Wall| now.wall.0.checked_sub(at.0).unwrap_or(u64::MAX);
-        let known = self.trees.all_known();
+        let known = self.trees.all_known().filter(|(p, _)| !self.rescans.is_unreadable(*p));
         let oldest = known.map(|(p, held)| (since(held.scrubbed), Reverse(p))).max();
         let rest = oldest.map_or(interval, |(since, _)| interval.saturating_sub(since));
         let wait = rest.min(interval / SCRUB_LOOKS).saturating_mul(1_000).max(self.scrub_pace());

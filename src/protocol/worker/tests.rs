@@ -442,6 +442,11 @@ impl Cluster {
         Some(Sealed::from_stored(stored.clone()).unwrap().open(partition, key).unwrap())
     }
 
+    /// Of how many of these keys a node stores something.
+    fn held(&self, node: usize, keys: &[Key]) -> usize {
+        keys.iter().filter(|key| self.stored(node, key).is_some()).count()
+    }
+
     fn hints(&self, node: usize) -> usize {
         self.nodes[node].disk.keys().filter(|key| key.0 == Space::Hints).count()
     }

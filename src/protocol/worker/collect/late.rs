@@ -12,8 +12,12 @@
 //!     └──────────────── nobody knows any more ──▶ SettingAside ────────────────────┘
 //! ```
 //!
-//! Only if no home knows any more what a round has cut, everything is set aside ([`super::aside`]). A home that cannot be reached may know
-//! it: it is waited for, but not for ever, because the copy takes no writes meanwhile.
+//! Where a home does not know, all members are asked: former homes may. If nobody knows any more what a round has cut, a copy that
+//! may be an old snapshot is set aside ([`super::aside`]): its disk is one of the W − 1 that may fail. A member that cannot be reached
+//! is waited for, but not for ever, because the copy takes no writes meanwhile.
+//!
+//! **A copy that [is told](Worker::is_told) is never set aside.** It has forgotten nothing since, and all other homes may be like it. It waits for
+//! every member; and if none knows, it keeps what it holds.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,6 +29,7 @@ use super::super::route::Route;
 use super::super::timers::Timer;
 use super::super::{Op, RETRY_MS, Reading, Worker};
 use super::aside::Moving;
+use super::members::taking_part;
 use super::{Collect, Durable, Then};
 use crate::protocol::lost::Mark;
 use crate::protocol::message::RoundMessage;
@@ -36,7 +41,7 @@ use crate::types::{Mono, NodeId, Now, Partition, RoundNumber};
 /// Keys of [`Space::Meta`] under which a home keeps what rounds have cut: `prefix ‖ partition ‖ round (8, big-endian)`.
 const CUTS_PREFIX: &[u8] = b"cuts/";
 
-/// How often homes are asked that do not answer.
+/// How often members are asked that do not answer.
 const ASKED_MAX: u32 = 30;
 
 /// A copy that has missed a round.
@@ -47,7 +52,7 @@ pub(super) struct Late {
     pub stage: Stage,
     /// The round up to which it has dropped what was superseded.
     after: RoundNumber,
-    /// Homes that do not know what was cut after that.
+    /// Members that do not know what was cut after that.
     ignorant: BTreeSet<NodeId>,
     /// How often the others were asked since anything was learnt.
     asked: u32,
@@ -79,10 +84,14 @@ pub(in crate::protocol::worker) struct PastRead {
 }
 
 impl Late {
-    /// The other homes that have not said that they do not know; none for a disk that is not known.
+    /// The other homes; once one has said that it does not know, all other members that have not. None for a disk that is not known.
     fn may_know(&self, route: &Route) -> Vec<Option<NodeId>> {
-        let is_ignorant = |home: NodeId| self.ignorant.contains(&home);
-        route.others().filter(|home| !home.is_some_and(is_ignorant)).collect()
+        if self.ignorant.is_empty() {
+            return route.others().collect();
+        }
+        let others = taking_part(&route.view).filter(|name| **name != route.view.name);
+        let others = others.map(|name| route.view.ids.get(name).copied());
+        others.filter(|id| !id.is_some_and(|id| self.ignorant.contains(&id))).collect()
     }
 }
 
@@ -189,21 +198,31 @@ impl Worker {
 
     fn ask_missed(&mut self, now: Now, partition: Partition, out: &mut Vec<Effect>) {
         let Some(route) = self.route(partition) else { return };
-        let Some(late) = self.collect.late.get_mut(&partition) else { return };
-        late.asked += 1;
         if route.others().next().is_none() {
-            // The only copy there is: better that something deleted comes back.
-            late.stage = Stage::Ending(false);
-            return self.end_late(partition, out);
+            return self.keep_all(partition, out);
         }
+        let is_told = self.is_told(partition);
+        let Some(late) = self.collect.late.get_mut(&partition) else { return };
         let others = late.may_know(&route);
-        if others.is_empty() || (late.asked > ASKED_MAX && !late.ignorant.is_empty()) {
-            return self.set_aside(now, partition, out);
+        let is_away = |id: &Option<NodeId>| !id.is_some_and(|id| self.peers.reachable(id));
+        late.asked = if is_told && others.iter().any(is_away) { 0 } else { late.asked + 1 };
+        if !others.is_empty() && (late.asked <= ASKED_MAX || late.ignorant.is_empty()) {
+            let question = RoundMessage::Missed { after: late.after, closed: late.closed };
+            for member in others.into_iter().flatten() {
+                self.say_of_round(now, member, partition, question.clone(), out);
+            }
+        } else if !is_told {
+            self.set_aside(now, partition, out);
+        } else if self.conditions.confirmed {
+            // Before that it may be an old snapshot of a copy that was told.
+            self.keep_all(partition, out);
         }
-        let question = RoundMessage::Missed { after: late.after, closed: late.closed };
-        for home in others.into_iter().flatten() {
-            self.say_of_round(now, home, partition, question.clone(), out);
-        }
+    }
+
+    /// Nobody can say what was cut, and this may be the last copy: better that something deleted comes back.
+    fn keep_all(&mut self, partition: Partition, out: &mut Vec<Effect>) {
+        out.push(Effect::Event(Event::KeptAll(partition)));
+        self.end_late(partition, out);
     }
 
     /// A late copy asks what was cut after a round.
@@ -217,8 +236,8 @@ impl Worker {
         out: &mut Vec<Effect>,
     ) {
         let state = self.collect.state(partition);
-        let is_known = self.is_home(partition) && self.knows_rounds(partition);
-        let missed = if !is_known || !state.past.reaches(after) {
+        // The past of who took part in a round as no home does not reach before that round.
+        let missed = if !self.knows_rounds(partition) || !state.past.reaches(after) {
             Missed::Unknown
         } else if self.collect.is_busy(partition) {
             // It is asked again.
@@ -261,7 +280,7 @@ impl Worker {
         self.say_of_round(now, to, partition, RoundMessage::WasCut(after, missed), out);
     }
 
-    /// A home says what was cut after a round.
+    /// A member says what was cut after a round.
     pub(super) fn told_missed(
         &mut self,
         now: Now,
@@ -289,7 +308,6 @@ impl Worker {
             }
             Missed::Nothing(closed) if closed >= late.closed => {
                 late.closed = closed;
-                late.stage = Stage::Ending(false);
                 out.push(Effect::Event(Event::CaughtUp(partition)));
                 self.end_late(partition, out);
             }
@@ -301,8 +319,9 @@ impl Worker {
             Missed::Cut(..) | Missed::Nothing(_) => {}
             Missed::Unknown => {
                 late.ignorant.insert(from);
-                if late.may_know(&route).is_empty() {
-                    self.set_aside(now, partition, out);
+                // There are more to be asked now, or nobody.
+                if late.ignorant.len() == 1 || late.may_know(&route).is_empty() {
+                    self.late_at(partition, now.mono);
                 }
             }
         }
@@ -364,7 +383,7 @@ impl Worker {
         let Some(late) = self.collect.late.get_mut(&partition) else { return };
         late.stage = Stage::Ending(true);
         let state = Rounds::caught_up(late.closed);
-        let mut changes = self.rounds_changes(partition, &state);
+        let mut changes = self.rounds_changes(partition, &self.as_told(state));
         changes.push(Mark::Lost.set(partition));
         let waiter = Waiter::Round(partition, Box::new(Durable::Late));
         self.commit_changes_for(changes, waiter, out);
@@ -387,7 +406,7 @@ impl Worker {
         let Some(late) = self.collect.late.remove(&partition) else { return };
         // One that was begun meanwhile has no timer any more.
         self.collect.drives.remove(&partition);
-        self.collect.rounds.insert(partition, Rounds::caught_up(late.closed));
+        self.collect.rounds.insert(partition, self.as_told(Rounds::caught_up(late.closed)));
         // It takes writes, and no answer of it counts, until it has been rebuilt from all other homes.
         self.partition_lost(now, partition, out);
     }

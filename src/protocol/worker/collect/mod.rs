@@ -8,7 +8,7 @@
 //! Here is the part of every member: where the rounds of each partition are, what that means for what
 //! comes in, and the answers to a driver. A state is durable before anyone is told of it, and one change
 //! of a partition's state is under way at a time; a question that comes meanwhile is not answered, and
-//! is asked again. (What a newcomer is told it takes for known at once: if it forgets that, it is told again.) A copy that has
+//! is asked again. A copy that has
 //! missed a round catches up (`late`), a disk that is new in its place is told first where the rounds are (`newcomer`).
 
 mod aside;
@@ -340,7 +340,7 @@ impl Worker {
         reached: Reached,
         out: &mut Vec<Effect>,
     ) {
-        // It would be heeded in part only; whoever has said it says it again.
+        // It would be heeded in part only. A copy that stays behind is told again when that shows.
         if self.collect.is_busy(partition) {
             return;
         }
@@ -500,9 +500,6 @@ impl Worker {
                 };
                 self.collect.rounds.insert(partition, state);
                 self.collect.unreadable.remove(&partition);
-                if matches!(then, Then::Answer(_, RoundMessage::Opened(..))) {
-                    self.lost.knows_rounds_again(partition);
-                }
                 match then {
                     Then::Nothing => {}
                     Then::Begin => self.begin(now, partition, out),

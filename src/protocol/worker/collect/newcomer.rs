@@ -8,6 +8,9 @@
 //!
 //! It was told which round was open, too: what it writes from then on is new, and of that round. If the round closes without it, it
 //! has nothing to catch up with, unless it was brought what is of an earlier one.
+//!
+//! A disk that was set back is told first, too, of the partitions that it was no home of when it was rebuilt: if it has to set aside
+//! what it keeps of one, then before anything new is among that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,38 +22,29 @@ use super::members::taking_part;
 use super::origin::Origin;
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{DataMessage, RoundMessage};
-use crate::protocol::rounds::Rounds;
+use crate::protocol::rounds::{Rounds, Verdict};
 use crate::protocol::step::Effect;
 use crate::types::{Mono, NodeId, Now, Partition, RoundNumber};
 
-/// What a worker of a disk that is new in its place was told since the start.
+/// How far a worker of a disk that is new in its place has come with asking.
 #[derive(Debug, Default)]
 pub(super) struct Newcomers {
-    /// Partitions of which someone has said where the rounds are, since the start.
-    begun: BTreeSet<Partition>,
     /// Who has said of a partition that it cannot tell.
     ignorant: BTreeMap<Partition, BTreeSet<NodeId>>,
     /// When it asks again.
     asks_again: Option<Mono>,
 }
 
-impl Newcomers {
-    /// This disk has joined just now: what it was told of partitions before is not of its place.
-    pub(super) fn begin_again(&mut self) {
-        self.begun.clear();
-    }
-}
-
 impl Worker {
-    /// Whether this disk is new in its place, and nobody has told it yet where the rounds of a partition are:
+    /// Whether this disk is new in its place, or has forgotten where the rounds of a partition are, and nobody has told it yet:
     /// it takes nothing of it.
     pub(in crate::protocol::worker) fn is_untold(&self, partition: Partition) -> bool {
         let lacks = match self.origin() {
-            Origin::Old => false,
+            Origin::Old => self.lost.has_forgotten_rounds(partition),
             Origin::New => !self.collect.rounds.contains_key(&partition),
             Origin::Again => !self.collect.has_opened(partition),
         };
-        lacks && !self.collect.newcomers.begun.contains(&partition) && !self.has(Defect::TakeUntold)
+        lacks && !self.is_told(partition) && !self.has(Defect::TakeUntold)
     }
 
     /// Whether a peer's message is heeded: a node that nobody has confirmed since its start may have been set back, and not know of
@@ -91,7 +85,7 @@ impl Worker {
         let has_forgotten = self.view.as_ref().is_none_or(|view| view.has_past)
             || self.collect.unreadable.contains(&partition);
         let is_behind = self.collect.is_late(partition)
-            || self.lost.has_forgotten_rounds(partition)
+            || self.lost.has_forgotten_rounds(partition) && !self.is_told(partition)
             || has_forgotten && self.is_lost(partition);
         !self.is_untold(partition) && !is_behind
     }
@@ -210,13 +204,16 @@ impl Worker {
             return;
         }
         // If something is known of the rounds, something may be held.
-        if self.is_newcomer_to(partition) && !self.collect.rounds.contains_key(&partition) {
-            // It takes nothing before that is durable: told again after a restart, it could be told of a later round, and
-            // would take what it holds for what is of that.
-            let state = Rounds::told(number, closed);
-            return self.commit_rounds(partition, state, Then::Begin, out);
+        let is_empty =
+            self.is_newcomer_to(partition) && !self.collect.rounds.contains_key(&partition);
+        let state =
+            if is_empty { Rounds::told(number, closed) } else { self.collect.state(partition) };
+        if state.judge_news(closed) == Some(Verdict::Late) {
+            return self.copy_is_late(now, partition, closed, out);
         }
-        self.begin(now, partition, out);
+        // It takes nothing before that is durable: told again after a restart, it could be told of a later round, and
+        // would take what it holds for what is of that.
+        self.commit_rounds(partition, self.as_told(state), Then::Begin, out);
     }
 
     /// Someone who was asked cannot tell. If no home can, any member may; if none can, there is nothing to be told.
@@ -248,7 +245,6 @@ impl Worker {
 
     /// All is known that there is to know: from now on records of the partition are taken.
     pub(super) fn begin(&mut self, now: Now, partition: Partition, out: &mut Vec<Effect>) {
-        self.collect.newcomers.begun.insert(partition);
         self.collect.newcomers.ignorant.remove(&partition);
         if self.is_lost(partition) {
             self.rebuild_partition(now, partition, out);
@@ -267,7 +263,7 @@ impl Worker {
         let is_newer = closed <= number && self.is_newcomer_to(partition);
         if is_newer {
             // At once, and not when it is durable: what is older must not come in meanwhile.
-            let state = Rounds::told(number, closed);
+            let state = self.as_told(Rounds::told(number, closed));
             self.collect.rounds.insert(partition, state.clone());
             self.commit_rounds(partition, state, Then::Nothing, out);
         }

@@ -6,6 +6,7 @@ use super::super::Worker;
 use super::ROUNDS_PREFIX;
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::placement::View;
+use crate::protocol::rounds::{Rounds, Stay};
 use crate::protocol::step::{Effect, Page};
 use crate::types::{NodeId, Partition};
 
@@ -28,10 +29,9 @@ pub(super) enum Origin {
 /// How a disk has joined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Joined {
-    id: NodeId,
-    /// The number of the version that it joined with; none: it joined again with a later one, so that
-    /// something may be left of before.
-    version: Option<u32>,
+    stay: Stay,
+    /// If not, it had joined with an earlier version, too, so that something may be left of before.
+    is_first: bool,
 }
 
 impl Worker {
@@ -39,9 +39,9 @@ impl Worker {
         let Some(view) = self.view.as_ref().filter(|view| !view.has_past) else {
             return Origin::Old;
         };
-        match self.collect.joined.filter(|joined| joined.id == view.me) {
-            Some(Joined { version: Some(_), .. }) => Origin::New,
-            Some(Joined { version: None, .. }) => Origin::Again,
+        match self.collect.joined.filter(|joined| joined.stay.id == view.me) {
+            Some(Joined { is_first: true, .. }) => Origin::New,
+            Some(Joined { is_first: false, .. }) => Origin::Again,
             None if view.is_replacement => Origin::New,
             None => Origin::Old,
         }
@@ -57,6 +57,24 @@ impl Worker {
             && !self.collect.unreadable.contains(&partition)
     }
 
+    fn stay(&self) -> Option<Stay> {
+        let id = self.view.as_ref()?.me;
+        let joined = self.collect.joined.map(|joined| joined.stay).filter(|stay| stay.id == id);
+        Some(joined.unwrap_or(Stay { id, joined: 0 }))
+    }
+
+    /// Whether the copy of a partition was told where the rounds are, or has caught up, in this disk's present stay: it can have
+    /// missed no round but the one that was open then.
+    pub(super) fn is_told(&self, partition: Partition) -> bool {
+        let told_in = self.collect.rounds.get(&partition).and_then(|rounds| rounds.told_in);
+        told_in.is_some() && told_in == self.stay()
+    }
+
+    /// The same state, of a copy that [is told](Self::is_told).
+    pub(super) fn as_told(&self, state: Rounds) -> Rounds {
+        Rounds { told_in: self.stay(), ..state }
+    }
+
     /// A member of a live version, and not of the oldest, has just joined.
     pub(super) fn mark_joined(&mut self, view: &View, out: &mut Vec<Effect>) {
         if view.has_past || view.oldest().my_member().is_some() {
@@ -65,15 +83,12 @@ impl Worker {
         let Some(first) = view.live().iter().find(|version| version.my_member().is_some()) else {
             return;
         };
-        let (id, first) = (view.me, first.tag().number);
-        let version = match self.collect.joined {
-            Some(joined) if joined.id == id => joined.version.filter(|&number| number == first),
-            _ => Some(first),
-        };
-        let joined = Joined { id, version };
+        let stay = Stay { id: view.me, joined: first.tag().number };
+        let before = self.collect.joined.filter(|before| before.stay.id == stay.id);
+        let is_first = before.is_none_or(|before| before.is_first && before.stay == stay);
+        let joined = Joined { stay, is_first };
         if self.collect.joined != Some(joined) {
             self.collect.joined = Some(joined);
-            self.collect.newcomers.begin_again();
             self.commit_meta([ROUNDS_PREFIX, JOINED].concat().into(), Some(joined.encode()), out);
         }
     }
@@ -91,17 +106,17 @@ impl Worker {
 impl Joined {
     fn encode(self) -> Bytes {
         let mut out = BytesMut::new();
-        out.put_u128_le(self.id.0);
-        out.bool(self.version.is_some());
-        out.varint(self.version.unwrap_or_default().into());
+        out.put_u128_le(self.stay.id.0);
+        out.bool(self.is_first);
+        out.varint(self.stay.joined.into());
         out.freeze()
     }
 
     fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(bytes);
         let (id, is_first) = (NodeId(r.u128()?), r.bool()?);
-        let number = u32::try_from(r.varint()?).map_err(|_| DecodeError::Malformed("joined"))?;
+        let joined = u32::try_from(r.varint()?).map_err(|_| DecodeError::Malformed("joined"))?;
         r.end()?;
-        Ok(Self { id, version: is_first.then_some(number) })
+        Ok(Self { stay: Stay { id, joined }, is_first })
     }
 }

@@ -120,10 +120,10 @@ impl Worker {
         SyncAnswer::Equal
     }
 
-    /// The roots of some partitions; none if one of their trees is not known.
+    /// The roots of some partitions, but for those that cannot be read; none if one of their trees is not known yet.
     pub(super) fn roots(&self, partitions: &[Partition]) -> Option<Vec<(Partition, u128)>> {
         let root = |&partition: &Partition| Some((partition, self.trees.known(partition)?.root()));
-        partitions.iter().map(root).collect()
+        partitions.iter().filter(|p| !self.rescans.is_unreadable(**p)).map(root).collect()
     }
 
     /// A page of the own store has been read: tells in what it differs from the asker's.

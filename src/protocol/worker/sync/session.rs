@@ -489,7 +489,7 @@ impl Worker {
 
     /// Another home was seen to hold the same of some partitions.
     pub(super) fn agreed(&mut self, now: Now, node: NodeId, partitions: &[Partition]) {
-        for &partition in partitions {
+        for &partition in partitions.iter().filter(|p| !self.rescans.is_unreadable(**p)) {
             let agreed = &mut self.trees.of(partition).agreed;
             agreed.retain(|(other, _)| *other != node);
             agreed.push((node, now.wall));

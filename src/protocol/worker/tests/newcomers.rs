@@ -1,6 +1,6 @@
 //! Disks that are new in their places: a fourth node joins three, or a node comes back with an empty disk.
 
-use super::ring::{joining, moved, next};
+use super::ring::{joining, members, moved, next};
 use super::*;
 use crate::protocol::lost::mark_all;
 use crate::protocol::message::{
@@ -153,25 +153,70 @@ fn a_copy_that_has_missed_a_round_drops_what_was_collected_and_keeps_the_rest() 
 }
 
 #[test]
-fn a_home_that_may_know_what_was_collected_is_waited_for_but_not_for_ever() {
-    for returns in [true, false] {
+fn a_home_that_may_know_what_was_collected_is_given_up_only_by_a_disk_that_was_set_back() {
+    for (was_set_back, away) in [(true, 20), (true, 40), (false, 40)] {
         let (mut cluster, key, new) = joined(None);
         let (partition, other) = (key.partition(64), beside(&key, &new));
         cluster.bring(&other, 0);
+        if was_set_back {
+            // Under its present id nobody has told it anything.
+            cluster.with_past.insert(3);
+            cluster.has_rounds(&[3], partition, &Rounds::default());
+        }
         cluster.collected(&[1], &key, partition);
         cluster.kill(1);
         // It was no home when it took part in the round.
         cluster.took_part(&[0], partition, true);
         cluster.tell(3, partition, 4, 4);
+        cluster.pass(away * SECOND);
+        let waits = !was_set_back || away < 30;
+        assert_eq!(cluster.workers[3].collect.is_late(partition), waits);
+        cluster.restart(1);
         cluster.pass(20 * SECOND);
-        assert!(cluster.workers[3].collect.is_late(partition));
-        if returns {
-            cluster.restart(1);
+        assert_eq!(cluster.has_caught_up(3, partition), waits);
+        assert_eq!(cluster.was_set_aside(3, partition), !waits);
+        assert_eq!(cluster.stored(3, &other).is_some(), waits);
+    }
+}
+
+/// They were told of a round while it was open, and no home has taken part in it. After a restart each had missed it, none
+/// knew what it had cut, and all set the partition aside: it was empty, though no disk had failed.
+#[test]
+fn a_partition_whose_homes_have_all_joined_in_a_round_outlives_their_restart() {
+    for (former_homes_know, join_twice) in [(true, false), (false, false), (false, true)] {
+        let mut cluster = Cluster::of(6, Placement::found(members(0..3), 3, 64), None);
+        let mut old = cluster.placement.clone();
+        if join_twice {
+            cluster.live(&[&old, &next(&old, 0..6)], 0, 0);
+            old = next(&old, 0..3);
+            cluster.live(&[&old], 0, 0);
         }
-        cluster.pass(20 * SECOND);
-        assert_eq!(cluster.has_caught_up(3, partition), returns);
-        assert_eq!(cluster.was_set_aside(3, partition), !returns);
-        assert_eq!(cluster.stored(3, &other).is_some(), returns);
+        let new = next(&old, 0..6);
+        let moves_wholly = |key: &Key| new.homes(key.partition(64)).iter().all(|home| *home >= 3);
+        let kept = moved(&new, 500).into_iter().find(moves_wholly).expect("one in twenty does");
+        let (partition, deleted) = (kept.partition(64), beside(&kept, &new));
+        cluster.took_part(&[0, 1, 2], partition, false);
+        cluster.live(&[&old, &new], 0, 0);
+        cluster.pass(5 * SECOND);
+        cluster.live(&[&new], 0, 0);
+        cluster.set(3, &kept, "acknowledged");
+        cluster.bring(&deleted, 3);
+        (3..6).for_each(|node| cluster.kill(node));
+        if former_homes_know {
+            cluster.collected(&[0, 1, 2], &deleted, partition);
+        } else {
+            cluster.took_part(&[0, 1, 2], partition, true);
+        }
+        (3..6).for_each(|node| cluster.restart(node));
+        // They have forgotten that the number is taken, and open a round of their own under it.
+        let open =
+            RoundMessage::Open { number: ROUND, closed: RoundNumber(0), cut: Cut::default() };
+        (3..6).for_each(|node| cluster.hears(node, partition, DataMessage::Round(open.clone())));
+        (3..6).for_each(|node| cluster.tell(node, partition, 4, 4));
+        cluster.pass(10 * SECOND);
+        assert_eq!(cluster.get(0, &kept, Consistency::All), ["acknowledged"]);
+        assert!((3..6).all(|node| !cluster.was_set_aside(node, partition)));
+        assert_eq!(cluster.stored(3, &deleted).is_none(), former_homes_know);
     }
 }
 
@@ -276,7 +321,8 @@ fn who_is_new_takes_no_write_before_it_is_told_where_the_rounds_are() {
             assert_eq!(cluster.was_written(node, &key), expected);
         }
         cluster.restart(1);
-        cluster.pass(5 * SECOND);
+        // A late copy waits for node 2 for half a minute.
+        cluster.pass(40 * SECOND);
         if defect.is_none() {
             assert_eq!(cluster.was_written(0, &key), Ok(()));
             cluster.pass(5 * SECOND);
@@ -388,4 +434,43 @@ fn a_disk_that_was_set_back_cannot_tell_of_rounds_of_what_it_was_no_home_of() {
         cluster.kill(2);
         cluster.restart(2);
     }
+}
+
+/// Node 2 was set back to before rounds that nobody remembers, and has been rebuilt. It is no home of the key.
+fn set_back_and_rebuilt() -> (Cluster, Key, Arc<Placement>) {
+    let (mut cluster, key, new) = joined(None);
+    cluster.took_part(&[0, 1, 3], key.partition(64), true);
+    cluster.with_past.insert(2);
+    cluster.wipe(2);
+    cluster.pass(5 * SECOND);
+    (cluster, key, new)
+}
+
+/// It kept a hint that counted toward W, heard of the rounds when it replayed that, and set it aside.
+#[test]
+fn a_disk_that_was_set_back_hears_of_the_rounds_before_it_keeps_a_hint() {
+    let (mut cluster, key, _) = set_back_and_rebuilt();
+    [1, 3].into_iter().for_each(|node| cluster.kill(node));
+    assert!((0..20).any(|_| {
+        cluster.pass(5 * SECOND);
+        cluster.was_written(0, &key).is_ok()
+    }));
+    cluster.kill(0);
+    [1, 3].into_iter().for_each(|node| cluster.restart(node));
+    cluster.pass(60 * SECOND);
+    assert!([1, 3].into_iter().any(|node| cluster.stored(node, &key).is_some()));
+}
+
+/// Nothing is brought of a partition that is empty, so that nobody told it.
+#[test]
+fn a_disk_that_was_set_back_hears_of_the_rounds_before_it_is_a_home() {
+    let (mut cluster, key, old) = set_back_and_rebuilt();
+    let new = next(&old, 0..3);
+    cluster.live(&[&old, &new], 0, 0);
+    cluster.pass(5 * SECOND);
+    assert_eq!(cluster.workers[2].round(key.partition(64)), ROUND);
+    // It knows them for good, also where it had missed none.
+    (0..4).for_each(|node| cluster.kill(node));
+    cluster.restart(2);
+    assert!((0..64).all(|partition| !cluster.workers[2].is_untold(Partition(partition))));
 }

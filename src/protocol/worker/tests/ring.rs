@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use super::*;
-use crate::protocol::message::{Refusal, WriteAnswer, WriteRequest};
+use crate::protocol::message::{Refusal, SyncAsk, WriteAnswer, WriteRequest};
 
-fn members(of: impl IntoIterator<Item = usize>) -> Vec<Member> {
+pub(super) fn members(of: impl IntoIterator<Item = usize>) -> Vec<Member> {
     let member = |node| Member { name: name(node), zone: String::new(), weight: 1 };
     of.into_iter().map(member).collect()
 }
@@ -102,6 +102,30 @@ fn a_write_needs_its_quorum_in_every_live_version() {
     cluster.kill(2);
     let refused = cluster.strict_set(0, &key, "new only");
     assert!(matches!(refused, Outcome::Failed(_)), "{refused:?}");
+}
+
+#[test]
+fn a_transfer_goes_on_after_a_restart_of_all_and_brings_nothing_again() {
+    let (mut cluster, old, new) = joining(None);
+    let keys = moved(&new, 300);
+    keys.iter().for_each(|key| drop(cluster.set(0, key, "value")));
+    cluster.live(&[&old, &new], 0, 1);
+    while cluster.held(3, &keys) < keys.len() / 3 {
+        assert!(cluster.now.mono.0 < 60 * SECOND, "nothing came");
+        cluster.pass(5_000);
+    }
+    let (came, left): (Vec<Key>, Vec<Key>) =
+        keys.into_iter().partition(|key| cluster.stored(3, key).is_some());
+    (0..4).for_each(|node| cluster.kill(node));
+    cluster.sent.clear();
+    (0..4).for_each(|node| cluster.restart(node));
+    cluster.pass(10 * SECOND);
+    assert!(!left.is_empty() && cluster.held(3, &left) == left.len());
+    for (_, _, message) in &cluster.sent {
+        if let DataMessage::Sync(_, SyncAsk::Push(_, records)) = message {
+            assert!(records.iter().all(|(key, _)| !came.contains(key)));
+        }
+    }
 }
 
 #[test]

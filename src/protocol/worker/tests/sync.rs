@@ -150,12 +150,16 @@ fn one_record_of_a_million_that_differs_is_mended_within_a_round_by_16_kb_more()
     let odd = name_of(4_711);
     let mut cluster = cluster.comparing();
     cluster.pass(2 * ROUND);
+    cluster.sent.clear();
+    cluster.pass(ROUND);
+    let (_, when_equal) = cluster.exchanged();
     cluster.write_at(1, &odd, &"x".repeat(128));
     cluster.sent.clear();
     cluster.pass(ROUND);
     let (_, bytes) = cluster.exchanged();
-    let more = bytes + others_of_a_lane;
-    assert!(more <= (8 << 10) + (16 << 10), "{more} bytes");
+    let more = bytes + others_of_a_lane - when_equal;
+    println!("{when_equal} bytes when equal, and {more} more");
+    assert!(more <= 16_000, "{more} bytes");
     assert_eq!(cluster.stored(0, &odd), Some(record("value").merge(&record(&"x".repeat(128)))));
     let exchanged = cluster.records_exchanged();
     cluster.pass(2 * ROUND);
@@ -188,8 +192,8 @@ fn what_either_home_lacks_it_gets_in_pages() {
     assert!(pages.len() >= 4 && pages.iter().all(|page| *page < 400), "{pages:?}");
 }
 
-#[test]
-fn an_exchange_keeps_to_its_rate() {
+/// Node 0 has just fetched the first of two pages of a partition.
+fn between_two_pages() -> (Cluster, Vec<Key>) {
     let mut cluster = Cluster::new(2, 2);
     let names = (0..).map(name_of).filter(|key| key.partition(64) == Partition(5));
     let keys: Vec<Key> = names.take(400).collect();
@@ -197,18 +201,22 @@ fn an_exchange_keeps_to_its_rate() {
     keys.iter().for_each(|key| cluster.plant(1, key, &value));
     // A page is a quarter of a megabyte: four seconds.
     let mut cluster = cluster.comparing_at(64 << 10);
-    let there =
-        |cluster: &Cluster| keys.iter().filter(|key| cluster.stored(0, key).is_some()).count();
     // Node 1 has to read its own part first, at the same rate.
-    while there(&cluster) == 0 {
+    while cluster.held(0, &keys) == 0 {
         assert!(cluster.now.mono.0 < 60 * SECOND, "nothing came");
         cluster.pass(100_000);
     }
+    (cluster, keys)
+}
+
+#[test]
+fn an_exchange_keeps_to_its_rate() {
+    let (mut cluster, keys) = between_two_pages();
     cluster.pass(3 * SECOND);
-    let first = there(&cluster);
+    let first = cluster.held(0, &keys);
     assert!((200..300).contains(&first), "{first} records are more than a page, or none");
     cluster.pass(3 * SECOND);
-    assert_eq!(there(&cluster), keys.len());
+    assert_eq!(cluster.held(0, &keys), keys.len());
 }
 
 #[test]
@@ -222,10 +230,8 @@ fn so_many_sessions_are_led_at_a_time_and_no_more() {
 }
 
 #[test]
-fn a_session_that_stops_half_way_ends_and_a_later_one_mends() {
-    let mut cluster = Cluster::new(2, 2);
-    cluster.plant(1, &key("k"), "value");
-    let mut cluster = cluster.comparing();
+fn a_session_that_stops_half_way_ends_and_a_later_one_mends_the_rest() {
+    let (mut cluster, keys) = between_two_pages();
     // It cannot be heard, and nobody says so.
     cluster.nodes[1].down = true;
     cluster.pass(3 * ROUND);
@@ -233,9 +239,10 @@ fn a_session_that_stops_half_way_ends_and_a_later_one_mends() {
     let stopped = |event: &&(usize, Event)| matches!(event.1, Event::SyncStopped(..));
     let told: Vec<_> = cluster.events.iter().filter(stopped).collect();
     assert_eq!(told, [&(0, Event::SyncStopped(id(1), "it did not answer"))]);
+    assert!(cluster.held(0, &keys) < keys.len());
     cluster.nodes[1].down = false;
     cluster.pass(3 * ROUND);
-    assert!(cluster.stored(0, &key("k")).is_some());
+    assert_eq!((cluster.held(0, &keys), cluster.records_exchanged()), (400, 400));
 }
 
 /// Node 0 asks, and a stranger to the protocol answers in node 1's name.
@@ -314,7 +321,7 @@ fn as_many_pages_as_large_records_need_are_taken() {
     }
     let mut cluster = cluster.comparing_at(1 << 30);
     cluster.pass(8 * ROUND);
-    let came = keys.iter().filter(|key| cluster.stored(0, key).is_some()).count();
+    let came = cluster.held(0, &keys);
     assert_eq!((came, cluster.workers[0].stats().syncs_refused), (keys.len(), 0));
 }
 
@@ -328,6 +335,7 @@ fn a_push_of_damaged_records_is_refused_and_names_its_sender() {
     let message =
         DataMessage::Sync(call, SyncAsk::Push(RoundNumber::default(), vec![(k.clone(), sealed)]));
     cluster.says(0, id(1), placement, partition, message);
-    assert!(cluster.events.iter().any(|(_, event)| matches!(event, Event::SyncRefused(..))));
+    let refused = Event::SyncRefused(id(1), "a record is damaged, or of another partition");
+    assert!(cluster.events.contains(&(0, refused)));
     assert_eq!(cluster.stored(0, &k), None);
 }

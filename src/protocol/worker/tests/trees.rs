@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use super::ring::joining;
+use super::ring::{joining, members};
 use super::sync::{ROUND, name_of};
 use super::*;
 use crate::protocol::tree::Tree;
@@ -208,6 +208,35 @@ fn a_block_that_cannot_be_read_keeps_no_other_partition_from_being_known() {
     cluster.nodes[0].unreadable = None;
     cluster.pass(ROUND);
     cluster.assert_trees_are_true(0);
+}
+
+/// It stayed the one that was scrubbed longest ago.
+#[test]
+fn a_block_that_cannot_be_read_keeps_no_other_partition_from_being_scrubbed() {
+    let mut cluster = Cluster::new(3, 3);
+    cluster.tune(0, Tuning { scrub_interval: 300 * SECOND, ..Tuning::default() });
+    (0..20).for_each(|number| drop(cluster.set(0, &name_of(number), "value")));
+    cluster.nodes[0].unreadable = Some(name_of(0).partition(64));
+    cluster.pass(400 * SECOND);
+    let before = cluster.workers[0].stats().records_scrubbed;
+    cluster.pass(400 * SECOND);
+    assert!(cluster.workers[0].stats().records_scrubbed >= before + 15);
+}
+
+/// A lane was compared only once all of its trees were known.
+#[test]
+fn a_block_that_cannot_be_read_keeps_no_other_partition_of_its_lane_from_being_compared() {
+    let mut cluster = Cluster::of(2, Placement::found(members(0..2), 2, 128), None);
+    let lying_in = |p| (0..).map(name_of).find(|key| key.partition(128) == Partition(p)).unwrap();
+    cluster.set(0, &lying_in(5), "unreadable");
+    cluster.kill(0);
+    cluster.run(1, ClientOp::set(lying_in(69), "missed".into(), Consistency::One));
+    cluster.nodes[1].disk.retain(|place, _| place.0 != Space::Hints);
+    cluster.nodes[0].unreadable = Some(Partition(5));
+    cluster.restart(0);
+    let mut cluster = cluster.comparing();
+    cluster.pass(3 * ROUND);
+    assert_eq!((cluster.workers[0].stats().trees_unknown, cluster.records_exchanged()), (1, 1));
 }
 
 /// Everything was read again.
