@@ -52,11 +52,15 @@ impl World {
     }
 
     fn to_order(&self, taker: usize, what: Move) -> Option<Order> {
-        let view = self.nodes[taker].process.as_ref()?.view.as_ref()?;
+        let process = self.nodes[taker].process.as_ref()?;
+        let view = process.view.as_ref()?;
         let name = |at: usize| self.nodes[at].name.clone();
         Some(match what {
             Move::Leave(at) => Order::Decommission(name(at)),
-            Move::Remove(at) => Order::Remove { name: name(at), force: true, accept_loss: false },
+            Move::Remove(at) => {
+                let accept_loss = process.brain.mind()?.control.is_in_the_way(&name(at));
+                Order::Remove { name: name(at), force: true, accept_loss }
+            }
             Move::Join(_) | Move::Reweigh(..) | Move::Rezone(..) | Move::Resize(_) => {
                 let change = what.change(what.node().map(name));
                 Order::Apply { expected: view.newest().tag(), change }

@@ -46,6 +46,11 @@
 //! says that it had voted for it in one ballot, it was chosen, though nobody has learnt so: it is admitted,
 //! and a disk that has come back since is told. Until either is known the number waits, and says for whom.
 //!
+//! There is one exception. If the vote that would tell was lost with a disk, it will never be known, and that disk's
+//! successor waits behind the removal. Of four voters only three are left then, and the one that is to be removed is
+//! needed for a majority. Members that have seen the successor bound to the removal vote for it on an operator's order,
+//! though they hear the disk; so does that disk itself.
+//!
 //! *No acknowledgement before a vote is decided.* What a majority has voted for stays chosen, though the name
 //! that was idle then has become a member meanwhile. So a member that has voted for the removal of a name does
 //! not acknowledge a version that makes it a member before the number is decided; nobody reads from a version

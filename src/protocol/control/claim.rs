@@ -54,6 +54,8 @@ pub(super) struct Claims {
     begun: Option<Mono>,
     /// Another's admission that members would not vote for, and when they said so.
     vetoed: Option<(Admission, Mono)>,
+    /// A removal that may have been decided, as a disk has found that asks for its place: that waits behind it.
+    pub(super) in_the_way: Option<Admission>,
     /// The highest round that was heard of.
     round: u64,
     /// When to bid next.
@@ -214,7 +216,8 @@ impl Control {
                     Some(Admission { name, .. }) => format!(
                         "{heard}; its removal was ordered before, and may have been decided: nobody else \
                          gets a place until that is over. Stop {name}, `coterie remove {name} --force`, and \
-                         start it again: it joins anew"
+                         start it again: it joins anew. If no majority is left without it, leave it running and add \
+                         `--accept-loss`"
                     ),
                     None if claims_own => format!("{heard}: {STOP_ONE}"),
                     None => heard,
@@ -275,6 +278,16 @@ impl Control {
         let is_open = vetoed.number >= self.founding.cluster()?.next_number();
         (is_news && is_open && vetoed.removes() && self.is_named(&vetoed.name))
             .then_some(&vetoed.name)
+    }
+
+    /// Whether a lost disk cannot be replaced before the removal of this member is decided. Its own vote may be needed for that, so
+    /// that an operator may order it though it lives.
+    #[must_use]
+    pub fn is_in_the_way(&self, name: &NodeName) -> bool {
+        let open = self.claims.in_the_way.as_ref().zip(self.founding.cluster());
+        open.is_some_and(|(removal, cluster)| {
+            removal.name == *name && removal.number == cluster.next_number()
+        })
     }
 
     /// An operator orders what members would not vote for before: they are asked again, at once.

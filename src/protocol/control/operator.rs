@@ -249,7 +249,7 @@ impl Control {
         if !force {
             return Err(Refusal::NeedsForce(name));
         }
-        if self.is_there(&name) {
+        if self.is_there(&name) && !(accept_loss && self.is_in_the_way(&name)) {
             return Err(Refusal::Lives(name));
         }
         let earlier = self.removed_before(&name, accept_loss)?;
@@ -257,7 +257,8 @@ impl Control {
         let mut leaves: Vec<NodeName> = gone.filter(|gone| newest.member(gone).is_some()).collect();
         leaves.sort();
         leaves.dedup();
-        if !leaves.is_empty() {
+        // Nobody could join first. Partitions have fewer homes until somebody has.
+        if !leaves.is_empty() && !self.is_in_the_way(&name) {
             newest.next(&Change { leaves, ..Change::default() })?;
         }
         let members = cluster.ids.len();

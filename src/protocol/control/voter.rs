@@ -36,6 +36,10 @@ impl Control {
             let name = claim.admission.name.to_string();
             return self.refuse(&name, "it claims a place that is not as it says");
         }
+        // Who has no place asks for a removal only because it is bound to.
+        if claim.admission.removes() && !cluster.ids.values().any(|member| *member == from) {
+            self.claims.in_the_way = Some(claim.admission.clone());
+        }
         let ruling = self.ruling(from, claim);
         let verdict = Box::new(Verdict { number, ballot: claim.ballot, ruling });
         if !verdict.ruling.is_vote() {
@@ -65,7 +69,8 @@ impl Control {
         }
         let departs = admission.removes() && from == admission.predecessor;
         let displaces = !admission.enters() && !admission.reaffirms() && !departs;
-        if displaces && self.hears(admission.predecessor) {
+        let has_to_go = *ordered && self.is_in_the_way(&admission.name);
+        if displaces && self.hears(admission.predecessor) && !has_to_go {
             return Ruling::Lives(admission.predecessor);
         }
         // A member is removed by itself, or by order.

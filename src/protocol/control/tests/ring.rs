@@ -355,6 +355,46 @@ fn a_joiner_for_whose_removal_too_few_had_voted_is_reaffirmed_before_its_version
     }
 }
 
+/// Two of four had voted, and the disk of a third was lost. While the fourth ran nobody would vote for its removal, and without it
+/// there was no majority: the lost disk could never be replaced. Seed 2753 of `ring-changes`.
+#[test]
+fn a_removal_that_keeps_a_lost_disk_from_its_place_is_decided_with_the_vote_of_who_is_removed() {
+    let mut world = founded(195, 4);
+    let with_consent = Order::Remove { name: name("node-3"), force: true, accept_loss: true };
+    [1, 2].into_iter().for_each(|voter| has_voted_for_the_removal(&mut world, voter, 3, 1));
+    let is_refused = |world: &mut World, order| {
+        world.run_ms(10_000);
+        let id = give(world, 1, order);
+        matches!(world.nodes[1].answers.get(&id), Some(Err(Refusal::Lives(_))))
+    };
+    assert!(is_refused(&mut world, with_consent.clone()), "it is in nobody's way");
+    world.kill(0);
+    world.wipe(0);
+    world.start(0);
+    assert!(comes_to_say(&mut world, 0, "leave it running and add `--accept-loss`"));
+    let without_consent = remove(&world, 3);
+    assert!(is_refused(&mut world, without_consent));
+    assert!(!is_refused(&mut world, with_consent));
+    assert!(comes_to_say(&mut world, 0, "this disk is node-0 from now on (admission 2)"));
+}
+
+/// Its node came back with an empty disk, which had to wait for the removal; and that was refused, for it leaves fewer members than N.
+/// Seed 6310 of `ring-changes`.
+#[test]
+fn a_removal_that_keeps_a_lost_disk_from_its_place_is_decided_though_it_leaves_too_few() {
+    let mut world = founded(196, 3);
+    has_voted_for_the_removal(&mut world, 0, 2, 1);
+    world.kill(2);
+    world.wipe(2);
+    world.start(2);
+    assert!(comes_to_say(&mut world, 2, "`coterie remove node-2 --force`"));
+    let order = remove(&world, 2);
+    give(&mut world, 0, order);
+    assert!(comes_to_say(&mut world, 0, "node-2 was removed"));
+    world.run_ms(CHANGE_MS);
+    settles(&mut world, &[0, 1, 2]);
+}
+
 /// Whether a node has said something.
 fn says(world: &World, at: Index, what: &str) -> bool {
     world.nodes[at].log.iter().any(|line| line.contains(what))
