@@ -17,7 +17,7 @@
 //! is waited for, but not for ever, because the copy takes no writes meanwhile.
 //!
 //! **A copy that [is told](Worker::is_told) is never set aside.** It has forgotten nothing since, and all other homes may be like it. It waits for
-//! every member; and if none knows, it keeps what it holds.
+//! every member that cannot be reached; and if none knows, or says so in half a minute, it keeps what it holds.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

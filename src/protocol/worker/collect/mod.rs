@@ -84,6 +84,7 @@ pub(super) struct Collect {
 
 /// What is done once a change is durable.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "it is boxed where it waits")]
 pub(super) enum Durable {
     /// This is where the rounds are.
     State(Rounds, Then),

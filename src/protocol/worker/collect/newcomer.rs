@@ -121,9 +121,12 @@ impl Worker {
         for ((to, _), partitions) in asks {
             self.ask_where(to, partitions, out);
         }
-        if unknown.is_empty() {
-            return;
+        if !unknown.is_empty() {
+            self.untold_later(now);
         }
+    }
+
+    fn untold_later(&mut self, now: Now) {
         let due = now.mono.after_millis(RETRY_MS);
         if self.collect.newcomers.asks_again.is_none_or(|again| due < again) {
             self.collect.newcomers.asks_again = Some(due);
@@ -228,6 +231,8 @@ impl Worker {
             return;
         }
         let Some(route) = self.route(partition) else { return };
+        // It counts for a moment only: the sender may be told meanwhile.
+        self.untold_later(now);
         let ignorant = self.collect.newcomers.ignorant.entry(partition).or_default();
         if !ignorant.insert(from) {
             return;

@@ -77,7 +77,7 @@ impl Worker {
 
     /// A member of a live version, and not of the oldest, has just joined.
     pub(super) fn mark_joined(&mut self, view: &View, out: &mut Vec<Effect>) {
-        if view.has_past || view.oldest().my_member().is_some() {
+        if view.oldest().my_member().is_some() {
             return;
         }
         let Some(first) = view.live().iter().find(|version| version.my_member().is_some()) else {
