@@ -10,7 +10,8 @@
 #   chaos/k3d.sh -- --seconds 300   whatever stands behind -- goes to `coterie-chaos run`
 #
 # An image is built from this checkout and brought to clusters of k3d. Any other cluster needs --image,
-# unless Coterie runs there already: then that is what loses pods and volumes.
+# unless Coterie runs there already: then that is what loses pods and volumes. K3S_IMAGE names another
+# Kubernetes for a cluster that is made.
 #
 # The report is kept in chaos-k3d.html, the history in chaos-k3d.ndjson. The exit code is the harness's:
 # 0 every promise was kept, 1 one was broken, 2 something could not be set up, 3 the run tells nothing.
@@ -22,6 +23,8 @@ cd "$(dirname "$0")/.."
 readonly CLUSTER=coterie-chaos
 readonly NAMESPACE=coterie
 readonly IMAGE=coterie:0.1.0
+# What k3d takes by itself depends on how it was built, and may be years old.
+readonly K3S_IMAGE=${K3S_IMAGE:-rancher/k3s:v1.34.1-k3s1}
 readonly OVERLAY=k8s/overlays/k3d
 readonly REPORT=chaos-k3d.html HISTORY=chaos-k3d.ndjson
 # In seconds. k3d fetches its own images first.
@@ -54,7 +57,9 @@ within() {
     if command -v timeout >/dev/null; then
         timeout --foreground "$@"
     else
-        perl -e 'alarm shift; exec @ARGV' "$@"
+        # An alarm of its own would not do: programs written in Go ignore it.
+        perl -e '$seconds = shift; $child = fork // exit 1; $child or exec @ARGV or exit 127;
+            $SIG{ALRM} = sub { kill KILL => $child }; alarm $seconds; waitpid $child, 0; exit !!$?' "$@"
     fi
 }
 # Images that are fetched, volumes that are made, probes that fail.
@@ -200,19 +205,21 @@ if ! $existing; then
     made=true
     export KUBECONFIG=$scratch/kubeconfig
     # Nobody calls from outside: without its ingress, k3s has less to fetch and to start beside the pods.
-    # On a disk that is nearly full, machines would delete the image while no pod of theirs uses it.
-    k3d cluster create "$CLUSTER" --agents 2 --wait --timeout "${CLUSTER_WITHIN}s" \
+    # On a disk that is nearly full, machines would delete the image while no pod of theirs uses it, and evict pods.
+    k3d cluster create "$CLUSTER" --image "$K3S_IMAGE" --agents 2 --wait --timeout "${CLUSTER_WITHIN}s" \
         --k3s-arg "--disable=traefik@server:0" \
         --k3s-arg "--kubelet-arg=image-gc-high-threshold=100@server:*" \
         --k3s-arg "--kubelet-arg=image-gc-high-threshold=100@agent:*" \
+        --k3s-arg "--kubelet-arg=eviction-hard=imagefs.available<1%,nodefs.available<1%@server:*" \
+        --k3s-arg "--kubelet-arg=eviction-hard=imagefs.available<1%,nodefs.available<1%@agent:*" \
         --kubeconfig-update-default=false --kubeconfig-switch-context=false
     k3d kubeconfig get "$CLUSTER" >"$KUBECONFIG"
 fi
 if [ -n "$k3d_cluster" ]; then
-    # Now and then k3d breaks off in the midst of it, or never ends.
-    for attempt in 1 2 3; do
-        within "$IMPORT_WITHIN" k3d image import --mode direct --cluster "$k3d_cluster" "$IMAGE" && break
-        [ "$attempt" -lt 3 ] || exit 2
+    # Now and then the direct way breaks off, or never ends. The other one comes last: if that fails, only the pods tell.
+    for mode in direct direct tools-node; do
+        within "$IMPORT_WITHIN" k3d image import --mode "$mode" --cluster "$k3d_cluster" "$IMAGE" && break
+        [ "$mode" = direct ] || exit 2
     done
 fi
 if $made; then
@@ -229,12 +236,19 @@ if $made; then
         fi
         sleep 2
     done
+    # Each machine fetches an image to make its first volume: that is not the time that Coterie takes.
+    helper=$(kubectl --namespace kube-system get configmap local-path-config --output 'jsonpath={.data.helperPod\.yaml}' |
+        sed -n 's/^ *image: *//p' | tr -d '"') || true
+    for machine in server-0 agent-0 agent-1; do
+        within "$IMPORT_WITHIN" docker exec "k3d-$CLUSTER-$machine" crictl pull "$helper" ||
+            echo "$machine has not fetched what makes volumes: the pods will wait for that"
+    done
 fi
 
 # The pods' preStop hook sleeps without a shell.
 minor=$(kubectl version --output json | tr -d ' \n' | sed -n 's/.*"serverVersion":{[^}]*"minor":"\([0-9]*\).*/\1/p')
 if [ "${minor:-30}" -lt 30 ]; then
-    echo "the cluster runs Kubernetes 1.$minor, and 1.30 is needed: a newer k3d makes a newer one" >&2
+    echo "the cluster runs Kubernetes 1.$minor, and 1.30 is needed: k3d makes the one that K3S_IMAGE names" >&2
     exit 2
 fi
 
@@ -262,8 +276,11 @@ else
 fi
 
 say "chaos"
+# The harness's own command would strike whichever cluster kubectl knows when it is typed.
+again="chaos/k3d.sh --scenario $(printf %q "$scenario")${image:+ --image $image}"
+if $existing; then again="$again --existing"; fi
 ran=true status=0
-target/release/coterie-chaos run "$scenario" --namespace "$NAMESPACE" \
+target/release/coterie-chaos run "$scenario" --namespace "$NAMESPACE" --repeat-with "$again --" \
     --report "$REPORT" --history "$HISTORY" ${1+"$@"} || status=$?
 if [ -e "$REPORT" ]; then
     say "the report: $PWD/$REPORT"

@@ -103,6 +103,9 @@ struct RunArgs {
     /// The pods' labels, for kubernetes
     #[arg(long, default_value = SELECTOR)]
     selector: String,
+    /// For scripts that set a target up: how the command begins that the report names for repeating the run
+    #[arg(long, value_name = "COMMAND")]
+    repeat_with: Option<String>,
 }
 
 /// Runs the command line; the exit code is the verdict.
@@ -180,7 +183,8 @@ fn job(args: &RunArgs) -> anyhow::Result<Job> {
 fn repeating(args: &RunArgs, scenario: &Scenario, seed: u64) -> String {
     let path = quoted(&args.scenario.display().to_string());
     let program = std::env::args().next().unwrap_or_else(|| "coterie-chaos".to_owned());
-    let mut command = format!("{} run {path} --seed {seed}", quoted(&program));
+    let own = format!("{} run {path}", quoted(&program));
+    let mut command = format!("{} --seed {seed}", args.repeat_with.as_ref().unwrap_or(&own));
     // A store that makes a mistake on purpose is told so by its environment.
     if let Ok(defect) = std::env::var(DEFECT) {
         command.insert_str(0, &format!("{DEFECT}={} ", quoted(&defect)));

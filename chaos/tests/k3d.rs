@@ -87,6 +87,10 @@ fn a_cluster_is_made_loaded_and_taken_away_again() {
         "k3d image import",
         "kubectl wait --for=condition=Ready",
         "kubectl --namespace kube-system",
+        "kubectl --namespace kube-system",
+        "docker exec k3d-coterie-chaos-server-0",
+        "docker exec k3d-coterie-chaos-agent-0",
+        "docker exec k3d-coterie-chaos-agent-1",
         "kubectl version --output",
         "kubectl get namespace",
         "kubectl kustomize k8s/overlays/k3d",
@@ -108,6 +112,9 @@ fn another_scenario_is_run_if_one_is_named() {
     let (code, calls) = checkout.run(&other, &[]);
     assert_eq!(code, Some(0));
     assert!(calls.contains(&"coterie-chaos run other.toml".to_owned()), "{calls:?}");
+    assert!(
+        checkout.read("calls").contains("--repeat-with chaos/k3d.sh --scenario other.toml -- ")
+    );
 }
 
 #[test]
