@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use coterie::client::{Client, SetEntry};
+use coterie::client::{Client, Consistency, Options, SetEntry};
 
 use crate::cluster::{Cluster, http_get};
 use crate::folders::assert_says;
@@ -59,7 +59,9 @@ async fn hints_are_bounded_by_keys_and_handed_over_soon_however_many_writes_were
     let took = cluster.wait_without_hints().await;
     println!("{of_both} hints handed over {took:.1?} after the node was ready");
     assert!(took < HANDED_OVER_WITHIN, "handed over after {took:.1?}");
-    let returned = cluster.client_of(2);
+    // Nobody is left whom it could ask.
+    cluster.kill_at_once(&[0, 1]);
+    let returned = cluster.client(Options { consistency: Consistency::One, ..Options::default() });
     for number in (0..KEYS).step_by(KEYS / 100) {
         let read = returned.get(key(number)).await.unwrap().expect("it was acknowledged");
         assert_eq!(read.value, format!("value {number} of {}", ROUNDS - 1));

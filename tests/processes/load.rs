@@ -267,6 +267,19 @@ impl History {
         missing(&cluster.client_of(node), &self.acknowledged(), Consistency::Quorum).await.len()
     }
 
+    /// A node has on its own disk whatever was acknowledged before some time, as far as it is a home. Looking repairs nothing.
+    pub async fn assert_on_disk(&self, cluster: &Cluster, node: usize, before: Instant) {
+        let (client, mut held) = (cluster.client_of(node), 0);
+        let written = self.requests.iter().filter(|r| r.writes && r.fate == Fate::Acknowledged);
+        for Request { key, .. } in written.filter(|r| r.began + r.took < before) {
+            let seen = client.inspect(&cluster.address(node), key.clone()).await.unwrap();
+            let holds = seen.own.is_some_and(|own| !own.siblings.is_empty());
+            assert!(holds || !seen.home, "the disk of node-{node} lacks {key}");
+            held += usize::from(holds);
+        }
+        assert!(held >= 50, "node-{node} is a home of hardly anything: {held} keys");
+    }
+
     /// After a read of all replicas, which repairs, each node holds every acknowledged write by
     /// itself.
     pub async fn assert_each_holds_all(&self, cluster: &Cluster) {

@@ -55,6 +55,7 @@ async fn wiped_under_load(cluster: &mut Cluster, node: usize, kept: &Path) -> Hi
     load.progress(100).await;
     let history = load.stop().await;
     history.assert_no_failure(began);
+    history.assert_on_disk(cluster, node, began).await;
     let said = cluster.place(node).said();
     for part in ["it asks for the place", &old, "is fenced"] {
         assert!(said.contains(part), "`{part}` is not in:\n{said}");
@@ -120,6 +121,7 @@ async fn a_restored_snapshot_is_not_served_as_the_disk_that_it_was_and_loses_not
     rebuilt(&mut cluster, 1).await;
     let history = load.stop().await;
     history.assert_no_failure(began);
+    history.assert_on_disk(&cluster, 1, began).await;
     let said = cluster.place(1).said();
     assert!(said.contains("has forgotten acknowledged writes"), "{said}");
     is_whole(&mut cluster, &history).await;
