@@ -1,0 +1,80 @@
+//! What repairs and changes of the ring cost, on real processes: the figures of `docs/performance.md`.
+//!
+//! ```text
+//!   cargo bench --bench operations                   all of them
+//!   cargo bench --bench operations -- ring --rate 2000
+//! ```
+//!
+//! Each figure is printed beside its goal. The exit code is 1 if one is missed; a write that is
+//! lost ends the run at once.
+
+// The clusters are those of the tests, which can do more than is needed here.
+#[allow(dead_code)]
+#[path = "../../tests/processes/cluster.rs"]
+mod cluster;
+#[allow(dead_code)]
+#[path = "../../tests/processes/process.rs"]
+mod process;
+#[allow(dead_code)]
+#[path = "../../tests/processes/turn.rs"]
+mod turn;
+
+mod goals;
+mod load;
+mod records;
+mod repair;
+mod ring;
+mod watch;
+
+use std::process::ExitCode;
+
+use clap::{Parser, ValueEnum};
+
+use crate::goals::Goals;
+use crate::records::Records;
+
+#[derive(Parser)]
+struct Args {
+    /// What to measure
+    #[arg(value_enum, default_values_t = Part::value_variants().to_vec())]
+    parts: Vec<Part>,
+    /// Requests a second while the ring changes
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
+    rate: u32,
+    /// Records that are there when the ring changes
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..))]
+    records: u32,
+    /// Bytes of their values
+    #[arg(long, default_value_t = 128)]
+    value_bytes: usize,
+    /// Cargo passes it
+    #[arg(long, hide = true)]
+    bench: bool,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Part {
+    /// A node with a million records is killed and started; disks are wiped and rebuilt
+    Rebuild,
+    /// A node is dead through a million writes
+    Hints,
+    /// Three nodes become six and three again under load, and one is killed each way
+    Ring,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    let args = Args::parse();
+    let mut goals = Goals::default();
+    for part in args.parts {
+        match part {
+            Part::Rebuild => repair::start_and_rebuild(&mut goals).await,
+            Part::Hints => repair::hints(&mut goals).await,
+            Part::Ring => {
+                let records = Records { count: args.records, value_bytes: args.value_bytes };
+                ring::grow_and_shrink(records, args.rate, &mut goals).await;
+            }
+        }
+    }
+    goals.exit_code()
+}
