@@ -13,10 +13,11 @@ use crate::sim::{self, Limits, Report, RunOptions, RunStats, Story, TraceMode};
 /// Run the core in a simulated world of faults, and check that nothing is lost
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Each seed is a world of its own: 3 to 7 nodes, clients, and a random choice of faults (kills, pauses,
-power loss, partitions, lost, duplicated and delayed messages, wrong clocks, damaged disks, ...) at random
-rates. Then everything is healed, and what clients were told is held against every replica's disk. One seed
-always gives the same run. A seed that fails is shrunk to a smaller run that fails in the same way.
+Each seed is a world of its own: 3 to 7 founders, some nodes that may join, clients, and a random
+choice of faults (kills, pauses, power loss, partitions, lost, duplicated and delayed messages,
+wrong clocks, damaged disks, ...) at random rates. Then everything is healed, and what clients were
+told is held against every replica's disk. One seed always gives the same run. A seed that fails
+is shrunk to a smaller run that fails in the same way.
 
 Examples:
   coterie sim --seeds 1000                 a thousand worlds
@@ -53,8 +54,9 @@ pub struct SimArgs {
     /// Leave out all but these faults of its plan, by their number: 0,3,17; or none
     #[arg(long, requires = "seed", value_parser = faults)]
     faults: Option<Faults>,
-    /// Tell a case in which others lost data: riak-1754 (two nodes join five, and leave again, under
-    /// forty clients that read, add to and write back ten keys)
+    /// Worlds of one kind: ring-changes (joins, leaves, replacements and removals under all other
+    /// faults), or riak-1754 (two nodes join five, and leave again, under forty clients that read,
+    /// add to and write back ten keys)
     #[arg(long)]
     story: Option<Story>,
     /// How to print the verdict

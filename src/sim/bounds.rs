@@ -4,10 +4,6 @@ use super::observer::Check;
 use super::world::World;
 use crate::protocol::step::{Space, Stats};
 
-/// A hint is admitted by what it weighs when it comes, and may grow by a merge with what is held:
-/// no record of the workload is larger than this.
-const RECORD_BYTES_MAX: u64 = 16 << 10;
-
 /// The most that a node may have.
 struct Limits {
     ops: u64,
@@ -37,7 +33,7 @@ impl World {
         let limits = Limits {
             ops: (tuning.in_flight_max as u64) * workers + keys as u64,
             hints: keys as u64 * (self.config.nodes as u64 - 1),
-            hint_bytes: tuning.hint_bytes_max.saturating_mul(workers) + RECORD_BYTES_MAX,
+            hint_bytes: tuning.hint_bytes_max.saturating_mul(workers),
         };
         let mut found = Vec::new();
         for node in self.nodes.iter().filter(|node| node.process.is_some()) {

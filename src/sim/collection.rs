@@ -74,7 +74,12 @@ impl Collected {
         let has = |record: &Record, dot| record.siblings().iter().any(|s| s.dot == dot);
         let is_gone =
             |s: &Sibling| gone.seen().covers(s.dot) && (!has(gone, s.dot) || is_mortal(s));
-        before.siblings().iter().all(|s| after.is_some_and(|it| has(it, s.dot)) || is_gone(s))
+        let forgets = |after: &Record| !after.merge(gone).seen().covers_all(before.seen());
+        !after.is_some_and(forgets)
+            && before
+                .siblings()
+                .iter()
+                .all(|s| after.is_some_and(|it| has(it, s.dot)) || is_gone(s))
     }
 
     fn note(&mut self, time: Time, node: usize, key: &Key, record: &Record) {

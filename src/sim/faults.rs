@@ -148,6 +148,15 @@ pub(super) struct Plan {
     kinds: Vec<Kind>,
 }
 
+/// In which worlds nodes join and leave.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Moves {
+    Never,
+    Sometimes,
+    /// And disks are replaced and members removed in one world of three, each.
+    Always,
+}
+
 /// Whom a plan is drawn for.
 pub(super) struct Cast {
     pub(super) nodes: usize,
@@ -157,8 +166,7 @@ pub(super) struct Cast {
     pub(super) replicas: u8,
     /// Whether whole disks may be lost.
     pub(super) disks: bool,
-    /// Whether nodes join and leave.
-    pub(super) moves: bool,
+    pub(super) moves: Moves,
     /// Just these kinds, and then often; else random ones.
     pub(super) theme: Option<&'static [Kind]>,
 }
@@ -176,10 +184,15 @@ impl Plan {
         plan.late.extend((founders..nodes).filter(|_| disks));
         for kind in KINDS {
             let lacks_disks = matches!(kind, Kind::Wipe | Kind::Restore) && !disks;
-            if lacks_disks || matches!(kind, Kind::Ring | Kind::Remove) && !moves {
+            if lacks_disks || matches!(kind, Kind::Ring | Kind::Remove) && moves == Moves::Never {
                 continue;
             }
-            let drawn = rng.random_ratio(1, kind.odds());
+            let drawn = match (moves, kind) {
+                (Moves::Always, Kind::Ring) => true,
+                (Moves::Always, Kind::Twin) => false,
+                (Moves::Always, Kind::Wipe | Kind::Remove) => rng.random_ratio(1, 3),
+                _ => rng.random_ratio(1, kind.odds()),
+            };
             let enabled = theme.map_or(drawn, |kinds| kinds.contains(&kind));
             if !enabled || (plan.has(Kind::Twin) && !kind.spares_the_first()) {
                 continue;

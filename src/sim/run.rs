@@ -19,7 +19,7 @@ use rand::seq::SliceRandom;
 
 use super::clock::{NodeClock, Time};
 use super::draw::{draw_length, draw_world};
-use super::faults::{Cast, Fault, Kind, Plan, Span};
+use super::faults::{Cast, Fault, Kind, Moves, Plan, Span};
 use super::history::End;
 use super::observer::Check;
 use super::report::{FAILURES_MAX, Report, RunStats, Summary};
@@ -63,6 +63,8 @@ const REST_MAX: Time = 30 * SECOND;
 const IN_FLIGHT_FEW: usize = 8;
 /// Bytes that a worker has on their way to the disk there: a dozen records.
 const COMMIT_BYTES_FEW: usize = 1 << 10;
+/// Bytes of hints that a worker keeps there: as many.
+const HINT_BYTES_FEW: u64 = 1 << 10;
 /// Most nodes live at this pace; one seed in a hundred has the production constants.
 pub(super) const PACE: u64 = 20;
 /// A run has at most so many events: a core that never rests is a finding, not a hang.
@@ -174,11 +176,9 @@ impl Runner {
         let pace = world.config.pace;
         let begin = WARM_UP / pace;
         let drawn = draw_length(pace, &mut world.rng);
-        let length = options.story.map_or(drawn, |story| story.length(pace));
-        let mut workload = match options.story {
-            Some(story) => story.workload(length),
-            None => Workload::draw(length, &mut world.rng),
-        };
+        let length = options.story.and_then(|story| story.length(pace)).unwrap_or(drawn);
+        let told = options.story.and_then(|story| story.workload(length));
+        let mut workload = told.unwrap_or_else(|| Workload::draw(length, &mut world.rng));
         if options.collects(seed) {
             workload.delete_often();
         }
@@ -188,11 +188,11 @@ impl Runner {
             founders: world.config.founders,
             disks: world.config.control,
             replicas: world.config.replicas,
-            moves: !options.is_still(),
+            moves: if options.is_still() { Moves::Never } else { Moves::Sometimes },
             theme: options.theme(seed),
         };
         let mut plan = match options.story {
-            Some(story) => story.plan(span, &mut world.rng),
+            Some(story) => story.plan(cast, span, &mut world.rng),
             None => Plan::draw(&cast, span, &mut world.rng),
         };
         if !plan.victims.is_empty() {
@@ -204,6 +204,7 @@ impl Runner {
         if plan.has(Kind::Overload) {
             world.config.tuning.in_flight_max = IN_FLIGHT_FEW;
             world.config.tuning.commit_bytes_max = COMMIT_BYTES_FEW;
+            world.config.tuning.hint_bytes_max = HINT_BYTES_FEW;
         }
         if let Some(faults) = &options.limits.faults {
             plan.keep(faults);

@@ -1,5 +1,5 @@
-//! Worlds that are told rather than drawn: a case in which others lost data, with its cluster, its clients
-//! and what is done to it. The seed decides all the rest: delays, who asks whom when, and what comes first.
+//! Worlds of which a part is told rather than drawn: their cluster, their clients, or what is done to them. The seed
+//! decides all the rest: delays, who asks whom when, and what comes first.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 
 use super::clock::Time;
-use super::faults::{Fault, Plan, Span};
+use super::faults::{Cast, Fault, Moves, Plan, Span};
 use super::ring::Move;
 use super::workload::Workload;
 use super::world::WorldConfig;
@@ -24,17 +24,21 @@ pub enum Story {
     /// read, add to and write back ten keys; two nodes join, and leave again. Nearly every run of it lost
     /// acknowledged additions there.
     Riak1754,
+    /// Any world, with any faults, in which the ring changes. Its nodes decide about that themselves, so that there are rivals; and
+    /// up to three join, so that a partition may keep none of its homes.
+    RingChanges,
 }
 
 impl Story {
     /// All of them.
-    pub const ALL: [Self; 1] = [Self::Riak1754];
+    pub const ALL: [Self; 2] = [Self::Riak1754, Self::RingChanges];
 
     /// What it is called.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Riak1754 => "riak-1754",
+            Self::RingChanges => "ring-changes",
         }
     }
 
@@ -45,37 +49,50 @@ impl Story {
 
     /// The world of a seed, as the story has it.
     pub(super) fn stage(self, drawn: WorldConfig) -> WorldConfig {
-        let Self::Riak1754 = self;
-        let pace = super::run::PACE;
-        let (nodes, founders, replicas) = (7, 5, 3);
-        WorldConfig { nodes, founders, replicas, pace, auto_join: true, control: true, ..drawn }
-    }
-
-    /// How long clients are at work, in the world's time.
-    pub(super) fn length(self, pace: u64) -> Time {
-        let Self::Riak1754 = self;
-        LENGTH / pace
-    }
-
-    pub(super) fn workload(self, length: Time) -> Workload {
-        let Self::Riak1754 = self;
-        Workload::add_to_sets(40, 10, 1_000, length)
-    }
-
-    pub(super) fn plan(self, span: Span, rng: &mut ChaCha8Rng) -> Plan {
-        let Self::Riak1754 = self;
-        let length = span.heal - span.begin;
-        let mut faults = Vec::new();
-        for guest in [5, 6] {
-            let joins = span.begin + rng.random_range(0..length / 4);
-            faults.push((joins, Fault::Start(guest)));
-            // The order is given again until it has been carried out: it is refused in mid-change.
-            let leaves = span.begin + length / 2 + rng.random_range(0..length / 4);
-            let orders = (0..8).map(|again| leaves + again * length / 32);
-            faults.extend(orders.map(|at| (at, Fault::Ring(Move::Leave(guest)))));
+        let drawn = WorldConfig { control: true, ..drawn };
+        match self {
+            Self::Riak1754 => {
+                let (nodes, founders, replicas, pace) = (7, 5, 3, super::run::PACE);
+                WorldConfig { nodes, founders, replicas, pace, auto_join: true, ..drawn }
+            }
+            Self::RingChanges => {
+                let founders = (drawn.founders - 1).max(drawn.replicas.into());
+                let joiners = drawn.nodes - drawn.founders + 1;
+                WorldConfig { nodes: founders + joiners, founders, ..drawn }
+            }
         }
-        Plan::told(faults, span, [5, 6])
     }
+
+    /// How long clients are at work, in the world's time; none: that is drawn.
+    pub(super) fn length(self, pace: u64) -> Option<Time> {
+        (self == Self::Riak1754).then_some(LENGTH / pace)
+    }
+
+    /// What they do; none: that is drawn.
+    pub(super) fn workload(self, length: Time) -> Option<Workload> {
+        (self == Self::Riak1754).then(|| Workload::add_to_sets(40, 10, 1_000, length))
+    }
+
+    pub(super) fn plan(self, cast: Cast, span: Span, rng: &mut ChaCha8Rng) -> Plan {
+        match self {
+            Self::Riak1754 => two_come_and_go(span, rng),
+            Self::RingChanges => Plan::draw(&Cast { moves: Moves::Always, ..cast }, span, rng),
+        }
+    }
+}
+
+fn two_come_and_go(span: Span, rng: &mut ChaCha8Rng) -> Plan {
+    let length = span.heal - span.begin;
+    let mut faults = Vec::new();
+    for guest in [5, 6] {
+        let joins = span.begin + rng.random_range(0..length / 4);
+        faults.push((joins, Fault::Start(guest)));
+        // The order is given again until it has been carried out: it is refused in mid-change.
+        let leaves = span.begin + length / 2 + rng.random_range(0..length / 4);
+        let orders = (0..8).map(|again| leaves + again * length / 32);
+        faults.extend(orders.map(|at| (at, Fault::Ring(Move::Leave(guest)))));
+    }
+    Plan::told(faults, span, [5, 6])
 }
 
 impl fmt::Display for Story {
@@ -97,7 +114,7 @@ impl FromStr for Story {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::{FaultKind, RunOptions, run_many};
+    use crate::sim::{FaultKind, RunOptions, run, run_many};
 
     /// Few enough for a test that runs with every change.
     const SEEDS: u64 = 12;
@@ -111,5 +128,23 @@ mod tests {
         let (joins, leaves) = (faults.of(FaultKind::Join), faults.of(FaultKind::Leave));
         assert!(joins >= 2 * SEEDS && leaves >= 2 * SEEDS, "{joins} joins, {leaves} leaves");
         assert!(summary.stats.acknowledged > 300 * SEEDS, "{summary}");
+    }
+
+    /// A node that had left came back empty, and read the first version; another had not heard yet that it had left.
+    #[test]
+    fn a_new_disk_is_not_held_to_what_its_predecessor_has_read() {
+        let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };
+        let report = run(12_156, &options);
+        assert!(report.violations.is_empty(), "{report}");
+    }
+
+    #[test]
+    fn rings_change_under_all_other_faults_and_nothing_is_lost() {
+        let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };
+        let summary = run_many(0, 4 * SEEDS, 2, &options, &|_, _| {});
+        assert!(summary.failures.is_empty(), "{summary}");
+        for kind in [FaultKind::Join, FaultKind::Leave, FaultKind::Midway] {
+            assert!(summary.stats.faults.of(kind) >= SEEDS / 2, "too few of {kind:?}: {summary}");
+        }
     }
 }

@@ -101,6 +101,7 @@ impl World {
             let reads = reads.map(|view| view.reads().tag().number);
             // Another disk may have spoken for the name.
             let has_spoken = oldest.member(&node.name).is_some()
+                && view.ids.get(&node.name).is_none_or(|id| *id == node.id)
                 && !view.is_removed(&node.name)
                 && !self.observer.is_lost(*other);
             *other != at && has_spoken && reads.is_some_and(|number| number < oldest.tag.number)
