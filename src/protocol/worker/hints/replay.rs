@@ -53,7 +53,7 @@ pub(super) struct Replay {
     last_page: bool,
     /// Hints that this pass over the store has come across.
     seen: u64,
-    /// [`super::Hints::written`] when this pass began: what was written since may have been missed.
+    /// How many hints had been written when this pass began: what was written since may have been missed.
     begun_at: u64,
     /// Whether a hint's commit was under way when this pass began: it may have been missed, too.
     begun_amid: bool,
