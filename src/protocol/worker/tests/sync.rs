@@ -158,7 +158,6 @@ fn one_record_of_a_million_that_differs_is_mended_within_a_round_by_16_kb_more()
     cluster.pass(ROUND);
     let (_, bytes) = cluster.exchanged();
     let more = bytes + others_of_a_lane - when_equal;
-    println!("{when_equal} bytes when equal, and {more} more");
     assert!(more <= 16_000, "{more} bytes");
     assert_eq!(cluster.stored(0, &odd), Some(record("value").merge(&record(&"x".repeat(128)))));
     let exchanged = cluster.records_exchanged();
