@@ -182,9 +182,13 @@ fn a_cluster_that_is_killed_and_paused_in_mid_load_loses_nothing() {
 #[test]
 fn a_store_that_loses_writes_fails_and_the_keys_are_named() {
     let run = Run::new();
-    let kill = include_str!("../scenarios/kill.toml");
-    let mut command = run.command(kill);
-    command.args(["--seconds", "20", "--rate", "200", "--program"]).arg(coterie());
+    // It loses only what is written at the same time: clients that never rest see to that.
+    let mut command = run.command(
+        "about = 'Many clients add to few carts.'\ntarget = 'local'\nnodes = 3\nseconds = 8\n\
+         rate = 5000\nworkloads = { cart = 1 }\n\
+         [[nemesis]]\nfault = 'kill'\nfor = '1s'\npause = '1s'\n",
+    );
+    command.arg("--program").arg(coterie());
     let output = command.env("COTERIE_SEEDED_DEFECT", "LoneSibling").output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{}", said(&output));
     let report = run.read("report.html");
