@@ -3,6 +3,7 @@
 use super::observer::Check;
 use super::world::World;
 use crate::protocol::step::{Space, Stats};
+use crate::protocol::worker::Worker;
 
 /// The most that a node may have.
 struct Limits {
@@ -13,18 +14,23 @@ struct Limits {
 
 impl Limits {
     /// What a node has too much of: what, how much, and its limit.
-    fn exceeded_by(&self, stats: &Stats) -> Vec<(&'static str, u64, u64)> {
+    fn exceeded_by(
+        &self,
+        stats: &Stats,
+        queues: impl IntoIterator<Item = (&'static str, usize, usize)>,
+    ) -> Vec<(&'static str, u64, u64)> {
         let all = [
             ("ops under way", stats.in_flight, self.ops),
             ("hints", stats.hints_held, self.hints),
             ("bytes of hints", stats.hint_bytes, self.hint_bytes),
         ];
-        all.into_iter().filter(|(_, is, limit)| is > limit).collect()
+        let queues = queues.into_iter().map(|(what, is, limit)| (what, is as u64, limit as u64));
+        all.into_iter().chain(queues).filter(|(_, is, limit)| is > limit).collect()
     }
 }
 
 impl World {
-    /// Hints and ops under way are within their limits.
+    /// Hints, queues and ops under way are within their limits.
     pub(super) fn check_bounds(&mut self, keys: usize) {
         let tuning = &self.config.tuning;
         let workers = self.config.workers as u64;
@@ -37,7 +43,9 @@ impl World {
         };
         let mut found = Vec::new();
         for node in self.nodes.iter().filter(|node| node.process.is_some()) {
-            for (what, is, limit) in limits.exceeded_by(&node.stats()) {
+            let workers = node.process.iter().flat_map(|process| &process.workers);
+            let queues = workers.flat_map(Worker::queues);
+            for (what, is, limit) in limits.exceeded_by(&node.stats(), queues) {
                 found.push(format!("{} has {is} {what}, and {limit} is the most", node.name));
             }
         }
@@ -82,9 +90,10 @@ mod tests {
     fn a_node_that_keeps_more_than_it_may_is_found_out() {
         let limits = Limits { ops: 3, hints: 4, hint_bytes: 5 };
         let within = Stats { in_flight: 3, hints_held: 4, hint_bytes: 5, ..Stats::default() };
-        assert_eq!(limits.exceeded_by(&within), []);
+        assert_eq!(limits.exceeded_by(&within, [("sessions", 2, 2)]), []);
+        assert_eq!(limits.exceeded_by(&within, [("sessions", 3, 2)]), [("sessions", 3, 2)]);
         let above = Stats { in_flight: 4, hints_held: 5, hint_bytes: 6, ..Stats::default() };
         let found = [("ops under way", 4, 3), ("hints", 5, 4), ("bytes of hints", 6, 5)];
-        assert_eq!(limits.exceeded_by(&above), found);
+        assert_eq!(limits.exceeded_by(&above, []), found);
     }
 }

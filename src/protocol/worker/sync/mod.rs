@@ -16,10 +16,11 @@
 mod batch;
 mod foreground;
 mod pace;
+mod queue;
 mod serve;
 mod session;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) use self::batch::BatchId;
 pub(super) use self::foreground::Kind;
@@ -56,9 +57,7 @@ pub(super) struct SessionId(u64);
 /// All exchanges of a worker.
 #[derive(Debug, Default)]
 pub(super) struct Sync {
-    /// What is to be compared with whom. Bounded: each pair comes once, under way or queued.
-    queue: VecDeque<(Goal, NodeId)>,
-    wanted: BTreeSet<(Goal, NodeId)>,
+    queue: queue::Queue,
     /// What has failed, and is tried again in a while.
     again: BTreeSet<(Goal, NodeId)>,
     /// Peers that are compared with in a while.
@@ -74,7 +73,27 @@ pub(super) struct Sync {
     serving: usize,
 }
 
+impl Sync {
+    fn next_to_begin(&mut self) -> Option<(Goal, NodeId)> {
+        if self.sessions.len() >= SESSIONS_MAX {
+            return None;
+        }
+        self.queue.begin(|goal| self.sessions.values().any(|session| session.goal() == goal))
+    }
+}
+
 impl Worker {
+    /// The queues of exchanges: what is in each, how many, and how many may be.
+    #[must_use]
+    pub fn queues(&self) -> [(&'static str, usize, usize); 3] {
+        let Sync { queue, sessions, serving, .. } = &self.sync;
+        [
+            ("sessions", sessions.len(), SESSIONS_MAX),
+            ("exchanges that wait or run", queue.waiting() + sessions.len(), queue.wanted()),
+            ("pages being read for others", *serving, serve::SERVED_MAX),
+        ]
+    }
+
     /// The worker serves: rounds begin, at different times on different nodes.
     pub(super) fn begin_comparing(&mut self, now: Now) {
         let first = self.random() % self.config.tuning.sync_interval.max(1);
@@ -148,24 +167,22 @@ impl Worker {
 
     /// Begins a session, now or once there is room.
     pub(super) fn sync_with(&mut self, now: Now, goal: Goal, node: NodeId, out: &mut Vec<Effect>) {
-        if self.peers.reachable(node) && self.sync.wanted.insert((goal, node)) {
-            // Until a lost partition is rebuilt there is a copy less.
-            match goal {
-                Goal::Rebuild(_) => self.sync.queue.push_front((goal, node)),
-                Goal::Compare(_) | Goal::Transfer(_) => self.sync.queue.push_back((goal, node)),
-            }
+        if self.peers.reachable(node) && self.sync.queue.push(goal, node) {
             self.sync_more(now, out);
         }
     }
 
     /// Transfers that there was no room for yet.
     pub(super) fn transfers_waiting(&self) -> usize {
-        self.sync.queue.iter().filter(|(goal, _)| matches!(goal, Goal::Transfer(_))).count()
+        self.sync.queue.transfers_waiting()
     }
 
     /// What fetches a lost partition stops: it is rebuilt, or lost again, or no longer this node's.
     pub(super) fn abandon_rebuilds(&mut self, partition: Partition) {
-        self.abandon(|goal| goal == Goal::Rebuild(partition));
+        // Mostly its last exchange has just ended, and thousands of others wait.
+        if self.sync.queue.wants(Goal::Rebuild(partition)) {
+            self.abandon(|goal| goal == Goal::Rebuild(partition));
+        }
     }
 
     /// A request has been answered here, so long after it came.
@@ -207,8 +224,7 @@ impl Worker {
             }
             !goes
         });
-        self.sync.queue.retain(|(goal, _)| !which(*goal));
-        self.sync.wanted.retain(|(goal, _)| !which(*goal));
+        self.sync.queue.abandon(&which);
         self.sync.again.retain(|(goal, _)| !which(*goal));
     }
 
@@ -218,9 +234,7 @@ impl Worker {
         if std::mem::replace(&mut self.sync.is_starting, true) {
             return;
         }
-        while self.sync.sessions.len() < SESSIONS_MAX
-            && let Some((goal, node)) = self.sync.queue.pop_front()
-        {
+        while let Some((goal, node)) = self.sync.next_to_begin() {
             self.session_start(now, goal, node, out);
         }
         self.sync.is_starting = false;

@@ -18,7 +18,7 @@ use crate::protocol::worker::{Reading, Worker};
 use crate::types::{Key, LANES, NodeId, Now, Partition, RecordHash, RoundNumber};
 
 /// Pages that are read, and pushes that are kept, for others at a time; past it they ask again.
-const SERVED_MAX: usize = 32;
+pub(super) const SERVED_MAX: usize = 32;
 /// The most that is read for a page, in bytes; what differs of it is what travels. A worker merges a page in one step:
 /// requests wait for about a millisecond, if values are not small.
 pub(in crate::protocol::worker) const PAGE_BYTES: u32 = 64 << 10;

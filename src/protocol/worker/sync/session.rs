@@ -457,7 +457,7 @@ impl Worker {
         let Some(session) = self.sync.sessions.remove(&id) else { return };
         session.give_back(&mut self.sync.pace);
         let Session { goal, node, mended, todo, .. } = session;
-        self.sync.wanted.remove(&(goal, node));
+        self.sync.queue.ended(goal, node);
         match end {
             End::Equal | End::Mended => {
                 self.stats.syncs += 1;

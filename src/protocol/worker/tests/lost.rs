@@ -291,3 +291,19 @@ fn a_damaged_record_goes_in_the_same_commit_that_marks_it_as_lost() {
     let (_, changes) = commit.expect("what is damaged is removed");
     assert!(changes.iter().any(|change| change.key.starts_with(b"rebuilding/")), "{changes:?}");
 }
+
+#[test]
+fn what_both_other_homes_hold_travels_once_and_what_one_holds_travels_too() {
+    let mut cluster = Cluster::new(3, 3);
+    let partition = Partition(7);
+    let keys = (0..).map(name_of).filter(|key| key.partition(64) == partition);
+    let keys: Vec<Key> = keys.take(100).collect();
+    keys[1..].iter().for_each(|key| cluster.plant(1, key, "value"));
+    keys[..99].iter().for_each(|key| cluster.plant(2, key, "value"));
+    cluster.lose(0, partition);
+    cluster.partition_lost(0, partition);
+    cluster.pass(SECOND);
+    assert!(!cluster.is_marked(0));
+    assert!(keys.iter().all(|key| cluster.stored(0, key).is_some()));
+    assert_eq!(cluster.records_exchanged(), 100 + 1, "the second home is sent what it lacks");
+}
