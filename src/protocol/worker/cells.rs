@@ -582,8 +582,10 @@ impl Worker {
         if self.has(Defect::LagRecent) && self.cells.contains_key(id) {
             return;
         }
+        // What an exchange has brought would push out what clients use.
+        let is_used = !matches!(pending.waiters[..], [Waiter::Batch(_)]);
         match &pending.stored {
-            Some(stored) if !self.cells.contains_key(id) => {
+            Some(stored) if is_used && !self.cells.contains_key(id) => {
                 self.recent.keep_committed(&id.key, stored);
             }
             _ => self.recent.forget(&id.key),

@@ -1,10 +1,11 @@
 //! Many records merged together: someone waits until all of them are durable.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::SessionId;
 use crate::protocol::message::{CallId, DataMessage, SyncAnswer};
-use crate::protocol::record::Record;
+use crate::protocol::record::{Record, Sealed};
 use crate::protocol::step::Effect;
 use crate::protocol::worker::Worker;
 use crate::protocol::worker::cells::{CellId, Incoming, Task, Waiter};
@@ -29,6 +30,15 @@ struct Batch {
     then: Then,
 }
 
+/// A record that another home has sent, verified.
+#[derive(Debug)]
+pub(super) struct Received {
+    pub key: Key,
+    pub record: Record,
+    /// As it came: what is stored, unless the own copy adds to it.
+    pub sealed: Sealed,
+}
+
 /// Who waits.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Then {
@@ -49,7 +59,7 @@ impl Worker {
         now: Now,
         partition: Partition,
         round: RoundNumber,
-        records: Vec<(Key, Record)>,
+        records: Vec<Received>,
         then: Then,
         out: &mut Vec<Effect>,
     ) {
@@ -58,8 +68,8 @@ impl Worker {
         // One more than there are: it must not end before all have begun.
         let batch = Batch { left: records.len() + 1, failed: false, then };
         self.sync.batches.open.insert(id, batch);
-        for (key, record) in records {
-            let incoming = Incoming { round, ..Incoming::from(record) };
+        for Received { key, record, sealed } in records {
+            let incoming = Incoming { record: Arc::new(record), sealed: Some(sealed), round };
             let task = Task::Merge(incoming, Waiter::Batch(id));
             self.with_cell(now, CellId::own(partition, &key), task, out);
         }

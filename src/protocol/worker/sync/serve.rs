@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::batch::Then;
+use super::batch::{Received, Then};
 use super::shared;
 use crate::protocol::message::{
     CallId, DataMessage, SyncAnswer, SyncAsk, SyncDifference, SyncRange,
 };
-use crate::protocol::record::{Record, Sealed};
+use crate::protocol::record::Sealed;
 use crate::protocol::step::{Effect, Event, Page, ReadFailed, Space};
 use crate::protocol::tree::{fold, leaf_of};
 use crate::protocol::worker::cells::{CellId, open_stored};
@@ -178,10 +178,14 @@ impl Worker {
         &self,
         partition: Partition,
         records: &[(Key, Sealed)],
-    ) -> Option<Vec<(Key, Record)>> {
+    ) -> Option<Vec<Received>> {
         let open = |(key, sealed): &(Key, Sealed)| {
             let record = sealed.open(partition, key).ok()?;
-            self.lies_in(partition, key).then(|| (key.clone(), record))
+            self.lies_in(partition, key).then(|| Received {
+                key: key.clone(),
+                record,
+                sealed: sealed.clone(),
+            })
         };
         records.iter().map(open).collect()
     }

@@ -10,14 +10,14 @@
 //! durable there. A step that fails (silence, a store that does not take it) is done again from
 //! the page's start; all of it may be done twice.
 
-use super::batch::Then;
+use super::batch::{Received, Then};
 use super::pace::{Pace, Turn, weight};
 use super::serve::PAGE_BYTES;
 use super::{Goal, SessionId, shared};
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{DataMessage, SyncAnswer, SyncAsk, SyncDifference, SyncRange};
 use crate::protocol::placement::View;
-use crate::protocol::record::{Record, Sealed};
+use crate::protocol::record::Sealed;
 use crate::protocol::step::{Effect, Event, Page, ReadFailed};
 use crate::protocol::tree::{LeafSet, fold, leaf_of};
 use crate::protocol::worker::replica::scan_effect;
@@ -525,11 +525,7 @@ impl Walk {
 
     /// What the other home lacks of the own page, merged with what it sent of the same key; and whether
     /// that is the own copy, all of it.
-    fn to_push(
-        &self,
-        page: &SyncDifference,
-        theirs: &[(Key, Record)],
-    ) -> (Vec<(Key, Sealed)>, bool) {
+    fn to_push(&self, page: &SyncDifference, theirs: &[Received]) -> (Vec<(Key, Sealed)>, bool) {
         let (mut push, mut is_own) = (Vec::new(), true);
         for key in page.wanted.iter().filter(|key| self.leaves.contains(leaf_of(key))) {
             let Ok(at) = self.own.binary_search_by(|(own, _)| own.cmp(key)) else { continue };
@@ -539,7 +535,7 @@ impl Walk {
                 continue;
             };
             let Ok(record) = own.open(self.partition, key) else { continue };
-            let merged = record.merge(&theirs[sent].1).seal(self.partition, key);
+            let merged = record.merge(&theirs[sent].record).seal(self.partition, key);
             if merged != page.records[sent].1 {
                 is_own &= merged == *own;
                 push.push((key.clone(), merged));
@@ -552,7 +548,7 @@ impl Walk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::record::{Content, Sibling, VersionVector};
+    use crate::protocol::record::{Content, Record, Sibling, VersionVector};
     use crate::types::{Actor, Dot, Stamp};
 
     fn key(text: &'static str) -> Key {
@@ -593,7 +589,8 @@ mod tests {
             let records: Vec<_> = theirs.iter().map(seal).collect();
             let (round, wanted) = (RoundNumber::default(), vec![key("k"), key("z")]);
             let page = SyncDifference { round, end: None, records, wanted };
-            let opened: Vec<_> = theirs.into_iter().map(|record| (key("k"), record)).collect();
+            let received = |record| Received { key: key("k"), sealed: seal(&record).1, record };
+            let opened: Vec<_> = theirs.into_iter().map(received).collect();
             let (push, is_own) = walk.to_push(&page, &opened);
             assert_eq!(is_own, push.iter().all(|(_, sealed)| *sealed == walk.own[0].1));
             assert_eq!(push, pushed.iter().map(seal).collect::<Vec<_>>());

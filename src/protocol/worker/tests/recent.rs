@@ -1,6 +1,7 @@
 //! What is kept in memory of the store, against what the store shows.
 
 use super::*;
+use crate::protocol::message::SyncAsk;
 
 #[test]
 fn a_read_shows_what_was_acknowledged_while_other_writes_of_the_key_are_queued() {
@@ -57,4 +58,19 @@ fn a_late_read_that_nobody_waits_for_shows_that_a_copy_is_old() {
     }
     assert_ne!(cluster.workers[0].remembered(&key), copy, "back in time");
     reports.into_iter().for_each(|report| cluster.input(0, report));
+}
+
+#[test]
+fn what_an_exchange_brings_is_not_kept_in_memory_nor_is_what_it_has_changed() {
+    let mut cluster = Cluster::new(2, 2);
+    cluster.tune(0, Tuning::default());
+    let key = key("k");
+    cluster.set(0, &key, "written");
+    assert!(cluster.workers[0].remembered(&key).is_some());
+    let partition = key.partition(64);
+    let records = vec![(key.clone(), sync::record("brought").seal(partition, &key))];
+    let push = DataMessage::Sync(CallId(1), SyncAsk::Push(RoundNumber::default(), records));
+    cluster.says(0, id(1), cluster.placement.tag, partition, push);
+    assert_eq!(cluster.workers[0].remembered(&key), None);
+    assert_eq!(cluster.get(0, &key, Consistency::One).len(), 2);
 }
