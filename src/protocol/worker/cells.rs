@@ -188,7 +188,9 @@ impl CellId {
     }
 
     pub fn store_key(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(72 + self.key.bytes().len());
+        // A buffer that is full is frozen without a second allocation.
+        let prefix = self.hint_for.as_ref().map_or(0, |target| 1 + target.as_str().len());
+        let mut out = BytesMut::with_capacity(prefix + 2 + self.key.bytes().len());
         if let Some(target) = &self.hint_for {
             put_hint_prefix(&mut out, target);
         }
@@ -248,8 +250,8 @@ impl Worker {
     ) {
         let Some(Cell::Reading { waiting }) = self.cells.get_mut(id) else { return };
         let waiting = std::mem::take(waiting);
-        self.cells.remove(id);
         let Ok(stored) = result else {
+            self.cells.remove(id);
             for task in waiting {
                 self.task_failed(now, id, task, out);
             }
@@ -386,8 +388,8 @@ impl Worker {
         if *held == record {
             if *outstanding == 0 || early {
                 self.tell(now, waiter, Some(id), true, out);
-            } else if let Some(pending) = self.commits.get_mut(last) {
-                pending.waiters.push(waiter);
+            } else if let Ok(at) = self.commits.binary_search_by_key(last, |(id, _)| *id) {
+                self.commits[at].1.waiters.push(waiter);
             }
             return;
         }
@@ -498,27 +500,25 @@ impl Worker {
     /// What the commits that are under way of a partition's records are based on: the first of
     /// each key, in order.
     pub(super) fn based_on(&self, partition: Partition) -> Vec<(Key, Option<RecordHash>)> {
-        let of = |pending: &Pending| {
+        let of = |(_, pending): &(CommitId, Pending)| {
             let cell = pending.cell.as_ref().filter(|cell| cell.partition == partition)?;
             Some((cell.key.clone(), pending.tree?.before))
         };
-        self.commits.values().filter_map(of).collect()
+        self.commits.iter().filter_map(of).collect()
     }
 
     fn push_commit(&mut self, pending: Pending, changes: Vec<Change>, out: &mut Vec<Effect>) {
         self.commit_bytes += pending.bytes();
-        self.commits.insert(self.last_commit, pending);
+        self.commits.push_back((self.last_commit, pending));
         let clock = self.clock.last();
         out.push(Effect::Commit { id: self.last_commit, changes, clock });
     }
 
     /// Every commit up to `through` is durable: tells those who waited, in order.
     pub(super) fn committed(&mut self, now: Now, through: CommitId, out: &mut Vec<Effect>) {
-        while let Some(entry) = self.commits.first_entry() {
-            if *entry.key() > through {
-                break;
-            }
-            let pending = entry.remove();
+        while self.commits.front().is_some_and(|(id, _)| *id <= through)
+            && let Some((_, pending)) = self.commits.pop_front()
+        {
             self.commit_bytes -= pending.bytes();
             self.release(pending.cell.as_ref());
             self.keep_committed(&pending);
@@ -534,7 +534,8 @@ impl Worker {
     /// A commit was refused: nothing of it is stored. The tenure ends, for what this node's actor
     /// wrote may not be held any more.
     pub(super) fn refused(&mut self, now: Now, id: CommitId, out: &mut Vec<Effect>) {
-        let Some(pending) = self.commits.remove(&id) else { return };
+        let at = self.commits.binary_search_by_key(&id, |(id, _)| *id).ok();
+        let Some((_, pending)) = at.and_then(|at| self.commits.remove(at)) else { return };
         self.commit_bytes -= pending.bytes();
         if let Some(cell) = &pending.cell {
             if !self.has(Defect::KeepActorAfterRefusal) {
@@ -557,8 +558,8 @@ impl Worker {
         if !matches!(self.cells.get(id), Some(Cell::Held { outstanding: 2.., .. })) {
             return;
         }
-        let next = self.commits.values_mut().find(|pending| pending.cell.as_ref() == Some(id));
-        if let Some(change) = next.and_then(|pending| pending.tree.as_mut()) {
+        let next = self.commits.iter_mut().find(|(_, pending)| pending.cell.as_ref() == Some(id));
+        if let Some(change) = next.and_then(|(_, pending)| pending.tree.as_mut()) {
             change.before = refused.before;
         }
     }

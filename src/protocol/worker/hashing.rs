@@ -50,7 +50,7 @@ impl Hasher for SeededHasher {
     }
 
     fn write_isize(&mut self, n: isize) {
-        self.write(&n.to_le_bytes());
+        self.write_usize(n.cast_unsigned());
     }
 
     fn finish(&self) -> u64 {

@@ -54,7 +54,7 @@ mod tests;
 mod timers;
 mod trees;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use rand::rngs::ChaCha8Rng;
@@ -116,8 +116,8 @@ pub struct Worker {
 
     cells: HashMap<CellId, Cell, Seeded>,
     recent: Recent,
-    /// Commits on their way; a waiter is told when its commit is reported.
-    commits: BTreeMap<CommitId, Pending>,
+    /// Commits on their way, in the order of their ids; a waiter is told when its commit is reported.
+    commits: VecDeque<(CommitId, Pending)>,
     /// Bytes of the records in them.
     commit_bytes: usize,
     last_commit: CommitId,
@@ -234,7 +234,7 @@ impl Worker {
             stats: Stats::default(),
             cells: HashMap::with_hasher(hashing),
             recent: Recent::new(config.tuning.recent_bytes_max, hashing),
-            commits: BTreeMap::new(),
+            commits: VecDeque::new(),
             commit_bytes: 0,
             last_commit: CommitId::default(),
             tenures: FxHashMap::default(),
