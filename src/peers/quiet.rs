@@ -1,6 +1,6 @@
 //! A line of the log that others can provoke must not fill the disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -44,6 +44,24 @@ impl QuietByPeer {
             return self.others.allow();
         }
         of.entry(peer).or_default().allow()
+    }
+}
+
+/// Lets one line through for each peer.
+#[derive(Debug, Default)]
+pub(crate) struct OnceByPeer {
+    told: Mutex<BTreeSet<NodeId>>,
+    others: Quiet,
+}
+
+impl OnceByPeer {
+    /// Whether a line about this peer may be written.
+    pub(crate) fn allow(&self, peer: NodeId) -> bool {
+        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        if told.len() >= PEERS_MAX && !told.contains(&peer) {
+            return self.others.allow().is_some();
+        }
+        told.insert(peer)
     }
 }
 

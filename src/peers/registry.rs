@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::dial;
 use super::frame::{self, FrameError};
 use super::link::{self, Ended, Link, Queued, ReadHalf, Wake};
-use super::quiet::{Quiet, QuietByPeer};
+use super::quiet::{OnceByPeer, Quiet, QuietByPeer};
 use crate::protocol::codec::DecodeError;
 use crate::protocol::control::{ConnId, ControlInput};
 use crate::protocol::message::Envelope;
@@ -99,7 +99,7 @@ pub(super) struct Counters {
     dropped_full: AtomicU64,
     unreadable: AtomicU64,
     refused: AtomicU64,
-    quiet_unreadable: QuietByPeer,
+    quiet_unreadable: OnceByPeer,
     quiet_ended: QuietByPeer,
     quiet_strangers: Quiet,
 }
@@ -108,9 +108,9 @@ impl Counters {
     /// Counts a message that could not be read.
     pub(super) fn unreadable(&self, inbox: &dyn Inbox, peer: NodeId, error: &DecodeError) {
         self.unreadable.fetch_add(1, Ordering::Relaxed);
-        if let Some(others) = self.quiet_unreadable.allow(peer) {
+        if self.quiet_unreadable.allow(peer) {
             let peer = inbox.name(peer);
-            tracing::warn!(peer, %error, others, "a message from a peer could not be read");
+            tracing::warn!(peer, %error, "a message from a peer could not be read; further ones are only counted");
         }
     }
 

@@ -23,6 +23,8 @@ struct Toy {
     received: mpsc::UnboundedSender<(NodeId, Bytes)>,
     news: Mutex<Vec<(Instant, ControlInput)>>,
     accepted: AtomicUsize,
+    /// Peers whose names were asked for: once for each line of the log.
+    named: Mutex<Vec<NodeId>>,
     /// Takes nothing in while this is set.
     stand_still: AtomicBool,
 }
@@ -58,6 +60,7 @@ impl Inbox for Toy {
     }
 
     fn name(&self, peer: NodeId) -> String {
+        self.named.lock().unwrap().push(peer);
         format!("node-{}", peer.0)
     }
 }
@@ -77,6 +80,7 @@ impl Toy {
             received,
             news: Mutex::default(),
             accepted: AtomicUsize::new(0),
+            named: Mutex::default(),
             stand_still: AtomicBool::new(false),
         });
         let inbox: Arc<dyn Inbox> = toy.clone();
@@ -302,4 +306,23 @@ async fn a_slow_reader_does_not_hold_up_the_others_and_its_queue_is_bounded() {
     for _ in dropped..100 {
         assert_eq!(next(&mut at_slow).await.1.len(), 1 << 20);
     }
+}
+
+#[tokio::test]
+async fn messages_of_an_unknown_format_are_counted_and_told_once_and_the_stream_goes_on() {
+    let (a, mut at_a) = Toy::start(1, "127.0.0.1:0").await;
+    let mut bytes = bytes::BytesMut::new();
+    frame::encode_hello(&mut bytes, &7u128.to_le_bytes());
+    for _ in 0..3 {
+        frame::encode_message(&mut bytes, |out| out.extend_from_slice(&[0xff; 64])).unwrap();
+    }
+    let (message, placement) = (Message::Control("x".into()), PlacementTag::default());
+    let (from, synced, confirmed) = (NodeId(7), CommitNumber(0), false);
+    let envelope = Envelope { from, placement, synced, confirmed, trace: None, message };
+    frame::encode_message(&mut bytes, |out| envelope.encode(out)).unwrap();
+    let mut stream = TcpStream::connect(a.address).await.unwrap();
+    stream.write_all(&bytes).await.unwrap();
+    assert_eq!(next(&mut at_a).await, (from, "x".into()));
+    assert_eq!(a.peers.report().unreadable, 3);
+    assert_eq!(*a.named.lock().unwrap(), [from]);
 }
