@@ -87,9 +87,10 @@ impl Worker {
     #[must_use]
     pub fn queues(&self) -> [(&'static str, usize, usize); 3] {
         let Sync { queue, sessions, serving, .. } = &self.sync;
+        let astray = queue.wanted().abs_diff(queue.waiting() + sessions.len());
         [
             ("sessions", sessions.len(), SESSIONS_MAX),
-            ("exchanges that wait or run", queue.waiting() + sessions.len(), queue.wanted()),
+            ("exchanges that are forgotten or there twice", astray, 0),
             ("pages being read for others", *serving, serve::SERVED_MAX),
         ]
     }

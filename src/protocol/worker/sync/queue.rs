@@ -4,13 +4,15 @@
 //! from every other home, but from one at a time: the second is then told what the first has brought, and
 //! sends only the rest. Asked together, each would send all. However a session ends, the next home has its turn.
 //!
-//! Otherwise the first to come is the first to begin. So what fails again and again keeps nothing else
-//! waiting, and an empty disk is filled in the order of its keys, which the store rewrites least.
+//! Lost partitions have their turns in a sweep, upwards and round again. So what fails again and again keeps
+//! nothing else waiting, and an empty disk is filled in the order of its keys, which the store rewrites least.
+//! Of other exchanges the first to come is the first to begin.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
 
 use super::Goal;
-use crate::types::NodeId;
+use crate::types::{NodeId, Partition};
 
 /// What is to be done, and with whom.
 type Exchange = (Goal, NodeId);
@@ -18,6 +20,11 @@ type Exchange = (Goal, NodeId);
 /// Bounded: each exchange is there once, waiting or under way.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
+    /// Lost partitions that wait for the sweep, each with its homes in the order in which to ask them.
+    lost: BTreeMap<Partition, Vec<NodeId>>,
+    /// Where the sweep was last.
+    swept: Option<Partition>,
+    /// Rebuildings that the sweep has come to.
     rebuilds: VecDeque<Exchange>,
     others: VecDeque<Exchange>,
     /// Those that wait, and those that have begun and not ended.
@@ -30,7 +37,7 @@ impl Queue {
         let is_new = self.wanted.insert((goal, node));
         if is_new {
             match goal {
-                Goal::Rebuild(_) => self.rebuilds.push_back((goal, node)),
+                Goal::Rebuild(partition) => self.lost.entry(partition).or_default().push(node),
                 Goal::Compare(_) | Goal::Transfer(_) => self.others.push_back((goal, node)),
             }
         }
@@ -39,10 +46,20 @@ impl Queue {
 
     /// The exchange that is to begin, beside the goals that are under way.
     pub fn begin(&mut self, is_under_way: impl Fn(Goal) -> bool) -> Option<Exchange> {
-        match self.rebuilds.iter().position(|(goal, _)| !is_under_way(*goal)) {
-            Some(at) => self.rebuilds.remove(at),
-            None => self.others.pop_front(),
+        loop {
+            if let Some(at) = self.rebuilds.iter().position(|(goal, _)| !is_under_way(*goal)) {
+                return self.rebuilds.remove(at);
+            }
+            let Some((partition, homes)) = self.sweep_on() else { return self.others.pop_front() };
+            self.rebuilds.extend(homes.into_iter().map(|home| (Goal::Rebuild(partition), home)));
         }
+    }
+
+    fn sweep_on(&mut self) -> Option<(Partition, Vec<NodeId>)> {
+        let ahead = (self.swept.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let (&next, _) = self.lost.range(ahead).chain(&self.lost).next()?;
+        self.swept = Some(next);
+        self.lost.remove_entry(&next)
     }
 
     /// An exchange has ended, and may be asked for again.
@@ -53,6 +70,7 @@ impl Queue {
     /// Forgets some goals, whether they wait or are under way.
     pub fn abandon(&mut self, which: impl Fn(Goal) -> bool) {
         let stays = |(goal, _): &Exchange| !which(*goal);
+        self.lost.retain(|partition, _| !which(Goal::Rebuild(*partition)));
         self.rebuilds.retain(stays);
         self.others.retain(stays);
         self.wanted.retain(stays);
@@ -69,7 +87,7 @@ impl Queue {
     }
 
     pub fn waiting(&self) -> usize {
-        self.rebuilds.len() + self.others.len()
+        self.lost.values().map(Vec::len).sum::<usize>() + self.rebuilds.len() + self.others.len()
     }
 
     pub fn transfers_waiting(&self) -> usize {
@@ -80,7 +98,6 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Partition;
 
     const FIRST: Goal = Goal::Rebuild(Partition(1));
     const SECOND: Goal = Goal::Rebuild(Partition(2));
@@ -98,6 +115,17 @@ mod tests {
         assert_eq!(queue.begin(|_| true), Some((Goal::Compare(0), A)));
         assert_eq!(queue.begin(|_| true), None);
         assert_eq!(queue.begin(|goal| goal == SECOND), Some((FIRST, B)));
+    }
+
+    #[test]
+    fn partitions_are_swept_upwards_and_one_that_failed_waits_for_the_next_sweep() {
+        let mut queue = Queue::default();
+        assert!(queue.push(SECOND, A) && queue.push(FIRST, A));
+        assert_eq!(queue.begin(|_| false), Some((FIRST, A)));
+        queue.ended(FIRST, A);
+        assert!(queue.push(FIRST, A));
+        assert_eq!(queue.begin(|_| false), Some((SECOND, A)));
+        assert_eq!(queue.begin(|_| false), Some((FIRST, A)));
     }
 
     #[test]
