@@ -7,8 +7,8 @@
 //! ```
 //!
 //! A page is done when what the other home sent is durable here, and what was sent to it is
-//! durable there. A step that fails (silence, a store that does not take it) is done again from
-//! the page's start; all of it may be done twice.
+//! durable there (a rebuilding may leave that to a later comparison). A step that fails (silence, a store
+//! that does not take it) is done again from the page's start; all of it may be done twice.
 
 use super::batch::{Received, Then};
 use super::pace::{Pace, Turn, weight};
@@ -88,6 +88,8 @@ struct Walk {
     /// What the page still waits for: the own disk, the other home.
     waits: u32,
     failed: bool,
+    /// Whether the page is not done unless the other home keeps what it is sent.
+    needs_push: bool,
 }
 
 /// How a session ended.
@@ -146,6 +148,7 @@ impl Walk {
             end: None,
             waits: 0,
             failed: false,
+            needs_push: true,
         }
     }
 }
@@ -266,6 +269,13 @@ impl Worker {
             }
             (Stage::Asking, SyncAnswer::Page(page)) => self.page_answered(now, id, page, out),
             (Stage::Merging, SyncAnswer::Stored) => self.session_merged(now, id, true, out),
+            (Stage::Merging, SyncAnswer::NotNow)
+                if session.walk.as_ref().is_some_and(|walk| !walk.needs_push) =>
+            {
+                let node = session.node;
+                self.compare_for_a_hint(now, node);
+                self.session_merged(now, id, true, out);
+            }
             (Stage::Merging, _) => self.session_merged(now, id, false, out),
             (_, SyncAnswer::NotNow) => {
                 let end = session.declined("it was busy, or could not read its disk");
@@ -371,6 +381,9 @@ impl Worker {
         walk.end = page.end.or(walk.end.take());
         walk.waits = 1 + u32::from(!push.is_empty());
         walk.failed = false;
+        // A rebuilding does not wait for room on another's disk. But a refusal by a home of a later round may mean that this
+        // copy is late: then it must not become whole.
+        walk.needs_push = !matches!(goal, Goal::Rebuild(_)) || page.round > walk.round;
         walk.own.clear();
         *stage = Stage::Merging;
         *mended += (fetched.len() + push.len()) as u64;

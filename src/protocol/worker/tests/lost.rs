@@ -307,3 +307,20 @@ fn what_both_other_homes_hold_travels_once_and_what_one_holds_travels_too() {
     assert!(keys.iter().all(|key| cluster.stored(0, key).is_some()));
     assert_eq!(cluster.records_exchanged(), 100 + 1, "the second home is sent what it lacks");
 }
+
+#[test]
+fn a_home_whose_disk_is_full_does_not_hold_a_rebuilding_up_and_is_mended_later() {
+    for (holds, full) in [(1, 2), (2, 1)] {
+        let mut cluster = Cluster::new(3, 3).comparing();
+        let k = name_of(7);
+        cluster.plant(holds, &k, "value");
+        cluster.nodes[full].refuses = true;
+        cluster.lose(0, k.partition(64));
+        cluster.partition_lost(0, k.partition(64));
+        cluster.pass(ROUND);
+        assert!(!cluster.is_marked(0) && cluster.stored(0, &k).is_some());
+        cluster.nodes[full].refuses = false;
+        cluster.pass(3 * ROUND);
+        assert!(cluster.stored(full, &k).is_some());
+    }
+}
