@@ -5,6 +5,10 @@
 //! those of all live placement versions, with the disks that they have now: a disk that was fenced is none of
 //! them, and one that took its place has to be asked anew.
 //!
+//! The first home is asked for everything. With the others hash trees are compared, if both are known: a tree
+//! covers every commit that was reported, and so all that its home has acknowledged. The own one was read
+//! from the store after the loss.
+//!
 //! Another home may be rebuilding, too. It tells what it holds all the same, and each is done when
 //! it has merged all others: neither waits for the other to be whole. That is enough: a write
 //! was acknowledged by W homes, so that after the loss of up to W-1 disks some home that was
@@ -39,6 +43,11 @@ impl Lost {
     /// Whether where the rounds of a partition are was forgotten, and it was not rebuilt here since.
     pub fn has_forgotten_rounds(&self, partition: Partition) -> bool {
         self.elsewhere.contains(&partition)
+    }
+
+    /// Whether all that some other home holds of a lost partition has been merged.
+    pub fn has_merged_any(&self, partition: Partition) -> bool {
+        self.partitions.get(&partition).is_some_and(|merged| !merged.is_empty())
     }
 
     pub fn partitions(&self) -> Vec<Partition> {

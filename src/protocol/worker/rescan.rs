@@ -72,6 +72,16 @@ impl Rescans {
         self.unreadable.contains(&partition)
     }
 
+    /// Makes the first that waits the one that is read; false if none waits.
+    fn begin_next(&mut self) -> bool {
+        let Some((partition, why)) = self.queue.pop_front() else { return false };
+        // From here on it may be doubted again.
+        self.queued.remove(&partition);
+        let (tree, cursor, touched) = (Tree::default(), Bytes::new(), BTreeMap::new());
+        self.active = Some(Rescan { partition, why, tree, cursor, touched });
+        true
+    }
+
     fn of(&mut self, partition: Partition) -> Option<&mut Rescan> {
         self.active.as_mut().filter(|rescan| rescan.partition == partition)
     }
@@ -136,12 +146,9 @@ impl Worker {
     }
 
     fn rescan_next(&mut self, at: Mono) {
-        let Some((partition, why)) = self.rescans.queue.pop_front() else { return };
-        // From here on it may be doubted again.
-        self.rescans.queued.remove(&partition);
-        let (tree, cursor, touched) = (Tree::default(), Bytes::new(), BTreeMap::new());
-        self.rescans.active = Some(Rescan { partition, why, tree, cursor, touched });
-        self.arm(at, Timer::Rescan);
+        if self.rescans.begin_next() {
+            self.arm(at, Timer::Rescan);
+        }
     }
 
     /// Asks for the next page.
@@ -237,7 +244,12 @@ impl Worker {
             self.stats.trees_rebuilt += 1;
             out.push(Effect::Event(Event::TreeRebuilt(partition)));
         }
-        self.rescan_next(now.mono.after_micros(pause));
+        if pause > 0 {
+            self.rescan_next(now.mono.after_micros(pause));
+        } else if self.rescans.begin_next() {
+            // No timer is shorter than a millisecond, and a new disk has thousands of empty partitions.
+            self.rescan_page(out);
+        }
     }
 
     /// The worker serves: scrubs begin.

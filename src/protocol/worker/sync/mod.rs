@@ -8,8 +8,8 @@
 //!
 //! Of two homes the one whose name comes first leads. A *comparison* is about the partitions of a
 //! lane that both are home to, for a lane is what one worker owns on either side, however many
-//! workers there are. It costs two small messages if nothing differs. The same exchange, with
-//! nothing compared first, rebuilds a lost partition; there, whoever has lost it leads.
+//! workers there are. It costs two small messages if nothing differs. The same exchange
+//! rebuilds a lost partition; there, whoever has lost it leads.
 //!
 //! Whoever leads keeps the state of it and the [`pace`].
 

@@ -1,7 +1,7 @@
 //! Exchanges that wait for a session, and which of them begins next.
 //!
 //! Rebuildings come before all else: until one is over there is a copy less. A lost partition is merged
-//! from every other home, but from one at a time: the second is then told what the first has brought, and
+//! from every other home, but from one at a time: the second is then compared with what the first has brought, and
 //! sends only the rest. Asked together, each would send all. However a session ends, the next home has its turn.
 //!
 //! Lost partitions have their turns in a sweep, upwards and round again. So what fails again and again keeps

@@ -20,6 +20,7 @@ use crate::protocol::placement::View;
 use crate::protocol::record::Sealed;
 use crate::protocol::step::{Effect, Event, Page, ReadFailed};
 use crate::protocol::tree::{LeafSet, fold, leaf_of};
+use crate::protocol::worker::lost::Lost;
 use crate::protocol::worker::replica::scan_effect;
 use crate::protocol::worker::timers::Timer;
 use crate::protocol::worker::{Purpose, Reading, Worker};
@@ -110,11 +111,13 @@ impl Session {
         self.goal
     }
 
-    fn new(goal: Goal, node: NodeId, view: &View) -> Self {
+    fn new(goal: Goal, node: NodeId, view: &View, lost: &Lost) -> Self {
         let (walk, todo) = match goal {
             Goal::Compare(lane) => (None, shared(view, lane, node)),
-            Goal::Rebuild(partition) => (Some(Walk::new(partition, LeafSet::ALL)), vec![]),
-            Goal::Transfer(partition) => (None, vec![partition]),
+            Goal::Rebuild(partition) if !lost.has_merged_any(partition) => {
+                (Some(Walk::new(partition, LeafSet::ALL)), vec![])
+            }
+            Goal::Rebuild(partition) | Goal::Transfer(partition) => (None, vec![partition]),
         };
         let walk = walk.map(Box::new);
         Self { goal, node, stage: Stage::Paused, todo, walk, tries: 0, mended: 0 }
@@ -162,7 +165,7 @@ impl Worker {
         out: &mut Vec<Effect>,
     ) {
         let Some(view) = &self.view else { return };
-        let session = Session::new(goal, node, view);
+        let session = Session::new(goal, node, view, &self.lost);
         self.sync.last_session += 1;
         let id = SessionId(self.sync.last_session);
         self.sync.sessions.insert(id, session);
@@ -265,6 +268,13 @@ impl Worker {
                 }
                 let Some(session) = self.sync.sessions.get_mut(&id) else { return };
                 session.walk = (!leaves.is_empty()).then(|| Box::new(Walk::new(partition, leaves)));
+                self.session_next(now, id, out);
+            }
+            // A rebuilding does not wait until the other home knows its tree.
+            (Stage::Leafing(partition), SyncAnswer::NotNow)
+                if matches!(session.goal, Goal::Rebuild(_)) =>
+            {
+                session.walk = Some(Box::new(Walk::new(partition, LeafSet::ALL)));
                 self.session_next(now, id, out);
             }
             (Stage::Asking, SyncAnswer::Page(page)) => self.page_answered(now, id, page, out),

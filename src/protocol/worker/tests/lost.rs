@@ -2,7 +2,7 @@
 
 use super::sync::{ROUND, name_of, record};
 use super::*;
-use crate::protocol::message::{Reached, ReadAnswer, RoundMessage, WriteRequest};
+use crate::protocol::message::{Reached, ReadAnswer, RoundMessage, SyncAsk, WriteRequest};
 use crate::protocol::rounds::{CutId, Rounds};
 
 impl Cluster {
@@ -292,28 +292,55 @@ fn a_damaged_record_goes_in_the_same_commit_that_marks_it_as_lost() {
     assert!(changes.iter().any(|change| change.key.starts_with(b"rebuilding/")), "{changes:?}");
 }
 
-#[test]
-fn what_both_other_homes_hold_travels_once_and_what_one_holds_travels_too() {
+/// Node 0 rebuilds a hundred records, of which each other home lacks so many, while trees are known or not.
+/// How many records have travelled, and how many pages were asked for.
+fn rebuilt_from_homes_that_lack(lacking: usize, trees_are_known: bool) -> (u64, usize) {
     let mut cluster = Cluster::new(3, 3);
     let partition = Partition(7);
     let keys = (0..).map(name_of).filter(|key| key.partition(64) == partition);
     let keys: Vec<Key> = keys.take(100).collect();
-    keys[1..].iter().for_each(|key| cluster.plant(1, key, "value"));
-    keys[..99].iter().for_each(|key| cluster.plant(2, key, "value"));
+    keys[lacking..].iter().for_each(|key| cluster.plant(1, key, "value"));
+    keys[..100 - lacking].iter().for_each(|key| cluster.plant(2, key, "value"));
+    for node in [1, 2] {
+        cluster.workers[node].doubt_tree(cluster.now, partition);
+    }
+    cluster.pass(SECOND);
+    if !trees_are_known {
+        cluster.workers.iter_mut().for_each(|worker| worker.forget_tree(partition));
+    }
     cluster.lose(0, partition);
     cluster.partition_lost(0, partition);
+    cluster.input(0, Input::Tick);
+    cluster.deliver();
     cluster.pass(SECOND);
     assert!(!cluster.is_marked(0));
     assert!(keys.iter().all(|key| cluster.stored(0, key).is_some()));
-    assert_eq!(cluster.records_exchanged(), 100 + 1, "the second home is sent what it lacks");
+    let pages =
+        cluster.sent.iter().filter(|it| matches!(it.2, DataMessage::Sync(_, SyncAsk::Page(_))));
+    (cluster.records_exchanged(), pages.count())
+}
+
+#[test]
+fn what_both_other_homes_hold_travels_once_and_what_one_holds_travels_too() {
+    for trees_are_known in [false, true] {
+        // The second home is sent what it lacks.
+        assert_eq!(rebuilt_from_homes_that_lack(1, trees_are_known), (100 + 1, 2));
+    }
+}
+
+#[test]
+fn a_home_whose_tree_equals_what_was_rebuilt_is_not_read() {
+    assert_eq!(rebuilt_from_homes_that_lack(0, true), (100, 1));
+    assert_eq!(rebuilt_from_homes_that_lack(0, false), (100, 2));
 }
 
 #[test]
 fn a_home_whose_disk_is_full_does_not_hold_a_rebuilding_up_and_is_mended_later() {
     for (holds, full) in [(1, 2), (2, 1)] {
-        let mut cluster = Cluster::new(3, 3).comparing();
+        let mut cluster = Cluster::new(3, 3);
         let k = name_of(7);
         cluster.plant(holds, &k, "value");
+        let mut cluster = cluster.comparing();
         cluster.nodes[full].refuses = true;
         cluster.lose(0, k.partition(64));
         cluster.partition_lost(0, k.partition(64));
