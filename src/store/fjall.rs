@@ -47,9 +47,9 @@ const KEYSPACES_FOLDER: &str = "keyspaces";
 /// Bytes of journals before the slowest keyspace is made to let go of the oldest one. This is
 /// what a start has to replay: well under a second.
 const JOURNAL_BYTES_MAX: u64 = 128 << 20;
-/// One thread flushes, the others compact. After a flush the engine queues a compaction for each thread, and the first one
-/// puts them back in a busy loop until another is free: with one other, that took a processor for as long as any compaction ran.
-const BACKGROUND_THREADS: usize = 3;
+/// All flush; all but the first compact. After a flush the engine queues a compaction for each thread, and the first one
+/// puts them back in a busy loop until another is free: there is to be one while a flush and a compaction run.
+const BACKGROUND_THREADS: usize = 4;
 /// How much nicer they are than the threads that serve requests: where two compete for a processor, they get a seventh of it.
 /// Were it much less, whoever waits for a lock of theirs would wait long.
 #[cfg(target_os = "linux")]
