@@ -61,6 +61,8 @@ impl Worker {
             _ if !mine => SyncAnswer::NotMine,
             SyncAsk::Fold(fold) => self.answer_fold(now, sender, partition, fold),
             SyncAsk::Leaves => {
+                // If they are equal no page follows, by which a copy that was set back would learn what it has missed.
+                self.tell_if_behind(sender.from, partition, RoundNumber::default(), out);
                 let tree = self.trees.known(partition).cloned();
                 tree.map_or(SyncAnswer::NotNow, SyncAnswer::Leaves)
             }

@@ -351,3 +351,18 @@ fn a_home_whose_disk_is_full_does_not_hold_a_rebuilding_up_and_is_mended_later()
         assert!(cluster.stored(full, &k).is_some());
     }
 }
+
+/// It may be all that a copy that was set back ever asks of this home.
+#[test]
+fn who_asks_for_leaves_is_told_of_closed_rounds_first() {
+    let mut cluster = Cluster::new(3, 3);
+    let partition = Partition(7);
+    cluster.has_rounds(&[1], partition, &Rounds::caught_up(RoundNumber(4)));
+    cluster.sent.clear();
+    let ask = DataMessage::Sync(CallId(1), SyncAsk::Leaves);
+    cluster.says(1, id(0), cluster.placement.tag, partition, ask);
+    let DataMessage::Round(RoundMessage::Behind(reached)) = &cluster.sent[0].2 else {
+        panic!("{:?}", cluster.sent);
+    };
+    assert_eq!(reached.closed, RoundNumber(4));
+}
