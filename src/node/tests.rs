@@ -89,11 +89,13 @@ impl Cores for Toys {
 
 type Handle = NodeHandle<Toy, ToyControl>;
 
+/// Nothing is logged: the first node sets the log up for the whole process, and no test captures it.
 fn settings(data: &Path, more: &str) -> Settings {
     let ports = [free_address(), free_address(), free_address()];
     let text = format!(
         "[node]\nname = \"node-0\"\ndata = {data:?}\n\
          [listen]\nclient = \"{}\"\ninternal = \"{}\"\nadmin = \"{}\"\n\
+         [log]\nlevel = \"off\"\n\
          [runtime]\nthreads = 1\n[storage]\nmin_free = \"1MiB\"\n{more}",
         ports[0], ports[1], ports[2]
     );
