@@ -138,6 +138,14 @@ mod tests {
         assert!(report.violations.is_empty(), "{report}");
     }
 
+    /// Each exchange that had waited for it was begun all the same, and timed out four times.
+    #[test]
+    fn a_rebuilding_does_not_wait_for_a_home_that_has_left() {
+        let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };
+        let report = run(17_248, &options);
+        assert!(report.violations.is_empty(), "{report}");
+    }
+
     #[test]
     fn rings_change_under_all_other_faults_and_nothing_is_lost() {
         let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };

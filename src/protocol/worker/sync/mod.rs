@@ -168,9 +168,14 @@ impl Worker {
 
     /// Begins a session, now or once there is room.
     pub(super) fn sync_with(&mut self, now: Now, goal: Goal, node: NodeId, out: &mut Vec<Effect>) {
-        if self.peers.reachable(node) && self.sync.queue.push(goal, node) {
+        if self.may_answer(node) && self.sync.queue.push(goal, node) {
             self.sync_more(now, out);
         }
+    }
+
+    /// Of a disk that was fenced nobody tells any more whether it can be reached.
+    fn may_answer(&self, node: NodeId) -> bool {
+        self.peers.reachable(node) && !self.is_no_peer(node)
     }
 
     /// Transfers that there was no room for yet.
@@ -236,7 +241,12 @@ impl Worker {
             return;
         }
         while let Some((goal, node)) = self.sync.next_to_begin() {
-            self.session_start(now, goal, node, out);
+            if self.may_answer(node) {
+                self.session_start(now, goal, node, out);
+            } else {
+                // Thousands may wait for it, and each would hold a session until its time is up. They are asked for again.
+                self.sync.queue.ended(goal, node);
+            }
         }
         self.sync.is_starting = false;
     }

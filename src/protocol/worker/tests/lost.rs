@@ -366,3 +366,17 @@ fn who_asks_for_leaves_is_told_of_closed_rounds_first() {
     };
     assert_eq!(reached.closed, RoundNumber(4));
 }
+
+#[test]
+fn a_home_that_dies_in_a_rebuilding_keeps_nothing_from_being_fetched_from_the_other() {
+    let mut cluster = Cluster::new(3, 3);
+    (0..500).for_each(|number| cluster.plant(1, &name_of(number), "value"));
+    for partition in (0..64).map(Partition) {
+        cluster.lose(0, partition);
+        cluster.partition_lost(0, partition);
+    }
+    cluster.kill(2);
+    // Sessions that have begun may time out once. All 64, sixteen at a time, would take 20 s.
+    cluster.pass(6 * SECOND);
+    assert!((0..500).all(|number| cluster.stored(0, &name_of(number)).is_some()));
+}
