@@ -37,6 +37,11 @@ impl Collected {
         self.records.len() as u64
     }
 
+    /// Whether anything of a key was collected.
+    pub(super) fn has(&self, key: &Key) -> bool {
+        self.by_key.contains_key(key)
+    }
+
     /// What a home knows of a key: what it holds, and what it has collected.
     pub(super) fn known(&self, node: usize, key: &Key, held: Option<Record>) -> Option<Record> {
         let gone = self.by_node.get(&(node, key.clone()));

@@ -277,11 +277,19 @@ impl Runner {
 
     /// After the ALL reads all homes are equal, and everything comes to rest.
     fn settle(&mut self) {
-        let until = self.world.time + self.world.paced(REPAIR_MAX);
-        let settled = self.until(until, |runner| {
-            runner.world.hints_left() == 0
-                && runner.world.divergent(&runner.workload.keys).is_none()
-        });
+        let began = self.world.time;
+        // A home that has just collected a record takes no repair with it, though others may: that is left to comparisons.
+        let repaired =
+            self.until(began + self.world.paced(REPAIR_MAX), |Self { world, workload, .. }| {
+                let mut keys =
+                    workload.keys.iter().filter(|key| !world.observer.collected.has(key));
+                world.hints_left() == 0 && keys.all(|key| world.copies(key).agree())
+            });
+        let settled = repaired
+            && self.until(began + self.world.paced(AGREE_MAX), |runner| {
+                runner.world.hints_left() == 0
+                    && runner.world.divergent(&runner.workload.keys).is_none()
+            });
         if !settled {
             self.violate_divergence();
         }

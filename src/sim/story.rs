@@ -146,6 +146,14 @@ mod tests {
         assert!(report.violations.is_empty(), "{report}");
     }
 
+    /// A last read met homes that had collected a record and one that had not yet, and repaired some of them.
+    #[test]
+    fn a_dead_record_that_a_read_brings_back_is_left_to_comparisons() {
+        let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };
+        let report = run(16_063, &options);
+        assert!(report.violations.is_empty(), "{report}");
+    }
+
     #[test]
     fn rings_change_under_all_other_faults_and_nothing_is_lost() {
         let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };
