@@ -20,8 +20,8 @@
 use std::io::ErrorKind;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use ::fjall::compaction::Leveled;
@@ -32,7 +32,9 @@ use ::fjall::{
 use bytes::Bytes;
 use rustc_hash::{FxBuildHasher, FxHashSet};
 
+use super::committer::lock;
 use super::folder::sync_folder_of;
+use super::memtables::Memtables;
 use super::{
     Change, DiskSpace, Durability, Page, Space, Store, StoreError, assert_keys, behind_prefix,
     needs_room,
@@ -103,6 +105,7 @@ pub struct FjallStore {
     free_space: FreeSpace,
     /// Whether there were more journals than [`JOURNALS_MAX`] at the last look.
     journals_pile_up: AtomicBool,
+    memtables: Mutex<Memtables>,
 }
 
 impl std::fmt::Debug for FjallStore {
@@ -154,6 +157,24 @@ impl FjallStore {
             tracing::warn!(%error, "it cannot be noted that the tables have to be read again");
         }
         StoreError::Write(Box::new(error))
+    }
+
+    /// Frees the memtables that the engine is done with: see [`super::memtables`]. One that was begun and filled since
+    /// the last call is left to the engine: an import takes no more memory for this.
+    fn free_memtables(&self) {
+        let mut memtables = lock(&self.memtables);
+        for keyspace in &self.keyspaces {
+            memtables.hold(keyspace.tree.active_memtable());
+        }
+        let unused = memtables.take_unused();
+        if !unused.is_empty() {
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    give_way();
+                    drop(unused);
+                });
+            });
+        }
     }
 
     /// Writes all that is in memory to tables.
@@ -257,7 +278,8 @@ fn open_engine(folder: &Path, options: &StoreOptions) -> Result<FjallStore, Engi
         std::fs::File::open(names)?.sync_all()?;
     }
     let free_space = FreeSpace::new(folder, options.min_free);
-    Ok(FjallStore { database, keyspaces, free_space, journals_pile_up: AtomicBool::new(false) })
+    let (journals_pile_up, memtables) = Default::default();
+    Ok(FjallStore { database, keyspaces, free_space, journals_pile_up, memtables })
 }
 
 impl Store for FjallStore {
@@ -330,6 +352,7 @@ impl Store for FjallStore {
     }
 
     fn tidy(&self) {
+        self.free_memtables();
         // Not asked with each commit: it waits while the engine deletes a journal, which takes a busy disk long.
         let pile_up = self.database.journal_count() > JOURNALS_MAX;
         self.journals_pile_up.store(pile_up, Ordering::Relaxed);
@@ -432,6 +455,28 @@ fn micros(duration: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_memtable_is_freed_by_tidying_and_not_under_the_lock_that_reads_take() {
+        let folder = tempfile::tempdir().unwrap();
+        let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
+        let store = FjallStore::open(&folder.path().join("engine"), &options).unwrap();
+        let write_a_table = || {
+            let memtable = Arc::downgrade(&store.keyspace(Space::Records).tree.active_memtable());
+            let change = Change { space: Space::Records, key: "k".into(), value: Some("v".into()) };
+            store.commit(&[change], Durability::Buffered).unwrap();
+            store.write_tables();
+            memtable
+        };
+        store.tidy();
+        store.tidy();
+        let (seen, unseen) = (write_a_table(), write_a_table());
+        let is_done = || unseen.strong_count() == 0 && seen.strong_count() <= 1;
+        (0..100).take_while(|_| !is_done()).for_each(|_| drop(write_a_table()));
+        assert_eq!((seen.strong_count(), unseen.strong_count()), (1, 0));
+        store.tidy();
+        assert_eq!(seen.strong_count(), 0);
+    }
 
     /// The engine kept every journal from then on, until the disk was full.
     #[test]

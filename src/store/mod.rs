@@ -27,6 +27,7 @@ mod journal;
 mod manifest;
 mod mark;
 mod memory;
+mod memtables;
 mod open;
 mod point;
 #[cfg(test)]
