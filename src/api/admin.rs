@@ -290,6 +290,7 @@ fn member(member: MemberStatus) -> proto::MemberStatus {
         incarnation: member.incarnation,
         since_ms: member.since_ms,
         home: member.home,
+        relay: member.relay,
         zone: member.zone,
         weight: member.weight,
     }

@@ -181,6 +181,9 @@ pub struct MemberStatus {
     pub since_ms: u64,
     /// Whether a live version of the placement names it, and this is its disk.
     pub home: bool,
+    /// Whether the version that is read does not name it, yet or any more: each request to it takes a hop more.
+    #[serde(default)]
+    pub relay: bool,
     /// Its failure domain, as it says; empty if it has none, or was never heard of.
     pub zone: String,
     /// Its share of the data relative to others', as it says; 0 if it was never heard of.

@@ -121,6 +121,9 @@ async fn refresh(shared: &Arc<Shared>) {
             kept.push(node);
         }
     }
+    for node in &kept {
+        node.set_relay(seen.members.iter().any(|m| m.relay && node.id.get() == Some(&m.node_id)));
+    }
     shared.nodes.replace(kept);
 }
 

@@ -14,7 +14,8 @@
 //!   have reached a coordinator and none has brought an answer that settles it.
 //! - A node that failed is asked last until it answers again; one request at a time probes it.
 //! - The addresses given are a beginning: the client learns those of the other members, and
-//!   uses one once that node has said that it belongs to the same cluster.
+//!   uses one once that node has said that it belongs to the same cluster. One that is still joining would
+//!   only relay requests: it is asked when no other can be.
 //!
 //! ```no_run
 //! use coterie::client::{Client, Options, ReadOptions, SetEntry, WriteOptions};

@@ -3,6 +3,9 @@
 //! Nodes take turns. One that failed is left out for a while; then one request at a time probes
 //! it, while the others still leave it out. If none is left, the one whose time is up first is
 //! asked.
+//!
+//! A learned node that would only relay requests, as one does until it has joined, is a *reserve*: it has no turn, and is
+//! asked when no other can be.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
@@ -48,6 +51,8 @@ pub(super) struct Node {
     out_until: AtomicU64,
     /// Whether it has failed since it said which cluster it is of.
     broke: AtomicBool,
+    /// Never true of one that was given: so there is always one that has a turn.
+    reserve: AtomicBool,
 }
 
 /// A channel to `address` that connects when it is needed.
@@ -97,12 +102,16 @@ impl Nodes {
     /// The node to ask next, by its place in `all`, after those of `tried` in order.
     pub(super) fn pick(&self, all: &[Arc<Node>], tried: &[usize]) -> usize {
         let count = all.len();
-        let first = self.turn.fetch_add(1, Ordering::Relaxed) % count;
+        let regular = || (0..count).filter(|&at| !all[at].is_reserve());
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed) % regular().count();
+        let first = regular().nth(turn).unwrap_or_default();
         // After a full round, nodes may be asked again.
         let tried = &tried[tried.len() / count * count..];
         let order = || (first..first + count).map(|at| at % count).filter(|at| !tried.contains(at));
         let now = self.now();
-        let well = order().find(|&at| all[at].may_be_asked(now));
+        let well = [false, true].into_iter().find_map(|reserve| {
+            order().find(|&at| all[at].is_reserve() == reserve && all[at].may_be_asked(now))
+        });
         let least = || order().min_by_key(|&at| all[at].out_until.load(Ordering::Relaxed));
         well.or_else(least).unwrap_or(first)
     }
@@ -138,8 +147,8 @@ impl Node {
             .map(|_| channel(&address, options))
             .collect::<Result<_, _>>()?;
         let (turn, out_until, id) = (AtomicUsize::new(0), AtomicU64::new(0), OnceLock::new());
-        let broke = AtomicBool::new(false);
-        Ok(Self { address, given, id, channels, turn, out_until, broke })
+        let (broke, reserve) = Default::default();
+        Ok(Self { address, given, id, channels, turn, out_until, broke, reserve })
     }
 
     pub(super) fn channel(&self) -> Channel {
@@ -162,6 +171,15 @@ impl Node {
     /// It has said which cluster it is of.
     pub(super) fn is_known_again(&self) {
         self.broke.store(false, Ordering::Relaxed);
+    }
+
+    /// A member has said whether the node only relays requests.
+    pub(super) fn set_relay(&self, is_relay: bool) {
+        self.reserve.store(is_relay && !self.given, Ordering::Relaxed);
+    }
+
+    fn is_reserve(&self) -> bool {
+        self.reserve.load(Ordering::Relaxed)
     }
 
     /// The node has answered a request.

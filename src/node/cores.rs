@@ -160,6 +160,7 @@ fn status(member: MemberReport) -> MemberStatus {
         incarnation: member.incarnation.into(),
         since_ms: member.since_ms,
         home: member.home,
+        relay: member.relay,
         zone: member.zone,
         weight: member.weight,
     }

@@ -69,6 +69,46 @@ async fn a_client_that_was_given_one_address_uses_all_nodes_and_survives_the_fir
     }
 }
 
+/// Makes each node say whether the last one only relays requests.
+fn tell_relay(nodes: &[(Fake, Server)], relay: bool) {
+    for (fake, _) in nodes {
+        let mut state = fake.state.lock().unwrap();
+        state.status.as_mut().unwrap().members.last_mut().unwrap().relay = relay;
+    }
+}
+
+/// Three nodes, of which the last is joining, and a client that has learned of all.
+async fn one_joining() -> (Vec<(Fake, Server)>, Client) {
+    let nodes = cluster("one", 3).await;
+    tell_relay(&nodes, true);
+    let client = client(&nodes[0].1.address, Options::default());
+    client.get("k").await.unwrap();
+    until("the others are not known", async || client.addresses().len() == 3).await;
+    nodes[0].0.state.lock().unwrap().asked.clear();
+    (nodes, client)
+}
+
+#[tokio::test]
+async fn a_node_that_would_only_relay_is_asked_when_no_other_answers() {
+    let (mut nodes, client) = one_joining().await;
+    for _ in 0..60 {
+        client.get("k").await.unwrap();
+    }
+    let turns = nodes.iter().map(|node| node.0.state.lock().unwrap().asked.len());
+    assert_eq!(turns.collect::<Vec<_>>(), [30, 30, 0]);
+    nodes.drain(..2);
+    until("the last is not used", async || client.get("k").await.is_ok() && asked(&nodes[0])).await;
+}
+
+#[tokio::test]
+async fn a_node_that_has_joined_has_its_turns() {
+    let (mut nodes, client) = one_joining().await;
+    tell_relay(&nodes, false);
+    // The client looks around sooner after a failure.
+    drop(nodes.remove(1));
+    until("it is not used", async || client.get("k").await.is_ok() && asked(&nodes[1])).await;
+}
+
 #[tokio::test]
 async fn a_pinned_client_stays_with_what_it_was_given() {
     let nodes = cluster("one", 2).await;

@@ -1,5 +1,7 @@
 //! What a person can look at: the body of the page on gossip, and the members.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::peers::Peer;
@@ -57,6 +59,7 @@ pub struct GossipReport {
 
 /// One node, as this node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::struct_excessive_bools)] // Independent facts, shown as they are.
 pub struct MemberReport {
     /// Its name.
     pub name: String,
@@ -88,6 +91,9 @@ pub struct MemberReport {
     pub clock_ahead_ms: Option<i64>,
     /// Whether a live version of the placement names it, and this is its disk.
     pub home: bool,
+    /// Whether the version that is read does not name it, yet or any more: each request to it takes a hop more.
+    #[serde(default)]
+    pub relay: bool,
     /// Whether it is this node.
     pub me: bool,
 }
@@ -214,6 +220,13 @@ impl Control {
                 members.push(MemberReport { home: self.is_named(&name), ..unheard(&name, id) });
             }
         }
+        if let Some((ring, disks)) = self.ring_and_disks() {
+            let read = &ring.chain.live()[ring.reads(disks)];
+            let names: BTreeSet<&str> = read.members.iter().map(|it| it.name.as_str()).collect();
+            for member in &mut members {
+                member.relay = !names.contains(member.name.as_str());
+            }
+        }
         members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         members
     }
@@ -269,6 +282,7 @@ impl Control {
             streams: 0,
             clock_ahead_ms: None,
             home: present && self.is_named(&descriptor.name),
+            relay: false,
             me: false,
         }
     }
@@ -299,6 +313,7 @@ fn unheard(name: &crate::types::NodeName, id: Option<NodeId>) -> MemberReport {
         streams: 0,
         clock_ahead_ms: None,
         home: false,
+        relay: false,
         me: false,
     }
 }

@@ -180,6 +180,8 @@ fn a_version_retires_only_once_all_its_members_have_passed_it() {
         let number = |tag: PlacementTag| tag.number;
         assert_eq!(view.all_acked.map(number), Some(if hold == Hold::Acks { 1 } else { 2 }));
         assert_eq!(view.reads().tag().number, if hold <= Hold::Syncs { 1 } else { 2 });
+        let relays: Vec<bool> = world.report(0).members.iter().map(|it| it.relay).collect();
+        assert_eq!(relays, [false, false, false, hold <= Hold::Syncs]);
         let waits = world.report(0).change.waits;
         let who: Vec<_> = waits.iter().map(|w| (w.name.as_str(), w.stage.as_str())).collect();
         assert_eq!(who, [("node-2", stage)]);
