@@ -147,6 +147,7 @@ impl Worker {
         if !view.live().iter().any(|version| version.tag() == self.change.synced) {
             self.change.synced = view.oldest().tag();
         }
+        self.sync_viewed(now, view);
         self.begin_transfer(now, view);
         self.change_look(now, out);
     }
@@ -218,6 +219,10 @@ impl Worker {
     fn bring(&mut self, now: Now, partition: Partition, out: &mut Vec<Effect>) {
         // What was lost here may be what others acknowledged writes with: it is brought on once it is whole.
         if self.is_any_rebuilding(partition) {
+            return;
+        }
+        // Without its tree all of it would be read here and at each home, though most was brought before a restart.
+        if self.is_tree_coming(partition) {
             return;
         }
         if self.trees.is_empty(partition) {

@@ -349,6 +349,9 @@ impl Worker {
         message: DataMessage,
         out: &mut Vec<Effect>,
     ) {
+        if matches!(message, DataMessage::Read(_) | DataMessage::Write(_)) {
+            self.request_served(now);
+        }
         match message {
             DataMessage::Read(read) => self.serve_read(now, sender, partition, read, out),
             DataMessage::Write(write) => self.serve_write(now, sender, partition, write, out),

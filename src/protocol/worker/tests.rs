@@ -10,6 +10,7 @@ mod refusals;
 mod requests;
 mod ring;
 mod sync;
+mod transfers;
 mod trees;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -197,6 +197,13 @@ impl Worker {
         self.rescan(now, partition, Why::Unknown);
     }
 
+    /// Whether a tree is not known, and will be once the partition has been read.
+    pub(super) fn is_tree_coming(&self, partition: Partition) -> bool {
+        self.trees.known(partition).is_none()
+            && self.rescans.is_due(partition)
+            && !self.rescans.is_unreadable(partition)
+    }
+
     /// A tree is not known any more.
     pub(super) fn forget_tree(&mut self, partition: Partition) {
         let held = self.trees.of(partition);

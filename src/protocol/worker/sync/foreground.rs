@@ -10,12 +10,14 @@
 //! The rate that an operator has set is the most; it falls to a 64th of it at the least, so that what is
 //! to be moved arrives. What that does not cure it has not caused: the usual time then drifts towards the
 //! present one. Where nobody asks for anything, nobody is disturbed. Where somebody does, an exchange begins at a
-//! quarter of the rate; so does one without a usual time (the node has started in the midst of it).
+//! 16th of the rate. Without a usual time (the node has started in the midst of it) the best mean that was seen stands in
+//! for it, and the pace rises to a quarter at the most.
 //!
-//! When the ring has just changed, all nodes have work with it, and some exchange already: what requests take then is not
-//! learnt, though this node moves no page yet.
+//! While the ring changes, and just after, all nodes have work with it: what requests take then is not learnt, though this
+//! node moves no page.
 //!
-//! Only requests that this node coordinates are seen, those that fail among them. The mean shows that a processor or a
+//! Only requests that this node coordinates are timed, those that fail among them. A node that is merely a replica for
+//! those of others cannot tell what it does to them, and keeps to a quarter of the rate. The mean shows that a processor or a
 //! disk is shared with the exchange; the tail, that it is now and then taken as a whole: by a page that is merged, or by
 //! what the store has to write again for what came.
 //!
@@ -23,9 +25,9 @@
 //! for one slow one, in whichever windows they come, for one window has too few to tell a p99. So this grows by half at the most in
 //! the long run; what clients see is to double at the most, and the way to them is disturbed, too.
 //!
-//! The usual p99 is that of the last windows, each of which counts as much, however many requests it had: an import leaves
-//! no mark for long. See [`Tail`].
+//! The usual p99 is what the p99 has mostly been of late: see [`Tail`].
 
+use super::tail::Tail;
 use crate::types::{Mono, Now};
 
 /// How long requests are gathered for a mean, in microseconds: several pages, and quick to yield.
@@ -52,8 +54,11 @@ pub(super) const NO_SLOWING: u64 = 16;
 /// The rate is never less than this part of what is set. At a 16th, where all nodes share two processors, requests still took
 /// three times as long.
 const SLOWING_MAX: u64 = 64 * NO_SLOWING;
-/// When pages begin to move, and while it is not known what requests usually take.
-const SLOWING_AT_FIRST: u64 = 4 * NO_SLOWING;
+/// When pages begin to move: all nodes begin together, and none has seen yet what that does. Undisturbed, the rate is
+/// reached in five seconds.
+const SLOWING_AT_FIRST: u64 = 16 * NO_SLOWING;
+/// The least slowing while there are requests of which it cannot be told whether they are disturbed.
+const SLOWING_BLIND: u64 = 4 * NO_SLOWING;
 
 /// Reads and writes are judged each by its own: their mix may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +75,10 @@ pub(super) struct Foreground {
     last_page: Option<Mono>,
     /// When the ring has changed last.
     last_change: Option<Mono>,
+    is_changing: bool,
     last_request: Option<Mono>,
+    /// Reads and writes of other coordinators in this window.
+    served: u64,
     slowing: u64,
 }
 
@@ -84,8 +92,10 @@ struct Meter {
     slow: u64,
     /// What slow requests have cost and others have not paid.
     debt: i64,
-    /// A moving mean of the means of windows in which nothing moved.
+    /// A moving mean of the means of windows in which nothing moved; before the first of them, of the best windows.
     usual: Option<u64>,
+    /// Whether there was a window in which nothing moved.
+    has_learnt: bool,
     /// What requests took while nothing moved.
     tail: Tail,
     /// Its p99, or what that has drifted to.
@@ -109,7 +119,9 @@ impl Default for Foreground {
             window_end: 0,
             last_page: None,
             last_change: None,
+            is_changing: false,
             last_request: None,
+            served: 0,
             slowing: NO_SLOWING,
         }
     }
@@ -122,6 +134,13 @@ impl Foreground {
         self.last_request = Some(now.mono);
         let learns = self.learns(now);
         self.meters[kind as usize].answered(learns, micros);
+    }
+
+    /// This node has been a replica for a request that another coordinates.
+    pub(super) fn served(&mut self, now: Now) {
+        self.close_window(now);
+        self.last_request = Some(now.mono);
+        self.served += 1;
     }
 
     /// A page has moved.
@@ -138,6 +157,11 @@ impl Foreground {
     pub(super) fn ring_changed(&mut self, now: Now) {
         self.close_window(now);
         self.last_change = Some(now.mono);
+    }
+
+    /// Whether more than one placement version is live.
+    pub(super) fn set_changing(&mut self, is_changing: bool) {
+        self.is_changing = is_changing;
     }
 
     /// How much longer a page's turn is than by the rate, in sixteenths: 16 to 1024.
@@ -158,7 +182,7 @@ impl Foreground {
     /// Whether what requests take now is usual.
     fn learns(&self, now: Now) -> bool {
         let has_changed = self.last_change.is_some_and(|at| now.mono.micros_since(at) < QUIET);
-        !self.moves(now) && !has_changed
+        !self.moves(now) && !self.is_changing && !has_changed
     }
 
     fn close_window(&mut self, now: Now) {
@@ -168,15 +192,18 @@ impl Foreground {
         self.window_end = now.mono.0 + WINDOW;
         let (learns, least) = (self.learns(now), self.slowing == SLOWING_MAX);
         let verdicts = self.meters.each_mut().map(|meter| meter.close(learns, least));
+        let is_replica = std::mem::take(&mut self.served) >= COUNT_MIN;
         if !self.moves(now) {
             self.slowing = NO_SLOWING;
             self.meters.iter_mut().for_each(|meter| meter.debt = 0);
             return;
         }
+        let faster = self.slowing * 7 / 8;
         self.slowing = match verdicts[0].max(verdicts[1]) {
-            Verdict::Unladen | Verdict::Usual => (self.slowing * 7 / 8).max(NO_SLOWING),
+            Verdict::Unladen if is_replica => faster.max(SLOWING_BLIND),
+            Verdict::Unladen | Verdict::Usual => faster.max(NO_SLOWING),
             Verdict::Bearable => self.slowing,
-            Verdict::Unknown => SLOWING_AT_FIRST,
+            Verdict::Unknown => faster.max(SLOWING_BLIND),
             Verdict::Disturbed => (self.slowing * 2).min(SLOWING_MAX),
         };
     }
@@ -192,6 +219,7 @@ impl Default for Meter {
             slow: 0,
             debt: 0,
             usual: None,
+            has_learnt: false,
             tail,
             usual_p99: USUAL_P99_MIN,
         }
@@ -222,10 +250,16 @@ impl Meter {
             std::mem::take(&mut self.slow),
         );
         let mean = (micros / count).max(USUAL_MIN);
+        let moved = |usual: u64| (7 * usual + mean) / 8;
         if learns {
-            self.usual = Some(self.usual.map_or(mean, |usual| (7 * usual + mean) / 8));
+            self.usual = Some(self.usual.filter(|_| self.has_learnt).map_or(mean, moved));
+            self.has_learnt = true;
             self.usual_p99 = self.tail.close_window().max(USUAL_P99_MIN);
             return Verdict::Usual;
+        }
+        if !self.has_learnt {
+            self.usual = Some(self.usual.map_or(mean, |best| best.min(moved(best))));
+            return self.by_the_mean(mean, at_the_least).max(Verdict::Unknown);
         }
         self.by_the_mean(mean, at_the_least).max(self.by_the_tail(count, slow, at_the_least))
     }
@@ -234,7 +268,6 @@ impl Meter {
         let debt = self.debt + SLOW * slow.cast_signed() - count.cast_signed();
         self.debt = debt.clamp(-SAVED_MAX, DEBT_MAX);
         match self.debt {
-            _ if self.usual.is_none() => Verdict::Unknown,
             ..=0 => Verdict::Usual,
             1..=DEBT_BORNE => Verdict::Bearable,
             _ => {
@@ -258,61 +291,6 @@ impl Meter {
             Some(usual) if mean > usual + usual / 2 => Verdict::Bearable,
             Some(_) => Verdict::Usual,
         }
-    }
-}
-
-/// How long requests took, of the last windows: a histogram whose classes are an eighth of a power of two wide.
-#[derive(Debug)]
-struct Tail {
-    /// Requests of this window, by class.
-    window: [u32; Self::CLASSES],
-    /// The share of each class, in parts of [`Self::WHOLE`]: a moving mean over windows.
-    shares: [u32; Self::CLASSES],
-}
-
-impl Default for Tail {
-    fn default() -> Self {
-        Self { window: [0; Self::CLASSES], shares: [0; Self::CLASSES] }
-    }
-}
-
-impl Tail {
-    /// From 64 microseconds to 4 seconds.
-    const CLASSES: usize = 128;
-    const WHOLE: u64 = 1 << 24;
-    /// A window is this part of the mean: after nine seconds one weighs less than one percent.
-    const PART: u64 = 8;
-
-    fn took(&mut self, micros: u64) {
-        let micros = micros.max(64);
-        let power = micros.ilog2();
-        let eighth = micros >> (power - 3) & 7;
-        let class = usize::try_from(u64::from(power - 6) * 8 + eighth).unwrap_or(Self::CLASSES);
-        self.window[class.min(Self::CLASSES - 1)] += 1;
-    }
-
-    /// The longest time of a class, in microseconds.
-    fn end_of(class: usize) -> u64 {
-        let (power, eighth) = (class / 8 + 6, class as u64 % 8);
-        (9 + eighth) << (power - 3)
-    }
-
-    /// Takes the window into the mean, and says what all but one request in a hundred have taken.
-    fn close_window(&mut self) -> u64 {
-        let count: u64 = self.window.iter().copied().map(u64::from).sum();
-        let window = std::mem::replace(&mut self.window, [0; Self::CLASSES]);
-        for (share, requests) in self.shares.iter_mut().zip(window) {
-            let now = u64::from(requests) * Self::WHOLE / count.max(1);
-            let next = (u64::from(*share) * (Self::PART - 1) + now) / Self::PART;
-            *share = u32::try_from(next).unwrap_or(u32::MAX);
-        }
-        let whole: u64 = self.shares.iter().copied().map(u64::from).sum();
-        let mut above = 0;
-        let p99 = (0..Self::CLASSES).rev().find(|&class| {
-            above += u64::from(self.shares[class]);
-            above * 100 > whole
-        });
-        p99.map_or(0, Self::end_of)
     }
 }
 
@@ -347,7 +325,7 @@ mod tests {
     fn exchanges_give_way_to_requests_that_take_longer_and_return_to_their_rate() {
         let mut world = world();
         assert_eq!(world.windows(20, 100, 1_000, 0), NO_SLOWING);
-        assert_eq!(world.windows(20, 100, 1_400, 10), NO_SLOWING);
+        assert_eq!(world.windows(24, 100, 1_400, 10), NO_SLOWING);
         assert_eq!(world.windows(1, 100, 2_500, 10), NO_SLOWING * 2);
         assert_eq!(world.windows(20, 100, 2_500, 10), SLOWING_MAX);
         assert_eq!(world.windows(5, 100, 1_800, 10), SLOWING_MAX);
@@ -358,10 +336,10 @@ mod tests {
     fn where_nobody_asks_nobody_is_disturbed_and_what_is_usual_is_learnt_in_quiet_only() {
         let mut world = world();
         assert_eq!(world.windows(5, 0, 0, 10), NO_SLOWING);
-        assert_eq!(world.windows(5, 100, 9_000, 10), SLOWING_AT_FIRST, "nothing is known");
-        assert_eq!(world.windows(1, 1, 9_000, 10), SLOWING_AT_FIRST, "too few to tell yet");
+        assert_eq!(world.windows(5, 100, 9_000, 10), SLOWING_BLIND, "nothing is known");
+        assert_eq!(world.windows(1, 1, 9_000, 10), SLOWING_BLIND, "too few to tell yet");
         world.windows(QUIET / WINDOW + 1, 100, 1_000, 0);
-        assert!(world.windows(5, 100, 9_000, 10) > 4 * NO_SLOWING);
+        assert!(world.windows(5, 100, 9_000, 10) > SLOWING_AT_FIRST);
         let usual = world.foreground.meters[1].usual.unwrap();
         assert!((1_000..1_100).contains(&usual), "{usual}");
         // A few slow ones in each window are told in the end.
@@ -419,7 +397,7 @@ mod tests {
             world.foreground.slowing(now)
         };
         assert_eq!(mixed(&mut world, 20, 1, 0), NO_SLOWING);
-        assert_eq!(mixed(&mut world, 20, 5, 10), NO_SLOWING, "1 %");
+        assert_eq!(mixed(&mut world, 24, 5, 10), NO_SLOWING, "1 %");
         assert_eq!(mixed(&mut world, 1, 7, 10), NO_SLOWING, "two more");
         assert_eq!(
             mixed(&mut world, 1, 6, 10),
@@ -432,31 +410,28 @@ mod tests {
         mixed(&mut world, QUIET / WINDOW + 400, 15, 0);
         let p99 = world.foreground.meters[Kind::Read as usize].usual_p99;
         assert!((6_000..14_000).contains(&p99), "{p99}");
-        assert_eq!(mixed(&mut world, 20, 15, 10), NO_SLOWING);
+        assert_eq!(mixed(&mut world, 24, 15, 10), NO_SLOWING);
     }
 
     #[test]
-    fn the_usual_p99_is_that_of_the_requests_and_a_flood_of_slow_ones_leaves_no_mark() {
-        let mut tail = Tail::default();
-        let mut window = |count: u64, most: u64| {
-            (0..count).for_each(|n| tail.took(n * 7_919 % most));
-            tail.close_window()
-        };
-        // Even from 0 to 100 ms: the p99 is 99 ms.
-        let flooded = (0..50).map(|_| window(20_000, 100_000)).last().unwrap();
-        assert!((99_000..=111_000).contains(&flooded), "{flooded}");
-        let minute = 60_000_000 / WINDOW;
-        let later = (0..minute).map(|_| window(50, 1_000)).last().unwrap();
-        assert!((980..=1_120).contains(&later), "{later}");
+    fn a_node_that_starts_in_the_midst_of_a_change_keeps_to_a_quarter_and_gives_way_all_the_same() {
+        let mut world = world();
+        world.foreground.set_changing(true);
+        world.windows(4 * QUIET / WINDOW, 100, 9_000, 0);
+        assert_eq!(world.windows(40, 100, 9_000, 10), SLOWING_BLIND);
+        assert_eq!(world.windows(40, 100, 1_000, 10), SLOWING_BLIND);
+        assert_eq!(world.windows(8, 100, 3_000, 10), SLOWING_MAX);
     }
 
     #[test]
-    fn every_time_lies_in_its_class() {
-        for micros in (64..5_000).chain([65_535, 65_536, 1_000_000, 4_000_000]) {
-            let mut tail = Tail::default();
-            tail.took(micros);
-            let end = tail.close_window();
-            assert!(micros < end && end <= micros + micros / 8 + 1, "{micros} {end}");
+    fn a_replica_for_the_requests_of_others_keeps_to_a_quarter_of_the_rate() {
+        let mut world = world();
+        for _ in 0..40 {
+            let now = Now { mono: Mono(world.at + WINDOW), wall: Wall(0) };
+            (0..100).for_each(|_| world.foreground.served(now));
+            world.windows(1, 0, 0, 10);
         }
+        assert_eq!(world.foreground.slowing, SLOWING_BLIND);
+        assert_eq!(world.windows(40, 0, 0, 10), NO_SLOWING);
     }
 }

@@ -9,7 +9,8 @@
 //! Of two homes the one whose name comes first leads. A *comparison* is about the partitions of a
 //! lane that both are home to, for a lane is what one worker owns on either side, however many
 //! workers there are. It costs two small messages if nothing differs. The same exchange
-//! rebuilds a lost partition; there, whoever has lost it leads.
+//! rebuilds a lost partition; there, whoever has lost it leads. And it fills a new home, as a *transfer*
+//! that each old home leads; comparisons leave such a copy alone until it is read.
 //!
 //! Whoever leads keeps the state of it and the [`pace`].
 
@@ -19,6 +20,7 @@ mod pace;
 mod queue;
 mod serve;
 mod session;
+mod tail;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,6 +62,8 @@ pub(super) struct Sync {
     queue: queue::Queue,
     /// What has failed, and is tried again in a while.
     again: BTreeSet<(Goal, NodeId)>,
+    /// Comparisons that have left partitions to transfers, and are made again after the next view.
+    deferred: BTreeSet<(Goal, NodeId)>,
     /// Peers that are compared with in a while.
     soon: BTreeSet<NodeId>,
     /// Those among them that lack what no hint is kept of: this node leads, whoever has the lower name.
@@ -196,6 +200,19 @@ impl Worker {
         self.sync.pace.foreground.answered(now, kind, now.mono.micros_since(came));
     }
 
+    /// A read or a write of another coordinator has come.
+    pub(super) fn request_served(&mut self, now: Now) {
+        self.sync.pace.foreground.served(now);
+    }
+
+    /// A view was taken: transfers may have begun, or ended.
+    pub(super) fn sync_viewed(&mut self, now: Now, view: &View) {
+        self.sync.pace.foreground.set_changing(view.is_changing());
+        for (goal, node) in std::mem::take(&mut self.sync.deferred) {
+            self.sync_later(now, goal, node);
+        }
+    }
+
     /// The ring has changed: what requests take now is not usual.
     pub(super) fn ring_changed(&mut self, now: Now) {
         self.sync.pace.foreground.ring_changed(now);
@@ -269,15 +286,26 @@ impl<'a> Shared<'a> {
         Self { view, other }
     }
 
+    /// Whether they share a partition only by a version that transfers go to, and that is not read yet.
+    fn is_being_filled(&self, partition: Partition) -> bool {
+        let live = self.view.live();
+        let acked = live.iter().position(|version| Some(version.tag()) == self.view.all_acked);
+        acked.is_some_and(|acked| self.by(&live[..=acked], partition))
+            && !self.by(&live[..=self.view.reads_place()], partition)
+    }
+
+    /// Whether each of the two is a home of a partition in one of the oldest live versions.
+    fn by(&self, oldest: &[Version], partition: Partition) -> bool {
+        let is_other_home = |(version, other): (&Version, Option<u16>)| {
+            other.is_some_and(|other| version.homes(partition).contains(&other))
+        };
+        oldest.iter().any(|version| version.is_home(partition))
+            && oldest.iter().zip(self.other).any(is_other_home)
+    }
+
     /// Those of a lane, in order.
     fn of(&self, lane: u16) -> impl Iterator<Item = Partition> {
-        let both = |partition: &Partition| {
-            let mut live = self.view.live().iter().zip(self.other);
-            let is_other_home = |(version, other): (&Version, Option<u16>)| {
-                other.is_some_and(|other| version.homes(*partition).contains(&other))
-            };
-            self.view.is_home(*partition) && live.any(is_other_home)
-        };
+        let both = |partition: &Partition| self.by(self.view.live(), *partition);
         (lane..self.view.partitions()).step_by(LANES.into()).map(Partition).filter(both)
     }
 }

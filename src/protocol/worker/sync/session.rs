@@ -13,7 +13,7 @@
 use super::batch::{Received, Then};
 use super::pace::{Pace, Turn, weight};
 use super::serve::PAGE_BYTES;
-use super::{Goal, SessionId, shared};
+use super::{Goal, SessionId, Shared, shared};
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{DataMessage, SyncAnswer, SyncAsk, SyncDifference, SyncRange};
 use crate::protocol::placement::View;
@@ -308,7 +308,7 @@ impl Worker {
         out: &mut Vec<Effect>,
     ) {
         let Some(session) = self.sync.sessions.get(&id) else { return };
-        let node = session.node;
+        let (goal, node) = (session.goal, session.node);
         let Some(ours) = self.roots(&session.todo) else {
             return self.session_end(now, id, End::Unready, out);
         };
@@ -321,6 +321,15 @@ impl Worker {
             }
         }
         self.agreed(now, node, &equal);
+        // All old homes would send a new one the same in the same order, in sessions that transfers wait for.
+        let differing = todo.len();
+        if let Some(view) = &self.view {
+            let shared = Shared::with(view, node);
+            todo.retain(|partition| !shared.is_being_filled(*partition));
+        }
+        if todo.len() < differing {
+            self.sync.deferred.insert((goal, node));
+        }
         let Some(session) = self.sync.sessions.get_mut(&id) else { return };
         session.todo = todo;
         self.session_next(now, id, out);
@@ -398,8 +407,7 @@ impl Worker {
         *stage = Stage::Merging;
         *mended += (fetched.len() + push.len()) as u64;
         let turn = std::mem::take(&mut walk.turn);
-        let both = page.records.iter().chain(&push);
-        let bytes: usize = both.map(|(key, it)| key.bytes().len() + it.stored().len()).sum();
+        let bytes = bytes_of(page.records.iter().chain(&push));
         self.stats.sync_records += (fetched.len() + push.len()) as u64;
         self.stats.sync_bytes += bytes as u64;
         let weight = weight(bytes, page.records.len() + push.len());
@@ -468,11 +476,11 @@ impl Worker {
     fn session_retry(&mut self, now: Now, id: SessionId, end: End, out: &mut Vec<Effect>) {
         let Some(session) = self.sync.sessions.get_mut(&id) else { return };
         session.tries += 1;
-        let reachable = self.peers.reachable(session.node);
-        if session.walk.is_none() || session.tries >= TRIES_MAX || !reachable {
+        session.stage = Stage::Paused;
+        let node = session.node;
+        if session.walk.is_none() || session.tries >= TRIES_MAX || !self.may_answer(node) {
             return self.session_end(now, id, end, out);
         }
-        session.stage = Stage::Paused;
         self.arm(now.mono.after_millis(STEP_RETRY_MS), Timer::Sync(id));
     }
 
@@ -525,8 +533,7 @@ impl Walk {
     fn go_past(&mut self, page: &SyncDifference) {
         let inside = |(key, _): &&(Key, Sealed)| page.end.as_ref().is_none_or(|end| key <= end);
         let passed = self.own.iter().take_while(inside).chain(&page.records);
-        let size = |(key, sealed): &(Key, Sealed)| key.bytes().len() + sealed.stored().len();
-        self.passed += passed.map(size).sum::<usize>() as u64;
+        self.passed += bytes_of(passed) as u64;
         self.short_pages += u64::from(page.end.is_some());
     }
 
@@ -566,6 +573,10 @@ impl Walk {
         }
         (push, is_own)
     }
+}
+
+fn bytes_of<'a>(records: impl IntoIterator<Item = &'a (Key, Sealed)>) -> usize {
+    records.into_iter().map(|(key, sealed)| key.bytes().len() + sealed.stored().len()).sum()
 }
 
 #[cfg(test)]
