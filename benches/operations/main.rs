@@ -47,6 +47,9 @@ struct Args {
     /// Bytes of their values
     #[arg(long, default_value_t = 128)]
     value_bytes: usize,
+    /// Print latencies for every two seconds of the ring's phases, too
+    #[arg(long)]
+    timeline: bool,
     /// Cargo passes it
     #[arg(long, hide = true)]
     bench: bool,
@@ -72,7 +75,7 @@ async fn main() -> ExitCode {
             Part::Hints => repair::hints(&mut goals).await,
             Part::Ring => {
                 let records = Records { count: args.records, value_bytes: args.value_bytes };
-                ring::grow_and_shrink(records, args.rate, &mut goals).await;
+                ring::grow_and_shrink(records, args.rate, args.timeline, &mut goals).await;
             }
         }
     }

@@ -19,8 +19,10 @@ const REST: Duration = Duration::from_secs(20);
 const WARM_UP: Duration = Duration::from_secs(10);
 /// For how long a node that was killed stays away.
 const AWAY: Duration = Duration::from_secs(2);
+/// One line of a timeline: long enough for a p99, short enough to tell a stall from a steady cost.
+const SLICE: Duration = Duration::from_secs(2);
 
-pub async fn grow_and_shrink(records: Records, rate: u32, goals: &mut Goals) {
+pub async fn grow_and_shrink(records: Records, rate: u32, timeline: bool, goals: &mut Goals) {
     let Records { count, value_bytes } = records;
     println!("3 → 6 → 3 nodes with {count} records of {value_bytes} bytes, {rate} requests/s");
     let mut cluster = Cluster::plan(None, 6);
@@ -43,11 +45,18 @@ pub async fn grow_and_shrink(records: Records, rate: u32, goals: &mut Goals) {
     let after = rest().await;
     let requests = load.stop();
 
-    let before = p99("three nodes", &requests, before);
-    let joining = p99("three join, one is killed", &requests, joining);
-    let six = p99("six nodes", &requests, six);
-    let leaving = p99("three leave, one is killed", &requests, leaving);
-    p99("three nodes again", &requests, after);
+    let p99 = |name, phase: Range<Instant>| {
+        let whole = print_latencies(name, &requests, &phase);
+        if timeline {
+            print_timeline(&requests, &phase);
+        }
+        whole
+    };
+    let before = p99("three nodes", before);
+    let joining = p99("three join, one is killed", joining);
+    let six = p99("six nodes", six);
+    let leaving = p99("three leave, one is killed", leaving);
+    p99("three nodes again", after);
     goals.at_most("p99 while three join ÷ before", joining / before, 2.0);
     goals.at_most("p99 while three leave ÷ before", leaving / six, 2.0);
     let failed: Vec<_> = requests.iter().filter_map(|it| it.outcome.as_ref().err()).collect();
@@ -88,13 +97,22 @@ fn partitions_left(status: &StatusResponse) -> u64 {
     status.change.as_ref().and_then(|change| change.left).map_or(0, |left| left.partitions)
 }
 
-/// Prints what all requests of a phase took; its p99 in milliseconds.
-fn p99(name: &str, requests: &[Request], phase: Range<Instant>) -> f64 {
+fn print_timeline(requests: &[Request], phase: &Range<Instant>) {
+    let starts = (0..).map(|number| phase.start + SLICE * number);
+    for start in starts.take_while(|start| *start < phase.end) {
+        let name = format!("    from {} s", (start - phase.start).as_secs());
+        print_latencies(&name, requests, &(start..phase.end.min(start + SLICE)));
+    }
+}
+
+/// Prints what all requests of a phase took; its p99 in milliseconds, NaN if it had none.
+fn print_latencies(name: &str, requests: &[Request], phase: &Range<Instant>) -> f64 {
     let within = requests.iter().filter(|request| phase.contains(&request.due));
     let mut took: Vec<Duration> = within.map(|request| request.took).collect();
     took.sort_unstable();
-    let [p50, p99, p999] =
-        [500, 990, 999].map(|per_mille| took[took.len() * per_mille / 1_000].as_secs_f64() * 1e3);
+    let [p50, p99, p999] = [500, 990, 999].map(|per_mille| {
+        took.get(took.len() * per_mille / 1_000).map_or(f64::NAN, |it| it.as_secs_f64() * 1e3)
+    });
     let seconds = (phase.end - phase.start).as_secs();
     println!(
         "  {name:<28} {seconds:>4} s   p50 / p99 / p99.9   {p50:.1} / {p99:.1} / {p999:.1} ms"
