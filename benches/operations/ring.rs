@@ -99,7 +99,7 @@ fn partitions_left(status: &StatusResponse) -> u64 {
 
 fn print_timeline(requests: &[Request], phase: &Range<Instant>) {
     let starts = (0..).map(|number| phase.start + SLICE * number);
-    for start in starts.take_while(|start| *start < phase.end) {
+    for start in starts.take_while(|start| *start + SLICE / 2 < phase.end) {
         let name = format!("    from {} s", (start - phase.start).as_secs());
         print_latencies(&name, requests, &(start..phase.end.min(start + SLICE)));
     }

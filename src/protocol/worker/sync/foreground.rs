@@ -44,8 +44,10 @@ const USUAL_P99_MIN: u64 = 1_000;
 const SLOW: i64 = 100;
 /// Exchanges give way above this debt: one slow request alone says nothing.
 const DEBT_BORNE: i64 = 2 * SLOW;
-/// So much is owed at the most, for old trouble is no reason to go slowly, and so much saved.
-const DEBT_MAX: i64 = 4 * SLOW;
+/// No more is owed than the requests of so many windows pay, 20 seconds: a stall of a fifth of a second is paid for in full,
+/// and older trouble is no reason to go slowly.
+const DEBT_WINDOWS: i64 = 80;
+/// So much is saved at the most.
 const SAVED_MAX: i64 = SLOW;
 /// The part of the way by which the usual time drifts in a window: half of it in about a minute.
 const DRIFT: u64 = 256;
@@ -265,13 +267,13 @@ impl Meter {
     }
 
     fn by_the_tail(&mut self, count: u64, slow: u64, at_the_least: bool) -> Verdict {
-        let debt = self.debt + SLOW * slow.cast_signed() - count.cast_signed();
-        self.debt = debt.clamp(-SAVED_MAX, DEBT_MAX);
+        let (cost, paid) = (SLOW * slow.cast_signed(), count.cast_signed());
+        self.debt = (self.debt + cost - paid).clamp(-SAVED_MAX, DEBT_WINDOWS * paid);
         match self.debt {
             ..=0 => Verdict::Usual,
             1..=DEBT_BORNE => Verdict::Bearable,
             _ => {
-                if at_the_least {
+                if at_the_least && cost > paid {
                     self.usual_p99 += self.usual_p99.div_ceil(DRIFT);
                 }
                 Verdict::Disturbed
@@ -329,7 +331,7 @@ mod tests {
         assert_eq!(world.windows(1, 100, 2_500, 10), NO_SLOWING * 2);
         assert_eq!(world.windows(20, 100, 2_500, 10), SLOWING_MAX);
         assert_eq!(world.windows(5, 100, 1_800, 10), SLOWING_MAX);
-        assert_eq!(world.windows(40, 100, 1_400, 10), NO_SLOWING);
+        assert_eq!(world.windows(80 + 40, 100, 1_400, 10), NO_SLOWING, "once the debt is paid");
     }
 
     #[test]
@@ -411,6 +413,18 @@ mod tests {
         let p99 = world.foreground.meters[Kind::Read as usize].usual_p99;
         assert!((6_000..14_000).contains(&p99), "{p99}");
         assert_eq!(mixed(&mut world, 24, 15, 10), NO_SLOWING);
+    }
+
+    #[test]
+    fn a_stall_is_paid_for_before_the_pace_rises_but_for_twenty_seconds_at_the_most() {
+        for (stalled, windows) in [(50, 40), (5_000, 80)] {
+            let mut world = world();
+            world.windows(20, 100, 1_000, 0);
+            world.windows(1, stalled, 50_000, 10);
+            assert_eq!(world.windows(windows - 5, 100, 1_000, 10), SLOWING_MAX);
+            assert_eq!(world.windows(40, 100, 1_000, 10), NO_SLOWING);
+            assert_eq!(world.foreground.meters[Kind::Write as usize].usual_p99, 1_024);
+        }
     }
 
     #[test]

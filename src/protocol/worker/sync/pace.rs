@@ -69,6 +69,8 @@ impl Pace {
 
     /// When the leaves of a partition may be compared that is to be brought somewhere: it counts as one record.
     pub(super) fn look(&mut self, now: Now, tuning: &Tuning) -> Mono {
+        // The end of a transfer finds all equal, and moves no page: it gives way all the same.
+        self.foreground.page_moved(now);
         let at = self.free_at[0].max(now.mono);
         self.free_at[0] = at.after_micros(self.exchange_micros(now, tuning, RECORD_BYTES_MIN));
         at
@@ -166,6 +168,18 @@ mod tests {
         assert_eq!(small.bytes, PAGE_BYTES / SMALL_PART);
         assert_eq!(pace.turn(at(3), &tuning, rebuild).bytes, PAGE_BYTES);
         assert_eq!(pace.turn(at(3), &tuning, GOAL).at, small.at.after_micros(small.turn.0));
+    }
+
+    #[test]
+    fn looking_at_partitions_gives_way_though_no_page_moves() {
+        let between_two = |mut pace: Pace| {
+            let mut look = || pace.look(at(3), &Tuning::default());
+            let first = look();
+            look().micros_since(first)
+        };
+        let mut asked = Pace::default();
+        asked.foreground.answered(at(1), Kind::Read, 1_000);
+        assert_eq!(between_two(asked), 16 * between_two(Pace::default()));
     }
 
     #[test]
