@@ -26,6 +26,10 @@ pub(super) struct Orders {
 impl World {
     /// Somebody orders a change from some node that runs.
     pub(super) fn order(&mut self, what: Move) {
+        self.order_from(what, |_| true);
+    }
+
+    fn order_from(&mut self, what: Move, is_asked: impl Fn(&SimNode) -> bool) {
         if let Move::Join(at) = what {
             // A node that is no member comes by itself; where that is not enough, it is ordered, too.
             self.start(at);
@@ -34,7 +38,8 @@ impl World {
             }
         }
         let takes = |node: &usize| Some(*node) != what.node() && self.nodes[*node].is_live();
-        let takers: Vec<usize> = (0..self.config.nodes).filter(takes).collect();
+        let takers = (0..self.config.nodes).filter(takes);
+        let takers: Vec<usize> = takers.filter(|&at| is_asked(&self.nodes[at])).collect();
         if takers.is_empty() {
             return;
         }
@@ -82,7 +87,11 @@ impl World {
         }
         if let Some(given_up) = given_up {
             self.orders.lives = None;
-            self.order(Move::Remove(given_up));
+            // He has only a few tries before the world ends, and spends none on nodes that wait to join.
+            self.order_from(Move::Remove(given_up), |node| {
+                let view = node.process.as_ref().and_then(|process| process.view.as_ref());
+                view.is_some_and(|view| view.is_member())
+            });
             if self.orders.lives == Some(given_up) {
                 self.kill(given_up);
                 self.orders.stopped = Some(given_up);

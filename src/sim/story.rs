@@ -146,6 +146,14 @@ mod tests {
         assert!(report.violations.is_empty(), "{report}");
     }
 
+    /// The world's operator drew a node that waited to join, each time, and was refused.
+    #[test]
+    fn a_removal_that_is_waited_for_is_ordered_from_a_member() {
+        let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };
+        let report = run(888, &options);
+        assert!(report.violations.is_empty(), "{report}");
+    }
+
     /// A last read met homes that had collected a record and one that had not yet, and repaired some of them.
     #[test]
     fn a_dead_record_that_a_read_brings_back_is_left_to_comparisons() {
