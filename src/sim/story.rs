@@ -133,33 +133,25 @@ mod tests {
     /// A node that had left came back empty, and read the first version; another had not heard yet that it had left.
     #[test]
     fn a_new_disk_is_not_held_to_what_its_predecessor_has_read() {
-        let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };
-        let report = run(12_156, &options);
-        assert!(report.violations.is_empty(), "{report}");
+        assert_ring_seed_passes(12_156);
     }
 
     /// Each exchange that had waited for it was begun all the same, and timed out four times.
     #[test]
     fn a_rebuilding_does_not_wait_for_a_home_that_has_left() {
-        let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };
-        let report = run(17_248, &options);
-        assert!(report.violations.is_empty(), "{report}");
+        assert_ring_seed_passes(17_248);
     }
 
     /// The world's operator drew a node that waited to join, each time, and was refused.
     #[test]
     fn a_removal_that_is_waited_for_is_ordered_from_a_member() {
-        let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };
-        let report = run(888, &options);
-        assert!(report.violations.is_empty(), "{report}");
+        assert_ring_seed_passes(888);
     }
 
     /// A last read met homes that had collected a record and one that had not yet, and repaired some of them.
     #[test]
     fn a_dead_record_that_a_read_brings_back_is_left_to_comparisons() {
-        let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };
-        let report = run(16_063, &options);
-        assert!(report.violations.is_empty(), "{report}");
+        assert_ring_seed_passes(16_063);
     }
 
     #[test]
@@ -170,5 +162,12 @@ mod tests {
         for kind in [FaultKind::Join, FaultKind::Leave, FaultKind::Midway] {
             assert!(summary.stats.faults.of(kind) >= SEEDS / 2, "too few of {kind:?}: {summary}");
         }
+    }
+
+    #[track_caller]
+    fn assert_ring_seed_passes(seed: u64) {
+        let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };
+        let report = run(seed, &options);
+        assert!(report.violations.is_empty(), "{report}");
     }
 }

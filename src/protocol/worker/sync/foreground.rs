@@ -260,7 +260,7 @@ impl Meter {
             return Verdict::Usual;
         }
         if !self.has_learnt {
-            self.usual = Some(self.usual.map_or(mean, |best| best.min(moved(best))));
+            self.usual = self.usual.map(|best| best.min(moved(best)));
             return self.by_the_mean(mean, at_the_least).max(Verdict::Unknown);
         }
         self.by_the_mean(mean, at_the_least).max(self.by_the_tail(count, slow, at_the_least))
@@ -282,16 +282,15 @@ impl Meter {
     }
 
     fn by_the_mean(&mut self, mean: u64, at_the_least: bool) -> Verdict {
-        match self.usual {
-            None => Verdict::Unknown,
-            Some(usual) if mean > 2 * usual => {
+        match *self.usual.get_or_insert(mean) {
+            usual if mean > 2 * usual => {
                 if at_the_least {
                     self.usual = Some(usual + (mean - usual).div_ceil(DRIFT));
                 }
                 Verdict::Disturbed
             }
-            Some(usual) if mean > usual + usual / 2 => Verdict::Bearable,
-            Some(_) => Verdict::Usual,
+            usual if mean > usual + usual / 2 => Verdict::Bearable,
+            _ => Verdict::Usual,
         }
     }
 }
