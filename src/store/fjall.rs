@@ -160,7 +160,7 @@ impl FjallStore {
     }
 
     /// Frees the memtables that the engine is done with: see [`super::memtables`]. One that was begun and filled since
-    /// the last call is left to the engine: an import takes no more memory for this.
+    /// the last call is left to the engine; the others stay in memory until the next call.
     fn free_memtables(&self) {
         let mut memtables = lock(&self.memtables);
         for keyspace in &self.keyspaces {
