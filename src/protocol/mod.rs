@@ -17,6 +17,7 @@ pub mod codec;
 pub mod context;
 pub mod control;
 pub mod defect;
+pub(crate) mod feature;
 pub mod lost;
 pub mod message;
 pub(crate) mod meta;

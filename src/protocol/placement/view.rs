@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use super::Placement;
 use super::ring::Ring;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::PlacementTag;
 use crate::types::{Boot, ClusterId, NodeId, NodeName, Partition};
 
@@ -64,6 +65,7 @@ pub struct View {
     /// Members that were removed by force: no disk of theirs is waited for.
     removed: Arc<BTreeSet<NodeName>>,
     names: BTreeMap<NodeId, NodeName>,
+    feature_level: FeatureLevel,
 }
 
 impl Versions {
@@ -205,6 +207,7 @@ impl View {
             reads: 0,
             removed: Arc::default(),
             names: BTreeMap::new(),
+            feature_level: FeatureLevel::NEWEST,
         };
         view.live.push(Version::new(placement, &view));
         view.with_ids(ids)
@@ -237,6 +240,17 @@ impl View {
         let Some(reads) = place else { panic!("{reads:?} is not live") };
         let live = live.iter().map(|placement| Version::new(placement.clone(), self)).collect();
         Self { all_acked, live, reads, ..self.clone() }
+    }
+
+    /// The same view at another feature level.
+    #[must_use]
+    pub(crate) fn at_feature_level(self, feature_level: FeatureLevel) -> Self {
+        Self { feature_level, ..self }
+    }
+
+    /// The level whose formats this node may write. It can read every level that it supports.
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
+        self.feature_level
     }
 
     /// The same, with these disks fenced.

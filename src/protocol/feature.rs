@@ -1,0 +1,15 @@
+//! The cluster feature level: which messages and disk formats the nodes may write.
+
+/// A set of formats that every member of a cluster can read. A cluster's level never falls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct FeatureLevel(pub(crate) u16);
+
+impl FeatureLevel {
+    /// The formats of the first release, which does not announce a level.
+    pub(crate) const BASE: Self = Self(0);
+    /// Record format 2, in which siblings name the requests that they replace, and the reply to a
+    /// forwarded write that says that it was unchecked.
+    pub(crate) const WRITE_HISTORY: Self = Self(1);
+    /// The highest level that this build supports.
+    pub(crate) const NEWEST: Self = Self::WRITE_HISTORY;
+}
