@@ -184,7 +184,7 @@ fn questions() -> Vec<String> {
             all.push(format!("{} {}", target["expr"], target["legendFormat"]).replace('\\', ""));
         }
     }
-    let guide = include_str!("../../docs/operate.md");
+    let guide = include_str!("../../docs/monitoring.md");
     all.extend(guide.lines().filter(|line| line.contains("coterie_")).map(str::to_owned));
     all
 }
@@ -217,7 +217,7 @@ fn shown(question: &str) -> BTreeSet<&str> {
 /// Every metric that the guide for operators, the alarms or the dashboard speak of, with where.
 fn documented() -> BTreeMap<String, &'static str> {
     let places = [
-        ("docs/operate.md", include_str!("../../docs/operate.md")),
+        ("docs/monitoring.md", include_str!("../../docs/monitoring.md")),
         ("the alarms", include_str!("../../k8s/components/prometheus/alerts.yaml")),
         ("the dashboard", include_str!("../../k8s/components/prometheus/dashboard.json")),
     ];

@@ -1,5 +1,5 @@
 # When somebody should be woken (critical), or should look during the day (warning). What to do
-# stands in docs/operate.md; of its alarms only that of requests under way is missing, since the limit is a
+# stands in docs/monitoring.md; of its alarms only that of requests under way is missing, since the limit is a
 # setting and no metric. A test holds every metric that is named here against /metrics.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
