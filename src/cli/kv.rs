@@ -15,9 +15,13 @@ use super::failure::Tried;
 use super::term::{self, Output};
 use super::transfer::ndjson::text_or_base64;
 use super::transfer::tsv;
-use crate::client::{Client, Options, ReadOptions, Reading, WriteOptions, Written};
+use crate::client::{Client, Options, ReadOptions, Reading, WriteOptions, WriteReply, Written};
 use crate::proto::Sibling;
 use crate::types::KEY_BYTES_MAX;
+
+const UNCHECKED_WARNING: &str = "warning: this write is unchecked: it did not reach a majority of \
+    the key's replicas, so an earlier value may reappear. Write the key again when `coterie status` \
+    reports a healthy cluster.";
 
 /// How a value is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Default)]
@@ -170,6 +174,7 @@ struct WrittenDocument {
     hints: Vec<String>,
     placement: u32,
     request_id: String,
+    unchecked: bool,
 }
 
 /// Runs `get`.
@@ -217,7 +222,7 @@ pub async fn set(args: SetArgs) -> anyhow::Result<Exit> {
     let client = args.write.common.client()?;
     let (mut options, id) = args.write.options(&client, &key).await?;
     options.ttl = args.ttl;
-    let written = client.set_with(key, value, &options).await;
+    let written = client.set_with_reply(key, value, &options).await;
     args.write.report(written, &format!("cannot write {}", shown(&args.key)), id)
 }
 
@@ -229,7 +234,7 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<Exit> {
     let key = key_of(&args.key)?;
     let client = args.write.common.client()?;
     let (options, id) = args.write.options(&client, &key).await?;
-    let written = client.delete_with(key, &options).await;
+    let written = client.delete_with_reply(key, &options).await;
     args.write.report(written, &format!("cannot delete {}", shown(&args.key)), id)
 }
 
@@ -263,11 +268,11 @@ impl Write {
 
     fn report(
         &self,
-        written: Result<Written, crate::client::Error>,
+        written: Result<WriteReply, crate::client::Error>,
         tried: &str,
         id: u128,
     ) -> anyhow::Result<Exit> {
-        let written = written.map_err(|error| {
+        let WriteReply { written, unchecked } = written.map_err(|error| {
             let message = if error.outcome_is_known() {
                 tried.to_owned()
             } else {
@@ -278,8 +283,11 @@ impl Write {
             };
             anyhow::Error::from(error).context(Tried { message, request_id: id })
         })?;
+        if unchecked {
+            term::note(UNCHECKED_WARNING);
+        }
         match self.output {
-            Output::Json => term::json(&WrittenDocument::new(&written, id))?,
+            Output::Json => term::json(&WrittenDocument::new(&written, id, unchecked))?,
             Output::Text => {
                 let receipt = &written.receipt;
                 let homes = receipt.homes.join(", ");
@@ -316,7 +324,7 @@ impl GetDocument {
 }
 
 impl WrittenDocument {
-    fn new(written: &Written, id: u128) -> Self {
+    fn new(written: &Written, id: u128, unchecked: bool) -> Self {
         let receipt = written.receipt.clone();
         Self {
             context: args::to_base64(&written.context),
@@ -325,6 +333,7 @@ impl WrittenDocument {
             hints: receipt.hints,
             placement: receipt.placement,
             request_id: format!("{id:032x}"),
+            unchecked,
         }
     }
 }

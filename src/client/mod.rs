@@ -6,9 +6,8 @@
 //!                            └── elsewhere, the same request id ◀── node silent, gone, overloaded
 //! ```
 //!
-//! - Every write carries a request id: random, unless the caller gives one. A second attempt
-//!   therefore never becomes a second write that a reader could tell apart, unless the first was
-//!   superseded in between: a node knows the id of a value for as long as it holds the value.
+//! - Every write carries a request ID, which is random unless the caller sets one. Nodes recognise
+//!   a retry by that ID, across the key's next eight writes: see `docs/consistency.md`.
 //! - Every call ends within its timeout, whatever the transport does.
 //! - An [`Error`] says whether the outcome is known: it is unknown as soon as *any* attempt may
 //!   have reached a coordinator and none has brought an answer that settles it.
@@ -74,6 +73,9 @@ pub use crate::protocol::quorum::Consistency;
 /// The largest answer that is taken: a record of the default `limits.record_bytes` and more.
 pub const ANSWER_BYTES_MAX: usize = 64 << 20;
 
+/// The response metadata key that marks a write as unchecked.
+const UNCHECKED: &str = "coterie-unchecked";
+
 /// A value that was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Got {
@@ -107,6 +109,17 @@ pub struct Written {
     pub context: Bytes,
     /// What the write has reached.
     pub receipt: proto::Receipt,
+}
+
+/// An acknowledged write, with what the node reported in the response metadata.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct WriteReply {
+    /// The context and the receipt.
+    pub written: Written,
+    /// Whether this was a write at QUORUM or ALL, without a context, that did not read a majority
+    /// of replicas or was not stored by a majority. It may not have replaced every earlier write.
+    pub unchecked: bool,
 }
 
 /// A client of one cluster. Cheap to clone; clones share their connections.
@@ -229,6 +242,19 @@ impl Client {
         value: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<Written, Error> {
+        Ok(self.set_with_reply(key, value, options).await?.written)
+    }
+
+    /// Like [`Client::set_with`], and also reports whether the write was unchecked.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn set_with_reply(
+        &self,
+        key: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+        options: &WriteOptions,
+    ) -> Result<WriteReply, Error> {
         let message = proto::SetRequest {
             key: key.into(),
             value: value.into(),
@@ -238,12 +264,10 @@ impl Client {
             ttl_ms: options.ttl.map_or(0, millis),
             request_id: request_id(options.request_id),
         };
-        let answer = self
-            .call(message, Effect::Writes, options.timeout, |mut kv, request| async move {
-                kv.set(request).await
-            })
-            .await?;
-        Ok(Written::from(answer))
+        self.call(message, Effect::Writes, options.timeout, |mut kv, request| async move {
+            Ok(write_reply(kv.set(request).await?, Written::from))
+        })
+        .await
     }
 
     /// Deletes a key, whatever is there; deleting an absent key succeeds.
@@ -263,6 +287,18 @@ impl Client {
         key: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<Written, Error> {
+        Ok(self.delete_with_reply(key, options).await?.written)
+    }
+
+    /// Like [`Client::delete_with`], and also reports whether the write was unchecked.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn delete_with_reply(
+        &self,
+        key: impl Into<Bytes>,
+        options: &WriteOptions,
+    ) -> Result<WriteReply, Error> {
         let message = proto::DeleteRequest {
             key: key.into(),
             context: options.context.clone(),
@@ -270,12 +306,13 @@ impl Client {
             strict: options.strict.unwrap_or(self.shared.options.strict),
             request_id: request_id(options.request_id),
         };
-        let answer = self
-            .call(message, Effect::Writes, options.timeout, |mut kv, request| async move {
-                kv.delete(request).await
-            })
-            .await?;
-        Ok(Written { context: answer.context, receipt: answer.receipt.unwrap_or_default() })
+        self.call(message, Effect::Writes, options.timeout, |mut kv, request| async move {
+            Ok(write_reply(kv.delete(request).await?, |answer| Written {
+                context: answer.context,
+                receipt: answer.receipt.unwrap_or_default(),
+            }))
+        })
+        .await
     }
 
     /// Walks all keys, ordered by partition, then key. A walk that loses its node goes on with
@@ -305,6 +342,11 @@ impl Client {
         let until = within(limit.unwrap_or(self.shared.options.timeout));
         call::run(&self.shared, &[], message, effect, until, &send).await.answer
     }
+}
+
+fn write_reply<R>(response: Response<R>, written: fn(R) -> Written) -> Response<WriteReply> {
+    let unchecked = response.metadata().contains_key(UNCHECKED);
+    response.map(|answer| WriteReply { written: written(answer), unchecked })
 }
 
 /// So long from now; `Duration::MAX` is a year.

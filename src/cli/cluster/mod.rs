@@ -19,6 +19,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 use crate::client::{Client, Options};
@@ -137,9 +138,38 @@ impl Cluster {
         child.kill().await.with_context(|| format!("cannot kill {}", node.place.name))
     }
 
+    /// Pauses a node with SIGSTOP.
+    ///
+    /// # Errors
+    /// If it is not running.
+    pub fn pause(&self, index: usize) -> anyhow::Result<()> {
+        self.signal(index, Signal::STOP)
+    }
+
+    /// Resumes a paused node with SIGCONT.
+    ///
+    /// # Errors
+    /// If it is not running.
+    pub fn resume(&self, index: usize) -> anyhow::Result<()> {
+        self.signal(index, Signal::CONT)
+    }
+
+    fn signal(&self, index: usize, signal: Signal) -> anyhow::Result<()> {
+        let Node { place, child } = &self.nodes[index];
+        let id = child.as_ref().and_then(Child::id);
+        let Some(pid) = id.and_then(|id| Pid::from_raw(id.try_into().ok()?)) else {
+            bail!("{} is not running", place.name);
+        };
+        kill_process(pid, signal).with_context(|| format!("cannot signal {}", place.name))
+    }
+
     /// Stops every node: gracefully, then after [`STOP_WITHIN`] with SIGKILL. Returns the names of
     /// those that had to be killed.
     pub async fn stop(&mut self) -> Vec<String> {
+        for index in 0..self.nodes.len() {
+            // A paused node cannot shut down. This fails only for nodes that are not running.
+            let _ = self.resume(index);
+        }
         for child in self.nodes.iter_mut().filter_map(|node| node.child.as_mut()) {
             drop(child.stdin.take());
         }

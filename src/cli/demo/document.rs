@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::measure::{Measure, NAMES};
+use super::plain::Tally;
 use super::report::Report;
 use crate::cli::latency::Latencies;
 
@@ -29,6 +30,14 @@ pub struct Document {
     unread: Vec<String>,
     outage: OutageDocument,
     phases: Vec<PhaseDocument>,
+    pause: PauseDocument,
+    plain_writes: Tally,
+}
+
+#[derive(Debug, Serialize)]
+struct PauseDocument {
+    node: String,
+    duration_ms: f64,
 }
 
 #[derive(Debug, Serialize)]
@@ -105,6 +114,11 @@ impl Document {
                 right_by_itself: report.alone.0,
             },
             phases: phases.map(|((name, measure), span)| phase(name, measure, *span)).collect(),
+            pause: PauseDocument {
+                node: format!("node-{}", outage.paused),
+                duration_ms: millis(outage.paused_for),
+            },
+            plain_writes: report.plain.clone(),
         }
     }
 }

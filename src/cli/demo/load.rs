@@ -89,6 +89,8 @@ pub struct Load {
     writers: Vec<Writer>,
     /// What is shared with them.
     pub direction: Arc<Direction>,
+    /// The time that [`Attempt::at_ms`] counts from.
+    pub began: Instant,
 }
 
 impl Load {
@@ -96,8 +98,14 @@ impl Load {
     #[must_use]
     pub fn new(seed: u64, client: &Client) -> Self {
         let direction = Arc::new(Direction::default());
-        let writer = |number| Writer::new(number, seed, client.clone(), direction.clone());
-        Self { tasks: JoinSet::new(), writers: (0..WRITERS).map(writer).collect(), direction }
+        let began = Instant::now();
+        let writer = |number| Writer::new(number, seed, client.clone(), direction.clone(), began);
+        Self {
+            tasks: JoinSet::new(),
+            writers: (0..WRITERS).map(writer).collect(),
+            direction,
+            began,
+        }
     }
 
     /// Starts loading `records` records.
@@ -150,7 +158,13 @@ impl Load {
 }
 
 impl Writer {
-    fn new(number: usize, seed: u64, client: Client, direction: Arc<Direction>) -> Self {
+    fn new(
+        number: usize,
+        seed: u64,
+        client: Client,
+        direction: Arc<Direction>,
+        began: Instant,
+    ) -> Self {
         let random = text::generator(seed, &format!("writer/{number}"));
         let own = |at| OwnKey {
             key: text::key(seed, &format!("overwritten/w{number:02}"), at),
@@ -162,7 +176,7 @@ impl Writer {
             random,
             client,
             direction,
-            began: Instant::now(),
+            began,
             keys: Vec::new(),
             own: (0..OWN_KEYS).map(own).collect(),
             new_keys: 0,

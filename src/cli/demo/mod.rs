@@ -2,13 +2,16 @@
 //!
 //! ```text
 //!   start ─▶ load ─▶ mixed load ─────────────────────────────────▶ read back ─▶ verdict
-//!                      before │ during: kill -9  │ after: back,      every acknowledged write
-//!                             │ noticed, hints   │ handoff           from each node
+//!                      before │ during: pause,   │ after: back,      every acknowledged write
+//!                             │ kill -9, hints   │ handoff           from each node
 //! ```
+//!
+//! The [`plain`] workload runs next to the mixed load and has its own oracle.
 
 mod document;
 mod load;
 mod measure;
+mod plain;
 mod report;
 mod run;
 mod story;
@@ -97,10 +100,38 @@ pub async fn demo(args: DemoArgs) -> anyhow::Result<Exit> {
     ran
 }
 
-impl DemoArgs {
-    /// How long each phase of the mixed load lasts, in the order of the phases.
-    fn spans(&self) -> [Duration; measure::PHASES] {
-        let all = Duration::from_secs(self.seconds.into());
-        [all.mul_f64(0.25), all.mul_f64(0.45), all.mul_f64(0.30)]
+/// How the seconds of the mixed load are divided, in order.
+struct Schedule {
+    before: Duration,
+    paused: Duration,
+    /// The resumed node catches up, so that the two faults do not overlap.
+    resumed: Duration,
+    killed: Duration,
+    after: Duration,
+}
+
+impl Schedule {
+    fn of(seconds: u32) -> Self {
+        let all = Duration::from_secs(seconds.into());
+        let paused = all.mul_f64(0.15).min(plain::DEADLINE * 4);
+        let (resumed, killed) = (paused / 2, all.mul_f64(0.45));
+        let healthy = all.saturating_sub(paused + resumed + killed);
+        let before = healthy.mul_f64(0.45);
+        Self { before, paused, resumed, killed, after: healthy.saturating_sub(before) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pause_exceeds_the_deadline_and_adds_no_time() {
+        for seconds in [5, 25, 3600] {
+            let Schedule { before, paused, resumed, killed, after } = Schedule::of(seconds);
+            assert!(paused > plain::DEADLINE);
+            let all = before + paused + resumed + killed + after;
+            assert_eq!(all, Duration::from_secs(seconds.into()));
+        }
     }
 }

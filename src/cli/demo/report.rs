@@ -1,9 +1,11 @@
 //! The end of the demo: what happened, the figures, the verdict.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::load::Log;
 use super::measure::{self, PHASES};
+use super::plain::Tally;
 use super::verdict::Verdict;
 use super::verify::testimony;
 use crate::cli::cluster::Plan;
@@ -15,9 +17,13 @@ const SHOWN_MAX: usize = 5;
 /// What the death of the node did.
 #[derive(Debug, Default)]
 pub struct Outage {
+    /// Which node was paused before the kill.
+    pub paused: usize,
+    /// For how long.
+    pub paused_for: Duration,
     /// Which node was killed.
     pub victim: usize,
-    /// When, in milliseconds since the mixed load began.
+    /// When, in milliseconds since the load began.
     pub from_ms: u32,
     /// When it was ready again.
     pub to_ms: u32,
@@ -31,6 +37,8 @@ pub struct Outage {
     pub hints_held: u64,
     /// Hints delivered to it.
     pub hints_replayed: u64,
+    /// Hints that the other nodes had already replayed when it restarted.
+    pub replayed_before: u64,
     /// From its start to its readiness.
     pub back_after: Duration,
     /// From its readiness to the last hint.
@@ -45,6 +53,8 @@ pub struct Report<'a> {
     pub log: &'a Log,
     /// Of the reads.
     pub verdict: &'a Verdict,
+    /// The result of the plain-write workload.
+    pub plain: &'a Tally,
     /// Of the kill.
     pub outage: &'a Outage,
     /// How long the phases lasted.
@@ -83,6 +93,17 @@ pub async fn print(report: &Report<'_>, addresses: &[String]) -> std::io::Result
             term::line(format_args!("  … and {} more keys", keys.len() - SHOWN_MAX))?;
         }
     }
+    let Tally { lost, revived, stale, excused, .. } = report.plain;
+    for (what, keys) in
+        [("lost", lost), ("revived", revived), ("stale", stale), ("excused", excused)]
+    {
+        for (key, history) in keys.iter().take(SHOWN_MAX) {
+            term::line(format_args!("  {what}: {key}: {history}"))?;
+        }
+        if keys.len() > SHOWN_MAX {
+            term::line(format_args!("  … and {} more keys", keys.len() - SHOWN_MAX))?;
+        }
+    }
     Ok(())
 }
 
@@ -113,7 +134,9 @@ impl Report<'_> {
     /// What the reads have proven.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
-        if self.verdict.is_clean() {
+        if self.plain.has_violations() {
+            Outcome::Failed
+        } else if self.verdict.is_clean() && self.plain.unread.is_empty() {
             Outcome::NothingLost
         } else if self.verdict.lost.is_empty() && self.verdict.phantom.is_empty() {
             Outcome::NotProven
@@ -145,67 +168,137 @@ fn figures(report: &Report<'_>) -> String {
 }
 
 fn happened(outage: &Outage, alone: (u64, u64)) -> String {
-    let told = |span: Option<Duration>| span.map_or_else(|| "not by all".to_owned(), term::span);
-    let (held, all) = (term::grouped(alone.0), term::grouped(alone.1));
-    format!(
-        "node-{} killed  ·  unreachable to all others after {}  ·  dead in gossip after {}\n\
-         {} kept for it ({} times written)  ·  back after {}, all replayed in {}  ·  {} repaired by reads\n\
-         of the {all} keys written meanwhile, {held} are right with only one replica asked through it",
-        outage.victim,
-        told(outage.noticed),
-        told(outage.dead),
-        term::count(outage.hints_held, "hint"),
-        term::grouped(outage.hints_written),
-        term::span(outage.back_after),
-        term::span(outage.handoff),
-        term::count(outage.repaired, "record"),
+    let after = |span: Option<Duration>| match span {
+        Some(span) => format!("after {}", term::span(span)),
+        None => "not before the restart".to_owned(),
+    };
+    let Outage { paused, victim, .. } = outage;
+    let rows = [
+        ("unreachable", format!("from all other nodes: {}", after(outage.noticed))),
+        ("marked down", format!("by all other nodes: {}", after(outage.dead))),
+        (
+            "hints",
+            format!(
+                "{} stored, from {}",
+                term::grouped(outage.hints_held),
+                term::count(outage.hints_written, "write")
+            ),
+        ),
+        ("restart", format!("ready after {}", term::span(outage.back_after))),
+        ("handoff", format!("complete after another {}", term::span(outage.handoff))),
+        ("read repair", term::count(outage.repaired, "record")),
+        (
+            "caught up",
+            format!(
+                "{} of {} written during the outage are correct at ONE through node-{victim}",
+                term::grouped(alone.0),
+                term::count(alone.1, "key"),
+            ),
+        ),
+    ];
+    let pause = term::span(outage.paused_for);
+    section(
+        &format!("Faults: node-{paused} was paused for {pause}, then node-{victim} was killed"),
+        &rows,
     )
 }
 
 /// The verdict in words.
 fn conclusion(report: &Report<'_>) -> String {
-    let verdict = report.verdict;
-    let failed = report.failed();
     let head = match report.outcome() {
         Outcome::NothingLost => "VERDICT: no acknowledged write was lost",
         Outcome::NotProven => "VERDICT: not proven, some keys could not be read",
         Outcome::Failed => "VERDICT: FAILED",
     };
-    let seen = format!("{} of them took place", term::grouped(verdict.unknown_seen));
-    let mut lines = vec![
-        head.to_owned(),
-        format!(
-            "  acknowledged  {} writes to {} keys ({} superseded by later ones)",
-            term::grouped(verdict.acknowledged),
-            term::grouped(verdict.keys),
-            term::grouped(verdict.superseded),
+    format!(
+        "{head}\n\n{}\n\n{}\n\nTo repeat this run: coterie demo --nodes {} --seed {}",
+        section("Mixed load (new keys, and overwrites with a context)", &mixed_rows(report)),
+        section(
+            "Plain writes (set, overwrite, TTL and delete, without a context)",
+            &plain_rows(report.plain)
         ),
-        format!(
-            "  lost          {} keys (every key read from each of {} nodes: {} reads)",
-            term::grouped(verdict.lost.len() as u64),
-            report.plan.nodes,
-            term::grouped(verdict.reads),
+        report.plan.nodes,
+        report.seed,
+    )
+}
+
+fn mixed_rows(report: &Report<'_>) -> Vec<(&'static str, String)> {
+    let verdict = report.verdict;
+    let writes = |count| term::count(count, "write");
+    let (superseded, seen) =
+        (term::grouped(verdict.superseded), term::grouped(verdict.unknown_seen));
+    let (all_keys, reads) = (term::count(verdict.keys, "key"), term::count(verdict.reads, "read"));
+    let mut rows = vec![
+        (
+            "acknowledged",
+            format!(
+                "{} to {all_keys} ({superseded} later overwritten)",
+                writes(verdict.acknowledged)
+            ),
         ),
-        format!(
-            "  unknown       {} writes whose outcome no client knows ({seen})",
-            term::grouped(verdict.unknown),
+        ("lost", format!("{} ({reads}: every key through every node)", keys(&verdict.lost))),
+        (
+            "unknown",
+            format!("{} with an unknown outcome ({seen} applied)", writes(verdict.unknown)),
         ),
-        format!("  failed        {} requests, after the client's retries", term::grouped(failed)),
+        ("failed", format!("{}, after retries", term::count(report.failed(), "request"))),
     ];
-    for (count, what) in [
-        (verdict.refused, "refused       {} writes, which changed nothing"),
-        (verdict.phantom.len() as u64, "phantom       {} keys with a value that nobody wrote"),
-        (verdict.unread.len() as u64, "unread        {} keys could not be read from some node"),
-    ] {
-        if count > 0 {
-            lines.push(format!("  {}", what.replace("{}", &term::grouped(count))));
-        }
+    if verdict.refused > 0 {
+        rows.push(("rejected", format!("{}, not applied", writes(verdict.refused))));
     }
-    lines.push(format!(
-        "  again         coterie demo --nodes {} --seed {}",
-        report.plan.nodes, report.seed
-    ));
-    lines.join("\n")
+    if !verdict.phantom.is_empty() {
+        rows.push((
+            "phantom",
+            format!("{} with a value that was never written", keys(&verdict.phantom)),
+        ));
+    }
+    if !verdict.unread.is_empty() {
+        rows.push((
+            "unread",
+            format!("{} could not be read through every node", keys(&verdict.unread)),
+        ));
+    }
+    rows
+}
+
+fn plain_rows(plain: &Tally) -> Vec<(&'static str, String)> {
+    let acknowledged = format!(
+        "{} to {} ({} retried, {} unchecked)",
+        term::count(plain.acknowledged, "write"),
+        term::count(plain.keys, "key"),
+        term::grouped(plain.retried),
+        term::grouped(plain.unchecked),
+    );
+    let mut rows = vec![
+        ("acknowledged", acknowledged),
+        ("lost", format!("{} ({})", keys(&plain.lost), term::count(plain.reads, "read"))),
+        ("revived", format!("{} had a value after a delete or an expiry", keys(&plain.revived))),
+        ("stale", format!("{} had an overwritten value", keys(&plain.stale))),
+        (
+            "excused",
+            format!("{} had a wrong result after an unchecked write", keys(&plain.excused)),
+        ),
+    ];
+    if plain.unknown > 0 {
+        rows.push((
+            "unknown",
+            format!("{} with an unknown outcome", term::count(plain.unknown, "write")),
+        ));
+    }
+    if !plain.unread.is_empty() {
+        rows.push(("unread", format!("{} could not be read", keys(&plain.unread))));
+    }
+    rows
+}
+
+fn keys<K, V>(keys: &BTreeMap<K, V>) -> String {
+    term::count(keys.len() as u64, "key")
+}
+
+/// A title, and an indented line for each label and its text.
+fn section(title: &str, rows: &[(&str, String)]) -> String {
+    let rows = rows.iter().map(|(label, text)| format!("  {label:<14}{text}"));
+    [title.to_owned()].into_iter().chain(rows).collect::<Vec<_>>().join("\n")
 }
 
 fn describe(report: &Report<'_>, key: &[u8], nodes: &[usize]) -> String {
@@ -222,17 +315,20 @@ fn describe(report: &Report<'_>, key: &[u8], nodes: &[usize]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
     use crate::cli::cluster::Durability;
     use std::path::PathBuf;
 
     fn text(verdict: &Verdict) -> String {
+        text_with(verdict, &Tally::default())
+    }
+
+    fn text_with(verdict: &Verdict, plain: &Tally) -> String {
         let plan = Plan::new(5, PathBuf::new(), 7400, Durability::Fsync).unwrap();
         let report = Report {
             log: &Log::default(),
             verdict,
+            plain,
             outage: &Outage::default(),
             spans: &[Duration::from_secs(1); PHASES],
             alone: (0, 0),
@@ -251,7 +347,24 @@ mod tests {
         assert!(text(&lost).starts_with("VERDICT: FAILED"));
         let unread = Verdict { unread: key(), ..Verdict::default() };
         assert!(text(&unread).starts_with("VERDICT: not proven"));
-        assert!(text(&unread).contains("1 keys could not be read"));
+        assert!(text(&unread).contains("1 key could not be read"));
+    }
+
+    #[test]
+    fn plain_writes_count_in_the_verdict_and_excused_keys_are_reported() {
+        let key = || BTreeMap::from([("k".to_owned(), String::new())]);
+        let of = |plain| text_with(&Verdict::default(), &plain);
+        for plain in [
+            Tally { lost: key(), ..Tally::default() },
+            Tally { revived: key(), ..Tally::default() },
+            Tally { stale: key(), ..Tally::default() },
+        ] {
+            assert!(of(plain).starts_with("VERDICT: FAILED"));
+        }
+        assert!(of(Tally { unread: key(), ..Tally::default() }).starts_with("VERDICT: not proven"));
+        let excused = of(Tally { excused: key(), ..Tally::default() });
+        assert!(excused.starts_with("VERDICT: no acknowledged write was lost"));
+        assert!(excused.contains("excused       1 key"), "{excused}");
     }
 
     #[test]
@@ -262,6 +375,7 @@ mod tests {
         let report = Report {
             log: &log,
             verdict: &verdict,
+            plain: &Tally::default(),
             outage: &outage,
             spans: &spans,
             alone: (0, 0),

@@ -8,11 +8,12 @@ use anyhow::bail;
 use super::document::Document;
 use super::load::{Load, Log};
 use super::measure::{PHASES, Phase};
-use super::report::{self, Outage, Report};
+use super::plain;
+use super::report::{self, Outage, Outcome, Report};
 use super::story::Story;
 use super::verdict::Fate;
 use super::watch::{Sight, counters, seen, sum};
-use super::{DemoArgs, text, verify};
+use super::{DemoArgs, Schedule, text, verify};
 use crate::cli::cluster::Cluster;
 use crate::cli::exit::{self, Exit};
 use crate::cli::term::{self, Output, Progress};
@@ -45,7 +46,9 @@ pub async fn run(cluster: &mut Cluster, args: &DemoArgs, seed: u64) -> anyhow::R
     let client = Client::connect(cluster.addresses(), Options::default())?;
     let mut load = Load::new(seed, &client);
     load_records(&mut load, args, &story).await?;
+    let plain = plain::Workload::start(seed, &cluster.addresses())?;
     let act = outage(cluster, &mut load, args, seed, &story).await?;
+    plain.stop();
     let log = load.log();
 
     let addresses = cluster.addresses();
@@ -59,7 +62,10 @@ pub async fn run(cluster: &mut Cluster, args: &DemoArgs, seed: u64) -> anyhow::R
     let victim = &addresses[act.outage.victim];
     let alone_held = verify::held_alone(&log.histories, alone, victim, &story).await?;
 
+    let plain = plain.finish().await?;
+
     let report = Report {
+        plain: &plain,
         log: &log,
         verdict: &verdict,
         outage: &act.outage,
@@ -73,7 +79,7 @@ pub async fn run(cluster: &mut Cluster, args: &DemoArgs, seed: u64) -> anyhow::R
         Output::Text => report::print(&report, &addresses).await.map_err(Into::into),
         Output::Json => term::json(&Document::of(&report)),
     })?;
-    Ok(if verdict.is_clean() { Exit::Ok } else { Exit::Error })
+    Ok(if report.outcome() == Outcome::NothingLost { Exit::Ok } else { Exit::Error })
 }
 
 async fn load_records(load: &mut Load, args: &DemoArgs, story: &Story) -> anyhow::Result<()> {
@@ -112,18 +118,23 @@ async fn outage(
     story: &Story,
 ) -> anyhow::Result<Act> {
     let victim = text::below(&mut text::generator(seed, "victim"), cluster.len());
-    let [before, during, after] = args.spans();
+    let paused = text::below(&mut text::generator(seed, "paused"), cluster.len());
+    let schedule = Schedule::of(args.seconds);
     let direction = load.direction.clone();
     direction.enter(Phase::Before);
     load.start_mixed(args.rate);
     story.tell("mixed load: half reads, a quarter new keys, a quarter overwrites");
+    story.tell("plain writes: set, overwrite, set with TTL and delete, without contexts");
     let bar = story.bar("mixed load", Some(args.seconds.into()), "");
     let acts = Acts { story, bar: &bar, load: &*load, began: Instant::now() };
 
-    acts.pass(cluster, before).await?;
+    acts.pass(cluster, schedule.before).await?;
     let spans_before = acts.began.elapsed();
     direction.enter(Phase::During);
-    let mut outage = acts.kill(cluster, victim, during).await?;
+    acts.pause(cluster, paused, schedule.paused).await?;
+    acts.pass(cluster, schedule.resumed).await?;
+    let outage = acts.kill(cluster, victim, schedule.killed).await?;
+    let mut outage = Outage { paused, paused_for: schedule.paused, ..outage };
     let spans_during = acts.began.elapsed().saturating_sub(spans_before);
 
     let returned = Instant::now();
@@ -131,7 +142,7 @@ async fn outage(
     direction.enter(Phase::After);
     let entered = Instant::now();
     acts.handoff(cluster, &mut outage).await?;
-    acts.pass(cluster, after.saturating_sub(returned.elapsed())).await?;
+    acts.pass(cluster, schedule.after.saturating_sub(returned.elapsed())).await?;
     direction.stop();
     load.join().await?;
     story.bar_done();
@@ -171,6 +182,23 @@ impl Acts<'_> {
         self.bar.show(self.began.elapsed().as_secs(), &message);
     }
 
+    async fn pause(
+        &self,
+        cluster: &mut Cluster,
+        node: usize,
+        span: Duration,
+    ) -> anyhow::Result<()> {
+        cluster.pause(node)?;
+        let deadline = term::span(plain::DEADLINE);
+        self.story.tell(format_args!(
+            "node-{node} paused with SIGSTOP; plain writes retry on another node after {deadline}"
+        ));
+        self.pass(cluster, span).await?;
+        cluster.resume(node)?;
+        self.story.tell(format_args!("node-{node} resumed after {}", term::span(span)));
+        Ok(())
+    }
+
     async fn kill(
         &self,
         cluster: &mut Cluster,
@@ -185,7 +213,7 @@ impl Acts<'_> {
         let start = counters(&client, &others).await;
 
         let killed = Instant::now();
-        let killed_ms = millis(self.began.elapsed());
+        let killed_ms = millis(self.load.began.elapsed());
         cluster.kill(victim).await?;
         self.story.tell(format_args!("{name} killed with SIGKILL, in mid-load"));
         let watching = tokio::spawn(watch(
@@ -206,11 +234,12 @@ impl Acts<'_> {
         let outage = Outage {
             victim,
             from_ms: killed_ms,
-            to_ms: millis(self.began.elapsed()),
+            to_ms: millis(self.load.began.elapsed()),
             noticed,
             dead,
             hints_written: grown(|counters| counters.hints_written),
             hints_held: sum(&now, |counters| counters.hints_held),
+            replayed_before: sum(&now, |counters| counters.hints_replayed),
             ..Outage::default()
         };
         self.story.tell(format_args!("{} are held for it", term::count(outage.hints_held, "hint")));
@@ -223,7 +252,7 @@ impl Acts<'_> {
         self.story.tell(format_args!("node-{} started again on its data", outage.victim));
         cluster.wait_ready(READY_WITHIN).await?;
         outage.back_after = started.elapsed();
-        outage.to_ms = millis(self.began.elapsed());
+        outage.to_ms = millis(self.load.began.elapsed());
         self.story.tell(format_args!(
             "node-{} is ready, after {}",
             outage.victim,
@@ -238,7 +267,8 @@ impl Acts<'_> {
         loop {
             let now = counters(&cluster.client(), &nodes).await;
             let held = sum(&now, |counters| counters.hints_held);
-            outage.hints_replayed = sum(&now, |counters| counters.hints_replayed);
+            let replayed = sum(&now, |counters| counters.hints_replayed);
+            outage.hints_replayed = replayed.saturating_sub(outage.replayed_before);
             if held == 0 && now.iter().all(Option::is_some) {
                 break;
             }
