@@ -60,6 +60,9 @@ struct NodeDocument {
 pub async fn local(args: LocalArgs) -> anyhow::Result<Exit> {
     let dir = std::path::absolute(&args.data)?;
     let plan = Plan::new(args.nodes, dir, args.port, args.durability)?;
+    if let Some(warning) = plan.check_size()? {
+        term::note(warning);
+    }
     let mut stop = shutdown::Signals::install()?;
     let mut cluster = Cluster::start(plan).await?;
     let ran = run(&mut cluster, args.output, &mut stop).await;

@@ -52,6 +52,7 @@ use std::future::Future;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use clap::error::{ContextKind, ContextValue};
 use clap::{Parser, Subcommand};
 use tokio::runtime::Builder;
 
@@ -87,7 +88,9 @@ enum Command {
     Local(local::LocalArgs),
     Demo(demo::DemoArgs),
     Get(kv::GetArgs),
+    #[command(visible_alias = "put")]
     Set(kv::SetArgs),
+    #[command(visible_alias = "del")]
     Delete(kv::DeleteArgs),
     Scan(scan::ScanArgs),
     Import(transfer::ImportArgs),
@@ -118,7 +121,7 @@ enum Command {
 pub fn main() -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
     let json = failure::asks_for_json(&words);
-    let cli = match Cli::try_parse_from(&words) {
+    let cli = match Cli::try_parse_from(&words).map_err(suggest_delete_for_rm) {
         Ok(cli) => cli,
         Err(error) if json && error.use_stderr() => {
             term::note(failure::usage_json(&error));
@@ -135,6 +138,14 @@ pub fn main() -> ExitCode {
         }
     };
     exit.into()
+}
+
+/// By spelling, `rm` is closest to `remove`, which removes a node. The user wants to delete a key.
+fn suggest_delete_for_rm(mut error: clap::Error) -> clap::Error {
+    if error.get(ContextKind::InvalidSubcommand) == Some(&ContextValue::String("rm".to_owned())) {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::String("delete".to_owned()));
+    }
+    error
 }
 
 fn run(cli: Cli) -> anyhow::Result<Exit> {

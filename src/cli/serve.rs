@@ -19,6 +19,19 @@ use crate::store::DataFolder;
 use crate::telemetry;
 use crate::types::{NodeId, NodeName};
 
+/// What `--dev` changes from the built-in defaults.
+const DEV_SETTINGS: [(&str, &str); 5] = [
+    ("node.name", "node-0"),
+    ("node.data", "coterie-dev-data"),
+    ("cluster.name", "dev"),
+    ("bootstrap.expect", "1"),
+    ("replication.replicas", "1"),
+];
+
+const FIRST_STEPS: &str = "To try Coterie without a configuration, run one of:
+  coterie local          three nodes on this machine
+  coterie serve --dev    a single node";
+
 /// Run one node
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -32,6 +45,12 @@ Examples:
 pub struct ServeArgs {
     #[command(flatten)]
     layers: Layers,
+    /// Run a single-node cluster for development, with no configuration
+    ///
+    /// The node listens for clients on 127.0.0.1:7400 and stores one copy of each key in
+    /// ./coterie-dev-data. Environment variables and --set override these settings.
+    #[arg(long, conflicts_with = "config")]
+    dev: bool,
     /// Say what would run, and run nothing: settings, ports and data folder are looked at
     ///
     /// Nothing is written, and so the data itself is not opened. Exit code 2 if the node could not
@@ -51,7 +70,7 @@ pub struct ServeArgs {
 /// # Errors
 /// If the settings are wrong or the node cannot run on.
 pub fn serve(args: &ServeArgs) -> anyhow::Result<Exit> {
-    let settings = args.layers.settings()?;
+    let settings = args.settings()?;
     if args.check {
         return check(&settings, args.output);
     }
@@ -66,6 +85,20 @@ pub fn serve(args: &ServeArgs) -> anyhow::Result<Exit> {
             Ok(exit::of_error(&error))
         }
         Err(error) => Err(error),
+    }
+}
+
+impl ServeArgs {
+    fn settings(&self) -> anyhow::Result<Settings> {
+        if self.dev {
+            return self.layers.with_defaults(&DEV_SETTINGS).settings();
+        }
+        match self.layers.settings() {
+            Err(error) if self.layers.is_unconfigured() => {
+                Err(Coded::error(Exit::Usage, format!("{error}\n\n{FIRST_STEPS}")))
+            }
+            settings => settings,
+        }
     }
 }
 

@@ -114,6 +114,25 @@ impl Layers {
     pub fn settings(&self) -> anyhow::Result<Settings> {
         Settings::load_here(&self.config, &self.set).map_err(|error| refused(&error))
     }
+
+    /// Adds `defaults` for the settings that neither the environment nor a flag sets.
+    #[must_use]
+    pub fn with_defaults(&self, defaults: &[(&str, &str)]) -> Self {
+        let defaults = defaults.iter().filter(|(key, _)| !is_in_environment(key));
+        let defaults = defaults.map(|(key, value)| format!("{key}={value}"));
+        Self { config: self.config.clone(), set: defaults.chain(self.set.clone()).collect() }
+    }
+
+    /// Whether there is no file, no flag and no node name in the environment.
+    #[must_use]
+    pub fn is_unconfigured(&self) -> bool {
+        self.config.is_empty() && self.set.is_empty() && !is_in_environment("node.name")
+    }
+}
+
+fn is_in_environment(key: &str) -> bool {
+    let variable = format!("COTERIE__{}", key.to_ascii_uppercase().replace('.', "__"));
+    std::env::var_os(variable).is_some()
 }
 
 fn refused(error: &ConfigError) -> anyhow::Error {

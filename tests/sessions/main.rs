@@ -16,6 +16,7 @@ mod changes;
 #[expect(dead_code, reason = "shared with the tests of processes, which use the rest")]
 mod cluster;
 mod coverage;
+mod first_steps;
 mod help;
 mod keys;
 mod nodes;

@@ -1,11 +1,10 @@
 //! What operators ask: how the cluster is, who is in it, who owns what, who holds what.
 
-use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, folder};
 use crate::process::Signal;
-use crate::session::Session;
+use crate::session::{Session, free_port};
 
 /// A third replica may have a write a little later than the OK.
 const SETTLED: &str = "until coterie explain greeting > /dev/null; do sleep 0.1; done";
@@ -243,12 +242,4 @@ async fn a_cluster_of_ones_own_runs_until_it_is_stopped() {
         session.unrecorded("rm said").await;
     }
     session.filtered_is("local", PORTS);
-}
-
-/// A port that is free with the two after it, below those that the system gives away.
-fn free_port() -> u16 {
-    let is_free =
-        |port: u16| (port..port + 3).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
-    let first = 20_000 + u16::try_from(std::process::id() % 10_000).unwrap();
-    (first..).step_by(10).find(|port| is_free(*port)).expect("three free ports in a row")
 }

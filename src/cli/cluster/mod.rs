@@ -11,6 +11,7 @@
 //! reaches the parent only, which then stops them in order.
 
 mod plan;
+mod resize;
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Seek as _, SeekFrom};

@@ -1,0 +1,92 @@
+//! Whether a directory that already holds a cluster can be started with another number of nodes.
+//!
+//! Extra nodes join by themselves. The replication factor does not follow them, though, and too few
+//! nodes have no quorum. Both cases are refused before anything is written.
+
+use anyhow::bail;
+
+use super::plan::{NODES_MAX, Plan};
+use crate::config::Settings;
+use crate::store::DataFolder;
+
+impl Plan {
+    /// Checks the number of nodes against the cluster in the directory. Returns a warning if some
+    /// of its nodes would not be started.
+    ///
+    /// # Errors
+    /// If the cluster cannot run with this number of nodes.
+    pub fn check_size(&self) -> anyhow::Result<Option<String>> {
+        let Some(existing) = self.existing_nodes() else { return Ok(None) };
+        let (nodes, dir) = (self.nodes, self.dir.display());
+        let replicas = Self { nodes: existing, ..self.clone() }.replicas();
+        let problem = if replicas != self.replicas() {
+            format!("its replication factor is {replicas}")
+        } else if nodes <= existing / 2 {
+            "most of its nodes would be down".to_owned()
+        } else {
+            return Ok((nodes < existing).then(|| {
+                format!("Warning: {dir} holds data for {existing} nodes; only {nodes} are started.")
+            }));
+        };
+        bail!(
+            "{dir} holds a {existing}-node cluster, which cannot run with --nodes {nodes} because \
+             {problem}. Use --nodes {existing}, or create a new cluster in another directory with \
+             --data"
+        )
+    }
+
+    /// The size of the cluster in the directory, or `None` if no node has data there.
+    fn existing_nodes(&self) -> Option<u16> {
+        let data = |index: u16| self.dir.join(format!("node-{index}"));
+        let is_member = |index| matches!(DataFolder::noted_cluster(&data(index)), Ok(Some(_)));
+        let members = (0..NODES_MAX).rev().find(|&index| is_member(index))? + 1;
+        if members >= self.nodes {
+            return Some(members);
+        }
+        // The last nodes may have been wiped, so the previous run's configuration counts too.
+        let previous = Settings::load(&[self.dir.join("node-0.toml")], [], &[]);
+        let previous = previous.map_or(0, |settings| settings.bootstrap.founders.len());
+        Some(u16::try_from(previous).unwrap_or(0).clamp(members, self.nodes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::cluster::Durability;
+
+    /// Checks `nodes` against a directory that was made with `made` nodes, of which `kept` still
+    /// have their data.
+    fn check(made: u16, kept: usize, nodes: u16) -> Result<Option<String>, String> {
+        let dir = tempfile::tempdir().unwrap();
+        let plan = |nodes| Plan::new(nodes, dir.path().into(), 7400, Durability::Fsync).unwrap();
+        plan(made).write_configs().unwrap();
+        for place in &plan(made).places()[..kept] {
+            std::fs::create_dir(&place.data).unwrap();
+            DataFolder::note_cluster(&place.data, "local").unwrap();
+        }
+        plan(nodes).check_size().map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_size_that_changes_the_replication_factor_is_refused() {
+        for (made, nodes) in [(1, 3), (1, 2), (2, 5), (3, 1), (3, 2)] {
+            let error = check(made, made.into(), nodes).unwrap_err();
+            assert!(error.contains(&format!("Use --nodes {made},")), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_cluster_can_grow_and_a_majority_can_run_with_a_warning() {
+        assert_eq!(check(3, 3, 3), Ok(None));
+        assert_eq!(check(3, 3, 5), Ok(None));
+        assert!(check(5, 5, 3).unwrap().unwrap().contains("only 3 are started"));
+        assert!(check(6, 6, 3).unwrap_err().contains("most of its nodes would be down"));
+    }
+
+    #[test]
+    fn wiped_nodes_do_not_prevent_a_start() {
+        assert_eq!(check(3, 2, 3), Ok(None));
+        assert_eq!(check(1, 0, 3), Ok(None));
+    }
+}
