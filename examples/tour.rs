@@ -31,10 +31,14 @@ pub async fn tour(client: &Client) -> anyhow::Result<()> {
 async fn single_keys(client: &Client) -> anyhow::Result<()> {
     let written = client.set("tour/greeting", "hello").await?;
     println!("written to {}", written.receipt.homes.join(" and "));
-    let got = client.get("tour/greeting").await?.context("it was written")?;
+    let got =
+        client.get("tour/greeting").await?.context("the key was not found after it was written")?;
     println!("read: {}", String::from_utf8_lossy(&got.value));
     client.delete("tour/greeting").await?;
-    anyhow::ensure!(client.get("tour/greeting").await?.is_none(), "it was deleted");
+    anyhow::ensure!(
+        client.get("tour/greeting").await?.is_none(),
+        "the key still exists after it was deleted"
+    );
     Ok(())
 }
 
@@ -42,14 +46,15 @@ async fn single_keys(client: &Client) -> anyhow::Result<()> {
 /// until somebody who has seen both writes what they mean together.
 async fn shopping_cart(client: &Client) -> anyhow::Result<()> {
     client.set("tour/cart", "apples").await?;
-    let seen = client.get("tour/cart").await?.context("it was written")?;
+    let seen =
+        client.get("tour/cart").await?.context("the key was not found after it was written")?;
     let after = WriteOptions { context: seen.context, ..WriteOptions::default() };
     client.set_with("tour/cart", "apples, pears", &after).await?;
     client.set_with("tour/cart", "apples, plums", &after).await?;
 
     let all = ReadOptions { all_siblings: true, ..ReadOptions::default() };
     let both = client.get_with("tour/cart", &all).await?;
-    anyhow::ensure!(both.all.len() == 2, "two concurrent values, not {}", both.all.len());
+    anyhow::ensure!(both.all.len() == 2, "expected 2 concurrent values, found {}", both.all.len());
     let mut things: Vec<String> = both
         .all
         .iter()
@@ -63,9 +68,10 @@ async fn shopping_cart(client: &Client) -> anyhow::Result<()> {
     let after = WriteOptions { context: both.context, ..WriteOptions::default() };
     client.set_with("tour/cart", things.join(", "), &after).await?;
 
-    let settled = client.get("tour/cart").await?.context("it was written")?;
-    anyhow::ensure!(settled.siblings == 0, "one value is left");
-    println!("the cart: {}", String::from_utf8_lossy(&settled.value));
+    let settled =
+        client.get("tour/cart").await?.context("the key was not found after it was written")?;
+    anyhow::ensure!(settled.siblings == 0, "the cart still has siblings after the merge");
+    println!("merged cart: {}", String::from_utf8_lossy(&settled.value));
     Ok(())
 }
 
@@ -80,7 +86,7 @@ async fn many_keys(client: &Client) -> anyhow::Result<()> {
     for (key, got) in some.iter().zip(client.get_many(some).await) {
         match got? {
             Some(got) => println!("{key}: {}", String::from_utf8_lossy(&got.value)),
-            None => println!("{key}: absent"),
+            None => println!("{key}: not found"),
         }
     }
     let options = ScanOptions { prefix: "tour/user/".into(), ..ScanOptions::default() };
@@ -88,7 +94,7 @@ async fn many_keys(client: &Client) -> anyhow::Result<()> {
     while let Some(page) = scan.next().await? {
         keys += page.entries.len();
     }
-    anyhow::ensure!(keys == 1000, "the scan showed {keys} keys");
-    println!("the scan showed {keys} keys");
+    anyhow::ensure!(keys == 1000, "the scan returned {keys} keys");
+    println!("the scan returned {keys} keys");
     Ok(())
 }

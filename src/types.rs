@@ -133,13 +133,16 @@ impl TraceContext {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
     /// Keys have 1 to 4096 bytes.
-    #[error("a key has 1 to {KEY_BYTES_MAX} bytes, this one has {0}")]
+    #[error("a key must be 1 to {KEY_BYTES_MAX} bytes long, but this one is {0}")]
     KeyLength(usize),
     /// Names are DNS labels.
-    #[error("a name has 1 to {NAME_BYTES_MAX} characters of a-z, 0-9, '-', '_' and '.', not `{0}`")]
+    #[error(
+        "a name must be 1 to {NAME_BYTES_MAX} characters from a-z, 0-9, '-', '_' and '.', not \
+         `{0}`"
+    )]
     Name(String),
     /// Ids are written as 32 hexadecimal digits.
-    #[error("an id is written as 32 hexadecimal digits, not `{0}`")]
+    #[error("an ID must be 32 hexadecimal digits, not `{0}`")]
     Id(String),
 }
 

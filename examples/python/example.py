@@ -1,6 +1,6 @@
-"""Coterie from Python, with nothing but its proto file and grpcio.
+"""Use Coterie from Python with only its proto file and grpcio.
 
-    python example.py [HOST:PORT ...]        by default 127.0.0.1:7400
+    python example.py [HOST:PORT ...]        the default is 127.0.0.1:7400
 """
 
 import importlib
@@ -119,7 +119,7 @@ def main():
     first = cluster.set(b"python/once", b"1", request_id=request_id)
     again = cluster.set(b"python/once", b"1", request_id=request_id)
     assert first.receipt.dot == again.receipt.dot, (first, again)
-    print("sent twice, written once:", first.receipt.dot)
+    print("retried with the same request ID, written once:", first.receipt.dot)
 
     # Two writes over one context are concurrent. Both are kept, until one has seen both.
     context = cluster.get(b"python/once").context
@@ -131,7 +131,7 @@ def main():
     cluster.set(b"python/once", b" and ".join(values), both.context)
     settled = cluster.get(b"python/once")
     assert settled.siblings == 0
-    print("settled:", settled.value.decode())
+    print("merged siblings:", settled.value.decode())
 
     users = {f"python/user/{i:03}".encode(): f"user {i}".encode() for i in range(500)}
     failed = cluster.set_many(users)
@@ -141,15 +141,15 @@ def main():
     assert seven.value == b"user 7" and not nobody.found
     scanned = {entry.key: entry.value for entry in cluster.scan(b"python/user/")}
     assert scanned == users, f"{len(scanned)} of {len(users)} keys"
-    print("a batch of", len(users), "keys, and as many scanned")
+    print("wrote", len(users), "keys in one batch and scanned them back")
 
     try:
         cluster.set(b"", b"no key")
     except grpc.RpcError as error:
         assert error.code() == grpc.StatusCode.INVALID_ARGUMENT
-        print("refused:", error.details())
+        print("empty key rejected:", error.details())
     else:
-        sys.exit("an empty key was taken")
+        sys.exit("an empty key was accepted")
 
 
 if __name__ == "__main__":

@@ -95,12 +95,14 @@ impl AddressBook {
         if let Some(addresses) = self.all.get(name) {
             return Ok(addresses);
         }
-        let place =
-            self.path.as_ref().map_or("no file".to_owned(), |path| path.display().to_string());
+        let place = self
+            .path
+            .as_ref()
+            .map_or("the client configuration".to_owned(), |path| path.display().to_string());
         let known: Vec<&str> = self.all.keys().map(String::as_str).collect();
         let known = match &known[..] {
-            [] => "it has no clusters".to_owned(),
-            known => format!("it has {}", known.join(", ")),
+            [] => "no clusters are configured".to_owned(),
+            known => format!("the configured clusters are {}", known.join(", ")),
         };
         let message = format!("there is no cluster `{name}` in {place}: {known}");
         Err(Coded::error(Exit::Usage, message))
@@ -129,7 +131,7 @@ fn path(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
 }
 
 fn wrong(path: &Path, why: String) -> anyhow::Error {
-    let message = format!("the client's configuration {} cannot be used", path.display());
+    let message = format!("cannot load the client configuration {}", path.display());
     Coded { exit: Exit::Usage, message, source: Some(why.into()) }.into()
 }
 
@@ -156,7 +158,7 @@ mod tests {
     fn an_unknown_cluster_is_told_the_known_ones() {
         let error = read(FILE).unwrap().addresses(Some("test")).unwrap_err();
         assert_eq!(super::super::exit::of_error(&error), Exit::Usage);
-        assert!(error.to_string().contains("it has Prod, dev"), "{error}");
+        assert!(error.to_string().contains("clusters are Prod, dev"), "{error}");
         let error = AddressBook::default().addresses(Some("dev")).unwrap_err().to_string();
         assert!(error.contains("no clusters"), "{error}");
     }

@@ -15,16 +15,16 @@ use crate::{client, proto};
 /// Which nodes to talk to.
 #[derive(Args, Clone, Debug)]
 pub struct Target {
-    /// Client addresses of nodes, comma separated or repeated; any node serves any request
+    /// Client addresses of nodes, comma-separated or repeated; any node can serve any request
     ///
-    /// Without it and --context: those of the environment's `COTERIE_ADDR`, else of the context that
-    /// `COTERIE_CONTEXT` names, else of the current context, else 127.0.0.1:7400.
+    /// If neither --addr nor --context is given, the first of these that is set is used:
+    /// `COTERIE_ADDR`, the context named by `COTERIE_CONTEXT`, the current context, 127.0.0.1:7400.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = address)]
     addr: Vec<String>,
-    /// The cluster of this name in the client's configuration: see `coterie config contexts`
+    /// Use a named cluster from the client configuration (see `coterie config contexts`)
     #[arg(long, value_name = "NAME", conflicts_with = "addr")]
     context: Option<String>,
-    /// Talk to no other node than these: do not learn the addresses of the other members
+    /// Connect only to the given addresses; do not discover other nodes
     #[arg(long)]
     pub pinned: bool,
 }
@@ -32,7 +32,7 @@ pub struct Target {
 /// Which nodes to ask, and how to show what they say.
 #[derive(Args, Clone, Debug)]
 pub struct Show {
-    /// How to print it
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub output: Output,
     /// Which nodes.
@@ -81,9 +81,9 @@ fn variable(name: &str) -> Option<String> {
 pub enum Consistency {
     /// One replica.
     One,
-    /// A majority of N.
+    /// A majority of the replicas.
     Quorum,
-    /// All N.
+    /// All replicas.
     All,
 }
 
@@ -129,7 +129,7 @@ pub fn address(text: &str) -> Result<String, String> {
 /// # Errors
 /// A sentence, if it is none.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("`{text}` is no duration (such as 250ms, 10s, 5m, 2h, 7d)");
+    let wrong = || format!("`{text}` is not a duration (such as 250ms, 10s, 5m, 2h, 7d)");
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(wrong)?;
     let (number, unit) = text.split_at(digits);
     let number: f64 = number.parse().map_err(|_| wrong())?;
@@ -150,7 +150,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 /// A sentence, if it is not.
 pub fn base64(text: &str) -> Result<Bytes, String> {
     let bytes = STANDARD.decode(text.trim());
-    bytes.map(Bytes::from).map_err(|error| format!("not base64: {error}"))
+    bytes.map(Bytes::from).map_err(|error| format!("invalid base64: {error}"))
 }
 
 /// The context of a read, which is never empty.
@@ -159,7 +159,7 @@ pub fn base64(text: &str) -> Result<Bytes, String> {
 /// A sentence, if it is none.
 pub fn context(text: &str) -> Result<Bytes, String> {
     if text.trim().is_empty() {
-        return Err("it is empty: leave the flag out to write over whatever is there".to_owned());
+        return Err("the context is empty; omit the flag to overwrite the key".to_owned());
     }
     base64(text)
 }
@@ -170,7 +170,7 @@ pub fn context(text: &str) -> Result<Bytes, String> {
 /// A sentence, if it is none.
 pub fn some_time(text: &str) -> Result<Duration, String> {
     let span = duration(text)?;
-    if span.is_zero() { Err("it is no time at all".to_owned()) } else { Ok(span) }
+    if span.is_zero() { Err("the duration must be greater than zero".to_owned()) } else { Ok(span) }
 }
 
 /// The inverse of [`base64()`].

@@ -19,11 +19,11 @@ const PARTITIONS: u16 = 4096;
 const FEW: usize = 5;
 const MANY: usize = 40;
 
-/// How evenly clusters of 3 to 100 nodes are loaded, and how little a change moves
+/// Compute load balance and data movement for example clusters of 3 to 100 nodes
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Computed, not measured: no node is asked, and none need exist. `coterie ring` shows the balance of a
-cluster; `coterie plan` what a change of it would move.
+The figures come from the placement algorithm, so no cluster is needed. For a running cluster,
+`coterie ring` shows the balance, and `coterie plan` shows what a change would move.
 
 Examples:
   coterie balance
@@ -57,20 +57,21 @@ const SHAPES: [Shape; 5] = [
 const HEAD: &str = "\
 # Balance
 
-This page is what `coterie balance` prints: tables as a cluster would make them, with N = 3 and
-Q = 4096, computed and not measured.
+This page is the output of `coterie balance`. The figures are computed by the placement algorithm, with
+replication factor N = 3 and Q = 4096 partitions. They are not measured on a running cluster.
 
-- **max/mean** is the greatest load of any node over what it should have: the mean of all nodes, or
-  where zones and weights forbid the mean, what they and N allow (no node holds a partition twice; the
-  homes of a partition are in as many zones as there are). 1.05 is what the design allows.
-- **moved** is how many copies of partitions somebody has to fetch.
-- **moved/ideal** is that over the fewest that any table could move: the sum of what each node should
-  have beyond what it has. 1.3 is what the design allows. Nodes hold whole partitions, and what they
-  should have has fractions: hence a ratio below 1.00 here and there. One well above it is where zones
-  force more: a zone that comes to be in every partition takes its place in those, too, that nobody leaves.
+- **max/mean** is the highest load of any node divided by its fair share. The fair share is the mean,
+  adjusted for weights and for two constraints: a node holds a partition at most once, and the replicas
+  of a partition are spread over as many zones as possible. The design limit is 1.05.
+- **moved** is the number of partition replicas that must be transferred.
+- **moved/ideal** is that number divided by the minimum for any placement, which is the sum of what each
+  node lacks of its new fair share. The design limit is 1.3. The ratio can be slightly below 1.00,
+  because fair shares are fractional. It is well above 1.00 when zones force extra moves, for example
+  when a new zone must get a replica of every partition.
 
-Changes are made to the cluster of that many nodes: *one joins*, *three join* at once, *one leaves*. Three
-nodes with N = 3 cannot lose one for good: N is lowered first, or another joins in the same change.
+Each row applies three separate changes to a cluster of that size: one node joins, three nodes join at
+once, and one node leaves. A three-node cluster with N = 3 cannot shrink, unless N is lowered first or
+another node joins in the same change.
 ";
 
 fn document() -> anyhow::Result<String> {
@@ -127,9 +128,10 @@ impl Shape {
 /// Growth to many and back: errors of rounding must not add up.
 fn in_a_row() -> anyhow::Result<String> {
     let mut text = format!(
-        "Nodes join one by one until there are {MANY}, then leave one by one, the first first, until \
-         there are {FEW}:\n{} changes of every cluster. The greatest max/mean of any version, and all \
-         that was moved over all that had to be.\n\n| cluster | max/mean | moved | moved/ideal \
+        "Nodes join one at a time until there are {MANY}. They then leave one at a time, oldest first, \
+         until there are {FEW}.\nThat is {} changes for each cluster. The table shows the worst \
+         max/mean of any version, and the totals of all changes.\n\n\
+         | cluster | max/mean | moved | moved/ideal \
          |\n|---|--:|--:|--:|\n",
         2 * (MANY - FEW)
     );

@@ -13,21 +13,23 @@ use super::under_way::UnderWay;
 use super::whole::Copies;
 use crate::proto::RingResponse;
 
-/// May a node be stopped now: does every range keep a majority of live, whole copies without it?
+/// Check whether a node can be stopped without any partition losing its quorum
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Every member is asked. A copy counts if its node answers, is ready, rebuilds nothing, waits for no
-hints, and knows the same placement as the others: what is not known for certain counts as no. While
-the ring changes the answer is no: new homes are not whole, and the change would wait for the node.
+The command queries every member. The answer is yes if, without this node, every partition still
+has a majority of replicas that are live and in sync. A replica counts only if its node responds,
+is ready, is not rebuilding, has no pending hints, and has the same placement version as the
+others. During a ring change the answer is always no.
 
-Exit codes: 0 it may, 3 there is no such member, 4 it may not, or too little is known.
+Exit codes: 0 the node can be stopped, 3 no such member, 4 it cannot be stopped, or too few nodes
+responded to decide.
 
 Examples:
   coterie can-restart node-1 && systemctl restart coterie
   until coterie can-restart $POD; do sleep 5; done
   coterie can-restart node-1 -o json")]
 pub struct CanRestartArgs {
-    /// The node's name
+    /// Name of the node
     name: String,
     #[command(flatten)]
     show: Show,
@@ -57,7 +59,7 @@ pub async fn can_restart(args: CanRestartArgs) -> anyhow::Result<Exit> {
     let ring = &copies.ring;
     if !ring.members.iter().any(|member| member.name == args.name) {
         let names: Vec<&str> = ring.members.iter().map(|member| member.name.as_str()).collect();
-        let told = format!("{} is no member: there are {}", args.name, names.join(", "));
+        let told = format!("{} is not a member; the members are {}", args.name, names.join(", "));
         return Err(Coded::error(Exit::NotFound, told));
     }
     let verdict = judge(&args.name, &copies);
@@ -98,16 +100,18 @@ fn print(verdict: &Verdict, ring: &RingResponse) -> anyhow::Result<()> {
     let majority = ring.replicas / 2 + 1;
     if verdict.can_restart {
         term::line(format_args!(
-            "yes: without {name}, every range keeps {majority} live, whole copies, a majority of N = {}",
+            "yes: without {name}, every partition still has at least {majority} of {} replicas \
+             live and in sync",
             ring.replicas
         ))?;
     } else if let Some(from_to) = &verdict.changing {
         term::line(format_args!(
-            "no: the ring changes {from_to}; `coterie status` shows how far it is"
+            "no: a ring change {from_to} is in progress; see `coterie status`"
         ))?;
     } else {
         term::line(format_args!(
-            "no: without {name}, {} of {} would have fewer than {majority} live, whole copies left",
+            "no: without {name}, {} of {} would have fewer than {majority} replicas live and in \
+             sync",
             term::grouped((*short).into()),
             term::count((*partitions).into(), "partition")
         ))?;
@@ -117,7 +121,9 @@ fn print(verdict: &Verdict, ring: &RingResponse) -> anyhow::Result<()> {
     }
     let passes = !verdict.not_counted.is_empty() || verdict.changing.is_some();
     if !verdict.can_restart && passes {
-        term::line("`coterie status --exit-when-healthy` waits until all are well")?;
+        term::line(
+            "To wait until the cluster is healthy, run `coterie status --exit-when-healthy`.",
+        )?;
     }
     Ok(())
 }
@@ -168,7 +174,7 @@ mod tests {
         let copies = Copies { ring: ring(), answers: answers.into(), hints };
         let verdict = judge("a", &copies);
         assert_eq!((verdict.can_restart, verdict.short), (false, 1));
-        assert_eq!(verdict.not_counted["b"], "waits for 2 hints that others keep for it");
+        assert_eq!(verdict.not_counted["b"], "has 2 hints pending on other nodes");
         assert!(judge("b", &copies).can_restart, "what it lacks itself is not asked");
     }
 
@@ -183,7 +189,7 @@ mod tests {
         assert!(judged("a", &[("d", away())]).can_restart, "they share no range");
         let verdict = judged("b", &[("d", away())]);
         assert_eq!((verdict.can_restart, verdict.short), (false, 1));
-        assert_eq!(verdict.not_counted["d"], "does not answer: refused");
+        assert_eq!(verdict.not_counted["d"], "is not responding: refused");
         assert_eq!(judged("b", &[("c", away())]).short, 2);
     }
 

@@ -6,7 +6,7 @@ use clap_complete::{Shell, generate};
 use super::exit::Exit;
 use super::{Cli, term};
 
-/// Print a script that completes commands and flags in a shell
+/// Generate a shell completion script
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -14,7 +14,7 @@ Examples:
   coterie completions zsh > ~/.zfunc/_coterie
   coterie completions fish > ~/.config/fish/completions/coterie.fish")]
 pub struct CompletionsArgs {
-    /// Which shell
+    /// The shell to generate the script for
     shell: Shell,
 }
 

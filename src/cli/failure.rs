@@ -162,11 +162,11 @@ fn advice(call: &CallError) -> Option<String> {
     };
     Some(match (port, kind.filter(|_| call.was_hung_up_on())) {
         (Some(port), Some((kind, behind))) => format!(
-            "{port} is probably the {kind} port of a node whose port for clients is {}: a node \
-             usually has them in a row, clients, internal, admin.",
+            "{port} is probably a node's {kind} port. Try port {}: by default, the client, \
+             internal and admin ports are consecutive.",
             port - behind
         ),
-        _ => "Is the cluster running, and is this the port for clients?".to_owned(),
+        _ => "Check that the cluster is running and that this is a node's client port.".to_owned(),
     })
 }
 
@@ -218,9 +218,9 @@ mod tests {
         assert_eq!((&told["exit"], &told["outcome_known"]), (&5.into(), &false.into()));
         assert_eq!(told["retry_safe"], true);
         let because = told["because"][0].as_str().unwrap();
-        assert!(because.contains("reset") && because.contains("asked node:7401"), "{because}");
+        assert!(because.contains("reset") && because.contains("node: node:7401"), "{because}");
         assert_eq!(told["request_id"], format!("{:032x}", 7));
         let advice = told["advice"].as_str().unwrap();
-        assert!(advice.contains("internal port of a node whose port for clients is 7400"));
+        assert!(advice.contains("a node's internal port. Try port 7400"));
     }
 }

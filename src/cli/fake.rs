@@ -145,7 +145,8 @@ impl Kv for Server {
         let mut results = Vec::new();
         for entry in request.into_inner().entries {
             let result = if entry.key.is_empty() {
-                let message = "key: a key has 1 to 4096 bytes, this one has 0".to_owned();
+                let message =
+                    "key: a key must be 1 to 4096 bytes long, but this one is 0".to_owned();
                 let code = tonic::Code::InvalidArgument as i32;
                 Is::Error(proto::KeyError { code, message, ..proto::KeyError::default() })
             } else {

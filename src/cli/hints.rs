@@ -9,18 +9,18 @@ use super::nodes::{Answer, ask_any, ask_each, client, status_of};
 use super::term::{self, Output, coarse, now_ms, table};
 use crate::proto::{HintsResponse, TargetHints};
 
-/// Who keeps how many hints for whom
+/// Show the hints that are waiting for hinted handoff
 #[derive(Args, Debug)]
 #[command(after_help = "\
-A hint is a record that is kept for a home that was away; it is handed over once that home can be
-reached, and deleted once the home has it on disk. Every member counts what lies on its own disk. OLDEST
-WRITE is how long ago the oldest write in the hints was made; a hint itself bears no time.
+A hint is a write that a node stores for an unavailable replica. The node replays the hint when
+the replica is reachable again, and deletes it once the replica has stored it. Each member reports
+the hints on its own disk. OLDEST WRITE is the age of the oldest write in those hints.
 
-Exit codes: 0 no hint is left anywhere, 4 some are, or a node could not be asked.
+Exit codes: 0 no hints are pending, 4 hints are pending or a node did not respond.
 
 Examples:
   coterie hints
-  until coterie hints > /dev/null; do sleep 1; done      wait until all are handed over")]
+  until coterie hints > /dev/null; do sleep 1; done      wait for hinted handoff to finish")]
 pub struct HintsArgs {
     #[command(flatten)]
     show: Show,
@@ -101,20 +101,20 @@ fn judge(answers: &[Answer<HintsResponse>]) -> (String, bool) {
     }
     let least = if incomplete.is_empty() { "" } else { "at least " };
     let mut parts = vec![match total {
-        0 if unknown.is_empty() && incomplete.is_empty() => "no hint is left anywhere".to_owned(),
-        0 => "none was found".to_owned(),
-        1 => format!("{least}1 hint is kept"),
-        total => format!("{least}{} are kept", term::count(total, "hint")),
+        0 if unknown.is_empty() && incomplete.is_empty() => "no hints are pending".to_owned(),
+        0 => "no hints were found".to_owned(),
+        1 => format!("{least}1 hint is pending"),
+        total => format!("{least}{} are pending", term::count(total, "hint")),
     }];
     if !incomplete.is_empty() {
-        parts.push(format!("{} had no time to count all of them", incomplete.join(", ")));
+        parts.push(format!("the count timed out on {}", incomplete.join(", ")));
     }
     if !full.is_empty() {
         let names = full.join(", ");
-        parts.push(format!("hardly any room is left for more on {names} (hints.max_bytes)"));
+        parts.push(format!("hint storage is almost full on {names} (hints.max_bytes)"));
     }
     if !unknown.is_empty() {
-        parts.push(format!("unknown: {} did not answer", unknown.join(", ")));
+        parts.push(format!("{} did not respond", unknown.join(", ")));
     }
     let none_left = total == 0 && unknown.is_empty() && incomplete.is_empty();
     (parts.join("; "), none_left)
@@ -128,7 +128,7 @@ pub fn has_no_room(bytes: u64, bytes_max: u64) -> bool {
 
 fn print(summary: &str, answers: &[Answer<HintsResponse>]) -> anyhow::Result<()> {
     term::line(summary)?;
-    let mut rows = table(&["KEPT ON", "FOR", "HINTS", "BYTES", "DAMAGED", "OLDEST WRITE"]);
+    let mut rows = table(&["STORED ON", "FOR", "HINTS", "BYTES", "DAMAGED", "OLDEST WRITE"]);
     for answer in answers {
         match &answer.said {
             Err(why) => {
@@ -198,10 +198,10 @@ mod tests {
         let silent = || Answer { said: Err("gone".to_owned()), ..answer("c", 0, true) };
         let of = |answers: &[Answer<HintsResponse>]| judge(answers);
         let (a, b) = (|| answer("a", 0, true), || answer("b", 7, true));
-        assert_eq!(of(&[a()]), ("no hint is left anywhere".to_owned(), true));
-        assert_eq!(of(&[a(), b()]), ("7 hints are kept".to_owned(), false));
+        assert_eq!(of(&[a()]), ("no hints are pending".to_owned(), true));
+        assert_eq!(of(&[a(), b()]), ("7 hints are pending".to_owned(), false));
         assert!(!of(&[a(), silent()]).1);
-        assert!(of(&[a(), silent()]).0.contains("c did not answer"));
+        assert!(of(&[a(), silent()]).0.contains("c did not respond"));
         let (sentence, none_left) = of(&[answer("a", 7, false)]);
         assert!(sentence.starts_with("at least 7 hints") && !none_left, "{sentence}");
         assert!(!of(&[answer("a", 0, false)]).1);
@@ -214,6 +214,6 @@ mod tests {
             said.targets[0].bytes = 950;
         }
         let sentence = judge(&[answer("a", 7, true), full]).0;
-        assert!(sentence.contains("room is left for more on b (hints.max_bytes)"), "{sentence}");
+        assert!(sentence.contains("almost full on b (hints.max_bytes)"), "{sentence}");
     }
 }

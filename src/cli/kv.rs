@@ -26,10 +26,10 @@ const UNCHECKED_WARNING: &str = "warning: this write is unchecked: it did not re
 /// How a value is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Default)]
 enum ValueOutput {
-    /// The value's bytes as they are; a terminal gets a line feed after them.
+    /// The raw bytes of the value, followed by a newline on a terminal.
     #[default]
     Raw,
-    /// Value, context and siblings as a JSON document.
+    /// A JSON document with the value, context and siblings.
     Json,
 }
 
@@ -38,13 +38,16 @@ enum ValueOutput {
 struct Common {
     #[command(flatten)]
     target: Target,
-    /// How many of the N replicas must take part
+    /// Consistency level: how many replicas must respond
     #[arg(long, value_enum, default_value = "quorum")]
     consistency: Consistency,
-    /// Read-your-writes and monotonic reads, at the price of another round
+    /// Guarantee read-your-writes and monotonic reads, if both reads and writes use this flag
+    ///
+    /// A strict request may take an extra round trip, and fails if a majority of the key's replicas
+    /// is unavailable.
     #[arg(long)]
     strict: bool,
-    /// Give up after this
+    /// Timeout for the request, including retries
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::duration)]
     timeout: Duration,
 }
@@ -52,21 +55,24 @@ struct Common {
 /// Read a key
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Exit codes: 0 found, 3 no such key, 4 too few replicas.
+If the key has concurrent values (siblings), the one with the latest timestamp is printed.
+
+Exit codes: 0 found, 3 key not found, 4 too few replicas responded.
 
 Examples:
   coterie get greeting
-  coterie get greeting -o json | jq -r .context    for `coterie set --causal-context`
-  coterie get cart --all-siblings -o json          every concurrent value")]
+  coterie get greeting -o json | jq -r .context    the context for `coterie set --causal-context`
+  coterie get cart --all-siblings -o json          all concurrent values")]
 pub struct GetArgs {
     /// The key, 1 to 4096 bytes
     key: OsString,
-    /// Show every concurrent value, not only the last writer's
+    /// Print all concurrent values (siblings), not only the latest
     ///
-    /// A line each, with \t \n \r \\ for tab, line feed, carriage return and backslash.
+    /// Each value is printed on its own line. Tab, newline, carriage return and backslash are
+    /// escaped as \t \n \r \\.
     #[arg(long)]
     all_siblings: bool,
-    /// How to print it
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: ValueOutput,
     #[command(flatten)]
@@ -76,11 +82,16 @@ pub struct GetArgs {
 /// Write a key
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Without a context the write goes over whatever is there. With the context of a read it replaces just
-what that read showed; a concurrent write is kept beside it as a sibling.
+Without a context, a write at quorum or all replaces every earlier write that a majority of the
+key's replicas stored. If that majority is unavailable, the write can still succeed through a
+sloppy quorum. It is then reported as unchecked, with a warning, and an earlier value may
+reappear.
 
-Exit codes: 0 written, 4 too few replicas and nothing was written, 5 the outcome is unknown: it may
-have been written. The same request id may be sent again safely.
+With the context of a read, the write replaces only the values that the read returned. A
+concurrent write is kept as a sibling.
+
+Exit codes: 0 written, 4 too few replicas responded and nothing was written, 5 the outcome is
+unknown. If it is unknown, retry with the same --request-id.
 
 Examples:
   coterie set greeting hello
@@ -92,7 +103,7 @@ pub struct SetArgs {
     /// The value, or `-` to read it from standard input
     #[arg(allow_hyphen_values = true)]
     value: OsString,
-    /// The value disappears after this
+    /// Time to live: the value expires after this duration
     #[arg(long, value_name = "DURATION", value_parser = args::some_time)]
     ttl: Option<Duration>,
     #[command(flatten)]
@@ -102,13 +113,14 @@ pub struct SetArgs {
 /// Delete a key
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Deleting an absent key succeeds.
+A delete writes a tombstone, and follows the same rules as `coterie set`. Deleting a key that does
+not exist succeeds.
 
-Exit codes: as those of `coterie set`.
+Exit codes: the same as for `coterie set`.
 
 Examples:
   coterie delete greeting
-  coterie delete cart --context-from-get    a value written meanwhile survives")]
+  coterie delete cart --context-from-get    keep a value that is written concurrently")]
 pub struct DeleteArgs {
     /// The key, 1 to 4096 bytes
     key: OsString,
@@ -119,7 +131,7 @@ pub struct DeleteArgs {
 /// What the two writes have in common.
 #[derive(Args, Debug)]
 struct Write {
-    /// The context of the read that this write is based on, as `-o json` prints it
+    /// Causal context from an earlier read, as printed by `coterie get -o json`
     #[arg(
         long,
         value_name = "BASE64",
@@ -127,13 +139,13 @@ struct Write {
         conflicts_with = "context_from_get",
     )]
     causal_context: Option<Bytes>,
-    /// Read the key first and use that context
+    /// Read the key first, and use the context of that read
     #[arg(long)]
     context_from_get: bool,
-    /// 32 hexadecimal digits that name the request, to send it again after an unknown outcome
+    /// Request ID, as 32 hexadecimal digits; reuse it to retry a write whose outcome is unknown
     #[arg(long, value_name = "HEX", value_parser = request_id)]
     request_id: Option<u128>,
-    /// How to print the receipt
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
     #[command(flatten)]
@@ -193,7 +205,7 @@ pub async fn get(args: GetArgs) -> anyhow::Result<Exit> {
     }
     if reading.value.is_none() {
         if args.output == ValueOutput::Raw {
-            term::note(format_args!("there is no key {}", shown(&args.key)));
+            term::note(format_args!("key {} not found", shown(&args.key)));
         }
         return Ok(Exit::NotFound);
     }
@@ -257,7 +269,7 @@ impl Write {
             None if self.context_from_get => {
                 let all = ReadOptions { all_siblings: true, ..ReadOptions::default() };
                 let read = client.get_with(key.clone(), &all).await;
-                read.context("cannot read the context that the write is to be based on")?.context
+                read.context("cannot read the key's context")?.context
             }
             None => Bytes::new(),
         };
@@ -277,8 +289,8 @@ impl Write {
                 tried.to_owned()
             } else {
                 format!(
-                    "{tried}: the outcome is unknown, it may take place. Send it again with \
-                     --request-id {id:032x}, or read the key"
+                    "{tried}: the outcome is unknown, and the write may still be applied. Retry \
+                     with --request-id {id:032x}, or read the key"
                 )
             };
             anyhow::Error::from(error).context(Tried { message, request_id: id })
@@ -364,7 +376,8 @@ pub fn key_of(text: &OsString) -> anyhow::Result<Bytes> {
     let bytes = Bytes::copy_from_slice(text.as_encoded_bytes());
     if bytes.is_empty() || bytes.len() > KEY_BYTES_MAX {
         let length = bytes.len();
-        let sentence = format!("a key has 1 to {KEY_BYTES_MAX} bytes, this one has {length}");
+        let sentence =
+            format!("a key must be 1 to {KEY_BYTES_MAX} bytes long, but this one is {length}");
         return Err(Coded::error(Exit::Usage, sentence));
     }
     Ok(bytes)
@@ -380,7 +393,7 @@ fn shown(key: &OsString) -> String {
 
 fn request_id(text: &str) -> Result<u128, String> {
     let id = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
-    id.ok_or_else(|| "a request id has 32 hexadecimal digits".to_owned())
+    id.ok_or_else(|| "a request ID must be 32 hexadecimal digits".to_owned())
 }
 
 #[cfg(test)]

@@ -14,31 +14,36 @@ use super::{shutdown, term};
 /// Nodes on one machine find each other in a second or two; recovery of much data takes longer.
 const READY_WITHIN: Duration = Duration::from_secs(120);
 
-/// Run a cluster on this machine, in the foreground, until Ctrl-C
+/// Run a cluster on this machine until Ctrl-C
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Node i listens for clients on port+10·i, for other nodes on +1, for admin HTTP on +2. DIR/node-i.toml
-is its configuration (`coterie serve --config DIR/node-i.toml` runs it alone), DIR/node-i its data,
-DIR/node-i.log what it says. A cluster started again on the same folder has its data.
+Node i listens for clients on PORT + 10*i. It uses the next port for other nodes, and the one
+after that for admin HTTP. Its configuration is DIR/node-i.toml, its data is in DIR/node-i, and
+its log is DIR/node-i.log. To run one node separately, use `coterie serve --config
+DIR/node-i.toml`.
+
+Data is kept between runs. The replication factor is 3, or the number of nodes if there are fewer.
+A cluster of 3 or more nodes grows if you restart it with a larger --nodes. A value of --nodes
+that would change the replication factor is refused.
 
 Examples:
   coterie local                                  three nodes on ports 7400 to 7422
   coterie local --nodes 5 --data /tmp/five
   coterie set greeting hello                     in another terminal")]
 pub struct LocalArgs {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=25))]
     nodes: u16,
-    /// Where configuration, data and logs go
+    /// Directory for configuration, data and logs
     #[arg(long, value_name = "DIR", default_value = "./coterie-data")]
     data: PathBuf,
-    /// The client port of node 0
+    /// Client port of node 0
     #[arg(long, default_value_t = 7400)]
     port: u16,
-    /// What an OK waits for
+    /// How durable a write must be before it is acknowledged
     #[arg(long, value_enum, default_value_t)]
     durability: Durability,
-    /// How to print the nodes
+    /// Output format of the node list
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
 }
@@ -82,8 +87,8 @@ async fn run(
     let replicas = u64::from(cluster.plan().replicas());
     if replicas < 3 {
         term::note(format_args!(
-            "Each key has {} here (replication.replicas = {replicas}): with fewer than 3 nodes none \
-             can be lost.",
+            "Warning: with fewer than 3 nodes, the cluster cannot tolerate a node failure. Each \
+             key has {}.",
             term::count(replicas, "replica")
         ));
     }
@@ -94,7 +99,7 @@ async fn run(
         }
         ready = cluster.wait_ready(READY_WITHIN) => {
             let took = ready?;
-            let told = format!("ready after {}. Ctrl-C stops it.", term::span(took));
+            let told = format!("ready after {}. Press Ctrl-C to stop.", term::span(took));
             match output {
                 Output::Text => term::line(told)?,
                 Output::Json => term::note(told),
@@ -110,9 +115,9 @@ async fn run(
             death = cluster.next_death() => {
                 term::note(death.sentence());
                 if cluster.places().all(|(_, process)| process.is_none()) {
-                    anyhow::bail!("no node is left");
+                    anyhow::bail!("all nodes have exited");
                 }
-                term::note("The others go on.");
+                term::note("The other nodes are still running.");
             }
         }
     }

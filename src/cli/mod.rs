@@ -67,15 +67,16 @@ use exit::Exit;
     propagate_version = true,
     max_term_width = 100,
     after_help = "\
-Exit codes: 0 ok, 1 error, 2 usage, 3 not found, 4 unavailable or degraded, 5 timeout with unknown
-outcome. A command that fails with -o json says why in one JSON object on standard error.
+Exit codes: 0 success, 1 error, 2 usage error, 3 not found, 4 unavailable or degraded, 5 the
+outcome of a write is unknown. With -o json, a command that fails prints one JSON object on
+standard error.
 
 Examples:
-  coterie demo                        see a cluster lose a node and no data, in a minute
-  coterie local                       a cluster on this machine, until Ctrl-C
+  coterie demo                        kill a node under load and verify that no write is lost
+  coterie local                       run a three-node cluster on this machine
   coterie set greeting hello && coterie get greeting
-  coterie status                      is all as it should be, and can another node be lost?
-  coterie explain greeting            who holds what of a key, and who is stale"
+  coterie status                      check the cluster's health
+  coterie explain greeting            compare the replicas of a key"
 )]
 pub struct Cli {
     #[command(subcommand)]

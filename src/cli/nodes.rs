@@ -77,7 +77,7 @@ where
     }
     let places = addresses.join(", ");
     let answered = told.as_ref().is_some_and(Error::is_an_answer);
-    let what = if answered { "can tell at" } else { "answers at" };
+    let what = if answered { "could serve the request at" } else { "responded at" };
     let message = format!("no node {what} {places}");
     Err(Coded { exit: Exit::Degraded, message, source: told.map(Into::into) }.into())
 }
@@ -109,7 +109,7 @@ where
     let mut answers = Vec::new();
     for (at, (name, address)) in members.into_iter().enumerate() {
         if address.is_empty() {
-            let said = Err("nobody has told where it is".to_owned());
+            let said = Err("its address is unknown".to_owned());
             answers.push((at, Answer { name, address, said }));
             continue;
         }

@@ -17,54 +17,54 @@ use crate::proto::{Move, NewWeight, NewZone, PlanRequest, PlanResponse, RingChan
 /// A change of the ring, in flags.
 #[derive(Args, Clone, Debug)]
 pub struct ChangeArgs {
-    /// Who becomes a member; comma separated or repeated
+    /// Nodes to add; comma-separated or repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     join: Vec<String>,
-    /// Who is no member any more; comma separated or repeated
+    /// Members to decommission; comma-separated or repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     leave: Vec<String>,
-    /// A member's new weight, or that of one who joins instead of what its node says
+    /// Set a member's weight, or override the configured weight of a joining node
     #[arg(long, value_name = "NAME=WEIGHT", value_delimiter = ',', value_parser = weight)]
     weight: Vec<(String, u32)>,
-    /// A member's new zone, or that of one who joins instead of what its node says
+    /// Set a member's zone, or override the configured zone of a joining node
     #[arg(long, value_name = "NAME=ZONE", value_delimiter = ',', value_parser = zone)]
     zone: Vec<(String, String)>,
-    /// A new N: how many homes each partition has
+    /// Change the replication factor
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     replicas: Option<u8>,
-    /// A zone that no member is in yet, and that is not misspelt
+    /// Allow a zone that has no members yet; otherwise it is rejected as a possible typo
     #[arg(long, value_name = "ZONE", value_delimiter = ',')]
     new_zone: Vec<String>,
 }
 
-/// What a change of the ring would move, and how safe the data is meanwhile
+/// Preview a ring change: the data it moves and the redundancy while it runs
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Nothing is changed. COPIES counts whole copies of partitions on living members, as these say: the
-fewest of any partition, if nobody else fails meanwhile and nobody comes back. A copy that moves is
-given up by its old home only when all new ones are whole.
+This command changes nothing. COPIES is the smallest number of live, in-sync replicas that any
+partition has, assuming that no other node fails or recovers. An old replica deletes its copy only
+after all new replicas are in sync.
 
-Exit codes: 0 so it would be, 1 the change cannot be made, 4 some partition would have fewer copies
-than --at-least.
+Exit codes: 0 the plan is valid, 1 the change is not possible, 4 a partition would have fewer
+copies than --at-least.
 
 Examples:
   coterie plan --join node-3,node-4
-  coterie plan --join node-3 --leave node-0                  a replacement, in one change
+  coterie plan --join node-3 --leave node-0                  replace a node in one change
   coterie plan --leave node-2 --at-least 2 -o json           for scripts
   coterie plan --join node-3 -o json > plan.json && coterie apply plan.json
   coterie plan --join node-3 --partition-bytes 50000000 --rate 20000000
-  coterie plan --replicas 5                                  N from 3 to 5
+  coterie plan --replicas 5                                  change the replication factor
   coterie plan --weight node-1=200 --zone node-1=east")]
 pub struct PlanArgs {
     #[command(flatten)]
     change: ChangeArgs,
-    /// Exit with 4 if some partition would have fewer live copies than this, at any time
+    /// Exit with code 4 if any partition would ever have fewer live copies than this
     #[arg(long, value_name = "COPIES")]
     at_least: Option<u32>,
-    /// What a partition holds; by default about as much as the node that is asked holds of one
+    /// Size of one partition; by default, estimated from the data on the node that responds
     #[arg(long, value_name = "BYTES")]
     partition_bytes: Option<u64>,
-    /// What a node sends and receives in a second; by default `anti_entropy.bytes_per_second`
+    /// Transfer rate of each node per second; by default, `anti_entropy.bytes_per_second`
     #[arg(long, value_name = "BYTES")]
     rate: Option<u64>,
     #[command(flatten)]
@@ -233,25 +233,25 @@ fn moved(plan: &PlanResponse) -> (u64, u64) {
 pub fn print(plan: &PlanResponse) -> anyhow::Result<()> {
     let members = term::count(plan.members.into(), "member");
     term::line(format_args!(
-        "version {} of {members}, N = {}, follows on {}, as {} knows it",
+        "new placement version {}: {members}, N = {} (based on {}, reported by {})",
         plan.tag, plan.replicas, plan.parent, plan.name
     ))?;
     let (partitions, bytes) = moved(plan);
     let mut sum = match partitions {
-        0 => "nothing moves".to_owned(),
-        1 => "1 copy of a partition moves".to_owned(),
-        more => format!("{} copies of partitions move", term::grouped(more)),
+        0 => "no data moves".to_owned(),
+        1 => "1 partition replica moves".to_owned(),
+        more => format!("{} partition replicas move", term::grouped(more)),
     };
     if bytes > 0 {
         let about = if plan.estimated { "about " } else { "" };
         sum = format!("{sum}, {about}{} bytes", term::grouped(bytes));
     }
     if partitions > 0 && bytes == 0 {
-        sum = format!("{sum} (there is too little data to tell how many bytes)");
+        sum = format!("{sum} (too little data to estimate the size)");
     }
     if plan.takes_ms > 0 {
         let least = term::span(std::time::Duration::from_millis(plan.takes_ms));
-        sum = format!("{sum}, in {least} at least");
+        sum = format!("{sum}, taking at least {least}");
     }
     term::line(sum)?;
     if !plan.moves.is_empty() {
@@ -262,25 +262,26 @@ pub fn print(plan: &PlanResponse) -> anyhow::Result<()> {
         term::line(format_args!("\n{rows}"))?;
     }
     let mut rows = table(&["WHEN", "COPIES", "NOT WRITABLE"]);
-    for (when, stage) in ["now", "while it moves", "after"].into_iter().zip(stages(plan)) {
+    for (when, stage) in ["now", "during", "after"].into_iter().zip(stages(plan)) {
         let not_writable = term::count(stage.unwritable.into(), "partition");
         rows.add_row([when.to_owned(), stage.copies_min.to_string(), not_writable]);
     }
     term::line(format_args!("\n{rows}"))?;
     for name in &plan.unheard {
         term::note(format_args!(
-            "{} has not heard of {name}: before it can join, start it with seeds of this cluster",
+            "{} has not discovered {name}: start it with bootstrap.seeds pointing to this cluster \
+             before it joins",
             plan.name
         ));
     }
     for name in &plan.unreachable {
         term::note(format_args!(
-            "{name} cannot be reached, and could not hand over what it holds: this would be refused; start it, or \
-             `coterie remove {name} --force`"
+            "{name} is unreachable and cannot transfer its data, so this change would be \
+             rejected. Start it, or run `coterie remove {name} --force`"
         ));
     }
     if plan.under_way {
-        term::note("an earlier change is not over: this one has to wait for it");
+        term::note("another ring change is in progress; this one can be applied after it finishes");
     }
     Ok(())
 }

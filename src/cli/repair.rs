@@ -25,26 +25,27 @@ const REST: Duration = Duration::from_millis(500);
 /// The counters are waited for this long at most.
 const REST_WITHIN: Duration = Duration::from_secs(10);
 
-/// Read every key from all of its homes, which mends whatever differs
+/// Repair replicas by reading every key at consistency ALL
 #[derive(Args, Debug)]
 #[command(after_help = "\
-All keys are walked, and each is read with consistency ALL: a home that lacks something is sent it. A
-key of which a home is away cannot be checked, and is counted. Keys that are deleted are not walked.
-MENDED counts the records that were sent to homes meanwhile, by all nodes, for whatever reader.
+The command scans all keys and reads each at consistency ALL, which triggers read repair on stale
+replicas. A key with an unavailable replica cannot be checked, and is counted. Deleted keys are
+not scanned. The `repaired` count includes every read repair in the cluster during the run, even
+those caused by other clients.
 
-Exit codes: 0 every key was read from all of its homes, 4 some could not be.
+Exit codes: 0 every key was read from all its replicas, 4 some keys could not be checked.
 
 Examples:
   coterie repair
   coterie repair --prefix users/ --in-flight 16")]
 pub struct RepairArgs {
-    /// Only keys that start with this
+    /// Repair only keys with this prefix
     #[arg(long, default_value = "")]
     prefix: String,
-    /// Reads under way at a time
+    /// Number of concurrent reads
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=4096))]
     in_flight: u16,
-    /// A key that cannot be read within this counts as not checked
+    /// Timeout for each key; a key that times out is counted as not checked
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::duration)]
     timeout: Duration,
     #[command(flatten)]
@@ -109,7 +110,7 @@ async fn walk(client: &Client, args: &RepairArgs, summary: &mut Summary) -> anyh
     let mut scan = client.scan(ScanOptions { prefix, ..ScanOptions::default() });
     let mut reading = JoinSet::new();
     let mut progress = None;
-    while let Some(page) = scan.next().await.context("cannot walk the keys")? {
+    while let Some(page) = scan.next().await.context("cannot scan the keys")? {
         for entry in page.entries {
             summary.keys += 1;
             if reading.len() >= usize::from(args.in_flight) {
@@ -208,14 +209,14 @@ fn print(summary: &Summary) -> anyhow::Result<()> {
     let took = term::span(Duration::from_secs_f64(summary.seconds));
     let not_checked = term::grouped(summary.not_checked);
     term::line(if summary.not_checked == 0 {
-        format!("all homes of {keys} were read in {took}")
+        format!("checked {keys} on all replicas in {took}")
     } else {
-        format!("{not_checked} of {keys} could not be checked, {took}")
+        format!("{not_checked} of {keys} could not be checked (took {took})")
     })?;
     match summary.mended {
-        Some(mended) => term::line(format_args!("mended: {}", term::count(mended, "record")))?,
+        Some(mended) => term::line(format_args!("repaired: {}", term::count(mended, "record")))?,
         None => term::line(format_args!(
-            "mended: unknown, since the counters of {} are not known throughout",
+            "repaired: unknown, because {} did not respond or restarted during the run",
             summary.unknown.join(", ")
         ))?,
     }

@@ -15,29 +15,31 @@ use super::term::{table, yes_no};
 use crate::client::Client;
 use crate::proto::{LocateResponse, Place, RingMember, RingResponse};
 
-/// Who owns how much, and how evenly
+/// Show how partitions are distributed across the nodes
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The balance is the greatest share of any node over the mean share, each divided by its weight: 1.00 is
-even. Liveness does not change the ring: a node that is down keeps its partitions.
+Balance is the largest share of any node divided by the mean share, adjusted for weights; 1.00 is
+perfectly even. N is the replication factor and Q is the number of partitions. A node that is down
+keeps its partitions until it is removed.
 
 Examples:
   coterie ring
-  coterie ring --partitions | grep node-2      the partitions that node-2 is home to
+  coterie ring --partitions | grep node-2      the partitions that node-2 replicates
   coterie ring --partitions -o json")]
 pub struct RingArgs {
-    /// Show the homes of every partition, too
+    /// Also list the replicas of every partition
     #[arg(long)]
     partitions: bool,
     #[command(flatten)]
     show: Show,
 }
 
-/// Where a key belongs
+/// Show a key's partition and preference list
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Homes hold the key; while one of them is away, the first fallback that can be reached keeps hints for
-it. REACHABLE is what the node that was asked sees now. `coterie explain KEY` tells what they hold.
+The replicas store the key. While a replica is unavailable, the first reachable fallback stores
+hints for it. REACHABLE is the current view of the node that responded. To see what each replica
+stores, use `coterie explain KEY`.
 
 Examples:
   coterie locate greeting
@@ -137,7 +139,7 @@ fn print_ring(ring: &RingResponse, partitions: bool) -> anyhow::Result<()> {
         balance(&ring.members, |member| member.primaries),
     ))?;
     term::line(format_args!(
-        "\nplacement {} ({})  N = {}  Q = {}  as {} knows it",
+        "\nplacement {} ({})  N = {}  Q = {}  reported by {}",
         ring.number, ring.hash, ring.replicas, ring.partitions, ring.name
     ))?;
     let mut members = table(&["NODE", "ZONE", "WEIGHT", "PARTITIONS", "SHARE", "PRIMARIES"]);
@@ -154,7 +156,7 @@ fn print_ring(ring: &RingResponse, partitions: bool) -> anyhow::Result<()> {
     }
     term::line(members)?;
     if partitions {
-        let mut rows = table(&["PARTITION", "HOMES"]);
+        let mut rows = table(&["PARTITION", "REPLICAS"]);
         for (partition, homes) in homes(ring).iter().enumerate() {
             rows.add_row([partition.to_string(), homes.join(", ")]);
         }
@@ -165,11 +167,11 @@ fn print_ring(ring: &RingResponse, partitions: bool) -> anyhow::Result<()> {
 
 fn print_located(located: &LocateResponse) -> anyhow::Result<()> {
     term::line(format_args!(
-        "partition {}, placement {}, as {} knows it",
+        "partition {}, placement {}, reported by {}",
         located.partition, located.placement_number, located.name
     ))?;
-    let mut rows = table(&["ROLE", "NODE", "CLIENTS", "REACHABLE"]);
-    for (role, places) in [("home", &located.homes), ("fallback", &located.fallbacks)] {
+    let mut rows = table(&["ROLE", "NODE", "CLIENT ADDRESS", "REACHABLE"]);
+    for (role, places) in [("replica", &located.homes), ("fallback", &located.fallbacks)] {
         for (number, place) in (1..).zip(places) {
             rows.add_row([
                 format!("{role} {number}"),

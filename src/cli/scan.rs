@@ -19,45 +19,46 @@ use crate::client::{Entry, Options, Scan, ScanOptions};
 /// How entries are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Default)]
 enum ScanOutput {
-    /// Key, tab, value, with \t \n \r \\ for tab, line feed, carriage return and backslash.
+    /// Key, tab, value. Tab, newline, carriage return and backslash are escaped as \t \n \r \\.
     #[default]
     Tsv,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Show the keys that start with a prefix
+/// List the keys that start with a prefix, and their values
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Keys come in the order of their partitions, and within one in the order of their bytes; each is as
-consistent as a get. `coterie export` writes all of it to a file.
+Keys are ordered by partition, and bytewise within each partition. Each key is read with the same
+consistency as a get; the scan is not a snapshot. To write the records to a file, use `coterie
+export`.
 
-Exit codes: 0 found, 3 there is no such key, 4 too few replicas.
+Exit codes: 0 found, 3 no keys match, 4 too few replicas responded.
 
 Examples:
   coterie scan users/
   coterie scan users/ --keys | LC_ALL=C sort | head
   coterie scan cart/ -o json --contexts | jq -r .key")]
 pub struct ScanArgs {
-    /// What keys start with; by default, anything
+    /// Key prefix; by default, all keys match
     #[arg(default_value = "")]
     prefix: OsString,
-    /// Stop after so many keys
+    /// Stop after this many keys
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
-    /// Show keys without their values
+    /// Print only the keys
     #[arg(long)]
     keys: bool,
-    /// Show contexts, for `coterie set --causal-context`; with -o json only
+    /// Include each key's context, for `coterie set --causal-context`; requires -o json
     #[arg(long)]
     contexts: bool,
-    /// How to print it
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: ScanOutput,
-    /// How many of the N replicas must take part
+    /// Consistency level: how many replicas must respond
     #[arg(long, value_enum, default_value = "quorum")]
     consistency: Consistency,
-    /// A page must come within this
+    /// Timeout for each page
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = args::duration)]
     timeout: Duration,
     #[command(flatten)]
@@ -95,7 +96,7 @@ struct EntryDocument {
 /// If the cluster cannot be read, or standard output is closed.
 pub async fn scan(args: ScanArgs) -> anyhow::Result<Exit> {
     if args.contexts && args.output != ScanOutput::Json {
-        return Err(Coded::error(Exit::Usage, "--contexts are shown with -o json only"));
+        return Err(Coded::error(Exit::Usage, "--contexts requires -o json"));
     }
     let client = args.target.client(Options { timeout: args.timeout, ..Options::default() })?;
     let scan = client.scan(ScanOptions {
@@ -113,13 +114,13 @@ pub async fn scan(args: ScanArgs) -> anyhow::Result<Exit> {
     let mut out = BufWriter::with_capacity(1 << 16, out.lock());
     let shown = run(scan, printer, args.limit.unwrap_or(u64::MAX), &mut out, bar).await?;
     if shown.keys == 0 {
-        return Err(Coded::error(Exit::NotFound, "there is no such key"));
+        return Err(Coded::error(Exit::NotFound, "no keys found"));
     }
     if shown.with_siblings > 0 && args.output == ScanOutput::Tsv && !args.keys {
         let keys = term::count(shown.with_siblings, "key");
         term::note(format_args!(
-            "note: {keys} with concurrent values, of which only the last writer's are shown \
-             (`coterie get KEY --all-siblings` shows all)"
+            "note: {keys} with concurrent values; only the latest value is shown (see all with \
+             `coterie get KEY --all-siblings`)"
         ));
     }
     Ok(Exit::Ok)
@@ -135,7 +136,7 @@ async fn run(
 ) -> anyhow::Result<Shown> {
     let (mut shown, mut line) = (Shown::default(), Vec::new());
     let mut progress = None;
-    'pages: while let Some(page) = scan.next().await.context("the scan cannot go on")? {
+    'pages: while let Some(page) = scan.next().await.context("the scan failed")? {
         for entry in &page.entries {
             line.clear();
             printer.print(entry, &mut line)?;

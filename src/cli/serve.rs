@@ -35,13 +35,17 @@ const FIRST_STEPS: &str = "To try Coterie without a configuration, run one of:
 /// Run one node
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Settings come in layers, later ones winning: the built-in defaults, each --config FILE, the
-environment (COTERIE__SECTION__KEY), each --set. SIGTERM and Ctrl-C stop the node gracefully.
+Settings are applied in this order, and later ones override earlier ones: the built-in defaults,
+each --config FILE, environment variables (COTERIE__SECTION__KEY), each --set. SIGTERM or Ctrl-C
+shuts the node down gracefully.
+
+To run several nodes on one machine, use `coterie local`.
 
 Examples:
+  coterie serve --dev                                a single node with no configuration
   coterie serve --config coterie-data/node-0.toml
   coterie serve --config base.toml --config node-1.toml --set log.level=debug
-  coterie serve --config node-1.toml --check         would it run? (`coterie config show` tells more)")]
+  coterie serve --config node-1.toml --check         validate without starting")]
 pub struct ServeArgs {
     #[command(flatten)]
     layers: Layers,
@@ -51,16 +55,16 @@ pub struct ServeArgs {
     /// ./coterie-dev-data. Environment variables and --set override these settings.
     #[arg(long, conflicts_with = "config")]
     dev: bool,
-    /// Say what would run, and run nothing: settings, ports and data folder are looked at
+    /// Check the settings, ports and data directory, then exit without starting the node
     ///
-    /// Nothing is written, and so the data itself is not opened. Exit code 2 if the node could not
-    /// run.
+    /// The check writes nothing and does not open the stored data. The exit code is 2 if the node
+    /// could not start.
     #[arg(long)]
     check: bool,
-    /// How to print what --check finds
+    /// Output format of --check
     #[arg(short, long, value_enum, default_value_t, requires = "check")]
     output: Output,
-    /// Stop when standard input ends: a pipe from the process that started this one
+    /// Shut down when standard input is closed, for example by the parent process exiting
     #[arg(long)]
     exit_with_parent: bool,
 }
@@ -115,11 +119,17 @@ fn open_more_files() {
 fn start_again() -> anyhow::Error {
     let mut words = std::env::args_os();
     let Ok(program) = std::env::current_exe() else {
-        return anyhow::anyhow!("start this node again: it goes on as another disk");
+        return anyhow::anyhow!(
+            "cannot restart automatically; restart this node so that it gets a new node ID and is \
+             rebuilt"
+        );
     };
     let name = words.next().unwrap_or_else(|| program.clone().into());
     let error = Command::new(&program).arg0(name).args(words).exec();
-    anyhow::Error::new(error).context("start this node again: it goes on as another disk")
+    anyhow::Error::new(error).context(
+        "cannot restart automatically; restart this node so that it gets a new node ID and is \
+         rebuilt",
+    )
 }
 
 /// The error and its causes, for programs.
@@ -149,7 +159,7 @@ struct CheckDocument<'a> {
 fn check(settings: &Settings, output: Output) -> anyhow::Result<Exit> {
     let cannot = |error: Box<dyn std::error::Error + Send + Sync>| Coded {
         exit: Exit::Usage,
-        message: format!("{} could not run", settings.node.name),
+        message: format!("{} cannot start", settings.node.name),
         source: Some(error),
     };
     let disk = look(settings).map_err(cannot)?;
@@ -180,8 +190,8 @@ fn look(settings: &Settings) -> Result<Option<NodeId>, Box<dyn std::error::Error
     let id = DataFolder::look(&node.data, &node.name)?;
     match DataFolder::noted_cluster(&node.data)? {
         Some(found) if found != *cluster => Err(format!(
-            "the data folder {} is of the cluster `{found}`, and cluster.name is `{cluster}`: \
-             correct the folder or the name",
+            "the data directory {} belongs to cluster `{found}`, but cluster.name is `{cluster}`: \
+             correct node.data or cluster.name",
             node.data.display()
         )
         .into()),
@@ -192,20 +202,23 @@ fn look(settings: &Settings) -> Result<Option<NodeId>, Box<dyn std::error::Error
 fn print(found: &CheckDocument) -> anyhow::Result<()> {
     let place = found.data.display();
     let data = match &found.disk {
-        Some(id) => format!("{place}, disk {id}"),
-        None => format!("{place}, which is to be made"),
+        Some(id) => format!("{place} (node ID {id})"),
+        None => format!("{place} (will be created)"),
     };
     let seeds = if found.seeds.is_empty() { "none".to_owned() } else { found.seeds.join(", ") };
-    term::line("it would run:")?;
+    term::line("The node can start with these settings:")?;
     for (what, told) in [
-        ("node", format!("{} of cluster {}", found.node, found.cluster)),
+        ("node", format!("{} in cluster {}", found.node, found.cluster)),
         ("data", data),
         ("clients", found.client.to_string()),
         ("internal", found.internal.to_string()),
         ("admin", format!("http://{}", found.admin)),
-        ("founders", found.founders.join(", ")),
+        ("bootstrap", found.founders.join(", ")),
         ("seeds", seeds),
-        ("replicas", format!("N = {}, if this node founds", found.replicas)),
+        (
+            "replicas",
+            format!("{} (applies only when a new cluster is bootstrapped)", found.replicas),
+        ),
     ] {
         term::line(format_args!("  {what:<10}{told}"))?;
     }
@@ -225,7 +238,8 @@ async fn asked_to_stop(exit_with_parent: bool) {
     };
     let why = tokio::select! {
         signal = signals.next() => signal,
-        () = shutdown::parent_gone(), if exit_with_parent => "asked by the parent, or it has ended",
+        () = shutdown::parent_gone(), if exit_with_parent => "standard input was closed by the \
+             parent process",
     };
     tracing::info!(why, "asked to stop");
 }

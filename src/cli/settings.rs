@@ -11,7 +11,7 @@ use super::term::table;
 use super::term::{self, Output};
 use crate::config::{ConfigError, Effective, Settings};
 
-/// Show the settings of a node, and the clusters that are known by name
+/// Show a node's settings, or the named clusters in the client configuration
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -31,41 +31,43 @@ enum ConfigCommand {
 /// The layers that a node's settings come from.
 #[derive(Args, Clone, Debug)]
 pub struct Layers {
-    /// A file of settings; may be repeated
+    /// Configuration file; may be repeated
     #[arg(long, value_name = "FILE")]
     config: Vec<PathBuf>,
-    /// One setting; may be repeated
+    /// Override one setting; may be repeated
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
 }
 
-/// Every setting of a node, with the value that it would run with
+/// Show the effective value of every node setting
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The layers are those of `coterie serve`: the built-in defaults, each --config FILE, the environment
-(COTERIE__SECTION__KEY), each --set; later ones win. What is printed is a configuration file.
+Settings are applied as in `coterie serve`, and later ones override earlier ones: the built-in
+defaults, each --config FILE, environment variables (COTERIE__SECTION__KEY), each --set. The text
+output is a valid configuration file.
 
-Exit codes: 0 a node could run with it, 2 it could not, and why.
+Exit codes: 0 the configuration is valid, 2 it is invalid.
 
 Examples:
   coterie config show --config coterie-data/node-0.toml
-  coterie config show --config node-0.toml --origin | grep -v default     what is not a default
+  coterie config show --config node-0.toml --origin | grep -v default     only changed settings
   coterie config show --config node-0.toml -o json | jq '.[] | select(.key == \"storage.durability\")'")]
 struct ShowArgs {
     #[command(flatten)]
     layers: Layers,
-    /// Say of each value where it came from
+    /// Show where each value comes from
     #[arg(long)]
     origin: bool,
-    /// How to print it
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
 }
 
-/// The clusters that --context knows
+/// List the named clusters that --context can select
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The file is $COTERIE_CLIENT_CONFIG, else coterie/client.toml in $XDG_CONFIG_HOME or ~/.config:
+The client configuration is read from $COTERIE_CLIENT_CONFIG if that is set, and otherwise from
+coterie/client.toml in $XDG_CONFIG_HOME or ~/.config. Its format is:
 
   current = \"dev\"
 
@@ -76,7 +78,7 @@ Examples:
   coterie config contexts
   coterie status --context dev")]
 struct ContextsArgs {
-    /// How to print it
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
 }
@@ -190,10 +192,9 @@ fn contexts(args: &ContextsArgs) -> anyhow::Result<Exit> {
         return Ok(Exit::Ok);
     }
     let place = clusters.path.as_ref().map(|path| path.display().to_string());
-    let place =
-        place.unwrap_or_else(|| "nowhere: neither HOME nor XDG_CONFIG_HOME is set".to_owned());
+    let place = place.unwrap_or_else(|| "neither HOME nor XDG_CONFIG_HOME is set".to_owned());
     if clusters.all.is_empty() {
-        term::note(format_args!("there are no clusters ({place})"));
+        term::note(format_args!("no clusters are configured ({place})"));
         return Ok(Exit::Ok);
     }
     let mut rows = table(&["CLUSTER", "CURRENT", "ADDRESSES"]);

@@ -18,7 +18,7 @@ impl Signals {
     #[cfg(unix)]
     pub fn install() -> anyhow::Result<Self> {
         use tokio::signal::unix::{SignalKind, signal};
-        let context = "cannot listen for signals";
+        let context = "cannot install signal handlers";
         let interrupt = signal(SignalKind::interrupt()).context(context)?;
         let terminate = signal(SignalKind::terminate()).context(context)?;
         Ok(Self { interrupt, terminate })

@@ -10,22 +10,22 @@ use super::exit::{Coded, Exit};
 use super::term::{self, Output, Progress};
 use crate::sim::{self, Limits, Report, RunOptions, RunStats, Story, TraceMode};
 
-/// Run the core in a simulated world of faults, and check that nothing is lost
+/// Test the protocol in a deterministic simulation with injected faults
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Each seed is a world of its own: 3 to 7 founders, some nodes that may join, clients, and a random
-choice of faults (kills, pauses, power loss, partitions, lost, duplicated and delayed messages,
-wrong clocks, damaged disks, ...) at random rates. Then everything is healed, and what clients were
-told is held against every replica's disk. One seed always gives the same run. A seed that fails
-is shrunk to a smaller run that fails in the same way.
+Each seed defines one simulation run: 3 to 7 initial members, nodes that may join later, clients,
+and random faults. The faults include kills, pauses, power loss, network partitions, clock errors,
+disk corruption, and lost, duplicated or delayed messages. The run then heals all faults and
+checks the replies that clients received against every replica's disk. The same seed always
+produces the same run. A failing run is shrunk to a smaller one that fails in the same way.
 
 Examples:
-  coterie sim --seeds 1000                 a thousand worlds
-  coterie sim --seeds 1000 --first 5000    another thousand
-  coterie sim --seed 42 --trace            one world, told event by event
-  coterie sim --story riak-1754            a case in which others lost data, in a hundred worlds")]
+  coterie sim --seeds 1000                 run seeds 0 to 999
+  coterie sim --seeds 1000 --first 5000    run seeds 5000 to 5999
+  coterie sim --seed 42 --trace            print every event of one run
+  coterie sim --story riak-1754            run a scenario in which Riak lost data, with 100 seeds")]
 pub struct SimArgs {
-    /// How many seeds to run
+    /// Number of seeds to run
     #[arg(
         long,
         default_value_t = 100,
@@ -33,33 +33,36 @@ pub struct SimArgs {
         value_parser = clap::value_parser!(u64).range(1..),
     )]
     seeds: u64,
-    /// The first of them
+    /// First seed to run
     #[arg(long, default_value_t = 0, conflicts_with = "seed")]
     first: u64,
-    /// Threads; 0: as many as there are processors
+    /// Number of threads; 0 means one per CPU
     #[arg(long, default_value_t = 0, conflicts_with = "seed")]
     threads: usize,
     /// Run one seed
     #[arg(long)]
     seed: Option<u64>,
-    /// Tell everything that happens in it: time, a column a node, what happens
+    /// Print every event of the run, with one column per node; requires --seed
     #[arg(long)]
     trace: bool,
-    /// Leave out all but so many nodes, as a shrunk run does
+    /// Limit the run to this many nodes (to reproduce a shrunk run)
     #[arg(long, requires = "seed")]
     nodes: Option<usize>,
-    /// Leave out all but these of what clients want, by their number: 40..52
+    /// Run only this range of client operations, such as 40..52
     #[arg(long, requires = "seed", value_parser = ops)]
     ops: Option<Range<usize>>,
-    /// Leave out all but these faults of its plan, by their number: 0,3,17; or none
+    /// Inject only these planned faults, such as 0,3,17, or `none`
     #[arg(long, requires = "seed", value_parser = faults)]
     faults: Option<Faults>,
-    /// Worlds of one kind: ring-changes (joins, leaves, replacements and removals under all other
-    /// faults), or riak-1754 (two nodes join five, and leave again, under forty clients that read,
-    /// add to and write back ten keys)
+    /// Run a named scenario: ring-changes or riak-1754
+    ///
+    /// ring-changes: joins, leaves, replacements and removals, combined with all other faults.
+    ///
+    /// riak-1754: two nodes join a five-node cluster and leave again, while 40 clients read, modify
+    /// and write ten keys.
     #[arg(long)]
     story: Option<Story>,
-    /// How to print the verdict
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
 }
@@ -72,14 +75,14 @@ fn ops(window: &str) -> Result<Range<usize>, String> {
     let ends = window.split_once("..").and_then(|(start, end)| {
         Some(Range { start: start.parse().ok()?, end: end.parse().ok()? })
     });
-    ends.ok_or_else(|| "it is given as two numbers: 40..52".to_owned())
+    ends.ok_or_else(|| "expected a range such as 40..52".to_owned())
 }
 
 fn faults(list: &str) -> Result<Faults, String> {
     if list == "none" {
         return Ok(Faults(Vec::new()));
     }
-    let number = |word: &str| word.parse().map_err(|_| format!("`{word}` is no number of a fault"));
+    let number = |word: &str| word.parse().map_err(|_| format!("`{word}` is not a fault number"));
     list.split(',').map(number).collect::<Result<_, _>>().map(Faults)
 }
 
@@ -132,9 +135,8 @@ pub fn sim(args: &SimArgs) -> anyhow::Result<Exit> {
         Some(seed) => one(seed, args),
         None if args.trace => {
             let first = args.first;
-            let sentence = format!(
-                "--trace tells one world, event by event, and needs to know which: for example coterie sim --seed {first} --trace"
-            );
+            let sentence =
+                format!("--trace requires --seed, for example: coterie sim --seed {first} --trace");
             Err(Coded::error(Exit::Usage, sentence))
         }
         None => many(args),

@@ -18,10 +18,10 @@ const PLAIN_EVERY: Duration = Duration::from_secs(5);
 /// How results are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Default)]
 pub enum Output {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// For programs: one JSON document.
+    /// One JSON document.
     Json,
 }
 

@@ -90,18 +90,18 @@ impl UnderWay {
     pub fn stage(&self) -> String {
         let Self { members, acked, synced, reading, .. } = self;
         format!(
-            "of {members} members, {acked} have acknowledged it, {synced} have handed over, {reading} \
-             read it"
+            "of {members} members, {acked} have acknowledged the new version, {synced} have \
+             transferred their data, {reading} read from it"
         )
     }
 
     /// What is left to be done.
     pub fn left(&self) -> String {
         let counts = [
-            (self.operations_left, "older write", "older writes"),
-            (self.partitions_left, "partition to hand over", "partitions to hand over"),
-            (self.hints_left, "target of hints", "targets of hints"),
-            (self.reads_left, "older read", "older reads"),
+            (self.operations_left, "in-flight write", "in-flight writes"),
+            (self.partitions_left, "partition to transfer", "partitions to transfer"),
+            (self.hints_left, "node with pending hints", "nodes with pending hints"),
+            (self.reads_left, "in-flight read", "in-flight reads"),
         ];
         let some = counts.into_iter().filter(|(count, _, _)| *count > 0);
         let told = some.map(|(count, one, more)| {
@@ -112,7 +112,7 @@ impl UnderWay {
         match (told.is_empty(), some_are_away) {
             (false, _) => told.join(", "),
             (true, false) => "nothing".to_owned(),
-            (true, true) => "nothing, where somebody answers".to_owned(),
+            (true, true) => "nothing on the reachable nodes".to_owned(),
         }
     }
 
@@ -137,7 +137,7 @@ impl From<Wait> for Held {
 impl fmt::Display for Held {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, stage, since_ms, reachable, remedy } = self;
-        let away = if *reachable { "" } else { ", cannot be reached" };
+        let away = if *reachable { "" } else { ", unreachable" };
         write!(f, "{name} ({stage} for {}{away}): {remedy}", coarse(*since_ms))
     }
 }

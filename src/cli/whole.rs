@@ -45,7 +45,7 @@ impl Copies {
     pub fn not_whole(&self) -> BTreeMap<String, String> {
         let lacks = |one: &Answer<_>| {
             let hints = self.hints.get(&one.name).filter(|hints| **hints > 0)?;
-            Some(format!("waits for {} that others keep for it", term::count(*hints, "hint")))
+            Some(format!("has {} pending on other nodes", term::count(*hints, "hint")))
         };
         let why = |one| why_not(&self.ring, one).or_else(|| lacks(one));
         self.answers.iter().filter_map(|one| Some((one.name.clone(), why(one)?))).collect()
@@ -65,7 +65,7 @@ fn waiting(answers: &[Answer<HintsResponse>]) -> BTreeMap<String, u64> {
 /// Why a member says itself that its copies are not whole; none if they are.
 fn why_not(ring: &RingResponse, answer: &Answer<StatusResponse>) -> Option<String> {
     let status = match &answer.said {
-        Err(why) => return Some(format!("does not answer: {why}")),
+        Err(why) => return Some(format!("is not responding: {why}")),
         Ok(status) => status,
     };
     let lost = status.counters.unwrap_or_default().partitions_lost;
@@ -74,10 +74,10 @@ fn why_not(ring: &RingResponse, answer: &Answer<StatusResponse>) -> Option<Strin
     } else if !status.rebuilding.is_empty() {
         Some(format!("is rebuilding: {}", status.rebuilding))
     } else if lost > 0 {
-        Some(format!("rebuilds {}", term::count(lost, "partition")))
+        Some(format!("is rebuilding {}", term::count(lost, "partition")))
     } else if status.placement_hash != ring.hash {
         let (theirs, ours) = (status.placement_number, ring.number);
-        Some(format!("knows placement {theirs}, and {} knows {ours}", ring.name))
+        Some(format!("has placement version {theirs}, but {} has version {ours}", ring.name))
     } else {
         None
     }

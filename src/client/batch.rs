@@ -160,7 +160,8 @@ impl Client {
         let mut keys = HashSet::with_capacity(entries.len());
         if let Some(twice) = entries.iter().find(|entry| !keys.insert(&entry.key)) {
             let key = String::from_utf8_lossy(&twice.key);
-            let told = format!("the key `{key}` comes twice; nothing was written");
+            let told =
+                format!("the key `{key}` appears more than once in the batch; nothing was written");
             let error = || Err(Error::invalid(told.clone()));
             return entries.iter().map(|_| error()).collect();
         }
@@ -260,7 +261,7 @@ async fn run<K: Kind>(
             tokio::time::sleep(pause).await;
         }
     }
-    let none = || Err(Error::invalid("the entry was not tried".to_owned()));
+    let none = || Err(Error::invalid("the entry was not sent".to_owned()));
     results.into_iter().map(|result| result.unwrap_or_else(none)).collect()
 }
 
@@ -276,7 +277,7 @@ fn settle<K: Kind>(
         Ok(outcomes) if outcomes.len() == open.len() => outcomes,
         Ok(outcomes) => {
             let (got, asked) = (outcomes.len(), open.len());
-            let told = format!("{got} results came for {asked} keys");
+            let told = format!("the node returned {got} results for {asked} keys");
             let error = Error::from_status(Status::internal(told), &node.address, true);
             return fail_all(open, &error, results);
         }
@@ -396,7 +397,7 @@ impl Kind for Sets {
 
 /// A result that this client does not understand.
 fn no_result() -> proto::KeyError {
-    let message = "the node's result for this key is none that this client knows".to_owned();
+    let message = "the node returned an unrecognised result for this key".to_owned();
     proto::KeyError { code: tonic::Code::Internal as i32, message, ..proto::KeyError::default() }
 }
 

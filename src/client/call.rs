@@ -195,7 +195,7 @@ pub(super) fn silent(limit: Duration) -> Status {
     } else {
         format!("{:.1} s", limit.as_secs_f64())
     };
-    let mut status = Status::new(Code::DeadlineExceeded, format!("no answer within {within}"));
+    let mut status = Status::new(Code::DeadlineExceeded, format!("no response within {within}"));
     status.set_source(Arc::new(error::Silent));
     status
 }

@@ -67,7 +67,7 @@ pub(super) struct Silent;
 
 impl fmt::Display for Silent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the node did not answer in time")
+        f.write_str("the node did not respond in time")
     }
 }
 
@@ -372,16 +372,20 @@ impl fmt::Display for Error {
         let Inner { outcome_known, own_outcome_known, .. } = &*self.inner;
         f.write_str(message)?;
         if !node.is_empty() {
-            write!(f, "; asked {node}")?;
+            write!(f, "; node: {node}")?;
         }
         if *attempts > 1 {
-            write!(f, ", one of {attempts} attempts")?;
+            write!(f, "; attempts: {attempts}")?;
         }
         match (outcome_known, own_outcome_known, told_by) {
             // The node has said so itself.
             (true, _, _) | (false, false, Teller::Node) => Ok(()),
-            (false, false, Teller::Here) => f.write_str("; outcome unknown: it may have been done"),
-            (false, true, _) => f.write_str("; outcome unknown: another attempt may have done it"),
+            (false, false, Teller::Here) => {
+                f.write_str("; outcome unknown: the request may have been applied")
+            }
+            (false, true, _) => {
+                f.write_str("; outcome unknown: another attempt may have been applied")
+            }
         }
     }
 }

@@ -62,7 +62,9 @@ pub(super) fn channel(address: &str, options: &Options) -> Result<Channel, Error
     let endpoint = Endpoint::from_shared(uri)
         .ok()
         .filter(|endpoint| endpoint.uri().authority().is_some_and(|a| a.port().is_some()))
-        .ok_or_else(|| Error::invalid(format!("`{address}` is not an address: host:port")))?;
+        .ok_or_else(|| {
+            Error::invalid(format!("`{address}` is not a valid address; expected host:port"))
+        })?;
     let endpoint = endpoint
         .connect_timeout(options.connect_timeout)
         .http2_keep_alive_interval(Duration::from_secs(5))

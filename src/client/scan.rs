@@ -149,7 +149,10 @@ impl Scan {
                 }
             };
             // The last page says that it is the last.
-            stream.message().await?.ok_or_else(|| Status::unavailable("the scan was cut off"))
+            stream
+                .message()
+                .await?
+                .ok_or_else(|| Status::unavailable("the scan ended before its last page"))
         };
         let page = timeout_at(until, page).await.unwrap_or_else(|_| Err(silent(limit)));
         if page.is_ok() {

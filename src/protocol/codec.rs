@@ -13,19 +13,19 @@ const CRC_BYTES: usize = 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The input ended too early.
-    #[error("the input ends in the middle of a value")]
+    #[error("unexpected end of input")]
     Truncated,
     /// Bytes were left over.
-    #[error("bytes are left over after the last value")]
+    #[error("unexpected bytes after the last value")]
     Trailing,
     /// A value that this format does not have, with what was being read.
-    #[error("not a valid {0}")]
+    #[error("invalid {0}")]
     Malformed(&'static str),
     /// The format is newer than this build, or not ours.
-    #[error("format version {0} is not known to this build")]
+    #[error("format version {0} is not supported by this build")]
     Version(u8),
     /// The checksum does not fit.
-    #[error("the checksum does not fit: the bytes are damaged")]
+    #[error("checksum mismatch: the data is corrupt")]
     Checksum,
 }
 

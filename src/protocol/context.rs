@@ -32,25 +32,26 @@ pub struct Context {
 pub enum ContextError {
     /// Not bytes that this system gave out.
     #[error(
-        "the context is damaged or was not made by this system; give back unchanged the `context` of a read"
+        "the context is corrupt or did not come from Coterie; pass the `context` of a read \
+         unchanged"
     )]
     Malformed(#[from] DecodeError),
     /// Given out by another cluster.
-    #[error("the context comes from another cluster ({0}); read the key here first")]
+    #[error("the context comes from another cluster ({0}); read the key from this cluster first")]
     ForeignCluster(ClusterId),
     /// Given out for another key.
-    #[error(
-        "the context belongs to another key; give back the context that was read with this key"
-    )]
+    #[error("the context belongs to another key; pass the context from a read of this key")]
     ForeignKey,
     /// Given out by a read that hid siblings.
     #[error(
-        "the context comes from a read that did not show all siblings; read with all_siblings first"
+        "the context comes from a response that did not include all siblings; read with \
+         all_siblings first"
     )]
     Partial,
     /// Further in the future than clocks may differ, and no replica knows of it.
     #[error(
-        "the context names writes from the future that no replica knows of; read the key again"
+        "the context refers to writes with future timestamps that no replica has seen; read the \
+         key again"
     )]
     Ahead,
 }

@@ -110,62 +110,62 @@ pub struct Failure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
     /// The cluster has not been founded as far as this node knows.
-    #[error("the cluster is not founded yet: this node waits for its founders")]
+    #[error("the cluster has not bootstrapped yet: this node is waiting for the initial members")]
     NotFounded,
     /// Too few nodes took part in time.
-    #[error("too few replicas answered in time")]
+    #[error("too few replicas responded in time")]
     QuorumNotReached,
     /// Too few homes took part, and who would have kept the record for them has no room for hints.
-    #[error(
-        "too few replicas answered in time, and the hints kept for the others are at hints.max_bytes"
-    )]
+    #[error("too few replicas responded in time, and hint storage is full (hints.max_bytes)")]
     HintsFull,
     /// The request was passed to a home, which has not answered.
-    #[error("the node that the request was passed to has not answered in time")]
+    #[error("the request was forwarded to a replica that did not respond in time")]
     CoordinatorSilent,
     /// The context is refused.
     #[error(transparent)]
     Context(ContextError),
     /// The same request id came with another value.
-    #[error("this request id was used before with another value; choose a new one")]
+    #[error("this request ID was already used with a different value; use a new request ID")]
     RequestIdReused,
     /// The write would leave more siblings than `limits.siblings`.
     #[error(
-        "the key has as many siblings as limits.siblings allows; read with all_siblings and write with that context"
+        "the key has too many siblings (limits.siblings); read it with all_siblings, then write \
+         with that context"
     )]
     TooManySiblings,
     /// The record would outgrow `limits.record_bytes`.
     #[error(
-        "the record would outgrow limits.record_bytes; read with all_siblings and write with that context"
+        "the record would exceed limits.record_bytes; read it with all_siblings, then write with \
+         that context"
     )]
     RecordTooLarge,
     /// The coordinator's own store refuses writes, or could not be read, and too few other replicas took part.
-    #[error(
-        "the store of the node that coordinated the write refused it: that node's /readyz and log say why"
-    )]
+    #[error("the coordinator's storage rejected the write; see that node's /readyz and log")]
     StoreRefused,
     /// The node's disk is new in the ring, and no member has told it yet which dead records of the partition are
     /// gone for good; nothing was begun.
     #[error(
-        "this node's disk is new, and waits for a member to tell it what was collected; nothing was begun"
+        "this node is new and is waiting for tombstone GC state from another member; the request \
+         was not started"
     )]
     RoundsUnknown,
     /// Too much is under way; nothing was begun.
-    #[error("the node is overloaded; nothing was begun")]
+    #[error("the node is overloaded; the request was not started")]
     Overloaded,
     /// The node is stopping; nothing was begun.
-    #[error("the node is shutting down; nothing was begun")]
+    #[error("the node is shutting down; the request was not started")]
     ShuttingDown,
     /// Strict requests wait until a majority has confirmed that this node forgot nothing.
     #[error(
-        "strict requests wait until a majority of members has answered this node since its start"
+        "this node cannot serve strict requests until a majority of members has confirmed it \
+         after startup"
     )]
     NotConfirmed,
     /// Strict requests are served by members of the newest placement version: nobody waits for the reads
     /// of others before an older one retires.
     #[error(
-        "this node is no member of the ring, or about to leave it, and serves no strict requests: ask \
-         a member"
+        "this node is not a ring member or is leaving, so it cannot serve strict requests; use \
+         another node"
     )]
     NotMember,
 }

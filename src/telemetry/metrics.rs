@@ -54,9 +54,12 @@ impl Metrics {
             let request = points::request(&page(), self.since, SystemTime::now());
             let sent = export(&mut client, request).await;
             match &sent {
-                Ok(()) if !arrive => tracing::info!("metrics arrive at the collector again"),
+                Ok(()) if !arrive => tracing::info!("metrics are reaching the collector again"),
                 Err(why) if arrive => {
-                    tracing::warn!(why, "metrics do not arrive at the collector; said once");
+                    tracing::warn!(
+                        why,
+                        "cannot send metrics to the collector; further failures are not logged"
+                    );
                 }
                 Ok(()) | Err(_) => {}
             }
@@ -74,12 +77,13 @@ async fn export(
     request: ExportMetricsServiceRequest,
 ) -> Result<(), String> {
     let answer = timeout(EXPORT_WITHIN, client.export(request)).await;
-    let answer = answer.map_err(|_| format!("no answer within {EXPORT_WITHIN:?}"))?;
+    let answer = answer.map_err(|_| format!("no response within {EXPORT_WITHIN:?}"))?;
     let answer = answer.map_err(|status| status.to_string())?.into_inner();
     match answer.partial_success {
-        Some(part) if part.rejected_data_points > 0 => {
-            Err(format!("{} were refused: {}", part.rejected_data_points, part.error_message))
-        }
+        Some(part) if part.rejected_data_points > 0 => Err(format!(
+            "the collector rejected {} data points: {}",
+            part.rejected_data_points, part.error_message
+        )),
         Some(_) | None => Ok(()),
     }
 }

@@ -32,16 +32,16 @@ const EXPORT_WITHIN: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
     /// The filter is not one.
-    #[error("log.level is not a filter")]
+    #[error("log.level is not a valid log filter")]
     Filter(#[from] filter::ParseError),
     /// The exporter could not be built.
-    #[error("telemetry.otlp_endpoint cannot be used")]
+    #[error("cannot use telemetry.otlp_endpoint")]
     Exporter(#[from] opentelemetry_otlp::ExporterBuildError),
     /// It is no URI.
-    #[error("telemetry.otlp_endpoint cannot be used")]
+    #[error("cannot use telemetry.otlp_endpoint")]
     Endpoint(#[from] tonic::transport::Error),
     /// Something else in this process has set up logging.
-    #[error("logging is set up already")]
+    #[error("logging is already initialised")]
     Twice(#[from] tracing_subscriber::util::TryInitError),
 }
 
@@ -110,8 +110,8 @@ impl Guard {
             tokio::task::spawn_blocking(move || provider.shutdown_with_timeout(FLUSH_WITHIN));
         match tokio::time::timeout(FLUSH_WITHIN, flush).await {
             Ok(Ok(Ok(()))) => {}
-            Ok(Ok(Err(error))) => tracing::warn!(%error, "spans were not exported"),
-            Ok(Err(_)) | Err(_) => tracing::warn!("spans were not exported in time"),
+            Ok(Ok(Err(error))) => tracing::warn!(%error, "cannot export the remaining spans"),
+            Ok(Err(_)) | Err(_) => tracing::warn!("timed out exporting the remaining spans"),
         }
     }
 }

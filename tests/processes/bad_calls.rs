@@ -142,7 +142,7 @@ async fn contexts_that_are_forged_foreign_or_partial_are_refused_and_nothing_is_
     node.set(settle.clone()).await.expect("the same request again is recognised");
     let reused = SetRequest { value: "else".into(), ..settle };
     let status = node.set(reused).await.unwrap_err();
-    assert_clear(&status, Code::FailedPrecondition, "REQUEST_ID_REUSED", &["request id"]);
+    assert_clear(&status, Code::FailedPrecondition, "REQUEST_ID_REUSED", &["request ID"]);
     let got = node.get(get("k")).await.unwrap().into_inner();
     assert_eq!((&got.value[..], got.siblings), (&b"settled"[..], 0));
     cluster.assert_running();

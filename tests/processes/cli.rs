@@ -30,7 +30,7 @@ async fn a_session_writes_reads_deletes_and_says_what_is_not_there() {
     let run = async |words: &[&str]| coterie(&[words, &at].concat()).await;
 
     let said = ended(run(&["get", "greeting"]).await, 3);
-    assert_says(&said.err, &["there is no key `greeting`"]);
+    assert_says(&said.err, &["key `greeting` not found"]);
     assert_eq!(said.out, "");
     let said = ended(run(&["set", "greeting", "hello, wörld"]).await, 0);
     assert_says(&said.out, &["OK ", "node-"]);
@@ -115,7 +115,7 @@ async fn exit_codes_tell_a_whole_cluster_from_a_degraded_a_silent_and_an_absent_
     let said = ended(run(&["set", "key", "value"]).await, 4);
     assert_says(&said.err, &["cannot write `key`"]);
     let said = ended(run(&["status"]).await, 4);
-    assert_says(&said.err, &["no node answers", &first]);
+    assert_says(&said.err, &["no node responded", &first]);
     ended(run(&["export", "--timeout", "1s"]).await, 4);
 
     (0..3).for_each(|node| cluster.spawn(node));
@@ -133,11 +133,11 @@ async fn a_command_led_to_a_wrong_port_says_so_and_ends() {
     for (port, read_ends, write_ends) in ports {
         let at = ["--timeout", "3s", "--addr", &port.to_string()];
         let said = ended(coterie(&[&["get", "key"][..], &at].concat()).await, read_ends);
-        assert_says(&said.err, &["cannot read `key`", at[3], "port for clients"]);
+        assert_says(&said.err, &["cannot read `key`", at[3], "client port"]);
         let said = ended(coterie(&[&["set", "key", "v"][..], &at].concat()).await, write_ends);
-        assert_says(&said.err, &["cannot write `key`", at[3], "port for clients"]);
+        assert_says(&said.err, &["cannot write `key`", at[3], "client port"]);
         let said = ended(coterie(&["status", "--addr", at[3]]).await, 4);
-        assert_says(&said.err, &["no node answers", "port for clients"]);
+        assert_says(&said.err, &["no node responded", "client port"]);
     }
     ended(coterie(&["get", "key", "--addr", &place.client.to_string()]).await, 3);
     // The node says whom it has turned away.

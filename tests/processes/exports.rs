@@ -15,8 +15,8 @@ const SEEN_WITHIN: Duration = Duration::from_secs(60);
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 /// More than three intervals, of spans as of metrics.
 const DOWN_FOR: Duration = Duration::from_secs(5);
-const LOST: &str = "metrics do not arrive";
-const BACK: &str = "metrics arrive at the collector again";
+const LOST: &str = "cannot send metrics";
+const BACK: &str = "metrics are reaching the collector again";
 
 /// Three nodes that export every second, and trace every request.
 async fn telling_cluster(collector: &Collector) -> Cluster {

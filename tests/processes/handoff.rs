@@ -93,7 +93,7 @@ async fn hints_beyond_their_bound_are_refused_and_the_bound_outlives_a_restart()
     cluster.wait_ready().await;
     assert_full(&cluster, 0).await;
     let told = coterie(&["hints", "--addr", &cluster.address(0)]).await;
-    assert_says(&told.out, &["hardly any room is left for more on", "node-0"]);
+    assert_says(&told.out, &["hint storage is almost full on", "node-0"]);
 
     cluster.spawn(2);
     cluster.spawn(3);

@@ -95,7 +95,7 @@ async fn three_nodes_become_six_and_three_again_under_load_and_kills_and_nothing
     until(&mut cluster, 0, "known to wait for node-1", |status| waits_for(status, "node-1")).await;
     let said = type_at(&cluster, &[0, 2], "status").await;
     assert_eq!(said.code, Some(4), "the ring is changing, and a node is down");
-    for part in ["the ring changes from version 1 to 2", "start node-1;", "cannot be reached"] {
+    for part in ["the ring changes from version 1 to 2", "start node-1;", "unreachable"] {
         assert!(said.out.contains(part), "`{part}` is not in:\n{}", said.out);
     }
     cluster.spawn(1);
@@ -238,7 +238,7 @@ async fn a_dead_node_for_which_a_lost_disk_waits_is_given_up_only_with_consent()
     let line = "remove node-4 --force";
     let said = type_at(&cluster, &[0, 2, 3], line).await;
     assert_eq!(said.code, Some(1), "{}", said.err);
-    for part in ["node-1 rebuilds what it has lost, and waits for node-4", "--accept-loss"] {
+    for part in ["node-1 is rebuilding and needs data from node-4", "--accept-loss"] {
         assert!(said.err.contains(part), "`{part}` is not in: {}", said.err);
     }
     let line = format!("{line} --accept-loss --wait --timeout 60s");

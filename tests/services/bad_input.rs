@@ -217,7 +217,7 @@ async fn before_the_founding_requests_are_asked_to_wait() {
     ] {
         assert_eq!(status.code(), Code::Unavailable);
         assert!(status.get_error_details().retry_info().is_some());
-        assert!(status.message().contains("not founded yet"), "{}", status.message());
+        assert!(status.message().contains("not bootstrapped yet"), "{}", status.message());
     }
 }
 

@@ -188,7 +188,7 @@ async fn nodes_that_cannot_be_reached_are_known_to_have_done_nothing() {
     assert!(error.outcome_is_known(), "{error:?}");
     assert_eq!(error.attempts(), 3);
     let text = error.to_string();
-    assert!(text.contains("refused") && text.contains("one of 3 attempts"), "{text}");
+    assert!(text.contains("refused") && text.contains("attempts: 3"), "{text}");
     let error = client.status(&one).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unreachable, "{error:?}");
 }
@@ -232,7 +232,7 @@ async fn addresses_that_are_none_are_refused() {
     for bad in ["", "localhost", "http://", "a b:1", "127.0.0.1:99999", "[::1"] {
         let error = Client::connect([bad], Options::default()).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Invalid, "{bad}");
-        assert!(error.to_string().contains("is not an address"), "{bad}: {error}");
+        assert!(error.to_string().contains("is not a valid address"), "{bad}: {error}");
     }
     let none: [&str; 0] = [];
     assert_eq!(Client::connect(none, Options::default()).unwrap_err().kind(), ErrorKind::Invalid);

@@ -139,6 +139,6 @@ async fn before_the_founding_there_is_no_ring_to_be_told() {
         client.inspect(&server.address, "key").await.unwrap_err(),
     ];
     for error in errors {
-        assert!(error.message().contains("not founded"), "{error}");
+        assert!(error.message().contains("not bootstrapped"), "{error}");
     }
 }

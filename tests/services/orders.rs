@@ -134,7 +134,7 @@ async fn every_refusal_is_told_with_a_code_a_name_and_what_to_do() {
             Refusal::Plan(PlanRefused::TooFew { wanted: 3, left: 2 }),
             Code::FailedPrecondition,
             "PLAN_REFUSED",
-            "join others first",
+            "add nodes first",
         ),
         (
             Refusal::Unreachable(gone()),
@@ -227,7 +227,7 @@ async fn the_status_tells_how_far_a_change_is() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_waits_for_an_order_that_was_given_up_is_told_why_at_once() {
     let node = willing();
-    let given_up = Some("join others first".to_owned());
+    let given_up = Some("add nodes first".to_owned());
     let gave_way = Some(GaveWay { version: MADE.to_string(), over: true, given_up });
     let change = ChangeReport { gave_way, ..ChangeReport::default() };
     node.state.lock().unwrap().status.as_mut().unwrap().change = change;
@@ -238,5 +238,5 @@ async fn who_waits_for_an_order_that_was_given_up_is_told_why_at_once() {
     let said = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
     let told = String::from_utf8(said.stderr).unwrap();
     assert_eq!(said.status.code(), Some(1), "{told}");
-    assert!(told.contains("was given up: join others first"), "{told}");
+    assert!(told.contains("abandoned because it is no longer valid: add nodes first"), "{told}");
 }

@@ -139,10 +139,10 @@ async fn what_cannot_be_made_is_refused_and_nothing_is_begun() {
     };
     for (change, why) in [
         (of(&[], &[]), "changes nothing"),
-        (of(&["node-1"], &[]), "is a member already"),
-        (of(&[], &["node-9"]), "is no member"),
+        (of(&["node-1"], &[]), "is already a member"),
+        (of(&[], &["node-9"]), "is not a member"),
         (of(&["node-4"], &["node-4"]), "is named twice"),
-        (of(&[], &["node-1", "node-2"]), "N = 3 needs as many members"),
+        (of(&[], &["node-1", "node-2"]), "needs at least 3 members"),
     ] {
         let refused = plan_of(&node, change).await.unwrap_err();
         let told = (refused.code(), refused.reason(), refused.outcome_is_known());

@@ -160,14 +160,11 @@ async fn a_node_that_hangs_costs_a_moment_and_is_named() {
     let took = began.elapsed();
     assert!(took < Duration::from_secs(40), "four looks at it took {took:?}");
     cluster.process(0).signal(Signal::Continue);
-    session.filtered_is(
-        "frozen",
-        &[(r"located by node-\d", "located by [node]"), (r"as node-\d knows", "as [node] knows")],
-    );
+    session.filtered_is("frozen", &[(r"(located|reported) by node-\d", "$1 by [node]")]);
 }
 
 /// What the transport says of a peer that hangs up depends on who was quicker.
-const HUNG_UP: &[(&str, &str)] = &[(r"because: .*; asked ", "because: [hung up]; asked ")];
+const HUNG_UP: &[(&str, &str)] = &[(r"because: .*; node: ", "because: [hung up]; node: ")];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wrong_port_is_told_for_what_it_probably_is() {

@@ -29,9 +29,9 @@ const FILTERS: &[(&str, &str)] = &[
     // Any W of the N homes are enough for an OK; who is asked first is drawn at random.
     (r"OK \[dot\] on [^\n]*", "OK [dot] on [homes]"),
     (r#""homes": \[\s+"node-[^{\]]*\]"#, r#""homes": [homes]"#),
-    (r"asked \[host\]:74\d0", "asked [host]:[port]"),
+    (r"node: \[host\]:74\d0", "node: [host]:[port]"),
     // How often there was time to.
-    (r", one of \d+ attempts", ""),
+    (r"; attempts: \d+", ""),
     // Columns are as wide as what was in them.
     (r"(\S) {2,}", "$1  "),
     (r"(?m) +$", ""),

@@ -238,9 +238,9 @@ impl Cluster {
         for node in self.nodes.iter().filter(|node| node.child.is_some()) {
             let name = &node.place.name;
             match self.client.status(&node.place.client.to_string()).await {
-                Err(error) => waiting.push(format!("{name} does not answer ({error})")),
+                Err(error) => waiting.push(format!("{name} is not responding ({error})")),
                 Ok(status) if !status.ready => {
-                    waiting.push(format!("{name} says: {}", status.not_ready_because));
+                    waiting.push(format!("{name} is not ready: {}", status.not_ready_because));
                 }
                 Ok(status) => {
                     let alive = status.members.iter().filter(|m| m.state == "alive").count();
@@ -301,7 +301,7 @@ impl Death {
     /// What happened, with the last lines of the log.
     #[must_use]
     pub fn sentence(&self) -> String {
-        format!("{} ended ({}). It said last:\n{}", self.name, self.status, self.last_words)
+        format!("{} exited ({}). Its log ends with:\n{}", self.name, self.status, self.last_words)
     }
 }
 
@@ -318,7 +318,7 @@ fn is_overriding(variable: &str) -> bool {
 /// If the system does not tell.
 pub fn this_program() -> anyhow::Result<PathBuf> {
     let running = Path::new("/proc/self/exe");
-    let path = std::env::current_exe().context("cannot find this program's own file")?;
+    let path = std::env::current_exe().context("cannot find the path of this executable")?;
     Ok(if path.exists() || !running.exists() { path } else { running.to_owned() })
 }
 
@@ -342,7 +342,7 @@ fn last_lines(text: &str) -> String {
     let lines: Vec<&str> = text.lines().collect();
     let last = &lines[lines.len().saturating_sub(LOG_TAIL_LINES)..];
     if last.is_empty() {
-        return "    (nothing)".to_owned();
+        return "    (the log is empty)".to_owned();
     }
     let indented: Vec<String> = last.iter().map(|line| format!("    {line}")).collect();
     indented.join("\n")
@@ -364,7 +364,7 @@ impl TemporaryDir {
         let name = format!("coterie-{purpose}-{}-{unique:08x}", std::process::id());
         let path = std::env::temp_dir().join(name);
         let made = std::fs::create_dir(&path);
-        made.with_context(|| format!("cannot make the folder {}", path.display()))?;
+        made.with_context(|| format!("cannot create the directory {}", path.display()))?;
         Ok(Self { path, keep: false })
     }
 
@@ -394,7 +394,7 @@ mod tests {
 
     #[test]
     fn the_last_lines_of_a_log_are_shown() {
-        assert_eq!(last_lines(""), "    (nothing)");
+        assert_eq!(last_lines(""), "    (the log is empty)");
         let lines: Vec<String> = (0..100).map(|i| format!("line {i}")).collect();
         let text = lines.join("\n");
         let shown = last_lines(&text);

@@ -29,42 +29,51 @@ use super::exit::{Coded, Exit};
 use super::term::Output;
 use super::{local, shutdown, term};
 
-/// Start a cluster, load it, kill a node, bring it back, and prove that nothing was lost
+/// Pause and kill nodes of a temporary cluster under load, and verify that no write is lost
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The nodes are child processes with their data in a temporary folder, which is removed in the end.
-About a minute. Exit code 0 only if every acknowledged write was read back from each node.
+The demo starts the nodes as child processes, with their data in a temporary directory, and takes
+about a minute. It pauses one node, then kills and restarts one, while two workloads run:
+
+  mixed load     reads, new keys, and overwrites with a causal context
+  plain writes   set, overwrite, set with TTL and delete without a context, in sequence on each
+                 key, through random nodes, and retried with the same request ID
+
+The exit code is 0 only if every key was read back, no acknowledged write was lost, no deleted key
+came back and no overwritten value was returned. A wrong result that involves an unchecked write
+(see `coterie set --help`) is outside the guarantee, and is counted as excused. The directory is
+removed after a successful run.
 
 Examples:
   coterie demo
   coterie demo --nodes 3 --seed 7
-  coterie demo --keep                 leaves the cluster up to be played with")]
+  coterie demo --keep                 leave the cluster running afterwards")]
 pub struct DemoArgs {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(2..=15))]
     nodes: u16,
-    /// Leave the cluster up, and its folder in place, until Ctrl-C
+    /// Keep the cluster running until Ctrl-C, and keep its directory
     #[arg(long)]
     keep: bool,
-    /// Repeats the choices of an earlier run: victim, keys, values, order of requests
+    /// Random seed; the same seed repeats the faulted nodes, keys, values and request order
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// How long the mixed load lasts, in seconds
+    /// Duration of the mixed load, in seconds
     #[arg(long, default_value_t = 25, value_parser = clap::value_parser!(u32).range(5..=3600))]
     seconds: u32,
-    /// Records that are loaded first
+    /// Number of records to load first
     #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     records: u32,
-    /// Requests a second of the mixed load; 0: as many as possible
+    /// Requests per second of the mixed load; 0 means unlimited
     #[arg(long, default_value_t = 3_000)]
     rate: u32,
-    /// The client port of node 0; others near it are taken if it is in use
+    /// Client port of node 0; if the ports are in use, a higher range is chosen
     #[arg(long, default_value_t = 7400)]
     port: u16,
-    /// What an OK waits for
+    /// How durable a write must be before it is acknowledged
     #[arg(long, value_enum, default_value_t)]
     durability: Durability,
-    /// How to print the report; as JSON, the story goes to standard error
+    /// Output format of the report; with json, progress goes to standard error
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
 }
@@ -82,18 +91,19 @@ pub async fn demo(args: DemoArgs) -> anyhow::Result<Exit> {
     let ran = tokio::select! {
         ran = run::run(&mut cluster, &args, seed) => ran,
         signal = signals.next() => {
-            Err(Coded::error(Exit::Error, format!("{signal} before the end: nothing was proven")))
+            Err(Coded::error(Exit::Error, format!("the demo was {signal} before it could verify \
+                 the writes")))
         }
     };
     if !matches!(ran, Ok(Exit::Ok)) {
         dir.keep();
         term::note(format_args!("data and logs are kept in {}", dir.path().display()));
-        term::note(format_args!("the same choices again: coterie demo --seed {seed}"));
+        term::note(format_args!("to repeat this run: coterie demo --seed {seed}"));
     }
     if args.keep && ran.is_ok() {
         dir.keep();
         local::print_nodes(&cluster, args.output)?;
-        term::note("The cluster is up. Ctrl-C stops it; the folder stays.");
+        term::note("The cluster is still running. Press Ctrl-C to stop it; its directory is kept.");
         signals.next().await;
     }
     cluster.stop().await;

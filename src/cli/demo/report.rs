@@ -81,7 +81,7 @@ pub async fn print(report: &Report<'_>, addresses: &[String]) -> std::io::Result
     term::line(happened(report.outage, report.alone))?;
     term::line("")?;
     term::line(conclusion(report))?;
-    let groups = [("lost", &verdict.lost), ("written by nobody", &verdict.phantom)];
+    let groups = [("lost", &verdict.lost), ("never written", &verdict.phantom)];
     for (what, keys) in groups {
         for (key, nodes) in keys.iter().take(SHOWN_MAX) {
             term::line(format_args!("  {what}: {}", describe(report, key, nodes)))?;
@@ -154,7 +154,7 @@ impl Report<'_> {
 
 fn figures(report: &Report<'_>) -> String {
     let offered = match report.rate {
-        0 => "as fast as it goes".to_owned(),
+        0 => "no rate limit".to_owned(),
         rate => format!("{} requests/s offered", term::grouped(rate.into())),
     };
     format!(
@@ -307,10 +307,13 @@ fn describe(report: &Report<'_>, key: &[u8], nodes: &[usize]) -> String {
     let last = report.log.histories.get(key).and_then(|history| {
         let at = history.last_acknowledged()?;
         let attempt = &history.attempts()[at];
-        Some(format!("write #{at}, {} ms into the load, dot {}", attempt.at_ms, attempt.dot))
+        Some(format!(
+            "last acknowledged write: #{at}, {} ms into the load, dot {}",
+            attempt.at_ms, attempt.dot
+        ))
     });
     let last = last.unwrap_or_else(|| "never acknowledged".to_owned());
-    format!("{name} ({last}), as read from {}", nodes.join(", "))
+    format!("{name} ({last}), read through {}", nodes.join(", "))
 }
 
 #[cfg(test)]

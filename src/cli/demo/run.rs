@@ -39,9 +39,11 @@ struct Act {
 pub async fn run(cluster: &mut Cluster, args: &DemoArgs, seed: u64) -> anyhow::Result<Exit> {
     let story = Story::begin(args.output);
     let nodes = cluster.len();
-    story.tell(format_args!("seed {seed}: {nodes} nodes, each a process with its data on disk"));
+    story.tell(format_args!(
+        "starting {nodes} nodes as separate processes, with data on disk (seed {seed})"
+    ));
     cluster.wait_ready(READY_WITHIN).await?;
-    story.tell(format_args!("the {nodes} nodes have found each other; each serves any request"));
+    story.tell(format_args!("all {nodes} nodes are ready; any node can serve any request"));
 
     let client = Client::connect(cluster.addresses(), Options::default())?;
     let mut load = Load::new(seed, &client);
@@ -54,8 +56,8 @@ pub async fn run(cluster: &mut Cluster, args: &DemoArgs, seed: u64) -> anyhow::R
     let addresses = cluster.addresses();
     let verdict = verify::verify(&log.histories, &addresses, &story).await?;
     story.tell(format_args!(
-        "{} read back from {nodes} nodes",
-        term::count(verdict.reads, "answer")
+        "read every key back through each of the {nodes} nodes ({})",
+        term::count(verdict.reads, "read")
     ));
     let alone = written_during(&log, &act.outage);
     let alone_total = alone.len() as u64;
@@ -98,11 +100,11 @@ async fn load_records(load: &mut Load, args: &DemoArgs, story: &Story) -> anyhow
     story.bar_done();
     let loaded = direction.loaded.load(Relaxed);
     if loaded == 0 {
-        let why = direction.first_failure.get().map_or("no reason was given", String::as_str);
+        let why = direction.first_failure.get().map_or("unknown error", String::as_str);
         bail!("no record could be loaded: {why}");
     }
     story.tell(format_args!(
-        "{} loaded through all nodes in {}",
+        "loaded {} through all nodes in {}",
         term::count(loaded, "record"),
         term::span(started.elapsed())
     ));
@@ -123,7 +125,7 @@ async fn outage(
     let direction = load.direction.clone();
     direction.enter(Phase::Before);
     load.start_mixed(args.rate);
-    story.tell("mixed load: half reads, a quarter new keys, a quarter overwrites");
+    story.tell("mixed load: 50% reads, 25% new keys, 25% overwrites with a context");
     story.tell("plain writes: set, overwrite, set with TTL and delete, without contexts");
     let bar = story.bar("mixed load", Some(args.seconds.into()), "");
     let acts = Acts { story, bar: &bar, load: &*load, began: Instant::now() };
@@ -170,7 +172,7 @@ impl Acts<'_> {
             tokio::time::sleep(TICK.min(until - Instant::now())).await;
             self.tick();
             if let Some(death) = cluster.death() {
-                bail!("a node that nobody killed has ended: {}", death.sentence());
+                bail!("a node exited unexpectedly: {}", death.sentence());
             }
         }
         Ok(())
@@ -215,7 +217,7 @@ impl Acts<'_> {
         let killed = Instant::now();
         let killed_ms = millis(self.load.began.elapsed());
         cluster.kill(victim).await?;
-        self.story.tell(format_args!("{name} killed with SIGKILL, in mid-load"));
+        self.story.tell(format_args!("{name} killed with SIGKILL"));
         let watching = tokio::spawn(watch(
             client.clone(),
             others.clone(),
@@ -242,19 +244,22 @@ impl Acts<'_> {
             replayed_before: sum(&now, |counters| counters.hints_replayed),
             ..Outage::default()
         };
-        self.story.tell(format_args!("{} are held for it", term::count(outage.hints_held, "hint")));
+        self.story.tell(format_args!(
+            "the other nodes have stored {} for it",
+            term::count(outage.hints_held, "hint")
+        ));
         Ok(outage)
     }
 
     async fn bring_back(&self, cluster: &mut Cluster, outage: &mut Outage) -> anyhow::Result<()> {
         let started = Instant::now();
         cluster.spawn(outage.victim)?;
-        self.story.tell(format_args!("node-{} started again on its data", outage.victim));
+        self.story.tell(format_args!("node-{} restarted with its existing data", outage.victim));
         cluster.wait_ready(READY_WITHIN).await?;
         outage.back_after = started.elapsed();
         outage.to_ms = millis(self.load.began.elapsed());
         self.story.tell(format_args!(
-            "node-{} is ready, after {}",
+            "node-{} is ready after {}",
             outage.victim,
             term::span(outage.back_after)
         ));
@@ -274,7 +279,7 @@ impl Acts<'_> {
             }
             if started.elapsed() > HANDOFF_WITHIN {
                 bail!(
-                    "{} are still held {} s after the node came back",
+                    "hinted handoff is incomplete: {} still pending {} s after the restart",
                     term::count(held, "hint"),
                     HANDOFF_WITHIN.as_secs()
                 );
@@ -284,7 +289,7 @@ impl Acts<'_> {
         }
         outage.handoff = started.elapsed();
         self.story.tell(format_args!(
-            "handoff is complete: {} replayed, none is left, {} after it was ready",
+            "hinted handoff is complete: {} replayed in {}",
             term::count(outage.hints_replayed, "hint"),
             term::span(outage.handoff)
         ));
@@ -308,16 +313,16 @@ async fn watch(
         *last =
             all.iter().copied().collect::<Option<Vec<_>>>().and_then(|all| all.into_iter().max());
         let what = match sight {
-            Sight::Unreachable => "noticed: unreachable",
-            Sight::Dead => "dead in gossip",
+            Sight::Unreachable => "is unreachable from",
+            Sight::Dead => "is marked down by",
         };
         match *last {
             Some(after) => story.tell(format_args!(
-                "{what} for all {count} others within {} of the kill",
+                "{name} {what} all {count} other nodes after {}",
                 term::span(after)
             )),
             None => story.tell(format_args!(
-                "{what} for {count} of {} others by the end of {}",
+                "{name} {what} {count} of {} other nodes after {}",
                 all.len(),
                 term::span(limit)
             )),
@@ -341,7 +346,7 @@ async fn wait_without_hints(
         }
         if started.elapsed() > HANDOFF_WITHIN {
             // Not a loss: the hints are still held. The reads will show.
-            story.tell(format_args!("{} are still held", term::count(held, "hint")));
+            story.tell(format_args!("warning: {} still pending", term::count(held, "hint")));
             return Ok(());
         }
         tokio::time::sleep(TICK).await;

@@ -49,7 +49,7 @@ pub async fn verify(
     }
     drop(answers);
     let total = (keys.len() * addresses.len()) as u64;
-    let bar = story.bar("read back from each node", Some(total), "reads");
+    let bar = story.bar("verify through each node", Some(total), "reads");
     let mut checker = Checker::new(histories);
     let mut done = 0;
     while let Some(Answer { node, key, values }) = told.recv().await {
@@ -107,7 +107,7 @@ pub async fn held_alone(
     story: &Story,
 ) -> anyhow::Result<u64> {
     let client = bound_to(address, Consistency::One)?;
-    let bar = story.bar("read from one replica", Some(keys.len() as u64), "reads");
+    let bar = story.bar("verify at ONE", Some(keys.len() as u64), "reads");
     let (keys, next) = (Arc::new(keys), Arc::new(AtomicUsize::new(0)));
     let histories: Arc<Histories> = {
         let of_key = |key: &Vec<u8>| Some((key.clone(), histories.get(key)?.clone()));
@@ -156,12 +156,12 @@ pub async fn testimony(key: &[u8], histories: &Histories, addresses: &[String]) 
     for (node, address) in addresses.iter().enumerate() {
         let Ok(client) = bound_to(address, Consistency::Quorum) else { continue };
         let shown = match read(&client, key).await {
-            Err(error) => format!("does not answer: {error}"),
-            Ok(values) if values.is_empty() => "shows nothing".to_owned(),
+            Err(error) => format!("fails: {error}"),
+            Ok(values) if values.is_empty() => "returns no value".to_owned(),
             Ok(values) => {
                 let name = |value: &u64| name_of(histories, key, *value);
                 let names: Vec<String> = values.iter().map(name).collect();
-                format!("shows {}", names.join(" and "))
+                format!("returns {}", names.join(" and "))
             }
         };
         said.push(format!("node-{node} {shown}"));
@@ -173,7 +173,7 @@ fn name_of(histories: &Histories, key: &[u8], value: u64) -> String {
     let attempts = histories.get(key).map(super::verdict::History::attempts).unwrap_or_default();
     match attempts.iter().position(|attempt| attempt.value == value) {
         Some(at) => format!("write #{at} ({:?})", attempts[at].fate).to_lowercase(),
-        None => "a value that nobody wrote".to_owned(),
+        None => "a value that was never written".to_owned(),
     }
 }
 
@@ -223,6 +223,6 @@ mod tests {
         assert_eq!(verdict.lost.keys().collect::<Vec<_>>(), [&vec![b'k', 7]]);
         assert_eq!(verdict.lost[&vec![b'k', 7]].len(), 2);
         let said = testimony(&[b'k', 7], &histories, &fake.addresses()).await;
-        assert_eq!(said, ["node-0 shows nothing", "node-1 shows nothing"]);
+        assert_eq!(said, ["node-0 returns no value", "node-1 returns no value"]);
     }
 }

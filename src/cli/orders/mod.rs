@@ -29,28 +29,29 @@ use wait::{Goal, WaitArgs};
 /// A majority of members may have to agree: as long as that is given by the nodes, and a little more.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
-/// Carry out a change of the ring
+/// Apply a ring change: add or decommission nodes, or change weights, zones or replication
 #[derive(Args, Debug)]
 #[command(after_help = "\
-What to change is said by the flags of `coterie plan`, or by the file that `coterie plan -o json`
-printed. It is planned once more, shown, and applied to exactly the version that the plan was made
-on: if somebody has changed the ring since, nothing is changed. Reads and writes go on meanwhile.
+Describe the change with the flags of `coterie plan`, or pass the output of `coterie plan -o
+json`. The command plans the change again, prints the plan and applies it. If the ring has changed
+since the plan was made, nothing is applied. The cluster serves reads and writes during the
+change.
 
-Exit codes: 0 it has begun, or with --wait is done, 1 it was refused, 2 the flags make no sense,
-4 no node can take it, or it is not done in time, 5 nobody knows whether it has begun.
+Exit codes: 0 started (with --wait: finished), 1 rejected, 2 usage error, 4 no node is available
+or --wait timed out, 5 unknown whether the change started.
 
 Examples:
   coterie apply --join node-3,node-4
   coterie plan --join node-3 -o json > plan.json && coterie apply plan.json
   coterie apply --replicas 5 --wait --timeout 2h
-  coterie apply --weight node-1=200 --on 2:9f86d081884c7d65      only if that is the version")]
+  coterie apply --weight node-1=200 --on 2:9f86d081884c7d65      only on this placement version")]
 pub struct ApplyArgs {
-    /// A plan as `coterie plan -o json` prints it; `-` reads it from standard input
+    /// Plan file from `coterie plan -o json`, or `-` for standard input
     #[arg(value_name = "PLAN.json")]
     plan: Option<std::path::PathBuf>,
     #[command(flatten)]
     change: ChangeArgs,
-    /// Only if this is the newest version: the parent that a plan has named
+    /// Apply only if this is the current placement version (the `parent` of a plan)
     #[arg(long, value_name = "NUMBER:HASH", conflicts_with = "plan")]
     on: Option<String>,
     #[command(flatten)]
@@ -59,22 +60,21 @@ pub struct ApplyArgs {
     show: Show,
 }
 
-/// Take a live node out of the ring, with all that it holds
+/// Move a live node's data to the other nodes and remove it from the cluster
 #[derive(Args, Debug)]
 #[command(after_help = "\
-It hands over what it holds, and serves until that is done; then its process ends with exit code 0.
-`coterie plan --leave NAME` shows beforehand what moves, and how many copies there are meanwhile.
-Started again, it joins anew.
+The node keeps serving requests while it transfers its data, and then exits with code 0. If you
+start it again, it joins as a new member. To preview the change, run `coterie plan --leave NAME`.
 
-Exit codes: 0 it has begun, or with --wait its process has ended, 1 it was refused, 3 there is no
-such member, 4 no node can take it, or it is not done in time, 5 nobody knows whether it has begun.
+Exit codes: 0 started (with --wait: the node has exited), 1 rejected, 3 no such member, 4 no node
+is available or --wait timed out, 5 unknown whether the change started.
 
 Examples:
   coterie decommission node-4
   coterie decommission node-4 --wait --timeout 2h
   coterie decommission coterie-4 --wait && kubectl scale statefulset coterie --replicas 4")]
 pub struct DecommissionArgs {
-    /// The node's name
+    /// Name of the node
     name: String,
     #[command(flatten)]
     wait: WaitArgs,
@@ -82,29 +82,31 @@ pub struct DecommissionArgs {
     show: Show,
 }
 
-/// Give a dead node up, with its disk
+/// Permanently remove a dead node from the cluster
 #[derive(Args, Debug)]
 #[command(after_help = "\
-What only it held is lost: nothing, if a majority of the homes of every range lives. If only its
-disk is lost, start it with an empty data folder instead: it gets its copies back. A node that lives
-is decommissioned. A removed node that comes back is told so, sets its data aside, and joins anew.
+Writes that were stored only on this node are lost. A write that a majority of its replicas stored
+survives, as long as a majority of those replicas is alive.
 
-Exit codes: 0 it is removed, or with --wait the ring has changed, too, 1 it was refused, 3 there is
-no such member, 4 no majority of members is there, or it is not done in time, 5 nobody knows whether
-it is removed.
+For a live node, use `coterie decommission`. If only the node's disk is lost, do not remove it:
+restart it with an empty data directory, and it is rebuilt from the other replicas. If a removed
+node comes back, it quarantines its old data and joins as a new member.
+
+Exit codes: 0 removed (with --wait: the ring change has finished), 1 rejected, 3 no such member, 4
+a majority of members is unavailable or --wait timed out, 5 unknown whether the node was removed.
 
 Examples:
   coterie remove node-4 --force
   coterie remove node-4 --force --wait --timeout 2h
-  coterie remove node-3 --force --accept-loss      before the removal of node-4 is over, or
-                                                   while a lost disk is rebuilt")]
+  coterie remove node-3 --force --accept-loss      during another removal or a rebuild")]
 pub struct RemoveArgs {
-    /// The node's name
+    /// Name of the node
     name: String,
-    /// It is dead for good
+    /// Confirm that the node is permanently dead
     #[arg(long)]
     force: bool,
-    /// It may have held the only copy of something: another removal, or a rebuild, is not over
+    /// Proceed during another removal or a rebuild, although the node may hold the only copy of
+    /// some data
     #[arg(long, requires = "force")]
     accept_loss: bool,
     #[command(flatten)]
@@ -244,12 +246,12 @@ impl Order<'_> {
         let done = self.wait.is_asked();
         if self.show.output == Output::Text {
             let what = match tag.as_str() {
-                "" => "has it agreed on: the next version follows".to_owned(),
-                tag => format!("has begun it: version {tag}"),
+                "" => "confirmed the removal; a new placement version will follow".to_owned(),
+                tag => format!("started the ring change to placement version {tag}"),
             };
             term::line(format_args!("{name} {what}"))?;
             if !done {
-                term::note("`coterie status --exit-when-healthy` waits until it is done");
+                term::note("To wait until it finishes, run `coterie status --exit-when-healthy`.");
             }
         }
         if done {

@@ -28,8 +28,8 @@ pub(super) async fn is_elsewhere(
         return Ok(());
     }
     let message = format!(
-        "{}: {name} may hold the only copy of something; start it again, or if that cannot be done, say \
-         --accept-loss",
+        "{}: {name} may hold the only copy of some data. Restart it, or pass --accept-loss if you \
+         cannot",
         wanted.join("; ")
     );
     Err(Coded::error(Exit::Error, message))
@@ -40,17 +40,17 @@ fn claimants<'a>(members: &'a [MemberStatus], name: &'a str) -> impl Iterator<It
     let is_home = |name: &str| members.iter().any(|member| member.home && member.name == name);
     let comes = members.iter().filter(|member| !member.home && member.reachable);
     let comes = comes.filter(move |member| member.name != name && is_home(&member.name));
-    comes.map(|member| format!("{} has lost its disk, and is not rebuilt", member.name))
+    comes.map(|member| format!("{} lost its disk and has not been rebuilt yet", member.name))
 }
 
 fn why(answer: &Answer<StatusResponse>, name: &str) -> Option<String> {
     let member = &answer.name;
     match &answer.said {
-        Err(why) => Some(format!("{member} does not say whether it has lost anything ({why})")),
+        Err(why) => Some(format!("{member} did not report whether it is rebuilding ({why})")),
         Ok(status) => {
             let repair = status.repair.as_ref()?;
             let waits = repair.waits_for.iter().any(|home| home == name);
-            waits.then(|| format!("{member} rebuilds what it has lost, and waits for {name}"))
+            waits.then(|| format!("{member} is rebuilding and needs data from {name}"))
         }
     }
 }

@@ -42,16 +42,14 @@ impl Planned {
         let Some(file) = file else {
             if change == RingChange::default() {
                 return wrong(
-                    "nothing is to be changed: say what by --join, --leave, --weight, --zone or \
-                     --replicas, or give the file of a plan",
+                    "no change was specified: use --join, --leave, --weight, --zone or \
+                     --replicas, or pass a plan file",
                 );
             }
             return Ok(Self { change, parent: on, tag: None });
         };
         if change != RingChange::default() {
-            return wrong(
-                "the change is said twice, by the plan's file and by flags: leave one out",
-            );
+            return wrong("specify the change with either a plan file or flags, not both");
         }
         let shown = file.display();
         let mut text = String::new();
@@ -61,7 +59,10 @@ impl Planned {
             text = std::fs::read_to_string(file).with_context(|| format!("cannot read {shown}"))?;
         }
         let plan: PlanFile = serde_json::from_str(&text).with_context(|| {
-            format!("{shown} is no plan: `coterie plan -o json > plan.json` writes one")
+            format!(
+                "{shown} is not a valid plan file; create one with `coterie plan -o json > \
+                 plan.json`"
+            )
         })?;
         Ok(Self { change: plan.change.into(), parent: Some(plan.parent), tag: Some(plan.tag) })
     }

@@ -20,10 +20,10 @@ const TELL_EVERY: Duration = Duration::from_secs(10);
 /// Whether to wait, and how long.
 #[derive(Args, Debug)]
 pub(super) struct WaitArgs {
-    /// Wait until it is done, and tell how far it is
+    /// Wait for the change to finish, and report progress
     #[arg(long)]
     wait: bool,
-    /// Stop waiting after this; what was begun goes on
+    /// Maximum time to wait; the change continues after a timeout
     #[arg(
         long,
         value_name = "DURATION",
@@ -70,8 +70,8 @@ impl Goal {
             return Ok(Some(gave_way.clone()));
         }
         let message = format!(
-            "version {version} was made at the same time as another one, which stays; on that it cannot be \
-             done, and was given up: {given_up}"
+            "version {version} conflicted with a concurrent ring change, and was abandoned \
+             because it is no longer valid: {given_up}"
         );
         Err(Coded::error(Exit::Error, message))
     }
@@ -129,8 +129,8 @@ impl WaitArgs {
                     if goal.silent.is_empty() || has_ended(client, &goal.silent, began).await {
                         return Ok(());
                     }
-                    told.tell(output, "its process is ending", "");
-                    "its process has not ended".to_owned()
+                    told.tell(output, "the node is shutting down", "");
+                    "the node has not exited".to_owned()
                 }
                 Ok(Seen { change: Some(change), .. }) => {
                     let away: Vec<String> = change.away().collect();
@@ -139,14 +139,17 @@ impl WaitArgs {
                     let waits: Vec<String> = change.waits().collect();
                     waits.join("; ")
                 }
-                Ok(Seen { change: None, .. }) => "the next version is not known yet".to_owned(),
+                Ok(Seen { change: None, .. }) => {
+                    "the next placement version has not been published yet".to_owned()
+                }
                 Err(error) => {
                     told.tell(output, &error.to_string(), "");
                     error.to_string()
                 }
             };
             if Instant::now() >= until {
-                let message = format!("it is not done in time, and goes on: {waits}");
+                let message =
+                    format!("timed out waiting, but the change is still in progress: {waits}");
                 return Err(Coded::error(Exit::Degraded, message));
             }
             tokio::time::sleep(LOOK_EVERY).await;
@@ -167,7 +170,7 @@ impl Told {
         if output == Output::Json || (stage == self.stage && !due) {
             return;
         }
-        let left = if left.is_empty() { String::new() } else { format!("; left: {left}") };
+        let left = if left.is_empty() { String::new() } else { format!("; remaining: {left}") };
         term::note(format_args!("waiting: {stage}{left}"));
         (self.stage, self.at) = (stage.to_owned(), Some(Instant::now()));
     }

@@ -461,9 +461,9 @@ mod tests {
         assert!(health.summary.starts_with("CHANGING"), "{}", health.summary);
         assert!(health.summary.ends_with("from version 1 to 2"), "{}", health.summary);
         let change = health.change.unwrap();
-        assert_eq!(change.left(), "21 partitions to hand over");
+        assert_eq!(change.left(), "21 partitions to transfer");
         let away: Vec<String> = change.away().collect();
-        assert_eq!(away, ["node-2 (sync for 90s, cannot be reached): start it"]);
+        assert_eq!(away, ["node-2 (sync for 90s, unreachable): start it"]);
     }
 
     #[test]

@@ -21,34 +21,34 @@ const FAILURES_MAX: u32 = 5;
 /// The pause after a failure.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Write every record to a file
+/// Export records to a file
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The order is the ring's (partition, then key); pipe it through `LC_ALL=C sort` for that of the keys.
-Of concurrent values the last writer's is written, and the keys are counted. A file appears only when
-it is complete.
+Records are ordered by partition, then by key. To sort by key, pipe the output through `LC_ALL=C
+sort`. For a key with concurrent values, only the latest is exported, and the summary counts such
+keys. The file appears only when the export is complete.
 
 Examples:
   coterie export all.ndjson
   coterie export --format tsv | LC_ALL=C sort > all.tsv
   coterie export users.tsv --prefix users/")]
 pub struct ExportArgs {
-    /// The file, or `-` for standard output
+    /// Output file, or `-` for standard output
     #[arg(default_value = "-")]
     file: PathBuf,
-    /// How records are written; by default TSV for *.tsv, else NDJSON
+    /// File format; by default, TSV for *.tsv and NDJSON otherwise
     #[arg(long, value_enum)]
     format: Option<Format>,
-    /// Only keys that start with this
+    /// Export only keys with this prefix
     #[arg(long, default_value = "")]
     prefix: String,
-    /// How many of the N replicas must take part
+    /// Consistency level: how many replicas must respond
     #[arg(long, value_enum, default_value = "quorum")]
     consistency: Consistency,
-    /// How to print the summary, which goes to standard error
+    /// Output format of the summary, which goes to standard error
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
-    /// A page must come within this
+    /// Timeout for each page
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = args::duration)]
     timeout: Duration,
     #[command(flatten)]
@@ -101,8 +101,8 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
     if summary.with_siblings > 0 {
         let keys = term::count(summary.with_siblings, "key");
         term::note(format_args!(
-            "note: {keys} with concurrent values; only the last writer's were written \
-             (`coterie get KEY --all-siblings` shows all)"
+            "note: {keys} with concurrent values; only the latest value was exported (see all \
+             with `coterie get KEY --all-siblings`)"
         ));
     }
     Ok(Exit::Ok)
@@ -173,7 +173,9 @@ pub async fn run(
                 tokio::time::sleep(PAUSE * failures).await;
                 continue;
             }
-            Err(error) => return Err(error).context("cannot read on; nothing is complete"),
+            Err(error) => {
+                return Err(error).context("the scan failed, so the export is incomplete");
+            }
         };
         (begun, failures) = (true, 0);
         for entry in page.entries {

@@ -34,37 +34,39 @@ const LANES: usize = 8;
 /// Failures that are named at the end; all are counted.
 const NAMED_MAX: usize = 10;
 
-/// Write the records of a file
+/// Import records from a file
 #[derive(Args, Debug)]
 #[command(after_help = "\
-NDJSON: {\"key\":\"…\",\"value\":\"…\"}, with key_b64 and value_b64 for what is not UTF-8.
-TSV: key TAB value, with \\t \\n \\r \\\\ for tab, line feed, carriage return and backslash.
-The last line of a key wins. Importing a file again is safe.
+Each line is one record, in one of these formats:
+  NDJSON   {\"key\":\"…\",\"value\":\"…\"}; use key_b64 and value_b64 for data that is not UTF-8
+  TSV      key, tab, value; escape tab, newline, carriage return and backslash as \\t \\n \\r \\\\
 
-Exit codes: 0 if every record was written, else 1.
+If a key appears more than once, its last line wins. It is safe to import a file again.
+
+Exit codes: 0 every record was written, 1 otherwise.
 
 Examples:
   coterie import records.tsv --addr 127.0.0.1:7400,127.0.0.1:7410
   zcat dump.ndjson.gz | coterie import -")]
 pub struct ImportArgs {
-    /// The file, or `-` for standard input
+    /// Input file, or `-` for standard input
     file: PathBuf,
-    /// How records are written; by default TSV for *.tsv, else NDJSON
+    /// File format; by default, TSV for *.tsv and NDJSON otherwise
     #[arg(long, value_enum)]
     format: Option<Format>,
-    /// Writes under way at a time, in up to 8 batches
+    /// Number of concurrent writes, sent in up to 8 batches
     #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u16).range(1..=8192))]
     in_flight: u16,
     /// Stop once this many records have failed
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     failures_max: u64,
-    /// How many of the N replicas must take part
+    /// Consistency level: how many replicas must respond
     #[arg(long, value_enum, default_value = "quorum")]
     consistency: Consistency,
-    /// Give a record up after this
+    /// Timeout for each record, including retries
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = args::duration)]
     timeout: Duration,
-    /// How to print the summary
+    /// Output format of the summary
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
     #[command(flatten)]
@@ -181,7 +183,7 @@ pub async fn run(
     loop {
         tokio::select! {
             ended = tasks.join_next() => match ended {
-                Some(ended) => ended.context("a task of the import failed")?,
+                Some(ended) => ended.context("an import task failed")?,
                 None => break,
             },
             _ = every.tick() => progress.set(counts.written.load(Relaxed)),
@@ -210,7 +212,7 @@ fn read(
             Ok(Next::End) => return None,
             Ok(Next::TooLong) => {
                 return Some(format!(
-                    "stopped at line {line}: it has more than {} bytes",
+                    "stopped at line {line}: the line is longer than {} bytes",
                     lines::LINE_BYTES_MAX
                 ));
             }
@@ -325,7 +327,7 @@ fn print(summary: &Summary) -> anyhow::Result<()> {
         }
     }
     if summary.written == 0 && summary.failed == 0 && summary.stopped.is_none() {
-        return Err(Coded::error(Exit::Error, "the input holds no record"));
+        return Err(Coded::error(Exit::Error, "the input contains no records"));
     }
     Ok(())
 }
@@ -360,7 +362,7 @@ mod tests {
         let summary = import_text(&fake, "a\t1\n\tno key\nb\t2\n", Format::Tsv).await;
         assert_eq!((summary.written, summary.failed), (2, 1));
         let told = &summary.failures[0];
-        assert!(told.starts_with("line 2: key: a key has 1 to 4096 bytes"), "{told}");
+        assert!(told.starts_with("line 2: key: a key must be 1 to 4096 bytes"), "{told}");
     }
 
     #[tokio::test]

@@ -35,7 +35,7 @@ pub struct LineError(pub String);
 /// How records are written in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// One JSON object a line.
+    /// One JSON object per line.
     Ndjson,
     /// Key, tab, value.
     Tsv,

@@ -47,7 +47,7 @@ pub fn encode(record: &Record, out: &mut Vec<u8>) {
 /// [`LineError`] if it is not an object with one key and one value.
 pub fn decode(line: &[u8]) -> Result<Record, LineError> {
     let line: Line = serde_json::from_slice(line)
-        .map_err(|error| LineError(format!("not a record: {error}")))?;
+        .map_err(|error| LineError(format!("invalid record: {error}")))?;
     let key = bytes_of("key", line.key, line.key_b64)?;
     let value = bytes_of("value", line.value, line.value_b64)?;
     Ok(Record { key, value })
@@ -71,9 +71,11 @@ fn bytes_of(
         (Some(text), None) => Ok(text.into_bytes()),
         (None, Some(base64)) => STANDARD
             .decode(base64)
-            .map_err(|error| LineError(format!("`{name}_b64` is not base64: {error}"))),
-        (None, None) => Err(LineError(format!("it has neither `{name}` nor `{name}_b64`"))),
-        (Some(_), Some(_)) => Err(LineError(format!("it has both `{name}` and `{name}_b64`"))),
+            .map_err(|error| LineError(format!("`{name}_b64` is not valid base64: {error}"))),
+        (None, None) => Err(LineError(format!("the record needs `{name}` or `{name}_b64`"))),
+        (Some(_), Some(_)) => {
+            Err(LineError(format!("the record has both `{name}` and `{name}_b64`")))
+        }
     }
 }
 

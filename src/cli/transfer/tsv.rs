@@ -27,16 +27,16 @@ pub fn encode(record: &Record, out: &mut Vec<u8>) {
 pub fn decode(line: &[u8]) -> Result<Record, LineError> {
     if line.contains(&b'\r') {
         return Err(LineError::new(
-            "it holds a carriage return, which is written \\r (for a file with CRLF line ends: \
-             tr -d '\\r')",
+            "unescaped carriage return; write it as \\r, or convert CRLF line endings with tr -d \
+             '\\r'",
         ));
     }
     let mut fields = line.split(|&byte| byte == b'\t');
     let (Some(key), Some(value), None) = (fields.next(), fields.next(), fields.next()) else {
         let tabs = line.split(|&byte| byte == b'\t').count() - 1;
         return Err(LineError(format!(
-            "it has {tabs} tabs instead of one between key and value (a tab within a field is \
-             written \\t)"
+            "expected one tab between key and value, but found {tabs}; write a tab inside a field \
+             as \\t"
         )));
     };
     Ok(Record { key: unescape(key)?, value: unescape(value)? })
@@ -71,12 +71,12 @@ fn unescape(field: &[u8]) -> Result<Vec<u8>, LineError> {
             Some(&other) => {
                 let shown = other.escape_ascii();
                 return Err(LineError(format!(
-                    "it holds the unknown escape \\{shown} (a backslash is written \\\\)"
+                    "unknown escape sequence \\{shown}; write a backslash as \\\\"
                 )));
             }
             None => {
                 return Err(LineError::new(
-                    "a field ends in a lone backslash (a backslash is written \\\\)",
+                    "a field ends with an unescaped backslash; write a backslash as \\\\",
                 ));
             }
         });

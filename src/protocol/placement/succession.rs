@@ -29,35 +29,35 @@ pub struct Change {
 pub enum PlanRefused {
     /// The successor would be its parent.
     #[error(
-        "this changes nothing: the members, zones, weights and N are so already; `coterie ring` \
-         shows them"
+        "this changes nothing: the ring already has these members, zones, weights and replication \
+         factor; see `coterie ring`"
     )]
     NothingChanges,
     /// One name is given two parts in a change, or the same one twice.
     #[error(
-        "{0} is named twice: a member joins or leaves, and has one weight and one zone; for one \
-         change after another, wait until the first is done"
+        "{0} is named twice: one change can add or remove a node once, and give it one weight and \
+         one zone; make separate changes"
     )]
     NameTwice(NodeName),
     /// Who joins is a member.
     #[error(
-        "{0} is a member already: a second node of this name is refused; give the new node \
-         another name, or change the member's weight or zone instead of joining it"
+        "{0} is already a member: give the new node a different name, or use --weight or --zone \
+         to change the existing member"
     )]
     MemberAlready(NodeName),
     /// Who leaves, or is to have another weight or zone, is no member.
-    #[error("{0} is no member: `coterie ring` lists the members")]
+    #[error("{0} is not a member; `coterie ring` lists the members")]
     MemberUnknown(NodeName),
     /// Everybody leaves.
     #[error(
-        "no member would be left, and nobody to hold the data: stop the nodes to stop the \
-         cluster, or name fewer who leave"
+        "the change would remove every member; to shut down the cluster, stop its nodes instead"
     )]
     NobodyLeft,
     /// N cannot be met any more.
     #[error(
-        "N = {wanted} needs as many members, and {left} would be left: join others first, or lower N \
-         (`coterie apply --replicas {left}`; a node that lives can leave in the same change, by `--leave`)"
+        "replication factor {wanted} needs at least {wanted} members, but only {left} would \
+         remain: add nodes first, or lower it with `coterie apply --replicas {left}` (add \
+         `--leave` to decommission a live node in the same change)"
     )]
     TooFew {
         /// The N that is wanted.
@@ -67,13 +67,14 @@ pub enum PlanRefused {
     },
     /// More members than a version can have.
     #[error(
-        "a cluster has at most {MEMBERS_MAX} members, and this would make {0}: name fewer who join"
+        "a cluster can have at most {MEMBERS_MAX} members, but this change would result in {0}; \
+         add fewer nodes"
     )]
     TooMany(usize),
     /// The zone's name is too long.
     #[error(
-        "the zone of {name} has {bytes} bytes, and {ZONE_BYTES_MAX} is the most: give it a \
-         shorter name"
+        "the zone name of {name} is {bytes} bytes long, but the maximum is {ZONE_BYTES_MAX}; use \
+         a shorter name"
     )]
     ZoneTooLong {
         /// Whose zone.
@@ -82,13 +83,16 @@ pub enum PlanRefused {
         bytes: usize,
     },
     /// A weight of 0.
-    #[error("{0} has weight 0, and 1 is the least: for a member to hold nothing, let it leave")]
+    #[error("{0} has weight 0, but the minimum is 1; to move all data off a node, decommission it")]
     NoWeight(NodeName),
     /// No version has so many replicas.
-    #[error("N = {0} is outside 1 to {REPLICAS_MAX}: 3 or 5 are usual")]
+    #[error("the replication factor must be 1 to {REPLICAS_MAX}, not {0}; 3 and 5 are typical")]
     ReplicasOutside(u8),
     /// The greatest version number is used up.
-    #[error("version numbers are used up: move the data to a new cluster with export and import")]
+    #[error(
+        "placement version numbers are exhausted: move the data to a new cluster with export and \
+         import"
+    )]
     NumbersUsedUp,
 }
 

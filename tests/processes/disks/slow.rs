@@ -94,11 +94,7 @@ async fn below_the_least_free_space_a_node_refuses_writes_and_serves_reads() {
     cluster.spawn(0);
     cluster.wait_ready().await;
     let refused = client.set("after", "not there").await.unwrap_err().to_string();
-    let why = [
-        "the store of the node that coordinated the write refused it",
-        "/readyz",
-        "outcome unknown",
-    ];
+    let why = ["the coordinator's storage rejected the write", "/readyz", "outcome unknown"];
     assert_says(&refused, &why);
     let read = client.get("before").await.unwrap().map(|reading| reading.value);
     assert_eq!(read.as_deref(), Some(&b"there"[..]));

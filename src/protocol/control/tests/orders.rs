@@ -295,7 +295,7 @@ fn of_two_orders_at_once_that_leave_too_few_together_one_is_given_up_and_its_nod
     let [(version, Some(gave_way))] = gave_way[..] else { panic!("{told:?}") };
     assert_eq!((version, gave_way.over), (&gave_way.version, true));
     let why = gave_way.given_up.as_deref().unwrap_or_default();
-    assert!(why.contains("join others first"), "{why}");
+    assert!(why.contains("add nodes first"), "{why}");
 }
 
 #[test]
