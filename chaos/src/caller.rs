@@ -9,12 +9,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use coterie::client::{
-    Client, Error, ErrorKind, Options, ReadOptions, Reading, WriteOptions, Written,
-};
+use coterie::client::{Client, Error, ErrorKind, Options, ReadOptions, Reading, WriteOptions};
 
 use crate::history::{Action, Answer, Event, Failure, Invoke, Recorder};
 use crate::scenario::WorkloadKind;
+use crate::stock::Stock;
 
 /// A request ends after this, with all its attempts.
 const REQUEST_WITHIN: Duration = Duration::from_secs(5);
@@ -39,6 +38,7 @@ struct Node {
     name: String,
     address: String,
     client: Client,
+    stock: Stock,
     /// Whether it belongs to the cluster, as far as clients know.
     member: AtomicBool,
     /// Milliseconds since `began` until which the node is asked last.
@@ -75,6 +75,36 @@ pub struct Change {
     pub context: Bytes,
     /// Names the request.
     pub request_id: [u8; 16],
+    /// The TTL of the value, in milliseconds.
+    pub ttl_ms: Option<u64>,
+}
+
+/// An acknowledged write.
+#[derive(Debug)]
+pub struct Acknowledged {
+    /// The context for the next write of the key.
+    pub context: Bytes,
+    /// The dot in the receipt.
+    pub dot: String,
+    /// Whether the node reported the write as unchecked. None if the client cannot see that.
+    pub unchecked: Option<bool>,
+}
+
+/// Why one attempt failed.
+#[derive(Debug)]
+pub struct AttemptError {
+    /// Decides whether another node is tried.
+    pub kind: ErrorKind,
+    /// Whether the attempt certainly changed nothing.
+    pub no_effect: bool,
+    /// The text for the history.
+    pub message: String,
+}
+
+impl From<Error> for AttemptError {
+    fn from(error: Error) -> Self {
+        Self { kind: error.kind(), no_effect: error.outcome_is_known(), message: error.to_string() }
+    }
 }
 
 /// How an operation went, for the client that goes on.
@@ -98,12 +128,12 @@ struct Ask<'a> {
 /// What a node has answered.
 enum Told {
     Reading(Reading),
-    Written(Written),
+    Written(Acknowledged),
 }
 
 /// How the attempts of an operation ended.
 struct Tried {
-    answer: Result<Told, Error>,
+    answer: Result<Told, AttemptError>,
     node: usize,
     attempts: u32,
     second_failed_us: Option<u64>,
@@ -122,7 +152,8 @@ impl Nodes {
             let client = Client::connect([address.clone()], options.clone())?;
             let (name, address) = (name.clone(), address.clone());
             let member = AtomicBool::new(at < founders);
-            Ok(Node { name, address, client, member, out_until: AtomicU64::new(0) })
+            let stock = Stock::new(&address)?;
+            Ok(Node { name, address, client, stock, member, out_until: AtomicU64::new(0) })
         };
         let nodes = nodes.iter().enumerate().map(node).collect::<Result<_, _>>()?;
         Ok(Self { began: Instant::now(), nodes })
@@ -172,21 +203,29 @@ impl Nodes {
 }
 
 impl Ask<'_> {
-    async fn once(&self, client: &Client, timeout: Duration) -> Result<Told, Error> {
+    async fn once(&self, node: &Node, timeout: Duration) -> Result<Told, AttemptError> {
+        // The checkers of these workloads must know which writes were unchecked.
+        if let (WorkloadKind::Sequence | WorkloadKind::Overwrite, Some(change)) =
+            (self.subject.workload, self.change)
+        {
+            return node.stock.write(self.subject.key, change, timeout).await.map(Told::Written);
+        }
         let (key, strict) = (self.subject.key.to_owned(), Some(self.subject.strict));
-        let timeout = Some(timeout);
+        let (client, timeout) = (&node.client, Some(timeout));
         let Some(change) = self.change else {
             let options =
                 ReadOptions { strict, all_siblings: true, timeout, ..ReadOptions::default() };
-            return client.get_with(key, &options).await.map(Told::Reading);
+            return Ok(Told::Reading(client.get_with(key, &options).await?));
         };
         let (context, request_id) = (change.context.clone(), Some(change.request_id));
-        let options = WriteOptions { strict, context, request_id, timeout, ..Default::default() };
+        let ttl = change.ttl_ms.map(Duration::from_millis);
+        let options = WriteOptions { strict, context, ttl, request_id, timeout, consistency: None };
         let written = match change.value.clone() {
             Some(value) => client.set_with(key, value, &options).await,
             None => client.delete_with(key, &options).await,
-        };
-        written.map(Told::Written)
+        }?;
+        let (context, dot) = (written.context, written.receipt.dot);
+        Ok(Told::Written(Acknowledged { context, dot, unchecked: None }))
     }
 }
 
@@ -194,6 +233,11 @@ impl Caller {
     /// A client with a number.
     pub fn new(nodes: Arc<Nodes>, recorder: Arc<Recorder>, client: u32) -> Self {
         Self { nodes, recorder, client, turn: client as usize }
+    }
+
+    /// Chooses which node the next request tries first.
+    pub fn set_turn(&mut self, turn: usize) {
+        self.turn = turn;
     }
 
     /// Reads a key and all of its siblings.
@@ -233,6 +277,7 @@ impl Caller {
             value: change.value.clone(),
             request: (action != Action::Read).then(|| hex(&change.request_id)),
             strict: subject.strict,
+            ttl_ms: change.ttl_ms,
         }));
         op
     }
@@ -246,15 +291,15 @@ impl Caller {
             asked.push(node);
             let attempts = u32::try_from(asked.len()).unwrap_or(u32::MAX);
             let left = until.saturating_duration_since(Instant::now());
-            let answer = ask.once(&self.nodes.nodes[node].client, left.min(ATTEMPT_WITHIN)).await;
+            let answer = ask.once(&self.nodes.nodes[node], left.min(ATTEMPT_WITHIN)).await;
             let Err(error) = &answer else {
                 break Tried { answer, node, attempts, second_failed_us, unknown };
             };
             if attempts == 2 {
                 second_failed_us = Some(self.recorder.now_us());
             }
-            unknown |= !error.outcome_is_known();
-            let elsewhere = match error.kind() {
+            unknown |= !error.no_effect;
+            let elsewhere = match error.kind {
                 ErrorKind::Invalid | ErrorKind::Refused => false,
                 ErrorKind::Unreachable | ErrorKind::Timeout | ErrorKind::Internal => {
                     let out = self.nodes.now_ms() + LEFT_OUT_MS;
@@ -277,17 +322,27 @@ impl Caller {
         let Tried { attempts, second_failed_us, .. } = tried;
         match tried.answer {
             Ok(answer) => {
-                let (values, dot) = match &answer {
+                let (values, written) = match &answer {
                     Told::Reading(reading) => (Some(values(reading)), None),
-                    Told::Written(written) => (None, Some(written.receipt.dot.clone())),
+                    Told::Written(written) => (None, Some(written)),
                 };
-                let event = Answer { t_us, op, node, attempts, second_failed_us, values, dot };
+                let event = Answer {
+                    t_us,
+                    op,
+                    node,
+                    attempts,
+                    second_failed_us,
+                    values,
+                    dot: written.map(|written| written.dot.clone()),
+                    abandoned: written.map(|_| tried.unknown),
+                    unchecked: written.and_then(|written| written.unchecked),
+                };
                 self.recorder.record(&Event::Ok(event));
                 Called::Ok(answer)
             }
             Err(error) => {
-                let refused = error.kind() == ErrorKind::Refused;
-                let error = error.to_string();
+                let refused = error.kind == ErrorKind::Refused;
+                let error = error.message;
                 let failure =
                     Failure { t_us, op, node, attempts, second_failed_us, refused, error };
                 let known = !tried.unknown;

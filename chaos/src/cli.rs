@@ -284,8 +284,8 @@ fn tell(
             "{id}  {mark}, {} judged, {} open: {promise}",
             judgement.judged, judgement.open
         )?;
-        if !judgement.note.is_empty() {
-            writeln!(out, "      {}", judgement.note)?;
+        for remark in judgement.remarks() {
+            writeln!(out, "      {remark}")?;
         }
         for violation in judgement.violations.iter().take(SHOWN_MAX) {
             writeln!(out, "      {}: {}", violation.key, violation.what)?;
@@ -307,6 +307,7 @@ fn tell(
         let (acknowledged, superseded) = (writes.acknowledged, writes.superseded);
         writeln!(out, "  acknowledged  {acknowledged} writes ({superseded} superseded)")?;
         writeln!(out, "  lost          {} keys", writes.lost)?;
+        writeln!(out, "  excused       {} anomalies outside the guarantee", judged.excused())?;
     } else {
         writeln!(
             out,

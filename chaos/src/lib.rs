@@ -25,6 +25,7 @@ mod report;
 mod run;
 mod scenario;
 mod settle;
+mod stock;
 mod target;
 mod verdict;
 mod workload;

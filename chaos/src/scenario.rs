@@ -148,6 +148,8 @@ pub enum WorkloadKind {
     Overwrite,
     /// Writes a key that nobody has written before, and deletes it.
     Delete,
+    /// Sets, overwrites, expires and deletes keys of its own in sequence, without contexts.
+    Sequence,
 }
 
 /// In which order faults come.
@@ -288,8 +290,15 @@ impl fmt::Display for TargetKind {
 
 impl WorkloadKind {
     /// All of them.
-    pub const ALL: [Self; 6] =
-        [Self::Set, Self::Cart, Self::Register, Self::Session, Self::Overwrite, Self::Delete];
+    pub const ALL: [Self; 7] = [
+        Self::Set,
+        Self::Cart,
+        Self::Register,
+        Self::Session,
+        Self::Overwrite,
+        Self::Delete,
+        Self::Sequence,
+    ];
 
     /// As scenarios spell it; also how its keys begin.
     pub fn name(self) -> &'static str {
@@ -300,6 +309,7 @@ impl WorkloadKind {
             Self::Session => "session",
             Self::Overwrite => "overwrite",
             Self::Delete => "delete",
+            Self::Sequence => "sequence",
         }
     }
 }
@@ -313,7 +323,7 @@ fn default_rate() -> u32 {
 }
 
 fn default_workloads() -> BTreeMap<WorkloadKind, u32> {
-    WorkloadKind::ALL.into_iter().zip([4, 2, 2, 1, 1, 1]).collect()
+    WorkloadKind::ALL.into_iter().zip([4, 2, 2, 1, 1, 1, 5]).collect()
 }
 
 fn default_pause() -> Duration {

@@ -14,6 +14,7 @@ use crate::history::{Copies, Copy, DAMAGED, Event, Final, History, NodeState, Re
 use crate::nemesis::{Health, Watch};
 use crate::run::say;
 use crate::scenario::WorkloadKind;
+use crate::workload::TTL_MS;
 
 /// How long hints may take to be delivered, and then copies to become equal once they were compared.
 const REST_WITHIN: Duration = Duration::from_secs(120);
@@ -62,6 +63,8 @@ impl Settle {
         for copies in self.equal_copies(&keys).await.into_values() {
             self.recorder.record(&Event::Copies(copies));
         }
+        // Every TTL must have expired, so that a value hidden behind one would surface.
+        tokio::time::sleep_until((began + Duration::from_millis(2 * TTL_MS)).into()).await;
         self.each(&keys, |this, key| async move { this.read(key).await }).await;
         let after_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         for node in self.nodes.members() {

@@ -65,6 +65,7 @@ impl Judged {
             // Nothing was read back: that nothing is there means nothing.
             for judgement in &mut judgements {
                 judgement.violations.clear();
+                judgement.excused.clear();
                 (judgement.judged, judgement.note) = (0, BROKEN_OFF.to_owned());
             }
         }
@@ -86,6 +87,11 @@ impl Judged {
             availability: availability(history),
             writes,
         }
+    }
+
+    /// How many anomalies the checkers excused.
+    pub fn excused(&self) -> usize {
+        self.judgements.iter().flat_map(|judgement| judgement.excused.values()).sum()
     }
 
     /// The verdict in a sentence.

@@ -3,23 +3,27 @@
 //! A checker knows the history and nothing else. It counts what it could judge and what it could
 //! not, so that a promise that was never put to the test is not shown as kept.
 //!
-//! A write that took several attempts is judged with care: the store promises that a retry with
-//! the same request id is recognised *while the value lives*. Once it was superseded, an early
-//! attempt that was long under way counts as another write, and may show the value again.
+//! An attempt that the client abandoned may still run, long after its retry. [`guarantee`] says when
+//! the store must recognise it, and so what a checker may excuse.
 
 mod availability;
 mod causal;
 mod convergence;
 mod deletes;
 mod dots;
+mod guarantee;
 mod register;
+mod sequence;
 mod sessions;
 mod set;
 mod winner;
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
 pub use self::availability::{Availability, availability};
+use self::guarantee::Excuse;
 use crate::history::History;
 use crate::scenario::WorkloadKind;
 
@@ -40,6 +44,8 @@ pub struct Judgement {
     pub note: String,
     /// Where the promise was broken.
     pub violations: Vec<Violation>,
+    /// How many anomalies lie outside the guarantee, by reason.
+    pub excused: BTreeMap<&'static str, usize>,
 }
 
 /// A promise broken.
@@ -57,7 +63,16 @@ impl Judgement {
     /// Nothing judged yet.
     pub fn new(id: &'static str, promise: &'static str) -> Self {
         let (workload, note, violations) = (None, String::new(), Vec::new());
-        Self { id, promise, judged: 0, open: 0, workload, note, violations }
+        Self {
+            id,
+            promise,
+            judged: 0,
+            open: 0,
+            workload,
+            note,
+            violations,
+            excused: BTreeMap::new(),
+        }
     }
 
     /// Nothing judged yet, of what a workload puts to the test.
@@ -74,6 +89,18 @@ impl Judgement {
     pub fn wrong(&mut self, key: &str, what: impl Into<String>) {
         self.violations.push(Violation { key: key.to_owned(), what: what.into(), lost: false });
     }
+
+    /// Counts an anomaly that the guarantee does not cover.
+    fn excuse(&mut self, excuse: Excuse) {
+        *self.excused.entry(excuse.label()).or_default() += 1;
+    }
+
+    /// The note and the excused anomalies, one per line.
+    pub fn remarks(&self) -> Vec<String> {
+        let note = (!self.note.is_empty()).then(|| self.note.clone());
+        let excused = self.excused.iter().map(|(why, count)| format!("{count} excused: {why}"));
+        note.into_iter().chain(excused).collect()
+    }
 }
 
 /// Runs every checker.
@@ -87,6 +114,7 @@ pub fn judge(history: &History) -> Vec<Judgement> {
         convergence::judge(history),
         deletes::judge(history),
         sessions::judge(history),
+        sequence::judge(history),
         availability::judge(history),
     ]
 }

@@ -4,11 +4,15 @@
 //!
 //! Nothing but a delete makes a key empty, and whatever supersedes a write has a higher dot than it.
 //! So a write whose outcome nobody knows may be shown in the place of a known one, but no lower dot; and whatever is shown, the
-//! disks hold a dot as high as the highest that was acknowledged.
+//! disks hold a dot as high as the highest that was acknowledged. The one exception is a retry that
+//! another write has already replaced: it is acknowledged with a dot that is stored nowhere.
+//!
+//! Dots alone would allow an overwritten value to survive as a sibling. So writes without a context
+//! are also held to real time: no value may be left that a later write had to replace.
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::Judgement;
+use super::{Judgement, guarantee};
 use crate::history::{Action, History, Op};
 use crate::scenario::WorkloadKind;
 
@@ -22,8 +26,8 @@ struct Writes<'a> {
     dots: HashMap<&'a str, Parts<'a>>,
     /// The values of all others that may be there: an attempt that was given up may have made another dot.
     uncertain: Vec<&'a str>,
-    /// The highest dot that was acknowledged, after however many attempts, and its value.
-    highest: Option<(Parts<'a>, &'a str)>,
+    /// All writes of the key.
+    ops: Vec<&'a Op>,
 }
 
 /// `actor@milliseconds.counter`.
@@ -38,14 +42,17 @@ pub fn judge(history: &History) -> Judgement {
     let promise = "what is shown of a key has the highest dot of all that was acknowledged";
     let mut judgement = Judgement::of(WorkloadKind::Overwrite, "C5", promise);
     let mut keys: BTreeMap<&str, Writes> = BTreeMap::new();
-    // C1 and C7 judge keys that are written once.
-    let once = [WorkloadKind::Set, WorkloadKind::Delete];
+    // C1, C7 and C9 judge keys that are written once, or that are deleted.
+    let others = [WorkloadKind::Set, WorkloadKind::Delete, WorkloadKind::Sequence];
     let writes = history.ops.iter().filter(|op| op.invoke.action == Action::Write);
-    for op in writes.filter(|op| !once.contains(&op.invoke.workload)) {
+    for op in writes.filter(|op| !others.contains(&op.invoke.workload)) {
         keys.entry(&op.invoke.key).or_default().add(op);
     }
     for (key, writes) in &keys {
-        if let Some((_, value)) = writes.highest.filter(|(dot, _)| is_older(history, key, *dot)) {
+        writes.judge_survivors(history, key, &mut judgement);
+        if let Some((_, value)) =
+            writes.highest(history, key).filter(|(dot, _)| is_older(history, key, *dot))
+        {
             judgement.judged += 1;
             let what = format!("`{value}` was acknowledged, and all that is left is older");
             judgement.lost(key, what);
@@ -68,13 +75,54 @@ fn is_older(history: &History, key: &str, acknowledged: Parts) -> bool {
 impl<'a> Writes<'a> {
     fn add(&mut self, op: &'a Op) {
         let value = op.invoke.value.as_deref().unwrap_or_default();
-        let dot = op.answer().and_then(|answer| parts(answer.dot.as_deref()?));
-        self.highest = self.highest.max(dot.map(|dot| (dot, value)));
-        let single = op.answer().filter(|answer| answer.attempts == 1);
+        self.ops.push(op);
+        let single = op.answer().filter(|_| !op.has_abandoned_attempt());
         match single.and_then(|answer| parts(answer.dot.as_deref()?)) {
             Some(dot) => drop(self.dots.insert(value, dot)),
             None if op.answer().is_some() || op.is_unknown() => self.uncertain.push(value),
             None => {}
+        }
+    }
+
+    fn write_of(&self, value: &String) -> Option<&'a Op> {
+        self.ops.iter().copied().find(|op| op.invoke.value.as_ref() == Some(value))
+    }
+
+    /// The highest acknowledged dot that must have been stored, and its value.
+    fn highest(&self, history: &History, key: &str) -> Option<(Parts<'a>, &'a str)> {
+        let values = history.final_values(key).unwrap_or_default();
+        let left: Vec<&Op> = values.iter().filter_map(|value| self.write_of(value)).collect();
+        // A retry skips its write only if a write that is left may have run after its first attempt.
+        let may_be_replaced = |op: &Op| {
+            let may_follow = |other: &&Op| {
+                other.invoke.op != op.invoke.op
+                    && (other.has_abandoned_attempt() || other.ended_us() > Some(op.invoke.t_us))
+            };
+            op.answer().is_some_and(|answer| answer.abandoned == Some(true))
+                && left.iter().any(may_follow)
+        };
+        let stored = self.ops.iter().copied().filter(|op| !may_be_replaced(op));
+        let dots = stored.filter_map(|op| {
+            Some((parts(op.answer()?.dot.as_deref()?)?, op.invoke.value.as_deref()?))
+        });
+        dots.max()
+    }
+
+    /// Finds values that are left although a later write without a context was acknowledged.
+    fn judge_survivors(&self, history: &History, key: &str, judgement: &mut Judgement) {
+        for value in history.final_values(key).unwrap_or_default() {
+            let Some(write) = self.write_of(value) else { continue };
+            // Only the client of the overwrite workload records whether a write was unchecked.
+            let Some(answer) = write.answer().filter(|answer| answer.unchecked.is_some()) else {
+                continue;
+            };
+            if !self.ops.iter().any(|op| op.answer().is_some() && op.invoke.t_us >= answer.t_us) {
+                continue;
+            }
+            match guarantee::excuse(history, write, &self.ops) {
+                Some(excuse) => judgement.excuse(excuse),
+                None => judgement.wrong(key, format!("`{value}` survived a later overwrite")),
+            }
         }
     }
 
@@ -171,6 +219,31 @@ mod tests {
             [],
             "an attempt that was given up came late"
         );
+    }
+
+    #[test]
+    fn a_retry_that_was_already_replaced_need_not_be_stored() {
+        let retry = named("a@30.0", retried(write(0, "cart/a", "x", 10, 39)));
+        let with = |from, to| {
+            let other = named("b@20.0", write(1, "cart/a", "y", from, to));
+            let disk: (&str, &[&str]) = ("h", &["b@20.0"]);
+            let disks = copies("cart/a", [disk, disk, disk]);
+            judge(&history([retry.clone(), other, disks, last("cart/a", &["y"])])).violations
+        };
+        assert_eq!(with(20, 29), []);
+        assert!(with(0, 9)[0].lost, "a write that ended earlier cannot have replaced it");
+    }
+
+    #[test]
+    fn an_overwritten_value_must_not_survive_as_a_sibling() {
+        let first = checked(named("a@1.0", write(0, "overwrite/a", "v", 0, 9)));
+        let second = |from| named("b@2.0", write(1, "overwrite/a", "w", from, 19));
+        let with =
+            |second| judge(&history([first.clone(), second, last("overwrite/a", &["w", "v"])]));
+        assert_eq!(with(checked(second(10))).violations.len(), 1);
+        assert_eq!(with(checked(second(5))).violations, [], "they were concurrent");
+        let sloppy = with(unchecked(second(10)));
+        assert_eq!((sloppy.violations.len(), sloppy.excused.len()), (0, 1));
     }
 
     #[test]

@@ -125,6 +125,9 @@ pub struct Invoke {
     /// Whether it is a strict request.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub strict: bool,
+    /// The TTL of the value, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
 }
 
 /// An operation was answered.
@@ -147,6 +150,12 @@ pub struct Answer {
     /// The store's name for the write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dot: Option<String>,
+    /// Whether an earlier attempt of the write may have had an effect. Older histories omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub abandoned: Option<bool>,
+    /// Whether the node reported the write as unchecked. None if the client cannot see that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unchecked: Option<bool>,
 }
 
 /// An operation failed.
@@ -354,6 +363,12 @@ impl Op {
     /// Whether it was to change something, and nobody knows whether it did.
     pub fn is_unknown(&self) -> bool {
         self.writes() && matches!(self.outcome, Outcome::Unknown(_) | Outcome::Open)
+    }
+
+    /// Whether the client stopped waiting for an attempt that may have written, or may still write.
+    pub fn has_abandoned_attempt(&self) -> bool {
+        let abandoned = |answer: &Answer| answer.abandoned.unwrap_or(answer.attempts > 1);
+        self.is_unknown() || (self.writes() && self.answer().is_some_and(abandoned))
     }
 }
 

@@ -31,6 +31,7 @@ fn invoke(op: u64, action: Action, key: &str, value: Option<&str>, t_us: u64) ->
         value: value.map(str::to_owned),
         request: None,
         strict: true,
+        ttl_ms: None,
     })
 }
 
@@ -38,7 +39,18 @@ fn ok(op: u64, values: Option<&[&str]>, t_us: u64) -> Event {
     let values = values.map(|values| values.iter().map(|&value| value.to_owned()).collect());
     let dot = values.is_none().then(|| format!("a@{op}.0"));
     let node = "n0".to_owned();
-    Event::Ok(Answer { t_us, op, node, attempts: 1, second_failed_us: None, values, dot })
+    let (second_failed_us, abandoned, unchecked) = (None, None, None);
+    Event::Ok(Answer {
+        t_us,
+        op,
+        node,
+        attempts: 1,
+        second_failed_us,
+        values,
+        dot,
+        abandoned,
+        unchecked,
+    })
 }
 
 fn failure(op: u64, t_us: u64) -> Failure {
@@ -121,6 +133,50 @@ pub fn named(dot: &str, mut events: Vec<Event>) -> Vec<Event> {
     for event in &mut events {
         if let Event::Ok(answer) = event {
             answer.dot = Some(dot.to_owned());
+        }
+    }
+    events
+}
+
+fn with_answer(mut events: Vec<Event>, change: impl Fn(&mut Answer)) -> Vec<Event> {
+    for event in &mut events {
+        if let Event::Ok(answer) = event {
+            change(answer);
+        }
+    }
+    events
+}
+
+/// The same write, reported as having checked a majority.
+pub fn checked(events: Vec<Event>) -> Vec<Event> {
+    with_answer(events, |answer| answer.unchecked = Some(false))
+}
+
+/// The same write, reported as unchecked.
+pub fn unchecked(events: Vec<Event>) -> Vec<Event> {
+    with_answer(events, |answer| answer.unchecked = Some(true))
+}
+
+/// The same write, acknowledged after a first attempt with an unknown outcome.
+pub fn retried(events: Vec<Event>) -> Vec<Event> {
+    with_answer(events, |answer| (answer.attempts, answer.abandoned) = (2, Some(true)))
+}
+
+/// The same write, with a TTL.
+pub fn with_ttl(mut events: Vec<Event>) -> Vec<Event> {
+    for event in &mut events {
+        if let Event::Invoke(invoke) = event {
+            invoke.ttl_ms = Some(1);
+        }
+    }
+    events
+}
+
+/// The same fault, of another kind.
+pub fn of_kind(kind: &str, mut events: Vec<Event>) -> Vec<Event> {
+    for event in &mut events {
+        if let Event::Fault(fault) = event {
+            kind.clone_into(&mut fault.kind);
         }
     }
     events

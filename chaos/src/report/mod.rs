@@ -186,7 +186,7 @@ fn promises(judgements: &[Judgement]) -> String {
             escaped(judgement.promise),
             grouped(judgement.judged),
             grouped(judgement.open),
-            if judgement.note.is_empty() { String::new() } else { format!("; {}", judgement.note) },
+            escaped(&judgement.remarks().iter().flat_map(|one| ["; ", one]).collect::<String>()),
         );
         text += &violations(judgement);
         text += "</li>\n";

@@ -1,6 +1,8 @@
 //! What clients do. Each does one thing after the other; all choices come from the seed and the
 //! client's number, so that a seed repeats them.
 
+mod sequence;
+
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -13,6 +15,8 @@ use rand::rngs::ChaCha8Rng;
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 
+use self::sequence::OpenKey;
+pub use self::sequence::TTL_MS;
 use crate::caller::{Called, Caller, Change, Nodes, Subject, values};
 use crate::history::Recorder;
 use crate::scenario::WorkloadKind;
@@ -70,6 +74,7 @@ struct Worker {
     written: Vec<String>,
     /// A key that was written and is to be deleted, with its context.
     doomed: Option<(String, Bytes)>,
+    open_keys: Vec<OpenKey>,
 }
 
 impl Load {
@@ -89,6 +94,7 @@ impl Load {
                 counts: BTreeMap::new(),
                 written: Vec::new(),
                 doomed: None,
+                open_keys: Vec::new(),
             };
             let first = pace.mul_f64(f64::from(number) / f64::from(mix.clients));
             clients.spawn(worker.run(first, pace));
@@ -123,6 +129,7 @@ impl Worker {
                 WorkloadKind::Session => self.session().await,
                 WorkloadKind::Overwrite => self.overwrite().await,
                 WorkloadKind::Delete => self.delete().await,
+                WorkloadKind::Sequence => self.sequence().await,
             }
         }
     }
@@ -158,7 +165,7 @@ impl Worker {
     fn change(&mut self, value: Option<String>, context: Bytes) -> Change {
         let mut request_id = [0; 16];
         self.random.fill_bytes(&mut request_id);
-        Change { value, context, request_id }
+        Change { value, context, request_id, ttl_ms: None }
     }
 
     async fn set(&mut self) {

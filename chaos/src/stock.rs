@@ -1,0 +1,159 @@
+//! A gRPC client generated from the proto file, as an application in any language has it. Unlike
+//! the project's own client, it exposes response metadata.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use coterie::client::ErrorKind;
+use coterie::proto::kv_client::KvClient;
+use coterie::proto::{DeleteRequest, SetRequest};
+use tonic::metadata::MetadataMap;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, ConnectError, Request, Status};
+use tonic_types::StatusExt as _;
+
+use crate::caller::{Acknowledged, AttemptError, Change};
+
+/// Response metadata: the write did not read a majority of replicas, or no majority stored it.
+const UNCHECKED: &str = "coterie-unchecked";
+const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+/// Keep-alive pings detect a connection whose peer disappeared without closing it.
+const PING_EVERY: Duration = Duration::from_secs(5);
+
+/// A connection to one node.
+#[derive(Clone, Debug)]
+pub struct Stock {
+    kv: KvClient<Channel>,
+}
+
+impl Stock {
+    /// Connects on first use. Must be called within a tokio runtime.
+    ///
+    /// # Errors
+    /// If `address` is not `host:port`.
+    pub fn new(address: &str) -> anyhow::Result<Self> {
+        let endpoint = Endpoint::from_shared(format!("http://{address}"))
+            .with_context(|| format!("invalid address `{address}`"))?
+            .connect_timeout(CONNECT_WITHIN)
+            .http2_keep_alive_interval(PING_EVERY);
+        Ok(Self { kv: KvClient::new(endpoint.connect_lazy()) })
+    }
+
+    /// Makes one attempt at a write, at the default consistency level.
+    ///
+    /// Applications time out in two ways, and the request id picks one. Some set a gRPC deadline and
+    /// cancel the call. Others only stop waiting, so a stalled node runs the call when it resumes.
+    pub async fn write(
+        &self,
+        key: &str,
+        change: &Change,
+        timeout: Duration,
+    ) -> Result<Acknowledged, AttemptError> {
+        let cancels = change.request_id[0].is_multiple_of(2);
+        let deadline = cancels.then_some(timeout);
+        let key = Bytes::from(key.to_owned());
+        let mut call = tokio::spawn(self.clone().send(key, change.clone(), deadline));
+        let status = match tokio::time::timeout(timeout, &mut call).await {
+            Ok(Ok(Ok(acknowledged))) => return Ok(acknowledged),
+            Ok(Ok(Err(status))) => status,
+            Ok(Err(error)) => Status::internal(error.to_string()),
+            Err(_) => Status::deadline_exceeded(format!("no response within {timeout:.1?}")),
+        };
+        if cancels {
+            call.abort();
+        }
+        Err(classify(&status))
+    }
+
+    async fn send(
+        mut self,
+        key: Bytes,
+        change: Change,
+        deadline: Option<Duration>,
+    ) -> Result<Acknowledged, Status> {
+        let (context, request_id) = (change.context, Bytes::copy_from_slice(&change.request_id));
+        let (metadata, context, receipt) = match change.value {
+            Some(value) => {
+                let (value, ttl_ms) = (value.into(), change.ttl_ms.unwrap_or(0));
+                let set =
+                    SetRequest { key, value, context, ttl_ms, request_id, ..Default::default() };
+                let (metadata, reply, _) = self.kv.set(request(set, deadline)).await?.into_parts();
+                (metadata, reply.context, reply.receipt)
+            }
+            None => {
+                let delete = DeleteRequest { key, context, request_id, ..Default::default() };
+                let response = self.kv.delete(request(delete, deadline)).await?;
+                let (metadata, reply, _) = response.into_parts();
+                (metadata, reply.context, reply.receipt)
+            }
+        };
+        let dot = receipt.unwrap_or_default().dot;
+        Ok(Acknowledged { context, dot, unchecked: Some(is_unchecked(&metadata)) })
+    }
+}
+
+fn request<M>(message: M, deadline: Option<Duration>) -> Request<M> {
+    let mut request = Request::new(message);
+    if let Some(deadline) = deadline {
+        request.set_timeout(deadline);
+    }
+    request
+}
+
+fn is_unchecked(metadata: &MetadataMap) -> bool {
+    metadata.get(UNCHECKED).is_some_and(|value| value == "true")
+}
+
+/// An attempt had no effect only if the node says so, or if no connection could be made.
+fn classify(status: &Status) -> AttemptError {
+    let cause = std::error::Error::source(status);
+    let never_sent = std::iter::successors(cause, |error| error.source())
+        .any(|error| error.downcast_ref::<ConnectError>().is_some());
+    let info = status.get_details_error_info();
+    let outcome = info.as_ref().and_then(|info| info.metadata.get("outcome"));
+    let kind = match status.code() {
+        Code::Cancelled | Code::DeadlineExceeded => ErrorKind::Timeout,
+        _ if cause.is_some() => ErrorKind::Unreachable,
+        Code::Unavailable | Code::ResourceExhausted => ErrorKind::Unavailable,
+        Code::InvalidArgument | Code::OutOfRange => ErrorKind::Invalid,
+        Code::FailedPrecondition | Code::AlreadyExists | Code::Aborted => ErrorKind::Refused,
+        _ => ErrorKind::Internal,
+    };
+    AttemptError {
+        kind,
+        no_effect: never_sent || outcome.is_some_and(|outcome| outcome == "known"),
+        message: format!("{:?}: {}", status.code(), status.message()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_timeout_may_have_had_an_effect_and_a_refused_connection_had_none() {
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = silent.local_addr().unwrap().to_string();
+        for first_byte in [0, 1] {
+            let change = Change { request_id: [first_byte; 16], ..Change::default() };
+            let stock = Stock::new(&address).unwrap();
+            let error = stock.write("k", &change, Duration::from_millis(50)).await.unwrap_err();
+            assert_eq!((error.kind, error.no_effect), (ErrorKind::Timeout, false));
+        }
+        let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let stock = Stock::new(&closed.to_string()).unwrap();
+        let error = stock.write("k", &Change::default(), Duration::from_secs(5)).await.unwrap_err();
+        assert_eq!((error.kind, error.no_effect), (ErrorKind::Unreachable, true));
+    }
+
+    #[test]
+    fn a_write_is_unchecked_only_if_the_metadata_says_so() {
+        let mut metadata = MetadataMap::new();
+        assert!(!is_unchecked(&metadata));
+        metadata.insert("coterie-unchecked", "true".parse().unwrap());
+        assert!(is_unchecked(&metadata));
+    }
+}
