@@ -30,10 +30,14 @@ pub fn judge(history: &History) -> Judgement {
         let values = history.final_values(key);
         if delete.is_some_and(|delete| delete.answer().is_some()) {
             let is_back = values.is_some_and(|values| !values.is_empty());
-            // An attempt that was given up may become a write of its own after the delete; not the one that was acknowledged.
-            if written.attempts > 1 && !(is_back && holds(history, key, written.dot.as_deref())) {
+            // A delete with a context removes only what that context covers, and checks no majority.
+            // So an abandoned attempt may survive it, but the acknowledged attempt may not.
+            if is_back
+                && write.is_some_and(Op::has_abandoned_attempt)
+                && !holds(history, key, written.dot.as_deref())
+            {
                 judgement.open += 1;
-                late += usize::from(is_back);
+                late += 1;
                 continue;
             }
             (judgement.judged, deleted) = (judgement.judged + 1, deleted + 1);
@@ -100,6 +104,25 @@ mod tests {
         let judgement = judge(&history([ops, deleted, last("delete/a", &["v"])]));
         assert_eq!((judgement.open, judgement.violations), (1, vec![]));
         assert!(judgement.note.contains("1 keys are back"));
+    }
+
+    #[test]
+    fn a_retry_is_no_excuse_if_the_first_attempt_had_no_effect() {
+        let mut ops = retried(write(0, "delete/a", "v", 0, 9));
+        if let crate::history::Event::Ok(answer) = &mut ops[1] {
+            answer.abandoned = Some(false);
+        }
+        let history = history([ops, delete(1, "delete/a", 10, 19), last("delete/a", &["v"])]);
+        assert_eq!(judge(&history).violations.len(), 1);
+    }
+
+    #[test]
+    fn a_retried_write_that_stays_deleted_is_checked() {
+        let (ops, deleted) =
+            (retried(write(0, "delete/a", "v", 0, 9)), delete(1, "delete/a", 10, 19));
+        let judgement = judge(&history([ops.clone(), deleted.clone(), last("delete/a", &[])]));
+        assert_eq!((judgement.judged, judgement.open), (1, 0));
+        assert_eq!(judge(&history([ops, deleted, unreadable("delete/a")])).violations.len(), 1);
     }
 
     #[test]

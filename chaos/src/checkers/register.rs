@@ -12,17 +12,17 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::Judgement;
+use super::{Judgement, guarantee};
 use crate::history::{Action, History, Op};
 use crate::scenario::WorkloadKind;
 
 /// One value's life, in microseconds.
-struct Life {
+struct Life<'a> {
     began: u64,
     /// When it was complete: acknowledged, or shown by a strict read.
     complete: Option<u64>,
-    /// Whether an attempt of it may still become a write of its own.
-    may_return: bool,
+    /// The operation that wrote it.
+    write: &'a Op,
 }
 
 /// Which values must not be shown any more at some time.
@@ -43,7 +43,15 @@ pub fn judge(history: &History) -> Judgement {
         let reads = reads_of(history, key, &ops);
         let lives = lives(&ops, &reads);
         let overwrites = Overwrites::new(lives.values());
-        for (value, began, _) in reads {
+        for (value, began, ended) in reads {
+            let may_return = |life: &Life| {
+                life.write.answer().is_none()
+                    || guarantee::may_repeat(history, life.write, &ops, ended)
+            };
+            if value.and_then(|value| lives.get(value)).is_some_and(may_return) {
+                judgement.open += 1;
+                continue;
+            }
             judge_read(key, value, began, &lives, &overwrites, &mut judgement);
         }
     }
@@ -69,13 +77,13 @@ fn reads_of<'a>(
     reads
 }
 
-fn lives<'a>(ops: &[&'a Op], reads: &[(Option<&'a str>, u64, u64)]) -> HashMap<&'a str, Life> {
+fn lives<'a>(ops: &[&'a Op], reads: &[(Option<&'a str>, u64, u64)]) -> HashMap<&'a str, Life<'a>> {
     let mut lives = HashMap::new();
     for op in ops.iter().filter(|op| op.invoke.action == Action::Write) {
         let life = Life {
             began: op.invoke.t_us,
             complete: op.answer().map(|answer| answer.t_us),
-            may_return: op.answer().is_none_or(|answer| answer.attempts > 1),
+            write: op,
         };
         lives.insert(op.invoke.value.as_deref().unwrap_or_default(), life);
     }
@@ -88,7 +96,7 @@ fn lives<'a>(ops: &[&'a Op], reads: &[(Option<&'a str>, u64, u64)]) -> HashMap<&
 }
 
 impl Overwrites {
-    fn new<'a>(lives: impl Iterator<Item = &'a Life>) -> Self {
+    fn new<'a>(lives: impl Iterator<Item = &'a Life<'a>>) -> Self {
         let complete = lives.filter_map(|life| Some((life.complete?, life.began)));
         let mut latest: Vec<(u64, u64)> = complete.collect();
         latest.sort_unstable();
@@ -127,10 +135,6 @@ fn judge_read(
         judgement.wrong(key, format!("`{value}` was read, and nobody wrote it"));
         return;
     };
-    if life.may_return {
-        judgement.open += 1;
-        return;
-    }
     judgement.judged += 1;
     let complete = life.complete.unwrap_or(u64::MAX);
     if overwrites.before(began).is_some_and(|later| later > complete) {
@@ -187,6 +191,18 @@ mod tests {
     fn a_value_of_nobody_is_found() {
         let history = history([read(2, "register/a", &["?"], 20, 29)]);
         assert_eq!(judge(&history).violations.len(), 1);
+    }
+
+    #[test]
+    fn a_late_attempt_must_not_undo_the_next_eight_writes() {
+        let after = |writes: u64| {
+            let later =
+                (1..=writes).map(|n| write(n, "register/a", &n.to_string(), 10 * n, 10 * n + 9));
+            let first = retried(write(0, "register/a", "v", 0, 9));
+            let stale = read(99, "register/a", &["v"], 200, 209);
+            judge(&history([first].into_iter().chain(later).chain([stale]))).violations.len()
+        };
+        assert_eq!((after(1), after(8), after(9)), (1, 1, 0));
     }
 
     #[test]

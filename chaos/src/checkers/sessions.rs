@@ -1,21 +1,21 @@
 //! C8: sessions. A client that is alone with its key reads, strictly, what it has written, and never
 //! anything older than it has read before, whichever node it asks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::Judgement;
+use super::{Judgement, guarantee};
 use crate::history::{Action, History, Op};
 use crate::scenario::WorkloadKind;
 
 /// What a session has been promised so far.
 #[derive(Default)]
-struct Session {
+struct Session<'a> {
     /// The highest number that was acknowledged or read.
     floor: u64,
     /// The highest that was attempted.
     ceiling: u64,
-    /// Numbers of which an attempt may still become a write of its own.
-    may_return: BTreeSet<u64>,
+    /// The writes so far.
+    writes: Vec<&'a Op>,
 }
 
 /// Values are numbers that only rise.
@@ -30,7 +30,7 @@ pub fn judge(history: &History) -> Judgement {
             Action::Read => {
                 let Some(values) = op.answer().and_then(|a| a.values.as_ref()) else { continue };
                 let read = values.first().map_or("0", String::as_str);
-                session.read(&op.invoke.key, read, &mut judgement);
+                session.read(history, &op.invoke.key, read, &mut judgement);
             }
             Action::Delete => {}
         }
@@ -43,34 +43,32 @@ pub fn judge(history: &History) -> Judgement {
             }
             continue;
         };
-        session.read(key, values.first().map_or("0", String::as_str), &mut judgement);
+        session.read(history, key, values.first().map_or("0", String::as_str), &mut judgement);
     }
     judgement
 }
 
-impl Session {
-    fn written(&mut self, op: &Op) {
+impl<'a> Session<'a> {
+    fn written(&mut self, op: &'a Op) {
         let number = number(op.invoke.value.as_deref().unwrap_or_default()).unwrap_or(0);
         self.ceiling = self.ceiling.max(number);
-        match op.answer() {
-            Some(answer) => {
-                self.floor = self.floor.max(number);
-                if answer.attempts > 1 {
-                    self.may_return.insert(number);
-                }
-            }
-            None if op.is_unknown() => drop(self.may_return.insert(number)),
-            None => {}
+        if op.answer().is_some() {
+            self.floor = self.floor.max(number);
         }
+        self.writes.push(op);
     }
 
-    fn read(&mut self, key: &str, value: &str, judgement: &mut Judgement) {
+    fn read(&mut self, history: &History, key: &str, value: &str, judgement: &mut Judgement) {
         let Some(read) = number(value).filter(|read| *read <= self.ceiling) else {
             judgement.judged += 1;
             judgement.wrong(key, format!("`{value}` was read, and nobody wrote it"));
             return;
         };
-        if read < self.floor && self.may_return.contains(&read) {
+        let may_return = |write: &&Op| {
+            write.invoke.value.as_deref() == Some(value)
+                && guarantee::may_repeat(history, write, &self.writes, u64::MAX)
+        };
+        if read < self.floor && self.writes.iter().any(may_return) {
             judgement.open += 1;
             return;
         }
@@ -128,6 +126,16 @@ mod tests {
             last("session/a", &["2"]),
         ]);
         assert_eq!(judge(&history).violations.len(), 1);
+    }
+
+    #[test]
+    fn a_late_attempt_must_not_undo_the_next_eight_writes() {
+        let after = |writes: u64| {
+            let set = |n: u64| write(n, "session/a", &n.to_string(), 10 * n, 10 * n + 9);
+            let all = [retried(set(1))].into_iter().chain((2..2 + writes).map(set));
+            judge(&history(all.chain([last("session/a", &["1"])]))).violations.len()
+        };
+        assert_eq!((after(1), after(8), after(9)), (1, 1, 0));
     }
 
     #[test]
