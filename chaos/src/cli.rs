@@ -318,7 +318,7 @@ fn tell(
     writeln!(out, "  unknown       {} writes, and {} failed", writes.unknown, writes.failed)?;
     writeln!(
         out,
-        "  quorum lived  for {} requests: {} failed ({:.3} %), longest silence {:.1} s, of a key {:.1} s",
+        "  quorum lived  for {} requests: {} failed ({:.3} %), longest silence {:.2} s, of a key {:.2} s",
         found.requests,
         found.failed,
         found.failed_percent(),

@@ -17,7 +17,7 @@ pub struct Availability {
     pub requests: usize,
     /// Of those that failed: at the first node, and at the second one.
     pub failed: usize,
-    /// The longest time in which requests failed and none succeeded, in microseconds.
+    /// The longest time in which requests waited or failed and none succeeded, in microseconds.
     pub silence_us: u64,
     /// The longest such time of the requests for one key.
     pub key_silence_us: u64,
@@ -33,24 +33,38 @@ struct Moment<'a> {
     key: &'a str,
 }
 
-/// Since when requests have failed, if none has succeeded since. Times are in microseconds.
-#[derive(Default)]
-struct Silence {
-    failing_since: Option<u64>,
-    last_success: u64,
-    longest: u64,
-}
-
-impl Silence {
-    fn take(&mut self, moment: &Moment<'_>) {
-        if moment.failed {
-            // A slow request that fails says nothing of the time when others succeeded.
-            let since = *self.failing_since.get_or_insert(moment.began_us.max(self.last_success));
-            self.longest = self.longest.max(moment.t_us.saturating_sub(since));
+/// The longest time in which requests waited or failed and none succeeded. `moments` are sorted, and
+/// none overlaps a span of `without`.
+fn longest_silence(moments: &[&Moment<'_>], without: &[(u64, u64)]) -> u64 {
+    // For each moment, when the oldest request began that had not ended before it.
+    let mut oldest: Vec<u64> = moments.iter().map(|moment| moment.began_us).collect();
+    for at in (1..oldest.len()).rev() {
+        oldest[at - 1] = oldest[at - 1].min(oldest[at]);
+    }
+    let (mut silent_since, mut last_success, mut last_end) = (None, 0, 0);
+    let (mut window, mut longest) = (0, 0);
+    for (moment, oldest) in moments.iter().zip(oldest) {
+        // Failures on both sides of a span without a quorum are two outages.
+        let passed = without.iter().filter(|(_, end)| *end <= moment.began_us).count();
+        if passed > window {
+            (window, silent_since) = (passed, None);
+        }
+        // Nobody waits between a failure and a much later request that succeeds at once.
+        let waiting_since = oldest.max(last_success);
+        let since = if moment.failed {
+            *silent_since.get_or_insert(waiting_since)
+        } else if oldest <= last_end {
+            silent_since.unwrap_or(waiting_since)
         } else {
-            (self.failing_since, self.last_success) = (None, moment.t_us);
+            waiting_since
+        };
+        last_end = moment.t_us;
+        longest = longest.max(moment.t_us.saturating_sub(since));
+        if !moment.failed {
+            (silent_since, last_success) = (None, moment.t_us);
         }
     }
+    longest
 }
 
 impl Availability {
@@ -113,21 +127,13 @@ pub fn availability(history: &History) -> Availability {
         found.failed += usize::from(failed || op.second_failed_us().is_some());
     }
     moments.sort_unstable();
-    let (mut all, mut keys) = (Silence::default(), HashMap::<&str, Silence>::new());
-    let mut window = 0;
+    let mut keys = HashMap::<&str, Vec<&Moment>>::new();
     for moment in &moments {
-        // What fails on both sides of a time that does not count has not failed throughout it.
-        let passed = without.iter().filter(|(_, end)| *end <= moment.began_us).count();
-        if passed > window {
-            window = passed;
-            all.failing_since = None;
-            keys.values_mut().for_each(|silence| silence.failing_since = None);
-        }
-        all.take(moment);
-        keys.entry(moment.key).or_default().take(moment);
+        keys.entry(moment.key).or_default().push(moment);
     }
-    found.silence_us = all.longest;
-    found.key_silence_us = keys.values().map(|silence| silence.longest).max().unwrap_or(0);
+    found.silence_us = longest_silence(&moments.iter().collect::<Vec<_>>(), &without);
+    found.key_silence_us =
+        keys.values().map(|moments| longest_silence(moments, &without)).max().unwrap_or(0);
     found
 }
 
@@ -160,7 +166,7 @@ mod tests {
         assert_eq!(found, Availability { requests: 2, failed: 1, silence_us, key_silence_us });
         let two = fault(&["n1", "n2"], 25, 50, Some("dead"));
         let found = availability(&history([ops, two]));
-        assert_eq!(found, Availability { requests: 1, ..Availability::default() });
+        assert_eq!(found, Availability { requests: 1, failed: 0, silence_us, key_silence_us });
     }
 
     #[test]
@@ -186,13 +192,30 @@ mod tests {
     }
 
     #[test]
+    fn waiting_is_silence_although_every_request_succeeds() {
+        let quick = |op, from| write(op, "set/a", "v", from, from + 5);
+        let stalled = write(1, "set/b", "v", 100, 600);
+        // The stall began with the oldest request, which is not the first to be answered.
+        let found = availability(&history([quick(0, 0), stalled.clone(), quick(2, 590)]));
+        assert_eq!((found.failed, found.silence_us, found.key_silence_us), (0, 495, 500));
+        // One slow request is no outage of the cluster while others are answered.
+        let others = (2..60).map(|op| quick(op, op * 10));
+        let found = availability(&history(others.chain([stalled])));
+        assert_eq!((found.silence_us, found.key_silence_us), (10, 500));
+        // Time without any request is no outage either.
+        assert_eq!(availability(&history([quick(0, 0), quick(1, 9000)])).silence_us, 5);
+        let idle = history([failed(0, "set/a", "v", 0, 5), quick(1, 9000)]);
+        assert_eq!(availability(&idle).key_silence_us, 5);
+    }
+
+    #[test]
     fn a_third_attempt_is_no_answer() {
         let ops =
             [write(0, "set/a", "v", 10, 20), after_attempts(2, write(1, "set/b", "v", 10, 30))];
         assert_eq!(availability(&history(ops)).failed, 0);
         let third = second_failed(25, after_attempts(3, write(2, "set/c", "v", 10, 30)));
         let found = availability(&history([third]));
-        assert_eq!((found.requests, found.failed, found.silence_us), (1, 1, 19));
+        assert_eq!((found.requests, found.failed, found.silence_us), (1, 1, 20));
     }
 
     #[test]

@@ -122,7 +122,7 @@ fn numbers(history: &History, judged: &Judged) -> String {
     let found = &judged.availability;
     let failed = format!("{:.3} %", found.failed_percent());
     let (all, key) = (found.silence_us as f64 / 1e6, found.key_silence_us as f64 / 1e6);
-    let silence = format!("{all:.1} s, {key:.1} s");
+    let silence = format!("{all:.2} s, {key:.2} s");
     let tiles = [
         ("acknowledged writes", grouped(writes.acknowledged), ""),
         ("keys lost", read_back(writes.lost), lost),
