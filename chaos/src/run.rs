@@ -70,7 +70,7 @@ pub async fn run(job: &Job) -> anyhow::Result<()> {
         pods: job.pods.clone(),
     };
     match scenario.target {
-        TargetKind::Local => guarded(job, Local::new(&plan)).await,
+        TargetKind::Local => guarded(job, Local::new(&plan)?).await,
         TargetKind::Netns => guarded(job, Netns::new(&plan)?).await,
         TargetKind::Docker => guarded(job, Docker::new(&plan)).await,
         TargetKind::Kubernetes => guarded(job, Kubernetes::find(&plan).await?).await,
@@ -82,7 +82,8 @@ async fn guarded(job: &Job, mut target: impl Target) -> anyhow::Result<()> {
     let mut interrupted = signal(SignalKind::interrupt())?;
     let mut terminated = signal(SignalKind::terminate())?;
     // Who was started to outlive its terminal does.
-    let outlives = ignores_hangup();
+    // Only Linux tells whether it was, so elsewhere every run does.
+    let outlives = !cfg!(target_os = "linux") || ignores_hangup();
     let mut hung_up = signal(SignalKind::hangup())?;
     let ended = tokio::select! {
         ended = on(job, &mut target) => ended,

@@ -120,7 +120,7 @@ pub struct Limits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum TargetKind {
-    /// Processes on this machine, each on a loopback address of its own
+    /// Processes on this machine, on 127.0.0.1
     Local,
     /// Processes on this machine, each in a network namespace of its own (needs root)
     Netns,

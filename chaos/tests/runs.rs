@@ -1,8 +1,8 @@
 //! Real runs of the harness against real processes.
 
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 /// A kubectl for a cluster with one pod, which is a process here. The first forward to a port starts it, on the
 /// data that it has; it outlives the forwards, and ends after a minute. Once it was deleted it has another uid, and runs on.
@@ -93,12 +93,12 @@ struct Kept {
 
 impl Kept {
     fn new() -> Self {
-        let (run, id) = (Run::new(), std::process::id());
-        // Another address for each test that runs at the same time: nothing else differs in these settings.
-        let address = format!("127.{}.{}.{}", 130 + id % 100, id / 100 % 250, Self::next());
+        let run = Run::new();
+        let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let [internal, admin] = listeners.map(|listener| listener.local_addr().unwrap());
         let settings = format!(
-            "[node]\nname = 'pod-0'\ndata = 'data'\n[listen]\ninternal = '{address}:7401'\n\
-             admin = '{address}:7402'\n[bootstrap]\nexpect = 1\n[replication]\nreplicas = 1\n\
+            "[node]\nname = 'pod-0'\ndata = 'data'\n[listen]\ninternal = '{internal}'\n\
+             admin = '{admin}'\n[bootstrap]\nexpect = 1\n[replication]\nreplicas = 1\n\
              [anti_entropy]\ninterval = '7s'\n"
         );
         for (name, text) in [
@@ -115,11 +115,6 @@ impl Kept {
         copy.args(["-m", "755"]).arg(run.path("script")).arg(run.path("kubectl"));
         assert!(copy.status().unwrap().success());
         Self { run }
-    }
-
-    fn next() -> u32 {
-        static NEXT: AtomicU32 = AtomicU32::new(1);
-        NEXT.fetch_add(1, Relaxed)
     }
 
     fn scenario(&self, faults: &str) -> Output {

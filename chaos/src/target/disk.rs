@@ -30,6 +30,7 @@ pub struct OwnDisk {
 
 /// What keeps nodes from having disks of their own here, if anything does.
 pub fn disks_can_be_made() -> Result<(), String> {
+    super::linux_only("a disk fault")?;
     if !is_root() {
         return Err("a disk that fills up or stalls is mounted, which needs root".to_owned());
     }

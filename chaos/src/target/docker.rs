@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 
 use super::command::{is_root, run};
 use super::wires::Port;
-use super::{LEFT_WITHIN, Plan, Target, Wire, not_here};
+use super::{LEFT_WITHIN, Plan, Target, Wire, linux_only, not_here};
 use crate::nemesis::Fault;
 use crate::scenario::Network;
 
@@ -131,6 +131,8 @@ impl Target for Docker {
     }
 
     async fn set_up(&mut self) -> anyhow::Result<()> {
+        // Elsewhere the engine runs in a virtual machine, and containers' addresses are unreachable.
+        linux_only("the docker target").map_err(anyhow::Error::msg)?;
         if self.plan.own_network && is_root() {
             let asked = super::wires::kernel_has_netem().await;
             self.worse = asked.map_err(|error| format!("the kernel has no netem: {error:#}"));

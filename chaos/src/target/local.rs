@@ -1,9 +1,10 @@
-//! Processes on this machine, each on a loopback address of its own.
+//! Processes on this machine, each on its own ports of 127.0.0.1.
 
 use std::time::Duration;
 
 use super::disk::disks_can_be_made;
-use super::processes::{Processes, clocks_can_jump};
+use super::ports::Ports;
+use super::processes::{Place, Processes, clocks_can_jump};
 use super::{Plan, Target};
 use crate::nemesis::Fault;
 
@@ -11,17 +12,19 @@ use crate::nemesis::Fault;
 #[derive(Debug)]
 pub struct Local {
     processes: Processes,
+    _ports: Ports,
 }
 
 impl Local {
     /// Nothing runs yet.
-    pub fn new(plan: &Plan) -> Self {
-        // Two runs at the same time differ in their process ids, and so in their addresses.
-        let id = std::process::id();
-        let (high, low) = (64 + id / 250 % 64, 1 + id % 250);
-        let place = |number| (format!("127.{high}.{low}.{}", 10 + number), Vec::new());
-        let places = 0..plan.nodes + plan.spares;
-        Self { processes: Processes::new(plan, places.map(place).collect()) }
+    ///
+    /// # Errors
+    /// If there are no free ports.
+    pub fn new(plan: &Plan) -> anyhow::Result<Self> {
+        let ports = Ports::reserve(plan.nodes + plan.spares)?;
+        let place = |&port| Place { ip: "127.0.0.1".to_owned(), port, prefix: Vec::new() };
+        let processes = Processes::new(plan, ports.clients.iter().map(place).collect());
+        Ok(Self { processes, _ports: ports })
     }
 }
 

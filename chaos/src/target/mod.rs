@@ -10,6 +10,7 @@ mod ether;
 mod kubernetes;
 mod local;
 mod netns;
+mod ports;
 mod processes;
 mod wires;
 
@@ -182,6 +183,11 @@ const COLLECTION: &str = "2s";
 const SETTLE: &str = "2s";
 /// How long a node that leaves may take to hand over what it holds, and to end.
 const LEFT_WITHIN: Duration = Duration::from_secs(180);
+
+/// Refuses a feature that depends on Linux tools or kernel interfaces.
+fn linux_only(feature: &str) -> Result<(), String> {
+    if cfg!(target_os = "linux") { Ok(()) } else { Err(format!("{feature} requires Linux")) }
+}
 
 /// For what a target cannot do; [`Target::offers`] has said so before.
 fn not_here<T>(what: &str) -> anyhow::Result<T> {

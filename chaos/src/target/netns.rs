@@ -19,9 +19,9 @@ use anyhow::bail;
 use super::command::{is_root, run};
 use super::disk::disks_can_be_made;
 use super::ether::{self, Ether, Place};
-use super::processes::{Processes, clocks_can_jump};
+use super::processes::{self, Processes, clocks_can_jump};
 use super::wires::{Port, netem_is_there};
-use super::{Plan, Target, Wire, not_here};
+use super::{Plan, Target, Wire, linux_only, not_here};
 use crate::nemesis::Fault;
 use crate::scenario::Network;
 
@@ -47,6 +47,7 @@ impl Netns {
     /// # Errors
     /// If this is not root.
     pub fn new(plan: &Plan) -> anyhow::Result<Self> {
+        linux_only("the netns target").map_err(anyhow::Error::msg)?;
         if !is_root() {
             bail!("network namespaces need root: run it with sudo, or use the target local");
         }
@@ -58,7 +59,9 @@ impl Netns {
         let address = |number: usize| format!("10.213.{}.{}", id % 250, 10 + number);
         let count = plan.nodes + plan.spares;
         let addresses: Vec<String> = (0..count).map(address).collect();
-        let places = addresses.iter().cloned().zip((0..count).map(prefix)).collect();
+        let place =
+            |number| processes::Place { ip: address(number), port: 7400, prefix: prefix(number) };
+        let places = (0..count).map(place).collect();
         let port = |number| Port { prefix: prefix(number), interface: "eth0".to_owned() };
         Ok(Self {
             processes: Processes::new(plan, places),

@@ -44,13 +44,35 @@ pub struct Processes {
     crashes: Vec<String>,
 }
 
+/// Where a node runs.
+#[derive(Debug)]
+pub struct Place {
+    /// Its IP address.
+    pub ip: String,
+    /// Its client port. The internal and admin ports follow it.
+    pub port: u16,
+    /// What comes before the program: it enters the node's namespace.
+    pub prefix: Vec<String>,
+}
+
+impl Place {
+    fn client(&self) -> String {
+        format!("{}:{}", self.ip, self.port)
+    }
+
+    fn internal(&self) -> String {
+        format!("{}:{}", self.ip, self.port + 1)
+    }
+
+    fn admin(&self) -> String {
+        format!("{}:{}", self.ip, self.port + 2)
+    }
+}
+
 #[derive(Debug)]
 struct Node {
     name: String,
-    /// Its own IP address.
-    address: String,
-    /// What comes before the program: it enters the node's namespace.
-    prefix: Vec<String>,
+    place: Place,
     child: Option<Child>,
     /// The child's standard input, held here: whoever waits for a child closes its own.
     held: Option<ChildStdin>,
@@ -66,16 +88,16 @@ fn libfaketime() -> Option<&'static str> {
 
 /// What keeps clocks from being set, if anything does.
 pub fn clocks_can_jump() -> Result<(), String> {
+    super::linux_only("a clock jump")?;
     libfaketime().map(drop).ok_or_else(|| "libfaketime is not installed (Debian: faketime)".into())
 }
 
 impl Processes {
-    /// Nodes at these addresses, each with the prefix for its commands.
-    pub fn new(plan: &Plan, places: Vec<(String, Vec<String>)>) -> Self {
-        let node = |(number, (address, prefix))| Node {
+    /// One node in each place.
+    pub fn new(plan: &Plan, places: Vec<Place>) -> Self {
+        let node = |(number, place)| Node {
             name: format!("node-{number}"),
-            address,
-            prefix,
+            place,
             child: None,
             held: None,
             disk: None,
@@ -88,7 +110,7 @@ impl Processes {
 
     /// Each node's name and where clients reach it.
     pub fn nodes(&self) -> Vec<(String, String)> {
-        let node = |node: &Node| (node.name.clone(), format!("{}:7400", node.address));
+        let node = |node: &Node| (node.name.clone(), node.place.client());
         self.nodes.iter().map(node).collect()
     }
 
@@ -118,9 +140,9 @@ impl Processes {
     }
 
     fn config(&self, number: usize) -> String {
-        let Node { name, address, .. } = &self.nodes[number];
+        let Node { name, place, .. } = &self.nodes[number];
         let others = self.nodes.iter().filter(|other| other.name != *name);
-        let seeds: Vec<String> = others.map(|other| format!("{}:7401", other.address)).collect();
+        let seeds: Vec<String> = others.map(|other| other.place.internal()).collect();
         // The root of a file system is never empty.
         let data = self.data(number).join(if self.plan.own_disks { "data" } else { "" });
         let data = data.to_string_lossy();
@@ -129,14 +151,17 @@ impl Processes {
             text,
             "[node]\nname = \"{name}\"\ndata = {data:?}\n\
              [cluster]\nname = \"chaos\"\n\
-             [listen]\nclient = \"{address}:7400\"\ninternal = \"{address}:7401\"\n\
-             admin = \"{address}:7402\"\ninsecure = true\n\
+             [listen]\nclient = \"{client}\"\ninternal = \"{internal}\"\n\
+             admin = \"{admin}\"\ninsecure = true\n\
              [bootstrap]\nexpect = {expect}\nseeds = {seeds:?}\n\
              [replication]\nreplicas = {replicas}\n\
              [anti_entropy]\ninterval = \"{ANTI_ENTROPY}\"\n\
              [collection]\ninterval = \"{COLLECTION}\"\n\
              [membership]\nsettle = \"{SETTLE}\"\n\
              [runtime]\nthreads = 1\n",
+            client = place.client(),
+            internal = place.internal(),
+            admin = place.admin(),
             expect = self.plan.nodes,
             replicas = self.plan.replicas,
         );
@@ -153,7 +178,7 @@ impl Processes {
         let said = said.with_context(|| format!("cannot write {}", log.display()))?;
         let also = said.try_clone().context("cannot duplicate a file handle")?;
         let program = self.plan.program.to_string_lossy().into_owned();
-        let prefix = &self.nodes[number].prefix;
+        let prefix = &self.nodes[number].place.prefix;
         let words: Vec<&str> = prefix.iter().map(String::as_str).chain([&*program]).collect();
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).args(["serve", "--exit-with-parent", "--config"]).arg(&config);
@@ -268,7 +293,7 @@ impl Processes {
         let child = node.child.as_ref().with_context(|| format!("{} does not run", node.name))?;
         signal(child, "STOP").await?;
         let until = tokio::time::Instant::now() + SIGNAL_WITHIN;
-        while state_of(child) != Some('T') {
+        while state_of(child).await != Some('T') {
             if tokio::time::Instant::now() > until {
                 bail!("{} runs on after SIGSTOP", node.name);
             }
@@ -376,7 +401,11 @@ impl Processes {
 }
 
 /// The kernel's letter for how a process is.
-fn state_of(child: &Child) -> Option<char> {
+async fn state_of(child: &Child) -> Option<char> {
+    if !cfg!(target_os = "linux") {
+        let state = command::run(&["ps", "-o", "state=", "-p", &child.id()?.to_string()]).await;
+        return state.ok()?.trim_start().chars().next();
+    }
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.id()?)).ok()?;
     stat.rsplit_once(')')?.1.trim_start().chars().next()
 }
