@@ -63,6 +63,7 @@ pub async fn run(job: &Job) -> anyhow::Result<()> {
         nodes: scenario.nodes,
         spares: scenario.spares,
         replicas: scenario.replicas(),
+        threads: scenario.threads.clone(),
         own_disks: strikes(Fault::FullDisk) || strikes(Fault::SlowDisk),
         own_network: strikes(Fault::Network) || scenario.network.is_some(),
         own_clocks: strikes(Fault::ClockJump),

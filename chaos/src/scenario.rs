@@ -18,6 +18,8 @@ pub const REPLICAS: usize = 3;
 const NODES_MAX: usize = 25;
 /// More clients than this measure the harness and not the cluster.
 const CLIENTS_MAX: u32 = 1000;
+/// The limit of `runtime.threads`.
+const THREADS_MAX: u16 = 256;
 
 /// A smaller or shorter jump of a clock cannot be told from a slow answer.
 const JUMP_MIN: Duration = Duration::from_secs(10);
@@ -46,6 +48,9 @@ pub struct Scenario {
     /// Operations a second that all clients together try at most.
     #[serde(default = "default_rate")]
     pub rate: u32,
+    /// `runtime.threads` of the first node, the second and so on; the list repeats. Pods ignore it.
+    #[serde(default = "default_threads")]
+    pub threads: Vec<u16>,
     /// Which workloads, and how often each relative to the others.
     #[serde(default = "default_workloads")]
     pub workloads: BTreeMap<WorkloadKind, u32>,
@@ -199,6 +204,9 @@ impl Scenario {
         if self.seconds == 0 || self.rate == 0 {
             bail!("seconds and rate must be above 0");
         }
+        if self.threads.is_empty() || self.threads.iter().any(|&threads| threads > THREADS_MAX) {
+            bail!("threads must list at least one number, each from 0 to {THREADS_MAX}");
+        }
         if self.workloads.values().sum::<u32>() == 0 {
             bail!("no workload has a weight above 0");
         }
@@ -322,6 +330,11 @@ fn default_rate() -> u32 {
     600
 }
 
+/// A node uses a different runtime for one thread than for several. Every run tests both.
+fn default_threads() -> Vec<u16> {
+    vec![1, 4]
+}
+
 fn default_workloads() -> BTreeMap<WorkloadKind, u32> {
     WorkloadKind::ALL.into_iter().zip([4, 2, 2, 1, 1, 1, 5]).collect()
 }
@@ -383,6 +396,8 @@ mod tests {
         for (more, why) in [
             ("color = 'red'", "color"),
             ("clients = 0", "clients"),
+            ("threads = []", "threads"),
+            ("threads = [1, 257]", "threads"),
             ("[workloads]\nset = 0", "workload"),
             ("[workloads]\nsett = 1", "sett"),
             ("[[nemesis]]\nfault = 'kill'\nfor = '5'", "no time"),

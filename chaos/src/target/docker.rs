@@ -74,6 +74,7 @@ impl Docker {
             ("BOOTSTRAP__EXPECT", self.plan.nodes.to_string()),
             ("BOOTSTRAP__SEEDS", seeds.join(",")),
             ("REPLICATION__REPLICAS", self.plan.replicas.to_string()),
+            ("RUNTIME__THREADS", self.plan.threads_of(number).to_string()),
             ("MEMBERSHIP__SETTLE", super::SETTLE.to_owned()),
             ("ANTI_ENTROPY__INTERVAL", super::ANTI_ENTROPY.to_owned()),
             ("COLLECTION__INTERVAL", super::COLLECTION.to_owned()),

@@ -40,6 +40,7 @@ fn plan() -> Plan {
         nodes: 3,
         spares: 0,
         replicas: 3,
+        threads: vec![1],
         own_disks: false,
         own_clocks: false,
         own_network: false,

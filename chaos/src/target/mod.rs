@@ -38,6 +38,8 @@ pub struct Plan {
     pub spares: usize,
     /// N.
     pub replicas: usize,
+    /// `runtime.threads` of the first nodes; the list repeats and is never empty.
+    pub threads: Vec<u16>,
     /// Whether disks must be able to fill up and to stall.
     pub own_disks: bool,
     /// Whether clocks must be able to jump.
@@ -48,6 +50,12 @@ pub struct Plan {
     pub image: String,
     /// The namespace and the label selector of the pods.
     pub pods: (String, String),
+}
+
+impl Plan {
+    fn threads_of(&self, node: usize) -> u16 {
+        self.threads[node % self.threads.len()]
+    }
 }
 
 /// A cluster that can be broken. All methods take a node by its number. A target has those methods

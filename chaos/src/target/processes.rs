@@ -158,10 +158,11 @@ impl Processes {
              [anti_entropy]\ninterval = \"{ANTI_ENTROPY}\"\n\
              [collection]\ninterval = \"{COLLECTION}\"\n\
              [membership]\nsettle = \"{SETTLE}\"\n\
-             [runtime]\nthreads = 1\n",
+             [runtime]\nthreads = {threads}\n",
             client = place.client(),
             internal = place.internal(),
             admin = place.admin(),
+            threads = self.plan.threads_of(number),
             expect = self.plan.nodes,
             replicas = self.plan.replicas,
         );
