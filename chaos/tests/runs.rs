@@ -211,8 +211,9 @@ fn a_pod_that_is_replaced_while_its_process_runs_on_makes_the_run_invalid() {
     let output = Kept::new().scenario("[[nemesis]]\nfault = 'kill'\nfor = '1s'\npause = '1s'\n");
     let text = said(&output);
     assert_eq!(output.status.code(), Some(3), "{text}");
+    assert!(text.contains("stop: pod-0") && !text.contains("kill: pod-0"), "{text}");
     assert!(
-        text.contains("pod-0 is another pod now") && text.contains("pod-0 has been up"),
+        text.contains("pod pod-0 was replaced") && text.contains("pod-0 has been up"),
         "{text}"
     );
 }

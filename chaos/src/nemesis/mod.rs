@@ -32,7 +32,7 @@ use crate::target::{Target, Wire};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
-    /// SIGKILL, and a new start on the same data. Pods get SIGTERM a second before, except on k3d.
+    /// SIGKILL, and a new start on the same data. Outside k3d, pods can only be stopped gracefully.
     Kill,
     /// The process stands still; its connections stand.
     Pause,
@@ -120,6 +120,8 @@ pub struct Director<'a, T> {
 /// A fault that was chosen: where it strikes.
 struct Strike<'a> {
     nemesis: &'a Nemesis,
+    /// Its name in the history: `stop` for a kill that the target cannot carry out.
+    kind: String,
     nodes: Vec<usize>,
     wires: Vec<Wire>,
     impaired: Vec<usize>,
@@ -196,7 +198,10 @@ impl<'a, T: Target> Director<'a, T> {
     }
 
     async fn strike(&mut self, nemesis: &Nemesis) {
-        let strike = self.choose(nemesis);
+        let mut strike = self.choose(nemesis);
+        if nemesis.fault == Fault::Kill && !self.target.can_kill(&strike.nodes).await {
+            "stop".clone_into(&mut strike.kind);
+        }
         let well = self.well_before(nemesis.fault).await;
         let (number, began) = (self.next_fault, Instant::now());
         self.next_fault += 1;
@@ -274,7 +279,7 @@ impl<'a, T: Target> Director<'a, T> {
                 Vec::new()
             }
         };
-        Strike { nemesis, nodes, wires, impaired, jump_s }
+        Strike { nemesis, kind: nemesis.fault.to_string(), nodes, wires, impaired, jump_s }
     }
 
     /// Takes it back, and waits until every node is well again.
@@ -329,7 +334,7 @@ impl<'a, T: Target> Director<'a, T> {
             Err(error) => (None, Some(format!("{error:#}"))),
         };
         let t_us = self.recorder.now_us();
-        let kind = strike.nemesis.fault.to_string();
+        let kind = strike.kind.clone();
         let (nodes, impaired): (Vec<String>, Vec<String>) =
             (named(&strike.nodes), named(&strike.impaired));
         let words = match phase {

@@ -1,7 +1,8 @@
 //! Pods of a cluster that is there, through kubectl, each reached by a port forward of its own.
 //!
 //! The `StatefulSet` makes a deleted pod again by itself, which is seen by the pod's uid. Kubernetes
-//! knows no SIGKILL alone: a deletion with the least grace is SIGTERM, and SIGKILL a second later. Where the
+//! cannot kill a pod: even with the shortest grace period, the kubelet runs the preStop hook, sends SIGTERM and
+//! waits at least 2 s. That is a graceful stop, and is reported as one. Where the
 //! cluster's machines are containers of k3d, the pod's process is killed from there first. A deletion without any
 //! grace is not waited for by the next pod, which would find the folder in use.
 //!
@@ -179,16 +180,15 @@ impl Kubernetes {
         }
     }
 
-    /// Ends the processes of pods by SIGKILL and sees their exit codes, if all of them run on machines
-    /// of k3d. Answers with whether they do.
-    async fn sigkill(&self, nodes: &[usize]) -> anyhow::Result<bool> {
+    /// The k3d machine and the process ID of each pod.
+    async fn locate(&self, nodes: &[usize]) -> anyhow::Result<Vec<(String, u32)>> {
         let mut processes = Vec::new();
         for &node in nodes {
             let place = self.ask("pod", &self.pods[node].name, PLACE).await?;
             let Some((machine, container)) =
                 place.split_once(' ').filter(|(machine, _)| machine.starts_with(K3D))
             else {
-                return Ok(false);
+                bail!("SIGKILL requires a k3d cluster");
             };
             let (_, id) = container.split_once("://").context("the pod has no container")?;
             let words = [&*self.docker, "exec", machine, "crictl", "inspect"];
@@ -197,7 +197,12 @@ impl Kubernetes {
             let process: u32 = process.trim().parse().context("crictl names no process")?;
             processes.push((machine.to_owned(), process));
         }
-        for (machine, process) in &processes {
+        Ok(processes)
+    }
+
+    /// Sends SIGKILL to the processes of these pods and verifies their exit codes.
+    async fn sigkill(&self, nodes: &[usize], processes: &[(String, u32)]) -> anyhow::Result<()> {
+        for (machine, process) in processes {
             // The shell has a `kill` of its own, whatever else the machine has.
             let kill = format!("kill -9 {process}");
             run(&[&*self.docker, "exec", machine, "sh", "-c", &kill]).await?;
@@ -208,7 +213,7 @@ impl Kubernetes {
                 bail!("{} exited with {code}", self.pods[node].name);
             }
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Waits until a pod's process has ended since it was looked at last, and answers with its exit code.
@@ -225,7 +230,7 @@ impl Kubernetes {
     async fn replaced(&self, kind: &str, name: &str, before: &str) -> anyhow::Result<String> {
         let another = |uid: &str| (!uid.is_empty() && uid != before).then_some(());
         self.until((kind, name), UID, POD_WITHIN, another).await?;
-        Ok(format!("{name} is another {kind} now"))
+        Ok(format!("{kind} {name} was replaced"))
     }
 
     /// Deletes pods and waits until others have come in their place.
@@ -326,17 +331,23 @@ impl Target for Kubernetes {
         self.look_for_ends().await
     }
 
+    async fn can_kill(&self, nodes: &[usize]) -> bool {
+        self.locate(nodes).await.is_ok()
+    }
+
     /// Also a pod whose process was killed is deleted: the kubelet would start it again itself, but later
     /// and later each time, up to five minutes.
     async fn kill(&mut self, nodes: &[usize]) -> anyhow::Result<String> {
         self.look_for_ends().await?;
-        let killed = self.sigkill(nodes).await;
+        let how = match self.locate(nodes).await {
+            Ok(processes) => {
+                let killed = self.sigkill(nodes, &processes).await;
+                killed.map(|()| "the kubelet confirmed SIGKILL".to_owned())
+            }
+            Err(why) => Ok(format!("stopped gracefully, not killed ({why:#})")),
+        };
         let deleted = self.delete(nodes, "1").await?;
-        Ok(match killed {
-            Ok(true) => format!("ended by SIGKILL, says the kubelet; {deleted}"),
-            Ok(false) => deleted,
-            Err(error) => format!("{deleted}, without a SIGKILL of ours: {error:#}"),
-        })
+        Ok(format!("{}; {deleted}", how?))
     }
 
     async fn stop(&mut self, node: usize) -> anyhow::Result<String> {

@@ -66,12 +66,15 @@ async fn find(fake: &str, plan: &Plan) -> anyhow::Result<Kubernetes> {
 }
 
 #[tokio::test]
-async fn a_pod_is_killed_without_grace_and_seen_to_be_another_one() {
+async fn outside_k3d_a_kill_is_a_graceful_stop_and_is_reported_as_one() {
     let (dir, kubectl) = fake();
     let mut target = find(&kubectl, &plan()).await.unwrap();
     let names: Vec<String> = target.nodes().into_iter().map(|(name, _)| name).collect();
     assert_eq!(names, ["coterie-0", "coterie-1", "coterie-2"]);
-    assert_eq!(target.kill(&[1]).await.unwrap(), "coterie-1 is another pod now");
+    assert_eq!(
+        target.kill(&[1]).await.unwrap(),
+        "stopped gracefully, not killed (SIGKILL requires a k3d cluster); pod coterie-1 was replaced"
+    );
     target.start(1).await.unwrap();
     assert_eq!(target.clean_up().await, Vec::<String>::new());
     let calls = calls(dir.path());
@@ -86,6 +89,7 @@ async fn a_pod_is_killed_without_grace_and_seen_to_be_another_one() {
          jsonpath={.status.conditions[?(@.type==\"Ready\")].status}",
     ];
     assert_eq!(calls[..wanted.len()], wanted);
+    assert!(!target.can_kill(&[1]).await);
 }
 
 #[tokio::test]
@@ -93,8 +97,9 @@ async fn on_k3d_the_process_of_a_pod_is_ended_by_sigkill_before_the_pod_is_delet
     let (dir, fake) = fake();
     fs::write(dir.path().join("k3d"), "").unwrap();
     let mut target = find(&fake, &plan()).await.unwrap();
+    assert!(target.can_kill(&[0]).await);
     let seen = target.kill(&[0]).await.unwrap();
-    assert_eq!(seen, "ended by SIGKILL, says the kubelet; coterie-0 is another pod now");
+    assert_eq!(seen, "the kubelet confirmed SIGKILL; pod coterie-0 was replaced");
     let calls = calls(dir.path());
     let at = |call: &str| calls.iter().position(|one| one.contains(call)).unwrap();
     let asked = "crictl inspect --output go-template --template {{.info.pid}} c1";
@@ -108,7 +113,7 @@ async fn a_wipe_deletes_the_claim_and_a_stop_leaves_the_pod_its_grace() {
     let (dir, kubectl) = fake();
     let mut target = find(&kubectl, &plan()).await.unwrap();
     let seen = target.wipe(2).await.unwrap();
-    assert_eq!(seen, "coterie-2 is another pod now, data-coterie-2 is another pvc now");
+    assert_eq!(seen, "pod coterie-2 was replaced, pvc data-coterie-2 was replaced");
     let calls_of_wipe = calls(dir.path()).join("\n");
     assert!(calls_of_wipe.contains("--namespace shop delete pvc data-coterie-2 --wait=false"));
     let (dir, kubectl) = fake();

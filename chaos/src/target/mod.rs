@@ -92,6 +92,11 @@ pub trait Target {
     /// Starts those of these nodes that do not run, for whatever reason.
     async fn start_missing(&mut self, nodes: &[usize]) -> anyhow::Result<()>;
 
+    /// Whether [`Target::kill`] sends these nodes SIGKILL. If not, it only stops them gracefully.
+    async fn can_kill(&self, _: &[usize]) -> bool {
+        true
+    }
+
     /// Ends nodes at once, all at the same time. Answers with what was seen of their ends.
     async fn kill(&mut self, nodes: &[usize]) -> anyhow::Result<String>;
 
