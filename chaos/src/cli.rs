@@ -8,6 +8,7 @@ use anyhow::{Context as _, bail};
 use clap::{Args, Parser, Subcommand};
 
 use crate::history::History;
+use crate::nemesis::Fault;
 use crate::report;
 use crate::run::{self, Job};
 use crate::scenario::{Scenario, TargetKind};
@@ -91,6 +92,9 @@ struct RunArgs {
     /// The `coterie` binary; by default the one beside this one
     #[arg(long, env = "COTERIE_BIN", value_name = "FILE")]
     program: Option<PathBuf>,
+    /// The older `coterie` binary that an upgrade scenario starts from
+    #[arg(long, value_name = "FILE")]
+    old_program: Option<PathBuf>,
     /// Keep configuration, data and logs in this new folder
     #[arg(long, value_name = "FOLDER")]
     keep: Option<PathBuf>,
@@ -154,6 +158,7 @@ fn job(args: &RunArgs) -> anyhow::Result<Job> {
     scenario.clients = args.clients.unwrap_or(scenario.clients);
     scenario.rate = args.rate.unwrap_or(scenario.rate);
     scenario.check()?;
+    let old_program = old_program(args, &scenario)?;
     // What an earlier run has left is not taken for this one's.
     for old in [&args.history, &args.report] {
         if let Err(error) = std::fs::remove_file(old)
@@ -170,6 +175,7 @@ fn job(args: &RunArgs) -> anyhow::Result<Job> {
         name,
         seed,
         program,
+        old_program,
         dir: PathBuf::new(),
         history: args.history.clone(),
         command: repeating(args, &scenario, seed),
@@ -201,8 +207,9 @@ fn repeating(args: &RunArgs, scenario: &Scenario, seed: u64) -> String {
     say("seconds", args.seconds.map(|seconds| seconds.to_string()));
     say("clients", args.clients.map(|clients| clients.to_string()));
     say("rate", args.rate.map(|rate| rate.to_string()));
-    let program = args.program.as_ref().map(|program| quoted(&program.display().to_string()));
-    say("program", program);
+    for (flag, path) in [("program", &args.program), ("old-program", &args.old_program)] {
+        say(flag, path.as_ref().map(|path| quoted(&path.display().to_string())));
+    }
     let given = |value: &str, default| (value != default).then(|| quoted(value));
     match scenario.target {
         TargetKind::Local | TargetKind::Netns => {}
@@ -236,6 +243,23 @@ fn program(given: Option<&PathBuf>) -> anyhow::Result<PathBuf> {
     }
     // Nodes are started from other folders.
     program.canonicalize().with_context(|| format!("cannot find {}", program.display()))
+}
+
+/// The binary that an upgrade starts from.
+fn old_program(args: &RunArgs, scenario: &Scenario) -> anyhow::Result<Option<PathBuf>> {
+    match (&args.old_program, scenario.has(Fault::Upgrade)) {
+        (None, false) => Ok(None),
+        (None, true) => {
+            bail!("this scenario upgrades the cluster: pass the old binary with --old-program")
+        }
+        (Some(_), false) => bail!("--old-program requires a scenario with an upgrade fault"),
+        (Some(path), true) => {
+            let found = path.canonicalize().ok().filter(|path| path.is_file());
+            found
+                .map(Some)
+                .with_context(|| format!("--old-program: {} is not a file", path.display()))
+        }
+    }
 }
 
 fn list(folder: &Path) -> anyhow::Result<()> {

@@ -18,6 +18,8 @@ use crate::workload::{Load, Mix};
 
 /// How long the load runs before the first and after the last fault at least.
 const CALM: Duration = Duration::from_secs(1);
+/// The least time that the load continues after an upgrade that outlasted most of the run.
+const AFTER_UPGRADE: Duration = Duration::from_secs(10);
 /// How often nodes compare their copies unless they are told otherwise.
 const COMPARES_EVERY: Duration = Duration::from_secs(600);
 
@@ -32,6 +34,8 @@ pub struct Job {
     pub seed: u64,
     /// The `coterie` binary.
     pub program: PathBuf,
+    /// The binary that nodes start with, if the scenario upgrades them.
+    pub old_program: Option<PathBuf>,
     /// For configuration, data and logs.
     pub dir: PathBuf,
     /// Where the history goes.
@@ -56,17 +60,17 @@ pub fn say(t_us: u64, what: &str) {
 /// If the cluster could not be set up, the history could not be written, or it was interrupted.
 pub async fn run(job: &Job) -> anyhow::Result<()> {
     let scenario = &job.scenario;
-    let strikes = |fault: Fault| scenario.nemesis.iter().any(|nemesis| nemesis.fault == fault);
     let plan = Plan {
         program: job.program.clone(),
+        old_program: job.old_program.clone(),
         dir: job.dir.clone(),
         nodes: scenario.nodes,
         spares: scenario.spares,
         replicas: scenario.replicas(),
         threads: scenario.threads.clone(),
-        own_disks: strikes(Fault::FullDisk) || strikes(Fault::SlowDisk),
-        own_network: strikes(Fault::Network) || scenario.network.is_some(),
-        own_clocks: strikes(Fault::ClockJump),
+        own_disks: scenario.has(Fault::FullDisk) || scenario.has(Fault::SlowDisk),
+        own_network: scenario.has(Fault::Network) || scenario.network.is_some(),
+        own_clocks: scenario.has(Fault::ClockJump),
         image: job.image.clone(),
         pods: job.pods.clone(),
     };
@@ -144,7 +148,10 @@ async fn on(job: &Job, target: &mut impl Target) -> anyhow::Result<()> {
     let mut director = Director::new(target, &nodes, &watch, &recorder, choices);
     director.run(scenario, until - CALM).await;
     let crashes = std::mem::take(&mut director.crashes);
-    tokio::time::sleep_until(until).await;
+    tokio::time::sleep_until(
+        director.upgraded_at.map_or(until, |at| until.max(at + AFTER_UPGRADE)),
+    )
+    .await;
     load.stop().await?;
     let ended = format!("the load has ended; homes compare their copies every {compares_every:?}");
     say(recorder.now_us(), &ended);

@@ -217,8 +217,7 @@ impl Scenario {
 
     /// Somebody must be able to come, and to go, at some time.
     fn check_ring(&self) -> anyhow::Result<()> {
-        let strikes = |fault| self.nemesis.iter().any(|nemesis| nemesis.fault == fault);
-        let (joins, leaves) = (strikes(Fault::Join), strikes(Fault::Leave));
+        let (joins, leaves) = (self.has(Fault::Join), self.has(Fault::Leave));
         let many = self.nodes > self.replicas();
         if joins && self.spares == 0 && !(leaves && many) {
             bail!("join: nobody can, without spares");
@@ -227,6 +226,11 @@ impl Scenario {
             bail!("leave: of {} nodes none can, with as many copies of each key", self.nodes);
         }
         Ok(())
+    }
+
+    /// Whether the scenario includes this fault.
+    pub fn has(&self, fault: Fault) -> bool {
+        self.nemesis.iter().any(|nemesis| nemesis.fault == fault)
     }
 
     /// How many copies of each key there are.
@@ -247,6 +251,9 @@ impl Nemesis {
         }
         if shape.is_some() && *fault != Fault::Partition {
             bail!("{fault} has no shape: only a partition has");
+        }
+        if *fault == Fault::Upgrade && (nodes < 2 || all > nodes) {
+            bail!("an upgrade requires at least two nodes and no spares");
         }
         if *fault == Fault::Partition && nodes < 3 {
             bail!("a partition needs three nodes");
@@ -409,6 +416,7 @@ mod tests {
             ("network = { delay = '1ms', jitter = '2ms' }", "jitter"),
             ("[[nemesis]]\nfault = 'join'", "spares"),
             ("[[nemesis]]\nfault = 'leave'", "leave"),
+            ("spares = 1\n[[nemesis]]\nfault = 'upgrade'", "no spares"),
             ("[[nemesis]]\nfault = 'slow-disk'\nfor = '2min'", "stalls"),
             ("[[nemesis]]\nfault = 'clock-jump'\njump = '1s'", "clock-jump"),
         ] {

@@ -230,4 +230,16 @@ fn what_cannot_be_run_is_refused_with_the_reason() {
     let output = run.scenario(partition, Path::new("/no/such/program"), &[]);
     assert_eq!(output.status.code(), Some(2));
     assert!(said(&output).contains("--program"), "{}", said(&output));
+
+    let upgrade = include_str!("../scenarios/upgrade.toml");
+    let missing = ["--old-program", "/no/such/program"];
+    for (text, flags, why) in [
+        (upgrade, &[][..], "pass the old binary with --old-program"),
+        (upgrade, &missing, "/no/such/program is not a file"),
+        (partition, &missing, "requires a scenario with an upgrade fault"),
+    ] {
+        let output = run.scenario(text, &coterie(), flags);
+        assert_eq!(output.status.code(), Some(2));
+        assert!(said(&output).contains(why), "{}", said(&output));
+    }
 }

@@ -8,6 +8,7 @@
 mod clock;
 mod hold;
 mod shape;
+mod upgrade;
 mod watch;
 
 use std::fmt;
@@ -50,6 +51,8 @@ pub enum Fault {
     Wipe,
     /// Every node is asked to stop and started again, one after the other.
     RollingRestart,
+    /// A rolling restart from the old binary to the new one, with one rollback. It happens once.
+    Upgrade,
     /// A node that is no member is started, on an empty disk.
     Join,
     /// A member is told to leave, and ends by itself once it has handed over what it holds.
@@ -68,6 +71,7 @@ impl fmt::Display for Fault {
             Self::ClockJump => "clock-jump",
             Self::Wipe => "wipe",
             Self::RollingRestart => "rolling-restart",
+            Self::Upgrade => "upgrade",
             Self::Join => "join",
             Self::Leave => "leave",
         })
@@ -82,7 +86,7 @@ impl Fault {
 
     /// Whether another process runs afterwards on every node that it strikes.
     fn restarts(self) -> bool {
-        matches!(self, Self::Kill | Self::Wipe | Self::RollingRestart)
+        matches!(self, Self::Kill | Self::Wipe | Self::RollingRestart | Self::Upgrade)
     }
 
     /// How well the cluster must be again after it.
@@ -96,7 +100,8 @@ impl Fault {
             | Self::FullDisk
             | Self::SlowDisk
             | Self::ClockJump
-            | Self::RollingRestart => Health::Ready,
+            | Self::RollingRestart
+            | Self::Upgrade => Health::Ready,
         }
     }
 }
@@ -111,9 +116,11 @@ pub struct Director<'a, T> {
     /// How many copies of each key there are: no fewer nodes may be members.
     replicas: usize,
     next_fault: u32,
+    /// When the upgrade ended, whether or not it succeeded.
+    pub upgraded_at: Option<Instant>,
     /// The network that the nodes have when nothing is wrong with it.
     network: Option<Network>,
-    /// Nodes that ended without having been asked to.
+    /// Nodes that ended without having been asked to, and other misbehaviour that fails the run.
     pub crashes: Vec<String>,
 }
 
@@ -141,7 +148,18 @@ impl<'a, T: Target> Director<'a, T> {
         let (nodes, watch, recorder) = (nodes.clone(), watch.clone(), recorder.clone());
         let random = ChaCha8Rng::seed_from_u64(seed);
         let (next_fault, network, crashes) = (0, None, Vec::new());
-        Self { target, nodes, watch, recorder, random, replicas, next_fault, network, crashes }
+        Self {
+            target,
+            nodes,
+            watch,
+            recorder,
+            random,
+            replicas,
+            next_fault,
+            upgraded_at: None,
+            network,
+            crashes,
+        }
     }
 
     /// Brings faults about until `until`; one that has begun is healed first.
@@ -175,6 +193,7 @@ impl<'a, T: Target> Director<'a, T> {
         let members = self.nodes.members().len();
         match fault {
             Fault::Join => members < self.nodes.len(),
+            Fault::Upgrade => self.upgraded_at.is_none(),
             Fault::Leave => members > self.replicas,
             Fault::Kill
             | Fault::Pause
@@ -218,6 +237,9 @@ impl<'a, T: Target> Director<'a, T> {
             healed = restarted.and(healed);
         }
         self.tell(number, &strike, Phase::End, healed);
+        if nemesis.fault == Fault::Upgrade {
+            self.upgraded_at = Some(Instant::now());
+        }
         self.crashes.extend(self.target.unasked_ends());
     }
 
@@ -258,7 +280,7 @@ impl<'a, T: Target> Director<'a, T> {
                 jump_s = if self.random.random_bool(0.5) { ahead } else { -ahead };
                 Vec::new()
             }
-            Fault::RollingRestart => {
+            Fault::RollingRestart | Fault::Upgrade => {
                 nodes = members;
                 // One at a time.
                 vec![nodes[0]]
@@ -314,6 +336,7 @@ impl<'a, T: Target> Director<'a, T> {
             | Fault::Wipe
             | Fault::SlowDisk
             | Fault::RollingRestart
+            | Fault::Upgrade
             | Fault::Join
             | Fault::Leave => Ok(()),
         }

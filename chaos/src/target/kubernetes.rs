@@ -277,6 +277,7 @@ impl Target for Kubernetes {
                 Ok(())
             }
             Fault::Pause
+            | Fault::Upgrade
             | Fault::Partition
             | Fault::Network
             | Fault::FullDisk

@@ -36,6 +36,7 @@ fn calls(dir: &Path) -> Vec<String> {
 fn plan() -> Plan {
     Plan {
         program: "coterie".into(),
+        old_program: None,
         dir: "unused".into(),
         nodes: 3,
         spares: 0,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::disk::disks_can_be_made;
 use super::ports::Ports;
 use super::processes::{Place, Processes, clocks_can_jump};
-use super::{Plan, Target};
+use super::{Build, Plan, Target};
 use crate::nemesis::Fault;
 
 /// See the module.
@@ -38,6 +38,7 @@ impl Target for Local {
             Fault::Kill
             | Fault::Pause
             | Fault::RollingRestart
+            | Fault::Upgrade
             | Fault::Wipe
             | Fault::Join
             | Fault::Leave => Ok(()),
@@ -67,6 +68,15 @@ impl Target for Local {
 
     async fn stop(&mut self, node: usize) -> anyhow::Result<String> {
         self.processes.stop(node).await
+    }
+
+    fn install(&mut self, node: usize, build: Build) -> anyhow::Result<()> {
+        self.processes.install(node, build);
+        Ok(())
+    }
+
+    fn admin_address(&self, node: usize) -> anyhow::Result<String> {
+        Ok(self.processes.admin_address(node))
     }
 
     async fn pause(&mut self, node: usize) -> anyhow::Result<String> {

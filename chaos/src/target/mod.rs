@@ -30,6 +30,8 @@ use crate::scenario::{Network, parse_span};
 pub struct Plan {
     /// The `coterie` binary.
     pub program: PathBuf,
+    /// The binary that nodes start with, if the scenario upgrades them.
+    pub old_program: Option<PathBuf>,
     /// A folder for configuration, data and logs.
     pub dir: PathBuf,
     /// How many nodes found the cluster.
@@ -50,6 +52,15 @@ pub struct Plan {
     pub image: String,
     /// The namespace and the label selector of the pods.
     pub pods: (String, String),
+}
+
+/// Which binary a node runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Build {
+    /// [`Plan::old_program`].
+    Old,
+    /// [`Plan::program`].
+    New,
 }
 
 impl Plan {
@@ -102,6 +113,16 @@ pub trait Target {
 
     /// Asks a node to end, and waits for that. Answers with what was seen of its end.
     async fn stop(&mut self, node: usize) -> anyhow::Result<String>;
+
+    /// Chooses the binary for a node's next start.
+    fn install(&mut self, _: usize, _: Build) -> anyhow::Result<()> {
+        not_here("upgrade")
+    }
+
+    /// Where a node serves its metrics.
+    fn admin_address(&self, _: usize) -> anyhow::Result<String> {
+        not_here("upgrade")
+    }
 
     /// Freezes a node. Answers with what was seen of that.
     async fn pause(&mut self, _: usize) -> anyhow::Result<String> {

@@ -21,7 +21,7 @@ use super::disk::disks_can_be_made;
 use super::ether::{self, Ether, Place};
 use super::processes::{self, Processes, clocks_can_jump};
 use super::wires::{Port, netem_is_there};
-use super::{Plan, Target, Wire, linux_only, not_here};
+use super::{Build, Plan, Target, Wire, linux_only, not_here};
 use crate::nemesis::Fault;
 use crate::scenario::Network;
 
@@ -168,6 +168,7 @@ impl Target for Netns {
             Fault::Kill
             | Fault::Pause
             | Fault::RollingRestart
+            | Fault::Upgrade
             | Fault::Partition
             | Fault::Wipe
             | Fault::Join
@@ -196,6 +197,15 @@ impl Target for Netns {
 
     async fn stop(&mut self, node: usize) -> anyhow::Result<String> {
         self.processes.stop(node).await
+    }
+
+    fn install(&mut self, node: usize, build: Build) -> anyhow::Result<()> {
+        self.processes.install(node, build);
+        Ok(())
+    }
+
+    fn admin_address(&self, node: usize) -> anyhow::Result<String> {
+        Ok(self.processes.admin_address(node))
     }
 
     async fn pause(&mut self, node: usize) -> anyhow::Result<String> {

@@ -14,7 +14,7 @@ use anyhow::{Context as _, bail};
 use tokio::process::{Child, ChildStdin, Command};
 
 use super::disk::OwnDisk;
-use super::{ANTI_ENTROPY, COLLECTION, LEFT_WITHIN, Plan, SETTLE, command};
+use super::{ANTI_ENTROPY, Build, COLLECTION, LEFT_WITHIN, Plan, SETTLE, command};
 
 /// How long a node may take to stop when it is asked to.
 const STOP_WITHIN: Duration = Duration::from_secs(15);
@@ -73,6 +73,7 @@ impl Place {
 struct Node {
     name: String,
     place: Place,
+    build: Build,
     child: Option<Child>,
     /// The child's standard input, held here: whoever waits for a child closes its own.
     held: Option<ChildStdin>,
@@ -98,6 +99,7 @@ impl Processes {
         let node = |(number, place)| Node {
             name: format!("node-{number}"),
             place,
+            build: if plan.old_program.is_some() { Build::Old } else { Build::New },
             child: None,
             held: None,
             disk: None,
@@ -172,13 +174,24 @@ impl Processes {
         text
     }
 
+    /// Chooses the binary for a node's next start.
+    pub fn install(&mut self, number: usize, build: Build) {
+        self.nodes[number].build = build;
+    }
+
+    /// Where a node serves its metrics.
+    pub fn admin_address(&self, number: usize) -> String {
+        self.nodes[number].place.admin()
+    }
+
     /// Starts a node that does not run.
     pub fn start(&mut self, number: usize) -> anyhow::Result<()> {
         let (config, log) = (self.file(number, "toml"), self.file(number, "log"));
         let said = OpenOptions::new().create(true).append(true).open(&log);
         let said = said.with_context(|| format!("cannot write {}", log.display()))?;
         let also = said.try_clone().context("cannot duplicate a file handle")?;
-        let program = self.plan.program.to_string_lossy().into_owned();
+        let old = self.plan.old_program.as_ref().filter(|_| self.nodes[number].build == Build::Old);
+        let program = old.unwrap_or(&self.plan.program).to_string_lossy().into_owned();
         let prefix = &self.nodes[number].place.prefix;
         let words: Vec<&str> = prefix.iter().map(String::as_str).chain([&*program]).collect();
         let mut command = Command::new(words[0]);

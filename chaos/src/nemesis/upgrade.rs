@@ -1,0 +1,140 @@
+//! A rolling upgrade from the old binary to the new one, with one rollback.
+//!
+//! ```text
+//!   node-0   old │ new   new │ old   old │ new      the feature level must not rise until the
+//!   node-1   old   old │ new   new   new   new      last step, although every node has run the
+//!   node-2   old   old   old   old │ new   new      new binary one step earlier
+//! ```
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Director, Health, Strike};
+use crate::target::{Build, Target};
+
+const METRIC: &str = "coterie_feature_level";
+/// How long the level may take to rise once every node runs the new binary.
+const RISE_WITHIN: Duration = Duration::from_secs(60);
+const SCRAPE_WITHIN: Duration = Duration::from_secs(10);
+const POLL_EVERY: Duration = Duration::from_millis(100);
+
+impl<T: Target> Director<'_, T> {
+    /// Restarts one node at a time. The cluster runs for the fault's `pause` between two steps.
+    pub(super) async fn hold_upgrade(&mut self, strike: &Strike<'_>) -> anyhow::Result<String> {
+        let (nodes, nemesis) = (&strike.nodes, strike.nemesis);
+        let before = self.levels(nodes).await?.into_iter().max().unwrap_or(0);
+        for (step, (node, build)) in steps(nodes).into_iter().enumerate() {
+            if step > 0 {
+                sleep(nemesis.pause).await;
+            }
+            let levels = self.levels(nodes).await?;
+            if levels.iter().any(|&level| level > before) {
+                bail!(self.violated(format!(
+                    "the feature level rose while a node ran the old binary: {levels:?}"
+                )));
+            }
+            self.target.stop(node).await?;
+            self.target.install(node, build)?;
+            sleep(nemesis.lasts).await;
+            self.target.start(node).await?;
+            self.watch.well(nodes, Health::Ready).await?;
+            let what = if build == Build::New { "upgraded" } else { "rolled back" };
+            crate::run::say(self.recorder.now_us(), &format!("{} {what}", self.nodes.name(node)));
+        }
+        let began = Instant::now();
+        loop {
+            let levels = self.levels(nodes).await?;
+            if levels.iter().all(|&level| level > before) {
+                let (after, took) = (levels[0], began.elapsed().as_secs_f64());
+                return Ok(format!(
+                    "upgraded {} nodes with one rollback; the feature level rose from {before} to \
+                     {after} after {took:.1} s",
+                    nodes.len()
+                ));
+            }
+            if began.elapsed() > RISE_WITHIN {
+                bail!(self.violated(format!(
+                    "the feature level did not rise above {before} within {RISE_WITHIN:?}: {levels:?}"
+                )));
+            }
+            sleep(POLL_EVERY).await;
+        }
+    }
+
+    /// Makes the run fail, and not merely be invalid.
+    fn violated(&mut self, what: String) -> String {
+        self.crashes.push(what.clone());
+        what
+    }
+
+    async fn levels(&self, nodes: &[usize]) -> anyhow::Result<Vec<u32>> {
+        let mut levels = Vec::new();
+        for &node in nodes {
+            let address = self.target.admin_address(node)?;
+            let page = async { timeout(SCRAPE_WITHIN, scrape(&address)).await? }.await;
+            let level = page.and_then(|page| level_in(&page));
+            levels.push(level.with_context(|| format!("cannot read {METRIC} from {address}"))?);
+        }
+        Ok(levels)
+    }
+}
+
+/// Which node is restarted with which binary, in order. There are at least two nodes.
+fn steps(nodes: &[usize]) -> Vec<(usize, Build)> {
+    let (first, last) = (nodes[0], nodes[nodes.len() - 1]);
+    let others = nodes[..nodes.len() - 1].iter().map(|&node| (node, Build::New));
+    others.chain([(first, Build::Old), (last, Build::New), (first, Build::New)]).collect()
+}
+
+/// The HTTP response to `GET /metrics`. HTTP/1.0 has no chunked encoding.
+async fn scrape(address: &str) -> anyhow::Result<String> {
+    let mut stream = TcpStream::connect(address).await?;
+    stream
+        .write_all(format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())
+        .await?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    Ok(response)
+}
+
+/// The first release has no such metric, and is at level 0.
+fn level_in(response: &str) -> anyhow::Result<u32> {
+    let status = response.lines().next().unwrap_or_default();
+    if status.split(' ').nth(1) != Some("200") {
+        bail!("unexpected response `{status}`");
+    }
+    let sample = response.lines().find(|line| line.split([' ', '{']).next() == Some(METRIC));
+    let value = sample.and_then(|line| line.rsplit(' ').next()).unwrap_or("0");
+    value.parse().with_context(|| format!("invalid value `{value}`"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn some_node_runs_the_old_binary_until_the_last_step() {
+        for count in 2..6 {
+            let nodes: Vec<usize> = (0..count).collect();
+            let mut builds = vec![Build::Old; count];
+            for (node, build) in steps(&nodes) {
+                assert!(builds.contains(&Build::Old) && builds[node] != build);
+                builds[node] = build;
+            }
+            assert_eq!(builds, vec![Build::New; count]);
+            assert_eq!(steps(&nodes).len(), count + 2, "one rollback");
+        }
+    }
+
+    #[test]
+    fn the_level_is_read_from_its_own_metric_only() {
+        let level = |body: &str| level_in(&format!("HTTP/1.0 200 OK\r\n\r\n{body}")).unwrap();
+        assert_eq!(level("# TYPE coterie_feature_level gauge\ncoterie_feature_level 1\n"), 1);
+        assert_eq!(level("coterie_feature_level_supported 1\n"), 0);
+        assert!(level_in("HTTP/1.0 503 Service Unavailable\r\n\r\n").is_err());
+    }
+}
