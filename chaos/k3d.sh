@@ -1,22 +1,26 @@
 #!/usr/bin/env bash
-# A real Kubernetes cluster, made by k3d, with Coterie in it: pods are killed, restarted and robbed of
-# their volumes in mid-load, and the harness says what became of every acknowledged write.
+# Runs Coterie on a k3d cluster. Under load, the chaos harness kills and restarts pods and deletes
+# their volumes. It then checks every acknowledged write.
 #
-#   chaos/k3d.sh                    make a cluster, run, take the cluster away again
-#   chaos/k3d.sh --existing         use the cluster of KUBECONFIG (or kubectl's own), and leave it
-#   chaos/k3d.sh --keep             leave the cluster and what runs in it
-#   chaos/k3d.sh --scenario FILE    run another one, for instance chaos/scenarios/kubernetes-scale.toml
-#   chaos/k3d.sh --image NAME       use an image that the cluster can get by itself, and build none
-#   chaos/k3d.sh -- --seconds 300   whatever stands behind -- goes to `coterie-chaos run`
+#   chaos/k3d.sh                    create a cluster, run the test, delete the cluster
+#   chaos/k3d.sh --existing         use kubectl's current cluster, and do not delete it
+#   chaos/k3d.sh --keep             keep the cluster and the deployment afterwards
+#   chaos/k3d.sh --scenario FILE    run another scenario, such as chaos/scenarios/kubernetes-scale.toml
+#   chaos/k3d.sh --image NAME       use an image that the cluster can pull, instead of building one
+#   chaos/k3d.sh -- --seconds 300   pass the arguments after -- to `coterie-chaos run`
 #
-# An image is built from this checkout and brought to clusters of k3d. Any other cluster needs --image,
-# unless Coterie runs there already: then that is what loses pods and volumes. K3S_IMAGE names another
-# Kubernetes for a cluster that is made.
+# The script builds an image from this checkout and imports it into k3d. Other clusters require --image.
+# Warning: if Coterie already runs in an existing cluster, the test deletes its pods and volumes.
+# Set K3S_IMAGE to choose the Kubernetes version of a new cluster.
 #
-# The report is kept in chaos-k3d.html, the history in chaos-k3d.ndjson. The exit code is the harness's:
-# 0 every promise was kept, 1 one was broken, 2 something could not be set up, 3 the run tells nothing.
-# And 4: every promise was kept, but on the new cluster, which had the image, it took more than 60 s from
-# `kubectl apply` until all pods were ready.
+# The report is written to chaos-k3d.html and the history to chaos-k3d.ndjson.
+#
+# Exit codes:
+#   0  Every invariant held
+#   1  An invariant was violated
+#   2  Usage error, or setup failed
+#   3  The run is invalid
+#   4  Every invariant held, but the pods of a new cluster were not ready 60 s after `kubectl apply`
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -76,20 +80,20 @@ need_engine() {
     need k3d "https://k3d.io/#installation"
     [ "$missing" = 0 ] || exit 2
     docker info >/dev/null 2>&1 || {
-        echo "no docker engine answers: start it (systemctl start docker), and be in its group" >&2
+        echo "Docker does not respond. Start it (systemctl start docker), and check that you are in the docker group." >&2
         exit 2
     }
 }
 need cargo "Rust: https://rustup.rs"
 need kubectl "https://kubernetes.io/docs/tasks/tools, or your distribution's package kubernetes-client"
-[ -r "$scenario" ] || { echo "missing: the scenario $scenario, as seen from the checkout's root" >&2; missing=1; }
-[ -d "$OVERLAY" ] || { echo "missing: $OVERLAY. Run this from a whole checkout." >&2; missing=1; }
+[ -r "$scenario" ] || { echo "missing: the scenario $scenario (paths are relative to the repository root)" >&2; missing=1; }
+[ -d "$OVERLAY" ] || { echo "missing: $OVERLAY. Run this script from a complete checkout." >&2; missing=1; }
 if ! $existing; then
     need_engine
     # It may be in use: kept by an earlier run, or of one that goes on.
     if k3d cluster list "$CLUSTER" >/dev/null 2>&1; then
         cat >&2 <<-END
-	there is a cluster $CLUSTER already. If nobody needs it: k3d cluster delete $CLUSTER
+	The cluster $CLUSTER already exists. To delete it: k3d cluster delete $CLUSTER
 	To use it: KUBECONFIG=\$(k3d kubeconfig write $CLUSTER) chaos/k3d.sh --existing
 	END
         exit 2
@@ -102,12 +106,12 @@ k3d_cluster=$CLUSTER is_there=false
 if $existing; then
     # Whoever may see nothing but one namespace may see this.
     kubectl version >/dev/null || {
-        echo "kubectl reaches no cluster: set KUBECONFIG, or leave out --existing" >&2
+        echo "kubectl cannot reach a cluster. Set KUBECONFIG, or omit --existing." >&2
         exit 2
     }
     phase=$(kubectl get namespace "$NAMESPACE" --output 'jsonpath={.status.phase}' 2>/dev/null || true)
     if [ "$phase" = Terminating ]; then
-        say "waiting until an earlier run's namespace has gone"
+        say "Waiting for the namespace of an earlier run to be deleted"
         kubectl wait --for=delete "namespace/$NAMESPACE" --timeout="${GONE_WITHIN}s" || exit 2
     fi
     # A call that fails is no answer: what is there would be replaced, and taken away in the end.
@@ -120,8 +124,8 @@ if $existing; then
     elif [ "$k3d_cluster" != "$context" ]; then
         need_engine
     else
-        echo "this is no cluster of k3d: push an image to where it gets its images from (docs/kubernetes.md)," \
-            "and name it by --image" >&2
+        echo "This is not a k3d cluster. Push an image to a registry that it can reach (docs/kubernetes.md)," \
+            "and pass that image with --image." >&2
         exit 2
     fi
 elif [ -n "$image" ]; then
@@ -150,26 +154,26 @@ cleanup() {
     trap '' INT TERM HUP PIPE
     # Why the pods were late, they have said when they were ready.
     if [ "$code" != 0 ] && [ "$code" != "$TOO_SLOW" ] && $applied; then
-        say "what the pods say"
+        say "Pod status, events and logs"
         of_coterie get pods --output wide || true
         events
         of_coterie logs --tail=20 --prefix --selector app.kubernetes.io/name=coterie || true
     fi
     if $keep && $made; then
-        say "kept, until you type: k3d cluster delete $CLUSTER"
+        say "The cluster was kept. To delete it: k3d cluster delete $CLUSTER"
         # The one that this script used goes with its folder.
         echo "export KUBECONFIG=\$(k3d kubeconfig write $CLUSTER)"
         echo "kubectl --namespace $NAMESPACE get pods"
     elif $keep; then
-        say "kept: kubectl --namespace $NAMESPACE get pods"
+        say "The deployment was kept. To see it: kubectl --namespace $NAMESPACE get pods"
     elif $made; then
-        say "taking the cluster away"
+        say "Deleting the cluster"
         k3d cluster delete "$CLUSTER" || true
     elif $applied; then
-        say "taking away what was applied"
+        say "Deleting the resources that this script created"
         applied_here | kubectl delete --ignore-not-found --timeout="${GONE_WITHIN}s" -f - || true
         if $had_namespace; then
-            echo "the volumes stay: kubectl --namespace $NAMESPACE get persistentvolumeclaims"
+            echo "The volumes were kept. To list them: kubectl --namespace $NAMESPACE get persistentvolumeclaims"
         fi
     fi
     rm -rf "$scratch"
@@ -186,20 +190,20 @@ trap 'exit 143' TERM
 # An earlier run's is not taken for this one's.
 rm -f "$REPORT" "$HISTORY"
 
-say "the harness"
+say "Building the harness"
 # Wherever else builds may go, this one is run from here.
 cargo build --release --locked --package coterie-chaos --target-dir target
 
 if [ -n "$k3d_cluster" ]; then
-    say "the image"
+    say "Building the image"
     # With attestations an image is a list, of which k3d would bring over only a part, and say nothing.
     BUILDX_NO_DEFAULT_ATTESTATIONS=1 docker build --tag "$IMAGE" .
 fi
 if ! $existing; then
-    say "the cluster"
+    say "Creating the cluster"
     # Another run may have made it since, and this one would take it away.
     if k3d cluster list "$CLUSTER" >/dev/null 2>&1; then
-        echo "there is a cluster $CLUSTER by now: another run made it" >&2
+        echo "Another run has created the cluster $CLUSTER in the meantime." >&2
         exit 2
     fi
     made=true
@@ -230,7 +234,7 @@ if $made; then
     until kubectl --namespace kube-system wait --for=condition=Available --timeout=30s \
         deployment/coredns deployment/local-path-provisioner 2>/dev/null; do
         if [ "$SECONDS" -ge "$limit" ]; then
-            echo "the cluster's own pods are not ready:" >&2
+            echo "The cluster's system pods are not ready:" >&2
             kubectl --namespace kube-system get pods >&2
             exit 2
         fi
@@ -241,20 +245,20 @@ if $made; then
         sed -n 's/^ *image: *//p' | tr -d '"') || true
     for machine in server-0 agent-0 agent-1; do
         within "$IMPORT_WITHIN" docker exec "k3d-$CLUSTER-$machine" crictl pull "$helper" ||
-            echo "$machine has not fetched what makes volumes: the pods will wait for that"
+            echo "Warning: $machine could not pull the volume provisioner's helper image. The pods may start late."
     done
 fi
 
 # The pods' preStop hook sleeps without a shell.
 minor=$(kubectl version --output json | tr -d ' \n' | sed -n 's/.*"serverVersion":{[^}]*"minor":"\([0-9]*\).*/\1/p')
 if [ "${minor:-30}" -lt 30 ]; then
-    echo "the cluster runs Kubernetes 1.$minor, and 1.30 is needed: k3d makes the one that K3S_IMAGE names" >&2
+    echo "The cluster runs Kubernetes 1.$minor, but 1.30 or later is required. For k3d, set K3S_IMAGE." >&2
     exit 2
 fi
 
-say "Coterie"
+say "Deploying Coterie"
 if $is_there; then
-    echo "it is there already, and stays"
+    echo "Coterie is already deployed. The test uses that deployment and leaves it running."
     of_coterie rollout status statefulset/coterie --timeout="${PODS_WITHIN}s"
 else
     found=$(kubectl get namespace "$NAMESPACE" --ignore-not-found --output name) || exit 2
@@ -264,18 +268,18 @@ else
     kubectl apply -f "$scratch/manifests.yaml"
     of_coterie rollout status statefulset/coterie --timeout="${PODS_WITHIN}s"
     took=$(($(date +%s) - began))
-    echo "every pod was ready $took s after \`kubectl apply\`"
+    echo "All pods were ready $took s after \`kubectl apply\`."
     if [ "$took" -gt "$READY_WITHIN" ]; then
         events
         if $made && [ -z "$image" ]; then
             late=true
         else
-            echo "that is more than $READY_WITHIN s, but may be the time that it took to fetch the image"
+            echo "That exceeds $READY_WITHIN s, but it may include the time to pull the image."
         fi
     fi
 fi
 
-say "chaos"
+say "Running the scenario"
 # The harness's own command would strike whichever cluster kubectl knows when it is typed.
 again="chaos/k3d.sh --scenario $(printf %q "$scenario")${image:+ --image $image}"
 if $existing; then again="$again --existing"; fi
@@ -283,10 +287,10 @@ ran=true status=0
 target/release/coterie-chaos run "$scenario" --namespace "$NAMESPACE" --repeat-with "$again --" \
     --report "$REPORT" --history "$HISTORY" ${1+"$@"} || status=$?
 if [ -e "$REPORT" ]; then
-    say "the report: $PWD/$REPORT"
+    say "Report: $PWD/$REPORT"
 fi
 if $late; then
-    say "TOO SLOW: the pods took $took s to be ready, and $READY_WITHIN s are promised"
+    say "Too slow: the pods took $took s to become ready; the limit is $READY_WITHIN s"
     [ "$status" != 0 ] || status=$TOO_SLOW
 fi
 exit "$status"

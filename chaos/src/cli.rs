@@ -27,14 +27,17 @@ const DEFECT: &str = "COTERIE_SEEDED_DEFECT";
 /// The scenarios that ship.
 const SCENARIOS: &str = "chaos/scenarios";
 
-/// Breaks a Coterie cluster in mid-load, and proves what became of every acknowledged write
+/// Injects faults into a Coterie cluster under load and checks every acknowledged write
 #[derive(Parser)]
 #[command(
     version,
     about,
     after_help = "\
-Exit codes: 0 every promise was kept; 1 one was broken; 2 wrong usage, or the cluster could not be set up;
-3 the run tells nothing (a fault had no effect, or it was broken off)."
+Exit codes:
+  0  Every invariant held
+  1  An invariant was violated
+  2  Usage error, or the cluster could not be set up
+  3  The run is invalid: a fault had no effect, or the run was interrupted"
 )]
 struct Cli {
     #[command(subcommand)]
@@ -45,17 +48,17 @@ struct Cli {
 enum Command {
     /// Run a scenario
     Run(Box<RunArgs>),
-    /// Tell what scenarios there are
+    /// List the scenarios in a directory
     List {
-        /// The folder that they are in
-        #[arg(default_value = SCENARIOS)]
+        /// The directory of scenario files
+        #[arg(default_value = SCENARIOS, value_name = "DIRECTORY")]
         folder: PathBuf,
     },
-    /// Judge a history again
+    /// Check the history of an earlier run
     Check {
-        /// A history of an earlier run
+        /// The history file
         history: PathBuf,
-        /// Write the report anew
+        /// Also write an HTML report to this file
         #[arg(long, value_name = "FILE")]
         report: Option<PathBuf>,
     },
@@ -63,51 +66,51 @@ enum Command {
 
 #[derive(Args)]
 struct RunArgs {
-    /// A scenario, for instance chaos/scenarios/kill.toml
+    /// The scenario file, for example chaos/scenarios/kill.toml
     scenario: PathBuf,
-    /// For all choices; by default another one each time
+    /// Seed for the faults and the workload [default: random]
     #[arg(long)]
     seed: Option<u64>,
-    /// Where the report goes
+    /// Write the HTML report to this file
     #[arg(long, value_name = "FILE", default_value = "chaos-report.html")]
     report: PathBuf,
-    /// Where the history goes
+    /// Write the history to this file
     #[arg(long, value_name = "FILE", default_value = "chaos-history.ndjson")]
     history: PathBuf,
-    /// Instead of the scenario's
+    /// Override where the nodes run
     #[arg(long, value_enum)]
     target: Option<TargetKind>,
-    /// Instead of the scenario's
+    /// Override the number of nodes
     #[arg(long)]
     nodes: Option<usize>,
-    /// Instead of the scenario's
+    /// Override the duration of the load
     #[arg(long)]
     seconds: Option<u32>,
-    /// Instead of the scenario's
+    /// Override the number of clients
     #[arg(long)]
     clients: Option<u32>,
-    /// Instead of the scenario's: operations a second
+    /// Override the maximum rate, in operations per second
     #[arg(long)]
     rate: Option<u32>,
-    /// The `coterie` binary; by default the one beside this one
+    /// The `coterie` binary to test [default: the one next to this program]
     #[arg(long, env = "COTERIE_BIN", value_name = "FILE")]
     program: Option<PathBuf>,
     /// The older `coterie` binary that an upgrade scenario starts from
     #[arg(long, value_name = "FILE")]
     old_program: Option<PathBuf>,
-    /// Keep configuration, data and logs in this new folder
-    #[arg(long, value_name = "FOLDER")]
+    /// Create this directory and keep the nodes' configuration, data and logs in it
+    #[arg(long, value_name = "DIRECTORY")]
     keep: Option<PathBuf>,
-    /// The image, for docker
+    /// The container image (docker target)
     #[arg(long, default_value = IMAGE)]
     image: String,
-    /// The pods' namespace, for kubernetes
+    /// The namespace of the pods (kubernetes target)
     #[arg(long, default_value = NAMESPACE)]
     namespace: String,
-    /// The pods' labels, for kubernetes
+    /// The label selector of the pods (kubernetes target)
     #[arg(long, default_value = SELECTOR)]
     selector: String,
-    /// For scripts that set a target up: how the command begins that the report names for repeating the run
+    /// For wrapper scripts: the start of the command that the report gives for repeating the run
     #[arg(long, value_name = "COMMAND")]
     repeat_with: Option<String>,
 }
@@ -233,11 +236,11 @@ fn quoted(word: &str) -> String {
 
 /// The binary under test.
 fn program(given: Option<&PathBuf>) -> anyhow::Result<PathBuf> {
-    let own = std::env::current_exe().context("cannot find this program's own file")?;
+    let own = std::env::current_exe().context("cannot find the path of this program")?;
     let program = given.cloned().unwrap_or_else(|| own.with_file_name("coterie"));
     if !program.is_file() {
         bail!(
-            "there is no {}: build it (`cargo build --workspace --release`), or name it by --program",
+            "{} does not exist: run `cargo build --workspace --release`, or pass --program",
             program.display()
         );
     }
@@ -264,7 +267,7 @@ fn old_program(args: &RunArgs, scenario: &Scenario) -> anyhow::Result<Option<Pat
 
 fn list(folder: &Path) -> anyhow::Result<()> {
     let files = std::fs::read_dir(folder);
-    let files = files.with_context(|| format!("cannot look into {}", folder.display()))?;
+    let files = files.with_context(|| format!("cannot read the directory {}", folder.display()))?;
     let mut paths: Vec<PathBuf> = files.filter_map(|file| Some(file.ok()?.path())).collect();
     paths.retain(|path| path.extension().is_some_and(|ending| ending == "toml"));
     paths.sort();
@@ -298,14 +301,14 @@ fn tell(
     writeln!(out)?;
     for judgement in &judged.judgements {
         let mark = match (judgement.violations.is_empty(), judgement.judged) {
-            (false, _) => "BROKEN",
-            (true, 0) => "not put to the test",
-            (true, _) => "kept",
+            (false, _) => "VIOLATED",
+            (true, 0) => "not tested",
+            (true, _) => "held",
         };
         let (id, promise) = (judgement.id, judgement.promise);
         writeln!(
             out,
-            "{id}  {mark}, {} judged, {} open: {promise}",
+            "{id}  {mark}, {} checked, {} undecided: {promise}",
             judgement.judged, judgement.open
         )?;
         for remark in judgement.remarks() {
@@ -322,7 +325,11 @@ fn tell(
         writeln!(out, "invalid: {why}")?;
     }
     if !judged.never_struck.is_empty() {
-        writeln!(out, "never struck, for want of time: {}", judged.never_struck.join(", "))?;
+        writeln!(
+            out,
+            "warning: these faults were never injected: {}",
+            judged.never_struck.join(", ")
+        )?;
     }
     let writes = &judged.writes;
     let found = &judged.availability;
@@ -333,19 +340,23 @@ fn tell(
         writeln!(out, "  lost          {} keys", writes.lost)?;
         writeln!(out, "  excused       {} anomalies outside the guarantee", judged.excused())?;
     } else {
-        writeln!(
-            out,
-            "  acknowledged  {} writes; what became of them is not known",
-            writes.acknowledged
-        )?;
+        writeln!(out, "  acknowledged  {} writes (not verified)", writes.acknowledged)?;
     }
-    writeln!(out, "  unknown       {} writes, and {} failed", writes.unknown, writes.failed)?;
     writeln!(
         out,
-        "  quorum lived  for {} requests: {} failed ({:.3} %), longest silence {:.2} s, of a key {:.2} s",
-        found.requests,
+        "  unknown       {} writes ({} more failed with no effect)",
+        writes.unknown, writes.failed
+    )?;
+    writeln!(
+        out,
+        "  availability  {} of {} requests failed ({:.3}%) while a quorum was up",
         found.failed,
+        found.requests,
         found.failed_percent(),
+    )?;
+    writeln!(
+        out,
+        "  longest wait  {:.2} s without any successful request, {:.2} s for a single key",
         found.silence_us as f64 / 1e6,
         found.key_silence_us as f64 / 1e6
     )?;
@@ -354,7 +365,7 @@ fn tell(
         writeln!(out, "  report        {}", path.display())?;
     }
     writeln!(out, "  history       {}", kept.display())?;
-    writeln!(out, "  again         {}", history.header.command)
+    writeln!(out, "  repeat with   {}", history.header.command)
 }
 
 /// The folder of a run: removed with it, unless it is to be kept.
@@ -369,8 +380,8 @@ impl Folder {
             || std::env::temp_dir().join(format!("coterie-chaos-{}", std::process::id()));
         let (path, keep) = keep.map_or_else(|| (temporary(), false), |path| (path, true));
         let made = std::fs::create_dir(&path);
-        made.with_context(|| format!("cannot make the folder {}", path.display()))?;
-        let path = path.canonicalize().context("cannot find a folder just made")?;
+        made.with_context(|| format!("cannot create the directory {}", path.display()))?;
+        let path = path.canonicalize().context("cannot resolve the path of the run directory")?;
         Ok(Self { path, keep })
     }
 

@@ -93,14 +93,16 @@ async fn guarded(job: &Job, mut target: impl Target) -> anyhow::Result<()> {
     let ended = tokio::select! {
         ended = on(job, &mut target) => ended,
         _ = interrupted.recv() => Err(anyhow::anyhow!("interrupted")),
-        _ = terminated.recv() => Err(anyhow::anyhow!("asked to stop")),
+        _ = terminated.recv() => Err(anyhow::anyhow!("terminated")),
         _ = hung_up.recv(), if !outlives => Err(anyhow::anyhow!("the terminal was closed")),
     };
     let troubles = target.clean_up().await;
     match (ended, troubles.is_empty()) {
         (ended, true) => ended,
         (Ok(()), false) => bail!("could not clean up: {}", troubles.join("; ")),
-        (Err(error), false) => Err(error.context(format!("nor clean up: {}", troubles.join("; ")))),
+        (Err(error), false) => {
+            Err(error.context(format!("cleanup also failed ({})", troubles.join("; "))))
+        }
     }
 }
 
@@ -117,14 +119,18 @@ async fn on(job: &Job, target: &mut impl Target) -> anyhow::Result<()> {
     target.set_up().await?;
     for nemesis in &scenario.nemesis {
         if let Err(why) = target.offers(nemesis.fault) {
-            bail!("the target {} offers no {}: {why}", scenario.target, nemesis.fault);
+            bail!(
+                "the {} target does not support the {} fault: {why}",
+                scenario.target,
+                nemesis.fault
+            );
         }
     }
     target.start_all().await?;
     let nodes = Arc::new(Nodes::new(&target.nodes(), scenario.nodes)?);
     let watch = Watch::new(&nodes)?;
     let up = watch.well(&nodes.members(), Health::Ready).await;
-    up.context("the cluster did not come up")?;
+    up.context("the cluster did not start")?;
     if scenario.network.is_some() {
         target.shape(scenario.network).await?;
     }
@@ -153,11 +159,15 @@ async fn on(job: &Job, target: &mut impl Target) -> anyhow::Result<()> {
     )
     .await;
     load.stop().await?;
-    let ended = format!("the load has ended; homes compare their copies every {compares_every:?}");
+    let ended = format!(
+        "load finished; waiting for replicas to converge (anti-entropy runs every {compares_every:?})"
+    );
     say(recorder.now_us(), &ended);
     if let Some(network) = scenario.network {
-        let seen =
-            target.shaped(network).await.context("the network was not as the scenario says")?;
+        let seen = target
+            .shaped(network)
+            .await
+            .context("the scenario's network conditions had no confirmed effect")?;
         say(recorder.now_us(), &seen);
         target.shape(None).await?;
     }
@@ -167,18 +177,18 @@ async fn on(job: &Job, target: &mut impl Target) -> anyhow::Result<()> {
     let settle = Settle { nodes, watch, recorder: recording, replicas, compares_every };
     let mut settled = settle.run(&history).await;
     if let Err(error) = target.look_for_ends().await {
-        settled.unknown = Some(format!("nobody knows who ended unasked: {error:#}"));
+        settled.unknown = Some(format!("cannot check for unexpected exits: {error:#}"));
     }
     settled.unsettled.extend(crashes.into_iter().chain(target.unasked_ends()));
     recorder.record(&Event::Settled(settled));
-    say(recorder.now_us(), "every copy was looked at, and every key read back");
+    say(recorder.now_us(), "inspected every replica and read back every key");
     recorder.finish()
 }
 
 async fn compares_every(target: &impl Target) -> Duration {
     target.compares_every().await.unwrap_or_else(|error| {
-        let assumed = format!("taking it that homes compare their copies every {COMPARES_EVERY:?}");
-        say(0, &format!("{assumed}, for none tells: {error:#}"));
+        let assumed = format!("assuming that anti-entropy runs every {COMPARES_EVERY:?}");
+        say(0, &format!("{assumed}, because the setting cannot be read: {error:#}"));
         COMPARES_EVERY
     })
 }

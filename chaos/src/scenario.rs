@@ -127,11 +127,11 @@ pub struct Limits {
 pub enum TargetKind {
     /// Processes on this machine, on 127.0.0.1
     Local,
-    /// Processes on this machine, each in a network namespace of its own (needs root)
+    /// Processes on this machine, each in its own network namespace (Linux, requires root)
     Netns,
-    /// Containers on a private network, through the docker command
+    /// Docker containers on a private network (Linux)
     Docker,
-    /// Pods of a cluster that is there, through kubectl
+    /// Pods of an existing Kubernetes cluster, controlled with kubectl
     Kubernetes,
 }
 
@@ -182,7 +182,7 @@ impl Scenario {
     pub fn read(path: &Path) -> anyhow::Result<Self> {
         let text = std::fs::read_to_string(path);
         let text = text.with_context(|| format!("cannot read {}", path.display()))?;
-        text.parse().with_context(|| format!("{} is no scenario", path.display()))
+        text.parse().with_context(|| format!("{} is not a valid scenario", path.display()))
     }
 
     /// Finds what makes no sense.
@@ -193,13 +193,13 @@ impl Scenario {
         let all = self.nodes.saturating_add(self.spares);
         if self.nodes == 0 || all > NODES_MAX {
             bail!(
-                "nodes = {}, spares = {}: 1 to {NODES_MAX} are possible",
+                "nodes = {}, spares = {}: need at least 1 node, and at most {NODES_MAX} in total",
                 self.nodes,
                 self.spares
             );
         }
         if self.clients == 0 || self.clients > CLIENTS_MAX {
-            bail!("clients = {}: 1 to {CLIENTS_MAX} are possible", self.clients);
+            bail!("clients = {}: must be from 1 to {CLIENTS_MAX}", self.clients);
         }
         if self.seconds == 0 || self.rate == 0 {
             bail!("seconds and rate must be above 0");
@@ -220,10 +220,10 @@ impl Scenario {
         let (joins, leaves) = (self.has(Fault::Join), self.has(Fault::Leave));
         let many = self.nodes > self.replicas();
         if joins && self.spares == 0 && !(leaves && many) {
-            bail!("join: nobody can, without spares");
+            bail!("join: no node can join; set `spares`");
         }
         if leaves && !many && !(joins && self.spares > 0) {
-            bail!("leave: of {} nodes none can, with as many copies of each key", self.nodes);
+            bail!("leave: {} nodes are the minimum for the replication factor", self.nodes);
         }
         Ok(())
     }
@@ -244,28 +244,32 @@ impl Nemesis {
     fn check(&self, nodes: usize, all: usize) -> anyhow::Result<()> {
         let Self { fault, nodes: struck, shape, network, lasts, jump, .. } = self;
         if *struck == 0 || *struck > all {
-            bail!("{fault}: nodes = {struck}, of {all}");
+            bail!("{fault}: nodes = {struck}, but must be from 1 to {all}");
         }
         if *struck > 1 && !matches!(fault, Fault::Kill | Fault::Pause) {
-            bail!("{fault} strikes one node at a time: only kill and pause strike several");
+            bail!("{fault} affects one node at a time; only kill and pause accept several");
         }
         if shape.is_some() && *fault != Fault::Partition {
-            bail!("{fault} has no shape: only a partition has");
+            bail!("{fault}: `shape` applies only to a partition");
         }
         if *fault == Fault::Upgrade && (nodes < 2 || all > nodes) {
             bail!("an upgrade requires at least two nodes and no spares");
         }
         if *fault == Fault::Partition && nodes < 3 {
-            bail!("a partition needs three nodes");
+            bail!("a partition requires at least three nodes");
         }
         if (*network == Network::default()) == (*fault == Fault::Network) {
-            bail!("{fault}: `network` (delay, jitter, loss_percent) belongs to the fault network");
+            bail!(
+                "{fault}: `network` (delay, jitter, loss_percent) is required for the network fault, and not allowed for others"
+            );
         }
         if *fault == Fault::ClockJump && (*jump < JUMP_MIN || *lasts < JUMP_HELD_MIN) {
-            bail!("{fault}: less than {JUMP_MIN:?} for {JUMP_HELD_MIN:?} cannot be seen");
+            bail!(
+                "{fault}: `jump` must be at least {JUMP_MIN:?} and `for` at least {JUMP_HELD_MIN:?}"
+            );
         }
         if *fault == Fault::SlowDisk && *lasts > STALLS_MAX {
-            bail!("{fault}: stalls for more than {STALLS_MAX:?} tell no more");
+            bail!("{fault}: stalls may last at most {STALLS_MAX:?}");
         }
         network.check()
     }
@@ -274,9 +278,7 @@ impl Nemesis {
 impl Network {
     fn check(&self) -> anyhow::Result<()> {
         if !(0.0..=50.0).contains(&self.loss_percent) || self.jitter > self.delay {
-            bail!(
-                "a network loses 0 to 50 of 100 packets, and its jitter is no more than its delay"
-            );
+            bail!("network: loss_percent must be from 0 to 50, and jitter must not exceed delay");
         }
         Ok(())
     }
@@ -373,10 +375,11 @@ pub fn parse_span(text: &str) -> Result<Duration, String> {
         "ms" => 0.001,
         "s" => 1.0,
         "min" => 60.0,
-        _ => return Err(format!("`{text}` is no time: a number with ms, s or min")),
+        _ => return Err(format!("`{text}` is not a duration: use a number with ms, s or min")),
     };
-    let seconds = number.trim().parse::<f64>().map_err(|_| format!("`{text}` is no time"))?;
-    Duration::try_from_secs_f64(seconds * unit).map_err(|_| format!("`{text}` is no time"))
+    let seconds =
+        number.trim().parse::<f64>().map_err(|_| format!("`{text}` is not a duration"))?;
+    Duration::try_from_secs_f64(seconds * unit).map_err(|_| format!("`{text}` is not a duration"))
 }
 
 /// For fields that are times.
@@ -407,7 +410,7 @@ mod tests {
             ("threads = [1, 257]", "threads"),
             ("[workloads]\nset = 0", "workload"),
             ("[workloads]\nsett = 1", "sett"),
-            ("[[nemesis]]\nfault = 'kill'\nfor = '5'", "no time"),
+            ("[[nemesis]]\nfault = 'kill'\nfor = '5'", "not a duration"),
             ("[[nemesis]]\nfault = 'kill'\nnodes = 4", "4"),
             ("[[nemesis]]\nfault = 'kil'", "kil"),
             ("[[nemesis]]\nfault = 'full-disk'\nnodes = 2", "one node at a time"),

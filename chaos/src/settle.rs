@@ -80,12 +80,9 @@ impl Settle {
             for node in self.nodes.members() {
                 let state = self.state(node).await;
                 if state.hints > 0 {
-                    held.push(format!("{} keeps {} hints", state.node, state.hints));
+                    held.push(format!("{} still holds {} hints", state.node, state.hints));
                 } else if !state.ready {
-                    held.push(format!(
-                        "{} does not say what it keeps: {}",
-                        state.node, state.state
-                    ));
+                    held.push(format!("{} does not report its hints: {}", state.node, state.state));
                 }
             }
             if held.is_empty() {
@@ -185,7 +182,8 @@ impl Settle {
             if is_first {
                 // To look at very many keys may take longer than that, while rounds of collection go on.
                 began = Instant::now();
-                let what = format!("homes differ in {} keys: waiting up to {within:?}", open.len());
+                let what =
+                    format!("replicas differ for {} keys; waiting up to {within:?}", open.len());
                 say(self.recorder.now_us(), &what);
             }
             tokio::time::sleep(LOOK_EVERY).await;

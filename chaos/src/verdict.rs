@@ -8,7 +8,7 @@ use crate::checkers::{Availability, Judgement, availability, judge};
 use crate::history::{History, Phase};
 
 /// Why nothing can be told.
-const BROKEN_OFF: &str = "the run was broken off";
+const BROKEN_OFF: &str = "the run was interrupted";
 
 /// How a run ended; the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -98,10 +98,10 @@ impl Judged {
     pub fn sentence(&self) -> &'static str {
         let lost = self.writes.lost > 0;
         match self.verdict {
-            Verdict::Pass => "no acknowledged write was lost, and every promise was kept",
+            Verdict::Pass => "no acknowledged write was lost, and every invariant held",
             Verdict::Fail if lost => "acknowledged writes were lost",
-            Verdict::Fail => "a promise was broken",
-            Verdict::Invalid => "the run tells nothing: see why",
+            Verdict::Fail => "an invariant was violated",
+            Verdict::Invalid => "the run is inconclusive",
         }
     }
 }
@@ -121,14 +121,14 @@ fn invalid(history: &History) -> Vec<String> {
     let mut why = Vec::new();
     for event in &history.faults {
         if let Some(unseen) = event.unseen.as_ref().filter(|_| event.phase == Phase::Held) {
-            why.push(format!("{} was not seen to take effect: {unseen}", event.kind));
+            why.push(format!("{} had no confirmed effect: {unseen}", event.kind));
         }
         if let Some(unseen) = event.unseen.as_ref().filter(|_| event.phase == Phase::End) {
-            why.push(format!("{} was not healed: {unseen}", event.kind));
+            why.push(format!("recovery from {} was not confirmed: {unseen}", event.kind));
         }
     }
     if history.faults.is_empty() && !history.header.nemeses.is_empty() {
-        why.push("no fault began: the run was too short for any".to_owned());
+        why.push("the run was too short for any fault".to_owned());
     }
     why.extend(history.settled.iter().filter_map(|settled| settled.unknown.clone()));
     if history.settled.is_none() {
@@ -148,7 +148,7 @@ fn untested(history: &History, judgements: &[Judgement]) -> Vec<String> {
             judgement.workload.filter(|kind| history.header.workloads.contains(kind))
         {
             let (id, name) = (judgement.id, kind.name());
-            why.push(format!("{id} was not put to the test, though clients did `{name}`"));
+            why.push(format!("{id} checked nothing, although the `{name}` workload ran"));
         }
     }
     why
@@ -202,7 +202,7 @@ mod tests {
         let ops = [write(0, "set/a", "1@set/a", 0, 9), last("set/a", &["1@set/a"])].concat();
         let judged = Judged::of(&history([ops, fault(&["n1"], 2, 5, None), at_rest()]));
         assert_eq!(judged.verdict, Verdict::Invalid);
-        assert!(judged.invalid[0].contains("kill was not seen to take effect"), "{judged:?}");
+        assert!(judged.invalid[0].contains("kill had no confirmed effect"), "{judged:?}");
     }
 
     #[test]
@@ -214,7 +214,7 @@ mod tests {
         history.header.workloads.insert(WorkloadKind::Cart);
         let judged = Judged::of(&history);
         assert_eq!(judged.verdict, Verdict::Invalid);
-        assert_eq!(judged.invalid, ["C2 was not put to the test, though clients did `cart`"]);
+        assert_eq!(judged.invalid, ["C2 checked nothing, although the `cart` workload ran"]);
     }
 
     #[test]

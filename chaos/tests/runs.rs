@@ -144,7 +144,13 @@ fn a_cluster_that_is_killed_and_paused_in_mid_load_loses_nothing() {
     let output = run.scenario(short, &coterie(), &[]);
     let text = said(&output);
     assert_eq!(output.status.code(), Some(0), "{text}");
-    for seen in ["ended by SIGKILL", "gave no answer in", "VERDICT: PASS", "lost          0 keys"] {
+    for seen in [
+        "was killed with SIGKILL",
+        "did not respond for",
+        "C9  held",
+        "VERDICT: PASS",
+        "lost          0 keys",
+    ] {
         assert!(text.contains(seen), "`{seen}` is not in:\n{text}");
     }
     let report = run.read("report.html");
@@ -203,7 +209,7 @@ fn what_an_earlier_run_has_left_in_a_cluster_is_not_taken_for_this_ones() {
 #[test]
 fn how_often_pods_compare_their_copies_is_learnt_from_their_own_settings() {
     let text = said(&Kept::new().scenario(""));
-    assert!(text.contains("homes compare their copies every 7s"), "{text}");
+    assert!(text.contains("anti-entropy runs every 7s"), "{text}");
 }
 
 #[test]
@@ -225,7 +231,7 @@ fn what_cannot_be_run_is_refused_with_the_reason() {
                      [[nemesis]]\nfault = 'partition'\n";
     let output = run.scenario(partition, &coterie(), &[]);
     assert_eq!(output.status.code(), Some(2));
-    assert!(said(&output).contains("use the target netns"), "{}", said(&output));
+    assert!(said(&output).contains("use the netns target"), "{}", said(&output));
 
     let output = run.scenario(partition, Path::new("/no/such/program"), &[]);
     assert_eq!(output.status.code(), Some(2));

@@ -76,7 +76,8 @@ impl Availability {
 
 /// Judges the limits that the history's head names.
 pub fn judge(history: &History) -> Judgement {
-    let promise = "while a quorum lives, nearly all requests are answered, and never none for long";
+    let promise =
+        "while a quorum is up, failed requests and outages stay within the scenario's limits";
     let mut judgement = Judgement::new("A1", promise);
     let found = availability(history);
     judgement.judged = found.requests;
@@ -84,17 +85,24 @@ pub fn judge(history: &History) -> Judgement {
     if found.failed_percent() > limit {
         let (failed, requests) = (found.failed, found.requests);
         let percent = found.failed_percent();
-        judgement
-            .wrong("", format!("{failed} of {requests} failed: {percent:.3} %, not {limit} %"));
+        judgement.wrong(
+            "",
+            format!(
+                "{failed} of {requests} requests failed ({percent:.3}%); the limit is {limit}%"
+            ),
+        );
     }
     let limit = history.header.silence_ms_max;
     if found.silence_us > limit * 1000 {
         let seconds = found.silence_us as f64 / 1e6;
-        judgement.wrong("", format!("for {seconds:.1} s no request succeeded, not {limit} ms"));
+        judgement
+            .wrong("", format!("no request succeeded for {seconds:.1} s; the limit is {limit} ms"));
     } else if found.key_silence_us > limit * 1000 {
         let seconds = found.key_silence_us as f64 / 1e6;
-        judgement
-            .wrong("", format!("for {seconds:.1} s none for one key succeeded, not {limit} ms"));
+        judgement.wrong(
+            "",
+            format!("one key was unavailable for {seconds:.1} s; the limit is {limit} ms"),
+        );
     }
     judgement
 }

@@ -39,7 +39,7 @@ pub fn judge(history: &History) -> Judgement {
         }
         let phantoms: Vec<_> = found.difference(&cart.attempted).collect();
         if !phantoms.is_empty() {
-            judgement.wrong(key, format!("nobody has added {}", named(phantoms)));
+            judgement.wrong(key, format!("found items that no client added: {}", named(phantoms)));
         }
     }
     judgement

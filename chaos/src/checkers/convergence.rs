@@ -6,7 +6,8 @@ use crate::history::History;
 
 /// Compares what is on the disks, key by key.
 pub fn judge(history: &History) -> Judgement {
-    let promise = "after the last fault all copies of a key are equal, and no hint is left";
+    let promise =
+        "after the last fault, all replicas converge, no hints remain and every node is healthy";
     let mut judgement = Judgement::new("C6", promise);
     let homes = history.header.replicas;
     for (key, told) in &history.copies {
@@ -16,17 +17,17 @@ pub fn judge(history: &History) -> Judgement {
         }
         let mut each: Vec<_> =
             told.homes.iter().map(|copy| format!("{}: {}", copy.node, shown(copy))).collect();
-        each.extend(told.unanswered.iter().map(|node| format!("{node}: no answer")));
-        judgement.wrong(key, format!("copies at {homes} homes differ: {}", each.join(", ")));
+        each.extend(told.unanswered.iter().map(|node| format!("{node}: no response")));
+        judgement.wrong(key, format!("the {homes} replicas differ: {}", each.join(", ")));
     }
     for node in history.nodes.iter().filter(|node| !node.ready) {
         judgement.wrong("", format!("{} is not ready: {}", node.node, node.state));
     }
     for node in history.nodes.iter().filter(|node| node.hints > 0) {
-        judgement.wrong("", format!("{} keeps {} hints", node.node, node.hints));
+        judgement.wrong("", format!("{} still holds {} hints", node.node, node.hints));
     }
     match &history.settled {
-        None => judgement.wrong("", "the run was broken off before the cluster came to rest"),
+        None => judgement.wrong("", "the run was interrupted before the cluster converged"),
         Some(settled) => settled.unsettled.iter().for_each(|what| judgement.wrong("", what)),
     }
     judgement

@@ -10,7 +10,7 @@ use crate::scenario::WorkloadKind;
 
 /// Each key is written once and then deleted, with the context of the write.
 pub fn judge(history: &History) -> Judgement {
-    let promise = "what was deleted stays gone, and what was not deleted stays";
+    let promise = "a key deleted with a context stays deleted, and other keys remain";
     let mut judgement = Judgement::of(WorkloadKind::Delete, "C7", promise);
     let mut keys: BTreeMap<&str, (Option<&Op>, Option<&Op>)> = BTreeMap::new();
     for op in history.of(WorkloadKind::Delete) {
@@ -45,19 +45,24 @@ pub fn judge(history: &History) -> Judgement {
             collected +=
                 usize::from(homes.is_some_and(|told| told.homes.iter().all(|c| c.hash.is_empty())));
             if values != Some(&[]) {
-                judgement.wrong(key, format!("deleted, and reads as {values:?} at the end"));
+                judgement.wrong(
+                    key,
+                    format!("the key was deleted, but the final read returned {values:?}"),
+                );
             }
         } else if delete.is_some_and(Op::is_unknown) {
             judgement.open += 1;
         } else {
             judgement.judged += 1;
             if values.is_none_or(<[String]>::is_empty) {
-                judgement.lost(key, "never deleted, and gone at the end");
+                judgement.lost(key, "the key was never deleted, but the final read found nothing");
             }
         }
     }
-    let tombstones = format!("{collected} of {deleted} tombstones were collected");
-    let back = format!("{late} keys are back by an attempt that had been given up");
+    let tombstones = format!("{collected} of {deleted} tombstones were garbage collected");
+    let back = format!(
+        "{late} keys reappeared through an abandoned attempt that the context did not cover"
+    );
     let notes = [(deleted, tombstones), (late, back)];
     let told = notes.into_iter().filter(|(count, _)| *count > 0).map(|(_, note)| note);
     judgement.note = told.collect::<Vec<_>>().join("; ");
@@ -103,7 +108,7 @@ mod tests {
         let deleted = delete(1, "delete/a", 10, 19);
         let judgement = judge(&history([ops, deleted, last("delete/a", &["v"])]));
         assert_eq!((judgement.open, judgement.violations), (1, vec![]));
-        assert!(judgement.note.contains("1 keys are back"));
+        assert!(judgement.note.contains("1 keys reappeared"));
     }
 
     #[test]

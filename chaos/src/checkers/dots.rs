@@ -9,7 +9,8 @@ use crate::scenario::WorkloadKind;
 
 /// Keys with one write (the set's) are followed to the disks; names are compared within every key.
 pub fn judge(history: &History) -> Judgement {
-    let promise = "one dot never names two writes, and a dot that nothing superseded is on disk";
+    let promise =
+        "each dot (write ID) identifies one write, and every replica stores the current dots";
     let mut judgement = Judgement::new("C3", promise);
     let mut named: HashMap<(&str, &str), Option<&str>> = HashMap::new();
     for op in history.ops.iter().filter(|op| op.writes()) {
@@ -21,7 +22,7 @@ pub fn judge(history: &History) -> Judgement {
         if let Some(other) = named.insert((key, dot), value)
             && other != value
         {
-            judgement.wrong(key, format!("{dot} names both {other:?} and {value:?}"));
+            judgement.wrong(key, format!("dot {dot} identifies both {other:?} and {value:?}"));
         }
         if op.invoke.workload == WorkloadKind::Set && op.invoke.action == Action::Write {
             follow(history, key, dot, &mut judgement);
@@ -43,7 +44,7 @@ fn follow(history: &History, key: &str, dot: &str, judgement: &mut Judgement) {
         .collect();
     if told.homes.is_empty() || !without.is_empty() {
         let homes = without.join(", ");
-        judgement.lost(key, format!("{dot} was acknowledged and is not on the disk of {homes}"));
+        judgement.lost(key, format!("write {dot} was acknowledged but is missing on {homes}"));
     }
 }
 

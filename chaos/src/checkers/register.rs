@@ -33,7 +33,8 @@ struct Overwrites {
 
 /// Each write has a value of its own.
 pub fn judge(history: &History) -> Judgement {
-    let promise = "a strict read returns a value that no completed strict write has overwritten";
+    let promise =
+        "a strict read never returns a value that a completed strict write has overwritten";
     let mut judgement = Judgement::of(WorkloadKind::Register, "C4", promise);
     let mut registers: BTreeMap<&str, Vec<&Op>> = BTreeMap::new();
     for op in history.of(WorkloadKind::Register) {
@@ -126,19 +127,23 @@ fn judge_read(
     let Some(value) = value else {
         judgement.judged += 1;
         if overwrites.before(began).is_some() {
-            judgement.lost(key, format!("absent at {began} us, when a write was complete"));
+            judgement.lost(
+                key,
+                format!("a read at {began} us found nothing, although a write had completed"),
+            );
         }
         return;
     };
     let Some(life) = lives.get(value) else {
         judgement.judged += 1;
-        judgement.wrong(key, format!("`{value}` was read, and nobody wrote it"));
+        judgement.wrong(key, format!("a read returned `{value}`, which no client wrote"));
         return;
     };
     judgement.judged += 1;
     let complete = life.complete.unwrap_or(u64::MAX);
     if overwrites.before(began).is_some_and(|later| later > complete) {
-        let what = format!("`{value}` was read at {began} us, overwritten by a completed write");
+        let what =
+            format!("a read at {began} us returned `{value}`, which was already overwritten");
         judgement.lost(key, what);
     }
 }

@@ -20,7 +20,7 @@ struct Session<'a> {
 
 /// Values are numbers that only rise.
 pub fn judge(history: &History) -> Judgement {
-    let promise = "strict requests read their client's writes, and never go back";
+    let promise = "strict requests provide read-your-writes and monotonic reads";
     let mut judgement = Judgement::of(WorkloadKind::Session, "C8", promise);
     let mut sessions: BTreeMap<&str, Session> = BTreeMap::new();
     for op in history.of(WorkloadKind::Session) {
@@ -39,7 +39,7 @@ pub fn judge(history: &History) -> Judgement {
         let Some(values) = history.final_values(key) else {
             // A key that was only read is not looked at in the end.
             if session.floor > 0 {
-                judgement.lost(key, "nobody could read it at the end");
+                judgement.lost(key, "the final read failed");
             }
             continue;
         };
@@ -61,7 +61,7 @@ impl<'a> Session<'a> {
     fn read(&mut self, history: &History, key: &str, value: &str, judgement: &mut Judgement) {
         let Some(read) = number(value).filter(|read| *read <= self.ceiling) else {
             judgement.judged += 1;
-            judgement.wrong(key, format!("`{value}` was read, and nobody wrote it"));
+            judgement.wrong(key, format!("a read returned `{value}`, which no client wrote"));
             return;
         };
         let may_return = |write: &&Op| {
@@ -74,7 +74,10 @@ impl<'a> Session<'a> {
         }
         judgement.judged += 1;
         if read < self.floor {
-            judgement.lost(key, format!("{read} was read after {} was seen", self.floor));
+            judgement.lost(
+                key,
+                format!("a read returned {read} after the client had seen {}", self.floor),
+            );
         }
         self.floor = self.floor.max(read);
     }

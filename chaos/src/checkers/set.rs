@@ -6,7 +6,7 @@ use crate::scenario::WorkloadKind;
 
 /// Each key has one writer and one value, so that every answer can be judged by itself.
 pub fn judge(history: &History) -> Judgement {
-    let promise = "every acknowledged write of a new key is there, and nothing that nobody wrote";
+    let promise = "every acknowledged write of a new key is readable, and no other value appears";
     let mut judgement = Judgement::of(WorkloadKind::Set, "C1", promise);
     for op in history.of(WorkloadKind::Set).filter(|op| op.invoke.action == Action::Write) {
         let (key, value) = (&op.invoke.key, op.invoke.value.clone().unwrap_or_default());
@@ -15,27 +15,31 @@ pub fn judge(history: &History) -> Judgement {
             judgement.open += usize::from(!acknowledged);
             if acknowledged {
                 judgement.judged += 1;
-                judgement.lost(key, "acknowledged, and nobody could read it at the end");
+                judgement.lost(key, "the write was acknowledged, but the final read failed");
             }
             continue;
         };
         judgement.judged += 1;
         if acknowledged && !values.contains(&value) {
-            judgement.lost(key, format!("`{value}` was acknowledged and is not there at the end"));
+            judgement.lost(
+                key,
+                format!("`{value}` was acknowledged but is missing from the final read"),
+            );
         }
         if !acknowledged && !op.is_unknown() && values.contains(&value) {
             judgement
-                .wrong(key, format!("`{value}` is there, and was said not to have been written"));
+                .wrong(key, format!("`{value}` exists, although its write failed with no effect"));
         }
         if let Some(phantom) = values.iter().find(|found| **found != value) {
-            judgement.wrong(key, format!("`{phantom}` is there, and nobody wrote it"));
+            judgement.wrong(key, format!("`{phantom}` exists, but no client wrote it"));
         }
     }
     for op in history.of(WorkloadKind::Set).filter(|op| op.invoke.action == Action::Read) {
         let Some(values) = op.answer().and_then(|answer| answer.values.as_ref()) else { continue };
         let key = &op.invoke.key;
         for value in values.iter().filter(|value| !value.ends_with(&format!("@{key}"))) {
-            judgement.wrong(key, format!("`{value}` was read, and is a value of another key"));
+            judgement
+                .wrong(key, format!("a read returned `{value}`, which belongs to another key"));
         }
     }
     judgement

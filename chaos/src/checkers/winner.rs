@@ -39,7 +39,7 @@ fn parts(dot: &str) -> Option<Parts<'_>> {
 
 /// Judges every key that is written over and over.
 pub fn judge(history: &History) -> Judgement {
-    let promise = "what is shown of a key has the highest dot of all that was acknowledged";
+    let promise = "the last writer wins, and an overwritten value does not survive as a sibling";
     let mut judgement = Judgement::of(WorkloadKind::Overwrite, "C5", promise);
     let mut keys: BTreeMap<&str, Writes> = BTreeMap::new();
     // C1, C7 and C9 judge keys that are written once, or that are deleted.
@@ -54,7 +54,8 @@ pub fn judge(history: &History) -> Judgement {
             writes.highest(history, key).filter(|(dot, _)| is_older(history, key, *dot))
         {
             judgement.judged += 1;
-            let what = format!("`{value}` was acknowledged, and all that is left is older");
+            let what =
+                format!("`{value}` was acknowledged, but the replicas hold only older writes");
             judgement.lost(key, what);
             continue;
         }
@@ -133,8 +134,8 @@ impl<'a> Writes<'a> {
         };
         let Some([first, others @ ..]) = values else {
             judgement.judged += 1;
-            let how = if values.is_some() { "nothing is there" } else { "nobody could read it" };
-            judgement.lost(key, format!("`{newest}` was acknowledged, and {how} at the end"));
+            let how = if values.is_some() { "found nothing" } else { "failed" };
+            judgement.lost(key, format!("`{newest}` was acknowledged, but the final read {how}"));
             return;
         };
         if self.uncertain.contains(&first.as_str()) {
@@ -143,17 +144,18 @@ impl<'a> Writes<'a> {
         }
         judgement.judged += 1;
         let Some(shown) = self.dots.get(first.as_str()) else {
-            judgement.wrong(key, format!("`{first}` is shown, and no write of it took place"));
+            judgement
+                .wrong(key, format!("the final read returned `{first}`, which was never written"));
             return;
         };
         if shown >= highest {
             return;
         }
-        let what = format!("`{first}` is shown, and `{newest}` is younger");
+        let what = format!("the final read returned `{first}`, but `{newest}` is newer");
         if others.iter().any(|other| other == newest) {
             judgement.wrong(key, what);
         } else {
-            judgement.lost(key, format!("{what}, acknowledged and gone"));
+            judgement.lost(key, format!("{what} and was lost"));
         }
     }
 }

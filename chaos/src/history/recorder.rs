@@ -65,7 +65,7 @@ impl Recorder {
     pub fn finish(&self) -> anyhow::Result<()> {
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         let failed = file.failed.take();
-        failed.map_or(Ok(()), Err).context("the history is not whole: it could not be written")
+        failed.map_or(Ok(()), Err).context("cannot write the complete history")
     }
 }
 

@@ -68,12 +68,12 @@ impl Probes {
                 held += 1;
                 let over = sibling.kind() == Kind::Expired;
                 if let Some(off) = off_by(now, sibling.expires_ms, over, self.ahead_s) {
-                    let ahead = if self.ahead_s > 0 { "ahead" } else { "back" };
-                    return Ok(format!("its clock is at least {off:.1?} {ahead}"));
+                    let ahead = if self.ahead_s > 0 { "ahead" } else { "behind" };
+                    return Ok(format!("it is at least {off:.1?} {ahead}"));
                 }
             }
         }
-        bail!("its clock seems to be right, by {held} of {} values", self.keys.len())
+        bail!("the clock appears unchanged, judging by {held} of {} probe values", self.keys.len())
     }
 }
 

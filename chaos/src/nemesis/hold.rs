@@ -54,10 +54,10 @@ impl<T: Target> Director<'_, T> {
         let counts = self.target.dropped(wires).await?;
         if let Some(at) = counts.iter().position(|count| *count == 0) {
             let (from, to) = (self.nodes.name(wires[at].from), self.nodes.name(wires[at].to));
-            bail!("nothing was dropped from {from} to {to}");
+            bail!("no packets were dropped from {from} to {to}");
         }
         let sum: u64 = counts.iter().sum();
-        Ok(format!("{sum} packets were dropped on {} wires", wires.len()))
+        Ok(format!("{sum} packets were dropped on {} links", wires.len()))
     }
 
     async fn hold_network(
@@ -71,10 +71,10 @@ impl<T: Target> Director<'_, T> {
         sleep_until(until).await;
         let during = self.watch.round_trip(node).await?;
         if during < before.max(network.delay / 2) && during < network.delay {
-            bail!("a round trip takes {during:.1?}, and took {before:.1?} before");
+            bail!("the round-trip time is {during:.1?}, and was {before:.1?} before the fault");
         }
         let seen = self.target.shaped(network).await?;
-        Ok(format!("{seen}; a round trip takes {during:.1?}, before {before:.1?}"))
+        Ok(format!("{seen}; the round-trip time went from {before:.1?} to {during:.1?}"))
     }
 
     async fn hold_pause(&mut self, nodes: &[usize], until: Instant) -> anyhow::Result<String> {
@@ -90,7 +90,7 @@ impl<T: Target> Director<'_, T> {
         }
         while let Some(ended) = watched.join_next().await {
             let (node, silent) = ended?;
-            seen.push(format!("{} gave no answer in {:.1?}", self.nodes.name(node), silent?));
+            seen.push(format!("{} did not respond for {:.1?}", self.nodes.name(node), silent?));
         }
         Ok(seen.join("; "))
     }
@@ -104,7 +104,7 @@ impl<T: Target> Director<'_, T> {
         self.target.set_clock(node, jump_s).await?;
         sleep_until(until).await;
         let seen = probes.seen(&self.watch, node).await?;
-        Ok(format!("{}, set to {jump_s:+} s: {seen}", self.nodes.name(node)))
+        Ok(format!("clock of {} shifted by {jump_s:+} s: {seen}", self.nodes.name(node)))
     }
 
     /// Each is down for the fault's time, and the next one goes when all are ready.
@@ -131,11 +131,11 @@ impl<T: Target> Director<'_, T> {
         let (took, name) = (well?, self.nodes.name(node));
         let after = self.watch.version(&all).await;
         if after <= before {
-            bail!("{name} is a member, and the ring is still of version {before}");
+            bail!("{name} joined, but the ring is still at version {before}");
         }
         sleep_until(until).await;
         let took = took.as_secs_f64();
-        Ok(format!("{name} was a member and whole after {took:.1} s, by version {after}"))
+        Ok(format!("{name} joined and was in sync after {took:.1} s (ring version {after})"))
     }
 
     async fn hold_leave(&mut self, node: usize, until: Instant) -> anyhow::Result<String> {
@@ -145,7 +145,7 @@ impl<T: Target> Director<'_, T> {
         let name = self.nodes.name(node).to_owned();
         let (client, address) = self.nodes.client(others[0]);
         let order = client.decommission(address, name.clone()).await;
-        order.with_context(|| format!("{name} cannot be told to leave"))?;
+        order.with_context(|| format!("cannot decommission {name}"))?;
         let ended = self.target.left(node).await;
         let stays = ended.is_err() && self.watch.in_ring(&others, node).await;
         self.nodes.set_member(node, stays);
@@ -153,9 +153,11 @@ impl<T: Target> Director<'_, T> {
         let took = self.watch.well(&others, Health::Whole).await?.as_secs_f64();
         let after = self.watch.version(&others).await;
         if after <= before {
-            bail!("{name} has left, and the ring is still of version {before}");
+            bail!("{name} left, but the ring is still at version {before}");
         }
         sleep_until(until).await;
-        Ok(format!("{ended}; all others knew version {after} alone {took:.1} s later"))
+        Ok(format!(
+            "{ended}; the other nodes were in sync at ring version {after} after {took:.1} s"
+        ))
     }
 }

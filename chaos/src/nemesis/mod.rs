@@ -246,7 +246,7 @@ impl<'a, T: Target> Director<'a, T> {
     async fn well_before(&mut self, fault: Fault) -> anyhow::Result<()> {
         let Some(health) = fault.wants() else { return Ok(()) };
         let well = self.watch.well(&self.nodes.members(), health).await;
-        well.map(drop).context("it was not brought about")
+        well.map(drop).context("the fault was not injected")
     }
 
     /// Whom it strikes.
@@ -316,8 +316,8 @@ impl<'a, T: Target> Director<'a, T> {
         self.target.start_missing(&members).await?;
         let took = self.watch.well(&members, health).await?;
         let (how, took) =
-            (if health == Health::Whole { "whole" } else { "ready" }, took.as_secs_f64());
-        Ok(Some(format!("all nodes were {how} {took:.1} s after it was healed")))
+            (if health == Health::Whole { "in sync" } else { "ready" }, took.as_secs_f64());
+        Ok(Some(format!("all nodes were {how} {took:.1} s after the fault ended")))
     }
 
     async fn take_back(&mut self, fault: Fault, nodes: &[usize]) -> anyhow::Result<()> {
@@ -364,7 +364,7 @@ impl<'a, T: Target> Director<'a, T> {
             Phase::Begin => format!("{kind}: {}", nodes.join(", ")),
             Phase::Held | Phase::End => seen
                 .clone()
-                .or(unseen.clone().map(|why| format!("NOT SEEN: {why}")))
+                .or(unseen.clone().map(|why| format!("NOT CONFIRMED: {why}")))
                 .unwrap_or_default(),
         };
         crate::run::say(t_us, &words);

@@ -68,6 +68,14 @@ fn left_of(status: &StatusResponse) -> u64 {
 }
 
 impl Health {
+    fn label(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Whole => "in sync",
+            Self::Quiet => "in sync and free of hints",
+        }
+    }
+
     fn within(self) -> Duration {
         match self {
             Self::Ready => READY_WITHIN,
@@ -78,24 +86,24 @@ impl Health {
     /// What a node's status lacks, in a cluster of so many.
     fn lacks(self, status: &StatusResponse, members: usize) -> Option<String> {
         if !status.ready {
-            return Some(format!("says: {}", status.not_ready_because));
+            return Some(format!("is not ready: {}", status.not_ready_because));
         }
         let homes = status.members.iter().filter(|member| member.home);
         let (count, alive) = (homes.clone().count(), homes.filter(|m| m.state == "alive").count());
         if (count, alive) != (members, members) {
-            return Some(format!("sees {count} members, {alive} of them alive, and not {members}"));
+            return Some(format!("sees {count} members ({alive} alive) instead of {members}"));
         }
         let live = status.change.as_ref().map_or(0, |change| change.live.len());
         if live != 1 {
-            return Some(format!("knows {live} live versions of the ring"));
+            return Some(format!("has {live} active ring versions"));
         }
         let counters = status.counters.unwrap_or_default();
         if self >= Self::Whole && (counters.partitions_lost > 0 || !status.rebuilding.is_empty()) {
             let lost = counters.partitions_lost;
-            return Some(format!("rebuilds {lost} partitions: {}", status.rebuilding));
+            return Some(format!("is rebuilding {lost} partitions: {}", status.rebuilding));
         }
         let hints = counters.hints_held;
-        (self >= Self::Quiet && hints > 0).then(|| format!("keeps {hints} hints"))
+        (self >= Self::Quiet && hints > 0).then(|| format!("holds {hints} hints"))
     }
 }
 
@@ -144,7 +152,7 @@ impl Watch {
                 left = left.zip(status.as_ref().ok()).map(|(sum, status)| sum + left_of(status));
                 let lacks = match status {
                     Ok(status) => health.lacks(&status, members.len()),
-                    Err(error) => Some(format!("does not answer ({error})")),
+                    Err(error) => Some(format!("does not respond ({error})")),
                 };
                 waiting.extend(lacks.map(|lacks| format!("{} {lacks}", self.nodes.name(node))));
             }
@@ -152,7 +160,11 @@ impl Watch {
                 return Ok(began.elapsed());
             }
             if standstill.lasts(Instant::now(), left) > limit {
-                bail!("not {health:?} within {limit:?}: {}", waiting.join("; "));
+                bail!(
+                    "the cluster was not {} within {limit:?}: {}",
+                    health.label(),
+                    waiting.join("; ")
+                );
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -174,7 +186,9 @@ impl Watch {
             let ago = then.elapsed();
             if up > ago {
                 let name = self.nodes.name(node);
-                bail!("{name} has been up for {up:.1?}, and the fault began {ago:.1?} ago");
+                bail!(
+                    "{name} has been up for {up:.1?}, so it did not restart in the last {ago:.1?}"
+                );
             }
         }
         Ok(())
@@ -210,7 +224,7 @@ impl Watch {
         let began = Instant::now();
         while Instant::now() < until {
             if let Ok(Ok(_)) = timeout_at(until, self.status(node)).await {
-                bail!("{} has answered", self.nodes.name(node));
+                bail!("{} responded while paused", self.nodes.name(node));
             }
             tokio::time::sleep_until(until.min(Instant::now() + LOOK_EVERY)).await;
         }
@@ -234,7 +248,7 @@ impl Watch {
         times.sort_unstable();
         match (times.get(times.len() / 2), failed) {
             (Some(median), _) => Ok(*median),
-            (None, error) => Err(error.context("no round trip was made")?.into()),
+            (None, error) => Err(error.context("no round trip was measured")?.into()),
         }
     }
 }

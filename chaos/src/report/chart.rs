@@ -63,10 +63,10 @@ pub fn draw(bins: &Bins, faults: &[Fault<'_>]) -> String {
     svg += &time_axis(&frame);
     svg += &throughput(&frame, bins);
     svg += &latency(&frame, bins);
-    svg += "</svg></div>\n<p class=\"legend\"><span class=\"key ok\"></span>answered \
+    svg += "</svg></div>\n<p class=\"legend\"><span class=\"key ok\"></span>succeeded \
             <span class=\"key failed\"></span>failed <span class=\"key p50\"></span>median \
             <span class=\"key p99\"></span>99th&nbsp;percentile <span class=\"key fault\"></span>fault, \
-            until all nodes are ready again</p>\n";
+            until all nodes recovered</p>\n";
     svg
 }
 
@@ -164,7 +164,7 @@ fn throughput(frame: &Frame, bins: &Bins) -> String {
     let highest = bins.bins.iter().map(|bin| bin.ok + bin.failed).max().unwrap_or(0);
     let limit = round_up(bins.rate(highest).max(1.0));
     let ticks = [0.0, 0.5, 1.0].map(|part| (part, format!("{:.0}", limit * part)));
-    let mut svg = panel(top, THROUGHPUT, "requests a second", &ticks);
+    let mut svg = panel(top, THROUGHPUT, "requests per second", &ticks);
     let width = frame.x(bins.width_us as f64) - frame.x(0.0);
     let bar = |class: &str, at: usize, below: f64, rate: f64| {
         let x = frame.x((at as u64 * bins.width_us) as f64);

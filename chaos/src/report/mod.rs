@@ -56,7 +56,7 @@ pub fn page(history: &History, judged: &Judged) -> String {
     );
     page += &head(history, judged);
     page += &numbers(history, judged);
-    page += "<section><h2>What happened</h2>\n";
+    page += "<section><h2>Timeline</h2>\n";
     page += &chart::draw(&bins, &faults);
     page += "</section>\n";
     page += &promises(&judged.judgements);
@@ -64,9 +64,9 @@ pub fn page(history: &History, judged: &Judged) -> String {
     page += &nodes(history);
     let _ = write!(
         page,
-        "<section><h2>Again</h2>\n<pre><code>{}</code></pre>\n\
-         <p class=\"quiet\">The seed decides whom faults strike, in which order, and what clients do; \
-         when each answer comes, it does not.</p></section>\n</main></body></html>\n",
+        "<section><h2>Repeat this run</h2>\n<pre><code>{}</code></pre>\n\
+         <p class=\"quiet\">The seed determines the faults, their order and the clients' operations. \
+         Timing varies between runs.</p></section>\n</main></body></html>\n",
         escaped(&header.command)
     );
     page
@@ -81,8 +81,8 @@ fn head(history: &History, judged: &Judged) -> String {
     };
     let mut text = format!(
         "<header class=\"{class}\"><p class=\"word\">{}</p>\n<h1>{}</h1>\n\
-         <p>{}</p>\n<p class=\"quiet\">{}, target {}, {} nodes with {} replicas of each key, \
-         {} clients for {} s, seed {}, keys of run {}</p>\n",
+         <p>{}</p>\n<p class=\"quiet\">{}, target {}, {} nodes, replication factor {}, \
+         {} clients for {} s, seed {}, run ID {}</p>\n",
         judged.verdict.word(),
         escaped(judged.sentence()),
         escaped(&header.about),
@@ -104,7 +104,8 @@ fn head(history: &History, judged: &Judged) -> String {
     }
     if !judged.never_struck.is_empty() {
         let kinds = judged.never_struck.join(", ");
-        let _ = writeln!(text, "<p>Never struck, for want of time: {}</p>", escaped(&kinds));
+        let _ =
+            writeln!(text, "<p>Warning: these faults were never injected: {}</p>", escaped(&kinds));
     }
     text + "</header>\n"
 }
@@ -113,14 +114,14 @@ fn numbers(history: &History, judged: &Judged) -> String {
     let writes = &judged.writes;
     // A run that was broken off has read nothing back.
     let is_known = history.settled.is_some();
-    let read_back = |count| if is_known { grouped(count) } else { "not known".to_owned() };
+    let read_back = |count| if is_known { grouped(count) } else { "unknown".to_owned() };
     let lost = match (writes.lost, is_known) {
         (1.., _) => "bad",
         (0, true) => "good",
         (0, false) => "",
     };
     let found = &judged.availability;
-    let failed = format!("{:.3} %", found.failed_percent());
+    let failed = format!("{:.3}%", found.failed_percent());
     let (all, key) = (found.silence_us as f64 / 1e6, found.key_silence_us as f64 / 1e6);
     let silence = format!("{all:.2} s, {key:.2} s");
     let tiles = [
@@ -128,8 +129,8 @@ fn numbers(history: &History, judged: &Judged) -> String {
         ("keys lost", read_back(writes.lost), lost),
         ("writes superseded", read_back(writes.superseded), ""),
         ("outcome unknown", grouped(writes.unknown), ""),
-        ("failed while a quorum lived", failed, ""),
-        ("longest silence, of all and of one key", silence, ""),
+        ("requests failed while a quorum was up", failed, ""),
+        ("longest wait for a success: any key, single key", silence, ""),
     ];
     let mut text = "<section class=\"tiles\">\n".to_owned();
     for (what, number, class) in tiles {
@@ -142,15 +143,15 @@ fn fault_table(faults: &[Fault<'_>]) -> String {
     if faults.is_empty() {
         return String::new();
     }
-    let mut text = "<section><h2>Faults, and what was seen of each</h2>\n<table class=\"cards\">\n\
+    let mut text = "<section><h2>Faults</h2>\n<table class=\"cards\">\n\
                     <thead><tr><th>From</th><th>To</th><th>Fault</th><th>Nodes</th>\
-                    <th>Seen</th></tr></thead>\n<tbody>\n"
+                    <th>Observed effect</th></tr></thead>\n<tbody>\n"
         .to_owned();
     for fault in faults {
         let told = |event: Option<&FaultEvent>| match event {
             Some(FaultEvent { seen: Some(seen), .. }) => escaped(seen),
             Some(FaultEvent { unseen: Some(why), .. }) => {
-                format!("<strong class=\"bad\">not seen: {}</strong>", escaped(why))
+                format!("<strong class=\"bad\">not confirmed: {}</strong>", escaped(why))
             }
             Some(_) | None => String::new(),
         };
@@ -159,7 +160,7 @@ fn fault_table(faults: &[Fault<'_>]) -> String {
             text,
             "<tr><td data-is=\"From\">{}</td><td data-is=\"To\">{end}</td>\
              <td data-is=\"Fault\">{}</td><td data-is=\"Nodes\">{}</td>\
-             <td data-is=\"Seen\">{}; {}</td></tr>",
+             <td data-is=\"Effect\">{}; {}</td></tr>",
             seconds(fault.begin.t_us),
             escaped(&fault.begin.kind),
             escaped(&fault.begin.nodes.join(", ")),
@@ -171,17 +172,17 @@ fn fault_table(faults: &[Fault<'_>]) -> String {
 }
 
 fn promises(judgements: &[Judgement]) -> String {
-    let mut text = "<section><h2>Promises</h2>\n<ul class=\"promises\">\n".to_owned();
+    let mut text = "<section><h2>Invariants</h2>\n<ul class=\"promises\">\n".to_owned();
     for judgement in judgements {
         let (class, word) = match (judgement.violations.len(), judgement.judged) {
             (0, 0) => ("quiet", "not tested".to_owned()),
-            (0, _) => ("good", "kept".to_owned()),
-            (broken, _) => ("bad", format!("broken {} times", grouped(broken))),
+            (0, _) => ("good", "held".to_owned()),
+            (broken, _) => ("bad", format!("violated {} times", grouped(broken))),
         };
         let _ = writeln!(
             text,
             "<li><p><b>{}</b> {} <strong class=\"{class}\">{word}</strong> \
-             <span class=\"quiet\">{} judged, {} open{}</span></p>",
+             <span class=\"quiet\">{} checked, {} undecided{}</span></p>",
             judgement.id,
             escaped(judgement.promise),
             grouped(judgement.judged),
@@ -222,9 +223,9 @@ fn violations(judgement: &Judgement) -> String {
 }
 
 fn nodes(history: &History) -> String {
-    let mut text = "<section><h2>Nodes, when all was over</h2>\n<table class=\"cards\">\n\
-                    <thead><tr><th>Node</th><th>State</th><th>Up for</th><th>Hints kept</th>\
-                    <th>Damaged records</th><th>Struck</th></tr></thead>\n<tbody>\n"
+    let mut text = "<section><h2>Nodes at the end of the run</h2>\n<table class=\"cards\">\n\
+                    <thead><tr><th>Node</th><th>State</th><th>Uptime</th><th>Hints</th>\
+                    <th>Damaged records</th><th>Faults</th></tr></thead>\n<tbody>\n"
         .to_owned();
     for node in &history.nodes {
         let begins = history.faults.iter().filter(|event| event.phase == Phase::Begin);
@@ -233,8 +234,8 @@ fn nodes(history: &History) -> String {
         let _ = writeln!(
             text,
             "<tr><td data-is=\"Node\">{}</td><td data-is=\"State\" class=\"{class}\">{}</td>\
-             <td data-is=\"Up for\">{}</td><td data-is=\"Hints kept\">{}</td>\
-             <td data-is=\"Damaged records\">{}</td><td data-is=\"Struck\">{struck} ×</td></tr>",
+             <td data-is=\"Uptime\">{}</td><td data-is=\"Hints\">{}</td>\
+             <td data-is=\"Damaged records\">{}</td><td data-is=\"Faults\">{struck}</td></tr>",
             escaped(&node.node),
             escaped(&node.state),
             seconds(node.uptime_ms * 1000),
@@ -244,9 +245,7 @@ fn nodes(history: &History) -> String {
     }
     let settled = history.settled.as_ref().map_or_else(String::new, |settled| {
         let after = seconds(settled.after_ms * 1000);
-        format!(
-            "<p class=\"quiet\">Read back and compared within {after} of the end of the load.</p>"
-        )
+        format!("<p class=\"quiet\">Verification finished {after} after the load ended.</p>")
     });
     format!("{text}</tbody></table>{settled}</section>\n")
 }

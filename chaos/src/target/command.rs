@@ -20,7 +20,7 @@ pub async fn run<S: AsRef<OsStr>>(words: &[S]) -> anyhow::Result<String> {
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]).stdin(Stdio::null()).kill_on_drop(true);
     let ended = tokio::time::timeout(COMMAND_WITHIN, command.output()).await;
-    let ended = ended.with_context(|| format!("`{shown}` took too long"))?;
+    let ended = ended.with_context(|| format!("`{shown}` timed out"))?;
     let output = ended.with_context(|| format!("cannot run `{shown}`"))?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();

@@ -32,10 +32,10 @@ pub struct OwnDisk {
 pub fn disks_can_be_made() -> Result<(), String> {
     super::linux_only("a disk fault")?;
     if !is_root() {
-        return Err("a disk that fills up or stalls is mounted, which needs root".to_owned());
+        return Err("disk faults mount a file system, which requires root".to_owned());
     }
     if !Path::new("/dev/loop-control").exists() {
-        return Err("there are no loop devices".to_owned());
+        return Err("loop devices are not available".to_owned());
     }
     Ok(())
 }
@@ -66,7 +66,9 @@ impl OwnDisk {
         let mounted = self.mounted.to_string_lossy();
         let shown = run(&["df", "--output=avail", "-BM", &mounted]).await?;
         let last = shown.split_whitespace().last().unwrap_or_default();
-        last.trim_end_matches('M').parse().with_context(|| format!("df says `{last}`"))
+        last.trim_end_matches('M')
+            .parse()
+            .with_context(|| format!("unexpected output from df: `{last}`"))
     }
 
     /// Leaves no room.
@@ -78,12 +80,12 @@ impl OwnDisk {
         if left >= Self::MIN_FREE_MIB {
             bail!("{left} MiB are still free on {}", self.mounted.display());
         }
-        Ok(format!("{left} of {free} MiB are left"))
+        Ok(format!("free space reduced from {free} to {left} MiB"))
     }
 
     /// Gives the room back.
     pub fn unfill(&self) -> anyhow::Result<()> {
-        fs::remove_file(self.ballast()).context("cannot remove the ballast")
+        fs::remove_file(self.ballast()).context("cannot remove the file that fills the disk")
     }
 
     /// Stalls again and again for a while. Each stall is ended by its own shell, whatever becomes of
@@ -100,9 +102,9 @@ impl OwnDisk {
             tokio::time::sleep(STALL).await;
         }
         if slowest < STALL / 2 {
-            bail!("no write took longer than {slowest:?}");
+            bail!("no probe write took longer than {slowest:?}");
         }
-        Ok(format!("{rounds} stalls of {STALL:?}; a write of ours took {slowest:.0?}"))
+        Ok(format!("{rounds} stalls of {STALL:?}; a probe write took {slowest:.0?}"))
     }
 
     /// How long a write of ours has waited.
@@ -115,11 +117,13 @@ impl OwnDisk {
         let shell = self.stalling.insert(shell.spawn().context("cannot run sh")?);
         let mut slowest = Duration::ZERO;
         let ended = loop {
-            if let Some(ended) = shell.try_wait().context("cannot wait for a child")? {
+            if let Some(ended) = shell.try_wait().context("cannot wait for a child process")? {
                 break ended;
             }
             let (began, probe) = (Instant::now(), self.mounted.join("probe"));
-            tokio::task::spawn_blocking(move || fs::write(probe, "x")).await?.context("probe")?;
+            tokio::task::spawn_blocking(move || fs::write(probe, "x"))
+                .await?
+                .context("the probe write failed")?;
             slowest = slowest.max(began.elapsed());
             tokio::time::sleep(STALL / 20).await;
         };
@@ -140,6 +144,6 @@ impl OwnDisk {
         // It fails if nothing is frozen, and then nothing has to be thawed.
         let _ = run(&["fsfreeze", "-u", &mounted]).await;
         run(&["umount", &mounted]).await?;
-        fs::remove_file(&self.image).context("cannot remove the image of a disk")
+        fs::remove_file(&self.image).context("cannot remove a disk image")
     }
 }

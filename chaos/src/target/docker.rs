@@ -110,7 +110,7 @@ impl Docker {
     async fn port(&self, number: usize) -> anyhow::Result<Port> {
         let id = self.inspect(number, "{{.State.Pid}}").await?;
         if id == "0" {
-            bail!("node-{number} does not run");
+            bail!("node-{number} is not running");
         }
         let prefix = vec!["nsenter".to_owned(), format!("--net=/proc/{id}/ns/net")];
         Ok(Port { prefix, interface: "eth0".to_owned() })
@@ -152,9 +152,10 @@ impl Target for Docker {
             Fault::Upgrade => Err("use the local or netns target".to_owned()),
             Fault::Partition if is_root() => Ok(()),
             Fault::Network if is_root() => self.worse.clone(),
-            Fault::Partition | Fault::Network => Err("nsenter needs root".to_owned()),
+            Fault::Partition | Fault::Network => Err("nsenter requires root".to_owned()),
             Fault::FullDisk | Fault::SlowDisk | Fault::ClockJump => {
-                Err("a container shares its disk and its clock: use local or netns".to_owned())
+                Err("containers share the host's disk and clock; use the local or netns target"
+                    .to_owned())
             }
         }
     }
@@ -163,7 +164,7 @@ impl Target for Docker {
         let subnet = format!("10.214.{}.0/24", self.id % 250);
         run(&["docker", "network", "create", "--subnet", &subnet, &self.network_name()])
             .await
-            .context("is there a docker engine, and may you use it?")?;
+            .context("cannot create a Docker network; check that Docker is running and that you have access to it")?;
         for number in 0..self.plan.nodes {
             self.create(number).await?;
             self.start(number).await?;
@@ -187,7 +188,8 @@ impl Target for Docker {
                 continue;
             }
             if !self.down.contains(&node) {
-                self.crashes.push(format!("node-{node} ended unasked: {state}, says docker"));
+                self.crashes
+                    .push(format!("node-{node} exited unexpectedly (container state: {state})"));
             }
             self.start(node).await?;
         }
@@ -204,9 +206,9 @@ impl Target for Docker {
             run(&["docker", "wait", &self.container(node)]).await?;
             let state = self.inspect(node, "{{.State.Status}} {{.State.ExitCode}}").await?;
             if state != "exited 137" {
-                bail!("node-{node} was killed, and docker says `{state}`");
+                bail!("node-{node} was killed, but its container state is `{state}`");
             }
-            seen.push(format!("node-{node} exited by SIGKILL"));
+            seen.push(format!("node-{node} was killed with SIGKILL"));
         }
         Ok(seen.join(", "))
     }
@@ -216,18 +218,18 @@ impl Target for Docker {
         self.down.insert(node);
         let state = self.inspect(node, "{{.State.Status}} {{.State.ExitCode}}").await?;
         if state != "exited 0" {
-            bail!("node-{node} was asked to stop, and docker says `{state}`");
+            bail!("node-{node} did not stop cleanly: its container state is `{state}`");
         }
-        Ok(format!("node-{node} stopped when asked to"))
+        Ok(format!("node-{node} stopped gracefully"))
     }
 
     async fn pause(&mut self, node: usize) -> anyhow::Result<String> {
         run(&["docker", "pause", &self.container(node)]).await?;
         let state = self.inspect(node, "{{.State.Status}}").await?;
         if state != "paused" {
-            bail!("node-{node} was paused, and docker says `{state}`");
+            bail!("node-{node} was paused, but its container state is `{state}`");
         }
-        Ok(format!("node-{node} is paused, says docker"))
+        Ok(format!("node-{node} was paused"))
     }
 
     async fn resume(&mut self, node: usize) -> anyhow::Result<()> {
@@ -258,7 +260,7 @@ impl Target for Docker {
 
     async fn shape(&mut self, network: Option<Network>) -> anyhow::Result<()> {
         if let (Some(_), Err(why)) = (network, &self.worse) {
-            return not_here(&format!("worse network: {why}"));
+            return not_here(&format!("degraded network: {why}"));
         }
         self.network = network;
         super::wires::shape(&self.ports().await?, network).await
@@ -275,9 +277,9 @@ impl Target for Docker {
         self.create(node).await?;
         let after = self.inspect(node, volume).await?;
         if before.is_empty() || after == before {
-            bail!("node-{node} has the same disk as before: `{after}`");
+            bail!("node-{node} still has the same volume: `{after}`");
         }
-        Ok(format!("{killed}; another container has come in its place, with a disk of its own"))
+        Ok(format!("{killed}; a new container with an empty volume replaced it"))
     }
 
     async fn join(&mut self, node: usize) -> anyhow::Result<()> {
@@ -297,10 +299,10 @@ impl Target for Docker {
             state = self.inspect(node, "{{.State.Status}} {{.State.ExitCode}}").await?;
         }
         if state != "exited 0" {
-            bail!("node-{node} was told to leave, and docker says `{state}`");
+            bail!("node-{node} was decommissioned, but its container state is `{state}`");
         }
         self.remove(node).await?;
-        Ok(format!("node-{node} ended by itself, with exit code 0"))
+        Ok(format!("node-{node} left and exited with code 0"))
     }
 
     fn unasked_ends(&mut self) -> Vec<String> {

@@ -94,7 +94,7 @@ struct Shared {
 /// Whether it can be had here.
 pub fn can_be_had() -> Result<(), String> {
     if !Path::new("/dev/net/tun").exists() {
-        return Err("there is no /dev/net/tun".to_owned());
+        return Err("/dev/net/tun does not exist".to_owned());
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path).any(|folder| folder.join("socat").is_file());
@@ -109,13 +109,13 @@ impl Ether {
     pub async fn make(dir: &Path, places: &[Place]) -> anyhow::Result<Self> {
         let own = dir.join("ether");
         let socket = Socket::bind(&own);
-        let socket = socket.with_context(|| format!("cannot make {}", own.display()))?;
+        let socket = socket.with_context(|| format!("cannot create {}", own.display()))?;
         let mut ends = HashMap::new();
         let mut programs = Vec::new();
         for place in places {
             let end = dir.join(format!("ether-{}", place.address));
             programs.push(socat(place, &own, &end)?);
-            let address: Ipv4Addr = place.address.parse().context("an address is none")?;
+            let address: Ipv4Addr = place.address.parse().context("invalid IP address")?;
             ends.insert(address, End { path: end.into(), shaped: place.shaped });
         }
         let shared = Arc::new(Shared::default());
@@ -124,7 +124,7 @@ impl Ether {
         let until = Instant::now() + UP_WITHIN;
         while !ends.values().all(|end| end.path.exists()) {
             if Instant::now() > until {
-                bail!("socat has made no interfaces within {UP_WITHIN:?}");
+                bail!("socat did not create the interfaces within {UP_WITHIN:?}");
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -147,11 +147,11 @@ impl Ether {
         let expected = (passed + lost) as f64 * network.loss_percent / 100.0;
         let too_few = expected > LOSSES_EXPECTED && (lost as f64) < expected / 4.0;
         if passed == 0 || too_few || (network.loss_percent > 0.0 && lost == 0) {
-            bail!("{passed} packets were passed on and {lost} lost");
+            bail!("too little effect: {passed} packets were forwarded and {lost} dropped");
         }
         let Network { delay, jitter, .. } = network;
         Ok(format!(
-            "{lost} of {} packets were lost, the others came {delay:?} ± {jitter:?} later",
+            "{lost} of {} packets were dropped, and the others were delayed by {delay:?} ± {jitter:?}",
             passed + lost
         ))
     }
@@ -162,7 +162,7 @@ impl Ether {
         let mut troubles = Vec::new();
         for program in &mut self.programs {
             if let Err(error) = program.kill().await {
-                troubles.push(format!("socat may still run: {error}"));
+                troubles.push(format!("socat may still be running: {error}"));
             }
         }
         troubles

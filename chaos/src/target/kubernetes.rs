@@ -151,7 +151,9 @@ impl Kubernetes {
             }
             if tokio::time::Instant::now() > until {
                 let told = told.unwrap_or_else(|error| format!("{error:#}"));
-                bail!("{kind} {name} is not as it should be after {within:?}: {what} is `{told}`");
+                bail!(
+                    "{kind} {name} did not reach the expected state within {within:?}: {what} is `{told}`"
+                );
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -194,7 +196,7 @@ impl Kubernetes {
             let words = [&*self.docker, "exec", machine, "crictl", "inspect"];
             let output = ["--output", "go-template", "--template", "{{.info.pid}}", id];
             let process = run(&[&words[..], &output[..]].concat()).await?;
-            let process: u32 = process.trim().parse().context("crictl names no process")?;
+            let process: u32 = process.trim().parse().context("crictl returned no process ID")?;
             processes.push((machine.to_owned(), process));
         }
         Ok(processes)
@@ -210,7 +212,7 @@ impl Kubernetes {
         for &node in nodes {
             let code = self.ended(node, TOLD_WITHIN).await?;
             if code != SIGKILLED {
-                bail!("{} exited with {code}", self.pods[node].name);
+                bail!("{} exited with code {code}, not by SIGKILL", self.pods[node].name);
             }
         }
         Ok(())
@@ -282,7 +284,7 @@ impl Target for Kubernetes {
             | Fault::Network
             | Fault::FullDisk
             | Fault::SlowDisk
-            | Fault::ClockJump => Err("pods have no tools for that: use local or netns".to_owned()),
+            | Fault::ClockJump => Err("use the local or netns target".to_owned()),
         }
     }
 
@@ -302,7 +304,7 @@ impl Target for Kubernetes {
         let settings: Vec<serde_json::Value> = serde_json::from_str(&told)?;
         let interval = settings.iter().find(|setting| setting["key"] == INTERVAL);
         let interval = interval.and_then(|setting| setting["value"].as_str());
-        let interval = interval.with_context(|| format!("{name} has no {INTERVAL}"))?;
+        let interval = interval.with_context(|| format!("{name} does not report {INTERVAL}"))?;
         parse_span(interval).map_err(anyhow::Error::msg)
     }
 
@@ -378,7 +380,7 @@ impl Target for Kubernetes {
         let name = self.pods[node].name.clone();
         let code = self.ended(node, LEFT_WITHIN).await?;
         if code != "0" {
-            bail!("{name} was told to leave and ended with exit code {code}");
+            bail!("{name} was decommissioned but exited with code {code}");
         }
         self.scale(node).await?;
         if let Some(forward) = self.pods[node].forward.take() {
@@ -388,7 +390,7 @@ impl Target for Kubernetes {
         let gone = ["wait", "--for=delete", &format!("pod/{name}"), GONE_WITHIN];
         self.kubectl(&gone).await?;
         self.kubectl(&["delete", "pvc", &format!("data-{name}"), "--wait=false"]).await?;
-        Ok(format!("{name} ended by itself, with exit code 0, and was scaled away"))
+        Ok(format!("{name} left and exited with code 0; the StatefulSet was scaled down"))
     }
 
     /// The kubelet starts a process that has ended again, and counts that. The count goes with the pod: before
@@ -406,8 +408,8 @@ impl Target for Kubernetes {
             let (uid, count, why) = told?;
             let (before, last) = &self.pods[node].restarts;
             if count > if *before == uid { *last } else { 0 } {
-                let why = why.as_deref().unwrap_or("it does not say why");
-                self.crashes.push(format!("{name} ended unasked, says the kubelet: {why}"));
+                let why = why.as_deref().unwrap_or("no reason given");
+                self.crashes.push(format!("{name} exited unexpectedly: {why}"));
             }
             self.pods[node].restarts = (uid, count);
         }

@@ -152,10 +152,7 @@ async fn a_process_that_the_kubelet_starts_again_is_told_once_and_one_from_befor
     restarts("4");
     target.look_for_ends().await.unwrap();
     let told = target.unasked_ends();
-    assert_eq!(
-        (told.len(), &*told[0]),
-        (3, "coterie-0 ended unasked, says the kubelet: OOMKilled")
-    );
+    assert_eq!((told.len(), &*told[0]), (3, "coterie-0 exited unexpectedly: OOMKilled"));
     target.look_for_ends().await.unwrap();
     assert_eq!(target.unasked_ends(), Vec::<String>::new());
     // Another pod begins at none.
@@ -173,7 +170,7 @@ async fn an_end_unasked_is_told_of_a_pod_that_is_deleted_before_anybody_looks() 
     target.start_all().await.unwrap();
     fs::write(dir.path().join("restarts"), "1").unwrap();
     target.stop(0).await.unwrap();
-    assert!(target.unasked_ends()[0].starts_with("coterie-0 ended unasked"));
+    assert!(target.unasked_ends()[0].starts_with("coterie-0 exited unexpectedly"));
     assert_eq!(target.clean_up().await, Vec::<String>::new());
 }
 
@@ -198,7 +195,7 @@ async fn the_next_pod_joins_by_the_scale_of_the_set_and_the_last_one_leaves_by_i
     target.look_for_ends().await.unwrap();
     fs::write(dir.path().join("restarts"), "1").unwrap();
     let seen = target.left(3).await.unwrap();
-    assert_eq!(seen, "coterie-3 ended by itself, with exit code 0, and was scaled away");
+    assert_eq!(seen, "coterie-3 left and exited with code 0; the StatefulSet was scaled down");
     assert_eq!(target.clean_up().await, Vec::<String>::new());
     let calls = calls(dir.path());
     let at = |call: &str| calls.iter().position(|one| one.contains(call)).expect(call);

@@ -43,7 +43,7 @@ impl Target for Local {
             | Fault::Join
             | Fault::Leave => Ok(()),
             Fault::Partition | Fault::Network => {
-                Err("all processes share one loopback: use the target netns".to_owned())
+                Err("all nodes share the loopback interface; use the netns target".to_owned())
             }
             Fault::FullDisk | Fault::SlowDisk => disks_can_be_made(),
             Fault::ClockJump => clocks_can_jump(),

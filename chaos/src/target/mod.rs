@@ -151,12 +151,12 @@ pub trait Target {
 
     /// Makes the network of every node worse, or as it was.
     async fn shape(&mut self, _: Option<Network>) -> anyhow::Result<()> {
-        not_here("worse network")
+        not_here("degraded network")
     }
 
     /// What the network has done to packets since it was made worse.
     async fn shaped(&mut self, _: Network) -> anyhow::Result<String> {
-        not_here("worse network")
+        not_here("degraded network")
     }
 
     /// Leaves a node's disk no room. Answers with what was seen of that.
@@ -225,5 +225,5 @@ fn linux_only(feature: &str) -> Result<(), String> {
 
 /// For what a target cannot do; [`Target::offers`] has said so before.
 fn not_here<T>(what: &str) -> anyhow::Result<T> {
-    anyhow::bail!("this target offers no {what}")
+    anyhow::bail!("this target does not support the fault: {what}")
 }

@@ -49,7 +49,7 @@ impl Netns {
     pub fn new(plan: &Plan) -> anyhow::Result<Self> {
         linux_only("the netns target").map_err(anyhow::Error::msg)?;
         if !is_root() {
-            bail!("network namespaces need root: run it with sudo, or use the target local");
+            bail!("network namespaces require root: run with sudo, or use the local target");
         }
         let id = std::process::id();
         let prefix = |number| {
@@ -155,7 +155,8 @@ impl Target for Netns {
             && let Err(error) = netem_is_there(&self.ports[0].prefix).await
         {
             let worse = ether::can_be_had();
-            self.worse = worse.map_err(|why| format!("neither netem ({error:#}) nor {why}"));
+            self.worse =
+                worse.map_err(|why| format!("netem is unavailable ({error:#}), and {why}"));
             if self.worse.is_ok() {
                 return self.add_ether().await;
             }
@@ -236,7 +237,7 @@ impl Target for Netns {
 
     async fn shape(&mut self, network: Option<Network>) -> anyhow::Result<()> {
         if let (Some(_), Err(why)) = (network, &self.worse) {
-            return not_here(&format!("worse network: {why}"));
+            return not_here(&format!("degraded network: {why}"));
         }
         match &self.ether {
             Some(ether) => ether.shape(network),

@@ -121,7 +121,7 @@ impl Processes {
         for number in 0..self.nodes.len() {
             let data = self.data(number);
             std::fs::create_dir_all(&data)
-                .with_context(|| format!("cannot make the folder {}", data.display()))?;
+                .with_context(|| format!("cannot create the directory {}", data.display()))?;
             if self.plan.own_disks {
                 self.nodes[number].disk = Some(OwnDisk::make(&data).await?);
             }
@@ -234,21 +234,22 @@ impl Processes {
         let node = &mut self.nodes[number];
         node.leaves = true;
         let name = node.name.clone();
-        let child = node.child.as_mut().with_context(|| format!("{name} does not run"))?;
+        let child = node.child.as_mut().with_context(|| format!("{name} is not running"))?;
         let ended = tokio::time::timeout(LEFT_WITHIN, child.wait()).await;
-        let ended =
-            ended.with_context(|| format!("{name} runs {LEFT_WITHIN:?} after it was told"))?;
-        let ended = ended.context("cannot wait for a child")?;
+        let ended = ended.with_context(|| {
+            format!("{name} is still running {LEFT_WITHIN:?} after decommission")
+        })?;
+        let ended = ended.context("cannot wait for a child process")?;
         if !ended.success() {
-            bail!("{name} was told to leave and ended with {ended}");
+            bail!("{name} was decommissioned but exited with {ended}");
         }
         node.child = None;
-        Ok(format!("{name} ended by itself, with exit code 0"))
+        Ok(format!("{name} left and exited with code 0"))
     }
 
     fn take(&mut self, number: usize) -> anyhow::Result<Child> {
         let node = &mut self.nodes[number];
-        node.child.take().with_context(|| format!("{} does not run", node.name))
+        node.child.take().with_context(|| format!("{} is not running", node.name))
     }
 
     /// SIGKILL to several nodes at once; then waits for the end of each. One that has ended by itself
@@ -265,13 +266,13 @@ impl Processes {
             }
         }
         for (number, mut child) in children {
-            let ended = child.wait().await.context("cannot wait for a child")?;
+            let ended = child.wait().await.context("cannot wait for a child process")?;
             let name = self.nodes[number].name.clone();
             if ended.signal() == Some(KILLED) {
-                seen.push(format!("{name} ended by SIGKILL"));
+                seen.push(format!("{name} was killed with SIGKILL"));
             } else {
                 self.crashes.push(self.last_words(number, ended));
-                before.push(format!("{name} ended by itself before it was killed: {ended}"));
+                before.push(format!("{name} exited before it could be killed: {ended}"));
             }
         }
         if !before.is_empty() {
@@ -287,15 +288,15 @@ impl Processes {
         signal(&child, "TERM").await?;
         match tokio::time::timeout(STOP_WITHIN, child.wait()).await {
             Ok(ended) => {
-                let ended = ended.context("cannot wait for a child")?;
+                let ended = ended.context("cannot wait for a child process")?;
                 if !ended.success() {
                     self.crashes.push(self.last_words(number, ended));
-                    bail!("{name} was asked to stop and ended with {ended}");
+                    bail!("{name} did not stop cleanly on SIGTERM: {ended}");
                 }
-                Ok(format!("{name} stopped when asked to"))
+                Ok(format!("{name} stopped gracefully"))
             }
             Err(_) => {
-                child.kill().await.context("cannot kill a child")?;
+                child.kill().await.context("cannot kill a child process")?;
                 bail!("{name} did not stop within {STOP_WITHIN:?}, and was killed")
             }
         }
@@ -304,22 +305,22 @@ impl Processes {
     /// Freezes a node and waits until the kernel says that it stands still.
     pub async fn pause(&mut self, number: usize) -> anyhow::Result<String> {
         let node = &self.nodes[number];
-        let child = node.child.as_ref().with_context(|| format!("{} does not run", node.name))?;
+        let child = node.child.as_ref().with_context(|| format!("{} is not running", node.name))?;
         signal(child, "STOP").await?;
         let until = tokio::time::Instant::now() + SIGNAL_WITHIN;
         while state_of(child).await != Some('T') {
             if tokio::time::Instant::now() > until {
-                bail!("{} runs on after SIGSTOP", node.name);
+                bail!("{} is still running after SIGSTOP", node.name);
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        Ok(format!("{} is stopped, says the kernel", node.name))
+        Ok(format!("{} was paused with SIGSTOP", node.name))
     }
 
     /// Lets a frozen node go on.
     pub async fn resume(&mut self, number: usize) -> anyhow::Result<()> {
         let node = &self.nodes[number];
-        let child = node.child.as_ref().with_context(|| format!("{} does not run", node.name))?;
+        let child = node.child.as_ref().with_context(|| format!("{} is not running", node.name))?;
         signal(child, "CONT").await
     }
 
@@ -337,7 +338,7 @@ impl Processes {
 
     /// The node's own disk.
     pub fn disk(&mut self, number: usize) -> anyhow::Result<&mut OwnDisk> {
-        self.nodes[number].disk.as_mut().context("the node has no disk of its own")
+        self.nodes[number].disk.as_mut().context("the node has no dedicated disk")
     }
 
     /// Kills a node and empties its disk.
@@ -347,15 +348,15 @@ impl Processes {
         if removed == 0 {
             bail!("{} was empty before it was wiped", self.data(number).display());
         }
-        Ok(format!("{killed}; {removed} entries of its disk are gone"))
+        Ok(format!("{killed}; removed {removed} entries from its data directory"))
     }
 
     /// Empties the disk of a node that does not run. Answers with how many entries it had.
     fn empty(&self, number: usize) -> anyhow::Result<usize> {
         let mut removed = 0;
         let entries = std::fs::read_dir(self.data(number));
-        for entry in entries.context("cannot look into the data folder")? {
-            let path = entry.context("cannot look into the data folder")?.path();
+        for entry in entries.context("cannot read the data directory")? {
+            let path = entry.context("cannot read the data directory")?.path();
             let gone = if path.is_dir() {
                 std::fs::remove_dir_all(&path)
             } else {
@@ -391,7 +392,7 @@ impl Processes {
         let lines: Vec<&str> = log.lines().rev().take(LAST_LINES).collect();
         let last: Vec<&str> = lines.into_iter().rev().collect();
         let name = &self.nodes[number].name;
-        format!("{name} ended ({ended}). It said last:\n{}", last.join("\n"))
+        format!("{name} exited unexpectedly ({ended}). Last log lines:\n{}", last.join("\n"))
     }
 
     /// Ends every node, and takes away the disks.
@@ -402,7 +403,7 @@ impl Processes {
             if let Some(mut child) = node.child.take()
                 && let Err(error) = child.kill().await
             {
-                troubles.push(format!("{} may still run: {error}", node.name));
+                troubles.push(format!("{} may still be running: {error}", node.name));
             }
             if let Some(disk) = node.disk.take()
                 && let Err(error) = disk.take_away().await
@@ -425,7 +426,7 @@ async fn state_of(child: &Child) -> Option<char> {
 }
 
 async fn signal(child: &Child, name: &str) -> anyhow::Result<()> {
-    let id = child.id().context("the process has ended")?;
+    let id = child.id().context("the process has exited")?;
     // The shell's own `kill`: there is always one.
     command::run(&["sh", "-c", &format!("kill -{name} {id}")]).await.map(drop)
 }

@@ -69,9 +69,10 @@ impl Port {
         let mut command = vec!["tc", "qdisc", "add", "dev", &self.interface, "root", "netem"];
         let arguments = netem(network);
         command.extend(arguments.iter().map(String::as_str));
-        self.run(&command).await.map(drop).context(
-            "the kernel may lack netem (sch_netem): then only losses can be had, by iptables",
-        )
+        self.run(&command)
+            .await
+            .map(drop)
+            .context("cannot add a netem qdisc; the kernel may lack sch_netem")
     }
 
     /// As it was.
@@ -88,10 +89,10 @@ impl Port {
     /// If nothing was sent, or far too little was lost.
     pub async fn shaped(&self, network: Network) -> anyhow::Result<(u64, u64)> {
         let shown = self.run(&["tc", "-s", "qdisc", "show", "dev", &self.interface]).await?;
-        let (sent, lost) = netem_counts(&shown).context("there is no netem on the interface")?;
+        let (sent, lost) = netem_counts(&shown).context("the interface has no netem qdisc")?;
         let expected = (sent + lost) as f64 * network.loss_percent / 100.0;
         if sent == 0 || (expected > LOSSES_EXPECTED && (lost as f64) < expected / 4.0) {
-            bail!("netem has let {sent} packets pass and dropped {lost}");
+            bail!("too little effect: netem forwarded {sent} packets and dropped {lost}");
         }
         Ok((sent, lost))
     }
@@ -131,9 +132,9 @@ pub async fn shaped(ports: &[Port], network: Network) -> anyhow::Result<String> 
         lost_at_all += lost;
     }
     if network.loss_percent > 0.0 && lost_at_all == 0 {
-        bail!("netem has dropped none of the packets: {}", counts.join(", "));
+        bail!("netem dropped no packets: {}", counts.join(", "));
     }
-    Ok(format!("netem has dropped {} packets", counts.join(", ")))
+    Ok(format!("netem dropped {} packets", counts.join(", ")))
 }
 
 /// Whether the kernel knows netem: asked of an interface that nobody uses.
@@ -172,9 +173,9 @@ fn netem_counts(shown: &str) -> Option<(u64, u64)> {
 /// The packets of the rule for a source, of `iptables -nvxL`.
 fn count_of(listed: &str, address: &str) -> anyhow::Result<u64> {
     let rule = listed.lines().find(|line| line.split_whitespace().any(|word| word == address));
-    let rule = rule.with_context(|| format!("there is no rule for {address}"))?;
+    let rule = rule.with_context(|| format!("iptables has no rule for {address}"))?;
     let count = rule.split_whitespace().next().unwrap_or_default();
-    count.parse().with_context(|| format!("`{rule}` begins with no count"))
+    count.parse().with_context(|| format!("`{rule}` does not start with a packet count"))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-# When somebody should be woken (critical), or should look during the day (warning). What to do
-# stands in docs/monitoring.md; of its alarms only that of requests under way is missing, since the limit is a
-# setting and no metric. A test holds every metric that is named here against /metrics.
+# Critical alerts should page someone; warnings can wait for working hours. docs/monitoring.md says how to
+# respond. There is no alert for requests in flight, because that limit is a setting and not a metric.
+# A test checks that /metrics exports every metric named here.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -17,60 +17,60 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: No other node can reach {{ $labels.peer }}.
-            description: With N = 3, one more absent node leaves some keys without a quorum.
+            description: With a replication factor of 3, a second failure leaves some keys without a quorum.
         - alert: CoterieNotReady
           expr: coterie_ready == 0
           for: 5m
           labels: {severity: critical}
           annotations:
-            summary: "{{ $labels.instance }} does not serve."
-            description: Its /readyz says why.
+            summary: "{{ $labels.instance }} is not ready."
+            description: The /readyz endpoint of the node gives the reason.
         - alert: CoterieNotScraped
           expr: up{job="coterie"} == 0 or absent(up{job="coterie"})
           for: 5m
           labels: {severity: critical}
           annotations:
-            summary: A node cannot be scraped, or none is known.
-            description: It is down, or a NetworkPolicy keeps Prometheus from its admin port.
+            summary: A node cannot be scraped, or no nodes were discovered.
+            description: The node is down, or a NetworkPolicy blocks Prometheus from its admin port.
         - alert: CoterieStuck
           expr: coterie_stuck == 1
           for: 1m
           labels: {severity: critical}
           annotations:
-            summary: A loop of {{ $labels.instance }}, or its disk, hangs.
-            description: Its /healthz says which one.
+            summary: An event loop or the disk of {{ $labels.instance }} is stuck.
+            description: The /healthz endpoint of the node names the stuck component.
         - alert: CoterieRecordsDamaged
           expr: increase(coterie_records_lost_total[1h]) > 0
           labels: {severity: critical}
           annotations:
-            summary: The disk of {{ $labels.instance }} returns damaged data.
-            description: The records are rebuilt from other nodes; the disk will do it again.
+            summary: The disk of {{ $labels.instance }} returned corrupt data.
+            description: The node rebuilds the records from other replicas. Replace the disk, because it is likely to fail again.
         - alert: CoterieDiskUnreadable
           expr: increase(coterie_store_reads_failed_total[1h]) > 0
           labels: {severity: critical}
           annotations:
-            summary: "{{ $labels.instance }} cannot read some of its disk."
-            description: Other nodes answer for it. Once all of them are well, delete its volume, and it is rebuilt from them.
+            summary: "{{ $labels.instance }} has disk read errors."
+            description: Other replicas serve its data. When all other nodes are healthy, delete its volume so that it is rebuilt from them.
         - alert: CoterieDiskFull
           expr: coterie_store_free_bytes < 2e9 or increase(coterie_commits_refused_total[5m]) > 0
           labels: {severity: critical}
           annotations:
             summary: The disk of {{ $labels.instance }} is nearly full.
-            description: Below storage.min_free, writes are refused while reads go on.
+            description: Below storage.min_free, the node rejects writes but still serves reads.
         - alert: CoterieHintsDoNotDrain
           expr: coterie_hints_held > 0 and on () min(coterie_peer_reachable) == 1
           for: 30m
           labels: {severity: warning}
           annotations:
-            summary: "{{ $labels.instance }} keeps hints although every node can be reached."
-            description: They should drain within minutes; `coterie hints` says for whom they are.
+            summary: "{{ $labels.instance }} holds hints although every node is reachable."
+            description: Hinted handoff should finish within minutes. Run `coterie hints` to see the target nodes.
         - alert: CoterieHintsOld
           expr: coterie_hints_age_max_seconds > 3600
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: "{{ $labels.instance }} keeps a write for another node for over an hour."
-            description: Until it is handed over, the write has a copy less; `coterie hints` says for whom.
+            summary: "{{ $labels.instance }} holds a hint that is more than an hour old."
+            description: One replica lacks the write until the hint is delivered. Run `coterie hints` to see the target nodes.
         - alert: CoterieRebuildStuck
           expr: >-
             coterie_partitions_rebuilding > 0
@@ -78,16 +78,16 @@ spec:
           for: 30m
           labels: {severity: warning}
           annotations:
-            summary: "{{ $labels.instance }} rebuilds its copies, and none gets done."
-            description: coterie_rebuilding_waits_for says which nodes it waits for.
+            summary: The rebuild of {{ $labels.instance }} is making no progress.
+            description: The metric coterie_rebuilding_waits_for names the nodes that it is waiting for.
         - alert: CoterieChangeStuck
           expr: >-
             max by (peer, stage) (coterie_change_waits_for_seconds) > 1800
             and on () max(changes(coterie_change_left{what="partitions"}[30m])) == 0
           labels: {severity: warning}
           annotations:
-            summary: A change of the ring has waited for {{ $labels.peer }} for half an hour.
-            description: Nothing was brought over meanwhile; `coterie status` says what ends the wait.
+            summary: A ring change has waited for {{ $labels.peer }} for 30 minutes.
+            description: No partition was transferred in that time. Run `coterie status` to see how to unblock it.
         - alert: CoterieRequestsFail
           expr: >-
             sum(rate(coterie_failures_total[5m]))
@@ -95,8 +95,8 @@ spec:
           for: 5m
           labels: {severity: warning}
           annotations:
-            summary: More than one request in a thousand fails.
-            description: rpc_server_call_duration_seconds_count has them by status.
+            summary: More than 0.1% of requests are failing.
+            description: The metric rpc_server_call_duration_seconds_count counts requests by status code.
         - alert: CoterieCommitsSlow
           expr: >-
             histogram_quantile(0.99, sum by (le, instance)
@@ -105,34 +105,34 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: The disk of {{ $labels.instance }} is slow.
-            description: Every acknowledged write waits for a commit; one in a hundred takes over 100 ms.
+            description: The p99 commit latency exceeds 100 ms. Every write waits for a commit before it is acknowledged.
         - alert: CoterieHintsFull
           expr: >-
             coterie_hints_held_bytes / coterie_hints_max_bytes > 0.8
             or increase(coterie_hints_refused_total[10m]) > 0
           labels: {severity: warning}
           annotations:
-            summary: "{{ $labels.instance }} has hardly room for more hints."
-            description: Past hints.max_bytes a hint is refused, and a write with too few homes fails with HINTS_FULL.
+            summary: "{{ $labels.instance }} is running out of space for hints."
+            description: Above hints.max_bytes, the node rejects hints. A write that then reaches too few replicas fails with HINTS_FULL.
         - alert: CoterieRebuilds
           expr: coterie_partitions_rebuilding > 0
           for: 1h
           labels: {severity: warning}
           annotations:
-            summary: "{{ $labels.instance }} has been rebuilding its copies for an hour."
-            description: No answer of them counts until then; `coterie status` says how much is left.
+            summary: "{{ $labels.instance }} has been rebuilding for an hour."
+            description: Partitions that are being rebuilt do not count toward read quorums. Run `coterie status` to see the progress.
         - alert: CoterieRecordsRefused
           expr: increase(coterie_records_refused_total[1h]) > 0
           labels: {severity: warning}
           annotations:
-            summary: "{{ $labels.instance }} is sent damaged records, and refuses them."
-            description: Its log names the sender, whose memory may be bad, or the network between them.
+            summary: "{{ $labels.instance }} is rejecting corrupt records from another node."
+            description: Its log names the sender. Check the sender's memory and the network between the two nodes.
         - alert: CoterieTreesRebuilt
           expr: increase(coterie_trees_rebuilt_total[1d]) > 0
           labels: {severity: warning}
           annotations:
-            summary: What {{ $labels.instance }} had noted of its records disagreed with its disk.
-            description: Records were damaged, or files were changed behind its back.
+            summary: A Merkle tree on {{ $labels.instance }} did not match the data on disk.
+            description: Records were corrupted, or another program changed the data files.
         - alert: CoterieUnverified
           expr: >-
             min_over_time(coterie_partitions_unverified[7d]) > 0
@@ -140,17 +140,17 @@ spec:
             and coterie_uptime_seconds > 604800
           labels: {severity: warning}
           annotations:
-            summary: Scrubs of {{ $labels.instance }} do not get through.
-            description: See scrub.bytes_per_second; not one partition fewer is unverified than a week ago.
+            summary: Scrubbing on {{ $labels.instance }} is not keeping up.
+            description: The number of unverified partitions has not fallen in a week. Consider raising scrub.bytes_per_second.
         - alert: CoterieMachineOverloaded
           expr: delta(coterie_gossip_lag_max_seconds[10m]) > 1
           labels: {severity: warning}
           annotations:
-            summary: Gossip of {{ $labels.instance }} stood still for over a second.
-            description: Its machine is so loaded that the node may be taken for dead.
+            summary: Gossip on {{ $labels.instance }} stalled for more than a second.
+            description: The machine is overloaded, and other nodes may mark this node as down.
         - alert: CoterieCollectionStuck
           expr: coterie_collection_round_age_max_seconds > 86400
           labels: {severity: warning}
           annotations:
-            summary: "{{ $labels.instance }} has had a round of collection open for a day."
-            description: A member cannot be reached, or hints for one are left; its log says which. Nothing is lost by waiting.
+            summary: Tombstone GC on {{ $labels.instance }} has been blocked for a day.
+            description: A member is unreachable, or hints for a member are pending. The log names it. No data is lost while GC waits.
