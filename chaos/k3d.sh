@@ -69,6 +69,19 @@ within() {
 # Images that are fetched, volumes that are made, probes that fail.
 events() { of_coterie get events --sort-by=.metadata.creationTimestamp | tail -n 30 || true; }
 
+# Each Kubernetes node of a k3d cluster is a Docker container of the same name.
+every_node_has_image() {
+    local nodes node complete=true
+    nodes=$(kubectl get nodes --output 'jsonpath={.items[*].metadata.name}') && [ -n "$nodes" ] || return 1
+    for node in $nodes; do
+        if ! docker exec "$node" crictl inspecti "docker.io/library/$IMAGE" >/dev/null; then
+            echo "The node $node does not have the image $IMAGE." >&2
+            complete=false
+        fi
+    done
+    $complete
+}
+
 missing=0
 need() { # program, how to get it
     command -v "$1" >/dev/null && return
@@ -220,10 +233,12 @@ if ! $existing; then
     k3d kubeconfig get "$CLUSTER" >"$KUBECONFIG"
 fi
 if [ -n "$k3d_cluster" ]; then
-    # Now and then the direct way breaks off, or never ends. The other one comes last: if that fails, only the pods tell.
+    say "Importing the image"
+    # A direct import sometimes fails or hangs, and either mode can report success without importing.
     for mode in direct direct tools-node; do
-        within "$IMPORT_WITHIN" k3d image import --mode "$mode" --cluster "$k3d_cluster" "$IMAGE" && break
-        [ "$mode" = direct ] || exit 2
+        within "$IMPORT_WITHIN" k3d image import --mode "$mode" --cluster "$k3d_cluster" "$IMAGE" &&
+            every_node_has_image && break
+        [ "$mode" = direct ] || { echo "Could not import $IMAGE into every node." >&2; exit 2; }
     done
 fi
 if $made; then

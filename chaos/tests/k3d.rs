@@ -16,6 +16,7 @@ case $call in "$STOPS"*) kill -TERM $PPID ;; esac
 case $call in "$FAILS"*) exit 1 ;; "$THERE"*) echo it; exit 0 ;; esac
 case $call in
   "k3d cluster list"*) exit 1 ;;
+  "kubectl get nodes"*) echo k3d-a k3d-b ;;
   "kubectl config"*) echo "$CONTEXT" ;;
   "kubectl kustomize"*) printf 'kind: Namespace\n---\nkind: StatefulSet\n  image: coterie:0.1.0\n' ;;
   "kubectl apply"*) cp "$3" applied ;;
@@ -85,6 +86,9 @@ fn a_cluster_is_made_loaded_and_taken_away_again() {
         "k3d cluster create",
         "k3d kubeconfig get",
         "k3d image import",
+        "kubectl get nodes",
+        "docker exec k3d-a",
+        "docker exec k3d-b",
         "kubectl wait --for=condition=Ready",
         "kubectl --namespace kube-system",
         "kubectl --namespace kube-system",
@@ -101,6 +105,19 @@ fn a_cluster_is_made_loaded_and_taken_away_again() {
     ];
     assert_eq!((code, calls), (Some(0), wanted.map(str::to_owned).to_vec()));
     assert!(checkout.read("chaos-k3d.html").contains("page"));
+}
+
+#[test]
+fn an_import_that_misses_a_node_is_retried_and_then_fails_the_setup() {
+    let checkout = Checkout::new();
+    for fails in
+        ["docker exec k3d-b crictl inspecti docker.io/library/coterie:0.1.0", "kubectl get nodes"]
+    {
+        let (code, calls) = checkout.run(&[], &[("FAILS", fails)]);
+        let count = |call: &str| calls.iter().filter(|one| *one == call).count();
+        assert_eq!((code, count("k3d image import"), count("kubectl apply -f")), (Some(2), 3, 0));
+        assert_eq!(calls.last().unwrap(), "k3d cluster delete");
+    }
 }
 
 #[test]
