@@ -2,8 +2,8 @@
 #   docker build -t coterie:0.1.0 .
 
 # Any image with Rust and gcc, and any with glibc (not older than the builder's) and libgcc.
-ARG BUILDER=rust:1-slim-bookworm
-ARG RUNTIME=gcr.io/distroless/cc-debian12:nonroot
+ARG BUILDER=rust:1-slim-trixie
+ARG RUNTIME=gcr.io/distroless/cc-debian13:nonroot
 
 FROM ${BUILDER} AS builder
 WORKDIR /source
