@@ -117,11 +117,11 @@ impl Kept {
         Self { run }
     }
 
-    fn scenario(&self, faults: &str) -> Output {
-        let text = "about = 'x'\ntarget = 'kubernetes'\nnodes = 1\nseconds = 5\nclients = 10\nrate = 200\n";
+    fn scenario(&self, seconds: u32, faults: &str) -> Output {
+        let text = "about = 'x'\ntarget = 'kubernetes'\nnodes = 1\nclients = 20\nrate = 1000\n";
         let path = std::env::var("PATH").unwrap();
         let path = format!("{}:{path}", self.run.folder.path().display());
-        let mut command = self.run.command(&format!("{text}{faults}"));
+        let mut command = self.run.command(&format!("{text}seconds = {seconds}\n{faults}"));
         command.env("PATH", path).env("COTERIE", coterie()).output().unwrap()
     }
 }
@@ -140,7 +140,10 @@ fn said(output: &Output) -> String {
 #[test]
 fn a_cluster_that_is_killed_and_paused_in_mid_load_loses_nothing() {
     let run = Run::new();
-    let short = include_str!("../scenarios/short.toml");
+    // The pause comes first, because it outlasts a client's attempt and takes little time to heal.
+    let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 7\nclients = 20\nrate = 300\n\
+                 [[nemesis]]\nfault = 'pause'\nfor = '1700ms'\npause = '100ms'\n\
+                 [[nemesis]]\nfault = 'kill'\nfor = '500ms'\npause = '100ms'\n";
     let output = run.scenario(short, &coterie(), &[]);
     let text = said(&output);
     assert_eq!(output.status.code(), Some(0), "{text}");
@@ -185,9 +188,9 @@ fn a_store_that_loses_writes_fails_and_the_keys_are_named() {
     let run = Run::new();
     // It loses only what is written at the same time: clients that never rest see to that.
     let mut command = run.command(
-        "about = 'Many clients add to few carts.'\ntarget = 'local'\nnodes = 3\nseconds = 8\n\
+        "about = 'Many clients add to few carts.'\ntarget = 'local'\nnodes = 3\nseconds = 4\n\
          rate = 5000\nworkloads = { cart = 1 }\n\
-         [[nemesis]]\nfault = 'kill'\nfor = '1s'\npause = '1s'\n",
+         [[nemesis]]\nfault = 'kill'\nfor = '1s'\npause = '200ms'\n",
     );
     command.arg("--program").arg(coterie());
     let output = command.env("COTERIE_SEEDED_DEFECT", "LoneSibling").output().unwrap();
@@ -200,7 +203,7 @@ fn a_store_that_loses_writes_fails_and_the_keys_are_named() {
 fn what_an_earlier_run_has_left_in_a_cluster_is_not_taken_for_this_ones() {
     let cluster = Kept::new();
     for run in ["first", "second"] {
-        let output = cluster.scenario("");
+        let output = cluster.scenario(1, "");
         let log = cluster.run.read("log");
         assert_eq!(output.status.code(), Some(0), "{run}: {}\n{log}", said(&output));
     }
@@ -208,13 +211,14 @@ fn what_an_earlier_run_has_left_in_a_cluster_is_not_taken_for_this_ones() {
 
 #[test]
 fn how_often_pods_compare_their_copies_is_learnt_from_their_own_settings() {
-    let text = said(&Kept::new().scenario(""));
+    let text = said(&Kept::new().scenario(1, ""));
     assert!(text.contains("anti-entropy runs every 7s"), "{text}");
 }
 
 #[test]
 fn a_pod_that_is_replaced_while_its_process_runs_on_makes_the_run_invalid() {
-    let output = Kept::new().scenario("[[nemesis]]\nfault = 'kill'\nfor = '1s'\npause = '1s'\n");
+    let output =
+        Kept::new().scenario(3, "[[nemesis]]\nfault = 'kill'\nfor = '500ms'\npause = '0s'\n");
     let text = said(&output);
     assert_eq!(output.status.code(), Some(3), "{text}");
     assert!(text.contains("stop: pod-0") && !text.contains("kill: pod-0"), "{text}");
@@ -222,6 +226,28 @@ fn a_pod_that_is_replaced_while_its_process_runs_on_makes_the_run_invalid() {
         text.contains("pod pod-0 was replaced") && text.contains("pod-0 has been up"),
         "{text}"
     );
+}
+
+/// The first release recorded no TTLs, abandoned attempts or unchecked writes, and did not guarantee
+/// that a retry is safe once a later write has replaced it.
+#[test]
+fn a_history_of_the_first_release_is_still_checked() {
+    let header = r#"{"event":"run","scenario":"s","about":"","target":"local","nodes":["n"],"replicas":1,"clients":1,"seconds":1,"seed":1,"command":"c","began_unix_ms":1,"failed_percent_max":0.1,"silence_ms_max":10000}"#;
+    let verdict = |attempts: u32| {
+        let mut lines = vec![header.to_owned()];
+        for (op, attempts) in [(1, attempts), (2, 1)] {
+            lines.push(format!(
+                r#"{{"event":"invoke","t_us":{op}0,"op":{op},"client":0,"workload":"session","action":"write","key":"session/a","value":"{op}","strict":true}}
+{{"event":"ok","t_us":{op}9,"op":{op},"node":"n","attempts":{attempts},"dot":"a@{op}.0"}}"#
+            ));
+        }
+        lines.push(r#"{"event":"final","t_us":99,"key":"session/a","values":["1"]}"#.to_owned());
+        lines.push(r#"{"event":"settled","after_ms":1,"unsettled":[]}"#.to_owned());
+        let run = Run::new();
+        std::fs::write(run.path("history.ndjson"), lines.join("\n")).unwrap();
+        run.check().status.code()
+    };
+    assert_eq!((verdict(1), verdict(2)), (Some(1), Some(0)));
 }
 
 #[test]
