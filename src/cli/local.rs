@@ -19,12 +19,11 @@ const READY_WITHIN: Duration = Duration::from_secs(120);
 #[command(after_help = "\
 Node i listens for clients on PORT + 10*i. It uses the next port for other nodes, and the one
 after that for admin HTTP. Its configuration is DIR/node-i.toml, its data is in DIR/node-i, and
-its log is DIR/node-i.log. To run one node separately, use `coterie serve --config
-DIR/node-i.toml`.
+its log is DIR/node-i.log. To run one node separately, pass its file to
+`coterie serve --config`.
 
-Data is kept between runs. The replication factor is 3, or the number of nodes if there are fewer.
-A cluster of 3 or more nodes grows if you restart it with a larger --nodes. A value of --nodes
-that would change the replication factor is refused.
+The replication factor is 3, or the number of nodes if there are fewer. Data is kept between runs,
+and the cluster cannot be resized: for a different --nodes, use another directory.
 
 Examples:
   coterie local                                  three nodes on ports 7400 to 7422

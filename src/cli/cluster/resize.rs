@@ -1,7 +1,7 @@
 //! Whether a directory that already holds a cluster can be started with another number of nodes.
 //!
-//! Extra nodes join by themselves. The replication factor does not follow them, though, and too few
-//! nodes have no quorum. Both cases are refused before anything is written.
+//! The nodes of a local cluster are all initial members, so extra ones would wait forever for a
+//! bootstrap that is over. Too few have no quorum. Both are refused before anything is written.
 
 use anyhow::bail;
 
@@ -18,19 +18,18 @@ impl Plan {
     pub fn check_size(&self) -> anyhow::Result<Option<String>> {
         let Some(existing) = self.existing_nodes() else { return Ok(None) };
         let (nodes, dir) = (self.nodes, self.dir.display());
-        let replicas = Self { nodes: existing, ..self.clone() }.replicas();
-        let problem = if replicas != self.replicas() {
-            format!("its replication factor is {replicas}")
-        } else if nodes <= existing / 2 {
-            "most of its nodes would be down".to_owned()
-        } else {
-            return Ok((nodes < existing).then(|| {
-                format!("Warning: {dir} holds data for {existing} nodes; only {nodes} are started.")
-            }));
-        };
+        if nodes == existing {
+            return Ok(None);
+        }
+        let same_replicas = Self { nodes: existing, ..self.clone() }.replicas() == self.replicas();
+        if nodes < existing && nodes > existing / 2 && same_replicas {
+            let warning =
+                format!("Warning: starting only {nodes} of the {existing} nodes in {dir}.");
+            return Ok(Some(warning));
+        }
         bail!(
-            "{dir} holds a {existing}-node cluster, which cannot run with --nodes {nodes} because \
-             {problem}. Use --nodes {existing}, or create a new cluster in another directory with \
+            "{dir} holds a {existing}-node cluster, and `coterie local` cannot resize it to \
+             {nodes}. Use --nodes {existing}, or create a new cluster in another directory with \
              --data"
         )
     }
@@ -39,14 +38,15 @@ impl Plan {
     fn existing_nodes(&self) -> Option<u16> {
         let data = |index: u16| self.dir.join(format!("node-{index}"));
         let is_member = |index| matches!(DataFolder::noted_cluster(&data(index)), Ok(Some(_)));
-        let members = (0..NODES_MAX).rev().find(|&index| is_member(index))? + 1;
+        (0..NODES_MAX).find(|&index| data(index).exists())?;
+        let members = (0..NODES_MAX).rfind(|&index| is_member(index)).map_or(0, |last| last + 1);
         if members >= self.nodes {
             return Some(members);
         }
         // The last nodes may have been wiped, so the previous run's configuration counts too.
         let previous = Settings::load(&[self.dir.join("node-0.toml")], [], &[]);
         let previous = previous.map_or(0, |settings| settings.bootstrap.founders.len());
-        Some(u16::try_from(previous).unwrap_or(0).clamp(members, self.nodes))
+        Some(members.max(u16::try_from(previous).unwrap_or(0))).filter(|&nodes| nodes > 0)
     }
 }
 
@@ -69,19 +69,17 @@ mod tests {
     }
 
     #[test]
-    fn a_size_that_changes_the_replication_factor_is_refused() {
-        for (made, nodes) in [(1, 3), (1, 2), (2, 5), (3, 1), (3, 2)] {
+    fn more_nodes_or_too_few_are_refused() {
+        for (made, nodes) in [(1, 3), (1, 2), (3, 5), (3, 1), (3, 2), (6, 3)] {
             let error = check(made, made.into(), nodes).unwrap_err();
             assert!(error.contains(&format!("Use --nodes {made},")), "{error}");
         }
     }
 
     #[test]
-    fn a_cluster_can_grow_and_a_majority_can_run_with_a_warning() {
+    fn the_same_size_runs_and_a_majority_runs_with_a_warning() {
         assert_eq!(check(3, 3, 3), Ok(None));
-        assert_eq!(check(3, 3, 5), Ok(None));
-        assert!(check(5, 5, 3).unwrap().unwrap().contains("only 3 are started"));
-        assert!(check(6, 6, 3).unwrap_err().contains("most of its nodes would be down"));
+        assert!(check(5, 5, 3).unwrap().unwrap().contains("only 3 of the 5 nodes"));
     }
 
     #[test]
