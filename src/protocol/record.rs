@@ -14,13 +14,19 @@
 //! The encoding is canonical: equal records have equal bytes, so bytes are what is hashed and
 //! summed. Neither depends on the present time: an expired sibling stays what it was.
 
+mod history;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
+use self::history::History;
+pub(crate) use self::history::{Fingerprint, REPLACES_MAX};
 use super::codec::{DecodeError, Reader, Write};
 use crate::types::{Actor, Dot, Key, Partition, RecordHash, RequestId, Stamp, Wall};
 
-/// The version of the canonical encoding.
+/// The version of the canonical encoding, for a record without write history.
 const FORMAT: u8 = 1;
+/// The same, with each sibling followed by its write history.
+const FORMAT_WITH_HISTORY: u8 = 2;
 /// A sealed record begins with its checksum.
 const CRC_BYTES: usize = 4;
 const FLAG_TOMBSTONE: u8 = 1;
@@ -62,6 +68,8 @@ pub struct Sibling {
 pub struct Record {
     seen: VersionVector,
     siblings: Vec<Sibling>,
+    /// For the siblings that have one, sorted by dot.
+    histories: Vec<(Dot, History)>,
 }
 
 /// A record's checksum over partition, key and canonical bytes, and those bytes: the only shape
@@ -213,13 +221,13 @@ impl Record {
         if !sorted || !siblings.iter().all(|sibling| seen.covers(sibling.dot)) {
             return Err(DecodeError::Malformed("record"));
         }
-        Ok(Self { seen, siblings })
+        Ok(Self { seen, siblings, histories: vec![] })
     }
 
     /// What has seen this, and holds nothing.
     #[must_use]
     pub fn only_seen(seen: VersionVector) -> Self {
-        Self { seen, siblings: vec![] }
+        Self { seen, ..Self::default() }
     }
 
     /// Every dot that the record holds or that those superseded.
@@ -240,15 +248,15 @@ impl Record {
         self.seen.entries.is_empty()
     }
 
-    /// The siblings that a reader sees at `wall`, the last writer's last: tombstones and expired
-    /// ones are hidden, and of several with one request id only the last is shown.
+    /// The siblings that a reader sees at `wall`, the last writer's last: tombstones, expired
+    /// and replaced ones are hidden, and of several with one request id only the last is shown.
     #[must_use]
     pub fn visible(&self, wall: Wall) -> Vec<&Sibling> {
         // Nearly every record; a scan asks for each.
         if let [only] = &self.siblings[..] {
             return if only.is_live(wall) { vec![only] } else { vec![] };
         }
-        let live: Vec<&Sibling> = self.siblings.iter().filter(|s| s.is_live(wall)).collect();
+        let live = self.readable(wall);
         let is_twin = |at: usize, sibling: &Sibling| {
             sibling.request.is_some()
                 && live[at + 1..].iter().any(|later| later.request == sibling.request)
@@ -295,7 +303,7 @@ impl Record {
         }
         let mut seen = self.seen.clone();
         seen.join(&other.seen);
-        Self { seen, siblings }
+        Self { seen, histories: Self::histories_of(&siblings, &[self, other]), siblings }
     }
 
     /// Whether merging `other` in would change nothing.
@@ -323,7 +331,14 @@ impl Record {
         let mut siblings: Vec<Sibling> = kept.cloned().collect();
         let at = siblings.partition_point(|old| old.dot < sibling.dot);
         siblings.insert(at, sibling);
-        Self { seen, siblings }
+        Self { seen, histories: Self::histories_of(&siblings, &[self]), siblings }
+    }
+
+    /// The same record with only the siblings that `keep` accepts.
+    pub(crate) fn retaining(&self, keep: impl Fn(&Sibling) -> bool) -> Self {
+        let siblings: Vec<Sibling> = self.siblings.iter().filter(|it| keep(it)).cloned().collect();
+        let histories = Self::histories_of(&siblings, &[self]);
+        Self { seen: self.seen.clone(), siblings, histories }
     }
 
     /// How many actors have been seen, at least, none of whose writes is left. Zero if the last writer's stamp is not the
@@ -343,7 +358,7 @@ impl Record {
     pub fn without_bygone(&self) -> Self {
         let is_left = |actor: Actor| self.siblings.iter().any(|sibling| sibling.dot.actor == actor);
         let entries = self.seen.entries.iter().copied().filter(|entry| is_left(entry.0)).collect();
-        Self { seen: VersionVector { entries }, siblings: self.siblings.clone() }
+        Self { seen: VersionVector { entries }, ..self.clone() }
     }
 
     /// The canonical encoding.
@@ -357,16 +372,26 @@ impl Record {
     /// At least as many bytes as the canonical encoding takes, and not many more.
     #[must_use]
     pub fn encoded_len_max(&self) -> usize {
+        let histories = self.histories.iter().map(|(_, history)| history.encoded_len());
+        self.limited_len() + histories.sum::<usize>()
+    }
+
+    /// The size that `limits.record_bytes` applies to. Write history does not count, so that a
+    /// value which fits once can always be overwritten by another of its size.
+    pub(crate) fn limited_len(&self) -> usize {
         let values: usize = self.siblings.iter().map(|s| s.value().map_or(0, Bytes::len)).sum();
         24 + self.seen.entries.len() * 16 + self.siblings.len() * 52 + values
     }
 
     fn encode_into(&self, out: &mut BytesMut) {
-        out.put_u8(FORMAT);
+        out.put_u8(if self.has_history() { FORMAT_WITH_HISTORY } else { FORMAT });
         self.seen.encode(out);
         out.varint(self.siblings.len() as u64);
         for sibling in &self.siblings {
             sibling.encode(out);
+            if self.has_history() {
+                self.history(sibling.dot).encode(out);
+            }
         }
     }
 
@@ -376,16 +401,27 @@ impl Record {
     /// If the bytes are not the encoding of a record.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        match reader.u8()? {
-            FORMAT => {}
+        let has_history = match reader.u8()? {
+            FORMAT => false,
+            FORMAT_WITH_HISTORY => true,
             other => return Err(DecodeError::Version(other)),
-        }
+        };
         let seen = VersionVector::decode(&mut reader)?;
         let count = reader.count(SIBLING_BYTES_MIN)?;
-        let siblings =
-            (0..count).map(|_| Sibling::decode(&mut reader)).collect::<Result<_, _>>()?;
+        let (mut siblings, mut histories) = (Vec::with_capacity(count), Vec::new());
+        for _ in 0..count {
+            let sibling = Sibling::decode(&mut reader)?;
+            if has_history {
+                let history = History::decode(&mut reader)?;
+                histories.extend((history != *History::NONE).then_some((sibling.dot, history)));
+            }
+            siblings.push(sibling);
+        }
         reader.end()?;
-        Self::from_parts(seen, siblings)
+        if has_history && histories.is_empty() {
+            return Err(DecodeError::Malformed("write history"));
+        }
+        Ok(Self { histories, ..Self::from_parts(seen, siblings)? })
     }
 
     /// The record ready to travel or to be stored, as the record of `key`.
@@ -446,6 +482,13 @@ impl Sealed {
     }
 }
 
+/// Whether `stored` is an intact record in a format that only a later release can read. Such a
+/// record is unreadable here, but it is not damaged and must not be dropped or rebuilt.
+pub(crate) fn is_newer_format(partition: Partition, key: &Key, stored: &Bytes) -> bool {
+    stored.get(CRC_BYTES).is_some_and(|&format| format > FORMAT_WITH_HISTORY)
+        && Sealed { stored: stored.clone() }.verify(partition, key).is_ok()
+}
+
 /// crc32 over partition, key and canonical record. The key is in it so that a record that was
 /// written or delivered to the wrong place does not pass for that place's own.
 fn checksum(partition: Partition, key: &Key, canonical: &[u8]) -> u32 {
@@ -466,10 +509,10 @@ pub(crate) mod tests {
     /// Records as the protocol makes them: a history of writes by a few actors over a few
     /// replicas, each write made over some replica's record.
     pub(crate) fn histories() -> impl Strategy<Value = Vec<Record>> {
-        let action = (0..3usize, 0..3usize, 0..4u8, 0..3u8);
+        let action = (0..3usize, 0..3usize, 0..4u8, 0..3u8, 0..4u8);
         proptest::collection::vec(action, 1..24).prop_map(|actions| {
             let mut replicas = vec![Record::default(); 3];
-            for (stamp, (at, from, what, kind)) in (1..).zip(actions) {
+            for (stamp, (at, from, what, kind, id)) in (1..).zip(actions) {
                 if what == 0 {
                     replicas[at] = replicas[at].merge(&replicas[from]);
                     continue;
@@ -485,8 +528,12 @@ pub(crate) mod tests {
                     _ => Content::Value(Bytes::from(stamp.to_string())),
                 };
                 let expiry = (kind == 2).then_some(Wall(stamp));
-                let sibling = Sibling { dot, content, expiry, request: None };
-                replicas[at] = replicas[at].write(&context, sibling);
+                let request = (id > 1).then_some(RequestId([id; 16]));
+                let sibling = Sibling { dot, content, expiry, request };
+                replicas[at] = match id {
+                    0 => replicas[at].write(&context, sibling),
+                    _ => replicas[at].write_with_history((what != 1).then_some(&context), sibling),
+                };
             }
             replicas
         })

@@ -63,12 +63,8 @@ impl Ghosts {
     pub fn dropped_from(&self, record: &Record) -> Record {
         let is_ghost =
             |dot: Dot| self.seen.covers(dot) && self.siblings.binary_search(&dot).is_err();
-        let siblings = record.siblings().iter().filter(|sibling| !is_ghost(sibling.dot));
-        let siblings: Vec<_> = siblings.cloned().collect();
-        if siblings.is_empty() {
-            return Record::default();
-        }
-        Record::from_parts(record.seen().clone(), siblings).unwrap_or_default()
+        let kept = record.retaining(|sibling| !is_ghost(sibling.dot));
+        if kept.siblings().is_empty() { Record::default() } else { kept }
     }
 }
 

@@ -1,0 +1,280 @@
+//! Write history: what keeps an acknowledged write in place when an older one turns up later.
+//!
+//! A retried request can be written twice, under two dots. A later write supersedes the attempt
+//! that it saw, but the other attempt is concurrent with it and survives every merge. So each
+//! sibling lists the requests that it replaced, and reads skip a sibling that another one lists.
+//!
+//! Invariants:
+//!
+//! - A sibling's history is fixed when the sibling is written. Merges only carry it along:
+//!   dropping listed siblings in a merge would make merging depend on its order.
+//! - A record without any history is encoded in format 1, which the first release reads.
+
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::{Record, Sibling, VersionVector};
+use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::types::{Actor, Dot, RequestId, Stamp, Wall};
+
+/// Requests that a write lists. A retry is recognised across this many later writes.
+pub(crate) const REPLACES_MAX: usize = 8;
+/// Requests that the decoder accepts, so that a later release can list more in the same format.
+const REPLACES_DECODED_MAX: u8 = 32;
+const FLAG_PLAIN: u8 = 0x80;
+
+/// Identifies a request by its id and its content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Fingerprint(u64);
+
+/// How a sibling was written. The default describes a sibling of record format 1.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct History {
+    /// Whether it was written without a context.
+    plain: bool,
+    /// The requests that it replaced, newest first.
+    replaces: Vec<Fingerprint>,
+}
+
+impl Fingerprint {
+    /// The fingerprint of a Set of `value`, or of a Delete.
+    pub(crate) fn new(request: RequestId, value: Option<&[u8]>) -> Self {
+        let id = xxh3_64(&request.0);
+        Self(value.map_or(id, |value| xxh3_64_with_seed(value, id)))
+    }
+
+    fn of(sibling: &Sibling) -> Option<Self> {
+        Some(Self::new(sibling.request?, sibling.value().map(AsRef::as_ref)))
+    }
+}
+
+impl History {
+    pub(super) const NONE: &Self = &Self { plain: false, replaces: Vec::new() };
+
+    pub(super) fn encoded_len(&self) -> usize {
+        1 + 8 * self.replaces.len()
+    }
+
+    pub(super) fn encode(&self, out: &mut impl Write) {
+        #[expect(clippy::cast_possible_truncation, reason = "at most REPLACES_DECODED_MAX")]
+        out.put_u8(self.replaces.len() as u8 | if self.plain { FLAG_PLAIN } else { 0 });
+        self.replaces.iter().for_each(|request| out.put_u64_le(request.0));
+    }
+
+    pub(super) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let head = reader.u8()?;
+        let count = head & !FLAG_PLAIN;
+        if count > REPLACES_DECODED_MAX {
+            return Err(DecodeError::Malformed("write history"));
+        }
+        let replaces = (0..count).map(|_| reader.u64().map(Fingerprint));
+        Ok(Self { plain: head & FLAG_PLAIN != 0, replaces: replaces.collect::<Result<_, _>>()? })
+    }
+}
+
+impl Record {
+    /// Whether any sibling has a history, which only record format 2 can hold.
+    pub(crate) fn has_history(&self) -> bool {
+        !self.histories.is_empty()
+    }
+
+    /// Like [`Record::write`], and the new sibling lists the requests that it replaces. A write
+    /// without a context supersedes every sibling.
+    pub(crate) fn write_with_history(
+        &self,
+        context: Option<&VersionVector>,
+        sibling: Sibling,
+    ) -> Self {
+        let covered = context.unwrap_or(&self.seen);
+        let history = History { plain: context.is_none(), replaces: self.replaced_by(covered) };
+        let dot = sibling.dot;
+        let mut record = self.write(covered, sibling);
+        if history != *History::NONE {
+            let at = record.histories.partition_point(|(other, _)| *other < dot);
+            record.histories.insert(at, (dot, history));
+        }
+        record
+    }
+
+    /// The dot for the receipt of a request that a sibling has replaced, if one has. The request's
+    /// own dot is no longer known, so this one only orders it just before that sibling.
+    pub(crate) fn replaced_request(&self, request: Fingerprint) -> Option<Dot> {
+        let (by, _) = self.histories.iter().find(|(_, it)| it.replaces.contains(&request))?;
+        Some(Dot::new(Actor(request.0), Stamp(by.stamp.0.saturating_sub(1))))
+    }
+
+    /// The siblings that no other sibling has replaced, oldest first. Two retried writes can
+    /// replace each other; if that leaves none, all of them count.
+    pub(crate) fn unreplaced(&self) -> Vec<&Sibling> {
+        let is_listed = |sibling: &Sibling| {
+            self.has_history()
+                && Fingerprint::of(sibling).is_some_and(|it| self.replaced_request(it).is_some())
+        };
+        match &self.siblings[..] {
+            [only] => vec![only],
+            all => {
+                let left: Vec<&Sibling> = all.iter().filter(|it| !is_listed(it)).collect();
+                if left.is_empty() { all.iter().collect() } else { left }
+            }
+        }
+    }
+
+    /// The values that a read may return at `wall`, oldest first. Among writes without a context
+    /// the last writer wins, also when it is a tombstone or has expired.
+    pub(super) fn readable(&self, wall: Wall) -> Vec<&Sibling> {
+        let mut left = self.unreplaced();
+        let is_plain = |sibling: &Sibling| self.history(sibling.dot).plain;
+        let deleted = left.iter().rev().find(|it| is_plain(it) && !it.is_live(wall));
+        let deleted = deleted.map(|sibling| sibling.dot);
+        left.retain(|it| it.is_live(wall) && !(is_plain(it) && Some(it.dot) < deleted));
+        left
+    }
+
+    pub(super) fn history(&self, dot: Dot) -> &History {
+        let found = self.histories.binary_search_by_key(&dot, |(dot, _)| *dot);
+        found.map_or(History::NONE, |at| &self.histories[at].1)
+    }
+
+    /// The histories of `siblings`, each taken from the first of `sources` that has one.
+    pub(super) fn histories_of(siblings: &[Sibling], sources: &[&Self]) -> Vec<(Dot, History)> {
+        let find = |sibling: &Sibling| {
+            let mut found = sources.iter().map(|source| source.history(sibling.dot));
+            Some((sibling.dot, found.find(|history| *history != History::NONE)?.clone()))
+        };
+        siblings.iter().filter_map(find).collect()
+    }
+
+    /// What a write with `context` lists: the siblings that it supersedes, newest first, and then
+    /// their own lists, interleaved.
+    fn replaced_by(&self, context: &VersionVector) -> Vec<Fingerprint> {
+        // A sibling that is listed already has its place in the list of a newer one. Its own list is
+        // older still, and would push more recent requests out.
+        let mut superseded = self.unreplaced();
+        superseded.retain(|sibling| context.covers(sibling.dot));
+        let newest_first = || superseded.iter().rev();
+        let inherited = (0..REPLACES_MAX).flat_map(|depth| {
+            newest_first().filter_map(move |it| self.history(it.dot).replaces.get(depth).copied())
+        });
+        let mut replaces = Vec::new();
+        for request in newest_first().filter_map(|it| Fingerprint::of(it)).chain(inherited) {
+            if replaces.len() < REPLACES_MAX && !replaces.contains(&request) {
+                replaces.push(request);
+            }
+        }
+        replaces
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::protocol::record::Content;
+
+    const NOW: Wall = Wall(1_000);
+
+    /// Request `id`, written at `stamp`. An empty value stands for a Delete.
+    fn attempt(id: u8, stamp: u64, value: &'static str) -> Sibling {
+        let content =
+            if value.is_empty() { Content::Tombstone } else { Content::Value(value.into()) };
+        let dot = Dot::new(Actor(stamp), Stamp(stamp));
+        Sibling { dot, content, expiry: None, request: (id != 0).then_some(RequestId([id; 16])) }
+    }
+
+    fn plain(writes: impl IntoIterator<Item = Sibling>) -> Record {
+        writes.into_iter().fold(Record::default(), |old, new| old.write_with_history(None, new))
+    }
+
+    fn shown(record: &Record) -> Vec<Bytes> {
+        record.visible(NOW).iter().filter_map(|sibling| sibling.value().cloned()).collect()
+    }
+
+    fn lists(record: &Record, id: u8, value: &str) -> bool {
+        let request = Fingerprint::new(RequestId([id; 16]), Some(value.as_bytes()));
+        record.replaced_request(request).is_some()
+    }
+
+    #[test]
+    fn a_second_attempt_of_a_replaced_request_is_hidden_whatever_its_timestamp() {
+        let orphan = plain([attempt(1, 99, "old")]);
+        let overwritten = plain([attempt(1, 1, "old"), attempt(2, 2, "new")]).merge(&orphan);
+        assert_eq!((overwritten.siblings().len(), shown(&overwritten)), (2, vec!["new".into()]));
+        let deleted = plain([attempt(1, 1, "old"), attempt(2, 2, "")]).merge(&orphan);
+        assert_eq!(shown(&deleted), [""; 0]);
+    }
+
+    #[test]
+    fn a_request_is_listed_across_eight_writes_and_no_more() {
+        let after = |later: u8| plain((1..=1 + later).map(|id| attempt(id, id.into(), "v")));
+        assert!(lists(&after(8), 1, "v"));
+        assert!(!lists(&after(9), 1, "v"));
+        assert!(!lists(&after(8), 1, "other content"));
+    }
+
+    #[test]
+    fn an_orphan_does_not_push_recent_requests_out_of_the_list() {
+        let chain = |ids: std::ops::RangeInclusive<u8>| ids.map(|id| attempt(id, id.into(), "v"));
+        let orphan = plain(chain(1..=9).chain([attempt(10, 99, "v")]));
+        let merged = plain(chain(1..=17)).merge(&orphan);
+        let next = merged.write_with_history(None, attempt(18, 100, "v"));
+        assert!((10..=17).all(|id| lists(&next, id, "v")));
+    }
+
+    #[test]
+    fn two_retried_writes_that_replace_each_other_are_ordered_by_timestamp() {
+        let one = plain([attempt(1, 1, "a"), attempt(2, 3, "b")]);
+        let other = plain([attempt(2, 2, "b"), attempt(1, 4, "a")]);
+        assert_eq!(shown(&one.merge(&other)), ["b", "a"]);
+    }
+
+    #[test]
+    fn a_newer_plain_tombstone_or_expired_value_hides_older_plain_values() {
+        let value = plain([attempt(0, 5, "v")]);
+        let expired = Sibling { expiry: Some(NOW), ..attempt(0, 6, "short") };
+        assert_eq!(shown(&value.merge(&plain([attempt(0, 6, "")]))), [""; 0]);
+        assert_eq!(shown(&value.merge(&plain([expired]))), [""; 0]);
+        assert_eq!(shown(&value.merge(&plain([attempt(0, 4, "")]))), ["v"]);
+    }
+
+    #[test]
+    fn timestamps_hide_neither_writes_with_a_context_nor_those_of_format_1() {
+        let (none, empty) = (VersionVector::default(), Record::default());
+        let tombstone = plain([attempt(0, 6, "")]);
+        let with_context = empty.write_with_history(Some(&none), attempt(0, 5, "v"));
+        let format_1 = empty.write(&none, attempt(0, 5, "v"));
+        assert_eq!(shown(&with_context.merge(&tombstone)), ["v"]);
+        assert_eq!(shown(&format_1.merge(&tombstone)), ["v"]);
+        let delete_with_context = empty.write_with_history(Some(&none), attempt(0, 6, ""));
+        assert_eq!(shown(&plain([attempt(0, 5, "v")]).merge(&delete_with_context)), ["v"]);
+    }
+
+    #[test]
+    fn a_delete_and_an_empty_value_are_different_requests() {
+        let id = RequestId([1; 16]);
+        assert_ne!(Fingerprint::new(id, None), Fingerprint::new(id, Some(b"")));
+    }
+
+    #[test]
+    fn only_a_record_with_history_uses_format_2() {
+        let with = plain([attempt(1, 1, "v")]);
+        let without = with.write(with.seen(), attempt(2, 2, "v"));
+        assert_eq!((with.encode()[0], without.encode()[0]), (2, 1));
+        // The same record has no second encoding.
+        let mut padded = without.encode().to_vec();
+        padded[0] = 2;
+        padded.push(0);
+        assert_eq!(Record::decode(padded.into()), Err(DecodeError::Malformed("write history")));
+    }
+
+    #[test]
+    fn the_decoder_accepts_32_listed_requests() {
+        let listing = |count: u8| {
+            let mut bytes = plain([attempt(1, 1, "v")]).encode().to_vec();
+            *bytes.last_mut().unwrap() |= count;
+            bytes.resize(bytes.len() + 8 * usize::from(count), 7);
+            Record::decode(bytes.clone().into()).map(|record| record.encode() == bytes)
+        };
+        assert_eq!(listing(32), Ok(true));
+        assert_eq!(listing(33), Err(DecodeError::Malformed("write history")));
+    }
+}
