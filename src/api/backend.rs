@@ -36,6 +36,26 @@ pub trait Backend: Clone + Send + Sync + 'static {
         trace: Option<TraceContext>,
     ) -> impl Future<Output = Vec<Outcome>> + Send;
 
+    /// Like [`Backend::run`] for a write, and also says whether it was unchecked.
+    fn write(
+        &self,
+        op: Op,
+        timeout: Duration,
+        trace: Option<TraceContext>,
+    ) -> impl Future<Output = Reply> + Send {
+        async move { self.run(op, timeout, trace).await.into() }
+    }
+
+    /// Like [`Backend::run_many`] for writes, and also says which were unchecked.
+    fn write_many(
+        &self,
+        ops: Vec<Op>,
+        timeout: Duration,
+        trace: Option<TraceContext>,
+    ) -> impl Future<Output = Vec<Reply>> + Send {
+        async move { self.run_many(ops, timeout, trace).await.into_iter().map(Reply::from).collect() }
+    }
+
     /// One page of a partition, merged from R homes.
     fn scan(
         &self,
@@ -87,6 +107,23 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Everything that the node counts: the body of `/metrics`.
     fn metrics(&self) -> Page;
+}
+
+/// How a request ended, with what gRPC reports in the response metadata.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Reply {
+    /// The outcome.
+    pub outcome: Outcome,
+    /// Whether a write without a context was acknowledged although it did not read, or was not
+    /// stored by, a majority of its replicas.
+    pub unchecked: bool,
+}
+
+impl From<Outcome> for Reply {
+    fn from(outcome: Outcome) -> Self {
+        Self { outcome, unchecked: false }
+    }
 }
 
 /// What a node keeps for others.

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response, Status};
 
 use super::Settings;
-use super::backend::Backend;
+use super::backend::{Backend, Reply};
 use super::batch::{self, Batch};
 use super::error;
 use super::request::{self, Fields};
@@ -22,6 +22,8 @@ use crate::protocol::context::Context;
 use crate::protocol::op::{Action, Failure, Op, Outcome, Put, Reason, Receipt, VisibleSibling};
 use crate::types::{ClusterId, Key};
 
+/// The response metadata that reports unchecked writes: `true` for one, a count for a batch.
+const UNCHECKED: &str = "coterie-unchecked";
 /// Walks over all keys that a node carries out at a time: each reads several partitions ahead.
 const SCANS_MAX: usize = 32;
 /// A write takes a place for so many bytes begun: with the default of `limits.in_flight`, 64 MiB are under way at the most. The
@@ -47,6 +49,8 @@ struct Call {
     /// How long it may take.
     timeout: Duration,
     traced: Traced,
+    /// The value of [`UNCHECKED`] in the response, if it has one.
+    unchecked: Option<MetadataValue<tonic::metadata::Ascii>>,
 }
 
 /// Bounds how much is under way.
@@ -141,11 +145,7 @@ impl<B: Backend> KvService<B> {
         let (metadata, _, message) = request.into_parts();
         let timeout = request::timeout(&metadata, self.settings.request_timeout);
         let traced = self.sampling.begin(method, request::caller(&metadata));
-        (Call { metadata, timeout, traced }, message)
-    }
-
-    async fn run(&self, call: &Call, op: Op) -> Outcome {
-        self.backend.run(op, call.timeout, call.traced.context()).await
+        (Call { metadata, timeout, traced, unchecked: None }, message)
     }
 
     async fn read(
@@ -160,12 +160,13 @@ impl<B: Backend> KvService<B> {
         let (cluster, _) = self.cluster()?;
         let op = Op { key, consistency, strict: message.strict, action: Action::Get };
         let asked = Answering::of(&op);
-        shown(self.run(call, op).await, cluster, &asked, message.all_siblings)
+        let outcome = self.backend.run(op, call.timeout, call.traced.context()).await;
+        shown(outcome, cluster, &asked, message.all_siblings)
     }
 
     async fn write(
         &self,
-        call: &Call,
+        call: &mut Call,
         parts: PutParts,
         how: (i32, bool),
     ) -> Result<(Bytes, Option<proto::Receipt>), Status> {
@@ -177,7 +178,9 @@ impl<B: Backend> KvService<B> {
         })?;
         let asked = Answering::of(&op);
         unless_given_up().await;
-        let (context, receipt) = written(self.run(call, op).await, cluster, &asked)?;
+        let reply = self.backend.write(op, call.timeout, call.traced.context()).await;
+        call.unchecked = reply.unchecked.then(|| MetadataValue::from_static("true"));
+        let (context, receipt) = written(reply.outcome, cluster, &asked)?;
         Ok((context, Some(receipt)))
     }
 
@@ -218,7 +221,11 @@ impl<B: Backend> KvService<B> {
         let mut batch = Batch::of_sets(message.entries, common);
         unless_given_up().await;
         let ops = std::mem::take(&mut batch.ops);
-        let outcomes = self.run_many(call, ops, call.timeout).await;
+        let replies = self.backend.write_many(ops, call.timeout, call.traced.context()).await;
+        let unchecked = replies.iter().filter(|reply| reply.unchecked).count();
+        call.unchecked = (unchecked > 0).then(|| unchecked.into());
+        let outcomes: Vec<Outcome> = replies.into_iter().map(|it: Reply| it.outcome).collect();
+        call.note_failures(&outcomes);
         let results = batch.written(outcomes, common.cluster);
         Ok(proto::BatchSetResponse { results })
     }
@@ -234,20 +241,10 @@ impl<B: Backend> KvService<B> {
             }
             let rest = ops.split_off(count.min(ops.len()));
             let left = until.saturating_duration_since(Instant::now());
-            outcomes.extend(self.run_many(call, ops, left).await);
+            let read = self.backend.run_many(ops, left, call.traced.context()).await;
+            call.note_failures(&read);
+            outcomes.extend(read);
             ops = rest;
-        }
-        outcomes
-    }
-
-    async fn run_many(&self, call: &mut Call, ops: Vec<Op>, timeout: Duration) -> Vec<Outcome> {
-        let outcomes = self.backend.run_many(ops, timeout, call.traced.context()).await;
-        let mut failures = outcomes.iter().filter_map(|outcome| match outcome {
-            Outcome::Failed(failure) => Some(error::failed(failure, &Action::Get)),
-            Outcome::Read(_) | Outcome::Written(_) => None,
-        });
-        if let Some(status) = failures.find(|status| error::is_of_server(status.code())) {
-            call.traced.note_failed(status);
         }
         outcomes
     }
@@ -287,11 +284,11 @@ impl<B: Backend> Kv for KvService<B> {
         &self,
         request: Request<proto::SetRequest>,
     ) -> Result<Response<proto::SetResponse>, Status> {
-        let (call, message) = self.begin("coterie.v1.Kv/Set", request);
+        let (mut call, message) = self.begin("coterie.v1.Kv/Set", request);
         let how = (message.consistency, message.strict);
         let proto::SetRequest { key, value, context, ttl_ms, request_id, .. } = message;
         let parts = PutParts { key, value: Some(value), ttl_ms, request_id, context };
-        let written = self.write(&call, parts, how).await;
+        let written = self.write(&mut call, parts, how).await;
         call.end(written.map(|(context, receipt)| proto::SetResponse { context, receipt }))
     }
 
@@ -299,11 +296,11 @@ impl<B: Backend> Kv for KvService<B> {
         &self,
         request: Request<proto::DeleteRequest>,
     ) -> Result<Response<proto::DeleteResponse>, Status> {
-        let (call, message) = self.begin("coterie.v1.Kv/Delete", request);
+        let (mut call, message) = self.begin("coterie.v1.Kv/Delete", request);
         let how = (message.consistency, message.strict);
         let proto::DeleteRequest { key, context, request_id, .. } = message;
         let parts = PutParts { key, value: None, ttl_ms: 0, request_id, context };
-        let written = self.write(&call, parts, how).await;
+        let written = self.write(&mut call, parts, how).await;
         call.end(written.map(|(context, receipt)| proto::DeleteResponse { context, receipt }))
     }
 
@@ -345,7 +342,22 @@ impl<B: Backend> Kv for KvService<B> {
 impl Call {
     fn end<T>(self, answer: Result<T, Status>) -> Result<Response<T>, Status> {
         self.traced.end(&answer);
-        answer.map(Response::new)
+        let mut response = Response::new(answer?);
+        if let Some(unchecked) = self.unchecked {
+            response.metadata_mut().insert(UNCHECKED, unchecked);
+        }
+        Ok(response)
+    }
+
+    /// Marks the span of a batch as failed if the server failed one of its keys.
+    fn note_failures(&mut self, outcomes: &[Outcome]) {
+        let mut failures = outcomes.iter().filter_map(|outcome| match outcome {
+            Outcome::Failed(failure) => Some(error::failed(failure, &Action::Get)),
+            Outcome::Read(_) | Outcome::Written(_) => None,
+        });
+        if let Some(status) = failures.find(|status| error::is_of_server(status.code())) {
+            self.traced.note_failed(status);
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use super::host::DataCore;
 use super::inspect;
 use super::metrics::{self, Meters};
 use super::wires::{Completions, Switchboard};
-use crate::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus};
+use crate::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus, Reply};
 use crate::api::calls::Calls;
 use crate::config::Settings;
 use crate::gossip::ControlCore;
@@ -187,6 +187,19 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         self.0.node.host.run_many(ops, micros(timeout), trace).await
     }
 
+    async fn write(&self, op: Op, timeout: Duration, trace: Option<TraceContext>) -> Reply {
+        self.0.node.host.reply(op, micros(timeout), trace).await
+    }
+
+    async fn write_many(
+        &self,
+        ops: Vec<Op>,
+        timeout: Duration,
+        trace: Option<TraceContext>,
+    ) -> Vec<Reply> {
+        self.0.node.host.replies(ops, micros(timeout), trace).await
+    }
+
     async fn scan(
         &self,
         partition: Partition,
@@ -307,6 +320,9 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         metrics::node(&status, self.stuck().is_some(), &mut page);
         meters.calls.write(&mut page);
         metrics::workers(&status.stats, &mut page);
+        let help = "Writes without a context that were acknowledged although they did not read, or \
+                    were not stored by, a majority of their replicas.";
+        page.counter("coterie_writes_unchecked_total", help, node.host.unchecked_writes());
         metrics::repair(&status.repair, &mut page);
         metrics::hint_age(meters.oldest_hint.age(node.clock.now().wall), &mut page);
         metrics::change(&status.change, &mut page);

@@ -27,6 +27,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::ending::Ending;
 use super::spans::Spans;
+use crate::api::backend::Reply;
 use crate::gossip::{Mailbox, SystemClock};
 use crate::peers::quiet::Quiet;
 use crate::peers::{Peers, Wake};
@@ -119,6 +120,8 @@ struct Inner<C> {
     /// Something was queued for commit.
     queued: Notify,
     quiet: Quiet,
+    /// Writes that this node's clients were told are unchecked.
+    unchecked: AtomicU64,
 }
 
 /// One worker.
@@ -145,7 +148,7 @@ struct State<C> {
 
 /// Who waits for an answer.
 enum Waiter {
-    Op(oneshot::Sender<Outcome>),
+    Op { answer: oneshot::Sender<Reply>, unchecked: bool },
     Scan(oneshot::Sender<Result<MergedPage, Failure>>),
 }
 
@@ -184,11 +187,22 @@ impl<C: DataCore> Host<C> {
             rearm: Notify::new(),
             queued: Notify::new(),
             quiet: Quiet::default(),
+            unchecked: AtomicU64::new(0),
         }))
     }
 
     /// Runs one request to its end.
     pub async fn run(&self, op: Op, timeout_micros: u64, trace: Option<TraceContext>) -> Outcome {
+        self.reply(op, timeout_micros, trace).await.outcome
+    }
+
+    /// Like [`Host::run`], with the whole reply.
+    pub(super) async fn reply(
+        &self,
+        op: Op,
+        timeout_micros: u64,
+        trace: Option<TraceContext>,
+    ) -> Reply {
         let is_put = matches!(op.action, Action::Put(_));
         let (answer, answered) = oneshot::channel();
         let mut request = Some((op, answer));
@@ -202,7 +216,7 @@ impl<C: DataCore> Host<C> {
                 again = partitions.is_none() && self.partitions().is_some();
                 let Some((op, answer)) = request.take_if(|_| !again) else { return };
                 let deadline = turn.now.mono.after_micros(timeout_micros);
-                let ticket = turn.state.expect(Waiter::Op(answer));
+                let ticket = turn.state.expect(Waiter::Op { answer, unchecked: false });
                 turn.input(Input::Client { ticket, op, deadline, trace });
             });
             if !again {
@@ -211,7 +225,7 @@ impl<C: DataCore> Host<C> {
         }
         // If the worker has failed, nobody will answer.
         drop(request);
-        answered.await.unwrap_or_else(|_| Outcome::Failed(cut_off(is_put)))
+        answered.await.unwrap_or_else(|_| Outcome::Failed(cut_off(is_put)).into())
     }
 
     /// Runs requests together, each to its own end; the outcomes are in their order. Those of one
@@ -222,11 +236,22 @@ impl<C: DataCore> Host<C> {
         timeout_micros: u64,
         trace: Option<TraceContext>,
     ) -> Vec<Outcome> {
+        let replies = self.replies(ops, timeout_micros, trace).await;
+        replies.into_iter().map(|reply| reply.outcome).collect()
+    }
+
+    /// Like [`Host::run_many`], with the whole replies.
+    pub(super) async fn replies(
+        &self,
+        ops: Vec<Op>,
+        timeout_micros: u64,
+        trace: Option<TraceContext>,
+    ) -> Vec<Reply> {
         let Some(partitions) = self.partitions() else {
             // Every worker gives the same answer; or the placement comes in the middle of it.
             let mut outcomes = Vec::with_capacity(ops.len());
             for op in ops {
-                outcomes.push(self.run(op, timeout_micros, trace).await);
+                outcomes.push(self.reply(op, timeout_micros, trace).await);
             }
             return outcomes;
         };
@@ -243,7 +268,7 @@ impl<C: DataCore> Host<C> {
         let mut outcomes = Vec::with_capacity(answers.len());
         for (is_put, answered) in answers {
             let outcome = answered.await;
-            outcomes.push(outcome.unwrap_or_else(|_| Outcome::Failed(cut_off(is_put))));
+            outcomes.push(outcome.unwrap_or_else(|_| Outcome::Failed(cut_off(is_put)).into()));
         }
         outcomes
     }
@@ -252,7 +277,7 @@ impl<C: DataCore> Host<C> {
     fn begin_many(
         &self,
         index: usize,
-        group: Vec<(Op, oneshot::Sender<Outcome>)>,
+        group: Vec<(Op, oneshot::Sender<Reply>)>,
         timeout_micros: u64,
         trace: Option<TraceContext>,
     ) {
@@ -262,7 +287,7 @@ impl<C: DataCore> Host<C> {
             self.turn(index, |turn| {
                 let deadline = turn.now.mono.after_micros(timeout_micros);
                 for (op, answer) in some {
-                    let ticket = turn.state.expect(Waiter::Op(answer));
+                    let ticket = turn.state.expect(Waiter::Op { answer, unchecked: false });
                     turn.input(Input::Client { ticket, op, deadline, trace });
                 }
             });
@@ -371,6 +396,11 @@ impl<C: DataCore> Host<C> {
             }
         }
         sum
+    }
+
+    /// How many writes this node has acknowledged as unchecked.
+    pub(super) fn unchecked_writes(&self) -> u64 {
+        self.0.unchecked.load(Ordering::Relaxed)
     }
 
     /// How whole the copies of all workers are.
@@ -550,9 +580,15 @@ impl<C: DataCore> Turn<'_, C> {
                 self.wakes.extend(around.peers.send(to, &envelope));
             }
             Effect::Reply(ticket, outcome) => {
-                if let Some(Waiter::Op(answer)) = self.state.waiting.remove(&ticket) {
+                if let Some(Waiter::Op { answer, unchecked }) = self.state.waiting.remove(&ticket) {
                     // A client that has gone away is not told.
-                    let _ = answer.send(outcome);
+                    let _ = answer.send(Reply { outcome, unchecked });
+                }
+            }
+            Effect::Event(Event::WriteUnchecked(ticket)) => {
+                self.host.0.unchecked.fetch_add(1, Ordering::Relaxed);
+                if let Some(Waiter::Op { unchecked, .. }) = self.state.waiting.get_mut(&ticket) {
+                    *unchecked = true;
                 }
             }
             Effect::ScanReply(ticket, page) => {
@@ -621,6 +657,8 @@ impl<C> Host<C> {
             Event::PassedAgain(_) => {
                 tracing::debug!("whoever was passed a write is gone: it is passed to another home");
             }
+            // The client is told, and a metric counts it.
+            Event::WriteUnchecked(_) => {}
             Event::HintUnknown { from, name, target } => {
                 let peer = name.as_ref().map_or_else(|| from.to_string(), ToString::to_string);
                 tracing::warn!(peer, %target, "a peer wants a hint kept for a node that is no member");

@@ -10,7 +10,9 @@ use bytes::Bytes;
 use crate::api::backend::{HintsHeld, TargetHints};
 use crate::protocol::placement::View;
 use crate::protocol::step::ReadFailed;
-use crate::protocol::worker::inspect::{Inspection, StoredCopy, inspect, read_hint};
+use crate::protocol::worker::inspect::{
+    Inspection, StoredCopy, inspect, is_newer_entry, read_hint,
+};
 use crate::store::{Space, Store, StoreError};
 use crate::types::{Key, NodeName};
 
@@ -23,7 +25,19 @@ pub(super) async fn key(
     view: Arc<View>,
     key: Key,
 ) -> Result<Inspection, ReadFailed> {
-    elsewhere(move || inspect(&view, &key, |space, key| store.get(space, key))).await
+    let look = move || {
+        let mut is_newer = false;
+        let found = inspect(&view, &key, |space, key| {
+            let stored = store.get(space, key)?;
+            is_newer |= stored.as_ref().is_some_and(|stored| is_newer_entry(space, key, stored));
+            Ok(stored)
+        });
+        found.map(|found| (!is_newer).then_some(found))
+    };
+    elsewhere(look).await?.ok_or_else(|| {
+        tracing::error!("a stored record is in a newer format than this build can read");
+        ReadFailed
+    })
 }
 
 /// Counts the hints of all targets.
@@ -78,6 +92,7 @@ fn add(targets: &mut BTreeMap<NodeName, TargetHints>, key: &Bytes, stored: &Byte
             let writes = record.siblings().iter().map(|sibling| sibling.dot.stamp.wall());
             held.oldest_write = held.oldest_write.into_iter().chain(writes).min();
         }
+        StoredCopy::Damaged if is_newer_entry(Space::Hints, key, stored) => {}
         StoredCopy::Absent | StoredCopy::Damaged => held.damaged += 1,
     }
 }

@@ -247,7 +247,7 @@ fn part(message: &DataMessage) -> Part {
             Part::Answer(*call, matches!(answer, WriteAnswer::Stored(_)))
         }
         DataMessage::PassReply(call, answer) => {
-            Part::Answer(*call, matches!(answer, PassAnswer::Ended(_)))
+            Part::Answer(*call, matches!(answer, PassAnswer::Ended(_) | PassAnswer::Unchecked(_)))
         }
         DataMessage::OpenSession(_)
         | DataMessage::Session(_)

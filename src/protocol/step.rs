@@ -292,6 +292,9 @@ pub enum Event {
     SetAside(Partition),
     /// The same of a copy that may be the last one: it is kept whole, and something deleted may come back with it.
     KeptAll(Partition),
+    /// The reply that follows for this ticket acknowledges a write without a context that did not
+    /// read, or was not stored by, a majority of its replicas.
+    WriteUnchecked(Ticket),
 }
 
 /// What a worker has done since its start.

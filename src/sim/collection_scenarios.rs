@@ -341,7 +341,7 @@ fn set_back_after_a_write_of(writer: usize) {
 }
 
 #[test]
-fn a_dot_made_after_a_collection_is_new_though_its_stamp_lies_below_collected_ones() {
+fn a_dot_made_after_a_collection_is_new_though_the_clock_lies_below_collected_ones() {
     let (collect_interval, collect_rest) = (500_000, 1_000);
     let tuning = Tuning { collect_interval, collect_rest, ..Tuning::default() };
     let mut s = Scenario::with_tuning(4, tuning);
@@ -352,9 +352,10 @@ fn a_dot_made_after_a_collection_is_new_though_its_stamp_lies_below_collected_on
     s.put(1, &k, "ahead").unwrap();
     s.wall_clock(1, 0);
     let dead = s.delete(0, &k).unwrap();
-    assert!(is_collected(&mut s, &k, 20), "it is still there");
+    assert!(is_collected(&mut s, &k, 120), "it is still there");
+    s.wall_clock(0, -100_000);
     let new = s.put(0, &k, "new").unwrap();
-    assert!(new.stamp < dead.stamp, "the story needs a record that kept stamps apart");
+    assert!(new.stamp > dead.stamp, "a tombstone that is left somewhere would hide it");
     assert_ne!(new.actor, dead.actor, "its dot may have been used before");
     s.settle();
     assert_eq!(s.get(2, &k, Consistency::All).unwrap(), ["new"]);

@@ -159,6 +159,7 @@ fn data_message(partition: Partition, message: &DataMessage) -> String {
         DataMessage::PassReply(call, answer) => {
             let said = match answer {
                 PassAnswer::Ended(end) => outcome(end),
+                PassAnswer::Unchecked(receipt) => format!("unchecked {}", dot(receipt.dot)),
                 PassAnswer::NotBegun => "not begun".into(),
                 PassAnswer::NoSession => "no such session".into(),
             };
@@ -253,6 +254,7 @@ pub(super) fn event(event: &Event, nodes: &[SimNode]) -> String {
         Event::HintUnknown { from, target, .. } => {
             format!("is asked by {} for a hint for {target}, who is no member", name(*from))
         }
+        Event::WriteUnchecked(_) => "acknowledges a write without a majority check".to_owned(),
         Event::HintsFull => "has no room for further hints".to_owned(),
         Event::ReplayStarted(target) => format!("begins to replay hints to {}", name(*target)),
         Event::ReplayDone(target, count) => {

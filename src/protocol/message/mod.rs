@@ -35,7 +35,7 @@ use bytes::Bytes;
 pub use self::round::{Reached, RoundMessage};
 pub use self::sync::{SyncAnswer, SyncAsk, SyncDifference, SyncRange};
 use super::codec::DecodeError;
-use super::op::{Outcome, Put};
+use super::op::{Outcome, Put, Receipt};
 use super::quorum::Consistency;
 use super::record::{Content, Record, Sealed, Sibling, VersionVector};
 use crate::types::{
@@ -285,6 +285,8 @@ pub enum PassAnswer {
     NotBegun,
     /// The session is dead; open another. It certainly was not begun.
     NoSession,
+    /// It was acknowledged, but missed its majority check. Sent from feature level 1.
+    Unchecked(Receipt),
 }
 
 /// A question for a page of a partition.

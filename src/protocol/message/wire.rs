@@ -246,6 +246,10 @@ fn encode_pass_answer(answer: &PassAnswer, out: &mut impl Write) {
             out.put_u8(3);
             encode_failure(failure, out);
         }
+        PassAnswer::Unchecked(receipt) => {
+            out.put_u8(4);
+            encode_receipt(receipt, out);
+        }
         PassAnswer::Ended(Outcome::Read(_)) => unreachable!("only writes are passed"),
     }
 }
@@ -256,6 +260,7 @@ fn decode_pass_answer(r: &mut Reader) -> Result<PassAnswer, DecodeError> {
         1 => PassAnswer::NoSession,
         2 => PassAnswer::Ended(Outcome::Written(decode_receipt(r)?)),
         3 => PassAnswer::Ended(Outcome::Failed(decode_failure(r)?)),
+        4 => PassAnswer::Unchecked(decode_receipt(r)?),
         _ => return Err(DecodeError::Malformed("answer to a passed request")),
     })
 }
@@ -533,6 +538,7 @@ impl Refusal {
 mod tests {
     use super::*;
     use crate::protocol::message::Reached;
+    use crate::protocol::record::Record;
     use crate::protocol::record::tests::histories;
     use crate::protocol::rounds::Cut;
     use proptest::prelude::*;
@@ -638,6 +644,7 @@ mod tests {
             DataMessage::Pass(pass),
             DataMessage::PassReply(call, PassAnswer::NotBegun),
             DataMessage::PassReply(call, PassAnswer::NoSession),
+            DataMessage::PassReply(call, PassAnswer::Unchecked(receipt.clone())),
             DataMessage::PassReply(call, PassAnswer::Ended(Outcome::Written(receipt))),
             DataMessage::Scan(ScanRequest { call, after: Bytes::from_static(b"a"), bytes_max: 9 }),
             DataMessage::ScanReply(call, page),
@@ -693,7 +700,9 @@ mod tests {
         #[test]
         fn what_was_left_out_is_filled_in_or_refused(records in histories()) {
             let key = Key::new("k").unwrap();
-            let (whole, own) = (&records[0], &records[1]);
+            // A record with write history is always sent whole.
+            let whole = Record::from_parts(records[0].seen().clone(), records[0].siblings().to_vec());
+            let (whole, own) = (&whole.unwrap(), &records[1]);
             let crc = whole.seal(Partition(3), &key).crc();
             let dots: Vec<Dot> = own.siblings().iter().map(|sibling| sibling.dot).collect();
             let partial = PartialRecord::of(whole, crc, &dots);

@@ -25,11 +25,12 @@ pub enum Ripe {
 
 /// Whether a round is worth its while for a record: it is dead, or has seen more actors than `bygone_max` none of whose
 /// writes is left. (Stamps from ahead of the clock are needed still: a context that has them is believed only if a record bears
-/// it out.)
+/// it out.) A dead record also waits until the clock has passed its timestamps. Otherwise a write made after one
+/// replica dropped it could be older than the tombstone that another replica still holds, and be hidden by it.
 #[must_use]
 pub fn ripe(record: &Record, wall: Wall, skew_ms_max: u64, bygone_max: usize) -> Option<Ripe> {
     if is_dead(record, wall, skew_ms_max) {
-        return Some(Ripe::Dead);
+        return (record.seen().highest().wall() < wall).then_some(Ripe::Dead);
     }
     let is_spent = record.bygone() > bygone_max && record.seen().highest().wall() <= wall;
     is_spent.then_some(Ripe::Bygone)

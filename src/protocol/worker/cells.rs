@@ -32,7 +32,7 @@ use super::sync::BatchId;
 use super::trees::TreeChange;
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{CallId, DataMessage, Refusal, WriteAnswer};
-use crate::protocol::record::{Record, Sealed};
+use crate::protocol::record::{Record, Sealed, is_newer_format};
 use crate::protocol::rounds::Ghosts;
 use crate::protocol::step::{Change, CommitId, Effect, Event, ReadFailed, Space, Token};
 use crate::types::{Key, NodeId, NodeName, Now, Partition, RecordHash, RoundNumber, TraceContext};
@@ -199,6 +199,11 @@ impl CellId {
         out.freeze()
     }
 
+    /// Whether `stored` is an intact record of this cell that only a later release can read.
+    pub fn holds_newer_format(&self, stored: &Bytes) -> bool {
+        is_newer_format(self.partition, &self.key, stored)
+    }
+
     /// Reads a key of [`Space::Hints`].
     pub fn from_hint_key(bytes: &Bytes) -> Option<Self> {
         let name_end = 1 + usize::from(*bytes.first()?);
@@ -345,6 +350,10 @@ impl Worker {
             Task::Look { look, at, hash } => {
                 let ripe = self.ghosts_of_ripe(now, id, &record, hash);
                 let held = ripe.filter(|_| self.is_durable(id));
+                if held.is_some() {
+                    // Later writes must outrank the record even if the wall clock is set back.
+                    self.clock.keep_above(record.seen().highest());
+                }
                 self.looked(now, look, at, held, out);
             }
             Task::Cut(hash) => self.cut(now, id, &record, hash, out),

@@ -14,7 +14,7 @@ use super::replica::Sender;
 use super::route::Route;
 use super::{Op, OpKey, Purpose, Reading, Worker};
 use crate::protocol::message::{DataMessage, Known, ReadAnswer, ReadRequest};
-use crate::protocol::quorum::Tally;
+use crate::protocol::quorum::{Tally, majority};
 use crate::protocol::record::Record;
 use crate::protocol::step::{Effect, ReadFailed};
 use crate::types::{Key, NodeId, Now, RecordHash, RoundNumber, TraceContext};
@@ -107,6 +107,23 @@ impl Gather {
         } else {
             Progress::Waiting
         }
+    }
+
+    /// Whether a majority of the replicas themselves have answered.
+    pub fn has_majority(&self) -> bool {
+        let counts = |it: &&Asked| !it.who.hint && matches!(it.answer, Answer::Holds(_));
+        self.asked.iter().filter(counts).count() >= majority(self.route.slots.len())
+    }
+
+    /// Leaves out the peers that `is_away` names. Call it before anyone is asked.
+    pub fn skip_away(&mut self, is_away: impl Fn(NodeId) -> bool) {
+        let me = self.route.view.me;
+        self.candidates.retain(|who| who.node == me || !is_away(who.node));
+    }
+
+    /// Leaves out the fallbacks. Call it before anyone is asked.
+    pub fn skip_hints(&mut self) {
+        self.candidates.retain(|who| !who.hint);
     }
 
     /// Whether nobody is left to be waited for.

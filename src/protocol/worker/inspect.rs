@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::Worker;
-use super::cells::{CellId, open_stored};
+use super::cells::{CellId, open_stored, stored_name};
 use super::rebuild::lost_record_marker;
 use crate::protocol::lost::{Mark, lost_marker};
 use crate::protocol::placement::View;
@@ -105,6 +105,18 @@ pub fn read_hint(key: &Bytes, stored: Bytes) -> Option<StoredHint> {
     let cell = CellId::from_hint_key(key)?;
     let copy = open(&cell, stored);
     Some(StoredHint { target: cell.hint_for?, copy })
+}
+
+/// Whether an entry of the store is an intact record or hint that only a later release can read.
+pub(crate) fn is_newer_entry(space: Space, key: &[u8], stored: &Bytes) -> bool {
+    let key = Bytes::copy_from_slice(key);
+    let cell = match (space, key.first_chunk()) {
+        (Space::Records, Some(&partition)) => stored_name(&key)
+            .map(|name| CellId::own(Partition(u16::from_be_bytes(partition)), &name)),
+        (Space::Hints, _) => CellId::from_hint_key(&key),
+        (Space::Records | Space::Meta, _) => None,
+    };
+    cell.is_some_and(|cell| cell.holds_newer_format(stored))
 }
 
 fn open(cell: &CellId, stored: Bytes) -> StoredCopy {

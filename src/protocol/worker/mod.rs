@@ -209,6 +209,18 @@ enum Reading {
     Leaving(Partition),
 }
 
+impl Reading {
+    /// The cell, if a single record is being read.
+    fn cell(&self) -> Option<&CellId> {
+        match self {
+            Self::Cell(id) | Self::Gather { id, .. } => Some(id),
+            Self::Replica(read) => Some(&read.id),
+            Self::SyncKey(asked) => Some(&asked.id),
+            _ => None,
+        }
+    }
+}
+
 /// Who is told how an op ended.
 #[derive(Clone, Copy, Debug)]
 enum Origin {
@@ -411,8 +423,14 @@ impl Worker {
         result: Result<Option<bytes::Bytes>, ReadFailed>,
         out: &mut Vec<Effect>,
     ) {
+        let reading = self.reads.remove(&token);
+        // A record in a newer format is unreadable, not damaged: nothing may replace it.
+        let result = match (reading.as_ref().and_then(Reading::cell), &result) {
+            (Some(id), Ok(Some(stored))) if id.holds_newer_format(stored) => Err(ReadFailed),
+            _ => result,
+        };
         self.stats.store_reads_failed += u64::from(result.is_err());
-        match self.reads.remove(&token) {
+        match reading {
             Some(Reading::Cell(id)) => self.cell_read(now, &id, result, out),
             Some(Reading::Gather { op, ask, id, since }) => {
                 self.keep_read(&id, &result, since);

@@ -12,13 +12,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::calls::SILENCE_MAX;
 use super::put::Asked;
+use super::put::check::Check;
 use super::replica::Sender;
 use super::timers::Timer;
 use super::{Op, OpKey, Origin, Purpose, Worker};
 use crate::protocol::defect::Defect;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{CallId, DataMessage, OpenSession, Pass, PassAnswer, Session};
-use crate::protocol::op::{Action, Failure, Op as ClientOp, Outcome, Reason};
+use crate::protocol::op::{Action, Failure, Op as ClientOp, Outcome, Reason, Receipt};
 use crate::protocol::placement::{Version, View};
+use crate::protocol::quorum::majority;
 use crate::protocol::step::{Effect, Event, Ticket};
 use crate::protocol::timers::TimerKey;
 use crate::types::{Boot, Key, Mono, NodeId, Now, Partition, TraceContext};
@@ -313,14 +316,9 @@ impl Worker {
         let Some(Op::Pass(pass)) = self.ops.get_mut(&op) else { return };
         let Some((node, _)) = pass.sent else { return };
         match answer {
-            PassAnswer::Ended(mut outcome) => {
-                let (origin, partition) = (pass.origin, pass.partition);
-                if let Outcome::Failed(failure) = &mut outcome {
-                    failure.maybe_applied |= !pass.silent.is_empty();
-                }
-                self.timers.cancel(pass.timer);
-                self.ops.remove(&op);
-                self.reply(origin, partition, outcome, out);
+            PassAnswer::Ended(outcome) => self.pass_ended(op, outcome, false, out),
+            PassAnswer::Unchecked(receipt) => {
+                self.pass_ended(op, Outcome::Written(receipt), true, out);
             }
             PassAnswer::NotBegun => self.pass_elsewhere(now, op, node, out),
             PassAnswer::NoSession => {
@@ -332,6 +330,51 @@ impl Worker {
                 self.pass_on(now, op, out);
             }
         }
+    }
+
+    /// Relays the outcome of a forwarded write to the client.
+    fn pass_ended(&mut self, op: OpKey, outcome: Outcome, unchecked: bool, out: &mut Vec<Effect>) {
+        let Some(Op::Pass(pass)) = self.ops.remove(&op) else { return };
+        self.timers.cancel(pass.timer);
+        let PassOp { origin, partition, asked, silent, .. } = *pass;
+        // At the base feature level the coordinator cannot say so, but a sloppy quorum shows in the receipt.
+        let replicas = self.route(partition).map_or(0, |route| route.slots.len());
+        let is_sloppy = |receipt: &Receipt| {
+            Check::is_required(&asked.put, asked.consistency, asked.strict)
+                && receipt.homes.len() < majority(replicas)
+        };
+        match outcome {
+            Outcome::Written(receipt) if unchecked || is_sloppy(&receipt) => {
+                self.reply_unchecked(origin, partition, receipt, out);
+            }
+            Outcome::Failed(mut failure) => {
+                failure.maybe_applied |= !silent.is_empty();
+                self.reply(origin, partition, Outcome::Failed(failure), out);
+            }
+            Outcome::Written(_) | Outcome::Read(_) => self.reply(origin, partition, outcome, out),
+        }
+    }
+
+    /// Acknowledges a write that missed its majority check, and says so where the receiver can
+    /// understand it.
+    pub(super) fn reply_unchecked(
+        &mut self,
+        origin: Origin,
+        partition: Partition,
+        receipt: Receipt,
+        out: &mut Vec<Effect>,
+    ) {
+        let level = self.view.as_ref().map_or(FeatureLevel::BASE, |view| view.feature_level());
+        match origin {
+            Origin::Client(ticket) => out.push(Effect::Event(Event::WriteUnchecked(ticket))),
+            Origin::Passed { from, call } if level >= FeatureLevel::WRITE_HISTORY => {
+                self.stats.puts += 1;
+                let message = DataMessage::PassReply(call, PassAnswer::Unchecked(receipt));
+                return out.push(Effect::Send { to: from, trace: None, partition, message });
+            }
+            Origin::Passed { .. } => {}
+        }
+        self.reply(origin, partition, Outcome::Written(receipt), out);
     }
 
     /// Whoever took a passed write is silent: it has a while to answer still, and leaves as much to whoever asks again.

@@ -4,6 +4,8 @@
 //!   home:        ─────────────────────────▶ Forming ──▶ Spreading ──▶ answered ──▶ settled
 //!   strict, or a context from the future:      ▲
 //!                Gathering R homes ────────────┤
+//!   no context, at QUORUM or ALL (`check`):    │
+//!                Gathering a majority ─────────┤
 //!   a home that rebuilds the key:              │
 //!                Gathering what answers at once┤
 //!   no home:     Consulting own hints ──▶ Gathering what answers at once
@@ -13,11 +15,15 @@
 //! what it writes over has all that its last one wrote of the key: else what is seen of a key would grow by an actor with each
 //! write, for as long as all its homes are out of reach.
 
+pub(super) mod check;
+
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
+use self::check::Check;
+use super::calls::SILENCE_MAX;
 use super::cells::{CellId, Task, Waiter};
 use super::gather::{Gather, Progress};
 use super::route::Route;
@@ -27,9 +33,10 @@ use super::timers::Timer;
 use super::{Op, OpKey, Origin, Worker};
 use crate::protocol::context::ContextError;
 use crate::protocol::defect::Defect;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::op::{Failure, Outcome, Put, Reason, Receipt};
 use crate::protocol::quorum::Consistency;
-use crate::protocol::record::{Content, Record, Sibling, VersionVector};
+use crate::protocol::record::{Content, Fingerprint, Record, Sibling, VersionVector};
 use crate::protocol::step::Effect;
 use crate::protocol::timers::TimerKey;
 use crate::types::{Actor, Dot, Key, Mono, Now, Partition, RoundNumber, Stamp, TraceContext, Wall};
@@ -71,15 +78,26 @@ pub(super) struct PutOp {
     pub round: RoundNumber,
     /// Whether nothing may be formed before R homes have answered.
     must_gather: bool,
+    check: Check,
     /// Own hint cells that have not been consulted yet.
     consulting: usize,
     /// What the write is formed over, beside the own copy.
     base: Record,
     pub gather: Option<Gather>,
     pub spread: Option<Spread>,
-    written: Option<Dot>,
+    written: Option<Written>,
     replied: bool,
     came: Mono,
+}
+
+/// A write that has been formed.
+#[derive(Clone, Copy, Debug)]
+struct Written {
+    dot: Dot,
+    /// Whether this is a retry of a request that a later write has replaced.
+    replaced: bool,
+    /// Until when hints do not make W while a majority of the replicas may still store the write.
+    majority_due: Mono,
 }
 
 /// A write as it was asked for.
@@ -104,6 +122,36 @@ impl PutOp {
     fn take_in(&mut self, gather: &Gather) {
         self.base = self.base.merge(&gather.merged());
         self.round = self.round.min(gather.round);
+        self.check = self.check.after_reading(gather.has_majority());
+    }
+
+    /// Until when reading goes on; none if the write takes whatever answers at once.
+    fn reads_until(&self) -> Option<Mono> {
+        match self.check {
+            _ if self.must_gather => Some(self.deadline),
+            Check::Reading { until } => Some(until),
+            Check::NotRequired | Check::Passed | Check::Missed => None,
+        }
+    }
+
+    /// If `base` shows that the request was written before: the dot for its receipt, and whether a
+    /// later write has replaced it.
+    fn earlier_attempt(&mut self, base: &Record) -> Result<Option<(Dot, bool)>, Reason> {
+        let Some(request) = self.put.request else { return Ok(None) };
+        let fingerprint = || Fingerprint::new(request, self.put.value.as_deref());
+        let replaced = base.has_history().then(|| base.replaced_request(fingerprint())).flatten();
+        let Some(before) = base.written_by(request) else {
+            return Ok(replaced.map(|dot| (dot, true)));
+        };
+        if before.value() != self.put.value.as_ref() {
+            return Err(Reason::RequestIdReused);
+        }
+        // A sibling beside the first attempt may be older or newer than the request. It stays, so
+        // this write does not replace everything that came before it.
+        if replaced.is_none() && base.unreplaced().iter().any(|it| it.request != Some(request)) {
+            self.check = self.check.after_reading(false);
+        }
+        Ok(Some((before.dot, replaced.is_some())))
     }
 }
 
@@ -131,13 +179,17 @@ impl Worker {
         let Asked { key, put, consistency, strict, again, deadline, trace } = asked;
         let far = put.context.as_ref().is_some_and(|c| self.clock.is_far(now.wall, c.highest()));
         let is_home = route.own.is_some() && !self.is_rebuilding(partition, &key);
+        let check = if !Check::is_required(&put, consistency, strict) {
+            Check::NotRequired
+        } else if self.can_read_majority(&route, &key) {
+            Check::Reading { until: self.silence_ends(now, SILENCE_MAX, deadline) }
+        } else {
+            Check::Missed
+        };
+        let reads_first = strict || far || again || !is_home || check != Check::NotRequired;
         let op = self.next_op();
         *self.putting.entry(key.clone()).or_default() += 1;
-        let patience = if strict || far || again || !is_home {
-            self.config.tuning.hedge_min
-        } else {
-            u64::MAX
-        };
+        let patience = if reads_first { self.config.tuning.hedge_min } else { u64::MAX };
         let due = now.mono.after_micros(patience).min(deadline);
         let timer = self.timers.set(due, Timer::Op(op));
         let round = self.round(partition);
@@ -153,6 +205,7 @@ impl Worker {
             route,
             round,
             must_gather: strict || far || again,
+            check,
             consulting: 0,
             base: Record::default(),
             gather: None,
@@ -162,11 +215,10 @@ impl Worker {
             came: now.mono,
         };
         let own = state.route.own_target.is_some();
-        let must_gather = state.must_gather;
         self.ops.insert(op, Op::Put(Box::new(state)));
         if !own {
             self.consult_own_hints(now, op, out);
-        } else if must_gather || !is_home {
+        } else if reads_first {
             self.put_gather(now, op, out);
         } else {
             self.with_cell(now, CellId::own(partition, &key), Task::Form(op), out);
@@ -206,9 +258,15 @@ impl Worker {
     fn put_gather(&mut self, now: Now, op: OpKey, out: &mut Vec<Effect>) {
         let Some(Op::Put(mut put)) = self.ops.remove(&op) else { return };
         let n = put.route.slots.len();
-        // Who must gather needs R; who need not takes whatever answers at once.
-        let needed = if put.must_gather { Consistency::Quorum.of(n) } else { n };
+        // A write that waits for answers needs a majority; any other takes whatever answers at once.
+        let needed = if put.reads_until().is_some() { Consistency::Quorum.of(n) } else { n };
         let mut gather = self.gather(put.route.clone(), put.key.clone(), needed, put.strict);
+        if matches!(put.check, Check::Reading { .. }) {
+            gather.skip_hints();
+        }
+        if !put.must_gather {
+            gather.skip_away(|node| self.peers.is_away(node));
+        }
         gather.trace = put.trace;
         // Consulting may have taken longer than the patience that it began with.
         self.timers.cancel(put.timer);
@@ -288,11 +346,22 @@ impl Worker {
         } else {
             Cow::Owned(held.merge(&put.base))
         };
-        let (record, dot) = match self.new_record(now, &put, held, &base, out) {
+        let formed = put.earlier_attempt(&base).and_then(|earlier| match earlier {
+            // A retry replicates the record as it is.
+            Some((dot, replaced)) => Ok((Record::clone(&base), dot, replaced)),
+            None => self.new_record(now, &put, held, &base, out).map(|new| (new.0, new.1, false)),
+        });
+        let (record, dot, replaced) = match formed {
             Ok(formed) => formed,
             Err(reason) => return self.put_failed_before(put, reason, out),
         };
-        put.written = Some(dot);
+        let majority_due = match put.consistency {
+            Consistency::One => now.mono,
+            Consistency::Quorum | Consistency::All => {
+                self.silence_ends(now, SILENCE_MAX, put.deadline)
+            }
+        };
+        put.written = Some(Written { dot, replaced, majority_due });
         // A copy that has opened no round is of the lowest that it was brought, which may have come since.
         put.round = put.round.min(self.round(put.route.partition));
         if !put.base.is_empty() {
@@ -314,8 +383,7 @@ impl Worker {
         self.put_moved(now, op, out);
     }
 
-    /// The record that a write makes of `base`, and the write's dot. A request that `base` has
-    /// seen already makes `base` itself anew.
+    /// The record that a write makes of `base`, and the write's dot.
     fn new_record(
         &mut self,
         now: Now,
@@ -324,14 +392,6 @@ impl Worker {
         base: &Record,
         out: &mut Vec<Effect>,
     ) -> Result<(Record, Dot), Reason> {
-        if let Some(before) = op.put.request.and_then(|request| base.written_by(request)) {
-            let same = before.value() == op.put.value.as_ref();
-            return if same {
-                Ok((base.clone(), before.dot))
-            } else {
-                Err(Reason::RequestIdReused)
-            };
-        }
         let context = match &op.put.context {
             None => base.seen().clone(),
             Some(context) if self.is_borne_out(now.wall, context, base) => context.clone(),
@@ -361,15 +421,21 @@ impl Worker {
         let content = op.put.value.clone().map_or(Content::Tombstone, Content::Value);
         let expiry = op.put.ttl_ms.map(|ttl| Wall(now.wall.0.saturating_add(ttl)));
         let sibling = Sibling { dot, content, expiry, request: op.put.request };
-        let context =
-            if self.has(Defect::LoseContext) { VersionVector::default() } else { context };
-        let record = base.write(&context, sibling);
+        // History in a record proves that the level has risen, even before this node hears of it.
+        let level = op.route.view.feature_level();
+        let record = if self.has(Defect::LoseContext) {
+            base.write(&VersionVector::default(), sibling)
+        } else if level >= FeatureLevel::WRITE_HISTORY || base.has_history() {
+            base.write_with_history(op.put.context.as_ref(), sibling)
+        } else {
+            base.write(&context, sibling)
+        };
         let tuning = &self.config.tuning;
         let (before, after) = (base.siblings().len(), record.siblings().len());
         if after > tuning.siblings_max && after > before {
             return Err(Reason::TooManySiblings);
         }
-        let (before, after) = (base.encoded_len_max(), record.encoded_len_max());
+        let (before, after) = (base.limited_len(), record.limited_len());
         if after > tuning.record_bytes_max && after > before {
             return Err(Reason::RecordTooLarge);
         }
@@ -441,10 +507,15 @@ impl Worker {
         };
         let (reach, over) = (self.reach(spread), spread.settled() || spread.idle());
         if !put.replied {
-            match reach {
-                Reached::Enough => self.put_reply(now, &mut put, out),
-                Reached::Lost => self.put_fail(now, &mut put, out),
-                Reached::Waiting => {}
+            let due = put.written.map(|written| written.majority_due);
+            match (reach, due.filter(|due| now.mono < *due)) {
+                (Reached::Enough, Some(due)) if spread.awaits_majority() => {
+                    self.timers.cancel(put.timer);
+                    put.timer = self.timers.set(due, Timer::Op(op));
+                }
+                (Reached::Enough, _) => self.put_reply(now, &mut put, out),
+                (Reached::Lost, _) => self.put_fail(now, &mut put, out),
+                (Reached::Waiting, _) => {}
             }
         }
         if over && put.replied {
@@ -470,12 +541,12 @@ impl Worker {
         let Some(mut gather) = put.gather.take() else {
             put.timer = self.timers.set(put.deadline, Timer::Op(op));
             self.ops.insert(op, Op::Put(put));
-            return;
+            return self.put_moved(now, op, out);
         };
-        if put.must_gather {
+        if let Some(until) = put.reads_until().filter(|until| now.mono < *until) {
             self.gather_next(now, op, &mut gather, out);
             let patience = self.gather_patience(&gather);
-            let due = now.mono.after_micros(patience).min(put.deadline);
+            let due = now.mono.after_micros(patience).min(until);
             put.timer = self.timers.set(due, Timer::Op(op));
             put.gather = Some(gather);
             self.ops.insert(op, Op::Put(put));
@@ -488,19 +559,25 @@ impl Worker {
 
     fn put_reply(&mut self, now: Now, put: &mut PutOp, out: &mut Vec<Effect>) {
         put.replied = true;
-        let (Some(spread), Some(dot)) = (&put.spread, put.written) else { return };
+        let (Some(spread), Some(written)) = (&put.spread, put.written) else { return };
+        let Written { dot, replaced, .. } = written;
         let (homes, hints) = spread.holders();
         let visible = spread.record.visible(now.wall);
         let receipt = Receipt {
             dot,
             seen: spread.record.seen().clone(),
-            partial: visible.iter().any(|sibling| sibling.dot != dot),
+            partial: replaced || visible.iter().any(|sibling| sibling.dot != dot),
             homes,
             hints,
             placement: put.route.view.newest().tag().number,
         };
         self.request_answered(now, Kind::Write, put.came);
-        self.reply(put.origin, put.route.partition, Outcome::Written(receipt), out);
+        let partition = put.route.partition;
+        if put.check.is_unchecked(spread.has_majority()) {
+            self.reply_unchecked(put.origin, partition, receipt, out);
+        } else {
+            self.reply(put.origin, partition, Outcome::Written(receipt), out);
+        }
     }
 
     /// W was not reached. What was written stays written.

@@ -34,7 +34,7 @@ pub(super) struct Sender {
 pub(super) struct ReplicaRead {
     sender: Sender,
     call: CallId,
-    id: CellId,
+    pub id: CellId,
     known: Option<Known>,
     since: Since,
     /// When it was asked for: what is answered may have been read any time after that.
@@ -149,14 +149,14 @@ impl Worker {
         let Ok(sealed) = Sealed::from_stored(stored.clone()) else { return ReadAnswer::Rebuilding };
         match known {
             Some(known) if known.hash == sealed.hash() => ReadAnswer::Equal,
-            Some(known) => {
-                let mut partial = PartialRecord::of(record, sealed.crc(), &known.dots);
-                if self.has(Defect::AnswerOnlyMissing) {
-                    partial = only_missing(id, record, &known);
-                }
-                ReadAnswer::Partial(partial)
+            Some(known) if self.has(Defect::AnswerOnlyMissing) => {
+                ReadAnswer::Partial(only_missing(id, record, &known))
             }
-            None => ReadAnswer::Record(sealed),
+            // A partial record cannot carry write history.
+            Some(known) if !record.has_history() => {
+                ReadAnswer::Partial(PartialRecord::of(record, sealed.crc(), &known.dots))
+            }
+            Some(_) | None => ReadAnswer::Record(sealed),
         }
     }
 

@@ -225,9 +225,16 @@ impl Worker {
                 true
             }
             Err(Damaged { part, key }) => {
-                let (of, me) = (scan.pages.swap_remove(part).of, scan.route.view.me);
-                if of == me {
-                    self.record_lost(now, &CellId::own(partition, &key), out);
+                let (Part { of, entries, .. }, me) =
+                    (scan.pages.swap_remove(part), scan.route.view.me);
+                let id = CellId::own(partition, &key);
+                if entries
+                    .iter()
+                    .any(|(it, copy)| *it == key && id.holds_newer_format(copy.stored()))
+                {
+                    self.stats.store_reads_failed += 1;
+                } else if of == me {
+                    self.record_lost(now, &id, out);
                 } else {
                     self.record_refused(of, SCANNED, out);
                 }

@@ -23,7 +23,7 @@ use super::{Op, OpKey, Purpose, Worker};
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{PlacementTag, Refusal, WriteAnswer};
 use crate::protocol::placement::{LIVE_MAX, Versions};
-use crate::protocol::quorum::Tally;
+use crate::protocol::quorum::{Consistency, Tally};
 use crate::protocol::record::{Record, Sealed, VersionVector};
 use crate::protocol::step::Effect;
 use crate::types::{Key, NodeId, NodeName, Now, RecordHash, RoundNumber, TraceContext};
@@ -160,6 +160,24 @@ impl Spread {
     /// Whether nobody is left to be waited for.
     pub fn idle(&self) -> bool {
         !self.asked.iter().any(|asked| asked.state.is_open())
+    }
+
+    /// Whether a majority of the replicas themselves have stored the record, in every live version.
+    pub fn has_majority(&self) -> bool {
+        self.is_majority(|state| state == State::Held)
+    }
+
+    /// Whether they have not, but the answers that are still open could make a majority.
+    pub fn awaits_majority(&self) -> bool {
+        !self.has_majority() && self.is_majority(|state| state != State::Failed)
+    }
+
+    fn is_majority(&self, counts: impl Fn(State) -> bool) -> bool {
+        self.route.needed(Consistency::Quorum, false).met(|place| {
+            let is_in = |it: &&Asked| !it.hint && it.versions.contains(place) && counts(it.state);
+            let count = self.asked.iter().filter(is_in).count();
+            if self.retired.contains(place) { usize::MAX } else { count }
+        })
     }
 
     /// Homes that hold the record, and nodes that hold it as a hint, by name.

@@ -39,7 +39,7 @@ pub(in crate::protocol::worker) struct ServedPage {
 pub(in crate::protocol::worker) struct ServedKey {
     sender: Sender,
     call: CallId,
-    id: CellId,
+    pub id: CellId,
     /// Of the own copy, when it was asked for.
     round: RoundNumber,
 }

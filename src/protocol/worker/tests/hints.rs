@@ -307,11 +307,13 @@ fn a_hint_counts_once_its_home_has_been_late_for_long_or_half_of_what_is_left() 
 }
 
 #[test]
-fn a_hint_counts_at_once_when_its_late_home_goes_away() {
+fn a_hint_counts_at_once_when_too_few_late_replicas_are_left_for_a_majority() {
     let (mut cluster, ticket, homes) = write_past_slow_homes(5 * SECOND);
     cluster.pass(300_000);
     assert!(cluster.replies.is_empty());
     cluster.kill(homes[1]);
+    assert!(cluster.replies.is_empty(), "the other late replica can still make a majority");
+    cluster.kill(homes[2]);
     let outcome = cluster.replies.get(&ticket);
     assert!(matches!(outcome, Some(Outcome::Written(_))), "{outcome:?}");
 }

@@ -215,6 +215,8 @@ fn nothing_is_passed_to_a_home_that_went_away_while_another_was_asked_for_a_sess
     cluster.pass(300_000);
     let passed = cluster.sent.iter().filter(|sent| matches!(sent.2, DataMessage::Pass(_)));
     assert_eq!(passed.map(|sent| sent.1).collect::<Vec<_>>(), [id(last)]);
+    // The silent replica is awaited, for the majority check and then for the write.
+    cluster.pass(1_500_000);
     assert!(matches!(cluster.replies[&ticket], Outcome::Written(_)));
 }
 

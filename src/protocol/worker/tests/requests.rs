@@ -255,8 +255,8 @@ fn a_refused_commit_is_no_acknowledgement_and_ends_the_tenure() {
     cluster.nodes[0].refuses = false;
     let next = cluster.set(0, &key, "c");
     assert_ne!(next.dot.actor, receipt.dot.actor);
-    // What this node does not hold, its next write does not supersede.
-    assert_eq!(cluster.get(2, &key, Consistency::All), ["b", "c"]);
+    // This node does not hold `b`, but a majority does.
+    assert_eq!(cluster.get(2, &key, Consistency::All), ["c"]);
 }
 
 #[test]

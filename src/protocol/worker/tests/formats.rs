@@ -1,0 +1,77 @@
+//! Record formats: which one is written, and what happens to one that this build does not know.
+
+use super::*;
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::message::PassAnswer;
+
+/// The position of the format byte in a stored record, after the checksum.
+const FORMAT_AT: usize = 4;
+
+fn set_level(cluster: &mut Cluster, node: usize, level: FeatureLevel) {
+    let view = View::clone(cluster.workers[node].view.as_ref().unwrap());
+    cluster.input(node, Input::View(Arc::new(view.at_feature_level(level))));
+}
+
+fn place(key: &Key) -> (Space, Bytes) {
+    (Space::Records, CellId::own(key.partition(64), key).store_key())
+}
+
+/// An intact record of `key` in a format of the future.
+fn newer_record(key: &Key) -> Bytes {
+    let canonical = b"\x09from a later release";
+    let length = u16::try_from(key.bytes().len()).unwrap().to_le_bytes();
+    let summed =
+        [&key.partition(64).0.to_le_bytes(), &length, &key.bytes()[..], canonical].concat();
+    [&crc32fast::hash(&summed).to_le_bytes()[..], canonical].concat().into()
+}
+
+#[test]
+fn format_2_is_written_only_once_some_node_has_seen_the_level_rise() {
+    let (mut cluster, key) = (Cluster::new(3, 3), Key::new("k").unwrap());
+    (0..3).for_each(|node| set_level(&mut cluster, node, FeatureLevel::BASE));
+    let format_after_set = |cluster: &mut Cluster, via| {
+        cluster.set(via, &key, "v");
+        cluster.nodes[2].disk[&place(&key)][FORMAT_AT]
+    };
+    assert_eq!(format_after_set(&mut cluster, 0), 1);
+    set_level(&mut cluster, 1, FeatureLevel::WRITE_HISTORY);
+    assert_eq!(format_after_set(&mut cluster, 1), 2);
+    assert_eq!(format_after_set(&mut cluster, 0), 2, "the history must not be dropped");
+}
+
+#[test]
+fn at_the_base_level_a_forwarded_sloppy_write_is_reported_without_a_new_message() {
+    let (mut cluster, key) = (Cluster::new(5, 3), Key::new("k").unwrap());
+    (0..5).for_each(|node| set_level(&mut cluster, node, FeatureLevel::BASE));
+    let replicas = cluster.placement.homes(key.partition(64)).to_vec();
+    replicas[1..].iter().for_each(|&node| cluster.kill(node.into()));
+    let via = (0..5).find(|node| !replicas.contains(node)).unwrap().into();
+    cluster.set(via, &key, "v");
+    assert!(
+        cluster.events.iter().any(|it| matches!(it, (at, Event::WriteUnchecked(_)) if *at == via))
+    );
+    let is_new = |message: &DataMessage| {
+        matches!(message, DataMessage::PassReply(_, PassAnswer::Unchecked(_)))
+    };
+    assert!(!cluster.sent.iter().any(|(_, _, message)| is_new(message)));
+}
+
+#[test]
+fn a_record_in_a_newer_format_is_neither_dropped_nor_counted_as_damage() {
+    let (mut cluster, key) = (Cluster::new(3, 3), Key::new("k").unwrap());
+    cluster.set(0, &key, "v");
+    cluster.nodes[0].disk.insert(place(&key), newer_record(&key));
+    let hint = (Space::Hints, CellId::hint(&name(1), key.partition(64), &key).store_key());
+    cluster.nodes[0].disk.insert(hint.clone(), newer_record(&key));
+    cluster.restart(0);
+    for via in [0, 1] {
+        assert_eq!(cluster.get(via, &key, Consistency::Quorum), ["v"]);
+        cluster.scan(via, key.partition(64), Consistency::All);
+    }
+    cluster.set(1, &key, "w");
+    cluster.pass(5 * SECOND);
+    assert_eq!(cluster.nodes[0].disk[&place(&key)], newer_record(&key));
+    assert_eq!(cluster.nodes[0].disk[&hint], newer_record(&key));
+    assert_eq!(cluster.workers[0].stats().records_lost, 0);
+    assert!(cluster.workers[0].stats().store_reads_failed > 0);
+}
