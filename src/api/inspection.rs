@@ -3,6 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use tonic::Response;
 
 use crate::proto;
 use crate::proto::stored_copy::State;
@@ -12,14 +13,19 @@ use crate::protocol::record::{Record, Sealed, Sibling};
 use crate::protocol::worker::inspect::{Inspection, StoredCopy};
 use crate::types::Wall;
 
-/// The answer of the node whose view it is.
-pub(super) fn told(view: &View, found: Inspection) -> proto::InspectResponse {
+/// The answer of the node whose view it is. The metadata `coterie-hidden` lists the positions of the
+/// own copy's siblings that are live values which no read returns.
+pub(super) fn told(view: &View, found: Inspection) -> Response<proto::InspectResponse> {
     let now = now();
+    let hidden = match &found.own {
+        StoredCopy::Whole(_, record) => hidden(record, now),
+        StoredCopy::Absent | StoredCopy::Damaged => vec![],
+    };
     let hints = found.hints.into_iter().map(|(target, hint)| proto::HintCopy {
         target: target.to_string(),
         copy: Some(copy(hint, now)),
     });
-    proto::InspectResponse {
+    let mut response = Response::new(proto::InspectResponse {
         name: view.name.to_string(),
         node_id: view.me.to_string(),
         partition: found.partition.0.into(),
@@ -27,7 +33,19 @@ pub(super) fn told(view: &View, found: Inspection) -> proto::InspectResponse {
         rebuilding: found.rebuilding,
         own: Some(copy(found.own, now)),
         hints: hints.collect(),
+    });
+    for position in hidden {
+        response.metadata_mut().append("coterie-hidden", position.into());
     }
+    response
+}
+
+fn hidden(record: &Record, now: Wall) -> Vec<usize> {
+    let visible = record.visible(now);
+    let is_hidden =
+        |it: &Sibling| it.is_live(now) && !visible.iter().any(|shown| shown.dot == it.dot);
+    let siblings = record.siblings().iter().enumerate();
+    siblings.filter_map(|(at, sibling)| is_hidden(sibling).then_some(at)).collect()
 }
 
 fn copy(copy: StoredCopy, now: Wall) -> proto::StoredCopy {

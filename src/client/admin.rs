@@ -134,9 +134,22 @@ impl Client {
         address: &str,
         key: impl Into<Bytes>,
     ) -> Result<proto::InspectResponse, Error> {
-        let message = proto::InspectRequest { key: key.into() };
-        self.ask(address, message, |mut admin, request| async move { admin.inspect(request).await })
-            .await
+        Ok(self.inspect_with_hidden(address, key.into()).await?.0)
+    }
+
+    /// Like [`Client::inspect`], with the positions of the own copy's siblings that reads skip.
+    pub(crate) async fn inspect_with_hidden(
+        &self,
+        address: &str,
+        key: Bytes,
+    ) -> Result<(proto::InspectResponse, Vec<usize>), Error> {
+        self.ask(address, proto::InspectRequest { key }, |mut admin, request| async move {
+            let response = admin.inspect(request).await?;
+            let hidden = response.metadata().get_all("coterie-hidden");
+            let hidden = hidden.iter().filter_map(|at| at.to_str().ok()?.parse().ok()).collect();
+            Ok(response.map(|message| (message, hidden)))
+        })
+        .await
     }
 
     /// What the disk of the node at `address` keeps for other homes.

@@ -11,6 +11,9 @@ use crate::types::{Actor, Dot, Stamp, Wall};
 /// A record without the bytes of its values: enough to merge and to compare as replicas do.
 pub type Writes = Record;
 
+/// A node's answer, and the positions of the siblings in its own copy that reads skip.
+pub type Inspected = (InspectResponse, Vec<usize>);
+
 /// What is stored in one place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Held {
@@ -40,6 +43,8 @@ pub struct Described {
     pub dot: Dot,
     /// `value`, `tombstone` or `expired`.
     pub kind: &'static str,
+    /// Whether it is a live value that reads skip, because a later write replaced it.
+    pub hidden: bool,
     /// The value's size.
     pub value_bytes: u64,
     /// When it was written, by its coordinator's clock.
@@ -91,8 +96,14 @@ impl Holding {
     ///
     /// # Errors
     /// A sentence, if no version of ours says that.
-    pub fn of(answer: &InspectResponse) -> Result<Self, String> {
-        Ok(Self { held: Held::of(answer.own.as_ref())?, rebuilding: answer.rebuilding })
+    pub fn of((answer, hidden): &Inspected) -> Result<Self, String> {
+        let mut held = Held::of(answer.own.as_ref())?;
+        if let Held::Record(record) = &mut held {
+            for (at, sibling) in record.siblings.iter_mut().enumerate() {
+                sibling.hidden = hidden.contains(&at);
+            }
+        }
+        Ok(Self { held, rebuilding: answer.rebuilding })
     }
 }
 
@@ -130,6 +141,7 @@ impl Described {
                 Kind::Expired => "expired",
                 Kind::Unspecified => "unknown",
             },
+            hidden: false,
             value_bytes: told.value_bytes,
             written_ms: told.written_ms,
             expires_ms: (told.expires_ms != 0).then_some(told.expires_ms),

@@ -182,6 +182,12 @@ fn gone(findings: &Findings, merged: &Writes) -> Option<&'static str> {
     }
     let own = findings.homes.first()?.own.as_ref().ok()?;
     let Held::Record(record) = &own.held else { return None };
+    let values = || record.siblings.iter().filter(|sibling| sibling.kind == "value");
+    if values().next().is_some() && values().all(|sibling| sibling.hidden) {
+        return Some(
+            "the key is deleted or expired; a hidden value stays on disk until the next write",
+        );
+    }
     let mut kinds = record.siblings.iter().map(|sibling| sibling.kind);
     (!record.siblings.is_empty() && kinds.all(|kind| kind != "value"))
         .then_some("its value has expired")

@@ -21,8 +21,8 @@ use super::nodes::{Answer, ask_each, client};
 use super::ring::locate_by;
 use super::term::Output;
 use crate::client::Client;
-use crate::proto::{InspectResponse, LocateResponse};
-use held::{Held, Holding};
+use crate::proto::LocateResponse;
+use held::{Held, Holding, Inspected};
 use judge::{Elsewhere, Findings, Home, judge};
 
 /// Who holds what of a key, and who is stale
@@ -59,7 +59,7 @@ pub async fn explain(args: ExplainArgs) -> anyhow::Result<Exit> {
     let members = members.map(|place| (place.name.clone(), place.client_address.clone()));
     let inspect = |client: Client, address: String| {
         let key = key.clone();
-        async move { client.inspect(&address, key).await }
+        async move { client.inspect_with_hidden(&address, key).await }
     };
     let answers = ask_each(&client, members, inspect).await;
     let findings = found(&located, &answers);
@@ -76,12 +76,12 @@ pub async fn explain(args: ExplainArgs) -> anyhow::Result<Exit> {
 }
 
 /// Sorts the answers: homes come first among them, in their order.
-fn found(located: &LocateResponse, answers: &[Answer<InspectResponse>]) -> Findings {
+fn found(located: &LocateResponse, answers: &[Answer<Inspected>]) -> Findings {
     let (homes, others) = answers.split_at(located.homes.len().min(answers.len()));
     let mut elsewhere = Vec::new();
     let mut silent = Vec::new();
     for answer in answers {
-        let Ok(said) = own_words(answer) else { continue };
+        let Ok((said, _)) = own_words(answer) else { continue };
         for hint in &said.hints {
             // One that this version cannot read may be anything: it is told as damaged.
             let held = Held::of(hint.copy.as_ref()).unwrap_or(Held::Damaged);
@@ -98,7 +98,7 @@ fn found(located: &LocateResponse, answers: &[Answer<InspectResponse>]) -> Findi
             }
         }
     }
-    let home = |answer: &Answer<InspectResponse>| Home {
+    let home = |answer: &Answer<Inspected>| Home {
         name: answer.name.clone(),
         own: own_words(answer).and_then(Holding::of),
     };
@@ -106,10 +106,10 @@ fn found(located: &LocateResponse, answers: &[Answer<InspectResponse>]) -> Findi
 }
 
 /// The answer, if it is that of the member that was asked.
-fn own_words(answer: &Answer<InspectResponse>) -> Result<&InspectResponse, String> {
+fn own_words(answer: &Answer<Inspected>) -> Result<&Inspected, String> {
     let said = answer.said.as_ref().map_err(Clone::clone)?;
-    if said.name == answer.name {
+    if said.0.name == answer.name {
         return Ok(said);
     }
-    Err(format!("at its address answers {}", said.name))
+    Err(format!("at its address answers {}", said.0.name))
 }

@@ -59,6 +59,8 @@ struct CopyDocument<'a> {
 struct SiblingDocument<'a> {
     dot: String,
     kind: &'a str,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    hidden: bool,
     value_bytes: u64,
     written_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -185,7 +187,7 @@ fn sibling_cells(sibling: &Described) -> [String; 6] {
     });
     [
         format!("{:?}", sibling.dot),
-        sibling.kind.to_owned(),
+        if sibling.hidden { "hidden value" } else { sibling.kind }.to_owned(),
         term::grouped(sibling.value_bytes),
         format!("{} ago", coarse(now.saturating_sub(sibling.written_ms))),
         expires,
@@ -199,6 +201,7 @@ impl<'a> CopyDocument<'a> {
         let sibling = |sibling: &'a Described| SiblingDocument {
             dot: format!("{:?}", sibling.dot),
             kind: sibling.kind,
+            hidden: sibling.hidden,
             value_bytes: sibling.value_bytes,
             written_ms: sibling.written_ms,
             expires_ms: sibling.expires_ms,
