@@ -86,6 +86,14 @@ fn faults(list: &str) -> Result<Faults, String> {
     list.split(',').map(number).collect::<Result<_, _>>().map(Faults)
 }
 
+/// A document, and what the oracle of the sequential clients has judged and excused.
+#[derive(Serialize)]
+struct WithOracle<T> {
+    #[serde(flatten)]
+    document: T,
+    sequential: sim::Judged,
+}
+
 #[derive(Serialize)]
 struct SummaryDocument {
     seeds: u64,
@@ -157,15 +165,16 @@ fn one(seed: u64, args: &SimArgs) -> anyhow::Result<Exit> {
     let trace = if args.trace { TraceMode::Lines } else { TraceMode::Hash };
     let faults = args.faults.as_ref().map(|list| list.0.clone());
     let limits = Limits { nodes: args.nodes, ops: args.ops.clone(), faults };
-    let report = sim::examine(seed, &options(args.story, trace, limits));
+    let (report, sequential) = sim::examine_judged(seed, &options(args.story, trace, limits));
     let (good, output) = (report.violations.is_empty(), args.output);
     if output == Output::Json {
-        term::json(&SeedDocument::of(report))?;
+        term::json(&WithOracle { document: SeedDocument::of(report), sequential })?;
         return Ok(verdict(good));
     }
     for line in &report.lines {
         term::line(line)?;
     }
+    term::line(sequential)?;
     term::line(&report)?;
     Ok(verdict(good))
 }
@@ -182,7 +191,7 @@ fn many(args: &SimArgs) -> anyhow::Result<Exit> {
         let count = term::count(failed.len() as u64, "seed");
         progress.show(done, &format!("{count} with violations{colon}{}", which.join(", ")));
     };
-    let summary = sim::run_many(
+    let (summary, sequential) = sim::run_many_judged(
         args.first,
         args.seeds,
         threads,
@@ -192,12 +201,15 @@ fn many(args: &SimArgs) -> anyhow::Result<Exit> {
     progress.finish();
     let good = summary.failures.is_empty();
     match args.output {
-        Output::Text => term::line(&summary)?,
-        Output::Json => term::json(&SummaryDocument {
-            seeds: summary.seeds,
-            seconds: summary.elapsed.as_secs_f64(),
-            counts: CountsDocument::of(&summary.stats),
-            failures: summary.failures.into_iter().map(SeedDocument::of).collect(),
+        Output::Text => term::line(format_args!("{sequential}\n{summary}"))?,
+        Output::Json => term::json(&WithOracle {
+            sequential,
+            document: SummaryDocument {
+                seeds: summary.seeds,
+                seconds: summary.elapsed.as_secs_f64(),
+                counts: CountsDocument::of(&summary.stats),
+                failures: summary.failures.into_iter().map(SeedDocument::of).collect(),
+            },
         })?,
     }
     Ok(verdict(good))

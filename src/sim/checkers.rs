@@ -210,7 +210,8 @@ impl Findings {
         record: &Record,
     ) {
         let contexts: Vec<_> = ops.iter().filter_map(|op| context_of(op)).collect();
-        let policy = matches!(Class::of(key), Some(Class::Blind | Class::Strict));
+        let policy =
+            matches!(Class::of(key), Some(Class::Blind | Class::Strict | Class::Sequential));
         for (op, receipt) in ops.iter().filter_map(|op| Some((op, op.receipt()?))) {
             let dot = receipt.dot;
             let name = || format!("{} of {}", describe::dot(dot), describe::key(key));

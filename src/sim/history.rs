@@ -8,7 +8,7 @@ use super::clock::Time;
 use super::scans::ScanRecord;
 use super::tally::FaultKind;
 use super::world::{Event, Notice, World};
-use crate::protocol::op::{Action, Failure, Op, Outcome, ReadOutcome, Reason, Receipt};
+use crate::protocol::op::{Action, Failure, Op, Outcome, Put, ReadOutcome, Reason, Receipt};
 use crate::protocol::step::{Input, Ticket};
 use crate::types::Key;
 
@@ -27,6 +27,8 @@ pub(super) struct OpRecord {
     pub(super) end: Option<End>,
     /// Whether an attempt may have been applied, as far as the client knows.
     pub(super) maybe: bool,
+    /// Whether the acknowledgement said that the write was unchecked.
+    pub(super) unchecked: bool,
     /// Nodes still to be tried, the next one last.
     pub(super) untried: Vec<usize>,
     pub(super) timeout: Time,
@@ -50,6 +52,7 @@ pub(super) struct Attempt {
     /// The process that has it; none while it is on its way.
     pub(super) boot: Option<u64>,
     pub(super) open: bool,
+    unchecked: bool,
 }
 
 /// Everything that clients did.
@@ -75,6 +78,7 @@ impl OpRecord {
             ended: Some(to),
             end: Some(end),
             maybe: false,
+            unchecked: false,
             untried: Vec::new(),
             timeout: 0,
             last_failure: None,
@@ -99,6 +103,18 @@ impl World {
         nodes: Vec<usize>,
         timeout: Time,
     ) -> usize {
+        self.submit_delayed(client, op, nodes, timeout, 0)
+    }
+
+    /// The same, with a first attempt that is held up on its way for `delay`.
+    pub(super) fn submit_delayed(
+        &mut self,
+        client: usize,
+        op: Op,
+        nodes: Vec<usize>,
+        timeout: Time,
+        delay: Time,
+    ) -> usize {
         let id = self.history.ops.len();
         self.history.ops.push(OpRecord {
             client,
@@ -107,22 +123,27 @@ impl World {
             ended: None,
             end: None,
             maybe: false,
+            unchecked: false,
             untried: nodes,
             timeout,
             last_failure: None,
         });
-        self.try_again(id);
+        self.attempt(id, delay);
         id
     }
 
     /// The next attempt of an op is sent.
     pub(super) fn try_again(&mut self, op: usize) {
+        self.attempt(op, 0);
+    }
+
+    fn attempt(&mut self, op: usize, delay: Time) {
         let record = &mut self.history.ops[op];
         let Some(node) = record.untried.pop() else { return };
         let timeout = record.timeout;
         let attempt = self.history.attempts.len();
-        self.history.attempts.push(Attempt { op, node, boot: None, open: true });
-        self.schedule(WAY, Event::Request { attempt });
+        self.history.attempts.push(Attempt { op, node, boot: None, open: true, unchecked: false });
+        self.schedule(WAY + delay, Event::Request { attempt });
         self.schedule(timeout + self.paced(GRACE), Event::Patience { attempt });
     }
 
@@ -151,8 +172,16 @@ impl World {
         self.settle(node);
     }
 
+    /// A worker is about to acknowledge an attempt as unchecked.
+    pub(super) fn unchecked(&mut self, ticket: Ticket) {
+        let attempt = usize::try_from(ticket.0).ok();
+        if let Some(attempt) = attempt.and_then(|at| self.history.attempts.get_mut(at)) {
+            attempt.unchecked = true;
+        }
+    }
+
     /// A worker has answered.
-    pub(super) fn reply(&mut self, node: usize, ticket: Ticket, outcome: Outcome) {
+    pub(super) fn reply(&mut self, node: usize, ticket: Ticket, mut outcome: Outcome) {
         let Ok(attempt) = usize::try_from(ticket.0) else { return };
         let Some(open) = self.history.attempts.get(attempt) else {
             return self.observer.foreign_answer(self.time, node, ticket);
@@ -163,7 +192,18 @@ impl World {
             format!("→ client-{} {said} {}", record.client, super::describe::key(record.key()))
         };
         self.trace.say(self.time, Some(node), line);
-        if let Outcome::Written(receipt) = &outcome {
+        if let Outcome::Written(receipt) = &mut outcome {
+            // The receipt of a retry that a later write replaced names no stored write. The checkers
+            // judge the attempt that was replaced. If there is none, they report the receipt.
+            if let Action::Put(Put { request: Some(request), .. }) = &record.op.action
+                && receipt.partial
+                && !receipt.seen.covers(receipt.dot)
+            {
+                let replaced =
+                    self.observer.dots_of(*request).filter(|dot| dot.stamp <= receipt.dot.stamp);
+                let replaced = replaced.max_by_key(|dot| (receipt.seen.covers(*dot), *dot));
+                receipt.dot = replaced.unwrap_or(receipt.dot);
+            }
             let versions = self.versions_to_hold(receipt.placement);
             let (time, nodes) = (self.time, &self.nodes);
             self.observer.acknowledged(time, nodes, node, &record.op, receipt, &versions);
@@ -172,11 +212,12 @@ impl World {
     }
 
     pub(super) fn answer_arrives(&mut self, attempt: usize, outcome: Option<Outcome>) -> Notice {
-        let Attempt { op, node, open, .. } = self.history.attempts[attempt];
+        let Attempt { op, node, open, unchecked, .. } = self.history.attempts[attempt];
         if !open {
             return Notice::None;
         }
         self.history.attempts[attempt].open = false;
+        self.history.ops[op].unchecked = unchecked;
         match outcome {
             Some(Outcome::Written(receipt)) => self.end_op(op, End::Written(receipt)),
             Some(Outcome::Read(read)) => self.end_op(op, End::Read(read)),

@@ -65,6 +65,7 @@ mod scenarios;
 mod scenarios_disks;
 #[cfg(test)]
 mod scenarios_sync;
+mod sequential;
 mod shrink;
 mod story;
 mod streams;
@@ -74,11 +75,15 @@ mod twin;
 mod views;
 mod workload;
 mod world;
+#[cfg(test)]
+mod write_scenarios;
 
 pub use self::observer::{Check, Violation};
 pub use self::report::{FAILURES_MAX, Report, RunStats, Summary};
 pub use self::run::{RunOptions, examine, run, run_many};
+pub(crate) use self::run::{examine_judged, run_many_judged};
 pub use self::scenario::{Begun, KeptDisk, Scenario};
+pub(crate) use self::sequential::Judged;
 pub use self::shrink::{Limits, Shrunk, Size};
 pub use self::story::Story;
 pub use self::tally::{FaultCounts, FaultKind};

@@ -411,6 +411,7 @@ impl World {
                     protocol::step::Event::PassedAgain(request) => {
                         self.observer.passed_again(request);
                     }
+                    protocol::step::Event::WriteUnchecked(ticket) => self.unchecked(ticket),
                     _ => {}
                 }
                 self.trace.say(self.time, Some(at), || describe::event(&event, &self.nodes));

@@ -23,6 +23,7 @@ use super::faults::{Cast, Fault, Kind, Moves, Plan, Span};
 use super::history::End;
 use super::observer::Check;
 use super::report::{FAILURES_MAX, Report, RunStats, Summary};
+use super::sequential::{Judged, SEQUENTIAL, Sequential};
 use super::shrink::{self, Limits, Size};
 use super::story::Story;
 use super::trace::TraceMode;
@@ -91,8 +92,14 @@ pub struct RunOptions {
 /// Runs one seed to its verdict.
 #[must_use]
 pub fn run(seed: u64, options: &RunOptions) -> Report {
+    run_judged(seed, options).0
+}
+
+fn run_judged(seed: u64, options: &RunOptions) -> (Report, Judged) {
     let made = catch_unwind(AssertUnwindSafe(|| Runner::new(seed, options)));
-    let Ok(mut runner) = made else { return Report::of_panic(seed, options.story) };
+    let Ok(mut runner) = made else {
+        return (Report::of_panic(seed, options.story), Judged::default());
+    };
     let done = catch_unwind(AssertUnwindSafe(|| runner.run()));
     if let Err(panic) = done {
         let text = panic.downcast_ref::<String>().cloned();
@@ -101,17 +108,23 @@ pub fn run(seed: u64, options: &RunOptions) -> Report {
         let time = runner.world.time;
         runner.world.observer.violate(Check::Panic, time, what);
     }
-    runner.report()
+    let judged = runner.judged;
+    (runner.report(), judged)
 }
 
 /// Runs one seed to its verdict; if it fails, looks for a smaller run that fails in the same way.
 #[must_use]
 pub fn examine(seed: u64, options: &RunOptions) -> Report {
-    let mut report = run(seed, options);
+    examine_judged(seed, options).0
+}
+
+/// Like [`examine`], with the counts of the sequential clients' oracle.
+pub(crate) fn examine_judged(seed: u64, options: &RunOptions) -> (Report, Judged) {
+    let (mut report, judged) = run_judged(seed, options);
     if !report.violations.is_empty() {
         report.shrunk = shrink::shrink(&report, options).map(Box::new);
     }
-    report
+    (report, judged)
 }
 
 /// Runs `count` seeds from `first` on, on so many threads. `progress` is told of each how
@@ -123,10 +136,21 @@ pub fn run_many(
     options: &RunOptions,
     progress: &(dyn Fn(u64, &[u64]) + Sync),
 ) -> Summary {
+    run_many_judged(first, count, threads, options, progress).0
+}
+
+/// Like [`run_many`], with the counts of the sequential clients' oracle.
+pub(crate) fn run_many_judged(
+    first: u64,
+    count: u64,
+    threads: usize,
+    options: &RunOptions,
+    progress: &(dyn Fn(u64, &[u64]) + Sync),
+) -> (Summary, Judged) {
     let begun = Instant::now();
     let (next, done) = (AtomicU64::new(first), AtomicU64::new(0));
     let stop = AtomicBool::new(false);
-    let found = Mutex::new((RunStats::default(), Vec::new()));
+    let found = Mutex::new((RunStats::default(), Vec::new(), Judged::default()));
     std::thread::scope(|scope| {
         for _ in 0..threads.max(1) {
             scope.spawn(|| {
@@ -135,9 +159,10 @@ pub fn run_many(
                     if seed >= first.saturating_add(count) {
                         break;
                     }
-                    let report = examine(seed, options);
+                    let (report, judged) = examine_judged(seed, options);
                     let Ok(mut found) = found.lock() else { break };
                     found.0.add(&report.stats);
+                    found.2.add(&judged);
                     if !report.violations.is_empty() {
                         found.1.push(report);
                     }
@@ -151,14 +176,16 @@ pub fn run_many(
             });
         }
     });
-    let (stats, mut failures) = found.into_inner().unwrap_or_default();
+    let (stats, mut failures, judged) = found.into_inner().unwrap_or_default();
     failures.sort_by_key(|report| report.seed);
-    Summary { seeds: done.into_inner(), stats, elapsed: begun.elapsed(), failures }
+    (Summary { seeds: done.into_inner(), stats, elapsed: begun.elapsed(), failures }, judged)
 }
 
 struct Runner {
     world: World,
     workload: Workload,
+    sequential: Sequential,
+    judged: Judged,
     plan: Plan,
     seed: u64,
     story: Option<Story>,
@@ -215,6 +242,8 @@ impl Runner {
         Self {
             world,
             workload,
+            sequential: Sequential::new(seed, length),
+            judged: Judged::default(),
             plan,
             seed,
             story: options.story,
@@ -250,6 +279,7 @@ impl Runner {
             self.settle();
         }
         self.overwritten = self.world.judge(&self.workload.keys, &self.final_reads);
+        self.judged = self.sequential.judge(&mut self.world, &self.final_reads);
     }
 
     /// Homes come to agree without a reader's help; in some worlds, the next round is seen to find nothing to do.
@@ -322,6 +352,7 @@ impl Runner {
         }
         self.until(self.plan.span.begin, |_| false);
         self.workload.begin(&mut self.world);
+        self.sequential.begin(&mut self.world);
     }
 
     /// Lets the world go on until a time or until `done`, which is asked every tenth of a second.
@@ -355,6 +386,14 @@ impl Runner {
     }
 
     fn planned(&mut self, what: usize) {
+        if let Some(client) = what.checked_sub(SEQUENTIAL) {
+            if self.workload.admits_other() {
+                self.workload.keys.insert(self.sequential.turn(&mut self.world, client));
+            } else if !self.workload.stopped {
+                self.sequential.rest(&mut self.world, client);
+            }
+            return;
+        }
         if what >= TURNS {
             return self.workload.turn(&mut self.world, what - TURNS);
         }
@@ -369,8 +408,10 @@ impl Runner {
 
     fn ended(&mut self, op: usize) {
         let record = &self.world.history.ops[op];
-        if record.client != JUDGE {
-            return self.workload.ended(&mut self.world, op);
+        match record.client {
+            JUDGE => {}
+            SEQUENTIAL.. => return self.sequential.ended(&mut self.world, op),
+            _ => return self.workload.ended(&mut self.world, op),
         }
         let key = record.key().clone();
         match &record.end {

@@ -355,6 +355,12 @@ impl Scenario {
         })
     }
 
+    /// Whether the op that was begun last was acknowledged as unchecked.
+    #[cfg(test)]
+    pub(super) fn was_unchecked(&self) -> bool {
+        self.world.history.ops.last().is_some_and(|op| op.unchecked)
+    }
+
     /// Sends an op to a node and waits for its end.
     pub fn ask(&mut self, via: usize, op: Op) -> Outcome {
         let begun = self.begin(via, op);

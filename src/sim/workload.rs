@@ -8,6 +8,7 @@
 //! | `w…` | read, overwritten blindly, now and then deleted blindly | C5, R |
 //! | `t…` | written once, to expire | C1, and what reads show |
 //! | `s…` | strict reads and writes | C8 |
+//! | `p…` | written in sequence by one client: see [`super::sequential`] | C5 |
 //!
 //! In some worlds one more client scans the partitions of these keys: see [`super::scans`].
 
@@ -57,6 +58,8 @@ pub(super) enum Class {
     Blind,
     Expiring,
     Strict,
+    /// Never drawn here: these keys have clients of their own.
+    Sequential,
 }
 
 const CLASSES: [Class; 6] =
@@ -118,6 +121,7 @@ impl Class {
             b'w' => Self::Blind,
             b't' => Self::Expiring,
             b's' => Self::Strict,
+            b'p' => Self::Sequential,
             _ => return None,
         })
     }
@@ -130,6 +134,7 @@ impl Class {
             Self::Blind => 'w',
             Self::Expiring => 't',
             Self::Strict => 's',
+            Self::Sequential => 'p',
         }
     }
 }
@@ -208,7 +213,7 @@ impl Workload {
         self.weights = CLASSES.map(|class| match class {
             Class::Deleted => 4,
             Class::Unique | Class::Causal => 2,
-            Class::Blind | Class::Expiring | Class::Strict => 0,
+            Class::Blind | Class::Expiring | Class::Strict | Class::Sequential => 0,
         });
     }
 
@@ -225,6 +230,12 @@ impl Workload {
     /// How often clients have wanted something.
     pub(super) fn wanted(&self) -> usize {
         self.wanted
+    }
+
+    /// Whether a client with a workload of its own may ask now. It shares the window, and with it
+    /// the shrinking of a failed run.
+    pub(super) fn admits_other(&self) -> bool {
+        !self.stopped && self.window.contains(&self.wanted)
     }
 
     /// A client wants something: whether it is asked for.
@@ -294,6 +305,7 @@ impl Workload {
                 let put = self.put(world, None, ttl);
                 self.submit(world, client, key, Action::Put(put), false);
             }
+            Class::Sequential => unreachable!("it is not among the classes that are drawn"),
             Class::Blind => {
                 let key = self.shared_key(class, world);
                 let action = if world.rng.random_ratio(1, 3) {
