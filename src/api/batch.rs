@@ -93,7 +93,7 @@ pub(super) fn check_sets(
     let bytes: usize = entries.iter().map(bytes_of).sum();
     if bytes > most {
         let told = format!(
-            "keys, values and contexts have {bytes} bytes together, a batch at most {most}; \
+            "keys, values and contexts total {bytes} bytes, but a batch can have at most {most}; \
              split it"
         );
         return fields.refuse("entries", told);
@@ -102,8 +102,8 @@ pub(super) fn check_sets(
     for (at, entry) in entries.iter().enumerate() {
         if let Some(before) = first.insert(&entry.key, at) {
             let told = format!(
-                "the key of entries[{before}] again; entries are written at the same time, so \
-                 write a key once in a batch, and later in another"
+                "this key is also in entries[{before}]; entries are written concurrently, so a \
+                 key can appear only once in a batch"
             );
             return fields.refuse(&format!("entries[{at}].key"), told);
         }
@@ -115,7 +115,10 @@ fn check_count(fields: &mut Fields, field: &str, count: usize) -> Option<()> {
     if count <= KEYS_MAX {
         return Some(());
     }
-    fields.refuse(field, format!("a batch has at most {KEYS_MAX} keys, this one {count}; split it"))
+    fields.refuse(
+        field,
+        format!("a batch can have at most {KEYS_MAX} keys, but this one has {count}; split it"),
+    )
 }
 
 impl Batch {
@@ -172,7 +175,7 @@ impl Batch {
         cluster: ClusterId,
     ) -> Vec<proto::BatchSetResult> {
         use proto::batch_set_result::Result as Is;
-        let unanswered = || error::defect("a key was not answered");
+        let unanswered = || error::defect("a key of the batch has no result");
         let written = |asked: Answering, outcome| kv::written(outcome, cluster, &asked);
         let results = self.results(outcomes, unanswered, written);
         let result = |result| match result {
@@ -212,7 +215,7 @@ fn put(entry: proto::BatchSetEntry, common: Common) -> Result<Op, Status> {
     let value = if delete {
         let of_a_set = [("value", !value.is_empty()), ("ttl_ms", ttl_ms != 0)];
         for (field, _) in of_a_set.iter().filter(|field| field.1) {
-            fields.refuse::<()>(field, "a delete has none".to_owned());
+            fields.refuse::<()>(field, "must be unset for a delete".to_owned());
         }
         None
     } else {

@@ -127,7 +127,7 @@ impl Answering {
 
 impl<B: Backend> KvService<B> {
     pub(super) fn new(backend: B, settings: Settings) -> Self {
-        let of_requests = "requests (a batch or a large write is several)";
+        let of_requests = "requests (a batch or a large write counts as several)";
         let requests = Gate::new(of_requests, settings.in_flight_max);
         let scans = Arc::new(Gate::new("scans", SCANS_MAX));
         let (ratio, slow) = (settings.sample_ratio, settings.slow_request);
@@ -416,7 +416,7 @@ pub(super) fn shown(
     let read = match outcome {
         Outcome::Read(read) => read,
         Outcome::Failed(failure) => return Err(error::failed(&failure, &asked.action)),
-        Outcome::Written(_) => return Err(error::defect("a read was answered like a write")),
+        Outcome::Written(_) => return Err(error::defect("a read produced the result of a write")),
     };
     let sibling = |sibling: &VisibleSibling| proto::Sibling {
         value: sibling.value.clone(),
@@ -446,7 +446,7 @@ pub(super) fn written(
             Ok((written.context(cluster, &asked.key).encode(), receipt(written)))
         }
         Outcome::Failed(failure) => Err(error::failed(&failure, &asked.action)),
-        Outcome::Read(_) => Err(error::defect("a write was answered like a read")),
+        Outcome::Read(_) => Err(error::defect("a write produced the result of a read")),
     }
 }
 

@@ -189,7 +189,7 @@ impl Walk {
             let Some(first) = ahead.pop_front() else { break };
             let walked = match first.await {
                 Ok(first) => self.partition(backend, first, &mut gathered, sender).await,
-                Err(_) => Err(End::Failed(error::defect("a page of a scan was never finished"))),
+                Err(_) => Err(End::Failed(error::defect("a scan page was never completed"))),
             };
             if let Err(end) = walked {
                 // A page that says nothing new would pass for progress.
@@ -225,7 +225,7 @@ impl Walk {
             let Some(next) = next else { return Ok(()) };
             // A page that does not advance would be walked for ever.
             if next.bytes() <= &self.after {
-                return Err(End::Failed(error::defect("a page of a scan did not advance")));
+                return Err(End::Failed(error::defect("a scan page made no progress")));
             }
             self.after = next.bytes().clone();
             if gathered.is_due() {

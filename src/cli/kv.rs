@@ -19,8 +19,8 @@ use crate::client::{Client, Options, ReadOptions, Reading, WriteOptions, WriteRe
 use crate::proto::Sibling;
 use crate::types::KEY_BYTES_MAX;
 
-const UNCHECKED_WARNING: &str = "warning: this write is unchecked: it did not reach a majority of \
-    the key's replicas, so an earlier value may reappear. Write the key again when `coterie status` \
+const UNCHECKED_WARNING: &str = "warning: this write is unchecked: a majority of the key's replicas \
+    did not confirm it, so an earlier value may reappear. Write the key again when `coterie status` \
     reports a healthy cluster.";
 
 /// How a value is printed.
@@ -96,7 +96,8 @@ unknown. If it is unknown, retry with the same --request-id.
 Examples:
   coterie set greeting hello
   coterie set session/7 - --ttl 30m < session.bin
-  coterie set cart \"$NEW\" --causal-context \"$(coterie get cart --all-siblings -o json | jq -r .context)\"")]
+  context=$(coterie get cart --all-siblings -o json | jq -r .context)
+  coterie set cart \"$MERGED\" --causal-context \"$context\"")]
 pub struct SetArgs {
     /// The key, 1 to 4096 bytes
     key: OsString,

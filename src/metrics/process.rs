@@ -18,9 +18,9 @@ struct Reading {
 pub fn process(page: &mut Page) {
     let reading = std::fs::read_to_string("/proc/self/stat").ok();
     if let Some(reading) = reading.and_then(|stat| parse(&stat)) {
-        let cpu = "Processor time that this process has used, user and system, in seconds.";
+        let cpu = "User and system CPU time used by this process, in seconds.";
         page.counter("process_cpu_seconds_total", cpu, reading.cpu_seconds);
-        let memory = "Memory that this process holds, in bytes.";
+        let memory = "Resident memory of this process, in bytes.";
         page.gauge("process_resident_memory_bytes", memory, reading.resident_bytes);
         page.gauge("process_threads", "Threads of this process.", reading.threads);
     }

@@ -22,7 +22,12 @@ pub const TEXT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 pub fn text(page: &Page) -> String {
     let mut out = String::new();
     if !page.resource.is_empty() {
-        head(&mut out, "target_info", Kind::Gauge, "The resource that all of this is about.");
+        head(
+            &mut out,
+            "target_info",
+            Kind::Gauge,
+            "Attributes of the resource that these metrics describe.",
+        );
         let names: Vec<_> = page.resource.iter().map(|(name, _)| name.replace('.', "_")).collect();
         let values = page.resource.iter().map(|(_, value)| value.as_str());
         let labels: Vec<_> = names.iter().map(String::as_str).zip(values).collect();

@@ -155,16 +155,15 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
         }
         let refused = shared.completions.refused();
         if refused.is_some_and(|at| age(shared.node.clock.mono(), at) < REFUSED_FOR) {
-            return Some("the store refuses writes: the disk is too full".into());
+            return Some("storage is rejecting writes: the disk is too full".into());
         }
         // Before the core is locked: workers are locked for it.
         let serves = shared.node.host.is_serving();
         let core = self.core();
         let not_ready = core.not_ready(shared.node.clock.now());
         let waits = core.has_placement() && !serves;
-        not_ready.or_else(|| {
-            waits.then(|| "its workers are reading what the disk says of its copies".into())
-        })
+        not_ready
+            .or_else(|| waits.then(|| "the node is loading its partition state from disk".into()))
     }
 
     fn core(&self) -> MutexGuard<'_, K> {
@@ -294,14 +293,14 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         for (name, beat) in loops {
             let still = age(now, Mono(beat.load(Ordering::Relaxed)));
             if still > STUCK_AFTER {
-                return Some(format!("the {name} has not moved for {} s", still.as_secs()));
+                return Some(format!("the {name} has made no progress for {} s", still.as_secs()));
             }
         }
         match shared.node.committer.beat() {
             Beat::Working(still) if still > STUCK_AFTER => {
-                Some(format!("the committer has not moved for {} s", still.as_secs()))
+                Some(format!("the committer has made no progress for {} s", still.as_secs()))
             }
-            Beat::Ended => Some("the committer has ended".into()),
+            Beat::Ended => Some("the committer has stopped".into()),
             Beat::Idle | Beat::Working(_) => None,
         }
     }
@@ -354,16 +353,17 @@ fn rebuilding(
     }
     // Of one that was just given up it may not be known yet that it need not be rebuilt.
     let all = partitions.max(lost);
-    let mut sentence =
-        format!("{lost} of {all} partitions are being rebuilt and do not count in reads");
+    let mut sentence = format!(
+        "{lost} of {all} partitions are being rebuilt and do not count toward read quorums"
+    );
     if let Some((since, old)) = anew {
         let seconds = now.wall.0.saturating_sub(since.0) / 1000;
-        sentence = format!("{sentence}, for {seconds} s; the old disk {old} is fenced");
+        sentence = format!("{sentence}; started {seconds} s ago; the old node ID {old} is fenced");
     }
     let absent = members.iter().filter(|member| member.home && !member.reachable);
     let absent: Vec<&str> = absent.map(|member| member.name.as_str()).collect();
     if !absent.is_empty() {
-        sentence = format!("{sentence}; waits for {} to be started", absent.join(", "));
+        sentence = format!("{sentence}; waiting for {} to start", absent.join(", "));
     }
     Some(sentence)
 }

@@ -631,7 +631,7 @@ impl<C> Host<C> {
     fn read_failed(&self, error: &StoreError) -> ReadFailed {
         if let Some(others) = self.0.quiet.allow() {
             let source = std::error::Error::source(error).map(ToString::to_string);
-            tracing::error!(%error, source, others, "the store could not be read");
+            tracing::error!(%error, source, others, "cannot read from storage");
         }
         ReadFailed
     }
@@ -646,39 +646,44 @@ impl<C> Host<C> {
     fn log(&self, event: &Event) {
         match event {
             Event::RecordLost(partition, key) => {
-                tracing::error!(%partition, ?key, "a stored record is damaged; it is being rebuilt");
+                tracing::error!(%partition, ?key, "a stored record is corrupt; rebuilding it from \
+                     the other replicas");
             }
             Event::RecordRebuilt(partition, key) => {
-                tracing::warn!(%partition, ?key, "a damaged record was rebuilt from the other homes");
+                tracing::warn!(%partition, ?key, "rebuilt a corrupt record from the other replicas");
             }
             Event::TenureEnded(partition, why) => {
-                tracing::debug!(%partition, why, "writes go on under a new actor");
+                tracing::debug!(%partition, why, "started a new actor epoch");
             }
             Event::PassedAgain(_) => {
-                tracing::debug!("whoever was passed a write is gone: it is passed to another home");
+                tracing::debug!(
+                    "the replica that a write was forwarded to is gone; forwarding it to another \
+                     replica"
+                );
             }
             // The client is told, and a metric counts it.
             Event::WriteUnchecked(_) => {}
             Event::HintUnknown { from, name, target } => {
                 let peer = name.as_ref().map_or_else(|| from.to_string(), ToString::to_string);
-                tracing::warn!(peer, %target, "a peer wants a hint kept for a node that is no member");
+                tracing::warn!(peer, %target, "a peer sent a hint for a node that is not a member");
             }
             Event::HintsFull => tracing::warn!(
-                "there is no room for further hints (hints.max_bytes): writes find fewer places until \
-                 those for whom hints are kept are back"
+                "hint storage is full (hints.max_bytes); writes that need a sloppy quorum may \
+                 fail until the unavailable replicas return"
             ),
             Event::ReplayStarted(target) => tracing::info!(peer = %target, "replaying hints"),
             Event::ReplayDone(target, delivered) => {
-                tracing::info!(peer = %target, delivered, "no hint is left for this node");
+                tracing::info!(peer = %target, delivered, "hinted handoff is complete");
             }
             Event::Mended(peer, records) => {
                 let peer = self.name(*peer);
-                tracing::debug!(peer, records, "records that differed were exchanged");
+                tracing::debug!(peer, records, "anti-entropy exchanged records");
             }
             Event::PartitionRebuilt(partition, left) => {
-                tracing::debug!(%partition, left, "a lost partition was rebuilt from the other homes");
+                tracing::debug!(%partition, left, "rebuilt a lost partition from the other \
+                     replicas");
                 if *left == 0 {
-                    tracing::info!("every lost partition was rebuilt from the other homes");
+                    tracing::info!("rebuilt all lost partitions from the other replicas");
                 }
             }
             Event::RecordRefused(peer, what) => {
@@ -686,42 +691,49 @@ impl<C> Host<C> {
                 tracing::warn!(
                     peer,
                     what,
-                    "a peer has sent a record that is damaged, or not what was asked for; it was refused, and further \
-                     ones are only counted"
+                    "rejected a corrupt or unexpected record from a peer; further ones are \
+                     counted but not logged"
                 );
             }
             Event::SyncRefused(peer, why) => {
                 let peer = self.name(*peer);
-                tracing::warn!(peer, why, "a comparison was ended: the peer's part made no sense");
+                tracing::warn!(
+                    peer,
+                    why,
+                    "aborted an anti-entropy session: the peer sent an invalid message"
+                );
             }
             Event::SyncStopped(peer, why) => {
                 let peer = self.name(*peer);
                 tracing::info!(
                     peer,
                     why,
-                    "a comparison has stopped half-way, and is begun anew later"
+                    "an anti-entropy session was interrupted and will be retried"
                 );
             }
             Event::TreeRebuilt(partition) => {
-                tracing::warn!(%partition, "a hash tree disagreed with the store, and was made anew");
+                tracing::warn!(%partition, "a Merkle tree did not match the stored data and was \
+                     rebuilt");
             }
             Event::RoundOver(partition, records) => {
-                tracing::debug!(%partition, records, "dead records were collected everywhere");
+                tracing::debug!(%partition, records, "tombstone GC finished on all members");
             }
             Event::RoundWaits(partition, members) => {
-                tracing::warn!(%partition, ?members, "a round of collection waits for these members");
+                tracing::warn!(%partition, ?members, "tombstone GC is waiting for these members");
             }
             Event::CaughtUp(partition) => tracing::info!(
                 %partition,
-                "a round of collection was closed without this copy: it has caught up, and is rebuilt"
+                "this replica missed a tombstone GC round; it has caught up and is being rebuilt"
             ),
             Event::KeptAll(partition) => tracing::warn!(
                 %partition,
-                "nobody knows what a round that this copy has missed collected: it is kept, and a deleted value may come back"
+                "this replica missed a tombstone GC round whose contents are no longer known; its \
+                 data is kept, so a deleted value may reappear"
             ),
             Event::SetAside(partition) => tracing::error!(
                 %partition,
-                "this copy has missed rounds of which no home knows any more what they collected: it is set aside"
+                "this replica missed tombstone GC rounds that no other replica remembers; its \
+                 copy of the partition is quarantined"
             ),
         }
     }

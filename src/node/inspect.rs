@@ -50,11 +50,11 @@ async fn elsewhere<T: Send + 'static>(
 ) -> Result<T, ReadFailed> {
     let looked = tokio::task::spawn_blocking(look).await;
     let looked =
-        looked.map_err(|error| tracing::error!(%error, "what is stored was not looked at"));
+        looked.map_err(|error| tracing::error!(%error, "the stored data was not inspected"));
     let found = looked.map_err(|()| ReadFailed)?;
     found.map_err(|error| {
         let source = std::error::Error::source(&error).map(ToString::to_string);
-        tracing::error!(%error, source, "the store could not be read");
+        tracing::error!(%error, source, "cannot read from storage");
         ReadFailed
     })
 }

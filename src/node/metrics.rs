@@ -35,15 +35,19 @@ pub(super) fn node(status: &NodeStatus, stuck: bool, page: &mut Page) {
         ("version", version),
         ("durability", status.durability.as_str()),
     ];
-    let help = "This node, and how it was built and set up.";
+    let help = "Identity, build and configuration of this node.";
     page.family("coterie_build_info", Kind::Gauge, help).sample(&info, 1_u8);
     let uptime = status.uptime_ms as f64 / 1e3;
     page.gauge("coterie_uptime_seconds", "How long this process has been running.", uptime);
     let ready = u8::from(status.not_ready.is_none());
-    page.gauge("coterie_ready", "1 if the node serves requests; /readyz says why not.", ready);
-    let help = "1 if a loop of the node stands still; /healthz says which.";
+    page.gauge(
+        "coterie_ready",
+        "1 if the node is ready to serve requests; otherwise /readyz gives the reason.",
+        ready,
+    );
+    let help = "1 if one of the node's event loops has stalled; /healthz names it.";
     page.gauge("coterie_stuck", help, u8::from(stuck));
-    let help = "Number of the placement; 0 before the founding.";
+    let help = "Placement version number; 0 before bootstrap.";
     page.gauge("coterie_placement_number", help, status.placement_number);
 }
 
@@ -70,38 +74,37 @@ pub(super) fn workers(stats: &Stats, page: &mut Page) {
         in_flight,
         ..
     } = stats;
-    page.counter("coterie_gets_total", "Reads answered.", gets);
+    page.counter("coterie_gets_total", "Reads served.", gets);
     page.counter("coterie_puts_total", "Writes and deletes acknowledged.", puts);
     page.counter("coterie_failures_total", "Reads and writes that failed.", failures);
-    let help = "Hints that this node wrote, or added to, for homes that did not answer.";
+    let help = "Hints that this node created or updated for unavailable replicas.";
     page.counter("coterie_hints_written_total", help, hints_written);
-    let help = "Hints that their target has on disk, and that were deleted here.";
+    let help = "Hints that were replayed to their target and then deleted here.";
     page.counter("coterie_hints_replayed_total", help, hints_replayed);
-    page.gauge("coterie_hints_held", "Hints that this node holds for others.", hints_held);
-    page.gauge("coterie_hints_held_bytes", "Bytes of the hints held.", hint_bytes);
-    let help = "Bytes of hints that may be held: hints.max_bytes.";
+    page.gauge("coterie_hints_held", "Hints that this node stores for other replicas.", hints_held);
+    page.gauge("coterie_hints_held_bytes", "Size of the stored hints, in bytes.", hint_bytes);
+    let help = "Limit on the size of the stored hints (hints.max_bytes).";
     page.gauge("coterie_hints_max_bytes", help, hint_bytes_max);
-    let help = "Hints refused, by why: no room for more, or a target that is no member.";
+    let help = "Hints rejected, by reason: hint storage is full, or the target is not a member.";
     let family = page.family("coterie_hints_refused_total", Kind::Counter, help);
     family.sample(&[("reason", "full")], hints_refused);
     family.sample(&[("reason", "unknown_target")], hints_unknown);
-    let help = "Records sent to a home whose answer to a read lacked something.";
+    let help = "Records sent to stale replicas by read repair.";
     page.counter("coterie_read_repairs_total", help, repairs_sent);
-    let help = "Reads for which one more replica was asked because another was slow.";
+    let help = "Reads that were hedged to another replica because one was slow.";
     page.counter("coterie_hedges_total", help, hedges);
-    let help = "Writes passed on to a home, because this node is none of their key.";
+    let help = "Writes forwarded because this node is not a replica of the key.";
     page.counter("coterie_writes_passed_total", help, passed);
-    let help = "Stored records found damaged, and set aside to be rebuilt.";
+    let help = "Stored records that were found corrupt and quarantined for rebuilding.";
     page.counter("coterie_records_lost_total", help, records_lost);
-    let help =
-        "Reads of the store that failed: a damaged block, or a disk that does not return it.";
+    let help = "Storage reads that failed because of a corrupt block or an I/O error.";
     page.counter("coterie_store_reads_failed_total", help, store_reads_failed);
-    let help = "Messages refused because their sender's disk was replaced, or has no place.";
+    let help = "Messages rejected because the sender's node ID was replaced or is not a member.";
     page.counter("coterie_messages_refused_total", help, messages_refused);
-    let help = "Records of other nodes that were not taken in: damaged, or not what was asked for. \
-                The log names their senders.";
+    let help = "Corrupt or unexpected records from other nodes that were rejected. The log names \
+         the senders.";
     page.counter("coterie_records_refused_total", help, records_refused);
-    page.gauge("coterie_requests_in_flight", "Reads and writes under way.", in_flight);
+    page.gauge("coterie_requests_in_flight", "Reads and writes in flight.", in_flight);
     upkeep(stats, page);
 }
 
@@ -127,63 +130,65 @@ fn upkeep(stats: &Stats, page: &mut Page) {
         sync_slowing_percent,
         ..
     } = stats;
-    let help = "Comparisons with another home that this node led: those that found all equal, that \
-                exchanged what differed, that came to no end, that the other's part made no sense of.";
+    let help = "Anti-entropy sessions that this node started, by result: already in sync, records \
+         exchanged, interrupted, or invalid message from the peer.";
     let family = page.family("coterie_syncs_total", Kind::Counter, help);
     family.sample(&[("result", "equal")], syncs_equal);
     family.sample(&[("result", "mended")], syncs.saturating_sub(*syncs_equal));
     family.sample(&[("result", "failed")], syncs_failed);
     family.sample(&[("result", "refused")], syncs_refused);
-    let help = "Records fetched from, or sent to, another home because they differed.";
+    let help = "Records that anti-entropy fetched from or sent to another replica.";
     page.counter("coterie_sync_records_total", help, sync_records);
-    let help = "Bytes of those records.";
+    let help = "Bytes that anti-entropy fetched from or sent to another replica.";
     page.counter("coterie_sync_bytes_total", help, sync_bytes);
-    let help = "How many times slower than anti_entropy.bytes_per_second exchanges go, because requests take longer.";
+    let help = "Factor by which transfers are throttled below anti_entropy.bytes_per_second to \
+         protect request latency.";
     let slowing = *sync_slowing_percent as f64 / 100.0;
     page.gauge("coterie_sync_slowing_ratio", help, slowing);
-    let help = "Lost partitions that are being rebuilt from the other homes.";
+    let help = "Lost partitions that are being rebuilt from the other replicas.";
     page.gauge("coterie_partitions_rebuilding", help, partitions_rebuilding);
     let help = "Lost partitions that were rebuilt.";
     page.counter("coterie_partitions_rebuilt_total", help, partitions_rebuilt);
-    let help = "Partitions that cannot be compared yet, because they have to be read first.";
+    let help = "Partitions whose Merkle trees must be built before anti-entropy can compare them.";
     page.gauge("coterie_trees_unknown", help, trees_unknown);
-    let help = "Hash trees that disagreed with the store, and were made anew.";
+    let help = "Merkle trees that did not match the stored data and were rebuilt.";
     page.counter("coterie_trees_rebuilt_total", help, trees_rebuilt);
-    let help = "Records that scrubs have read again and verified.";
+    let help = "Records verified by scrubbing.";
     page.counter("coterie_records_scrubbed_total", help, records_scrubbed);
-    let help = "Rounds of collection that this node has opened, as the one that drives them.";
+    let help = "Tombstone GC rounds that this node has started.";
     page.counter("coterie_collection_rounds_opened_total", help, rounds_opened);
-    let help = "Of those, rounds that every member has closed and applied.";
+    let help = "Tombstone GC rounds started by this node that every member has completed.";
     page.counter("coterie_collection_rounds_over_total", help, rounds_over);
-    let help = "Dead records of this node's own that collection has removed.";
+    let help = "Deleted or expired records that tombstone GC has removed from this node.";
     page.counter("coterie_collection_records_total", help, records_collected);
-    let help = "Rounds of collection that this node drives now.";
+    let help = "Tombstone GC rounds that this node is coordinating now.";
     page.gauge("coterie_collection_rounds_open", help, rounds_open);
-    let help = "For how long the oldest of them has been open; the log says for whom it waits.";
+    let help =
+        "Age of the oldest open tombstone GC round; the log names the members it is waiting for.";
     let age = *round_age_micros_max as f64 / 1e6;
     page.gauge("coterie_collection_round_age_max_seconds", help, age);
 }
 
 /// How old the oldest write is that a hint keeps.
 pub(super) fn hint_age(age: Duration, page: &mut Page) {
-    let help = "Age of the oldest write that a hint held here keeps, as last looked up on disk.";
+    let help = "Age of the oldest write in this node's hints, as of the last check.";
     page.gauge("coterie_hints_age_max_seconds", help, age.as_secs_f64());
 }
 
 /// How far a change of the ring is, and who holds it up.
 pub(super) fn change(report: &ChangeReport, page: &mut Page) {
-    let help = "Live versions of the placement: one, or more while the ring changes; 0 before the \
-                founding.";
+    let help =
+        "Live placement versions: 1 normally, more during a ring change, 0 before bootstrap.";
     page.gauge("coterie_placement_versions_live", help, report.live.len());
-    let help = "For how long a change of the ring has waited for this member at this stage, as seen \
-                here.";
+    let help = "How long a ring change has been waiting for this member at this stage, as seen by \
+         this node.";
     let family = page.family("coterie_change_waits_for_seconds", Kind::Gauge, help);
     for wait in &report.waits {
         let labels = [("peer", wait.name.as_str()), ("stage", wait.stage.as_str())];
         family.sample(&labels, wait.since_ms as f64 / 1e3);
     }
-    let help = "What this node itself has still to do for a change of the ring: requests and reads \
-                that began before it, partitions and targets of hints that are not brought over.";
+    let help = "Work remaining on this node for a ring change: requests and reads that started \
+         before it, partitions to transfer, and hint targets to drain.";
     let family = page.family("coterie_change_left", Kind::Gauge, help);
     let Waiting { ops, reads, exchanges, hints } = report.left;
     for (what, left) in
@@ -195,15 +200,15 @@ pub(super) fn change(report: &ChangeReport, page: &mut Page) {
 
 /// How whole the copies are.
 pub(super) fn repair(report: &RepairReport, page: &mut Page) {
-    let help = "Partitions that were read again and verified, and that all other homes hold alike.";
+    let help = "Partitions that were scrubbed and are in sync with all other replicas.";
     page.gauge("coterie_partitions_whole", help, report.whole);
-    let help = "Partitions of which that is not known.";
+    let help = "Partitions that are not known to be in sync.";
     page.gauge("coterie_partitions_unverified", help, report.unverified);
     if let Some(since) = report.whole_since {
-        let help = "Since when at least that is known of all whole partitions.";
+        let help = "Time of the oldest verification among the partitions that are in sync.";
         page.gauge("coterie_whole_since_timestamp_seconds", help, since.0 as f64 / 1e3);
     }
-    let help = "Lost partitions whose rebuilding waits for this home.";
+    let help = "Lost partitions whose rebuild is waiting for this replica.";
     let family = page.family("coterie_rebuilding_waits_for", Kind::Gauge, help);
     for (home, partitions) in &report.waits_for {
         family.sample(&[("peer", home.as_str())], partitions);
@@ -213,23 +218,23 @@ pub(super) fn repair(report: &RepairReport, page: &mut Page) {
 /// What the committer has done.
 pub(super) fn committer(committer: &Committer, page: &mut Page) {
     let meters = committer.meters();
-    let help = "How long commits took, fsync included if there is one, in seconds.";
+    let help = "Commit duration in seconds, including any fsync.";
     let family = page.family("coterie_commit_duration_seconds", Kind::Histogram, help);
     family.times(&[], &meters.durations);
-    let help = "How many submissions went into one commit together; a write is one.";
+    let help = "Submissions per group commit; each write is one submission.";
     page.family("coterie_commit_changes", Kind::Histogram, help).counts(&[], &meters.sizes);
-    let help = "Commits that were refused because the disk is too full.";
+    let help = "Commits rejected because the disk is too full.";
     let refused = meters.refused.load(std::sync::atomic::Ordering::Relaxed);
     page.counter("coterie_commits_refused_total", help, refused);
-    let help = "Number of the newest commit that a power cut would leave.";
+    let help = "Number of the newest commit that would survive a power loss.";
     page.gauge("coterie_commit_synced_number", help, committer.synced().0);
-    let help = "Submissions that wait for their commit to end.";
+    let help = "Submissions waiting for their commit to finish.";
     page.gauge("coterie_commit_queued", help, committer.queued());
     let still = match committer.beat() {
         Beat::Working(still) => still.as_secs_f64(),
         Beat::Idle | Beat::Ended => 0.0,
     };
-    let help = "For how long the committer has had work and finished none of it.";
+    let help = "How long the committer has had pending work without making progress.";
     page.gauge("coterie_commit_stalled_seconds", help, still);
 }
 
@@ -240,7 +245,8 @@ pub(super) fn store(store: &dyn Store, page: &mut Page) {
         let help = "Bytes free on the file system of node.data.";
         page.gauge("coterie_store_free_bytes", help, free);
     }
-    let help = "Bytes of the store's tables; the journal's, at most 128 MiB, come on top.";
+    let help =
+        "Size of the storage engine's tables in bytes, excluding the journal (at most 128 MiB).";
     page.gauge("coterie_store_table_bytes", help, space.tables);
 }
 
@@ -269,29 +275,31 @@ pub(super) fn streams(report: &peers::Report, page: &mut Page) {
     family.sample(&[("reason", "no_stream")], report.dropped_no_stream);
     family.sample(&[("reason", "queue_full")], report.dropped_full);
     family.sample(&[("reason", "unreadable")], report.unreadable);
-    let help = "Streams closed because the caller was none of us, or broke the rules.";
+    let help = "Streams closed because the caller was not a node of this cluster or violated the \
+         protocol.";
     page.counter("coterie_streams_refused_total", help, report.refused);
 }
 
 /// The gossip's datagrams.
 pub(super) fn datagrams(report: &gossip::Report, page: &mut Page) {
-    let help = "Datagrams of gossip.";
+    let help = "Gossip datagrams.";
     let family = page.family("coterie_gossip_datagrams_total", Kind::Counter, help);
     family.sample(&[("direction", "in")], report.datagrams_in);
     family.sample(&[("direction", "out")], report.datagrams_out);
-    let help = "Bytes of gossip's datagrams.";
+    let help = "Bytes of gossip datagrams.";
     let family = page.family("coterie_gossip_datagram_bytes_total", Kind::Counter, help);
     family.sample(&[("direction", "in")], report.datagram_bytes_in);
     family.sample(&[("direction", "out")], report.datagram_bytes_out);
-    let help = "Datagrams of gossip that the kernel did not take.";
+    let help = "Gossip datagrams that could not be sent.";
     page.counter("coterie_gossip_datagrams_failed_total", help, report.datagrams_failed);
-    let help = "How late a timer of gossip was at worst: a loaded machine makes false suspicions.";
+    let help =
+        "Worst delay of a gossip timer. On an overloaded machine, delays cause false suspicions.";
     page.gauge("coterie_gossip_lag_max_seconds", help, report.lag_max_micros as f64 / 1e6);
 }
 
 /// The members, as this node sees them.
 pub(super) fn members(members: &[MemberStatus], own_id: &str, page: &mut Page) {
-    let help = "Members by what gossip says of them, this node among the alive.";
+    let help = "Members by gossip state. This node counts as alive.";
     let family = page.family("coterie_members", Kind::Gauge, help);
     for state in STATES {
         let count = members.iter().filter(|member| member.state == state).count();

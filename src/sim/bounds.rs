@@ -20,7 +20,7 @@ impl Limits {
         queues: impl IntoIterator<Item = (&'static str, usize, usize)>,
     ) -> Vec<(&'static str, u64, u64)> {
         let all = [
-            ("ops under way", stats.in_flight, self.ops),
+            ("operations in flight", stats.in_flight, self.ops),
             ("hints", stats.hints_held, self.hints),
             ("bytes of hints", stats.hint_bytes, self.hint_bytes),
         ];
@@ -46,7 +46,7 @@ impl World {
             let workers = node.process.iter().flat_map(|process| &process.workers);
             let queues = workers.flat_map(Worker::queues);
             for (what, is, limit) in limits.exceeded_by(&node.stats(), queues) {
-                found.push(format!("{} has {is} {what}, and {limit} is the most", node.name));
+                found.push(format!("{} has {is} {what}, but the limit is {limit}", node.name));
             }
         }
         for what in found {
@@ -69,11 +69,11 @@ impl World {
         for (_, node) in nodes {
             let (stats, stored) = (node.stats(), node.disk.len(Space::Hints) as u64);
             if stats.in_flight > 0 {
-                found.push(format!("{} never ends {} ops", node.name, stats.in_flight));
+                found.push(format!("{} never finished {} operations", node.name, stats.in_flight));
             }
             if stats.hints_held != stored {
                 let counted = stats.hints_held;
-                found.push(format!("{} counts {counted} hints and holds {stored}", node.name));
+                found.push(format!("{} counts {counted} hints but stores {stored}", node.name));
             }
         }
         for what in found {

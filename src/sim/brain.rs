@@ -223,7 +223,7 @@ impl World {
             }
             ControlEffect::Reachability(peer, reach) => {
                 let other = self.ids.get(&peer).copied();
-                self.trace.say(self.time, Some(at), || format!("finds that {other:?} {reach}"));
+                self.trace.say(self.time, Some(at), || format!("sees that {other:?} {reach}"));
                 self.feed_all(at, &Input::Reachability(peer, reach));
             }
             ControlEffect::Conditions(conditions) => {
@@ -237,7 +237,7 @@ impl World {
             ControlEffect::ComeBack(why) => self.come_back(at, &why),
             ControlEffect::Decommissioned(why) => self.decommissioned(at, why),
             ControlEffect::Answer(order, answer) => {
-                self.trace.say(self.time, Some(at), || format!("answers {order:?}: {answer:?}"));
+                self.trace.say(self.time, Some(at), || format!("replies to {order:?}: {answer:?}"));
                 self.order_answered(order, answer.as_ref().err());
             }
             ControlEffect::Stop(why) => {

@@ -132,7 +132,7 @@ impl World {
         let (then, later) = (at(op.invoked), at(op.ended.unwrap_or(self.time)));
         if shown != then && shown != later {
             let what = format!(
-                "an ALL read of {} showed {:?}, the replicas hold {}",
+                "a read of {} at ALL returned {:?}, but the replicas store {}",
                 describe::key(key),
                 shown.iter().map(|dot| describe::dot(*dot)).collect::<Vec<_>>(),
                 describe::record(merged)
@@ -180,11 +180,13 @@ impl Findings {
         let mut look = |value: &[u8], where_: &str| {
             let text = String::from_utf8_lossy(value);
             if !attempted.contains(value) {
-                let what = format!("{} {where_} {text}, which nobody wrote", describe::key(key));
+                let what =
+                    format!("{} {where_} {text}, which was never written", describe::key(key));
                 self.add(Check::C1, what);
             } else if void.contains(value) {
                 let what = format!(
-                    "{} {where_} {text}, of whose write all attempts were said not to be applied",
+                    "{} {where_} {text}, although every attempt to write it was reported as not \
+                     applied",
                     describe::key(key)
                 );
                 self.add(Check::C1, what);

@@ -189,7 +189,7 @@ impl World {
                 };
                 if let Some(shown) = read.visible.iter().find(|shown| superseded(shown.dot)) {
                     let dot = describe::dot(shown.dot);
-                    found.push(format!("a read of {} showed {dot} again", describe::key(key)));
+                    found.push(format!("a read of {} returned {dot} again", describe::key(key)));
                 }
             }
         }

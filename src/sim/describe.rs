@@ -89,7 +89,12 @@ pub(super) fn outcome(outcome: &Outcome) -> String {
             format!("read [{} | seen {}]", shown.join(" "), seen(&read.seen))
         }
         Outcome::Written(receipt) => {
-            format!("OK {} homes {:?} hints {:?}", dot(receipt.dot), receipt.homes, receipt.hints)
+            format!(
+                "OK {} replicas {:?} hints {:?}",
+                dot(receipt.dot),
+                receipt.homes,
+                receipt.hints
+            )
         }
         Outcome::Failed(failed) => failure(failed),
     }
@@ -117,7 +122,7 @@ fn data_message(partition: Partition, message: &DataMessage) -> String {
     match message {
         DataMessage::Read(read) => {
             let (name, hint) = (key(&read.key), hint_for(read.hint_for.as_ref()));
-            let known = if read.known.is_some() { ", if not as here" } else { "" };
+            let known = if read.known.is_some() { ", unless equal" } else { "" };
             format!("Read {name}{hint}{known}, call {}", read.call.0)
         }
         DataMessage::ReadReply(call, round, answer) => {
@@ -160,7 +165,7 @@ fn data_message(partition: Partition, message: &DataMessage) -> String {
             let said = match answer {
                 PassAnswer::Ended(end) => outcome(end),
                 PassAnswer::Unchecked(receipt) => format!("unchecked {}", dot(receipt.dot)),
-                PassAnswer::NotBegun => "not begun".into(),
+                PassAnswer::NotBegun => "not started".into(),
                 PassAnswer::NoSession => "no such session".into(),
             };
             format!("PassReply {said}, call {}", call.0)
@@ -245,38 +250,42 @@ pub(super) fn event(event: &Event, nodes: &[SimNode]) -> String {
         node.map_or_else(|| format!("{id}"), |node| node.name.to_string())
     };
     match event {
-        Event::RecordLost(_, k) => format!("finds its copy of {} damaged", key(k)),
+        Event::RecordLost(_, k) => format!("finds its copy of {} corrupt", key(k)),
         Event::RecordRebuilt(_, k) => format!("has rebuilt {}", key(k)),
         Event::PassedAgain(_) => {
-            "passes a write to another home: the one that had it is gone".into()
+            "forwards a write to another replica: the first one is gone".into()
         }
-        Event::TenureEnded(partition, why) => format!("ends its tenure over {partition}: {why}"),
+        Event::TenureEnded(partition, why) => {
+            format!("ends its actor epoch for {partition}: {why}")
+        }
         Event::HintUnknown { from, target, .. } => {
-            format!("is asked by {} for a hint for {target}, who is no member", name(*from))
+            format!("receives a hint from {} for {target}, which is not a member", name(*from))
         }
         Event::WriteUnchecked(_) => "acknowledges a write without a majority check".to_owned(),
-        Event::HintsFull => "has no room for further hints".to_owned(),
+        Event::HintsFull => "has full hint storage".to_owned(),
         Event::ReplayStarted(target) => format!("begins to replay hints to {}", name(*target)),
         Event::ReplayDone(target, count) => {
-            format!("has no hint left for {} ({count} delivered)", name(*target))
+            format!("completes hinted handoff to {} ({count} delivered)", name(*target))
         }
         Event::Mended(peer, count) => format!("has exchanged {count} records with {}", name(*peer)),
         Event::PartitionRebuilt(partition, _) => format!("has rebuilt {partition}"),
-        Event::RecordRefused(peer, what) => format!("refuses {what} of {}", name(*peer)),
+        Event::RecordRefused(peer, what) => format!("rejects {what} from {}", name(*peer)),
         Event::SyncRefused(peer, why) | Event::SyncStopped(peer, why) => {
-            format!("ends a comparison with {}: {why}", name(*peer))
+            format!("aborts anti-entropy with {}: {why}", name(*peer))
         }
-        Event::TreeRebuilt(partition) => format!("replaces its tree of {partition}"),
+        Event::TreeRebuilt(partition) => format!("rebuilds its Merkle tree of {partition}"),
         Event::RoundOver(partition, count) => {
-            format!("ends a round of {partition}: {count} records are gone")
+            format!("finishes a GC round of {partition}: {count} records removed")
         }
         Event::RoundWaits(partition, members) => {
-            format!("has long waited in a round of {partition} for {members:?}")
+            format!("is still waiting for {members:?} in a GC round of {partition}")
         }
         Event::CaughtUp(partition) => {
-            format!("has caught up with the rounds of {partition} that it missed")
+            format!("has caught up with the GC rounds of {partition} that it missed")
         }
-        Event::KeptAll(partition) => format!("keeps all of its late copy of {partition}"),
-        Event::SetAside(partition) => format!("sets its copy of {partition} aside"),
+        Event::KeptAll(partition) => {
+            format!("keeps its whole copy of {partition} after missing a GC round")
+        }
+        Event::SetAside(partition) => format!("quarantines its copy of {partition}"),
     }
 }

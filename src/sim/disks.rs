@@ -31,7 +31,8 @@ impl World {
     pub(super) fn wipe(&mut self, at: usize) {
         self.kill(at);
         let id = NodeId(self.rng.random());
-        self.trace.say(self.time, Some(at), || format!("its disk is emptied; it is {id} now"));
+        self.trace
+            .say(self.time, Some(at), || format!("its disk is wiped; its new node ID is {id}"));
         self.nodes[at].disk = self.nodes[at].disk.emptied();
         self.nodes[at].generation = 0;
         self.rename_disk(at, id);
@@ -55,7 +56,7 @@ impl World {
             return false;
         };
         self.kill(at);
-        self.trace.say(self.time, Some(at), || "an old snapshot of its disk is put back".into());
+        self.trace.say(self.time, Some(at), || "its disk is rolled back to an old snapshot".into());
         let node = &mut self.nodes[at];
         node.disk.set_to(snapshot.disk);
         node.generation = snapshot.generation;
@@ -68,7 +69,7 @@ impl World {
 
     /// A control core has found that its disk has forgotten something.
     pub(super) fn come_back(&mut self, at: usize, why: &str) {
-        self.trace.say(self.time, Some(at), || format!("comes back: {why}"));
+        self.trace.say(self.time, Some(at), || format!("restarts with a new node ID: {why}"));
         let durable = self.meta_of(at);
         let holds_nothing = self.nodes[at].disk.len(Space::Records) == 0;
         if was_removed(&durable, self.nodes[at].id) || holds_nothing {
@@ -76,7 +77,7 @@ impl World {
         } else if self.observer.is_lost(at) {
             self.count(FaultKind::OldSnapshot);
         } else {
-            let what = format!("node-{at} goes on as another disk, and none was lost: {why}");
+            let what = format!("node-{at} took a new node ID although no disk was lost: {why}");
             self.observer.violate(Check::M, self.time, what);
         }
         self.remove_process(at);
@@ -97,7 +98,9 @@ impl World {
     /// The disk was removed from the cluster: what it holds counts no more, and the node begins anew.
     fn set_aside(&mut self, at: usize) {
         let id = NodeId(self.rng.random());
-        self.trace.say(self.time, Some(at), || format!("its disk is set aside; it is {id} now"));
+        self.trace.say(self.time, Some(at), || {
+            format!("its data is quarantined; its new node ID is {id}")
+        });
         self.nodes[at].disk = self.nodes[at].disk.emptied();
         self.nodes[at].generation = 0;
         self.rename_disk(at, id);

@@ -523,7 +523,7 @@ impl World {
                 links.iter().for_each(|&(from, to)| self.network.set_cut(from, to, true));
             }
             Fault::Mend => {
-                self.trace.say(self.time, None, || "all links are mended".into());
+                self.trace.say(self.time, None, || "all links are restored".into());
                 self.network.mend();
             }
             Fault::Network(weather) => {
@@ -587,7 +587,7 @@ impl World {
 
     /// Everything is well again: all nodes run, all links are open, disks and clocks are good.
     pub(super) fn heal(&mut self) {
-        self.trace.say(self.time, None, || "everything is healed".into());
+        self.trace.say(self.time, None, || "all faults are healed".into());
         self.network.mend();
         self.network.weather = Weather::calm();
         self.end_twin();

@@ -255,7 +255,7 @@ impl World {
         if self.nodes[at].process.is_some() && !self.nodes[at].paused {
             self.nodes[at].paused = true;
             self.trace.set_lane(at, Lane::Stopped);
-            self.trace.say(self.time, Some(at), || "is stopped".into());
+            self.trace.say(self.time, Some(at), || "is paused".into());
         }
     }
 
@@ -271,7 +271,7 @@ impl World {
         if count > 0 {
             self.count(FaultKind::Pause);
         }
-        self.trace.say(self.time, Some(at), || format!("goes on; {count} inputs had waited"));
+        self.trace.say(self.time, Some(at), || format!("resumes; {count} inputs were queued"));
         for event in held {
             self.schedule(0, event);
         }
@@ -518,7 +518,7 @@ impl World {
             if let Some(id) = through[worker].take() {
                 self.feed(at, worker, Input::Committed(id));
             }
-            self.trace.say(self.time, Some(at), || format!("commit {} is refused", id.0));
+            self.trace.say(self.time, Some(at), || format!("commit {} is rejected", id.0));
             self.feed(at, worker, Input::Refused(id));
         }
         for (worker, id) in through.into_iter().enumerate() {

@@ -333,7 +333,7 @@ impl Observer {
             match place.open(value) {
                 Some(record) => self.look_at_dots(time, node, &place.key, &record),
                 None => {
-                    let what = format!("node-{node} commits bytes that are no record of {place:?}");
+                    let what = format!("node-{node} commits an invalid record for {place:?}");
                     self.violate(Check::D1, time, what);
                 }
             }
@@ -351,7 +351,7 @@ impl Observer {
             let first = *self.contents.entry((key.clone(), sibling.dot)).or_insert(content);
             if first != content {
                 let (name, dot) = (describe::key(key), describe::dot(sibling.dot));
-                let what = format!("the dot {dot} of {name} has a second content, on node-{node}");
+                let what = format!("the dot {dot} of {name} has different content on node-{node}");
                 self.violate(Check::C3, time, what);
             }
         }
@@ -523,7 +523,7 @@ impl Observer {
         let mut dots = before.siblings().iter().map(|sibling| sibling.dot);
         if let Some(dot) = dots.find(|&dot| acked(dot) && !known.seen().covers(dot)) {
             let what = format!(
-                "node-{node} gives up {} of {}, which was acknowledged and which no home holds",
+                "node-{node} discards {} of {}, which was acknowledged and which no replica stores",
                 describe::dot(dot),
                 describe::key(&place.key),
             );
@@ -612,12 +612,16 @@ impl Observer {
     }
 
     pub(super) fn foreign_answer(&mut self, time: Time, node: usize, ticket: Ticket) {
-        self.violate(Check::M, time, format!("node-{node} answers {ticket:?}, which nobody holds"));
+        self.violate(
+            Check::M,
+            time,
+            format!("node-{node} replies to {ticket:?}, which no client is waiting for"),
+        );
     }
 
     pub(super) fn retry_not_recognised(&mut self, time: Time, op: &Op) {
         if let Action::Put(_) = op.action {
-            let what = format!("a retry was taken for another request: {}", describe::op(op));
+            let what = format!("a retry was mistaken for another request: {}", describe::op(op));
             self.violate(Check::M, time, what);
         }
     }

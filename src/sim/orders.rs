@@ -51,7 +51,7 @@ impl World {
         }
         self.orders.given.push(what);
         let id = OrderId(self.orders.given.len() as u64 - 1);
-        self.trace.say(self.time, Some(taker), || format!("is ordered {order:?}"));
+        self.trace.say(self.time, Some(taker), || format!("receives the admin command {order:?}"));
         self.control(taker, ControlInput::Order(id, order));
         self.settle(taker);
     }
@@ -123,7 +123,9 @@ impl World {
         let hints = hints.filter(|hint| self.is_undelivered(at, hint)).count();
         // A snapshot from before it had left brings back what was delivered since.
         if hints > 0 && !self.observer.is_lost(at) {
-            let what = format!("node-{at} has left with {hints} hints that some home has not");
+            let what = format!(
+                "node-{at} left with {hints} hints that were not delivered to every replica"
+            );
             self.observer.violate(Check::M, self.time, what);
         }
         self.trace.say(self.time, Some(at), || why);

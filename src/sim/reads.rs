@@ -32,7 +32,7 @@ pub(super) fn judge(observer: &Observer, ops: &[&OpRecord]) -> Vec<String> {
             let stale = read.visible.iter().find(|sibling| context.covers(sibling.dot));
             if let Some(stale) = stale {
                 found.push(format!(
-                    "{} shows {}, and knows {}, which superseded it",
+                    "{} returned {}, although it saw {}, which superseded it",
                     name(op),
                     describe::dot(stale.dot),
                     describe::dot(*dot)
@@ -45,7 +45,7 @@ pub(super) fn judge(observer: &Observer, ops: &[&OpRecord]) -> Vec<String> {
             let gone = observer.collected.covers_by(op.key(), receipt.dot, by);
             if !read.seen.covers(receipt.dot) && !gone {
                 found.push(format!(
-                    "{} does not know {}, acknowledged before it by {:?}",
+                    "{} missed {}, which was acknowledged earlier by {:?}",
                     name(op),
                     describe::dot(receipt.dot),
                     receipt.homes
@@ -85,5 +85,5 @@ fn is_owed(observer: &Observer, read: &OpRecord, write: &OpRecord) -> bool {
 
 fn name(op: &OpRecord) -> String {
     let begun = clock_face(op.invoked);
-    format!("a read begun at {}, {},", begun.trim_start(), describe::op(&op.op))
+    format!("a read started at {}, {},", begun.trim_start(), describe::op(&op.op))
 }

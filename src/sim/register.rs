@@ -79,14 +79,14 @@ impl<'a> Event<'a> {
     fn describe(&self, earlier: &Self) -> String {
         let dot = |dot: Option<Dot>| dot.map_or("nothing".into(), describe::dot);
         format!(
-            "a strict {} of {} begun at {} {} {}, after {} had been {}",
+            "a strict {} of {} started at {} {} {}, after {} had been {}",
             if self.is_write { "write" } else { "read" },
             describe::key(self.op.key()),
             clock_face(self.op.invoked).trim_start(),
-            if self.is_write { "was given" } else { "showed" },
+            if self.is_write { "was assigned" } else { "returned" },
             dot(self.dot),
             dot(earlier.dot),
-            if earlier.is_write { "acknowledged" } else { "shown" },
+            if earlier.is_write { "acknowledged" } else { "returned" },
         )
     }
 }

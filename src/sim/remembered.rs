@@ -31,7 +31,7 @@ impl World {
         let Some(copy) = worker.remembered(&place.key) else { return };
         if node.disk.read(Space::Records, stored_key).as_ref() != Some(&copy) {
             let what = format!(
-                "node-{at} remembers {} otherwise than it is stored",
+                "the cache of node-{at} disagrees with its store about {}",
                 describe::key(&place.key)
             );
             self.observer.violate(Check::D4, self.time, what);
@@ -58,8 +58,9 @@ impl World {
         let Some(process) = &self.nodes[at].process else { return };
         let worker = &process.workers[partition.worker(self.config.workers)];
         if worker.has_tenure_elsewhere(partition) {
-            let what =
-                format!("node-{at} keeps its tenure over {partition}, of which it is no home");
+            let what = format!(
+                "node-{at} keeps its actor epoch for {partition}, which it does not replicate"
+            );
             self.observer.violate(Check::D4, self.time, what);
         }
     }
@@ -74,7 +75,8 @@ impl World {
             return;
         }
         if *tree != tree_of(partition, node.disk.partition(partition)) {
-            let what = format!("the tree of {partition} on node-{at} is not that of what it holds");
+            let what =
+                format!("the Merkle tree of {partition} on node-{at} does not match its data");
             self.observer.violate(Check::D4, self.time, what);
         }
     }

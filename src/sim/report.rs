@@ -101,7 +101,7 @@ impl RunStats {
 
 impl Report {
     pub(super) fn of_panic(seed: u64, story: Option<Story>) -> Self {
-        let what = "the world could not be made".to_string();
+        let what = "the simulation could not be set up".to_string();
         Self {
             seed,
             story,
@@ -127,13 +127,13 @@ impl fmt::Display for Report {
             writeln!(f, "VIOLATION {violation}")?;
         }
         if self.violations.is_empty() {
-            write!(f, "verdict: nothing acknowledged was lost; all replicas converged")
+            write!(f, "verdict: no acknowledged write was lost, and all replicas converged")
         } else {
             if let Some(shrunk) = &self.shrunk {
                 writeln!(f, "{shrunk}")?;
             }
             let story = Story::flag(self.story);
-            write!(f, "repeat it with: coterie sim{story} --seed {seed} --trace")
+            write!(f, "to reproduce: coterie sim{story} --seed {seed} --trace")
         }
     }
 }
@@ -142,7 +142,10 @@ impl fmt::Display for RunStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} ops: {} writes acknowledged ({} overwritten as the policy says), {} reads, {} failed, {} of unknown outcome; {} messages, {} commits, {} rounds of collection over, {} dead records collected, {} starts, {} events in {} s of virtual time ({} s by the nodes' timers)\n{}",
+            "{} ops: {} writes acknowledged ({} overwritten by later plain writes), {} reads, {} \
+             failed, {} with an unknown outcome; {} messages, {} commits, {} tombstone GC rounds, \
+             {} records collected, {} node starts, {} events in {} s of virtual time ({} s by the \
+             nodes' timers)\n{}",
             self.ops,
             self.acknowledged,
             self.overwritten,
@@ -181,8 +184,8 @@ impl fmt::Display for Summary {
             writeln!(f, "\n{failure}")?;
         }
         match self.failures.len() {
-            0 => write!(f, "verdict: no violation"),
-            n => write!(f, "verdict: {n} seeds with violations"),
+            0 => write!(f, "verdict: all invariants held"),
+            n => write!(f, "verdict: invariants were violated in {n} seeds"),
         }
     }
 }

@@ -91,7 +91,7 @@ impl World {
         let older = process.reports.shown.iter().find(is_older);
         let Some(place) = older.and_then(|(key, _)| Place::of(Space::Records, key)) else { return };
         let name = describe::key(&place.key);
-        let what = format!("node-{at} remembers an older {name} than a read has shown");
+        let what = format!("node-{at} caches an older {name} than a read has returned");
         self.observer.violate(Check::D4, self.time, what);
     }
 }

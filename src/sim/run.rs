@@ -272,7 +272,7 @@ impl Runner {
         if drained {
             self.agree();
         } else {
-            self.violate_hints("after the healing");
+            self.violate_hints("after healing");
         }
         self.read_all();
         if drained {
@@ -288,7 +288,7 @@ impl Runner {
         let divergent = |runner: &Self| runner.world.divergent(&runner.workload.keys);
         if !self.until(until, |runner| divergent(runner).is_none()) {
             let copies = divergent(self).map(|copies| copies.describe());
-            let what = format!("homes still differ: {}", copies.unwrap_or_default());
+            let what = format!("replicas still differ: {}", copies.unwrap_or_default());
             return self.world.observer.violate(Check::C6, self.world.time, what);
         }
         if !self.seed.is_multiple_of(IDLE_ROUND_EVERY) {
@@ -300,7 +300,7 @@ impl Runner {
         let more = self.world.exchanged() - before;
         // Homes apply a round of collection one after the other, and differ in between.
         if more > 0 && self.world.counts.collected == collected {
-            let what = format!("homes agreed, and {more} records were exchanged all the same");
+            let what = format!("the replicas agreed, but {more} more records were exchanged");
             self.world.observer.violate(Check::C6, self.world.time, what);
         }
     }
@@ -379,7 +379,7 @@ impl Runner {
         }
         if !self.exhausted {
             self.exhausted = true;
-            let what = format!("more than {EVENTS_MAX} events: the world does not come to rest");
+            let what = format!("more than {EVENTS_MAX} events: the simulation does not quiesce");
             self.world.observer.violate(Check::Panic, self.world.time, what);
         }
         false
@@ -430,7 +430,7 @@ impl Runner {
         if !self.until(until, |runner| runner.final_reads.len() == keys) {
             let unread: BTreeSet<_> = self.workload.keys.iter().collect();
             let first = unread.into_iter().find(|key| !self.final_reads.contains_key(*key));
-            let what = format!("{first:?} could not be read at ALL after the healing");
+            let what = format!("{first:?} could not be read at ALL after healing");
             self.world.observer.violate(Check::C6, self.world.time, what);
         }
     }
@@ -455,7 +455,8 @@ impl Runner {
         let each = each.collect::<Vec<_>>().join(", ");
         let lost = self.world.partitions_lost();
         let what = format!(
-            "hints are left {} s {when}: {each}; {lost} partitions wait for their rebuilding",
+            "hints are still pending {} s {when}: {each}; {lost} partitions are waiting to be \
+             rebuilt",
             DRAIN_MAX / SECOND
         );
         self.world.observer.violate(Check::C6, self.world.time, what);
@@ -466,8 +467,8 @@ impl Runner {
 
     fn violate_divergence(&mut self) {
         let what = match self.world.divergent(&self.workload.keys) {
-            Some(copies) => format!("homes differ after an ALL read of {}", copies.describe()),
-            None => return self.violate_hints("after the ALL reads"),
+            Some(copies) => format!("replicas differ after a read of {} at ALL", copies.describe()),
+            None => return self.violate_hints("after the reads at ALL"),
         };
         self.world.observer.violate(Check::C6, self.world.time, what);
     }
@@ -475,13 +476,13 @@ impl Runner {
     fn report(mut self) -> Report {
         let config = &self.world.config;
         let topology = format!(
-            "{} nodes, N = {}, {} partitions, {} workers a node, pace {}, {}",
+            "{} nodes, N = {}, {} partitions, {} workers per node, pace {}, {}",
             config.nodes,
             config.replicas,
             config.partitions,
             config.workers,
             config.pace,
-            if config.control { "real control cores" } else { "an oracle for membership" }
+            if config.control { "real membership protocol" } else { "membership from an oracle" }
         );
         let mut stats = RunStats {
             virtual_micros: self.world.time,

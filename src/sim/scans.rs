@@ -76,7 +76,7 @@ impl World {
         }
         let after = self.history.scans[scan].after.clone();
         self.trace.event(self.time, node, b'p', &partition.0.to_le_bytes());
-        let line = || format!("← scanner: {partition} behind {after:?}, {consistency:?}");
+        let line = || format!("← scanner: {partition} after {after:?}, {consistency:?}");
         self.trace.say(self.time, Some(node), line);
         let deadline = self.nodes[node].clock.now(self.time).mono.after_micros(TIMEOUT);
         let ticket = Ticket(scan as u64);
@@ -124,8 +124,7 @@ impl World {
         let in_place = |key: &Key| key.partition(self.config.partitions) == scan.partition;
         if !in_order || !page.entries.iter().all(|(key, _)| inside(key) && in_place(key)) {
             let keys: Vec<_> = page.entries.iter().map(|entry| describe::key(&entry.0)).collect();
-            found
-                .push(format!("a page of {} behind {:?} has {keys:?}", scan.partition, scan.after));
+            found.push(format!("a page of {} after {:?} has {keys:?}", scan.partition, scan.after));
         }
         for (key, record) in &page.entries {
             found.extend(self.unwritten(key, record));
@@ -147,7 +146,10 @@ impl World {
         };
         let mut values = record.siblings().iter().filter_map(Sibling::value);
         let value = values.find(|value| !attempted(value))?;
-        Some(format!("a scan shows {} as {value:?}, which nobody wrote", describe::key(key)))
+        Some(format!(
+            "a scan returned {} as {value:?}, which was never written",
+            describe::key(key)
+        ))
     }
 
     /// An acknowledged write that a page should know and does not.
@@ -167,7 +169,8 @@ impl World {
             return None;
         }
         Some(format!(
-            "a scan at {:?}, begun at {}, shows {} as {} and does not know {}, acknowledged by {:?}",
+            "a scan at {:?}, started at {}, returned {} as {} and missed {}, which was \
+             acknowledged by {:?}",
             scan.consistency,
             super::trace::clock_face(scan.invoked).trim_start(),
             describe::key(op.key()),

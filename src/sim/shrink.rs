@@ -186,7 +186,7 @@ impl fmt::Display for Shrunk {
             writeln!(f, "  {violation}")?;
         }
         let story = Story::flag(self.story);
-        write!(f, "repeat that with: coterie sim{story} --seed {seed}")?;
+        write!(f, "to reproduce the shrunk run: coterie sim{story} --seed {seed}")?;
         if let Some(nodes) = limits.nodes {
             write!(f, " --nodes {nodes}")?;
         }

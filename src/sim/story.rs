@@ -107,7 +107,7 @@ impl FromStr for Story {
     fn from_str(text: &str) -> Result<Self, String> {
         let known = Self::ALL.map(Self::name).join(", ");
         let story = Self::ALL.into_iter().find(|story| story.name() == text);
-        story.ok_or_else(|| format!("no such story; there is: {known}"))
+        story.ok_or_else(|| format!("unknown story; the stories are: {known}"))
     }
 }
 

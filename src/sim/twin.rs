@@ -33,7 +33,7 @@ impl World {
         }
         self.nodes.truncate(place);
         self.nodes.push(twin);
-        let line = || format!("a copy of its folder is started as node-{place}");
+        let line = || format!("a copy of its data directory is started as node-{place}");
         self.trace.say(self.time, Some(of), line);
         self.start(place);
     }

@@ -41,7 +41,7 @@ impl World {
         let tag = view.reads().tag();
         let first = *self.views.read.entry(tag.number).or_insert(tag);
         if first != tag {
-            let what = format!("node-{at} reads {tag:?}, and somebody has read {first:?}");
+            let what = format!("node-{at} reads {tag:?}, but another node has read {first:?}");
             self.observer.violate(Check::M, self.time, what);
         }
         self.judge_retired(at, view);
@@ -54,7 +54,8 @@ impl World {
             }
             let name = &self.nodes[at].name;
             if version.placement.parent == 0 && version.tag() != self.observer.founded().tag {
-                let what = format!("{name} holds another first version than its founders'");
+                let what =
+                    format!("{name} has a different first placement than the initial members");
                 self.observer.violate(Check::M, self.time, what);
             }
         }
@@ -85,7 +86,8 @@ impl World {
         };
         if let Some(other) = (0..self.config.nodes).find(has_not) {
             let what = format!(
-                "node-{at} says that all have acknowledged {acked:?}, and node-{other} never knew it"
+                "node-{at} reports that all members acknowledged {acked:?}, but node-{other} \
+                 never saw it"
             );
             self.observer.violate(Check::M, self.time, what);
         }
@@ -109,7 +111,7 @@ impl World {
         if let Some(other) = (0..self.config.nodes).find(reads_older) {
             let number = oldest.tag.number;
             let what = format!(
-                "node-{other} reads what is older than version {number}, which is node-{at}'s oldest"
+                "node-{other} reads a version older than {number}, the oldest on node-{at}"
             );
             self.observer.violate(Check::M, self.time, what);
         }

@@ -97,7 +97,7 @@ async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
 
     set(&cluster, 0, "first").await;
     let first = agreed(&cluster).await;
-    assert_eq!(first.verdict(), "all 3 home replicas agree");
+    assert_eq!(first.verdict(), "all 3 replicas agree");
 
     // Killed: nobody knows what it holds, and another keeps the write for it.
     cluster.kill(2);
@@ -131,7 +131,11 @@ async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
     let stale = explain(&cluster, &[2, other]).await;
     assert_eq!(stale.code, Some(4));
     assert_eq!((stale.state("node-2"), stale.state(&holder)), ("stale", "unknown"));
-    assert!(stale.verdict().contains("node-2 is stale: it lacks 1 write"), "{}", stale.verdict());
+    assert!(
+        stale.verdict().contains("node-2 is stale: it is missing 1 write"),
+        "{}",
+        stale.verdict()
+    );
     assert!(stale.hints_for("node-2").is_empty());
     assert_eq!(stale.home("node-2")["hash"], first.home("node-2")["hash"]);
 
@@ -140,7 +144,7 @@ async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
     cluster.wait_ready().await;
     cluster.wait_without_hints().await;
     let whole = agreed(&cluster).await;
-    assert_eq!(whole.verdict(), "all 3 home replicas agree");
+    assert_eq!(whole.verdict(), "all 3 replicas agree");
     cluster.kill_at_once(&[0, 1, 2]);
     for node in 0..3 {
         let place = cluster.place(node);
@@ -160,7 +164,7 @@ async fn a_frozen_replica_is_unknown_and_never_well() {
     // Nothing was written since: it would agree if it could be asked, and that is not known.
     let frozen = explain(&cluster, &[0]).await;
     assert_eq!((frozen.code, frozen.state("node-1")), (Some(4), "unknown"));
-    assert!(frozen.verdict().contains("node-1 is unknown"), "{}", frozen.verdict());
+    assert!(frozen.verdict().contains("node-1 did not respond"), "{}", frozen.verdict());
     set(&cluster, 2, "second").await;
     let written = explain(&cluster, &[2]).await;
     assert_eq!((written.code, written.state("node-1")), (Some(4), "unknown"));

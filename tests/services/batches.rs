@@ -116,7 +116,10 @@ async fn each_key_fails_by_itself_with_what_the_single_call_would_have_said() {
     let delete = BatchSetEntry { delete: true, ttl_ms: 5, ..entry("a", "v") };
     let results = set(&mut kv, batch([delete])).await;
     let told = &error(&results[0]).message;
-    assert!(told.contains("value: a delete has none; ttl_ms: a delete has none"), "{told}");
+    assert!(
+        told.contains("value: must be unset for a delete; ttl_ms: must be unset for a delete"),
+        "{told}"
+    );
 
     fail(&not_reached(false));
     let results = get(&mut kv, keys(["a", "fails", "", "absent"])).await;
@@ -142,9 +145,12 @@ async fn a_batch_that_is_too_large_or_names_a_key_twice_is_refused_whole() {
     twice[7].key = "k3".into();
     let strange = BatchSetRequest { consistency: 7, ..batch(many(1)) };
     let cases = [
-        (batch(many(1001)), vec!["entries:", "at most 1000 keys, this one 1001", "split it"]),
+        (
+            batch(many(1001)),
+            vec!["entries:", "at most 1000 keys, but this one has 1001", "split it"],
+        ),
         (batch(large), vec!["entries:", "at most 6291456", "split it"]),
-        (batch(twice), vec!["entries[7].key:", "entries[3] again"]),
+        (batch(twice), vec!["entries[7].key:", "also in entries[3]"]),
         (strange, vec!["consistency:"]),
     ];
     for (request, parts) in cases {
@@ -156,7 +162,7 @@ async fn a_batch_that_is_too_large_or_names_a_key_twice_is_refused_whole() {
     }
     let many_keys = |count: usize| keys((0..count).map(|i| format!("k{i}")));
     let status = kv.batch_get(many_keys(1001)).await.unwrap_err();
-    assert!(status.message().contains("keys: a batch has at most 1000 keys"), "{status:?}");
+    assert!(status.message().contains("keys: a batch can have at most 1000 keys"), "{status:?}");
     assert!(node.state.lock().unwrap().asked.is_empty(), "something was let through");
 
     assert_eq!(set(&mut kv, batch(many(1000))).await.len(), 1000);

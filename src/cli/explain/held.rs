@@ -79,13 +79,13 @@ impl Held {
     /// # Errors
     /// A sentence, if no version of ours says that.
     pub fn of(copy: Option<&StoredCopy>) -> Result<Self, String> {
-        let copy = copy.ok_or("its answer lacks a copy")?;
+        let copy = copy.ok_or("its response does not include a copy")?;
         match copy.state() {
             State::Absent => Ok(Self::Nothing),
             State::Damaged => Ok(Self::Damaged),
             State::Record => Ok(Self::Record(Box::new(HeldRecord::of(copy)?))),
             State::Unspecified => {
-                Err("its answer is of a version that this one does not know".into())
+                Err("its response is in a format that this version does not support".into())
             }
         }
     }
@@ -115,7 +115,8 @@ impl HeldRecord {
         }
         let siblings = copy.siblings.iter().map(skeleton).collect();
         let writes = Record::from_parts(seen, siblings);
-        let writes = writes.map_err(|error| format!("its answer is no record: {error}"))?;
+        let writes =
+            writes.map_err(|error| format!("its response is not a valid record: {error}"))?;
         let siblings = copy.siblings.iter().map(Described::of).collect();
         Ok(Self { writes, hash: copy.hash.clone(), siblings })
     }

@@ -146,19 +146,19 @@ fn sentence(findings: &Findings, states: &[State], merged: &Writes, agree: bool)
     let mut parts = Vec::new();
     if agree {
         let replicas = if homes == 1 {
-            "the only home replica".to_owned()
+            "the only replica".to_owned()
         } else {
-            format!("all {homes} home replicas")
+            format!("all {homes} replicas")
         };
         parts.push(if merged.is_empty() {
-            format!("{replicas} answered: no trace of the key")
+            format!("{replicas} responded: no record of the key")
         } else {
-            format!("{replicas} agree{}", if homes == 1 { "s with all" } else { "" })
+            format!("{replicas} agree{}", if homes == 1 { "s with all other copies" } else { "" })
         });
         parts.extend(gone(findings, merged).map(str::to_owned));
     } else {
         if merged.is_empty() {
-            parts.push("no node that was asked holds the key".to_owned());
+            parts.push("no node that responded has the key".to_owned());
         }
         for (home, state) in findings.homes.iter().zip(states) {
             parts.extend(trouble(findings, home, state));
@@ -167,7 +167,7 @@ fn sentence(findings: &Findings, states: &[State], merged: &Writes, agree: bool)
     parts.extend(findings.elsewhere.iter().filter_map(stray));
     if !findings.silent.is_empty() {
         let silent = findings.silent.join(", ");
-        parts.push(format!("{silent} could not be asked and may keep hints"));
+        parts.push(format!("{silent} did not respond and may have hints"));
     }
     parts.join("; ")
 }
@@ -201,17 +201,19 @@ fn trouble(findings: &Findings, home: &Home, state: &State) -> Option<String> {
         State::Current | State::Nothing if rebuilding => format!("{name} is being rebuilt"),
         State::Current | State::Nothing => return None,
         State::Stale { lacks, superseded } if lacks.is_empty() => match superseded.len() {
-            0 => format!("{name} is stale: it has not seen what was superseded"),
-            1 => format!("{name} is stale: it still shows 1 superseded write"),
-            n => format!("{name} is stale: it still shows {n} superseded writes"),
+            0 => format!("{name} is stale: its version vector is behind"),
+            1 => format!("{name} is stale: it still has 1 superseded write"),
+            n => format!("{name} is stale: it still has {n} superseded writes"),
         },
         State::Stale { lacks, .. } if lacks.len() == 1 => {
-            format!("{name} is stale: it lacks 1 write")
+            format!("{name} is stale: it is missing 1 write")
         }
-        State::Stale { lacks, .. } => format!("{name} is stale: it lacks {} writes", lacks.len()),
-        State::Differs => format!("{name} holds other bytes for the same writes"),
-        State::Damaged => format!("{name}'s copy is damaged"),
-        State::Unknown { .. } => format!("{name} is unknown: it could not be asked"),
+        State::Stale { lacks, .. } => {
+            format!("{name} is stale: it is missing {} writes", lacks.len())
+        }
+        State::Differs => format!("{name} stores different data for the same writes"),
+        State::Damaged => format!("{name}'s copy is corrupt"),
+        State::Unknown { .. } => format!("{name} did not respond"),
     };
     let keepers: Vec<&str> = findings
         .elsewhere
@@ -230,9 +232,9 @@ fn trouble(findings: &Findings, home: &Home, state: &State) -> Option<String> {
 fn stray(copy: &Elsewhere) -> Option<String> {
     match (&copy.target, &copy.held) {
         (Some(target), Held::Damaged) => {
-            Some(format!("{}'s hint for {target} is damaged", copy.holder))
+            Some(format!("{}'s hint for {target} is corrupt", copy.holder))
         }
-        (None, _) => Some(format!("{} holds a copy and is no home", copy.holder)),
+        (None, _) => Some(format!("{} has a copy but is not a replica", copy.holder)),
         (Some(_), _) => None,
     }
 }

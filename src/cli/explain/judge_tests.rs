@@ -45,7 +45,7 @@ fn whole(record: &Record) -> [Home; 3] {
 #[test]
 fn homes_that_hold_the_same_agree() {
     let verdict = judge(&findings(whole(&put(&Record::default(), 1)), vec![]));
-    assert_eq!(verdict.sentence, "all 3 home replicas agree");
+    assert_eq!(verdict.sentence, "all 3 replicas agree");
     assert!(verdict.agree && !verdict.nobody);
 }
 
@@ -54,11 +54,11 @@ fn a_deleted_key_is_told_from_one_that_never_was() {
     let first = put(&Record::default(), 1);
     let deleted = write(&first, first.seen(), 2, Content::Tombstone);
     let verdict = judge(&findings(whole(&deleted), vec![]));
-    assert_eq!(verdict.sentence, "all 3 home replicas agree; the key is deleted");
+    assert_eq!(verdict.sentence, "all 3 replicas agree; the key is deleted");
     assert!(verdict.agree && !verdict.nobody);
     let none = ["a", "b", "c"].map(|name| home(name, Held::Nothing));
     let verdict = judge(&findings(none, vec![]));
-    assert!(verdict.agree && verdict.nobody && verdict.sentence.contains("no trace"));
+    assert!(verdict.agree && verdict.nobody && verdict.sentence.contains("no record"));
 }
 
 #[test]
@@ -68,13 +68,13 @@ fn a_home_that_lacks_a_write_is_stale_and_whoever_keeps_it_is_named() {
     let mut found = findings(whole(&new), vec![hint("b", "c", held(&new))]);
     found.homes[2] = home("c", held(&old));
     let verdict = judge(&found);
-    assert_eq!(verdict.sentence, "c is stale: it lacks 1 write; b holds a hint for it");
+    assert_eq!(verdict.sentence, "c is stale: it is missing 1 write; b holds a hint for it");
     assert!(!verdict.agree);
     let State::Stale { lacks, superseded } = &verdict.states[2] else { panic!("{verdict:?}") };
     assert_eq!((lacks.len(), superseded.len()), (1, 1));
     assert_eq!(verdict.states[..2], [State::Current, State::Current]);
     found.homes[2] = home("c", Held::Nothing);
-    assert!(judge(&found).sentence.starts_with("c is stale: it lacks 1 write"));
+    assert!(judge(&found).sentence.starts_with("c is stale: it is missing 1 write"));
 }
 
 #[test]
@@ -92,8 +92,8 @@ fn concurrent_writes_that_each_home_knows_one_of_make_all_stale() {
     let mut found = findings(whole(&left), vec![]);
     found.homes[1] = home("b", held(&right));
     let verdict = judge(&found);
-    assert!(verdict.sentence.contains("a is stale: it lacks 1 write"), "{verdict:?}");
-    assert!(verdict.sentence.contains("b is stale: it lacks 1 write"), "{verdict:?}");
+    assert!(verdict.sentence.contains("a is stale: it is missing 1 write"), "{verdict:?}");
+    assert!(verdict.sentence.contains("b is stale: it is missing 1 write"), "{verdict:?}");
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn a_home_that_still_shows_what_was_superseded_is_stale() {
     let mut found = findings(whole(&after), vec![]);
     found.homes[0] = home("a", held(&both));
     let verdict = judge(&found);
-    assert_eq!(verdict.sentence, "a is stale: it still shows 1 superseded write");
+    assert_eq!(verdict.sentence, "a is stale: it still has 1 superseded write");
 }
 
 #[test]
@@ -116,12 +116,12 @@ fn who_cannot_be_asked_is_unknown_even_if_all_others_agree() {
     let mut found = findings(whole(&record), vec![hint("a", "c", held(&record))]);
     found.homes[2] = unknown("c");
     let verdict = judge(&found);
-    assert_eq!(verdict.sentence, "c is unknown: it could not be asked; a holds a hint for it");
+    assert_eq!(verdict.sentence, "c did not respond; a holds a hint for it");
     assert!(!verdict.agree && !verdict.nobody);
     let none = [home("a", Held::Nothing), home("b", Held::Nothing), unknown("c")];
     let verdict = judge(&findings(none, vec![]));
     assert!(!verdict.agree && !verdict.nobody, "{verdict:?}");
-    assert!(verdict.sentence.starts_with("no node that was asked holds the key; c is unknown"));
+    assert!(verdict.sentence.starts_with("no node that responded has the key; c did not respond"));
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn a_fallback_that_cannot_be_asked_is_told_and_keeps_a_key_from_being_nobodys() 
     let mut found = findings(["a", "b", "c"].map(|name| home(name, Held::Nothing)), vec![]);
     found.silent = vec!["d".to_owned()];
     let verdict = judge(&found);
-    assert!(!verdict.nobody && verdict.sentence.contains("d could not be asked"), "{verdict:?}");
+    assert!(!verdict.nobody && verdict.sentence.contains("d did not respond"), "{verdict:?}");
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn damage_rebuilding_and_other_bytes_are_never_agreement() {
     let mut found = findings(whole(&record), vec![]);
     found.homes[1] = home("b", Held::Damaged);
     let verdict = judge(&found);
-    assert!(!verdict.agree && verdict.sentence.contains("b's copy is damaged"), "{verdict:?}");
+    assert!(!verdict.agree && verdict.sentence.contains("b's copy is corrupt"), "{verdict:?}");
 
     let mut found = findings(whole(&record), vec![]);
     found.homes[1].own.as_mut().unwrap().rebuilding = true;
@@ -149,8 +149,8 @@ fn damage_rebuilding_and_other_bytes_are_never_agreement() {
     let Ok(Holding { held: Held::Record(other), .. }) = &mut found.homes[1].own else { panic!() };
     other.hash = "another".to_owned();
     let verdict = judge(&found);
-    assert!(!verdict.agree && verdict.sentence.contains("b holds other bytes"), "{verdict:?}");
+    assert!(!verdict.agree && verdict.sentence.contains("b stores different data"), "{verdict:?}");
 
     let found = findings(whole(&record), vec![hint("a", "c", Held::Damaged)]);
-    assert!(judge(&found).sentence.contains("a's hint for c is damaged"));
+    assert!(judge(&found).sentence.contains("a's hint for c is corrupt"));
 }

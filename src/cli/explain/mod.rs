@@ -25,21 +25,21 @@ use crate::proto::LocateResponse;
 use held::{Held, Holding, Inspected};
 use judge::{Elsewhere, Findings, Home, judge};
 
-/// Who holds what of a key, and who is stale
+/// Compare the replicas of a key and show which are stale
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Every member is asked for what lies on its own disk: its copy, and the hints that it keeps of the key
-for homes that were away. What all of them hold, merged, is the measure of each home. A node that
-cannot be asked is unknown, never fine. Nothing is repaired by asking. A write that is under way looks
-like a stale replica for as long as it takes: ask again.
+Every member reports what it stores for the key: its own copy, and any hints for unavailable
+replicas. Each replica is compared with the merge of all those copies. A node that does not
+respond is shown as unknown. The command does not repair anything. A write that is in flight can
+make a replica look stale, so run the command again to be sure.
 
-Exit codes: 0 all homes were asked and agree, 3 nobody has a trace of the key, 4 a home is stale,
-damaged, being rebuilt or unknown.
+Exit codes: 0 all replicas responded and agree, 3 no node has any record of the key, 4 a replica
+is stale, corrupt, being rebuilt or unknown.
 
 Examples:
   coterie explain greeting
   coterie explain cart/7 -o json | jq '.homes[] | select(.state != \"current\")'
-  coterie get greeting --consistency all       read all homes, which mends what differs")]
+  coterie get greeting --consistency all       read all replicas, which repairs stale ones")]
 pub struct ExplainArgs {
     /// The key, 1 to 4096 bytes
     key: OsString,
@@ -111,5 +111,5 @@ fn own_words(answer: &Answer<Inspected>) -> Result<&Inspected, String> {
     if said.0.name == answer.name {
         return Ok(said);
     }
-    Err(format!("at its address answers {}", said.0.name))
+    Err(format!("a different node, {}, responded at its address", said.0.name))
 }

@@ -112,7 +112,7 @@ pub(super) fn text(
 ) -> anyhow::Result<()> {
     term::line(&verdict.sentence)?;
     term::line(format_args!(
-        "\n{}  partition {}  placement {}  located by {}",
+        "\n{}  partition {}  placement {}  reported by {}",
         key.to_string_lossy().escape_debug(),
         located.partition,
         located.placement_number,
@@ -125,15 +125,15 @@ pub(super) fn text(
         let rebuilding = home.own.as_ref().is_ok_and(|own| own.rebuilding);
         let rebuilding = if rebuilding { ", being rebuilt" } else { "" };
         let held = home.own.as_ref().map_or(&Held::Nothing, |own| &own.held);
-        let place = [home.name.clone(), format!("home {number}"), word(state) + rebuilding];
+        let place = [home.name.clone(), format!("replica {number}"), word(state) + rebuilding];
         add(&mut rows, place, held);
     }
     for copy in &findings.elsewhere {
         let role = copy
             .target
             .as_ref()
-            .map_or_else(|| "no home".to_owned(), |target| format!("hint for {target}"));
-        let state = if copy.held == Held::Damaged { "DAMAGED" } else { "kept" };
+            .map_or_else(|| "not a replica".to_owned(), |target| format!("hint for {target}"));
+        let state = if copy.held == Held::Damaged { "CORRUPT" } else { "stored" };
         add(&mut rows, [copy.holder.clone(), role, state.to_owned()], &copy.held);
     }
     for name in &findings.silent {
@@ -150,14 +150,14 @@ pub(super) fn text(
 
 fn word(state: &State) -> String {
     match state {
-        State::Nothing => "nothing".to_owned(),
+        State::Nothing => "absent".to_owned(),
         State::Current => "current".to_owned(),
         State::Stale { lacks, superseded } if lacks.is_empty() => {
-            format!("STALE (shows {} superseded)", superseded.len())
+            format!("STALE ({} superseded)", superseded.len())
         }
-        State::Stale { lacks, .. } => format!("STALE (lacks {})", lacks.len()),
+        State::Stale { lacks, .. } => format!("STALE ({} missing)", lacks.len()),
         State::Differs => "DIFFERS".to_owned(),
-        State::Damaged => "DAMAGED".to_owned(),
+        State::Damaged => "CORRUPT".to_owned(),
         State::Unknown { .. } => "UNKNOWN".to_owned(),
     }
 }

@@ -101,7 +101,7 @@ async fn below_the_least_free_space_a_node_refuses_writes_and_serves_reads() {
     assert_eq!(client.get("after").await.unwrap().map(|reading| reading.value), None);
     let (code, why) = http_get(cluster.place(0).admin, "/readyz").await.unwrap();
     assert_eq!(code, 503, "{why}");
-    assert_says(&why, &["the store refuses writes: the disk is too full"]);
+    assert_says(&why, &["storage is rejecting writes: the disk is too full"]);
     cluster.assert_running();
 }
 
