@@ -3,7 +3,11 @@
 use std::path::PathBuf;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["proto/coterie/v1/kv.proto", "proto/coterie/v1/admin.proto"];
+    let files = [
+        "proto/coterie/v1/kv.proto",
+        "proto/coterie/v1/admin.proto",
+        "proto/coterie/v1/upgrade.proto",
+    ];
     for file in files {
         println!("cargo::rerun-if-changed={file}");
     }

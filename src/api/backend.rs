@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::calls::Calls;
 use crate::metrics::Page;
-use crate::protocol::control::{Agreed, ChangeReport, Order, Refusal};
+use crate::protocol::control::{Agreed, ChangeReport, FeatureReport, Order, Refusal};
 use crate::protocol::op::{Failure, Op, Outcome};
 use crate::protocol::placement::View;
 use crate::protocol::quorum::Consistency;
@@ -87,6 +87,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// How this node sees itself and the cluster.
     fn status(&self) -> NodeStatus;
+
+    /// The cluster feature level, and why it has not risen.
+    fn features(&self) -> FeatureReport {
+        FeatureReport::default()
+    }
 
     /// Why the node cannot serve now; none if it can. Asked often, by probes.
     fn not_ready(&self) -> Option<String>;

@@ -13,7 +13,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use super::backend::Backend;
 
 /// The services that can be asked about; the empty name is the node as a whole.
-const SERVICES: [&str; 3] = ["", "coterie.v1.Kv", "coterie.v1.Admin"];
+const SERVICES: [&str; 4] = ["", "coterie.v1.Kv", "coterie.v1.Admin", "coterie.v1.Upgrade"];
 /// How often a watch looks.
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 /// Watches at a time; each costs a look at the node every [`WATCH_EVERY`].

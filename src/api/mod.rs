@@ -4,7 +4,7 @@
 //!  connection ──▶ Dispatch ──▶ Kv     parse ─▶ Backend::run / scan ─▶ answer or error
 //!  (bounded)      (timed)
 //!                    │
-//!                    └───────▶ Admin · health · reflection
+//!                    └───────▶ Admin · Upgrade · health · reflection
 //! ```
 //!
 //! - Whatever a client sends is answered by a status that names what is wrong; nothing panics.
@@ -30,6 +30,7 @@ mod request;
 mod scan;
 mod token;
 mod trace;
+mod upgrade;
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -54,10 +55,12 @@ use self::calls::{Calls, Timed};
 use self::connection::{Incoming, Patience};
 use self::health::HealthService;
 use self::kv::KvService;
+use self::upgrade::UpgradeService;
 use crate::config;
 use crate::proto;
 use crate::proto::admin_server::AdminServer;
 use crate::proto::kv_server::KvServer;
+use crate::proto::upgrade_server::UpgradeServer;
 
 /// Connections at a time: each costs some tens of kilobytes. Of the files that the process may open they take half
 /// at most: a store that cannot open its next one stops the node.
@@ -205,6 +208,7 @@ impl<B: Backend> Dispatch<B> {
         let room = Arc::new(Room::new(kv::bytes_max(&settings), settings.request_timeout));
         let admin = AdminServer::new(AdminService::new(backend.clone()));
         let rest = Routes::new(admin.max_decoding_message_size(ORDER_BYTES_MAX))
+            .add_service(UpgradeServer::new(UpgradeService(backend.clone())))
             .add_service(HealthService::server(backend.clone()));
         let rest = with_reflection(rest);
         let kv = KvServer::new(KvService::new(backend, settings));

@@ -4,12 +4,18 @@ use std::future::Future;
 
 use bytes::Bytes;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::call::Effect;
 use super::{Client, Error, call, nodes};
 use crate::proto;
 use crate::proto::admin_client::AdminClient;
+use crate::proto::upgrade_client::UpgradeClient;
+
+/// Whether a node has no `Upgrade` service. The admin port answers with the same code.
+fn is_first_release(status: &Status) -> bool {
+    status.code() == Code::Unimplemented && status.message() != proto::ADMIN_PORT_SPEAKS_HTTP
+}
 
 impl Client {
     /// How the node at `address` sees itself and the cluster.
@@ -162,6 +168,24 @@ impl Client {
             .await
     }
 
+    /// Returns the cluster feature level as the node at `address` knows it. A node of the first
+    /// release reports level 0 in every field.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn feature_level(&self, address: &str) -> Result<proto::FeatureLevelResponse, Error> {
+        let mut upgrade = UpgradeClient::new(self.channel_to(address)?);
+        let rpc = |_, request| async move {
+            match upgrade.feature_level(request).await {
+                Err(status) if is_first_release(&status) => {
+                    Ok(Response::new(proto::FeatureLevelResponse::default()))
+                }
+                answer => answer,
+            }
+        };
+        self.ask(address, proto::FeatureLevelRequest {}, rpc).await
+    }
+
     async fn ask<M, R, Called>(
         &self,
         address: &str,
@@ -197,12 +221,15 @@ impl Client {
     where
         Called: Future<Output = Result<Response<R>, Status>>,
     {
-        let options = &self.shared.options;
+        let (channel, timeout) = (self.channel_to(address)?, self.shared.options.timeout);
+        call::ask(channel, address, timeout, message, effect, rpc).await
+    }
+
+    fn channel_to(&self, address: &str) -> Result<Channel, Error> {
         let known = self.shared.nodes.all();
-        let channel = match known.iter().find(|node| node.address == address) {
-            Some(node) => node.channel(),
-            None => nodes::channel(address, options)?,
-        };
-        call::ask(channel, address, options.timeout, message, effect, rpc).await
+        match known.iter().find(|node| node.address == address) {
+            Some(node) => Ok(node.channel()),
+            None => nodes::channel(address, &self.shared.options),
+        }
     }
 }

@@ -24,7 +24,7 @@ pub use self::error::{ConfigError, Problem};
 use self::layers::Layers;
 pub use self::layers::Origin;
 pub use self::values::HostPort;
-use self::values::{Filter, Label, Parse, Ratio, Size, Url, duration_text, size_text};
+use self::values::{Filter, Label, LevelLimit, Parse, Ratio, Size, Url, duration_text, size_text};
 use crate::protocol::control::ControlConfig;
 use crate::protocol::step::Tuning;
 use crate::store::Durability;
@@ -90,6 +90,8 @@ pub struct Settings {
     pub log: Log,
     /// `[telemetry]`
     pub telemetry: Telemetry,
+    /// `[upgrade]`
+    pub upgrade: Upgrade,
 }
 
 /// A setting as a node runs with it.
@@ -303,6 +305,14 @@ pub struct Telemetry {
     pub metrics_interval: Option<Duration>,
 }
 
+/// Rolling upgrades.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Upgrade {
+    /// The highest cluster feature level that this node agrees to; none: the newest.
+    pub max_feature_level: Option<u16>,
+}
+
 impl Settings {
     /// Reads all layers: the defaults, `files` in order, the variables of `environment` that are
     /// ours, and `flags` of the form `section.key=value`.
@@ -464,6 +474,9 @@ impl Settings {
                 sample_ratio: layers.get::<Ratio>("telemetry.sample_ratio").0,
                 slow_request: slow_request(layers),
                 metrics_interval: metrics_interval(layers),
+            },
+            upgrade: Upgrade {
+                max_feature_level: layers.get::<LevelLimit>("upgrade.max_feature_level").0,
             },
         };
         let problems = std::mem::take(&mut layers.problems);

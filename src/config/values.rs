@@ -56,6 +56,10 @@ pub(super) struct Url(pub String);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Label(pub String);
 
+/// A feature level, or none for the newest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LevelLimit(pub Option<u16>);
+
 /// Units of size, longest suffix first.
 const SIZES: [(&str, u64); 9] = [
     ("KiB", 1 << 10),
@@ -171,6 +175,16 @@ impl Parse for u64 {
             Raw::Integer(number) => (*number).try_into().ok(),
             other => other.text()?.parse().ok(),
         }
+    }
+}
+
+impl Parse for LevelLimit {
+    const ALLOWED: &'static str = "\"newest\", or a feature level such as 0";
+    fn parse(raw: &Raw) -> Option<Self> {
+        if raw.text() == Some("newest") {
+            return Some(Self(None));
+        }
+        Some(Self(Some(u64::parse(raw)?.try_into().ok()?)))
     }
 }
 

@@ -95,6 +95,8 @@ impl Settings {
         all.push(("telemetry.slow_request", quoted(&duration_text(self.telemetry.slow_request))));
         let every = self.telemetry.metrics_interval.unwrap_or_default();
         all.push(("telemetry.metrics_interval", quoted(&duration_text(every))));
+        let limit = self.upgrade.max_feature_level.map(|level| level.to_string());
+        all.push(("upgrade.max_feature_level", limit.unwrap_or_else(|| quoted("newest"))));
         all
     }
 

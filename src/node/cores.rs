@@ -10,10 +10,11 @@ use crate::api::backend::MemberStatus;
 use crate::config::Settings;
 use crate::gossip::ControlCore;
 use crate::protocol::control::{
-    ChangeReport, Control, ControlEffect, ControlInput, MemberReport, MemberState,
+    ChangeReport, Control, ControlEffect, ControlInput, FeatureReport, MemberReport, MemberState,
 };
 #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
 use crate::protocol::defect::Defect;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::step::{Effect, Input, RepairReport, Stats};
 use crate::protocol::worker::{Worker, WorkerConfig};
 use crate::types::{Mono, NodeId, Now, Wall};
@@ -61,7 +62,11 @@ impl Cores for RealCores {
 
     fn control(&self, start: Start<'_>) -> anyhow::Result<Control> {
         let Start { settings, identity, meta, now, .. } = start;
-        Ok(Control::new(settings.control(), identity, meta, rand::random(), now)?)
+        let mut control = Control::new(settings.control(), identity, meta, rand::random(), now)?;
+        if let Some(limit) = settings.upgrade.max_feature_level {
+            control.limit_feature_level(FeatureLevel(limit));
+        }
+        Ok(control)
     }
 }
 
@@ -133,6 +138,10 @@ impl Reports for Control {
 
     fn change(&self, now: Now) -> ChangeReport {
         self.change_report(now)
+    }
+
+    fn features(&self) -> FeatureReport {
+        self.feature_report()
     }
 
     fn gossip_report(&self, now: Now) -> serde_json::Value {

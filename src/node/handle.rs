@@ -17,7 +17,7 @@ use crate::api::calls::Calls;
 use crate::config::Settings;
 use crate::gossip::ControlCore;
 use crate::metrics::{Page, process};
-use crate::protocol::control::{Agreed, ChangeReport, Identity, Order, Refusal};
+use crate::protocol::control::{Agreed, ChangeReport, FeatureReport, Identity, Order, Refusal};
 use crate::protocol::op::{Failure, Op, Outcome};
 use crate::protocol::placement::View;
 use crate::protocol::quorum::Consistency;
@@ -53,6 +53,11 @@ pub trait Reports {
     /// How far a change of the ring is.
     fn change(&self, _: Now) -> ChangeReport {
         ChangeReport::default()
+    }
+
+    /// The cluster feature level, and why it has not risen.
+    fn features(&self) -> FeatureReport {
+        FeatureReport::default()
     }
 
     /// Everything that the gossip shows.
@@ -275,6 +280,10 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         }
     }
 
+    fn features(&self) -> FeatureReport {
+        self.core().features()
+    }
+
     fn gossip(&self) -> serde_json::Value {
         let report = self.core().gossip_report(self.0.node.clock.now());
         let mut report = match report {
@@ -317,6 +326,8 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         let (node, meters) = (&self.0.node, &self.0.meters);
         let (status, mut page) = (self.status(), Page::default());
         metrics::node(&status, self.stuck().is_some(), &mut page);
+        let help = "Cluster feature level whose formats this node writes.";
+        page.gauge("coterie_feature_level", help, u32::from(self.features().level));
         meters.calls.write(&mut page);
         metrics::workers(&status.stats, &mut page);
         let help = "Writes without a context that were acknowledged although they did not read, or \

@@ -8,8 +8,9 @@
 //!  a few more                scans of the store, and what operators look up there
 //! ```
 //!
-//! Start: bind every port, open the data folder, start the committer, the workers, the streams,
-//! the gossip, the services. Stop: no new requests, wait for those under way, commit and sync
+//! Start: reserve every port, open the data folder, start the committer, the workers, the streams,
+//! the gossip, the services; a port refuses connections until it is served.
+//! Stop: no new requests, wait for those under way, commit and sync
 //! what is queued, write the mark, close. A store that failed, or a defect, stops the node at
 //! once and loudly; from then on it acknowledges nothing.
 
@@ -27,6 +28,7 @@ mod inspect;
 mod metrics;
 mod orders;
 mod ports;
+mod readiness;
 mod run;
 mod spans;
 mod start;

@@ -3,7 +3,18 @@
 use std::io::{Error, ErrorKind};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 
+use tokio::net::TcpSocket;
+
 use crate::config::Listen;
+
+/// Connections that may wait to be accepted. The kernel caps this at `net.core.somaxconn`.
+const BACKLOG: u32 = 4096;
+/// What each port is for, and its setting.
+const CLIENT: Role = ("clients (gRPC)", "listen.client");
+const INTERNAL: Role = ("other nodes", "listen.internal");
+const ADMIN: Role = ("operators (HTTP)", "listen.admin");
+
+type Role = (&'static str, &'static str);
 
 /// All ports, bound.
 #[derive(Debug)]
@@ -16,6 +27,22 @@ pub struct Ports {
     pub gossip: UdpSocket,
     /// HTTP for operators.
     pub admin: TcpListener,
+}
+
+/// All ports, bound but not listening. A conflict shows at once, and a client that calls during a
+/// slow start is refused instead of waiting in the listen queue.
+pub(super) struct Reserved {
+    pub(super) client: ReservedPort,
+    pub(super) internal: ReservedPort,
+    pub(super) gossip: UdpSocket,
+    pub(super) admin: ReservedPort,
+}
+
+/// A TCP port that refuses connections until [`ReservedPort::listen`].
+pub(super) struct ReservedPort {
+    socket: TcpSocket,
+    address: SocketAddr,
+    role: Role,
 }
 
 /// A port cannot be used.
@@ -37,30 +64,56 @@ impl Ports {
     /// # Errors
     /// The first that cannot be bound, what it is for, and what to do.
     pub fn bind(listen: &Listen) -> Result<Self, PortError> {
-        let tcp = |address, purpose, setting| {
+        let tcp = |address, role| {
             let bound = TcpListener::bind(address)
                 .and_then(|socket| socket.set_nonblocking(true).map(|()| socket));
-            bound.map_err(|source| error(address, "TCP", purpose, setting, source))
+            bound.map_err(|source| error(address, "TCP", role, source))
         };
-        let internal = "other nodes";
         Ok(Self {
-            client: tcp(listen.client, "clients (gRPC)", "listen.client")?,
-            internal: tcp(listen.internal, internal, "listen.internal")?,
-            gossip: UdpSocket::bind(listen.internal).map_err(|source| {
-                error(listen.internal, "UDP", internal, "listen.internal", source)
-            })?,
-            admin: tcp(listen.admin, "operators (HTTP)", "listen.admin")?,
+            client: tcp(listen.client, CLIENT)?,
+            internal: tcp(listen.internal, INTERNAL)?,
+            gossip: bind_gossip(listen.internal)?,
+            admin: tcp(listen.admin, ADMIN)?,
         })
     }
 }
 
-fn error(
-    address: SocketAddr,
-    protocol: &'static str,
-    purpose: &'static str,
-    setting: &'static str,
-    source: Error,
-) -> PortError {
+impl Reserved {
+    pub(super) fn bind(listen: &Listen) -> Result<Self, PortError> {
+        Ok(Self {
+            client: ReservedPort::bind(listen.client, CLIENT)?,
+            internal: ReservedPort::bind(listen.internal, INTERNAL)?,
+            gossip: bind_gossip(listen.internal)?,
+            admin: ReservedPort::bind(listen.admin, ADMIN)?,
+        })
+    }
+}
+
+impl ReservedPort {
+    fn bind(address: SocketAddr, role: Role) -> Result<Self, PortError> {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+        let bound = socket.and_then(|socket| {
+            // Connections of the previous process may still be closing.
+            socket.set_reuseaddr(true)?;
+            socket.bind(address)?;
+            Ok(Self { socket, address, role })
+        });
+        bound.map_err(|source| error(address, "TCP", role, source))
+    }
+
+    /// Starts to accept connections. Must be called within a runtime.
+    pub(super) fn listen(self) -> Result<TcpListener, PortError> {
+        let listener = self.socket.listen(BACKLOG).and_then(tokio::net::TcpListener::into_std);
+        listener.map_err(|source| error(self.address, "TCP", self.role, source))
+    }
+}
+
+fn bind_gossip(address: SocketAddr) -> Result<UdpSocket, PortError> {
+    UdpSocket::bind(address).map_err(|source| error(address, "UDP", INTERNAL, source))
+}
+
+fn error(address: SocketAddr, protocol: &'static str, role: Role, source: Error) -> PortError {
+    let (purpose, setting) = role;
     let hint = match source.kind() {
         ErrorKind::AddrInUse => {
             "another process has this port, perhaps a node that still runs: stop it, or choose \

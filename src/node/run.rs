@@ -13,7 +13,8 @@ use super::ending::{ComesBack, Ending, Failed};
 use super::handle::{NodeHandle, Reports};
 use super::hint_age;
 use super::host::DataCore;
-use super::ports::Ports;
+use super::ports::{PortError, Reserved};
+use super::readiness;
 use super::start::{Cores, Node, Prepared, threads};
 use crate::api::backend::Backend;
 use crate::config::Settings;
@@ -29,7 +30,7 @@ const DRAIN_FOR: Duration = Duration::from_secs(5);
 const CLOSE_FOR: Duration = Duration::from_millis(500);
 /// What is queued may take so long to reach the disk.
 const STOP_FOR: Duration = Duration::from_secs(10);
-/// Between two looks at requests under way, or at readiness: at the start and the end only.
+/// Between two looks at requests under way: at the end only.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Serves one port for a node until the token is cancelled, and then ends soon.
@@ -57,7 +58,7 @@ pub fn run<C: Cores>(
     services: &Services<NodeHandle<C::Worker, C::Control>>,
     shutdown: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
-    let ports = Ports::bind(&settings.listen)?;
+    let ports = Reserved::bind(&settings.listen)?;
     let data = data_runtime(threads(settings)).context("starting the data path's threads")?;
     let mut shutdown = pin!(shutdown);
     // Opening may take long. What is asked for meanwhile is heard from here on.
@@ -103,7 +104,7 @@ async fn live<C: Cores>(
     settings: &Settings,
     cores: &C,
     services: &Services<NodeHandle<C::Worker, C::Control>>,
-    ports: Ports,
+    ports: Reserved,
     prepared: Prepared,
     admin: &Runtime,
     shutdown: impl Future<Output = ()>,
@@ -115,7 +116,11 @@ async fn live<C: Cores>(
         logs => Some(logs?),
     };
     let traces = logs.as_ref().map(telemetry::Guard::traces).unwrap_or_default();
-    let node = Node::start(settings, prepared, ports.internal, ports.gossip, cores, traces)?;
+    let node =
+        Node::start(settings, prepared, ports.internal.listen()?, ports.gossip, cores, traces)?;
+    node.warm_up().await;
+    // Together, so that a node whose probe says "ready" also accepts clients.
+    let (client_port, admin_port) = (ports.client.listen(), ports.admin.listen());
     let listen = &settings.listen;
     tracing::info!(
         name = %settings.node.name, client = %listen.client, internal = %listen.internal,
@@ -124,12 +129,12 @@ async fn live<C: Cores>(
 
     let close = CancellationToken::new();
     let spawn =
-        |runtime: &Handle, what: &'static str, serve: Serve<_>, port: std::net::TcpListener| {
+        |runtime: &Handle, what: &'static str, serve: Serve<_>, port: Result<_, PortError>| {
             let (handle, settings) = (node.handle.clone(), settings.clone());
             let (close, ending) = (close.clone(), node.ending().clone());
             runtime.spawn(async move {
                 let served = async {
-                    let listener = TcpListener::from_std(port)?;
+                    let listener = TcpListener::from_std(port?)?;
                     serve(listener, handle, &settings, close.clone()).await
                 };
                 let ended = served.await;
@@ -146,8 +151,8 @@ async fn live<C: Cores>(
         admin.spawn(metrics.send(move || handle.metrics(), close.clone()))
     });
     let watch = admin.spawn(look_after_disk(node.handle.clone(), node.ending().clone()));
-    let admin = spawn(admin.handle(), "admin", services.admin, ports.admin);
-    let grpc = spawn(&Handle::current(), "client", services.grpc, ports.client);
+    let admin = spawn(admin.handle(), "admin", services.admin, admin_port);
+    let grpc = spawn(&Handle::current(), "client", services.grpc, client_port);
     until_told(&node, shutdown).await;
     watch.abort();
     let ending = node.ending().clone();
@@ -186,7 +191,7 @@ async fn until_told<W: DataCore, K: ControlCore + Reports>(
     node: &Node<W, K>,
     shutdown: impl Future<Output = ()>,
 ) {
-    let ready = tokio::spawn(tell_ready(node.handle.clone()));
+    let ready = tokio::spawn(readiness::log_progress(node.handle.clone()));
     tokio::select! {
         () = shutdown => tracing::info!("stopping: taking no new requests"),
         () = node.ending().left() => {}
@@ -200,16 +205,6 @@ async fn until_told<W: DataCore, K: ControlCore + Reports>(
             () = node.ending().failed() => {}
         }
     }
-}
-
-/// Says so once the node can serve.
-async fn tell_ready<W: DataCore, K: ControlCore + Reports>(handle: NodeHandle<W, K>) {
-    let start = Instant::now();
-    while handle.not_ready().is_some() {
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
-    let after_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
-    tracing::info!(after_ms, "ready");
 }
 
 /// Looks after the store, and sees whether its disk hangs.

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use tokio::sync::mpsc;
@@ -25,6 +25,11 @@ use crate::types::{Boot, LANES, NodeId, Now, Stamp};
 
 /// The data path's loop turns at least this often, so that one can see that it does.
 const BEAT_EVERY: Duration = Duration::from_secs(1);
+
+/// How long a restarted node keeps its client port closed while it reconnects to its peers. After
+/// that it answers anyway, so that operators and probes can see what it waits for.
+const WARM_UP_MAX: Duration = Duration::from_millis(500);
+const WARM_UP_CHECK_EVERY: Duration = Duration::from_millis(5);
 
 /// Everything that cores start from.
 #[derive(Debug)]
@@ -203,10 +208,10 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         let (durability, recovered) = (settings.storage.durability, (recovered, folder.secret()));
         let completions = Completions::new(&mailbox, &ending, clock);
         let reports = completions.clone();
-        let committer =
-            Committer::start(store.clone(), durability, mark, recovered, move |batch| {
-                reports.push(batch);
-            });
+        let guarded = Arc::new(store::FormatGuard::new(store.clone(), folder.path()));
+        let committer = Committer::start(guarded, durability, mark, recovered, move |batch| {
+            reports.push(batch);
+        });
         let committer = Arc::new(committer.context("starting the committer")?);
         let peers = Peers::new(Limits::default(), runtime.clone());
         let meters = Meters { calls: Arc::default(), oldest_hint: OldestHint::default() };
@@ -251,6 +256,19 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         let beats = Beats { data: data_beat, gossip: gossip.beat_cell() };
         let handle = NodeHandle::new(about, switchboard.clone(), completions, beats, meters, store);
         Ok(Self { handle, switchboard, gossip, tasks, _folder: folder })
+    }
+
+    /// Waits briefly until a member of a cluster can serve quorum requests.
+    pub(super) async fn warm_up(&self) {
+        let Switchboard { core, host, .. } = &*self.switchboard;
+        let is_cold = || {
+            let serves = host.is_serving();
+            core.lock().is_ok_and(|core| core.has_placement() && !(serves && core.settled()))
+        };
+        let start = Instant::now();
+        while is_cold() && start.elapsed() < WARM_UP_MAX {
+            tokio::time::sleep(WARM_UP_CHECK_EVERY).await;
+        }
     }
 
     /// How it ends.

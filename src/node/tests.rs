@@ -236,6 +236,34 @@ fn a_port_in_use_is_an_error_before_anything_is_written() {
 }
 
 #[test]
+fn a_node_refuses_connections_while_it_opens_its_directory() {
+    let folder = tempfile::tempdir().unwrap();
+    let settings = settings(&folder.path().join("data"), "");
+    // The start waits for as long as a process in another container seems to hold the lock.
+    let held = crate::store::DataFolder::open(&settings.node.data, &settings.node.name).unwrap();
+    std::fs::write(settings.node.data.join("LOCK"), "1\n").unwrap();
+    let ((stop, stopped), (bound, is_bound)) = (oneshot::channel(), std::sync::mpsc::channel());
+    let listen = settings.listen.clone();
+    let thread = std::thread::spawn(move || {
+        // This future is first polled after the ports are bound.
+        run(&settings, &Toys, &services(), async {
+            bound.send(()).unwrap();
+            let _ = stopped.await;
+        })
+    });
+    let node = Running { thread: Some(thread), stop: Some(stop), admin: listen.admin };
+    is_bound.recv().unwrap();
+    for port in [listen.client, listen.internal, listen.admin] {
+        let refused = std::net::TcpStream::connect(port).map(drop).map_err(|error| error.kind());
+        assert_eq!(refused, Err(std::io::ErrorKind::ConnectionRefused), "{port}");
+    }
+    drop(held);
+    node.until("/status", "\"not_ready\":null");
+    std::net::TcpStream::connect(listen.internal).unwrap();
+    node.stop().unwrap();
+}
+
+#[test]
 fn a_node_that_is_told_to_stop_before_it_has_opened_its_store_opens_none() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");

@@ -260,7 +260,12 @@ impl Peers {
             let (peer, link) = (*peer, link.clone());
             drop(streams);
             let peer = self.inbox().map_or_else(|| peer.to_string(), |inbox| inbox.name(peer));
-            tracing::warn!(peer, remote = %link.remote, "a stream is closed: {reason}");
+            // "later" asks the peer to reconnect, which is routine.
+            if reason.starts_with("later:") {
+                tracing::debug!(peer, remote = %link.remote, "closing a peer connection: {reason}");
+            } else {
+                tracing::warn!(peer, remote = %link.remote, "closing a peer connection: {reason}");
+            }
             link.closing.cancel();
         }
     }

@@ -11,7 +11,7 @@
 //!   commits ────▶│ marks     who forgot what    │──▶ notes, stop
 //!   progress ───▶│ ring      what is live, read │──▶ view
 //!   orders ─────▶│ steward, operator            │──▶ answers
-//!   timers ─────▶│ clocks, views                │──▶ conditions
+//!   timers ─────▶│ clocks, views, upgrade       │──▶ conditions
 //!                └──────────────────────────────┘
 //! ```
 //!
@@ -45,6 +45,7 @@ mod streams;
 mod swim;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 mod versions;
 mod views;
 mod voter;
@@ -69,6 +70,8 @@ pub use self::operator::{Agreed, Order, Refusal};
 pub use self::rejection::Stranger;
 pub use self::report::{GossipReport, MemberReport, Queued, TrackersReport, Traffic};
 pub use self::state::{Control, ControlError, META_PREFIX};
+pub use self::upgrade::FeatureReport;
+pub(crate) use self::upgrade::level_to_store;
 pub use self::views::{Difference, Says};
 pub use self::waiting::{ChangeReport, GaveWay, Waits};
 pub use self::wire::{MemberState, Trackers};

@@ -1,5 +1,7 @@
 //! The cluster feature level: which messages and disk formats the nodes may write.
 
+use std::fmt;
+
 /// A set of formats that every member of a cluster can read. A cluster's level never falls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct FeatureLevel(pub(crate) u16);
@@ -12,4 +14,10 @@ impl FeatureLevel {
     pub(crate) const WRITE_HISTORY: Self = Self(1);
     /// The highest level that this build supports.
     pub(crate) const NEWEST: Self = Self::WRITE_HISTORY;
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
 }

@@ -25,6 +25,7 @@ use bytes::{BufMut, Bytes};
 
 use super::point::Secret;
 use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::protocol::feature::FeatureLevel;
 use crate::types::{Generation, NodeId, NodeName};
 
 const LOCK: &str = "LOCK";
@@ -39,6 +40,9 @@ const ENGINE: &str = "engine";
 /// live: builds of 1 would remove them. Since 3, the identity has a secret, which the commits in the journal are checked with. Since 4, the
 /// state of rounds has more in it: builds of 3 would take it for damaged.
 const FORMAT_VERSION: u32 = 4;
+/// The newest format that this build opens. A directory stays at [`FORMAT_VERSION`] until its node
+/// prepares a feature level, so that it can be rolled back.
+const FORMAT_NEWEST: u32 = format_of(FeatureLevel::NEWEST);
 /// What `FORMAT` begins with.
 const FORMAT_TEXT: &str = "coterie data folder, format ";
 /// The version of the two small binary files.
@@ -97,7 +101,7 @@ pub enum FolderError {
     /// The folder was written by a newer build.
     #[error(
         "the data folder {path} has format {found}, and this build knows up to \
-         {FORMAT_VERSION}: run the version that wrote it, or a newer one"
+         {FORMAT_NEWEST}: run the version that wrote it, or a newer one"
     )]
     Newer {
         /// The folder.
@@ -306,6 +310,21 @@ impl DataFolder {
     }
 }
 
+/// The directory format that goes with a feature level.
+const fn format_of(level: FeatureLevel) -> u32 {
+    FORMAT_VERSION + level.0 as u32
+}
+
+/// Durably marks the directory at `path` so that builds without `level` refuse to open it.
+pub(super) fn raise_format(path: &Path, level: FeatureLevel) -> Result<(), FolderError> {
+    let (file, format) = (path.join(FORMAT), format_of(level));
+    let found = read(&file)?.and_then(|bytes| parse_format(&bytes));
+    if found.is_some_and(|found| found >= format) {
+        return Ok(());
+    }
+    write(&file, format!("{FORMAT_TEXT}{format}\n").as_bytes())
+}
+
 /// Replaces a file by `bytes`, whole or not at all, durably.
 ///
 /// # Errors
@@ -338,7 +357,7 @@ fn recognise(path: &Path) -> Result<Recognised, FolderError> {
     if let Some(bytes) = read(&format)? {
         let foreign = || FolderError::Foreign { path: path.into(), found: FORMAT.into() };
         return match parse_format(&bytes).ok_or_else(foreign)? {
-            FORMAT_VERSION => Ok(Recognised::Ours),
+            FORMAT_VERSION..=FORMAT_NEWEST => Ok(Recognised::Ours),
             1..FORMAT_VERSION => Ok(Recognised::Older),
             found => Err(FolderError::Newer { path: path.into(), found }),
         };

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use super::builds::Build;
 use crate::cli::hints::has_no_room;
 use crate::cli::term;
 use crate::cli::under_way::UnderWay;
@@ -39,6 +40,8 @@ pub struct Row {
     /// What it says of itself, if it answers.
     #[serde(rename = "says", serialize_with = "serialize_says")]
     pub status: Option<StatusResponse>,
+    /// What it runs, if it answers.
+    pub build: Option<Build>,
 }
 
 /// What programs are shown of a node's own words.
@@ -163,7 +166,7 @@ fn row(asked: &StatusResponse, member: &MemberStatus, answers: &Answers) -> Row 
         }
     }
     let (name, client_address) = (member.name.clone(), member.client_address.clone());
-    Row { grade, name, home: member.home, troubles, client_address, status }
+    Row { grade, name, home: member.home, troubles, client_address, status, build: None }
 }
 
 /// Who sees a member, and whether it can reach it. A node says nothing about itself.

@@ -1,5 +1,6 @@
 //! `status` and `members`: how a cluster is.
 
+mod builds;
 mod health;
 mod rebuild;
 
@@ -14,6 +15,7 @@ use super::nodes::{ask_any, ask_each, client, status_of};
 use super::term::{self, Output, coarse, table, yes_no};
 use crate::client::Client;
 use crate::proto::{GaveWay, MemberStatus, StatusResponse};
+use builds::{Build, ClusterLevel, ask_builds};
 use health::{Answers, Grade, Health, Row, judge};
 use rebuild::Rebuild;
 
@@ -71,6 +73,8 @@ struct StatusDocument<'a> {
     partitions: u32,
     durability: &'a str,
     #[serde(flatten)]
+    level: &'a ClusterLevel,
+    #[serde(flatten)]
     health: &'a Health,
 }
 
@@ -97,7 +101,7 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<Exit> {
     let client = client(&args.show.target)?;
     let until = Instant::now() + args.timeout;
     let (mut told, mut rebuild) = (String::new(), Rebuild::default());
-    let (asked, health) = loop {
+    let (asked, mut health) = loop {
         let seen = look(&client).await;
         let fine = seen.as_ref().is_ok_and(|(_, health)| health.fine);
         if fine || !args.exit_when_healthy || Instant::now() >= until {
@@ -118,6 +122,8 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<Exit> {
         tokio::time::sleep(LOOK_EVERY).await;
     };
     rebuild.finish();
+    ask_builds(&client, &mut health.members).await;
+    let level = ClusterLevel::of(health.members.iter().filter_map(|row| row.build.as_ref()));
     exit::told(match args.show.output {
         Output::Json => term::json(&StatusDocument {
             cluster_id: &asked.cluster_id,
@@ -127,9 +133,10 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<Exit> {
             replicas: asked.replicas,
             partitions: asked.partitions,
             durability: &asked.durability,
+            level: &level,
             health: &health,
         }),
-        Output::Text => print_status(&asked, &health),
+        Output::Text => print_status(&asked, &health, &level),
     })?;
     Ok(if health.fine { Exit::Ok } else { Exit::Degraded })
 }
@@ -198,18 +205,27 @@ async fn ask_all(client: &Client, asked: &StatusResponse) -> Answers {
     all
 }
 
-fn print_status(asked: &StatusResponse, health: &Health) -> anyhow::Result<()> {
+fn print_status(
+    asked: &StatusResponse,
+    health: &Health,
+    level: &ClusterLevel,
+) -> anyhow::Result<()> {
     term::line(&health.summary)?;
     term::line(format_args!("Can another node be lost? {}", health.tolerance))?;
     term::line(format_args!(
-        "\ncluster {} ({})  placement {}  N = {}  Q = {}  durability {}",
+        "\ncluster {} ({})  placement {}  N = {}  Q = {}  durability {}  feature level {}",
         asked.cluster_name,
         asked.cluster_id.chars().take(8).collect::<String>(),
         asked.placement_number,
         asked.replicas,
         asked.partitions,
         asked.durability,
+        level.label(),
     ))?;
+    if !level.blockers().is_empty() {
+        let blockers = level.blockers().join("\n  ");
+        term::line(format_args!("\nThe feature level cannot rise yet:\n  {blockers}\n"))?;
+    }
     if let Some(change) = &health.change {
         term::line(format_args!("\nthe ring changes {}: {}", change.way(), change.stage()))?;
         term::line(format_args!("  left: {}", change.left()))?;
@@ -224,8 +240,9 @@ fn print_status(asked: &StatusResponse, health: &Health) -> anyhow::Result<()> {
             "\nversion {version}, ordered from {name}, gave way to another change, and was given up: {given_up}"
         ))?;
     }
-    let mut table =
-        table(&["NODE", "", "CLIENTS", "UP", "GETS", "PUTS", "FAILED", "HINTS", "TROUBLES"]);
+    let mut table = table(&[
+        "NODE", "", "CLIENTS", "BUILD", "UP", "GETS", "PUTS", "FAILED", "HINTS", "WARNINGS",
+    ]);
     for row in &health.members {
         table.add_row(cells(row));
     }
@@ -258,6 +275,7 @@ fn cells(row: &Row) -> Vec<String> {
         row.name.clone(),
         grade.to_owned(),
         row.client_address.clone(),
+        row.build.as_ref().map_or_else(|| "-".to_owned(), Build::label),
         told(&|status| coarse(status.uptime_ms)),
         counted(&|counters| counters.gets),
         counted(&|counters| counters.puts),

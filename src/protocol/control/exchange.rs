@@ -33,6 +33,7 @@ impl Control {
             let chosen = live[self.rng.random_range(0..live.len())];
             let digests = self.digests();
             self.say(chosen, ControlMessage::Digest(digests));
+            self.probe_features(chosen);
         }
     }
 

@@ -269,8 +269,9 @@ impl Founding {
         self.promises.values().cloned().collect()
     }
 
-    /// What is to be made durable next, if anything is due.
-    pub(super) fn advance(&mut self) -> Option<Step> {
+    /// What is to be made durable next, if anything is due. Without `may_found`, that is at most a
+    /// promise.
+    pub(super) fn advance(&mut self, may_found: bool) -> Option<Step> {
         let ready = matches!(self.stage, Stage::Hearing) && self.is_founder(&self.me.name);
         let founders = self.founders.len();
         let needed = if self.without_all { majority(founders) } else { founders };
@@ -287,7 +288,7 @@ impl Founding {
             let theirs = self.promises.get(name);
             theirs.is_some_and(|p| p.hash == mine.hash && p.founders == mine.founders)
         };
-        if self.founders.iter().filter(|name| same(name)).count() < needed {
+        if !may_found || self.founders.iter().filter(|name| same(name)).count() < needed {
             return None;
         }
         let record = Founded {
@@ -378,6 +379,9 @@ impl Founding {
             !theirs.zip(mine).is_some_and(|(a, b)| a.hash == b.hash && a.founders == b.founders)
         };
         let waiting: Vec<&NodeName> = self.founders.iter().filter(differs).collect();
+        if waiting.is_empty() {
+            return Some("waiting for the initial members to agree on a feature level".to_owned());
+        }
         Some(format!("waits for the same promise from founders {}", list(waiting)))
     }
 

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use super::ConnId;
 use super::clocks::PeerClock;
+use super::upgrade::PeerFeatures;
 use super::wire::{MemberState, PeerRecord};
 use crate::protocol::step::Reach;
 use crate::types::{Boot, CommitNumber, Mono, NodeId, NodeName};
@@ -41,6 +42,7 @@ pub(super) struct Peer {
     /// Gossip was told of our suspicion since then: once, as the others judge, too.
     pub(super) accused: bool,
     pub(super) sight: Option<Seen>,
+    pub(super) features: PeerFeatures,
 }
 
 /// A peer is asked whether it lives, since another process says that it is the same, or wants its place.
@@ -90,6 +92,7 @@ impl Peer {
             streamless: None,
             accused: false,
             sight: None,
+            features: PeerFeatures::default(),
         }
     }
 
@@ -188,6 +191,7 @@ impl Peers {
             }
             peer.recalled = false;
             peer.announced = CommitNumber(0);
+            peer.features = PeerFeatures::default();
         }
         peer.record = record;
         if peer.conns.len() >= CONNS_MAX
@@ -212,6 +216,7 @@ impl Peers {
                 peer.record = record;
                 peer.recalled = false;
                 peer.announced = CommitNumber(0);
+                peer.features = PeerFeatures::default();
                 return true;
             }
             return false;

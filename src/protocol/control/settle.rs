@@ -33,7 +33,9 @@ impl Control {
         if self.stopped {
             return;
         }
-        while let Some(step) = self.founding.advance() {
+        self.raise_feature_level();
+        let may_found = !self.bootstrap_awaits_level();
+        while let Some(step) = self.founding.advance(may_found) {
             self.persist(step);
         }
         self.tell_differing();
@@ -115,6 +117,7 @@ impl Control {
                 Pending::Trackers(own) => self.trackers_durable(own),
                 Pending::Retired(oldest, own) => self.retired(oldest, own),
                 Pending::Planned(version, order) => self.planned(version, order),
+                Pending::Features(steps) => self.steps_durable(steps),
                 Pending::PlanDone | Pending::Started => {}
                 Pending::Forgotten(sentence) => {
                     self.stopped = true;
@@ -251,7 +254,8 @@ impl Control {
             .fencing(cluster.fenced.keys().copied())
             .removing(cluster.removed.iter().cloned())
             .replacing(self.claims.anew.is_some())
-            .with_past(self.has_past());
+            .with_past(self.has_past())
+            .at_feature_level(self.upgrade.level());
         let view = Arc::new(view);
         self.swim.tune(u32::try_from(view.ids.len()).unwrap_or(u32::MAX));
         self.view = Some(Arc::clone(&view));

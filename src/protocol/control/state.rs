@@ -21,6 +21,7 @@ use super::report::Traffic;
 use super::ring::Ring;
 use super::starts::{STARTS_KEY, Starts};
 use super::swim::{GossipId, Swim, SwimTimer};
+use super::upgrade::{FEATURE_KEY, Steps, Upgrade};
 use super::versions::StoredRing;
 use super::views::Views;
 use super::wire::{
@@ -111,6 +112,8 @@ pub(super) enum Pending {
     Started,
     /// This disk has forgotten something: its successor's id, and markers; and why.
     Forgotten(String),
+    /// The steps that this node has taken towards a feature level.
+    Features(Steps),
 }
 
 /// The control core of one node. See the module.
@@ -131,6 +134,7 @@ pub struct Control {
     /// Once the cluster is known to be founded.
     pub(super) ring: Option<Ring>,
     pub(super) works: Works,
+    pub(super) upgrade: Upgrade,
     pub(super) strangers: Strangers,
     pub(super) traffic: Traffic,
     pub(super) seeds: Vec<SocketAddr>,
@@ -212,6 +216,7 @@ impl Control {
             starts: Starts::new(me),
             ring: None,
             works: Works::default(),
+            upgrade: Upgrade::default(),
             strangers: Strangers::default(),
             traffic: Traffic::default(),
             seeds: Vec::new(),
@@ -277,6 +282,7 @@ impl Control {
             record: self.my_record(),
             epoch: self.swim.me().epoch,
             wall: now.wall,
+            requirement: self.requirement(),
         };
         hello.encode()
     }
@@ -316,7 +322,8 @@ impl Control {
         if self.without_me_told && self.founding.cluster().is_none() {
             return Some(self.founded_without_me());
         }
-        self.claim_waits_for()
+        self.version_conflict()
+            .or_else(|| self.claim_waits_for())
             .or_else(|| self.founding.waits_for())
             .or_else(|| self.membership_waits_for())
     }
@@ -324,12 +331,15 @@ impl Control {
     /// Whether no other node need be found any more: this one is ready, and reaches a majority of the members. Where all start at
     /// once under new addresses, it is ready long before.
     pub fn is_settled(&self) -> bool {
+        self.not_ready().is_none() && self.reaches_majority()
+    }
+
+    pub(super) fn reaches_majority(&self) -> bool {
         let reached = |cluster: &Cluster| {
             let others = cluster.ids.values().filter_map(|id| self.peers.get(*id));
             1 + others.filter(|peer| peer.is_reachable()).count()
         };
-        self.not_ready().is_none()
-            && self.founding.cluster().is_some_and(|cluster| reached(cluster) >= cluster.majority())
+        self.founding.cluster().is_some_and(|cluster| reached(cluster) >= cluster.majority())
     }
 
     pub(super) fn founded_without_me(&self) -> String {
@@ -368,6 +378,8 @@ impl Control {
             } else if key == STARTS_KEY {
                 let starts = whole(&value, Starts::decode).ok_or_else(damaged)?;
                 self.starts = starts.still_of(self.identity.id);
+            } else if key == FEATURE_KEY {
+                self.upgrade.restore(whole(&value, Steps::decode).ok_or_else(damaged)?)?;
             } else if key == PLAN_KEY {
                 self.works.plan = Some(whole(&value, Plan::decode).ok_or_else(damaged)?);
             } else if stored.read(&key, &value).ok_or_else(damaged)? {
@@ -426,6 +438,7 @@ impl Control {
         if self.founding.cluster().is_some() {
             self.write(vec![start], Pending::Started);
         }
+        self.warn_of_ignored_limit();
         self.begin_claiming();
         self.refresh_view();
         let soon = self.jitter(500, 1000);

@@ -20,6 +20,7 @@ use super::peers::{Challenge, Life};
 use super::rejection::{Rejection, RejectionCode};
 use super::state::Control;
 use super::swim::GossipId;
+use super::upgrade::PROBE;
 use super::wire::{ControlMessage, Hello, Mark, MemberState, PeerRecord, Push, Said};
 use super::{ConnId, ControlEffect, Level};
 use crate::types::{Boot, ClusterId, CommitNumber, NodeId, NodeName};
@@ -65,6 +66,7 @@ impl Control {
                 let source = format!("{} at {}", descriptor.name, hello.record.internal);
                 match rejection.code {
                     RejectionCode::Itself | RejectionCode::Later => {}
+                    RejectionCode::Stranger if self.is_first_notice(&hello, &rejection) => {}
                     RejectionCode::Stranger
                     | RejectionCode::DuplicateId
                     | RejectionCode::OtherDisk
@@ -96,7 +98,8 @@ impl Control {
             return Err(self.judge_namesake(record));
         }
         self.judge_disk(record)?;
-        self.judge_process(record)
+        self.judge_process(record)?;
+        self.judge_versions(hello)
     }
 
     /// Somebody with our own id: ourselves, or a process on a copy of our data folder. A process
@@ -200,6 +203,7 @@ impl Control {
         }
         self.founding.hear(record.descriptor.clone());
         self.note_record(record.descriptor.name.clone());
+        self.greet_features(id);
         self.say(id, ControlMessage::Remember(self.marks.of(id)));
         self.greet(id, hello.cluster);
         let gossip = GossipId { id, epoch: hello.epoch, boot: record.boot, addr: record.internal };
@@ -234,6 +238,9 @@ impl Control {
         let Some(rejection) = Rejection::parse(reason) else {
             return self.refuse(&by, "it rejected us for a reason that is none of ours");
         };
+        if self.rejected_for_version(&rejection.sentence, address.is_some()) {
+            return;
+        }
         match rejection.code {
             RejectionCode::Itself => {
                 if let Some(address) = address {
@@ -289,6 +296,7 @@ impl Control {
             ControlMessage::Remember(mark) => self.remembered(from, mark),
             ControlMessage::Recalled => self.recalled(from),
             ControlMessage::Challenge(by) => self.say(from, ControlMessage::Alive(by)),
+            ControlMessage::Alive(PROBE) => self.announce_features(from),
             ControlMessage::Alive(by) => {
                 let asked = self.peers.get_mut(from).and_then(|peer| peer.challenge.as_mut());
                 if let Some(challenge) = asked.filter(|challenge| challenge.by == by) {
@@ -299,6 +307,9 @@ impl Control {
             ControlMessage::Push(push) => self.push(from, *push),
             ControlMessage::Claim(claim) => self.claimed(from, &claim),
             ControlMessage::Verdict(verdict) => self.judged(from, *verdict),
+            ControlMessage::Features(announcement) => {
+                self.features_announced(from, announcement, said.cluster.is_none());
+            }
         }
     }
 

@@ -1,5 +1,6 @@
 //! Claims about control cores, in a small deterministic network.
 
+mod builds;
 mod crowd;
 mod disks;
 mod net;
@@ -7,6 +8,7 @@ mod orders;
 mod ring;
 mod robust;
 mod trouble;
+mod upgrades;
 mod zones;
 
 use self::net::{World, address, name};
@@ -41,7 +43,9 @@ fn three_and_five_founders_found_one_cluster_unanimously() {
                 assert_eq!(view.newest().my_member(), view.newest().placement.member(&node.name));
                 assert_eq!(view.newest().homes(Partition(0)).len(), count.min(3));
                 assert_eq!(node.control.as_ref().unwrap().not_ready(), None);
-                assert_eq!(node.persists, 2, "one promise, one founding");
+                // A node that hears of the active level first commits and activates at once.
+                let steps = node.persists - 2;
+                assert!((1..=2).contains(&steps), "a promise, the founding and {steps} more");
             }
         }
     }

@@ -344,7 +344,7 @@ impl Control {
         self.log(Level::Info, sentence);
     }
 
-    /// Whether workers were told other live versions than there are.
+    /// Whether workers were told other live versions than there are, or another feature level.
     pub(super) fn view_is_behind(&self) -> bool {
         let (Some(view), Some((ring, disks))) = (&self.view, self.ring_and_disks()) else {
             return false;
@@ -354,6 +354,7 @@ impl Control {
         !view.live().iter().map(Version::tag).eq(live.iter().map(|version| version.tag))
             || view.reads().tag() != tag(ring.reads(disks))
             || view.all_acked != Some(tag(ring.all_acked(disks)))
+            || view.feature_level() != self.upgrade.level()
     }
 }
 

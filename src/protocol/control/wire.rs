@@ -27,6 +27,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::admission::{ADMISSIONS_MAX, Admission, Claim, Verdict};
+use super::upgrade::{Announcement, Requirement};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{LIVE_MAX, MEMBERS_MAX, ZONE_BYTES_MAX};
@@ -36,6 +37,8 @@ use crate::types::{
 
 /// The version of the hello and of control messages.
 pub(super) const FORMAT: u8 = 3;
+/// The version of a hello that ends with a [`Requirement`]. The first release refuses it.
+const REQUIRING_FORMAT: u8 = 4;
 /// First bytes of a hello: what does not begin so is not one of ours.
 const HELLO_MAGIC: [u8; 4] = *b"coth";
 /// Longest `host:port`: a DNS name and a port.
@@ -72,6 +75,8 @@ pub(super) struct Hello {
     /// Orders the sender's gossip identities.
     pub(super) epoch: u64,
     pub(super) wall: Wall,
+    /// Present once the sender has committed to a feature level.
+    pub(super) requirement: Option<Requirement>,
 }
 
 /// A control message and what each says of its sender.
@@ -102,6 +107,8 @@ pub(super) enum ControlMessage {
     Claim(Box<Claim>),
     /// The answer.
     Verdict(Box<Verdict>),
+    /// The sender's feature levels. Never sent to the first release.
+    Features(Announcement),
 }
 
 /// The highest commit that a node was heard to have synced, and by which of its processes.
@@ -230,12 +237,15 @@ pub enum MemberState {
 impl Hello {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = HELLO_MAGIC.to_vec();
-        out.push(FORMAT);
+        out.push(if self.requirement.is_some() { REQUIRING_FORMAT } else { FORMAT });
         out.bytes(self.cluster_name.as_bytes());
         encode_cluster(self.cluster, &mut out);
         encode_record(&self.record, &mut out);
         put_u64(&mut out, self.epoch);
         put_u64(&mut out, self.wall.0);
+        if let Some(requirement) = self.requirement {
+            requirement.encode(&mut out);
+        }
         out.into()
     }
 
@@ -246,13 +256,18 @@ impl Hello {
                 return Err(DecodeError::Malformed("hello"));
             }
         }
-        check_format(&mut r)?;
+        let is_requiring = match r.u8()? {
+            FORMAT => false,
+            REQUIRING_FORMAT => true,
+            other => return Err(DecodeError::Version(other)),
+        };
         let hello = Self {
             cluster_name: short_text(&mut r, CLUSTER_NAME_BYTES_MAX)?,
             cluster: decode_cluster(&mut r)?,
             record: decode_record(&mut r)?,
             epoch: r.u64()?,
             wall: Wall(r.u64()?),
+            requirement: is_requiring.then(|| Requirement::decode(&mut r)).transpose()?,
         };
         r.end()?;
         Ok(hello)
@@ -296,6 +311,10 @@ impl Said {
                 out.push(8);
                 verdict.encode(&mut out);
             }
+            ControlMessage::Features(announcement) => {
+                out.push(9);
+                announcement.encode(&mut out);
+            }
         }
         out.into()
     }
@@ -315,6 +334,7 @@ impl Said {
             6 => ControlMessage::Push(Box::new(decode_push(&mut r)?)),
             7 => ControlMessage::Claim(Box::new(Claim::decode(&mut r)?)),
             8 => ControlMessage::Verdict(Box::new(Verdict::decode(&mut r)?)),
+            9 => ControlMessage::Features(Announcement::decode(&mut r)?),
             _ => return Err(DecodeError::Malformed("control message")),
         };
         r.end()?;

@@ -11,9 +11,11 @@ use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::builds::{Build, stored_steps};
 use crate::protocol::control::founding::whole;
 use crate::protocol::control::wire::decode_trackers;
 use crate::protocol::control::*;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::View;
 use crate::protocol::progress::{Progress, Waiting};
@@ -29,6 +31,8 @@ pub type Index = usize;
 pub struct Node {
     pub name: NodeName,
     pub config: ControlConfig,
+    /// What its next process runs.
+    pub build: Build,
     pub id: NodeId,
     pub generation: u64,
     pub boot: Boot,
@@ -182,6 +186,7 @@ impl World {
         self.nodes.push(Node {
             name: name(node),
             config,
+            build: Build::Current,
             id: NodeId(self.rng.random()),
             generation: 0,
             boot: Boot(0),
@@ -272,7 +277,9 @@ impl World {
         };
         node.announced = node.commits;
         let seed = self.seed ^ boot.0;
-        match Control::new(node.config.clone(), identity, durable, seed, now) {
+        let control = Control::new(node.config.clone(), identity, durable, seed, now);
+        let is_raised = stored_steps(&node.disk).is_some();
+        match control.and_then(|control| node.build.start(control, is_raised)) {
             Ok(control) => node.control = Some(control),
             Err(error) => {
                 node.error = Some(error);
@@ -388,7 +395,11 @@ impl World {
                 match (input, end.accepted) {
                     (ControlInput::Message(_, bytes), Some(from)) => {
                         self.step(end.node, ControlInput::Synced(from, CommitNumber(announced)));
-                        self.step(end.node, ControlInput::Message(from, bytes));
+                        let build = self.nodes[end.node].build;
+                        build.assert_can_read(&bytes);
+                        if build.knows(&bytes) {
+                            self.step(end.node, ControlInput::Message(from, bytes));
+                        }
                     }
                     (ControlInput::Message(..), None) => {}
                     (input, _) => self.step(end.node, input),
@@ -462,7 +473,8 @@ impl World {
         for (sender, receiver) in [(from, b), (to, a)] {
             let now = self.clock(sender);
             let Some(control) = &self.nodes[sender].control else { continue };
-            let hello = control.hello(now);
+            let reader = self.nodes[self.ends[&receiver].node].build;
+            let hello = reader.read_hello(control.hello(now));
             let hello = ControlInput::Hello(receiver, self.nodes[sender].config.internal, hello);
             self.at(1_000, Event::Frame(receiver, hello, 0));
         }
@@ -512,6 +524,7 @@ impl World {
         let boot = self.nodes[index].boot;
         match effect {
             ControlEffect::SendDatagram(to, bytes) => self.send_datagram(index, to, &bytes),
+            ControlEffect::Send(_, bytes) if !self.nodes[index].build.knows(&bytes) => {}
             ControlEffect::Send(to, bytes) => {
                 let Some(&conn) = self.nodes[index].streams.get(&to) else { return };
                 let Some(end) = self.ends.get(&conn) else { return };
@@ -524,11 +537,13 @@ impl World {
                 if let Some(end) = self.ends.get_mut(&conn) {
                     end.accepted = Some(id);
                     self.nodes[index].streams.insert(id, conn);
+                    self.check_feature_level();
                 }
             }
             ControlEffect::Reject(conn, reason) => {
                 let Some(end) = self.ends.get(&conn) else { return };
                 let other = *self.ends.get(&end.peer).unwrap_or(end);
+                let reason = self.nodes[other.node].build.read_rejection(reason);
                 let rejected = ControlInput::Rejected(other.conn, reason);
                 self.at(1_000, Event::Input(other.node, other.boot, rejected));
                 self.close(conn);
@@ -545,6 +560,7 @@ impl World {
             ControlEffect::View(view) => {
                 self.check_view(index, &view);
                 self.nodes[index].view = Some(view);
+                self.check_feature_level();
                 self.work(index);
             }
             ControlEffect::Decommissioned(sentence) => {
@@ -610,6 +626,31 @@ impl World {
                     "node {index} takes {tag:?} for passed by all, and {own:?} says otherwise"
                 );
             }
+        }
+    }
+
+    /// Whatever a node may write at its level, no chain of streams carries to a directory that an
+    /// older build can open.
+    fn check_feature_level(&self) {
+        let level_of = |node: &Node| node.view.as_ref().map(|view| view.feature_level());
+        let level = self.nodes.iter().filter_map(level_of).max();
+        let Some(level) = level.filter(|level| *level > FeatureLevel::BASE) else { return };
+        let writes = |index: &Index| {
+            let node = &self.nodes[*index];
+            node.control.is_some() && level_of(node) == Some(level)
+        };
+        let mut next: Vec<Index> = (0..self.nodes.len()).filter(writes).collect();
+        let mut seen = BTreeSet::new();
+        while let Some(index) = next.pop() {
+            if !seen.insert(index) {
+                continue;
+            }
+            let prepared = stored_steps(&self.nodes[index].disk).map(|steps| steps.prepared);
+            assert!(prepared >= Some(level), "level {level} can reach node {index}: {prepared:?}");
+            let is_open = |end: &&End| end.accepted.is_some() && self.alive(end.node, end.boot);
+            let ends = self.ends.values().filter(is_open).filter(|end| end.node == index);
+            let others = ends.filter_map(|end| self.ends.get(&end.peer)).filter(is_open);
+            next.extend(others.map(|end| end.node));
         }
     }
 

@@ -9,8 +9,10 @@ use crate::protocol::control::admission::*;
 use crate::protocol::control::founding::whole;
 use crate::protocol::control::plan::Plan;
 use crate::protocol::control::swim::DatagramHeader;
+use crate::protocol::control::upgrade::{Announcement, Requirement, Steps};
 use crate::protocol::control::wire::*;
 use crate::protocol::control::{ConnId, ControlInput, MemberState};
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Change, Member};
 use crate::types::*;
@@ -196,6 +198,12 @@ fn message() -> impl Strategy<Value = ControlMessage> {
         push().prop_map(|push| ControlMessage::Push(Box::new(push))),
         claim().prop_map(|claim| ControlMessage::Claim(Box::new(claim))),
         verdict().prop_map(|verdict| ControlMessage::Verdict(Box::new(verdict))),
+        any::<[u16; 5]>().prop_map(|mut levels| {
+            levels[2..].sort_unstable();
+            let [supported, offered, active, committed, prepared] = levels.map(FeatureLevel);
+            let steps = Steps { prepared, committed, active };
+            ControlMessage::Features(Announcement { supported, offered, steps })
+        }),
     ]
 }
 
@@ -208,8 +216,12 @@ prop_compose! {
 prop_compose! {
     fn hello()(
         cluster_name in text(), cluster: Option<u128>, record in record(), epoch: u64, wall: u64,
+        requirement: Option<(u16, u8)>,
     ) -> Hello {
-        Hello { cluster_name, cluster: cluster.map(ClusterId), record, epoch, wall: Wall(wall) }
+        let requirement = requirement
+            .map(|(level, envelope)| Requirement { level: FeatureLevel(level), envelope });
+        let cluster = cluster.map(ClusterId);
+        Hello { cluster_name, cluster, record, epoch, wall: Wall(wall), requirement }
     }
 }
 

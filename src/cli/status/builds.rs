@@ -1,0 +1,116 @@
+//! The build of each node and the cluster feature level, for clusters of mixed builds too.
+
+use serde::Serialize;
+
+use super::health::Row;
+use crate::cli::nodes::ask_each;
+use crate::client::Client;
+use crate::proto::FeatureLevelResponse;
+
+/// What a node runs.
+#[derive(Clone, Debug, Serialize)]
+pub struct Build {
+    version: String,
+    /// The level whose formats the node writes.
+    feature_level: u32,
+    /// The highest level that its build supports.
+    supported_feature_level: u32,
+    /// A build must support this level to open its data directory.
+    required_feature_level: u32,
+    #[serde(skip)]
+    blockers: Vec<String>,
+}
+
+/// The cluster feature level, from the answers of all nodes.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub(super) struct ClusterLevel {
+    /// None if no node answered.
+    feature_level: Option<u32>,
+    /// Why the level is below what the newest build supports.
+    feature_level_blockers: Vec<String>,
+}
+
+impl Build {
+    fn new(version: &str, said: FeatureLevelResponse) -> Self {
+        Self {
+            version: version.to_owned(),
+            feature_level: said.feature_level,
+            supported_feature_level: said.supported_level,
+            required_feature_level: said.required_level,
+            blockers: said.blockers,
+        }
+    }
+
+    pub(super) fn label(&self) -> String {
+        match self.supported_feature_level {
+            0 => format!("{} (level 0)", self.version),
+            newest => format!("{} (levels 0-{newest})", self.version),
+        }
+    }
+}
+
+impl ClusterLevel {
+    /// The level never falls, so the highest answer is the newest. The blockers come from one node
+    /// with the newest build: older builds do not know what they are missing.
+    pub(super) fn of<'a>(builds: impl Iterator<Item = &'a Build> + Clone) -> Self {
+        let newest = builds.clone().max_by_key(|it| (it.supported_feature_level, it.feature_level));
+        Self {
+            feature_level: builds.map(|build| build.feature_level).max(),
+            feature_level_blockers: newest.map(|build| build.blockers.clone()).unwrap_or_default(),
+        }
+    }
+
+    pub(super) fn label(&self) -> String {
+        self.feature_level.map_or_else(|| "unknown".to_owned(), |level| level.to_string())
+    }
+
+    pub(super) fn blockers(&self) -> &[String] {
+        &self.feature_level_blockers
+    }
+}
+
+/// Fills in the build of every member that has answered for its status.
+pub(super) async fn ask_builds(client: &Client, rows: &mut [Row]) {
+    let mut rows: Vec<&mut Row> = rows.iter_mut().filter(|row| row.status.is_some()).collect();
+    let nodes: Vec<_> =
+        rows.iter().map(|row| (row.name.clone(), row.client_address.clone())).collect();
+    let ask = |client: Client, address: String| async move { client.feature_level(&address).await };
+    for answer in ask_each(client, nodes, ask).await {
+        if let Some(row) = rows.iter_mut().find(|row| row.client_address == answer.address)
+            && let (Some(status), Ok(said)) = (&row.status, answer.said)
+        {
+            row.build = Some(Build::new(&status.version, said));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn build(feature_level: u32, supported_level: u32, blockers: &[&str]) -> Build {
+        let blockers = blockers.iter().map(ToString::to_string).collect();
+        let required_level = feature_level;
+        let said =
+            FeatureLevelResponse { feature_level, supported_level, required_level, blockers };
+        Build::new("0.1.0", said)
+    }
+
+    #[test]
+    fn a_mixed_cluster_is_explained_by_its_newest_build() {
+        let builds = [build(0, 0, &[]), build(0, 1, &["node-0 is old"]), build(0, 0, &[])];
+        let level = ClusterLevel::of(builds.iter());
+        assert_eq!(level.label(), "0");
+        assert_eq!(level.blockers(), ["node-0 is old"]);
+        assert_eq!(builds[0].label(), "0.1.0 (level 0)");
+        assert_eq!(builds[1].label(), "0.1.0 (levels 0-1)");
+    }
+
+    #[test]
+    fn a_node_that_lags_does_not_lower_the_level() {
+        let builds = [build(1, 1, &[]), build(0, 1, &["node-2 is not connected"])];
+        let json = serde_json::to_value(ClusterLevel::of(builds.iter())).unwrap();
+        assert_eq!(json, serde_json::json!({ "feature_level": 1, "feature_level_blockers": [] }));
+        assert_eq!(ClusterLevel::of([].iter()).label(), "unknown");
+    }
+}

@@ -1,0 +1,367 @@
+//! Rolling upgrades. The test network checks every view against all disks and streams: see
+//! `World::check_feature_level`.
+
+use rand::rngs::ChaCha8Rng;
+use rand::{RngExt, SeedableRng};
+
+use super::builds::{Build, stored_steps};
+use super::net::{Index, World, address, name};
+use crate::protocol::control::{Control, Order, OrderId};
+
+/// Long enough for any step that can be taken.
+const SETTLE_MS: u64 = 15_000;
+
+fn cluster_of(seed: u64, builds: &[Build]) -> World {
+    let mut world = World::cluster(seed, builds.len());
+    world.nodes.iter_mut().zip(builds).for_each(|(node, build)| node.build = *build);
+    world.start_all();
+    assert!(world.run_until(5_000, |w| w.all_founded() && w.all_alive()).is_some());
+    world.run_ms(2_000);
+    world
+}
+
+fn restart_as(world: &mut World, index: Index, build: Build) {
+    world.kill(index);
+    world.nodes[index].build = build;
+    world.start(index);
+}
+
+/// Three nodes of the first release, two of which have been upgraded.
+fn two_upgraded(seed: u64) -> World {
+    let mut world = cluster_of(seed, &[Build::First; 3]);
+    for index in 0..2 {
+        restart_as(&mut world, index, Build::Current);
+        world.run_ms(2_000);
+    }
+    world
+}
+
+fn join(world: &mut World, build: Build) -> Index {
+    let founders = world.nodes[0].config.founders.clone();
+    let joiner = world.add("extra", "demo", &founders, &[address(0), address(1)]);
+    world.nodes[joiner].build = build;
+    world.start(joiner);
+    joiner
+}
+
+fn control(world: &World, index: Index) -> &Control {
+    world.nodes[index].control.as_ref().unwrap()
+}
+
+/// The level of the view of each running node.
+fn levels(world: &World) -> Vec<u16> {
+    let running = world.nodes.iter().filter(|node| node.control.is_some());
+    running.filter_map(|node| node.view.as_ref()).map(|view| view.feature_level().0).collect()
+}
+
+fn assert_reaches(world: &mut World, expected: &[u16]) {
+    world.run_until(SETTLE_MS, |w| levels(w) == expected);
+    assert_eq!(levels(world), expected);
+}
+
+fn assert_connected(world: &World) {
+    for node in &world.nodes {
+        let others = world.nodes.iter().filter(|other| other.id != node.id);
+        for other in others {
+            assert_eq!(node.reachable.get(&other.id), Some(&true), "{}→{}", node.name, other.name);
+        }
+    }
+}
+
+fn can_roll_back(world: &World) -> bool {
+    world.nodes.iter().all(|node| stored_steps(&node.disk).is_none())
+}
+
+fn has_logged(world: &World, index: Index, text: &str) -> bool {
+    world.nodes[index].log.iter().any(|line| line.contains(text))
+}
+
+#[test]
+fn a_new_cluster_has_the_newest_level_in_its_first_view() {
+    for (seed, count) in (0..20).zip([1, 2, 3, 5].into_iter().cycle()) {
+        let mut world = World::cluster(seed, count);
+        world.nodes[0].persist_delay = 1_000 + seed * 20_000;
+        world.start_all();
+        let at_level_zero = world.run_until(5_000, |w| levels(w).contains(&0));
+        assert_eq!(at_level_zero, None, "seed {seed}");
+        assert_eq!(levels(&world), vec![1; count]);
+        assert!((0..count).all(|index| world.report(index).strangers.is_empty()));
+    }
+}
+
+#[test]
+fn a_new_cluster_with_an_old_or_held_member_starts_at_level_zero() {
+    for build in [Build::First, Build::Held] {
+        let world = cluster_of(1, &[Build::Current, build, Build::Current]);
+        assert_eq!(levels(&world), [0; 3]);
+        assert!(can_roll_back(&world));
+    }
+}
+
+#[test]
+fn the_level_rises_after_the_last_upgrade_and_survives_restarts() {
+    let mut world = two_upgraded(2);
+    world.run_ms(SETTLE_MS);
+    assert_eq!(levels(&world), [0; 3]);
+    assert!(can_roll_back(&world));
+    assert!(!has_logged(&world, 2, "refused"), "{:?}", world.nodes[2].log);
+    let blockers = control(&world, 0).feature_report().blockers;
+    assert_eq!(blockers, ["node-2 runs a build that supports only level 0"]);
+
+    restart_as(&mut world, 2, Build::Current);
+    for is_up in [false, true] {
+        let sees = |w: &World| w.nodes[0].reachable[&w.nodes[2].id] == is_up;
+        assert!(world.run_until(1_000, sees).is_some());
+    }
+    let loses_a_peer = |w: &World| w.nodes[0].reachable.values().any(|up| !up);
+    assert_eq!(world.run_until(2_000, loses_a_peer), None, "the rise interrupts no member");
+    assert_eq!(levels(&world), [1; 3]);
+    assert!(control(&world, 0).feature_report().blockers.is_empty());
+
+    (0..3).for_each(|index| world.kill(index));
+    world.start(1);
+    assert_eq!(levels(&world), [1], "the first view, with every other node down");
+    restart_as(&mut world, 0, Build::First);
+    assert!(world.nodes[0].error.is_some(), "the first release opened a raised directory");
+}
+
+#[test]
+fn one_held_node_keeps_rollback_open_for_all() {
+    let mut world = two_upgraded(3);
+    restart_as(&mut world, 2, Build::Held);
+    world.run_ms(SETTLE_MS);
+    assert_eq!(levels(&world), [0; 3]);
+    assert!(can_roll_back(&world));
+    for index in 0..3 {
+        let blockers = control(&world, index).feature_report().blockers;
+        assert_eq!(blockers, ["node-2 has upgrade.max_feature_level = 0"]);
+    }
+    restart_as(&mut world, 2, Build::Current);
+    assert_reaches(&mut world, &[1; 3]);
+
+    restart_as(&mut world, 2, Build::Held);
+    world.run_ms(2_000);
+    assert_eq!(levels(&world), [1; 3], "the level never falls");
+    assert!(has_logged(&world, 2, "upgrade.max_feature_level = 0 has no effect"));
+    assert_connected(&world);
+}
+
+#[test]
+fn a_node_announces_and_then_rolls_back_before_the_level_rises() {
+    let mut world = two_upgraded(4);
+    restart_as(&mut world, 0, Build::First);
+    world.run_ms(2_000);
+    restart_as(&mut world, 2, Build::Current);
+    world.run_ms(SETTLE_MS);
+    assert_eq!(levels(&world), [0; 3]);
+    assert!(can_roll_back(&world), "the announcement of an earlier process counted");
+    assert_connected(&world);
+}
+
+#[test]
+fn the_last_node_announces_and_rolls_back_after_the_others_have_prepared() {
+    let mut world = two_upgraded(5);
+    world.nodes[2].persist_delay = 60_000_000;
+    restart_as(&mut world, 2, Build::Current);
+    let prepared = |w: &World| w.nodes[..2].iter().all(|node| stored_steps(&node.disk).is_some());
+    assert!(world.run_until(2_000, prepared).is_some());
+    world.nodes[2].persist_delay = 2_000;
+    restart_as(&mut world, 2, Build::First);
+    world.run_ms(SETTLE_MS);
+    assert_eq!(levels(&world), [0; 3]);
+    assert_connected(&world);
+    restart_as(&mut world, 2, Build::Current);
+    assert_reaches(&mut world, &[1; 3]);
+}
+
+#[test]
+fn a_member_that_is_down_throughout_holds_the_level_until_it_returns_upgraded() {
+    let mut world = cluster_of(6, &[Build::First; 3]);
+    world.kill(2);
+    (0..2).for_each(|index| restart_as(&mut world, index, Build::Current));
+    world.run_ms(SETTLE_MS);
+    assert_eq!(levels(&world), [0; 2]);
+    assert_eq!(control(&world, 1).feature_report().blockers, ["node-2 is not connected"]);
+    world.start(2);
+    world.run_ms(SETTLE_MS);
+    assert_eq!(levels(&world), [0; 3]);
+    assert_connected(&world);
+    restart_as(&mut world, 2, Build::Current);
+    assert_reaches(&mut world, &[1; 3]);
+}
+
+#[test]
+fn a_member_that_is_down_throughout_stops_holding_the_level_once_it_is_removed() {
+    let mut world = cluster_of(7, &[Build::First; 4]);
+    world.kill(3);
+    (0..3).for_each(|index| restart_as(&mut world, index, Build::Current));
+    world.run_ms(SETTLE_MS);
+    assert_eq!(levels(&world), [0; 3]);
+    let order = Order::Remove { name: name("node-3"), force: true, accept_loss: false };
+    world.step(0, crate::protocol::control::ControlInput::Order(OrderId(1), order));
+    assert_reaches(&mut world, &[1; 3]);
+}
+
+#[test]
+fn an_old_build_that_joins_afterwards_is_refused_and_both_sides_log_why() {
+    let mut world = cluster_of(8, &[Build::Current; 3]);
+    let joiner = join(&mut world, Build::First);
+    world.run_ms(SETTLE_MS);
+    assert!(control(&world, joiner).not_ready().is_some());
+    assert!(world.nodes[joiner].view.is_none());
+    for index in [joiner, 0] {
+        assert!(has_logged(&world, index, "requires feature level 1"), "node {index}");
+    }
+    assert_eq!(world.report(0).members.len(), 3);
+    restart_as(&mut world, joiner, Build::Current);
+    assert_reaches(&mut world, &[1; 4]);
+}
+
+#[test]
+fn an_old_build_that_replaces_a_disk_afterwards_is_refused() {
+    let mut world = cluster_of(9, &[Build::Current; 3]);
+    world.kill(2);
+    world.wipe(2);
+    restart_as(&mut world, 2, Build::First);
+    world.run_ms(SETTLE_MS);
+    assert!(control(&world, 2).not_ready().is_some());
+    assert!(has_logged(&world, 2, "requires feature level 1"), "{:?}", world.nodes[2].log);
+    assert!(world.report(0).admissions.is_empty());
+    restart_as(&mut world, 2, Build::Current);
+    assert_reaches(&mut world, &[1; 3]);
+}
+
+#[test]
+fn an_old_build_that_waits_to_join_is_disconnected_by_the_rise() {
+    let mut world = cluster_of(10, &[Build::Held, Build::Current, Build::Current]);
+    (0..3).for_each(|index| world.nodes[index].config.auto_join = false);
+    restart_as(&mut world, 0, Build::Held);
+    let joiner = join(&mut world, Build::First);
+    world.run_ms(5_000);
+    assert_connected(&world);
+    restart_as(&mut world, 0, Build::Current);
+    assert_reaches(&mut world, &[1, 1, 1, 0]);
+    world.run_ms(5_000);
+    assert!(world.nodes[joiner].reachable.values().all(|up| !up));
+}
+
+#[test]
+fn a_joiner_raises_its_directory_before_it_gets_a_stream() {
+    for build in [Build::Current, Build::Held] {
+        let mut world = cluster_of(11, &[Build::Current; 3]);
+        let joiner = join(&mut world, build);
+        world.nodes[joiner].persist_delay = 1_000_000;
+        let id = world.nodes[joiner].id;
+        let accepted = |w: &World| w.nodes.iter().any(|node| node.streams.contains_key(&id));
+        assert!(world.run_until(SETTLE_MS, accepted).is_some());
+        assert!(stored_steps(&world.nodes[joiner].disk).is_some());
+        assert_eq!(world.run_until(SETTLE_MS, |w| levels(w).contains(&0)), None);
+        assert_eq!(levels(&world), [1; 4]);
+        assert!(world.report(0).strangers.is_empty(), "a normal join is no cause for a warning");
+    }
+}
+
+#[test]
+fn a_node_that_hears_new_formats_before_the_level_has_already_raised_its_directory() {
+    let mut world = two_upgraded(12);
+    world.nodes[2].persist_delay = 1_000_000;
+    restart_as(&mut world, 2, Build::Current);
+    assert!(world.run_until(SETTLE_MS, |w| levels(w).contains(&1)).is_some());
+    assert_eq!(levels(&world)[2], 0, "the slow node has yet to store the level");
+    restart_as(&mut world, 2, Build::First);
+    assert!(world.nodes[2].error.is_some(), "the first release opened its directory");
+    restart_as(&mut world, 2, Build::Current);
+    assert_reaches(&mut world, &[1; 3]);
+}
+
+#[test]
+fn a_disk_restored_from_before_the_upgrade_is_raised_before_it_gets_a_stream() {
+    let mut world = two_upgraded(13);
+    let snapshot = world.snapshot(2);
+    restart_as(&mut world, 2, Build::Current);
+    assert_reaches(&mut world, &[1; 3]);
+    world.kill(2);
+    world.put_back(2, snapshot);
+    restart_as(&mut world, 2, Build::First);
+    world.run_ms(5_000);
+    assert!(world.nodes[2].reachable.values().all(|up| !up));
+    restart_as(&mut world, 2, Build::Current);
+    assert_reaches(&mut world, &[1; 3]);
+}
+
+#[test]
+fn an_empty_disk_does_not_raise_the_level_past_a_member_that_it_has_not_met() {
+    let mut world = cluster_of(14, &[Build::First; 3]);
+    let joiner = join(&mut world, Build::First);
+    assert!(world.run_until(30_000, |w| control(w, joiner).not_ready().is_none()).is_some());
+    (0..3).for_each(|index| restart_as(&mut world, index, Build::Current));
+    world.run_ms(2_000);
+    world.kill(1);
+    world.wipe(1);
+    world.start(1);
+    world.run_ms(30_000);
+    assert_eq!(levels(&world), [0; 4]);
+    assert!(can_roll_back(&world));
+}
+
+#[test]
+fn a_node_of_another_cluster_of_the_same_name_does_not_end_the_rollback_window() {
+    let elsewhere = cluster_of(15, &[Build::Current; 3]);
+    let mut world = cluster_of(16, &[Build::Held; 3]);
+    world.kill(2);
+    world.put_back(2, elsewhere.snapshot(2));
+    world.nodes[2].id = elsewhere.nodes[2].id;
+    restart_as(&mut world, 2, Build::Current);
+    world.run_ms(SETTLE_MS);
+    assert!(world.nodes[..2].iter().all(|node| stored_steps(&node.disk).is_none()));
+}
+
+#[test]
+fn a_build_below_the_level_of_its_cluster_is_not_ready_and_says_why() {
+    let mut world = cluster_of(17, &[Build::Next; 3]);
+    assert_eq!(levels(&world), [2; 3]);
+    let joiner = join(&mut world, Build::Current);
+    world.run_ms(SETTLE_MS);
+    let why = "the cluster is at feature level 2, but this build supports only levels up to 1";
+    assert!(control(&world, joiner).not_ready().unwrap().contains(why));
+    assert_eq!(world.nodes[joiner].log.iter().filter(|line| line.contains(why)).count(), 1);
+    assert_eq!(stored_steps(&world.nodes[joiner].disk), None);
+
+    restart_as(&mut world, 2, Build::Current);
+    let error = world.nodes[2].error.as_ref().unwrap().to_string();
+    assert!(error.contains("the data directory is at feature level 2"), "{error}");
+}
+
+#[test]
+fn a_member_with_another_envelope_format_is_not_ready_and_the_others_are() {
+    let mut world = cluster_of(18, &[Build::Current; 3]);
+    restart_as(&mut world, 2, Build::OtherEnvelope);
+    world.run_ms(SETTLE_MS);
+    assert!(control(&world, 2).not_ready().unwrap().contains("uses message format"));
+    assert!(has_logged(&world, 2, "incompatible build"));
+    assert!((0..2).all(|index| control(&world, index).not_ready().is_none()));
+    assert!(world.nodes[2].reachable.values().all(|up| !up));
+}
+
+#[test]
+fn upgrades_rollbacks_and_cuts_in_any_order_end_at_the_newest_level() {
+    for seed in 0..40 {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let mut world = two_upgraded(seed);
+        for _ in 0..20 {
+            let index = rng.random_range(0..3);
+            world.nodes[index].persist_delay = rng.random_range(1_000..200_000);
+            match rng.random_range(0..8) {
+                0 => world.cut(index, (index + 1) % 3),
+                1 | 2 => world.heal(),
+                3 => restart_as(&mut world, index, Build::First),
+                4 => restart_as(&mut world, index, Build::Held),
+                _ => restart_as(&mut world, index, Build::Current),
+            }
+            world.run_ms(rng.random_range(0..400));
+        }
+        world.heal();
+        (0..3).for_each(|index| restart_as(&mut world, index, Build::Current));
+        assert_reaches(&mut world, &[1; 3]);
+    }
+}

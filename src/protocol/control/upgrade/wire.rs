@@ -1,0 +1,134 @@
+//! What nodes store and send about feature levels.
+
+use std::fmt;
+
+use crate::protocol::codec::{DecodeError, Reader};
+use crate::protocol::feature::FeatureLevel;
+use crate::types::NodeId;
+
+/// The highest level for which a node has taken each step: `prepared ≥ committed ≥ active`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Steps {
+    pub(crate) prepared: FeatureLevel,
+    pub(crate) committed: FeatureLevel,
+    pub(crate) active: FeatureLevel,
+}
+
+/// What a process says about its own feature levels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Announcement {
+    /// The highest level of its build.
+    pub(crate) supported: FeatureLevel,
+    /// The highest level that its configuration allows.
+    pub(crate) offered: FeatureLevel,
+    pub(crate) steps: Steps,
+}
+
+/// What a committed node requires of its peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Requirement {
+    pub(crate) level: FeatureLevel,
+    /// The format version of message envelopes.
+    pub(crate) envelope: u8,
+}
+
+/// A [`Requirement`] as the text of a rejection. The first release logs it; newer builds parse it.
+/// The text up to the first colon is therefore part of the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LevelRejection {
+    pub(super) by: NodeId,
+    pub(super) requirement: Requirement,
+}
+
+impl Steps {
+    pub(super) const NONE: Self = Self::activated(FeatureLevel::BASE);
+
+    pub(super) const fn activated(level: FeatureLevel) -> Self {
+        Self { prepared: level, committed: level, active: level }
+    }
+
+    /// The steps that either has taken.
+    pub(super) fn join(self, other: Self) -> Self {
+        self.combine(other, Ord::max)
+    }
+
+    /// The steps that both have taken.
+    pub(super) fn meet(self, other: Self) -> Self {
+        self.combine(other, Ord::min)
+    }
+
+    fn combine(self, other: Self, pick: fn(FeatureLevel, FeatureLevel) -> FeatureLevel) -> Self {
+        Self {
+            prepared: pick(self.prepared, other.prepared),
+            committed: pick(self.committed, other.committed),
+            active: pick(self.active, other.active),
+        }
+    }
+
+    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+        for level in [self.prepared, self.committed, self.active] {
+            encode_level(level, out);
+        }
+    }
+
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        let (prepared, committed, active) = (decode_level(r)?, decode_level(r)?, decode_level(r)?);
+        if prepared < committed || committed < active {
+            return Err(DecodeError::Malformed("feature level"));
+        }
+        Ok(Self { prepared, committed, active })
+    }
+}
+
+impl Announcement {
+    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+        encode_level(self.supported, out);
+        encode_level(self.offered, out);
+        self.steps.encode(out);
+    }
+
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        let (supported, offered) = (decode_level(r)?, decode_level(r)?);
+        Ok(Self { supported, offered, steps: Steps::decode(r)? })
+    }
+}
+
+impl Requirement {
+    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+        encode_level(self.level, out);
+        out.push(self.envelope);
+    }
+
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Self { level: decode_level(r)?, envelope: r.u8()? })
+    }
+}
+
+impl LevelRejection {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let (head, _) = text.strip_prefix("node ")?.split_once(':')?;
+        let (by, rest) = head.split_once(" requires feature level ")?;
+        let (level, envelope) = rest.split_once(" and message format ")?;
+        let (level, envelope) = (FeatureLevel(level.parse().ok()?), envelope.parse().ok()?);
+        Some(Self { by: by.parse().ok()?, requirement: Requirement { level, envelope } })
+    }
+}
+
+impl fmt::Display for LevelRejection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { by, requirement: Requirement { level, envelope } } = self;
+        write!(
+            f,
+            "node {by} requires feature level {level} and message format {envelope}: upgrade the \
+             rejected node to the build that the cluster runs"
+        )
+    }
+}
+
+fn encode_level(level: FeatureLevel, out: &mut Vec<u8>) {
+    out.extend_from_slice(&level.0.to_le_bytes());
+}
+
+fn decode_level(r: &mut Reader) -> Result<FeatureLevel, DecodeError> {
+    r.u16().map(FeatureLevel)
+}

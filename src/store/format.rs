@@ -1,0 +1,103 @@
+//! Raises the format of the data directory before the store records a new feature level.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::folder::raise_format;
+use super::{Change, DiskSpace, Durability, Page, Space, Store, StoreError};
+use crate::protocol::control::level_to_store;
+
+/// A store whose directory older builds refuse from the moment that it prepares a feature level.
+pub(crate) struct FormatGuard {
+    store: Arc<dyn Store>,
+    directory: PathBuf,
+}
+
+impl FormatGuard {
+    pub(crate) fn new(store: Arc<dyn Store>, directory: &Path) -> Self {
+        Self { store, directory: directory.to_owned() }
+    }
+}
+
+impl Store for FormatGuard {
+    fn commit(&self, changes: &[Change], durability: Durability) -> Result<(), StoreError> {
+        if let Some(level) = level_to_store(changes) {
+            raise_format(&self.directory, level)
+                .map_err(|error| StoreError::Write(error.into()))?;
+        }
+        self.store.commit(changes, durability)
+    }
+
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.store.get(space, key)
+    }
+
+    fn scan(
+        &self,
+        space: Space,
+        prefix: &[u8],
+        after: &[u8],
+        bytes_max: usize,
+    ) -> Result<Page, StoreError> {
+        self.store.scan(space, prefix, after, bytes_max)
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        self.store.sync()
+    }
+
+    fn tidy(&self) {
+        self.store.tidy();
+    }
+
+    fn is_busy(&self) -> bool {
+        self.store.is_busy()
+    }
+
+    fn space(&self) -> Option<DiskSpace> {
+        self.store.space()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::{DataFolder, MemoryStore};
+    use crate::types::NodeName;
+
+    const LEVEL_ONE_PREPARED: &[u8] = &[1, 0, 0, 0, 0, 0];
+
+    fn put(key: &'static str, value: &'static [u8]) -> [Change; 1] {
+        [Change { space: Space::Meta, key: key.into(), value: Some(value.into()) }]
+    }
+
+    fn format(directory: &Path) -> String {
+        std::fs::read_to_string(directory.join("FORMAT")).unwrap()
+    }
+
+    #[test]
+    fn the_format_rises_with_the_feature_level_and_stays() {
+        let (directory, name) = (tempfile::tempdir().unwrap(), NodeName::new("node-0").unwrap());
+        let directory = directory.path();
+        drop(DataFolder::open(directory, &name).unwrap());
+        let store = FormatGuard::new(Arc::new(MemoryStore::default()), directory);
+        store.commit(&put("control/vote", b"anything"), Durability::Fsync).unwrap();
+        assert_eq!(format(directory), "coterie data folder, format 4\n");
+        store.commit(&put("control/feature", LEVEL_ONE_PREPARED), Durability::Fsync).unwrap();
+        assert_eq!(format(directory), "coterie data folder, format 5\n");
+        drop(DataFolder::open(directory, &name).unwrap());
+        assert_eq!(format(directory), "coterie data folder, format 5\n");
+    }
+
+    #[test]
+    fn the_level_is_not_stored_if_the_format_cannot_be_raised() {
+        let parent = tempfile::tempdir().unwrap();
+        let missing = parent.path().join("missing");
+        let store = FormatGuard::new(Arc::new(MemoryStore::default()), &missing);
+        let stored = store.commit(&put("control/feature", LEVEL_ONE_PREPARED), Durability::Fsync);
+        assert!(matches!(stored, Err(StoreError::Write(_))), "{stored:?}");
+        assert_eq!(store.get(Space::Meta, b"control/feature").unwrap(), None);
+    }
+}
