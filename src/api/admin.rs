@@ -149,7 +149,7 @@ fn key(bytes: bytes::Bytes) -> Result<Key, Status> {
 }
 
 fn unread(_: ReadFailed) -> Status {
-    error::unread("the store of this node could not be read: its log says why")
+    error::unread("this node could not read its store; see its log")
 }
 
 fn ring(name: String, placement: &Placement) -> proto::RingResponse {

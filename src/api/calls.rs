@@ -103,8 +103,8 @@ impl Calls {
 
     /// Writes what was counted. Statuses that never occurred are left out, save OK.
     pub fn write(&self, page: &mut Page) {
-        let help = "How long calls of clients took until they were answered, in seconds, by method \
-                    and status; calls that stream, until their first answer.";
+        let help = "Duration of client calls in seconds, by method and status. For streaming calls, the \
+             time to the first response.";
         let family = page.family("rpc_server_call_duration_seconds", Kind::Histogram, help);
         for Method { name, durations } in &self.methods {
             for (status, durations) in STATUSES.iter().zip(durations) {

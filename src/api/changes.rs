@@ -92,7 +92,7 @@ pub(super) fn parse(
     let mut fields = Fields::default();
     let lists = [asked.joins.len(), asked.leaves.len(), asked.weights.len(), asked.zones.len()];
     if lists.iter().sum::<usize>() > NAMES_MAX {
-        fields.refuse::<()>("change", format!("it names more than {NAMES_MAX} nodes"));
+        fields.refuse::<()>("change", format!("the list has more than {NAMES_MAX} nodes"));
         return Err(fields.into_status());
     }
     let joining = names(&mut fields, "joins", asked.joins);
@@ -172,11 +172,14 @@ fn refuse_unknown_zones(
         }
         let there = match known.len() {
             0 => "no member has a zone".to_owned(),
-            _ => format!("there are {}", known.iter().copied().collect::<Vec<_>>().join(", ")),
+            _ => format!(
+                "the existing zones are {}",
+                known.iter().copied().collect::<Vec<_>>().join(", ")
+            ),
         };
         let told = format!(
-            "no member is in zone {zone:?}; {there}: correct it, or say that it is new \
-             (--new-zone {zone})"
+            "no member is in zone {zone:?}; {there}: correct the zone, or confirm a new one with \
+             --new-zone {zone}"
         );
         fields.refuse::<()>("zones", told);
     }

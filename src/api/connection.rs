@@ -68,10 +68,10 @@ impl Incoming {
                         let connection = Connection::new(stream, self.patience, room);
                         return Poll::Ready((connection, from));
                     }
-                    tracing::debug!(%from, "too many connections: closed");
+                    tracing::debug!(%from, "closed a connection: too many connections");
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "a connection could not be accepted");
+                    tracing::warn!(%error, "failed to accept a connection");
                     self.pause = Some(Box::pin(sleep(PAUSE_AFTER_FAILURE)));
                 }
             }

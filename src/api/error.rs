@@ -69,7 +69,7 @@ pub(super) fn too_much(what: &str, limit: usize) -> Status {
     let mut details = ErrorDetails::with_retry_info(told.retry_after);
     details.set_error_info(told.name, ERROR_DOMAIN, nothing_begun());
     let message = format!(
-        "this node takes {limit} {what} at a time, and has no room for another; nothing was begun"
+        "this node is at its limit of {limit} {what} at a time; the request was not started"
     );
     Status::with_error_details(told.code, message, details)
 }
@@ -79,7 +79,7 @@ pub(super) fn answer_full(bytes_max: usize) -> Status {
     let mut details = ErrorDetails::with_retry_info(Some(Duration::ZERO));
     details.set_error_info("ANSWER_FULL", ERROR_DOMAIN, nothing_begun());
     let message = format!(
-        "an answer to a batch has at most {bytes_max} bytes; ask for this key in another batch"
+        "a batch response is limited to {bytes_max} bytes; request this key in another batch"
     );
     Status::with_error_details(Code::ResourceExhausted, message, details)
 }
@@ -87,8 +87,8 @@ pub(super) fn answer_full(bytes_max: usize) -> Status {
 /// The status of a request that is too large to be read at all; nothing was begun.
 pub(super) fn too_large(bytes_max: usize) -> Status {
     let message = format!(
-        "a request has at most {bytes_max} bytes (limits.value_bytes bounds values); split a \
-         batch, or keep large values elsewhere"
+        "a request is limited to {bytes_max} bytes (see limits.value_bytes); split the batch, or \
+         store large values elsewhere"
     );
     not_begun("REQUEST_TOO_LARGE", Code::OutOfRange, message)
 }
@@ -96,27 +96,29 @@ pub(super) fn too_large(bytes_max: usize) -> Status {
 /// The status of a request that has not arrived whole in time.
 pub(super) fn not_whole(within: Duration) -> Status {
     let message = format!(
-        "the request has not arrived whole within {within:?} (timeouts.request); nothing was begun"
+        "the request did not arrive completely within {within:?} (timeouts.request); it was not \
+         started"
     );
     not_begun("REQUEST_NOT_WHOLE", Code::DeadlineExceeded, message)
 }
 
 /// The status of a message with so many fields that it would take many times its size in memory.
 pub(super) fn too_many_fields(most: usize) -> Status {
-    let message = format!("a message has at most {most} fields; nothing was begun");
+    let message = format!("a message is limited to {most} fields; the request was not started");
     not_begun("INVALID_REQUEST", Code::InvalidArgument, message)
 }
 
 /// The status of a read that has used up the time that its client gave it.
 pub(super) fn out_of_time(what: &str) -> Status {
-    let message = format!("the time for the {what} is up; it can go on from its last page_token");
+    let message = format!("the {what} timed out; resume it from its last page_token");
     not_begun("OUT_OF_TIME", Code::DeadlineExceeded, message)
 }
 
 /// The status of a scan of which its client has read nothing for so long.
 pub(super) fn not_read(patience: Duration) -> Status {
     let message = format!(
-        "nothing of the scan was read for {patience:?}; it can go on from its last page_token"
+        "the client read nothing from the scan for {patience:?}; resume it from its last \
+         page_token"
     );
     not_begun("SCAN_NOT_READ", Code::DeadlineExceeded, message)
 }
@@ -125,7 +127,7 @@ pub(super) fn not_read(patience: Duration) -> Status {
 pub(super) fn not_serving(because: &str) -> Status {
     let mut details = ErrorDetails::with_retry_info(Some(Duration::ZERO));
     details.set_error_info("NOT_SERVING", ERROR_DOMAIN, nothing_begun());
-    let message = format!("this node does not serve now: {because}; ask another one");
+    let message = format!("this node is not ready: {because}; try another node");
     Status::with_error_details(Code::Unavailable, message, details)
 }
 
@@ -149,20 +151,20 @@ pub(super) fn order_unknown(message: &str) -> Status {
         ("retry".to_owned(), "safe".to_owned()),
     ]);
     details.set_error_info("NO_ANSWER", ERROR_DOMAIN, metadata);
-    let message = format!("{message}; outcome unknown: it may yet be carried out");
+    let message = format!("{message}; outcome unknown: the command may still take effect");
     Status::with_error_details(Code::DeadlineExceeded, message, details)
 }
 
 /// The status of an answer that does not fit its question: a defect of this node.
 pub(super) fn defect(what: &str) -> Status {
-    tracing::error!(what, "a request met a defect");
+    tracing::error!(what, "internal error while handling a request");
     let mut details = ErrorDetails::new();
     let metadata = HashMap::from([
         ("outcome".to_owned(), "unknown".to_owned()),
         ("retry".to_owned(), "unsafe".to_owned()),
     ]);
     details.set_error_info("DEFECT", ERROR_DOMAIN, metadata);
-    Status::with_error_details(Code::Internal, format!("a defect of this node: {what}"), details)
+    Status::with_error_details(Code::Internal, format!("internal error: {what}"), details)
 }
 
 fn nothing_begun() -> HashMap<String, String> {
@@ -204,10 +206,11 @@ fn sentence(failure: &Failure, safe: bool) -> String {
     text += match (failure.maybe_applied, safe) {
         (false, _) => "",
         (true, true) => {
-            "; outcome unknown; a retry with the same request id is safe, unless another write came between"
+            "; outcome unknown; a retry with the same request id is safe, within the limits in \
+             docs/consistency.md"
         }
         (true, false) => {
-            "; outcome unknown; a retry may write twice, since the request had no request id"
+            "; outcome unknown; the request had no request id, so a retry may write twice"
         }
     };
     text

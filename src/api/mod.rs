@@ -165,7 +165,7 @@ pub async fn serve<B: Backend>(
     tokio::select! {
         ended = server => ended,
         () = give_up => {
-            tracing::warn!(?grace, "calls were still under way when the time to stop was up");
+            tracing::warn!(?grace, "calls were still running at the end of the shutdown grace period");
             Ok(())
         }
     }

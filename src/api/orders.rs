@@ -32,7 +32,7 @@ pub(super) async fn give<B: Backend>(
     within: Duration,
 ) -> Result<proto::OrderResponse, Status> {
     let answer = tokio::time::timeout(within, backend.order(order)).await;
-    let silent = || Err(Refusal::NoAnswer(" (this node has not answered)".to_owned()));
+    let silent = || Err(Refusal::NoAnswer(" (this node did not answer)".to_owned()));
     match answer.unwrap_or_else(|_| silent()) {
         Ok(Agreed { placement }) => Ok(proto::OrderResponse {
             name: backend.status().name,
@@ -60,8 +60,8 @@ pub(super) fn apply(
     let makes = parent.next(&asked.change).map_err(|refused| error::plan_refused(&refused))?.tag;
     if let Some(planned) = made.filter(|planned| *planned != makes) {
         let message = format!(
-            "the plan makes placement version {planned}, and this makes {makes}: a node that joins says \
-             another zone or weight than then; make the plan anew"
+            "the plan was for placement version {planned}, but applying it would create {makes}: \
+             the zone or weight of a joining node has changed; create a new plan"
         );
         return Err(error::not_begun("PLAN_STALE", Code::Aborted, message));
     }
@@ -96,7 +96,8 @@ fn tag(fields: &mut Fields, field: &str, text: &str) -> Option<PlacementTag> {
         Some(PlacementTag { number: number.parse().ok()?, hash })
     });
     parsed.or_else(|| {
-        let told = format!("{text:?} is no placement version, NUMBER:HASH, as a plan names it");
+        let told =
+            format!("{text:?} is not a placement version; use NUMBER:HASH as shown by the plan");
         fields.refuse(field, told)
     })
 }

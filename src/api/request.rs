@@ -45,7 +45,8 @@ impl Fields {
         if prefix.len() <= KEY_BYTES_MAX {
             return Some(prefix);
         }
-        let told = format!("a key has at most {KEY_BYTES_MAX} bytes, this has {}", prefix.len());
+        let told =
+            format!("a key is limited to {KEY_BYTES_MAX} bytes, but this one has {}", prefix.len());
         self.refuse("prefix", told)
     }
 
@@ -54,7 +55,7 @@ impl Fields {
             return Some(value);
         }
         let told = format!(
-            "a value has at most {bytes_max} bytes (limits.value_bytes), this one has {}",
+            "a value is limited to {bytes_max} bytes (limits.value_bytes), but this one has {}",
             value.len()
         );
         self.refuse("value", told)
@@ -83,7 +84,7 @@ impl Fields {
         if let Ok(id) = <[u8; 16]>::try_from(id) {
             return Some(Some(RequestId(id)));
         }
-        let told = format!("a request id is empty or has 16 bytes, not {}", id.len());
+        let told = format!("a request id must be empty or 16 bytes long, not {}", id.len());
         self.refuse("request_id", told)
     }
 
@@ -94,7 +95,7 @@ impl Fields {
             0 => Some(None),
             1..=TTL_MS_MAX => Some(Some(ttl_ms)),
             _ => {
-                let told = format!("at most {TTL_MS_MAX} (100 years) is allowed; 0 is for ever");
+                let told = format!("the maximum is {TTL_MS_MAX} (100 years); 0 means no expiry");
                 self.refuse("ttl_ms", told)
             }
         }

@@ -23,11 +23,15 @@ pub(super) struct PageToken {
 /// Why a token is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum TokenError {
-    #[error("it is damaged or was not made by this system; give back a page_token unchanged")]
+    #[error(
+        "the token is damaged or was not issued by Coterie; pass the page_token back unchanged"
+    )]
     Malformed(#[from] DecodeError),
-    #[error("it comes from another cluster ({0}); start from the beginning")]
+    #[error("the token is from another cluster ({0}); restart the scan")]
     ForeignCluster(ClusterId),
-    #[error("it comes from a scan with another prefix; give the same prefix, or start anew")]
+    #[error(
+        "the token is from a scan with another prefix; use the same prefix, or restart the scan"
+    )]
     ForeignPrefix,
 }
 

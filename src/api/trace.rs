@@ -133,7 +133,7 @@ impl Traced {
 
 impl Drop for Traced {
     fn drop(&mut self) {
-        let told = "the client did not wait for the answer";
+        let told = "the client cancelled the call";
         self.close(Code::Cancelled, Some(("cancelled".to_owned(), told)));
     }
 }

@@ -31,7 +31,7 @@ pub enum Problem {
         source: config::ConfigError,
     },
     /// A flag is not of the form `section.key=value`.
-    #[error("the flag --set {flag}: write it as section.key=value")]
+    #[error("invalid flag --set {flag}: write it as section.key=value")]
     Flag {
         /// The flag.
         flag: String,
@@ -72,9 +72,9 @@ fn shortened(text: &str) -> String {
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.problems[..] {
-            [one] => write!(f, "the configuration cannot be used: {one}"),
+            [one] => write!(f, "invalid configuration: {one}"),
             many => {
-                f.write_str("the configuration cannot be used:")?;
+                f.write_str("invalid configuration:")?;
                 many.iter().try_for_each(|problem| write!(f, "\n  - {problem}"))
             }
         }

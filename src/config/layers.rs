@@ -122,7 +122,7 @@ impl Layers {
         if let Some(value) = T::parse(&setting.raw) {
             return value;
         }
-        self.refuse(key, format!("allowed is {}", T::ALLOWED));
+        self.refuse(key, format!("expected {}", T::ALLOWED));
         T::parse(default_of(key)).unwrap_or_else(|| panic!("the default of {key} is not valid"))
     }
 
@@ -134,7 +134,7 @@ impl Layers {
         match N::try_from(self.get::<u64>(key)) {
             Ok(number) if low <= number && number <= high => number,
             _ => {
-                self.refuse(key, format!("allowed is {low} to {high}"));
+                self.refuse(key, format!("expected {low} to {high}"));
                 low
             }
         }

@@ -488,7 +488,7 @@ impl Settings {
 fn rate(layers: &mut Layers, key: &'static str) -> u64 {
     let Size(rate) = layers.get(key);
     if rate < RATE_MIN && !layers.has_refused(key) {
-        layers.refuse(key, format!("{}: at least 64KiB", size_text(rate)));
+        layers.refuse(key, format!("{}: the minimum is 64KiB", size_text(rate)));
     }
     rate.max(RATE_MIN)
 }
@@ -501,8 +501,8 @@ fn environment_here() -> impl Iterator<Item = (String, String)> {
 impl NodeSettings {
     fn of(layers: &mut Layers) -> Self {
         let name = layers.get::<Option<NodeName>>("node.name").unwrap_or_else(|| {
-            let why = "every node needs a name of its own, for instance `node-0`: in the file, as \
-                       COTERIE__NODE__NAME, or as --set node.name=node-0";
+            let why = "every node needs a unique name, for example `node-0`: set it in the file, with \
+                 COTERIE__NODE__NAME, or with --set node.name=node-0";
             if !layers.has_refused("node.name") {
                 layers.refuse("node.name", why.to_owned());
             }
@@ -530,13 +530,13 @@ impl Listen {
         let mut listen = |key: &'static str| {
             let address: SocketAddr = layers.get(key);
             if !insecure && !is_loopback(address.ip()) {
-                let why = "nothing on this port is encrypted or asks who is calling: listen on \
-                           127.0.0.1, or say by listen.insecure = true that the network is trusted";
+                let why = "this port has no TLS and no authentication: listen on 127.0.0.1, or set \
+                     listen.insecure = true if the network is trusted";
                 layers.refuse(key, why.to_owned());
             }
             let same = taken.iter().find(|other| other.1.port() == address.port());
             if let Some((other, _)) = same {
-                layers.refuse(key, format!("{other} has this port already"));
+                layers.refuse(key, format!("{other} already uses this port"));
             }
             taken.push((key, address));
             address
@@ -572,8 +572,8 @@ fn advertised<T: Parse + From<SocketAddr>>(
     }
     if listen.ip().is_unspecified() && !layers.has_refused(key) {
         let why = format!(
-            "{listen_key} is {listen}, which nobody can call: give the address under which \
-             others reach this node"
+            "{listen_key} is {listen}, which is not an address to connect to: set the address at \
+             which others reach this node"
         );
         layers.refuse(key, why);
     }
@@ -588,17 +588,18 @@ impl Bootstrap {
         founders.sort();
         founders.dedup();
         if founders.len() as u64 != given {
-            layers.refuse("bootstrap.founders", "a name stands in it twice".to_owned());
+            layers.refuse("bootstrap.founders", "a name is listed twice".to_owned());
         } else if given > FOUNDERS_MAX {
             layers.refuse("bootstrap.founders", format!("at most {FOUNDERS_MAX} are allowed"));
         } else if given > 0 && layers.is_set("bootstrap.expect") && expect != given {
-            let why = format!("bootstrap.founders names {given} nodes; give one of the two");
+            let why =
+                format!("bootstrap.founders names {given} nodes; set only one of the two settings");
             layers.refuse("bootstrap.expect", why);
         } else if given == 0 {
             founders = derived_founders(name, expect).unwrap_or_else(|| {
                 let why = format!(
-                    "the founders cannot be told from the name of this node, `{name}`: list them, \
-                     or give the nodes names that end in -0, -1 and so on"
+                    "cannot derive the initial members from the node name `{name}`: list them, \
+                     or use node names that end in -0, -1 and so on"
                 );
                 layers.refuse("bootstrap.founders", why);
                 vec![name.clone()]
@@ -634,8 +635,8 @@ impl Replication {
             let nodes =
                 if founders == 1 { "1 node".to_owned() } else { format!("{founders} nodes") };
             let why = format!(
-                "no node holds two replicas of a key, and {nodes} would found the cluster \
-                 (bootstrap.expect or bootstrap.founders): found it with at least {replicas}, or \
+                "each replica needs its own node, but the cluster would start with {nodes} \
+                 (bootstrap.expect or bootstrap.founders): start with at least {replicas}, or \
                  set replication.replicas = {founders}"
             );
             layers.refuse("replication.replicas", why);
@@ -681,7 +682,7 @@ fn metrics_interval(layers: &mut Layers) -> Option<Duration> {
     let key = "telemetry.metrics_interval";
     let every = duration(layers, key, Duration::ZERO, seconds(3600));
     if !every.is_zero() && every < METRICS_INTERVAL_MIN {
-        layers.refuse(key, format!("{}: at least 1s, or 0s for never", duration_text(every)));
+        layers.refuse(key, format!("{}: use at least 1s, or 0s to disable", duration_text(every)));
     }
     Some(every).filter(|every| !every.is_zero())
 }
@@ -694,7 +695,7 @@ fn size(layers: &mut Layers, key: &'static str, low: u64, high: u64) -> u64 {
     let size = layers.get::<Size>(key).0;
     if !(low..=high).contains(&size) {
         let (low, high) = (size_text(low), size_text(high));
-        layers.refuse(key, format!("allowed is {low} to {high}"));
+        layers.refuse(key, format!("expected {low} to {high}"));
     }
     size.clamp(low, high.max(low))
 }
@@ -703,7 +704,7 @@ fn duration(layers: &mut Layers, key: &'static str, low: Duration, high: Duratio
     let time: Duration = layers.get(key);
     if !(low..=high).contains(&time) {
         let (low, high) = (duration_text(low), duration_text(high));
-        layers.refuse(key, format!("allowed is {low} to {high}"));
+        layers.refuse(key, format!("expected {low} to {high}"));
     }
     time.clamp(low, high.max(low))
 }

@@ -116,31 +116,31 @@ fn a_wrong_value_is_named_with_its_origin_and_what_is_allowed() {
     let text = Settings::load(&[], [], &flags).unwrap_err().to_string();
     assert!(text.contains("limits.value_bytes = \"16Mib\""), "{text}");
     assert!(text.contains("from the flag --set limits.value_bytes=16Mib"), "{text}");
-    assert!(text.contains("allowed is a size such as"), "{text}");
+    assert!(text.contains("expected a size such as"), "{text}");
 
     for (line, allowed) in [
-        ("node.weight = 0", "allowed is 1 to 1000"),
-        ("node.weight = -1", "a whole number, not negative"),
+        ("node.weight = 0", "expected 1 to 1000"),
+        ("node.weight = -1", "a non-negative integer"),
         ("node.name = \"Node 1\"", "1 to 63 characters"),
-        ("node.data = \"\"", "the path of a folder"),
+        ("node.data = \"\"", "the path of a directory"),
         ("listen.client = \"localhost\"", "an IP address and a port"),
         ("listen.client = \"127.0.0.1:0\"", "an IP address and a port"),
         ("advertise.client = \"10.0.0.300:1\"", "a host and a port"),
         ("bootstrap.seeds = [\"dns://x:1\"]", "\"host:port\" or \"dns:///name:port\""),
         ("bootstrap.seeds = [1]", "\"host:port\" or \"dns:///name:port\""),
         ("storage.durability = \"maybe\"", "\"fsync\" or \"buffered\""),
-        ("replication.partitions = 16385", "allowed is 1 to 16384"),
-        ("limits.value_bytes = \"17MiB\"", "allowed is 1B to 16MiB"),
-        ("limits.record_bytes = \"1MiB\"", "allowed is 1088KiB to 48MiB"),
+        ("replication.partitions = 16385", "expected 1 to 16384"),
+        ("limits.value_bytes = \"17MiB\"", "expected 1B to 16MiB"),
+        ("limits.record_bytes = \"1MiB\"", "expected 1088KiB to 48MiB"),
         ("timeouts.request = 5", "a duration such as"),
-        ("timeouts.request = \"1ms\"", "allowed is 10ms to 600s"),
-        ("timeouts.replica = \"6s\"", "allowed is 1ms to 5s"),
-        ("clock.max_skew = \"2h\"", "allowed is 1s to 3600s"),
+        ("timeouts.request = \"1ms\"", "expected 10ms to 600s"),
+        ("timeouts.replica = \"6s\"", "expected 1ms to 5s"),
+        ("clock.max_skew = \"2h\"", "expected 1s to 3600s"),
         ("log.level = \"=,=\"", "error, warn, info"),
         ("log.level = \"blah\"", "error, warn, info"),
         ("log.format = \"xml\"", "\"text\" or \"json\""),
         ("telemetry.sample_ratio = 1.5", "a number from 0 to 1"),
-        ("telemetry.metrics_interval = \"10ms\"", "at least 1s, or 0s for never"),
+        ("telemetry.metrics_interval = \"10ms\"", "at least 1s, or 0s to disable"),
         ("telemetry.sample_ratio = nan", "a number from 0 to 1"),
         ("telemetry.otlp_endpoint = \"127.0.0.1:4317\"", "an address such as"),
         ("upgrade.max_feature_level = -1", "\"newest\", or a feature level"),
@@ -188,7 +188,7 @@ fn what_listens_everywhere_must_say_where_it_is_reached() {
     let listen = format!("{NAMED}[listen]\ninternal = \"0.0.0.0:7401\"\ninsecure = true\n");
     let text = problems(&listen);
     assert!(text.contains("advertise.internal = \"\""), "{text}");
-    assert!(text.contains("which nobody can call"), "{text}");
+    assert!(text.contains("not an address to connect to"), "{text}");
     let settings = settings(&format!("{listen}[advertise]\ninternal = \"10.0.0.1:7401\"\n"));
     assert_eq!(settings.control().internal.to_string(), "10.0.0.1:7401");
     assert_eq!(settings.control().client, "127.0.0.1:7400");
@@ -197,7 +197,7 @@ fn what_listens_everywhere_must_say_where_it_is_reached() {
 #[test]
 fn two_ports_of_one_number_are_refused() {
     let text = problems(&format!("{NAMED}[listen]\nadmin = \"127.0.0.1:7400\"\n"));
-    assert!(text.contains("listen.client has this port already"), "{text}");
+    assert!(text.contains("listen.client already uses this port"), "{text}");
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn founders_follow_from_the_name_or_are_listed() {
     assert_eq!(of(listed), ["a", "z"]);
 
     let text = problems("node.name = \"solo\"\n");
-    assert!(text.contains("cannot be told from the name of this node, `solo`"), "{text}");
+    assert!(text.contains("cannot derive the initial members from the node name `solo`"), "{text}");
     let text = problems("node.name = \"a-0\"\nbootstrap.founders = [\"a\", \"a\"]\n");
     assert!(text.contains("twice"), "{text}");
     let both = "node.name = \"a-0\"\nbootstrap.founders = [\"a\", \"b\"]\nbootstrap.expect = 3\n";
@@ -225,8 +225,8 @@ fn founders_follow_from_the_name_or_are_listed() {
 #[test]
 fn founders_who_are_fewer_than_the_replicas_are_refused() {
     for (few, told) in [
-        ("bootstrap.expect = 2", "2 nodes would found the cluster"),
-        ("bootstrap.founders = [\"node-0\"]", "1 node would found the cluster"),
+        ("bootstrap.expect = 2", "would start with 2 nodes"),
+        ("bootstrap.founders = [\"node-0\"]", "would start with 1 node"),
     ] {
         let text = problems(&format!("node.name = \"node-0\"\n{few}\n"));
         assert!(text.contains(told) && text.contains("at least 3, or set replic"), "{text}");
@@ -235,7 +235,7 @@ fn founders_who_are_fewer_than_the_replicas_are_refused() {
     assert_eq!(settings(enough).replication.replicas, 1);
     // One problem is told once.
     let text = problems("node.name = \"solo\"\n");
-    assert!(!text.contains("no node holds two replicas"), "{text}");
+    assert!(!text.contains("each replica needs its own node"), "{text}");
 }
 
 #[test]

@@ -25,7 +25,7 @@ pub(super) enum Raw {
 pub(super) trait Parse: Sized {
     /// Reads a value; none if it is not one.
     fn parse(raw: &Raw) -> Option<Self>;
-    /// What is allowed, to end a sentence that begins with "allowed is".
+    /// What is allowed, to end a sentence that begins with "expected".
     const ALLOWED: &'static str;
 }
 
@@ -169,7 +169,7 @@ impl Parse for Duration {
 }
 
 impl Parse for u64 {
-    const ALLOWED: &'static str = "a whole number, not negative";
+    const ALLOWED: &'static str = "a non-negative integer";
     fn parse(raw: &Raw) -> Option<Self> {
         match raw {
             Raw::Integer(number) => (*number).try_into().ok(),
@@ -228,7 +228,7 @@ impl Parse for Label {
 }
 
 impl Parse for PathBuf {
-    const ALLOWED: &'static str = "the path of a folder";
+    const ALLOWED: &'static str = "the path of a directory";
     fn parse(raw: &Raw) -> Option<Self> {
         let Raw::Text(text) = raw else { return None };
         (!text.trim().is_empty() && !text.contains('\0')).then(|| text.into())
@@ -297,7 +297,7 @@ impl Parse for LogFormat {
 
 impl Parse for Filter {
     const ALLOWED: &'static str =
-        "error, warn, info, debug or trace, also by module: \"info,coterie::gossip=debug\"";
+        "error, warn, info, debug or trace, optionally per module: \"info,coterie::gossip=debug\"";
     fn parse(raw: &Raw) -> Option<Self> {
         let text = raw.text()?;
         let sound = tracing_subscriber::EnvFilter::try_new(text).is_ok();

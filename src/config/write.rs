@@ -21,7 +21,7 @@ impl Settings {
             let line: String = line.chars().filter(|c| !c.is_control()).collect();
             let _ = writeln!(out, "# {}", line.trim_end());
         }
-        out.push_str("# Only what differs from the defaults stands here.\n");
+        out.push_str("# This file lists only the settings that differ from the defaults.\n");
         let mut section = "";
         for (key, value) in self.literals() {
             if value == default_of(key).to_string() {

@@ -92,7 +92,7 @@ impl Gossip {
                 std::io::Result::Ok(())
             });
             if let Err(error) = result {
-                guard.0.stop(format!("the gossip thread could not begin: {error}"));
+                guard.0.stop(format!("the gossip thread failed to start: {error}"));
             }
             // A resolver that hangs must not hold up the end.
             runtime.shutdown_background();
@@ -122,7 +122,7 @@ struct StopIfPanicking(Arc<dyn Outlet>);
 impl Drop for StopIfPanicking {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.0.stop("the gossip thread has panicked: this is a defect of this program".into());
+            self.0.stop("the gossip thread panicked; this is a bug in Coterie".into());
         }
     }
 }
@@ -220,8 +220,8 @@ impl<C: ControlCore> Driver<C> {
                 if self.persists.front().is_some_and(|(first, _)| *first == id) {
                     self.retry = Some(self.clock.mono().after_millis(PERSIST_RETRY_MS));
                     self.warn(format_args!(
-                        "the store refused what the cluster's membership needs to remember; \
-                         trying again every {PERSIST_RETRY_MS} ms"
+                        "the store refused a write of membership state; retrying every \
+                         {PERSIST_RETRY_MS} ms"
                     ));
                 }
             }
@@ -281,7 +281,7 @@ impl<C: ControlCore> Driver<C> {
             Err(error) => {
                 counters.datagrams_failed.fetch_add(1, Ordering::Relaxed);
                 if error.kind() != std::io::ErrorKind::WouldBlock {
-                    self.warn(format_args!("a datagram to {to} could not be sent: {error}"));
+                    self.warn(format_args!("failed to send a datagram to {to}: {error}"));
                 }
             }
         }

@@ -73,7 +73,7 @@ impl Resolver {
                 Ok(found) => addresses.extend(found),
                 Err(error) => {
                     if let Some(others) = self.quiet.allow() {
-                        tracing::warn!(%seed, %error, others, "a seed cannot be resolved");
+                        tracing::warn!(%seed, %error, others, "cannot resolve a seed");
                     }
                 }
             }

@@ -41,13 +41,14 @@ const GRACE: Duration = Duration::from_secs(1);
 const INDEX: &str = "\
 coterie: the admin port of a node
 
-/healthz        200 if the node's loops turn, else 503 and what stands still
-/readyz         200 if the node serves requests, else 503 and why not
-/metrics        everything that the node counts, for Prometheus
-/debug/gossip   the cluster as this node sees it, and where the views of nodes differ
-/debug/ring     the placement, the homes of every partition, who holds a change up, how far a rebuild is
-/debug/hints    what this node keeps for others, counted on its disk
-                JSON; a table with ?format=text or Accept: text/plain
+/healthz        liveness: 200, or 503 with the part of the node that is stuck
+/readyz         readiness: 200, or 503 with the reason
+/metrics        Prometheus metrics
+/debug/gossip   the members as this node sees them, and where the nodes' views differ
+/debug/ring     the replicas of every partition, and the progress of ring changes and rebuilds
+/debug/hints    the hints that this node stores for other nodes
+
+The debug pages return JSON, or a table with ?format=text or Accept: text/plain.
 ";
 
 /// Serves until `shutdown` completes.
@@ -139,7 +140,7 @@ async fn ring<B: Backend>(
 ) -> Response {
     match backend.view() {
         Some(view) => written(&debug::ring(&view, &backend.status()), asked, &headers),
-        None => unavailable("the cluster is not founded yet: nobody owns anything\n"),
+        None => unavailable("the cluster is not bootstrapped yet, so there is no ring\n"),
     }
 }
 
@@ -150,7 +151,7 @@ async fn hints<B: Backend>(
 ) -> Response {
     match backend.hints(COUNT_FOR).await {
         Ok(held) => written(&debug::hints(&backend.status().name, &held), asked, &headers),
-        Err(ReadFailed) => unavailable("the store could not be read: the node's log says why\n"),
+        Err(ReadFailed) => unavailable("the store could not be read; see the node's log\n"),
     }
 }
 
@@ -161,7 +162,7 @@ fn unavailable(why: &'static str) -> Response {
 /// A view in the format that was asked for.
 fn written(view: &serde_json::Value, asked: AskedFormat, headers: &HeaderMap) -> Response {
     let Ok(Query(query)) = asked else {
-        return (StatusCode::BAD_REQUEST, "format is json or text\n").into_response();
+        return (StatusCode::BAD_REQUEST, "format must be json or text\n").into_response();
     };
     if query.format.unwrap_or_else(|| preferred(headers)) == Format::Text {
         return table::render(view).into_response();
@@ -186,7 +187,7 @@ async fn not_found(uri: Uri, headers: HeaderMap) -> Response {
         return no_grpc().into_response();
     }
     let path: String = uri.path().chars().take(80).collect();
-    let told = format!("there is no {path} here; this is what there is:\n\n{INDEX}");
+    let told = format!("{path} was not found. Available pages:\n\n{INDEX}");
     (StatusCode::NOT_FOUND, told).into_response()
 }
 

@@ -23,10 +23,10 @@ impl DiskWatch {
     pub fn look(&mut self, beat: Beat) -> Option<&'static str> {
         self.late = match beat {
             Beat::Working(still) if still >= HANGS_AFTER => self.late + 1,
-            Beat::Ended => return Some("nothing is written to the disk any more"),
+            Beat::Ended => return Some("disk writes have stopped"),
             Beat::Working(_) | Beat::Idle => 0,
         };
-        (self.late >= LOOKS).then_some("the disk has taken nothing for a minute")
+        (self.late >= LOOKS).then_some("no disk write has completed for a minute")
     }
 }
 
@@ -40,7 +40,7 @@ mod tests {
         let mut watch = DiskWatch::default();
         let woken = [late, soon, late, Beat::Idle, late, late];
         assert!(woken.into_iter().all(|beat| watch.look(beat).is_none()));
-        assert!(watch.look(late).is_some_and(|why| why.contains("the disk")));
+        assert!(watch.look(late).is_some_and(|why| why.contains("no disk write")));
         assert!(DiskWatch::default().look(Beat::Ended).is_some());
     }
 }

@@ -35,7 +35,7 @@ impl Ending {
         let mut first = self.0.reason.lock().unwrap_or_else(PoisonError::into_inner);
         if first.is_none() {
             let reason = reason.into();
-            tracing::error!("this node stops: {reason}");
+            tracing::error!("this node is stopping: {reason}");
             *first = Some(reason);
         }
         drop(first);
@@ -50,7 +50,7 @@ impl Ending {
 
     /// The node has left the ring for good, and stops as if it were told to.
     pub fn leave(&self, reason: &str) {
-        tracing::info!("{reason}: this node stops");
+        tracing::info!("{reason}; this node is stopping");
         self.0.left.cancel();
     }
 
@@ -67,7 +67,7 @@ impl Ending {
 
     /// The node must stop because of a defect of this program.
     pub fn defect(&self, what: &str) {
-        self.fail(format!("{what}: this is a defect of this program; the log above says more"));
+        self.fail(format!("{what}; this is a bug in Coterie, and the log above has details"));
     }
 
     /// Whether the node has failed.

@@ -31,7 +31,7 @@ impl Orders {
             id
         };
         mailbox.input(ControlInput::Order(id, order));
-        let stopped = || Err(Refusal::NotReady("it is stopping".into()));
+        let stopped = || Err(Refusal::NotReady("the node is shutting down".into()));
         receiver.await.unwrap_or_else(|_| stopped())
     }
 

@@ -116,14 +116,15 @@ fn error(address: SocketAddr, protocol: &'static str, role: Role, source: Error)
     let (purpose, setting) = role;
     let hint = match source.kind() {
         ErrorKind::AddrInUse => {
-            "another process has this port, perhaps a node that still runs: stop it, or choose \
+            "another process is using this port, perhaps a running node: stop it, or choose \
              another port"
         }
         ErrorKind::AddrNotAvailable => "this machine does not have that address: choose another",
         ErrorKind::PermissionDenied => {
-            "not permitted: choose a port above 1023, or give the process the right to it"
+            "permission denied: choose a port above 1023, or grant the process \
+             CAP_NET_BIND_SERVICE"
         }
-        _ => "the system refuses: check the address",
+        _ => "the operating system refused: check the address",
     };
     PortError { address, protocol, purpose, setting, hint, source }
 }

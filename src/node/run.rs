@@ -139,9 +139,10 @@ async fn live<C: Cores>(
                 };
                 let ended = served.await;
                 if !close.is_cancelled() {
-                    let why =
-                        ended.err().map_or_else(|| "it ended".into(), |error| format!("{error:#}"));
-                    ending.fail(format!("the {what} port cannot be served: {why}"));
+                    let why = ended
+                        .err()
+                        .map_or_else(|| "the server exited".into(), |error| format!("{error:#}"));
+                    ending.fail(format!("cannot serve the {what} port: {why}"));
                 }
             })
         };
@@ -160,8 +161,8 @@ async fn live<C: Cores>(
     let stopping = tokio::task::spawn_blocking(move || node.stop());
     match tokio::time::timeout(STOP_FOR, stopping).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::error!(%error, "stopping has failed"),
-        Err(_) => ending.fail("the store did not come to its end in time"),
+        Ok(Err(error)) => tracing::error!(%error, "shutdown failed"),
+        Err(_) => ending.fail("the store did not close in time"),
     }
     // Whoever still waited has been let go, and is told now.
     close.cancel();
@@ -193,7 +194,7 @@ async fn until_told<W: DataCore, K: ControlCore + Reports>(
 ) {
     let ready = tokio::spawn(readiness::log_progress(node.handle.clone()));
     tokio::select! {
-        () = shutdown => tracing::info!("stopping: taking no new requests"),
+        () = shutdown => tracing::info!("stopping: no longer accepting requests"),
         () = node.ending().left() => {}
         () = node.ending().failed() => {}
     }
@@ -251,7 +252,7 @@ async fn drained<W: DataCore, K: ControlCore + Reports>(handle: &NodeHandle<W, K
             return;
         }
         if start.elapsed() > DRAIN_FOR {
-            return tracing::warn!(left, "requests were still under way; they are cut off");
+            return tracing::warn!(left, "aborting requests that are still running");
         }
     }
 }

@@ -314,7 +314,7 @@ impl<K: Hash + Eq + Copy, T> Table<K, T> {
             }
             self.order.pop_front();
             if let Some((mut span, _)) = self.open.remove(&oldest) {
-                span.fail("no answer has come");
+                span.fail("no response");
             }
         }
         self.order.push_back((now, key));

@@ -103,7 +103,8 @@ impl Prepared {
         let (node, name) = (&settings.node, &settings.node.name);
         let (mut opened, loss) = store::open_anew(&node.data, name, &options, &begin)?;
         let prefix = control::META_PREFIX;
-        let meta = store::scan_meta(&*opened.store, prefix).context("reading the data folder")?;
+        let meta =
+            store::scan_meta(&*opened.store, prefix).context("reading the data directory")?;
         if control::was_removed(&meta, opened.folder.id()) {
             return Self::begin_empty(settings, opened, &options, &begin);
         }
@@ -130,10 +131,11 @@ impl Prepared {
             opened.folder.become_disk(NodeId(rand::random()))?;
         }
         let prefix = control::META_PREFIX;
-        let meta = store::scan_meta(&*opened.store, prefix).context("reading the data folder")?;
+        let meta =
+            store::scan_meta(&*opened.store, prefix).context("reading the data directory")?;
         tracing::warn!(
-            "the disk {before} of this node was removed from its cluster: what it held is kept in {} and \
-             is used no more; the node begins anew as the disk {}",
+            "node ID {before} was removed from the cluster; its data is quarantined in {} and no \
+             longer used; this node starts empty with the new ID {}",
             aside.display(),
             opened.folder.id()
         );
@@ -181,8 +183,8 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         let Prepared { opened: Opened { folder, store, recovered, mark }, meta, loss } = prepared;
         if let Some(loss) = loss {
             tracing::warn!(
-                "{loss}: writes that this node had acknowledged are missing from its disk; it goes on \
-                 as another disk ({}), and is rebuilt from the other replicas",
+                "{loss}: acknowledged writes are missing from this node's disk; it gets a new \
+                 node ID ({}) and is rebuilt from the other replicas",
                 folder.id()
             );
         }
@@ -327,7 +329,7 @@ async fn note_cluster<W: DataCore>(host: Host<W>, settings: Settings) {
     }
     let note = move || DataFolder::note_cluster(&settings.node.data, &settings.cluster.name);
     if let Ok(Err(error)) = tokio::task::spawn_blocking(note).await {
-        tracing::warn!(%error, "the cluster's name could not be noted in the data folder");
+        tracing::warn!(%error, "failed to record the cluster name in the data directory");
     }
 }
 
@@ -348,7 +350,7 @@ impl Spawn<'_> {
         });
         tokio::spawn(async move {
             if work.await.is_err_and(|error| error.is_panic()) {
-                ending.defect(&format!("the task for {what} has panicked"));
+                ending.defect(&format!("the task for {what} panicked"));
             }
         });
     }

@@ -55,19 +55,19 @@ pub enum Frame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The first bytes are not ours.
-    #[error("this is not a stream between nodes: {0}")]
+    #[error("the peer is not a Coterie node: {0}")]
     Foreign(Stranger),
     /// The peer's framing is another version.
-    #[error("the peer speaks version {0} of the framing, this build speaks {version}", version = PREAMBLE[7])]
+    #[error("the peer uses framing version {0}, but this build uses version {version}", version = PREAMBLE[7])]
     Version(u8),
     /// A frame or a message is announced as larger than may be.
-    #[error("{0} bytes are announced, more than the limit")]
+    #[error("the announced size of {0} bytes exceeds the limit")]
     TooLarge(u64),
     /// The checksum does not fit.
-    #[error("the checksum of a frame does not fit: the bytes were damaged on their way")]
+    #[error("frame checksum mismatch: the data was damaged in transit")]
     Checksum,
     /// A kind of frame that this build does not know.
-    #[error("frames of kind {0} are not known to this build")]
+    #[error("this build does not support frames of kind {0}")]
     Kind(u8),
     /// A frame came where it must not.
     #[error("{0}")]
@@ -98,8 +98,8 @@ impl std::fmt::Display for Stranger {
                 "it speaks HTTP/1; health checks and metrics are on the admin port, not on the \
                  internal one"
             }
-            Self::Tls => "it speaks TLS, which this port does not",
-            Self::Unknown => "it is no protocol that is known here",
+            Self::Tls => "it speaks TLS, which this port does not support",
+            Self::Unknown => "its protocol is unknown",
         })
     }
 }
@@ -312,9 +312,11 @@ impl Decoder {
             (kind::MESSAGE, None) => Ok(Some(Frame::Message(payload))),
             (kind::FIRST, None) => self.first(payload).map(|()| None),
             (kind::REST, Some(_)) => self.rest(&payload),
-            (kind::REST, None) => Err(FrameError::OutOfPlace("a chunk came without a first one")),
+            (kind::REST, None) => {
+                Err(FrameError::OutOfPlace("a continuation chunk arrived without a first chunk"))
+            }
             (kind::HELLO | kind::MESSAGE | kind::FIRST, Some(_)) => {
-                Err(FrameError::OutOfPlace("a message was broken off in the middle"))
+                Err(FrameError::OutOfPlace("a chunked message was interrupted"))
             }
             (other, _) => Err(FrameError::Kind(other)),
         }
@@ -322,13 +324,15 @@ impl Decoder {
 
     fn first(&mut self, mut payload: Bytes) -> Result<(), FrameError> {
         let total = payload.try_get_u32_le();
-        let total = total.map_err(|_| FrameError::OutOfPlace("a first chunk names no length"))?;
+        let total = total.map_err(|_| FrameError::OutOfPlace("a first chunk has no length"))?;
         let total = total as usize;
         if total > MESSAGE_BYTES_MAX {
             return Err(FrameError::TooLarge(total as u64));
         }
         if payload.is_empty() || payload.len() >= total {
-            return Err(FrameError::OutOfPlace("a first chunk is empty, or all of the message"));
+            return Err(FrameError::OutOfPlace(
+                "a first chunk is empty or holds the whole message",
+            ));
         }
         self.partial = Some((BytesMut::from(&payload[..]), total));
         Ok(())
@@ -337,7 +341,9 @@ impl Decoder {
     fn rest(&mut self, payload: &[u8]) -> Result<Option<Frame>, FrameError> {
         let Some((mut message, total)) = self.partial.take() else { return Ok(None) };
         if payload.is_empty() || payload.len() > total - message.len() {
-            return Err(FrameError::OutOfPlace("a chunk is empty, or goes beyond its message"));
+            return Err(FrameError::OutOfPlace(
+                "a chunk is empty or exceeds the length of its message",
+            ));
         }
         message.put_slice(payload);
         if message.len() == total {

@@ -31,7 +31,7 @@ const KEPT_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Ended {
     /// The peer has closed it.
-    #[error("the peer has closed the stream")]
+    #[error("the peer closed the connection")]
     Closed,
     /// This side has closed it.
     #[error("closed by this node")]
@@ -49,16 +49,16 @@ pub(super) enum Ended {
     #[error("refused: {0}")]
     Rejected(String),
     /// As many streams as may be exist already.
-    #[error("there are too many streams; this one was closed at once")]
+    #[error("too many connections")]
     TooMany,
     /// No hello came, or no verdict on it.
     #[error("no hello within {0:?}")]
     Slow(Duration),
     /// A message names another sender than the hello did.
-    #[error("a message names {0} as its sender, which is not the peer of this stream")]
+    #[error("a message claims to be from {0}, which is not the peer of this connection")]
     Impostor(NodeId),
     /// Nothing was heard for too long.
-    #[error("nothing was heard for {SILENCE_MAX:?}")]
+    #[error("nothing was received for {SILENCE_MAX:?}")]
     Silent,
 }
 

@@ -110,7 +110,7 @@ impl Counters {
         self.unreadable.fetch_add(1, Ordering::Relaxed);
         if self.quiet_unreadable.allow(peer) {
             let peer = inbox.name(peer);
-            tracing::warn!(peer, %error, "a message from a peer could not be read; further ones are only counted");
+            tracing::warn!(peer, %error, "cannot decode a message from a peer; further failures are counted but not logged");
         }
     }
 
@@ -125,12 +125,12 @@ impl Counters {
     ) {
         match ended {
             Ended::Here | Ended::Closed | Ended::Io(_) => {
-                tracing::debug!(%remote, "a stream has ended: {ended}");
+                tracing::debug!(%remote, "a peer connection ended: {ended}");
                 return;
             }
             Ended::Refused(_) | Ended::Rejected(_) => {
                 self.refused.fetch_add(1, Ordering::Relaxed);
-                tracing::debug!(%remote, "a stream was not accepted: {ended}");
+                tracing::debug!(%remote, "a peer connection was not accepted: {ended}");
                 return;
             }
             Ended::Frame(_)
@@ -142,13 +142,13 @@ impl Counters {
         self.refused.fetch_add(1, Ordering::Relaxed);
         let Some(peer) = peer else {
             if let Some(others) = self.quiet_strangers.allow() {
-                tracing::warn!(%remote, others, "a stream on the internal port was closed: {ended}");
+                tracing::warn!(%remote, others, "closed a connection on the internal port: {ended}");
             }
             return;
         };
         if let Some(others) = self.quiet_ended.allow(peer) {
             let peer = inbox.map_or_else(|| peer.to_string(), |inbox| inbox.name(peer));
-            tracing::warn!(peer, %remote, others, "the stream of a peer was closed: {ended}");
+            tracing::warn!(peer, %remote, others, "closed the connection to a peer: {ended}");
         }
     }
 }
@@ -340,7 +340,7 @@ impl Peers {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     if let Some(others) = self.0.counters.quiet_strangers.allow() {
-                        tracing::warn!(%error, others, "no stream could be taken in");
+                        tracing::warn!(%error, others, "failed to accept a connection on the internal port");
                     }
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;

@@ -231,7 +231,7 @@ async fn garbage_is_closed_at_once_counted_and_hurts_nobody() {
     assert_eq!(say(b.address, &vec![0xff; 100_000]).await, b"");
     let oversize = [&frame::PREAMBLE[..], &[0xff; 13]].concat();
     let answer = say(b.address, &oversize).await;
-    assert!(String::from_utf8_lossy(&answer).contains("more than the limit"));
+    assert!(String::from_utf8_lossy(&answer).contains("exceeds the limit"));
     let mut short_hello = bytes::BytesMut::new();
     frame::encode_hello(&mut short_hello, b"who");
     let answer = say(b.address, &short_hello).await;

@@ -414,7 +414,7 @@ impl Shared {
             if point.number > mark.at().number
                 && let Err(error) = mark.raise(point)
             {
-                let text = format!("the mark {} cannot be written", mark.path().display());
+                let text = format!("cannot write the commit marker {}", mark.path().display());
                 let mut queue = lock(&self.queue);
                 queue.mark_failed = Some(format!("{text}: {}", chain(&error)));
                 drop(queue);

@@ -139,7 +139,9 @@ impl FjallStore {
                     .map(String::as_str)
                     .or_else(|| panic.downcast_ref::<&str>().copied())
                     .unwrap_or("an assertion failed");
-                Err(StoreError::Read(format!("the engine gave up on its files: {text}").into()))
+                Err(StoreError::Read(
+                    format!("the storage engine cannot use its files: {text}").into(),
+                ))
             }
         }
     }
@@ -154,7 +156,7 @@ impl FjallStore {
         if matches!(error, EngineError::Poisoned)
             && let Err(error) = std::fs::write(suspect(&self.free_space.folder), b"")
         {
-            tracing::warn!(%error, "it cannot be noted that the tables have to be read again");
+            tracing::warn!(%error, "failed to record that the tables need to be verified");
         }
         StoreError::Write(Box::new(error))
     }
@@ -224,7 +226,7 @@ fn give_way() {
     // Elsewhere this would be about the whole process.
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::nice(BACKGROUND_NICE) {
-        tracing::debug!(%error, "the engine's background threads have the priority of all others");
+        tracing::debug!(%error, "failed to lower the priority of the storage engine's background threads");
     }
 }
 

@@ -72,8 +72,8 @@ pub struct DataFolder {
 pub enum FolderError {
     /// Another process uses the folder.
     #[error(
-        "the data folder {path} is in use by {}: stop that process, or give this node a \
-         data folder of its own", told(*holder)
+        "the data directory {path} is in use by {}: stop that process, or give this node its own \
+         data directory", told(*holder)
     )]
     Locked {
         /// The folder.
@@ -82,15 +82,15 @@ pub enum FolderError {
         holder: Option<u32>,
     },
     /// The path names something that is no folder.
-    #[error("{path} is not a folder: name a folder, or one that does not exist yet")]
+    #[error("{path} is not a directory: specify a directory, or a path that does not exist yet")]
     NotAFolder {
         /// The path.
         path: PathBuf,
     },
     /// The folder holds someone else's files.
     #[error(
-        "{path} holds files that are not a node's (such as `{found}`): nothing was written \
-         there; name an empty folder, or one that does not exist yet"
+        "{path} contains files that are not Coterie's (such as `{found}`); nothing was written \
+         there: specify an empty directory, or one that does not exist yet"
     )]
     Foreign {
         /// The folder.
@@ -100,8 +100,8 @@ pub enum FolderError {
     },
     /// The folder was written by a newer build.
     #[error(
-        "the data folder {path} has format {found}, and this build knows up to \
-         {FORMAT_NEWEST}: run the version that wrote it, or a newer one"
+        "the data directory {path} has format {found}, but this build supports only formats up \
+         to {FORMAT_NEWEST}: run the version that wrote it, or a newer one"
     )]
     Newer {
         /// The folder.
@@ -111,8 +111,8 @@ pub enum FolderError {
     },
     /// The folder belongs to another node.
     #[error(
-        "the data folder {path} belongs to node `{found}`, and this node is `{expected}`: \
-         correct the folder or the name; folders cannot be handed on"
+        "the data directory {path} belongs to node `{found}`, but this node is `{expected}`: \
+         correct node.data or node.name; a directory cannot be moved to another name"
     )]
     OtherNode {
         /// The folder.
@@ -124,8 +124,8 @@ pub enum FolderError {
     },
     /// A file that must be there is not.
     #[error(
-        "{path} is missing beside data: someone has removed it; put it back, or set the data folder \
-         aside and start with an empty one (the other replicas hold the data)"
+        "{path} is missing from a directory that holds data: restore it, or move the data \
+         directory away and start with an empty one (the other replicas hold the data)"
     )]
     Missing {
         /// The file.
@@ -133,8 +133,8 @@ pub enum FolderError {
     },
     /// A file of ours is damaged.
     #[error(
-        "{path} is damaged: restore it, or set the data folder aside and start with an empty one \
-         (the other replicas hold the data)"
+        "{path} is damaged: restore it, or move the data directory away and start with an empty \
+         one (the other replicas hold the data)"
     )]
     Damaged {
         /// The file.
@@ -145,7 +145,7 @@ pub enum FolderError {
     /// The file system does not let us.
     #[error(
         "no permission to {doing} {path}: give the user that runs this process read and write \
-         permission for the whole folder, or name another one"
+         permission for the whole directory, or specify another one"
     )]
     Denied {
         /// What was tried.
@@ -157,8 +157,8 @@ pub enum FolderError {
     },
     /// The file system is mounted read-only.
     #[error(
-        "cannot {doing} {path}: the file system is read-only; mount it for writing (after a disk \
-         fault it may have been made read-only: see the kernel's log), or name another folder"
+        "cannot {doing} {path}: the file system is read-only; mount it for writing (a disk fault \
+         can cause this: see the kernel log), or specify another directory"
     )]
     ReadOnly {
         /// What was tried.
@@ -394,7 +394,7 @@ fn is_there(path: &Path) -> Result<bool, FolderError> {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             Err(FolderError::NotAFolder { path: path.into() })
         }
-        Err(error) => Err(failure("look at", path, error)),
+        Err(error) => Err(failure("inspect", path, error)),
     }
 }
 
@@ -422,7 +422,7 @@ fn told(holder: Option<u32>) -> String {
     match holder {
         Some(pid) if is_elsewhere(pid) => "a process in another container".to_owned(),
         Some(pid) => format!("process {pid}"),
-        None => "a process that has not said its number".to_owned(),
+        None => "an unknown process".to_owned(),
     }
 }
 
@@ -444,7 +444,7 @@ fn lock_in_time(path: &Path) -> Result<File, FolderError> {
             {
                 if !std::mem::replace(&mut is_told, true) {
                     tracing::warn!(
-                        "{error}. It may be about to end: waiting for {ENDS_WITHIN:?} at most"
+                        "{error}. That process may be exiting: waiting up to {ENDS_WITHIN:?}"
                     );
                 }
                 std::thread::sleep(Duration::from_millis(100));

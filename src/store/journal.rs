@@ -291,13 +291,13 @@ fn content(path: &Path) -> io::Result<Vec<u8>> {
 fn set_aside(engine: &Path, path: &Path, cut: usize, tail: &[u8]) -> Result<(), JournalError> {
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
     let aside = engine.with_file_name(format!("torn-{name}-{cut}"));
-    super::folder::replace(&aside, tail).map_err(|error| failure("set aside", path, error))?;
+    super::folder::replace(&aside, tail).map_err(|error| failure("quarantine", path, error))?;
     let file = OpenOptions::new().write(true).open(path);
     file.and_then(|file| file.set_len(cut as u64).and_then(|()| file.sync_all()))
         .map_err(|error| failure("cut", path, error))?;
     tracing::warn!(
         journal = %path.display(), at = cut, bytes = tail.len(), copy = %aside.display(),
-        "a torn write was cut off a journal; nobody had been told that it was stored",
+        "truncated a torn write at the end of a journal; it had not been acknowledged",
     );
     Ok(())
 }

@@ -39,13 +39,13 @@ pub(super) fn check(engine: &Path, is_marked: bool) -> Result<Option<Loss>, Jour
     let keyspaces = engine.join(FOLDER);
     let folders = folders(&keyspaces)?;
     if is_marked && folders.len() < KEYSPACES {
-        return Ok(Some(damaged(&keyspaces, "are not all there")));
+        return Ok(Some(damaged(&keyspaces, "are incomplete")));
     }
     for folder in folders {
         let path = folder.join(CURRENT);
         let Some(current) = content(&path)? else {
             if is_marked {
-                return Ok(Some(damaged(&path, "is gone")));
+                return Ok(Some(damaged(&path, "is missing")));
             }
             continue;
         };
@@ -54,10 +54,10 @@ pub(super) fn check(engine: &Path, is_marked: bool) -> Result<Option<Loss>, Jour
         };
         let path = folder.join(format!("v{version}"));
         let Some(tables) = content(&path)? else {
-            return Ok(Some(damaged(&path, "is gone")));
+            return Ok(Some(damaged(&path, "is missing")));
         };
         if xxh3_128(&tables) != checksum {
-            return Ok(Some(damaged(&path, "is damaged, or not the newest")));
+            return Ok(Some(damaged(&path, "is damaged or out of date")));
         }
     }
     Ok(None)

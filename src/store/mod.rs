@@ -78,7 +78,7 @@ pub enum StoreError {
     #[error("reading failed")]
     Read(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// Writing or syncing failed: what is on disk is unknown, and the node must stop.
-    #[error("writing failed; what is on disk is unknown")]
+    #[error("writing failed; the state of the disk is unknown")]
     Write(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 

@@ -59,9 +59,9 @@ pub enum OpenError {
     Journal(JournalError),
     /// The engine does not open.
     #[error(
-        "the storage engine in {folder} does not open. Nothing was served. The other replicas hold \
-         the data: set the data folder aside, and start the node with an empty one; it comes back in \
-         its place and is rebuilt"
+        "cannot open the storage engine in {folder}. No requests were served. The other replicas \
+         hold the data: move the data directory away, and start the node with an empty one to \
+         rebuild it"
     )]
     Engine {
         /// The engine's folder.
@@ -70,7 +70,10 @@ pub enum OpenError {
         source: StoreError,
     },
     /// A damaged engine cannot be set aside.
-    #[error("cannot set the damaged engine {folder} aside: check the disk and its permissions")]
+    #[error(
+        "cannot quarantine the damaged storage engine {folder}: check the disk and its \
+         permissions"
+    )]
     Aside {
         /// The engine's folder.
         folder: PathBuf,
@@ -104,13 +107,13 @@ pub enum Loss {
         marked: CommitNumber,
     },
     /// There are commits, but no mark.
-    #[error("the store was recovered up to commit {}, but its mark is gone", recovered.0)]
+    #[error("the store was recovered up to commit {}, but its commit marker is missing", recovered.0)]
     NoMark {
         /// Where recovery ended.
         recovered: CommitNumber,
     },
     /// The mark is there, but neither of its slots is valid.
-    #[error("the mark, which says how far the store had come, is damaged ({0})")]
+    #[error("the commit marker is damaged ({0})")]
     DamagedMark(MarkError),
     /// There is data, but the commit number is gone.
     #[error("the store holds data, but not the number of its newest commit")]
@@ -120,8 +123,8 @@ pub enum Loss {
     DamagedNumber(DecodeError),
     /// The journal goes on behind the point at which recovery would cut it off.
     #[error(
-        "the journal {path} is damaged at byte {cut}, and whole batches lie behind it, at byte \
-         {whole}"
+        "the journal {path} is damaged at byte {cut}, but has complete batches after that, at \
+         byte {whole}"
     )]
     DamagedJournal {
         /// The file.
@@ -132,7 +135,7 @@ pub enum Loss {
         whole: u64,
     },
     /// A list of the engine's tables is not the newest one, or not whole.
-    #[error("the lists of tables: {path} {how}")]
+    #[error("table manifests: {path} {how}")]
     DamagedManifest {
         /// The file.
         path: PathBuf,

@@ -78,7 +78,10 @@ async fn exit_codes_tell_a_whole_cluster_from_a_degraded_a_silent_and_an_absent_
     let run = async |words: &[&str]| coterie(&[words, &["--addr", &first]].concat()).await;
     ended(run(&["set", "key", "value"]).await, 0);
     let said = ended(coterie(&["status", "--addr", &all]).await, 0);
-    assert_says(&said.out, &["Can another node be lost?", "node-0", "node-1", "node-2"]);
+    assert_says(
+        &said.out,
+        &["Can the cluster tolerate a node failure?", "node-0", "node-1", "node-2"],
+    );
     let said = ended(coterie(&["members", "--addr", &all, "-o", "json"]).await, 0);
     assert_eq!(json(&said).as_array().unwrap().len(), 3);
 

@@ -58,7 +58,7 @@ async fn a_second_process_on_a_folder_refuses_and_the_first_goes_on() {
     assert_eq!(code, 1);
     let holder = format!("is in use by process {}", cluster.process(0).id());
     let folder = second.data.display().to_string();
-    assert_says(&said, &[&folder, &holder, "give this node a data folder of its own"]);
+    assert_says(&said, &[&folder, &holder, "give this node its own data directory"]);
     load.progress(50).await;
     let history = load.stop().await;
     history.assert_no_failure(began);
@@ -114,7 +114,7 @@ async fn a_folder_of_another_node_cluster_or_format_is_refused_and_still_serves_
 
     let mut renamed = place.clone();
     renamed.name = "node-7".to_owned();
-    let parts = ["belongs to node `node-0`, and this node is `node-7`", "correct the folder"];
+    let parts = ["belongs to node `node-0`, but this node is `node-7`", "correct node.data"];
     refuses_and_leaves_alone(&renamed, &parts).await;
 
     let format = place.data.join("FORMAT");
@@ -123,8 +123,11 @@ async fn a_folder_of_another_node_cluster_or_format_is_refused_and_still_serves_
     let parts = ["has format 99", "run the version that wrote it, or a newer one"];
     refuses_and_leaves_alone(&place, &parts).await;
     std::fs::write(&format, "holiday plans\n").unwrap();
-    refuses_and_leaves_alone(&place, &["files that are not a node's", "name an empty folder"])
-        .await;
+    refuses_and_leaves_alone(
+        &place,
+        &["files that are not Coterie's", "specify an empty directory"],
+    )
+    .await;
     std::fs::write(&format, ours).unwrap();
 
     let identity = place.data.join("IDENTITY");
@@ -140,7 +143,7 @@ async fn a_folder_of_another_node_cluster_or_format_is_refused_and_still_serves_
     elsewhere.cluster = "elsewhere".to_owned();
     let (code, said) = elsewhere.refuses().await;
     assert_eq!(code, 1);
-    assert_says(&said, &["another cluster", "elsewhere", "cluster.name"]);
+    assert_says(&said, &["does not belong to the cluster", "elsewhere", "cluster.name"]);
 
     still_serves(&place).await;
 }
@@ -153,7 +156,8 @@ async fn what_is_no_folder_or_holds_other_files_is_refused_and_left_alone() {
 
     std::fs::create_dir(&place.data).unwrap();
     std::fs::write(place.data.join("holiday.jpg"), "sunshine").unwrap();
-    let parts = ["holds files that are not a node's", "holiday.jpg", "nothing was written there"];
+    let parts =
+        ["contains files that are not Coterie's", "holiday.jpg", "nothing was written there"];
     refuses_and_leaves_alone(&place, &parts).await;
     assert!(!place.data.join(LOCK).exists(), "a lock in somebody else's folder");
 
@@ -166,7 +170,7 @@ async fn what_is_no_folder_or_holds_other_files_is_refused_and_left_alone() {
         let path = path.display().to_string();
         assert_says(
             &said,
-            &[&path, "is not a folder", "name a folder, or one that does not exist"],
+            &[&path, "is not a directory", "specify a directory, or a path that does not exist"],
         );
     }
     assert_eq!(std::fs::read(&file).unwrap(), b"text");

@@ -314,7 +314,7 @@ async fn a_node_under_garbage_on_every_port_stays_up_and_serves() {
     assert!(report["strangers"].as_array().unwrap().len() <= 64, "and bounded: {report}");
     let said = node.said();
     assert!(said.len() < 1 << 20, "garbage floods the log: {} bytes", said.len());
-    for trouble in ["a message from a peer could not be read", "the stream of a peer was closed"] {
+    for trouble in ["cannot decode a message from a peer", "closed the connection to a peer"] {
         let mut lines = said.lines().filter(|line| line.contains(trouble));
         assert!(lines.any(|line| line.contains("node-1")), "not told of node-1: {trouble}\n{said}");
     }

@@ -53,7 +53,7 @@ async fn a_copied_folder_beside_its_original_stops_and_the_original_goes_on() {
             let ended = process.end_within(STOPS_WITHIN).await;
             let said = copy.said();
             assert!(ended.is_some(), "the copy goes on beside the original:\n{said}");
-            let why = ["a data folder was copied", "two nodes claim one name"];
+            let why = ["a data directory was copied", "two nodes have the same name"];
             assert!(why.iter().any(|why| said.contains(why)), "no clear sentence:\n{said}");
             cluster.assert_running();
         }
@@ -83,7 +83,7 @@ async fn a_node_brought_from_another_cluster_of_one_name_stops_and_no_other_node
     place.data.clone_from(&elsewhere.place(1).data);
     std::fs::write(&place.log, "").unwrap();
     let mut process = place.serve();
-    stops(&place, &mut process, &["node-1", "disk"]).await;
+    stops(&place, &mut process, &["node-1", "node ID"]).await;
     cluster.assert_running();
     load.progress(100).await;
     cluster.spawn(1);

@@ -57,7 +57,7 @@ async fn wiped_under_load(cluster: &mut Cluster, node: usize, kept: &Path) -> Hi
     history.assert_no_failure(began);
     history.assert_on_disk(cluster, node, began).await;
     let said = cluster.place(node).said();
-    for part in ["it asks for the place", &old, "is fenced"] {
+    for part in ["it will replace the old ID", &old, "is fenced"] {
         assert!(said.contains(part), "`{part}` is not in:\n{said}");
     }
     history
@@ -76,7 +76,8 @@ async fn a_wiped_node_of_three_comes_back_in_its_place_and_its_old_folder_is_ref
     old.data = kept;
     std::fs::write(&old.log, "").unwrap();
     let mut process = old.serve();
-    stops(&old, &mut process, &["node-1", "is fenced for good", "set its data folder aside"]).await;
+    stops(&old, &mut process, &["node-1", "is permanently fenced", "move its data directory away"])
+        .await;
     cluster.assert_running();
     cluster.spawn(1);
     cluster.wait_ready().await;
@@ -123,6 +124,6 @@ async fn a_restored_snapshot_is_not_served_as_the_disk_that_it_was_and_loses_not
     history.assert_no_failure(began);
     history.assert_on_disk(&cluster, 1, began).await;
     let said = cluster.place(1).said();
-    assert!(said.contains("has forgotten acknowledged writes"), "{said}");
+    assert!(said.contains("has lost acknowledged writes"), "{said}");
     is_whole(&mut cluster, &history).await;
 }

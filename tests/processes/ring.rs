@@ -95,7 +95,7 @@ async fn three_nodes_become_six_and_three_again_under_load_and_kills_and_nothing
     until(&mut cluster, 0, "known to wait for node-1", |status| waits_for(status, "node-1")).await;
     let said = type_at(&cluster, &[0, 2], "status").await;
     assert_eq!(said.code, Some(4), "the ring is changing, and a node is down");
-    for part in ["the ring changes from version 1 to 2", "start node-1;", "unreachable"] {
+    for part in ["Ring change from version 1 to 2", "start node-1;", "unreachable"] {
         assert!(said.out.contains(part), "`{part}` is not in:\n{}", said.out);
     }
     cluster.spawn(1);
@@ -216,7 +216,7 @@ async fn a_dead_node_is_given_up_and_when_it_returns_it_joins_anew_without_its_o
     .await;
     changed(&mut cluster, 4).await;
     let told = cluster.place(3).said();
-    for part in [&old, "of node-3 was removed from the cluster", "joins anew"] {
+    for part in [&old, "of node-3 was removed from the cluster", "joins as a new member"] {
         assert!(told.contains(part), "`{part}` is not in:\n{told}");
     }
     cluster.wait_ready().await;

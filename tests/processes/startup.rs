@@ -31,7 +31,7 @@ async fn a_port_in_use_is_named_with_its_setting_and_nothing_is_written() {
         };
         let (code, said) = place.refuses().await;
         assert_eq!(code, 1);
-        let parts = [&at.to_string(), protocol, setting, "another process has this port"];
+        let parts = [&at.to_string(), protocol, setting, "another process is using this port"];
         assert_says(&said, &parts);
         assert!(!place.data.exists(), "something was written: {said}");
         drop(holder);
@@ -54,7 +54,7 @@ async fn a_mistyped_setting_is_led_to_the_nearest_one_and_nothing_is_written() {
         let (code, said) = place.refuses().await;
         assert_eq!(code, 2, "{said}");
         assert_says(&said, &parts);
-        assert_says(&said, &["the configuration cannot be used"]);
+        assert_says(&said, &["invalid configuration"]);
         assert!(!place.data.exists(), "something was written: {said}");
     }
     place.more.clear();

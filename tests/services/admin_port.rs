@@ -127,7 +127,7 @@ async fn what_does_not_exist_is_told_what_does() {
     }
     let missing = get(&admin, "/metricz", "").await;
     assert!(missing.starts_with("HTTP/1.1 404"), "{missing}");
-    assert!(missing.contains("there is no /metricz here") && missing.contains("/readyz"));
+    assert!(missing.contains("/metricz was not found") && missing.contains("/readyz"));
     let post = say(&admin, b"POST /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
     assert!(post.starts_with("HTTP/1.1 405"), "{post}");
 }

@@ -72,12 +72,12 @@ async fn a_plan_of_another_version_or_with_another_outcome_is_not_ordered() {
     let stale = ApplyRequest { parent: "1:00000000000000aa".to_owned(), ..asked.clone() };
     let refused = client.apply(&server.address, stale).await.unwrap_err();
     assert_eq!((refused.code(), refused.reason()), (Code::Aborted, "PLAN_STALE"));
-    assert!(refused.message().contains("make the plan anew"), "{refused}");
+    assert!(refused.message().contains("create a new plan"), "{refused}");
     // Meanwhile who joins has been started with another weight.
     node.state.lock().unwrap().status.as_mut().unwrap().members[0].weight = 3;
     let refused = client.apply(&server.address, asked.clone()).await.unwrap_err();
     assert_eq!((refused.code(), refused.reason()), (Code::Aborted, "PLAN_STALE"));
-    assert!(refused.message().contains("another zone or weight"), "{refused}");
+    assert!(refused.message().contains("the zone or weight of a joining node"), "{refused}");
     for wrong in ["", "1", "one:00", "1:xyz"] {
         let nonsense = ApplyRequest { parent: wrong.to_owned(), ..asked.clone() };
         let refused = client.apply(&server.address, nonsense).await.unwrap_err();
@@ -114,16 +114,21 @@ async fn every_refusal_is_told_with_a_code_a_name_and_what_to_do() {
     let earlier = vec![name("node-2")];
     for (refusal, code, reason, says) in [
         (Refusal::NotReady("x".into()), Code::Unavailable, "NOT_READY", "a member that is ready"),
-        (Refusal::Busy, Code::Aborted, "ORDER_UNDER_WAY", "another operator's order"),
+        (Refusal::Busy, Code::Aborted, "ORDER_UNDER_WAY", "another admin command"),
         (under_way, Code::FailedPrecondition, "CHANGE_UNDER_WAY", "start node-2"),
         (
             Refusal::Stale { expected: tag(1), newest: tag(2) },
             Code::Aborted,
             "PLAN_STALE",
-            "make the plan anew",
+            "create a new plan",
         ),
         (Refusal::Absent(gone()), Code::FailedPrecondition, "NODE_ABSENT", "start it"),
-        (Refusal::OldDisk(gone()), Code::FailedPrecondition, "DISK_HAS_LEFT", "empty data folder"),
+        (
+            Refusal::OldDisk(gone()),
+            Code::FailedPrecondition,
+            "DISK_HAS_LEFT",
+            "empty data directory",
+        ),
         (
             Refusal::Plan(PlanRefused::MemberUnknown(gone())),
             Code::NotFound,
@@ -154,7 +159,7 @@ async fn every_refusal_is_told_with_a_code_a_name_and_what_to_do() {
             Refusal::NoMajority { name: gone(), there: 1, members: 3 },
             Code::Unavailable,
             "NO_MAJORITY",
-            "start others",
+            "start more members",
         ),
     ] {
         node.state.lock().unwrap().order_ends = Some(Err(refusal));

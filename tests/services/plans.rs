@@ -126,7 +126,7 @@ async fn a_plan_that_was_carried_out_is_refused_as_stale_before_anything_else() 
     let asked = PlanRequest { change, parent, ..PlanRequest::default() };
     let refused = client.plan(&server.address, asked).await.unwrap_err();
     assert_eq!((refused.code(), refused.reason()), (Code::Aborted, "PLAN_STALE"));
-    assert!(refused.message().contains("make the plan anew"), "{refused}");
+    assert!(refused.message().contains("create a new plan"), "{refused}");
 }
 
 #[tokio::test]

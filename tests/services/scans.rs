@@ -121,7 +121,7 @@ async fn a_walk_on_a_node_that_stops_says_so_and_not_that_there_is_no_cluster() 
     let mut pages = kv.scan(ScanRequest::default()).await.unwrap().into_inner();
     let status = pages.message().await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable);
-    let told = "this node does not serve now: it is stopping";
+    let told = "this node is not ready: it is stopping";
     assert!(status.message().starts_with(told), "{}", status.message());
 }
 

@@ -142,7 +142,7 @@ fn row(asked: &StatusResponse, member: &MemberStatus, answers: &Answers) -> Row 
     let mut troubles = Vec::new();
     if member.state != "alive" {
         troubles.push(match member.state.as_str() {
-            "unknown" => "never heard of".to_owned(),
+            "unknown" => "never seen".to_owned(),
             state => format!("{state} in gossip"),
         });
     }
@@ -192,7 +192,7 @@ fn own_troubles(asked: &StatusResponse, status: &StatusResponse) -> Vec<String> 
     if status.cluster_id != asked.cluster_id {
         troubles.push(format!("belongs to another cluster ({})", status.cluster_id));
     } else if status.placement_hash != asked.placement_hash {
-        troubles.push(format!("has placement {} of another hash", status.placement_number));
+        troubles.push(format!("has a different placement (version {})", status.placement_number));
     }
     if !status.rebuilding.is_empty() {
         troubles.push(status.rebuilding.clone());
@@ -200,20 +200,20 @@ fn own_troubles(asked: &StatusResponse, status: &StatusResponse) -> Vec<String> 
     let counters = status.counters.unwrap_or_default();
     if counters.hints_held > 0 {
         let hints = term::count(counters.hints_held, "hint");
-        troubles.push(format!("holds {hints} for others"));
+        troubles.push(format!("holds {hints} for other nodes"));
     }
     if has_no_room(counters.hint_bytes, counters.hint_bytes_max) {
-        troubles.push("has hardly any room for further hints (hints.max_bytes)".to_owned());
+        troubles.push("is almost out of space for hints (hints.max_bytes)".to_owned());
     }
     if counters.records_lost > 0 {
         let records = term::count(counters.records_lost, "damaged record");
-        troubles.push(format!("has come upon {records} on its disk"));
+        troubles.push(format!("found {records} on its disk"));
     }
     if counters.store_reads_failed > 0 {
         let times = term::count(counters.store_reads_failed, "time");
         troubles.push(format!(
-            "could not read its disk {times}: if that goes on, stop it and start it with an empty data folder, \
-             and it is rebuilt from the others"
+            "could not read its disk {times}: if this continues, restart it with an empty data \
+             directory to rebuild it from the other replicas"
         ));
     }
     // The sentence of a lost disk says it, and more.
@@ -224,7 +224,7 @@ fn own_troubles(asked: &StatusResponse, status: &StatusResponse) -> Vec<String> 
     if let Some(repair) = status.repair.as_ref().filter(rebuilds) {
         let partitions = term::count(repair.partitions, "partition");
         let (left, from) = (term::grouped(repair.rebuilding), repair.waits_for.join(", "));
-        troubles.push(format!("is rebuilding {left} of {partitions}, and waits for {from}"));
+        troubles.push(format!("is rebuilding {left} of {partitions}, waiting for {from}"));
     }
     troubles
 }
@@ -237,7 +237,7 @@ fn sentences(
     if asked.placement_number == 0 {
         let because = &asked.not_ready_because;
         return (
-            format!("NOT FOUNDED: the cluster serves nothing yet ({because})"),
+            format!("NOT BOOTSTRAPPED: the cluster does not serve requests yet ({because})"),
             "Nothing is stored yet.".to_owned(),
             false,
         );
@@ -249,14 +249,17 @@ fn sentences(
     let summary = match (down.is_empty(), impaired.is_empty()) {
         (true, true) if change.is_some() => {
             let way = change.map(UnderWay::way).unwrap_or_default();
-            format!("CHANGING: all {} nodes are well, and the ring goes {way}", rows.len())
+            format!(
+                "CHANGING: all {} nodes are healthy, and the ring is changing {way}",
+                rows.len()
+            )
         }
-        (true, true) if rows.len() == 1 => "OK: the only node is as it should be".to_owned(),
-        (true, true) => format!("OK: all {} nodes are as they should be", rows.len()),
-        (true, false) => format!("DEGRADED: look at {}", impaired.join(", ")),
+        (true, true) if rows.len() == 1 => "OK: the only node is healthy".to_owned(),
+        (true, true) => format!("OK: all {} nodes are healthy", rows.len()),
+        (true, false) => format!("DEGRADED: warnings on {}", impaired.join(", ")),
         (false, true) => format!("DEGRADED: down: {}", down.join(", ")),
         (false, false) => {
-            format!("DEGRADED: down: {}; look at {}", down.join(", "), impaired.join(", "))
+            format!("DEGRADED: down: {}; warnings on {}", down.join(", "), impaired.join(", "))
         }
     };
     // While N changes, each range has as many homes as the least of the live versions says.
@@ -289,32 +292,32 @@ fn tolerance(replicas: usize, out: usize) -> (String, bool) {
             let nodes =
                 if more == 1 { "one more node".to_owned() } else { format!("{more} more nodes") };
             let sentence = format!(
-                "Yes: {nodes} can be lost, and every key can still be read and written \
-                 (N = {replicas}, quorum {quorum})."
+                "Yes: {nodes} can fail, and every key stays readable and writable (N = \
+                 {replicas}, quorum {quorum})."
             );
             (sentence, true)
         }
         Ordering::Equal if replicas == 1 => {
-            let sentence = "No: each key has one home only (N = 1).";
+            let sentence = "No: each key has only one replica (N = 1).";
             (sentence.to_owned(), false)
         }
         Ordering::Equal => {
             let sentence = format!(
-                "No: if another node is lost, some keys have fewer than {quorum} of their \
-                 {replicas} homes."
+                "No: if another node fails, some keys will have fewer than {quorum} of their \
+                 {replicas} replicas."
             );
             (sentence, false)
         }
         Ordering::Greater => {
             let nodes = term::count(out as u64, "node");
             let homes = match replicas {
-                1 => "lack their only home".to_owned(),
-                _ => format!("have fewer than {quorum} of their {replicas} homes"),
+                1 => "have no available replica".to_owned(),
+                _ => format!("have fewer than {quorum} of their {replicas} replicas"),
             };
             let them = if out == 1 { "it" } else { "them" };
             let sentence = format!(
-                "No: with {nodes} out, some keys already {homes}. Nothing acknowledged is lost \
-                 while the disks are whole: bring {them} back."
+                "No: with {nodes} unavailable, some keys already {homes}. No acknowledged write \
+                 is lost while the disks are intact: bring {them} back."
             );
             (sentence, false)
         }
@@ -402,7 +405,7 @@ mod tests {
         assert!(!health.fine && health.can_lose_another);
         let said = &health.members[0].troubles[0];
         assert!(said.contains("could not read its disk 2 times"), "{said}");
-        assert!(said.contains("empty data folder"), "{said}");
+        assert!(said.contains("empty data directory"), "{said}");
     }
 
     #[test]
@@ -416,7 +419,7 @@ mod tests {
         cluster[1].repair =
             Some(Repair { partitions: 64, rebuilding: 12, waits_for, ..Repair::default() });
         let health = judge(&cluster[0], &answers(&cluster));
-        let told = "is rebuilding 12 of 64 partitions, and waits for node-0, node-2";
+        let told = "is rebuilding 12 of 64 partitions, waiting for node-0, node-2";
         assert_eq!(health.members[0].troubles, [told]);
 
         let mut cluster = self::cluster();
@@ -439,7 +442,7 @@ mod tests {
         let mut cluster = cluster();
         cluster[0].placement_number = 0;
         let health = judge(&cluster[0], &answers(&cluster));
-        assert!(!health.fine && health.summary.starts_with("NOT FOUNDED"));
+        assert!(!health.fine && health.summary.starts_with("NOT BOOTSTRAPPED"));
     }
 
     #[test]
@@ -522,6 +525,9 @@ mod tests {
         assert!(!tolerance(5, 2).1);
         assert!(!tolerance(1, 0).1);
         let (sentence, _) = tolerance(1, 1);
-        assert!(sentence.starts_with("No: with 1 node out, some keys already lack"), "{sentence}");
+        assert!(
+            sentence.starts_with("No: with 1 node unavailable, some keys already have no"),
+            "{sentence}"
+        );
     }
 }

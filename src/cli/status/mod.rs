@@ -22,24 +22,26 @@ use rebuild::Rebuild;
 /// Between two looks, where someone waits for the cluster to be well.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Is everything as it should be, and can another node be lost?
+/// Show cluster health, and whether the cluster can tolerate a node failure
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The first two lines are the answers; below them stand the nodes, the worst first.
+The first two lines give the health and the fault tolerance of the cluster. The table lists each node
+with its build, unhealthy nodes first.
 
-While the ring changes, they are followed by how far that is, and by who holds it up.
+During a ring change, the output shows its progress and the nodes that it waits for. During an
+upgrade, it shows why the feature level has not risen.
 
-Exit codes: 0 everything is as it should be, 4 it is not, or the ring is changing.
+Exit codes: 0 if the cluster is healthy, 4 if it is not or the ring is changing.
 
 Examples:
   coterie status
-  coterie status --exit-when-healthy --timeout 2m        wait for it, after a change
+  coterie status --exit-when-healthy --timeout 2m        wait until the cluster is healthy
   coterie status --addr node-0:7400,node-1:7400 -o json")]
 pub struct StatusArgs {
-    /// Look again and again, until everything is as it should be
+    /// Keep checking until the cluster is healthy
     #[arg(long)]
     exit_when_healthy: bool,
-    /// Stop looking after this, with the state that it is in then
+    /// Stop checking after this long, and report the current state
     #[arg(
         long,
         value_name = "DURATION",
@@ -52,7 +54,7 @@ pub struct StatusArgs {
     show: Show,
 }
 
-/// Every member, as one node sees it
+/// List the members as one node sees them
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -180,7 +182,7 @@ pub async fn members(args: MembersArgs) -> anyhow::Result<Exit> {
                     member.node_id.chars().take(8).collect(),
                 ]);
             }
-            term::line(format_args!("As {} sees it:\n{table}", asked.name))?;
+            term::line(format_args!("Members as seen by {}:\n{table}", asked.name))?;
         }
     }
     Ok(Exit::Ok)
@@ -211,7 +213,7 @@ fn print_status(
     level: &ClusterLevel,
 ) -> anyhow::Result<()> {
     term::line(&health.summary)?;
-    term::line(format_args!("Can another node be lost? {}", health.tolerance))?;
+    term::line(format_args!("Can the cluster tolerate a node failure? {}", health.tolerance))?;
     term::line(format_args!(
         "\ncluster {} ({})  placement {}  N = {}  Q = {}  durability {}  feature level {}",
         asked.cluster_name,
@@ -227,17 +229,18 @@ fn print_status(
         term::line(format_args!("\nThe feature level cannot rise yet:\n  {blockers}\n"))?;
     }
     if let Some(change) = &health.change {
-        term::line(format_args!("\nthe ring changes {}: {}", change.way(), change.stage()))?;
+        term::line(format_args!("\nRing change {}: {}", change.way(), change.stage()))?;
         term::line(format_args!("  left: {}", change.left()))?;
         for held in change.waits() {
-            term::line(format_args!("  waits for {held}"))?;
+            term::line(format_args!("  waiting for {held}"))?;
         }
         term::line("")?;
     }
     for (name, gave_way) in given_up(health) {
         let GaveWay { version, given_up, .. } = gave_way;
         term::line(format_args!(
-            "\nversion {version}, ordered from {name}, gave way to another change, and was given up: {given_up}"
+            "\nversion {version}, requested through {name}, conflicted with another change and \
+             was abandoned: {given_up}"
         ))?;
     }
     let mut table = table(&[
@@ -262,7 +265,7 @@ fn given_up(health: &Health) -> impl Iterator<Item = (&str, &GaveWay)> {
 fn cells(row: &Row) -> Vec<String> {
     let grade = match row.grade {
         Grade::Down => "DOWN",
-        Grade::Impaired => "LOOK",
+        Grade::Impaired => "WARN",
         Grade::Fine => "ok",
     };
     let told = |of: &dyn Fn(&StatusResponse) -> String| {

@@ -100,7 +100,9 @@ impl Control {
         let (before, since) = (self.identity.id, self.now.wall);
         let anew = Anew { id, before, since, has_past: true };
         let changes = begin_anew(&anew, partitions).collect();
-        let why = format!("{sentence}; it goes on as the disk {id}, rebuilt from the others");
+        let why = format!(
+            "{sentence}; it gets the new node ID {id} and is rebuilt from the other replicas"
+        );
         self.log(Level::Warn, why.clone());
         self.write(changes, Pending::Forgotten(why));
     }

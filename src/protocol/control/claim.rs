@@ -76,14 +76,15 @@ impl Control {
             // another disk was given meanwhile, has none.
             Some(Standing::Claimant(present)) if self.claims.anew.is_none() => {
                 let name = &self.identity.name;
-                let why = format!("{name} became the disk {present} before this one entered");
+                let why = format!("{name} joined with node ID {present} before this node did");
                 self.forget(why);
             }
             Some(Standing::Claimant(present)) => {
                 let (name, me) = (&self.identity.name, self.identity.id);
                 let sentence = format!(
-                    "{name} is the disk {present} in its cluster, and this one ({me}) is empty or has \
-                     forgotten something: it asks for the place, and is rebuilt from the others"
+                    "the cluster knows {name} as node ID {present}, but this data directory (ID \
+                     {me}) is empty or has lost data: it will replace the old ID and be rebuilt \
+                     from the other replicas"
                 );
                 self.log(Level::Warn, sentence);
                 self.claims.put_off = Some(self.now.mono);
@@ -93,8 +94,8 @@ impl Control {
             Some(Standing::Guest) if self.is_outlived() => {
                 let name = &self.identity.name;
                 let sentence = format!(
-                    "{name} was removed from the cluster before this disk, which had forgotten something, \
-                     took its place: its node sets the data folder's contents aside and joins anew"
+                    "{name} was removed from the cluster before this node, which had lost data, \
+                     could replace it: the node quarantines its data and joins as a new member"
                 );
                 self.set_aside(sentence);
             }
@@ -210,13 +211,15 @@ impl Control {
             Ruling::Lives(id) => {
                 let claims_own = bid.own().id == self.identity.id;
                 let heard = format!(
-                    "{by} heard from the disk {id} within the last seconds, so it may still be running"
+                    "{by} heard from node ID {id} in the last few seconds, so that node may \
+                     still be running"
                 );
                 let said = match bid.anothers().filter(|another| another.removes()) {
                     Some(Admission { name, .. }) => format!(
-                        "{heard}; its removal was ordered before, and may have been decided: nobody else \
-                         gets a place until that is over. Stop {name}, `coterie remove {name} --force`, and \
-                         start it again: it joins anew. If no majority is left without it, leave it running and add \
+                        "{heard}; an earlier command to remove it may have been accepted, and no \
+                         node can join or be replaced until that is resolved. Stop {name}, run \
+                         `coterie remove {name} --force`, and restart it to join as a new \
+                         member. If there is no majority without it, leave it running and add \
                          `--accept-loss`"
                     ),
                     None if claims_own => format!("{heard}: {STOP_ONE}"),
@@ -227,14 +230,15 @@ impl Control {
             Ruling::IsMember => {
                 let name = &bid.anothers().unwrap_or(bid.own()).name;
                 let said = format!(
-                    "{by} does not vote for the removal of {name}, which is a member: if it is not to come \
-                     back, `coterie remove {name} --force`"
+                    "{by} refuses to remove {name}, which is a member: if it is permanently \
+                     down, run `coterie remove {name} --force`"
                 );
                 self.vetoed(said)
             }
             Ruling::NotYet => {
                 let sentence = format!(
-                    "{by} cannot vote yet: a majority has to confirm its disk, and this node to know the ring"
+                    "{by} cannot vote yet: a majority must first confirm its data, and this node \
+                     must learn the current ring"
                 );
                 self.claims.said = Some((sentence, self.now.mono));
                 // The others may suffice; if not, it is asked again at the next turn.
@@ -306,8 +310,7 @@ impl Control {
                 continue;
             }
             if !cluster.admit(admission.clone()) {
-                return self
-                    .refuse(by.as_str(), "it knows another history of this cluster's disks");
+                return self.refuse(by.as_str(), "its membership history differs from this node's");
             }
             fresh.push(admission);
         }
@@ -373,18 +376,22 @@ impl Control {
     fn told_of(&self, admission: &Admission) -> String {
         let Admission { number, name, id, predecessor } = admission;
         if admission.removes() {
-            format!("{name} was removed (admission {number}); its disk {predecessor} is fenced")
+            format!(
+                "{name} was removed (membership change {number}); its node ID {predecessor} is \
+                 fenced"
+            )
         } else if admission.enters() {
-            format!("{name} has entered with the disk {id} (admission {number})")
+            format!("{name} was admitted with node ID {id} (membership change {number})")
         } else if admission.reaffirms() {
-            format!("{name} is the disk {id} as before (admission {number})")
+            format!("{name} keeps node ID {id} (membership change {number})")
         } else if *id == self.identity.id {
             format!(
-                "this disk is {name} from now on (admission {number}); the old id {predecessor} is \
-                 fenced; it takes writes, and its reads count again as its partitions are rebuilt"
+                "this node is now {name} (membership change {number}); the old ID {predecessor} \
+                 is fenced; it accepts writes, and serves reads of each partition once that is \
+                 rebuilt"
             )
         } else {
-            format!("{name} is the disk {id} from now on; the old id {predecessor} is fenced")
+            format!("{name} now has node ID {id}; the old ID {predecessor} is fenced")
         }
     }
 
@@ -408,7 +415,7 @@ impl Control {
     /// For what a claimant waits, and what would end it; none if this disk is that of its name.
     pub(super) fn claim_waits_for(&self) -> Option<String> {
         if self.claims.forgetting {
-            return Some("it has forgotten something, and goes on as another disk".to_owned());
+            return Some("the node has lost data and is restarting with a new node ID".to_owned());
         }
         let fresh = |at: Mono| self.now.mono.micros_since(at) < SAID_MICROS;
         let said = self.claims.said.as_ref().filter(|(_, at)| fresh(*at)).map(|(said, _)| said);
@@ -417,8 +424,8 @@ impl Control {
         let agreed = self.claims.bid.as_ref().map_or(0, Bid::agreed);
         let majority = cluster.majority();
         let mut sentence = format!(
-            "asks for the place of {}, which is the disk {present}: {agreed} of {majority} members \
-             agree so far",
+            "waiting to replace {} (node ID {present}): {agreed} of {majority} required members \
+             have agreed",
             self.identity.name
         );
         if let Some(said) = said {
@@ -431,14 +438,15 @@ impl Control {
         if cluster.ids.len() - 1 - absent.len() < majority {
             let names = absent.join(", ");
             sentence = format!(
-                "{sentence}; too few members are there to agree: start {names} with the folders that \
-                 they had. If the disks of a majority are lost for good, save what is left (`coterie \
-                 export --consistency one FILE` from a node that still serves) and import it into a new cluster"
+                "{sentence}; too few members are reachable: start {names} with their existing \
+                 data directories. If a majority of the disks is permanently lost, save the \
+                 remaining data (`coterie export --consistency one FILE` from a node that still \
+                 serves) and import it into a new cluster"
             );
         }
         Some(sentence)
     }
 }
 
-pub(super) const STOP_ONE: &str = "two nodes claim one name; stop the one that should not run, or give it \
-                        another node.name";
+pub(super) const STOP_ONE: &str =
+    "two nodes have the same name; stop the one that should not run, or give it another node.name";

@@ -42,13 +42,15 @@ pub(super) fn why_fenced(admission: &Admission) -> String {
     let Admission { number, name, id, predecessor } = admission;
     if admission.removes() {
         return format!(
-            "the disk {predecessor} of {name} was removed from the cluster (admission {number}) and is \
-             fenced for good: its node sets the data folder's contents aside and joins anew"
+            "node ID {predecessor} of {name} was removed from the cluster (membership change \
+             {number}) and is permanently fenced: the node quarantines its data and joins as a \
+             new member"
         );
     }
     format!(
-        "the disk {predecessor} of {name} was replaced by {id} (admission {number}) and is fenced for \
-         good: set its data folder aside, and start {name} with the folder of {id} or an empty one"
+        "node ID {predecessor} of {name} was replaced by {id} (membership change {number}) and \
+         is permanently fenced: move its data directory away, and start {name} with the \
+         directory of {id} or an empty one"
     )
 }
 
@@ -94,8 +96,10 @@ impl Control {
                 _ => self.stop(sentence),
             };
         }
-        let why =
-            format!("it takes us for a stranger, but no majority of members does: {sentence}");
+        let why = format!(
+            "it does not recognize this node, but a majority of members has not said so: \
+                 {sentence}"
+        );
         self.refuse(&by.to_string(), &why);
     }
 
@@ -129,7 +133,7 @@ impl Control {
     pub(super) fn set_aside(&mut self, sentence: String) {
         if self.claims.departs {
             let name = &self.identity.name;
-            let sentence = format!("{name} has left the cluster, and nothing is left to deliver");
+            let sentence = format!("{name} has left the cluster and handed off all its data");
             self.stopped = true;
             return self.effects.push(ControlEffect::Decommissioned(sentence));
         }

@@ -362,16 +362,18 @@ impl Founding {
         };
         match &self.stage {
             Stage::Founded(_) => return None,
-            Stage::Writing => return Some("makes the founding durable".to_owned()),
+            Stage::Writing => return Some("writing the bootstrap state to disk".to_owned()),
             Stage::Hearing => {}
         }
         if !self.is_founder(&self.me.name) {
             let name = &self.cluster_name;
-            return Some(format!("waits to hear from a member of the cluster {name:?}"));
+            return Some(format!(
+                "waiting to reach a member of the cluster {name:?} through bootstrap.seeds"
+            ));
         }
         let unheard = self.unheard();
         if !unheard.is_empty() {
-            return Some(format!("waits for founders {}", list(unheard)));
+            return Some(format!("waiting for initial members {}", list(unheard)));
         }
         let mine = self.promises.get(&self.me.name);
         let differs = |name: &&NodeName| {
@@ -382,7 +384,7 @@ impl Founding {
         if waiting.is_empty() {
             return Some("waiting for the initial members to agree on a feature level".to_owned());
         }
-        Some(format!("waits for the same promise from founders {}", list(waiting)))
+        Some(format!("waiting for initial members {} to propose the same placement", list(waiting)))
     }
 
     /// How a founder's promise differs from this node's, in words; none if it does not.
@@ -399,12 +401,12 @@ impl Founding {
         };
         let only = |a: &BTreeSet<&Descriptor>, b: &BTreeSet<&Descriptor>| {
             let lines: Vec<String> = a.difference(b).map(say).collect();
-            if lines.is_empty() { "the same founders".to_owned() } else { lines.join(", ") }
+            if lines.is_empty() { "the same initial members".to_owned() } else { lines.join(", ") }
         };
         Some(format!(
-            "founding waits: {name} promises another placement ({:016x}) than this node \
-             ({:016x}): there {}; here {}; if this persists, compare bootstrap.founders, zones, \
-             weights, replicas and partitions in the configurations",
+            "bootstrap is blocked: {name} proposes a different placement ({:016x}) than this \
+             node ({:016x}): it has {}; this node has {}; if this persists, compare \
+             bootstrap.founders, zones, weights, replicas and partitions in the configurations",
             theirs.hash,
             mine.hash,
             only(&b, &a),

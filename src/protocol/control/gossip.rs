@@ -44,7 +44,8 @@ impl Control {
             Ok(parts) => parts,
             Err(error) => {
                 self.traffic.datagrams_refused += 1;
-                return self.refuse(&from.to_string(), &format!("its datagram: {error}"));
+                return self
+                    .refuse(&from.to_string(), &format!("cannot decode its datagram: {error}"));
             }
         };
         let mine = self.datagram_header();
@@ -52,7 +53,8 @@ impl Control {
             header.cluster != 0 && mine.cluster != 0 && header.cluster != mine.cluster;
         if header.cluster_name != mine.cluster_name || other_cluster {
             self.traffic.datagrams_refused += 1;
-            let why = "its datagrams are those of another cluster (cluster.name or its id)";
+            let why =
+                "its datagrams belong to another cluster (different cluster.name or cluster ID)";
             return self.refuse(&from.to_string(), why);
         }
         // Only of processes whose hello was judged, by us or by those who told us of it: a

@@ -52,15 +52,15 @@ pub struct Agreed {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// This node has no say in the ring now.
-    #[error("this node cannot take the order ({0}): give it to a member that is ready")]
+    #[error("this node cannot run the command ({0}): send it to a member that is ready")]
     NotReady(String),
     /// Another operator's order is being carried out here.
-    #[error("another operator's order is being carried out: wait for its answer, then look again")]
+    #[error("another admin command is running: wait for it to finish, then check `coterie status`")]
     Busy,
     /// A change is under way.
     #[error(
-        "a change to placement version {newest} is under way, and there is one at a time: wait until \
-         `coterie status` shows it done{waits}"
+        "a change to placement version {newest} is in progress, and only one can run at a time: \
+         wait until `coterie status` shows that it has finished{waits}"
     )]
     UnderWay {
         /// The newest version.
@@ -70,8 +70,8 @@ pub enum Refusal {
     },
     /// The plan was made on another version.
     #[error(
-        "the plan was made on placement version {expected}, and {newest} is the newest now: the ring has \
-         been changed since, by this plan or by another; make the plan anew"
+        "the plan is based on placement version {expected}, but the ring is now at {newest}: \
+         this plan or another one has been applied since; create a new plan"
     )]
     Stale {
         /// On which.
@@ -80,35 +80,37 @@ pub enum Refusal {
         newest: PlacementTag,
     },
     /// A node of this name is not there.
-    #[error("{0} is not there: start it, with seeds of this cluster, then make the plan anew")]
+    #[error("{0} is not connected: start it with seeds of this cluster, then create a new plan")]
     Absent(NodeName),
     /// Who is to join has left the ring with this disk, or another disk has its name.
-    #[error("{0} cannot join with the disk that it has: start it with an empty data folder")]
+    #[error("{0} cannot join with its current data: start it with an empty data directory")]
     OldDisk(NodeName),
     /// The plan has no version.
     #[error(transparent)]
     Plan(#[from] PlanRefused),
     /// Who is to leave cannot be reached, and could hand nothing over.
     #[error(
-        "{0} cannot be reached, and has to hand over what it holds: start it; if its disk is lost, start \
-         it with an empty data folder; if it is not to come back, `coterie remove {0} --force`"
+        "{0} is unreachable, but must hand off its data: start it; if its disk is lost, start it \
+         with an empty data directory; if it is permanently down, run `coterie remove {0} \
+         --force`"
     )]
     Unreachable(NodeName),
     /// A member is removed only by force.
     #[error(
-        "what only {0} holds would be lost: to take out a node that lives, `coterie decommission {0}`; if it \
-         is dead for good, say --force"
+        "data that only {0} holds would be lost: to remove a running node, use `coterie \
+         decommission {0}`; if it is permanently down, add --force"
     )]
     NeedsForce(NodeName),
     /// Who is to be removed lives.
     #[error(
-        "{0} lives: `coterie decommission {0}` takes it out with all that it holds; or stop it"
+        "{0} is running: use `coterie decommission {0}` to remove it and keep its data, or stop \
+         it first"
     )]
     Lives(NodeName),
     /// An earlier removal is not over.
     #[error(
-        "the removal of {} is not over, and {name} may hold the only copy of what it held: wait until \
-         `coterie status` shows no change, or say --accept-loss",
+        "the removal of {} has not finished, and {name} may hold the only copy of its data: wait \
+         until `coterie status` shows no ring change, or add --accept-loss",
         list(earlier)
     )]
     NotRepaired {
@@ -119,8 +121,9 @@ pub enum Refusal {
     },
     /// A majority must agree.
     #[error(
-        "{there} of {members} members are there, and a majority must agree that {name} is gone: start \
-         others; a disk that is lost can be replaced by starting its node with an empty data folder"
+        "only {there} of {members} members are reachable, but a majority must agree to remove \
+         {name}: start more members; to replace a lost disk, start its node with an empty data \
+         directory"
     )]
     NoMajority {
         /// Who is to be removed.
@@ -132,7 +135,7 @@ pub enum Refusal {
     },
     /// No majority of members has agreed in time; it may yet.
     #[error(
-        "a majority of members has not agreed in time{0}: look at `coterie status`, and try again"
+        "a majority of members did not agree in time{0}: check `coterie status`, and try again"
     )]
     NoAnswer(String),
 }
@@ -183,7 +186,7 @@ impl Control {
         }
         let member = self.founding.standing() == Some(Standing::Voter);
         if !member || !self.conditions.confirmed {
-            let why = "a majority of members has not confirmed its disk yet";
+            let why = "a majority of members has not confirmed its data yet";
             return Err(Refusal::NotReady(why.to_owned()));
         }
         let Some(newest) = self.placement().cloned() else {

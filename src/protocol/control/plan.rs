@@ -146,7 +146,8 @@ impl Control {
             // Another change was agreed to at the same time.
             let Placement { replicas, wanted, .. } = version;
             let sentence = format!(
-                "too few members are left for N = {wanted}: each partition has {replicas} homes until others join"
+                "too few members remain for N = {wanted}: each partition has {replicas} replicas \
+                 until more nodes join"
             );
             self.log(Level::Warn, sentence);
         }
@@ -174,7 +175,7 @@ impl Control {
         let evidence = ring.evidence();
         ring.chain.choose(&evidence);
         let sentence = format!(
-            "made placement version {} ({:016x}): {} members",
+            "created placement version {} ({:016x}): {} members",
             tag.number,
             tag.hash,
             version.members.len()
@@ -222,15 +223,15 @@ impl Control {
             Ok(()) => {
                 self.works.plan.iter_mut().for_each(|plan| plan.told = told);
                 let sentence = format!(
-                    "another change was made at the same time as placement version {number}, and stays: \
-                     what that one was made for is planned anew"
+                    "placement version {number} conflicted with a concurrent change, which takes \
+                     precedence: planning its change again"
                 );
                 self.log(Level::Info, sentence);
             }
             Err(PlanRefused::NothingChanges) => self.end_plan(),
             Err(refused) => {
                 let sentence = format!(
-                    "what placement version {number} was made for cannot be done any more: {refused}"
+                    "the change of placement version {number} can no longer be applied: {refused}"
                 );
                 self.log(Level::Warn, sentence);
                 self.end_plan();

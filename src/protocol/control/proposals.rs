@@ -78,9 +78,10 @@ impl Control {
         }
         if self.claims.settles.replace(number) != Some(number) {
             let sentence = format!(
-                "{name} is to be a member, and this node had voted for its removal (admission {number}): it \
-                 acknowledges that version once it is decided. If it stays so, nodes that are down may know: \
-                 start them; or stop {name}, `coterie remove {name} --force`, and let it join anew"
+                "{name} is about to become a member, but this node had voted to remove it \
+                 (membership change {number}): it acknowledges the new placement once that vote \
+                 is decided. If this persists, start the nodes that are down; or stop {name}, \
+                 run `coterie remove {name} --force`, and let it join again"
             );
             self.log(Level::Warn, sentence);
         }

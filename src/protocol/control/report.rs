@@ -237,9 +237,9 @@ impl Control {
             if a.reaffirms() {
                 return format!("{}: {} is {}, as before", a.number, a.name, a.id);
             }
-            let now = if a.removes() { "nobody".into() } else { a.id.to_string() };
+            let now = if a.removes() { "removed".into() } else { a.id.to_string() };
             let was = if a.enters() {
-                "nobody".into()
+                "not a member".into()
             } else {
                 format!("{}, which is fenced", a.predecessor)
             };

@@ -133,7 +133,7 @@ impl Control {
         self.log(
             Level::Info,
             format!(
-                "the cluster {:?} is founded: id {}, {} members, {} replicas, {} partitions",
+                "the cluster {:?} is bootstrapped: id {}, {} members, {} replicas, {} partitions",
                 self.config.cluster_name,
                 cluster.id,
                 cluster.first.members.len(),
@@ -159,7 +159,7 @@ impl Control {
             Ok(step) => self.persist(step),
             Err(NotAdopted::Known) => {}
             Err(NotAdopted::Unreadable) => {
-                self.refuse(by.as_str(), "what it says of the founding cannot be read");
+                self.refuse(by.as_str(), "cannot decode its bootstrap record");
             }
             Err(NotAdopted::Another) => self.other_founding(from, by, theirs),
             Err(NotAdopted::WithoutMe) => {
@@ -175,13 +175,14 @@ impl Control {
     /// A node of the same names, and perhaps places, knows this cluster founded over other disks: one
     /// of the two is from elsewhere. Which, a majority of the members decides.
     fn other_founding(&mut self, from: NodeId, by: &NodeName, theirs: Option<NodeId>) {
-        self.refuse(by.as_str(), "it knows this cluster founded over other disks");
+        self.refuse(by.as_str(), "its cluster was bootstrapped with other node IDs");
         let address = self.peers.get(from).map(|peer| peer.record.internal);
         let differs = |name: &NodeName, id: Option<NodeId>| {
-            let disk = id.map_or("no member".to_owned(), |id| format!("the disk {id}"));
+            let disk = id.map_or("no node ID".to_owned(), |id| format!("node ID {id}"));
             format!(
-                "{name} is {disk} in this cluster, which was founded over other disks than {name} \
-                 knows: check cluster.name and the data folder"
+                "{name} has {disk} in this cluster, but the data directory of {name} is from a \
+                 cluster that was bootstrapped with other node IDs: check cluster.name and the \
+                 data directory"
             )
         };
         let known = self.founding.cluster().and_then(|cluster| cluster.ids.get(by).copied());
@@ -294,10 +295,11 @@ impl Control {
         let note = conditions.confirmed.then(|| self.marks.note_confirmed(generation, members));
         if conditions.clock_suspect != self.conditions.clock_suspect {
             let sentence = if conditions.clock_suspect {
-                "this node's wall clock is further than clock.max_skew from a majority of members: \
-                 it leaves coordination to others; check its time synchronisation"
+                "this node's clock differs from a majority of members by more than \
+                 clock.max_skew: it forwards writes to other coordinators; check its time \
+                 synchronization"
             } else {
-                "this node's wall clock agrees with the others' again"
+                "this node's clock agrees with the other members again"
             };
             self.log(Level::Warn, sentence.to_owned());
         }

@@ -50,18 +50,20 @@ pub enum ControlError {
     Config(String),
     /// What is stored cannot be read.
     #[error(
-        "the stored entry `{0}` is damaged: restore the data folder, or start with an empty one"
+        "the stored entry `{0}` is damaged: restore the data directory, or start with an empty \
+         one"
     )]
     Damaged(String),
     /// The data folder is another cluster's.
     #[error(
-        "this data folder belongs to another cluster than {0:?}: check cluster.name and the folder"
+        "this data directory does not belong to the cluster {0:?}: check cluster.name and \
+         node.data"
     )]
     OtherCluster(String),
     /// The data folder is another node's.
     #[error(
-        "this data folder is not that of {name} in its cluster ({why}): check node.name and the \
-         folder; a node that is to have an empty disk starts with an empty folder"
+        "this data directory does not belong to {name} ({why}): check node.name and node.data; \
+         to replace a disk, start with an empty directory"
     )]
     OtherNode {
         /// The configured name.
@@ -317,7 +319,7 @@ impl Control {
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
         if self.conditions.draining {
-            return Some("it is stopping".to_owned());
+            return Some("the node is shutting down".to_owned());
         }
         if self.without_me_told && self.founding.cluster().is_none() {
             return Some(self.founded_without_me());
@@ -344,7 +346,7 @@ impl Control {
 
     pub(super) fn founded_without_me(&self) -> String {
         format!(
-            "the cluster {:?} was founded without {}: compare bootstrap.founders in the \
+            "the cluster {:?} was bootstrapped without {}: compare bootstrap.founders in the \
              configurations",
             self.config.cluster_name, self.identity.name
         )
@@ -425,7 +427,7 @@ impl Control {
         }
         let other =
             cluster.ids.iter().find(|(other, id)| **id == self.identity.id && *other != name);
-        other.map_or(Ok(()), |(other, _)| error(format!("it is that of {other}")))
+        other.map_or(Ok(()), |(other, _)| error(format!("it belongs to {other}")))
     }
 
     fn start(&mut self) {
@@ -600,21 +602,26 @@ fn check(config: &ControlConfig) -> Result<(), ControlError> {
     let plain = |text: &str| !text.chars().any(char::is_control);
     let name = &config.cluster_name;
     if name.is_empty() || name.len() > CLUSTER_NAME_BYTES_MAX || !plain(name) {
-        return error(format!("cluster.name has 1 to {CLUSTER_NAME_BYTES_MAX} printable bytes"));
+        return error(format!(
+            "cluster.name must have 1 to {CLUSTER_NAME_BYTES_MAX} printable bytes"
+        ));
     }
     if config.zone.len() > ZONE_BYTES_MAX || !plain(&config.zone) {
-        return error(format!("node.zone has at most {ZONE_BYTES_MAX} printable bytes"));
+        return error(format!("node.zone is limited to {ZONE_BYTES_MAX} printable bytes"));
     }
     for (key, address) in [("client", &config.client), ("admin", &config.admin)] {
         if address.len() > ADDRESS_BYTES_MAX || !plain(address) {
-            return error(format!("the {key} address has at most {ADDRESS_BYTES_MAX} bytes"));
+            return error(format!("the {key} address is limited to {ADDRESS_BYTES_MAX} bytes"));
         }
     }
     if config.weight == 0 || config.replicas == 0 || config.partitions == 0 {
-        return error("node.weight, ring.replicas and ring.partitions are at least 1".to_owned());
+        return error(
+            "node.weight, replication.replicas and replication.partitions must be at least 1"
+                .to_owned(),
+        );
     }
     if config.founders.len() > MEMBERS_MAX {
-        return error(format!("bootstrap.founders names at most {MEMBERS_MAX} nodes"));
+        return error(format!("bootstrap.founders is limited to {MEMBERS_MAX} nodes"));
     }
     Ok(())
 }

@@ -125,7 +125,7 @@ impl Control {
                 continue;
             }
             if let Some(why) = self.zone_waits_for(newest, name, &peer.record.descriptor.zone) {
-                kept_out.insert(format!("{name} does not join by itself: {why}"));
+                kept_out.insert(format!("{name} will not join automatically: {why}"));
                 continue;
             }
             match cluster.ids.get(name) {
@@ -147,7 +147,7 @@ impl Control {
             && !self.proposes()
             && let Err(refused) = self.make_version(Change { joins, ..Change::default() }, None)
         {
-            self.log(Level::Warn, format!("nodes that appeared cannot join: {refused}"));
+            self.log(Level::Warn, format!("new nodes cannot join: {refused}"));
         }
     }
 }

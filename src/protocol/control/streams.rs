@@ -35,10 +35,10 @@ impl Control {
         let hello = match Hello::decode(bytes) {
             Ok(hello) => hello,
             Err(error) => {
-                let why = format!("its hello cannot be read: {error}");
+                let why = format!("cannot decode its hello: {error}");
                 // Whoever calls does so from another port each time.
                 let source = dialled.map_or_else(
-                    || format!("somebody at {}", from.ip()),
+                    || format!("a peer at {}", from.ip()),
                     |address| address.to_string(),
                 );
                 self.refuse(&source, &why);
@@ -85,13 +85,13 @@ impl Control {
         let descriptor = &record.descriptor;
         if hello.cluster_name != self.config.cluster_name {
             let (theirs, ours) = (&hello.cluster_name, &self.config.cluster_name);
-            let sentence = format!("its cluster is {theirs:?}, this one is {ours:?}");
+            let sentence = format!("its cluster is {theirs:?}, but this one is {ours:?}");
             return Err(RejectionCode::Stranger.with(sentence));
         }
         if let (Some(theirs), Some(ours)) = (hello.cluster, self.cluster())
             && theirs != ours
         {
-            let sentence = format!("its cluster's id is {theirs}, this one's is {ours}");
+            let sentence = format!("its cluster ID is {theirs}, but this one is {ours}");
             return Err(RejectionCode::Stranger.with(sentence));
         }
         if descriptor.id == self.identity.id {
@@ -108,7 +108,7 @@ impl Control {
     /// such majority: the one that started later, by its own count, stops.
     fn judge_namesake(&mut self, record: &PeerRecord) -> Rejection {
         if record.boot == self.identity.boot {
-            return RejectionCode::Itself.with("a node need not speak to itself");
+            return RejectionCode::Itself.with("the node connected to itself");
         }
         let id = record.descriptor.id;
         let sentence = duplicate(&record.descriptor.name, id);
@@ -135,8 +135,8 @@ impl Control {
             }
             if let Some((other, _)) = cluster.ids.iter().find(|(n, i)| **i == id && *n != name) {
                 return Err(RejectionCode::OtherDisk.with(format!(
-                    "the disk {id} is that of {other} in this cluster, not of {name}: check \
-                     node.name and the data folder"
+                    "node ID {id} belongs to {other} in this cluster, not to {name}: check \
+                     node.name and the data directory"
                 )));
             }
             match cluster.ids.get(name).copied() {
@@ -152,7 +152,7 @@ impl Control {
         if *name == self.identity.name || rivals.any(|(other, peer)| other != id && peer.is_live())
         {
             return Err(RejectionCode::Stranger.with(format!(
-                "another live node is named {name}: names are unique, check node.name"
+                "another running node is named {name}: names must be unique, so check node.name"
             )));
         }
         Ok(())
@@ -172,7 +172,8 @@ impl Control {
             }
             Life::AskedSince(since) if now.micros_since(since) >= CHALLENGE_MICROS => Ok(()),
             Life::AskedSince(_) => {
-                let sentence = "another process with this id has a stream: asking it";
+                let sentence =
+                    "another process with this node ID is connected; checking whether it is alive";
                 Err(RejectionCode::Later.with(sentence))
             }
         }
@@ -236,7 +237,7 @@ impl Control {
         let address = self.dialled.remove(&conn);
         let by = address.map_or("a peer".to_owned(), |address| address.to_string());
         let Some(rejection) = Rejection::parse(reason) else {
-            return self.refuse(&by, "it rejected us for a reason that is none of ours");
+            return self.refuse(&by, "it rejected this node for an unknown reason");
         };
         if self.rejected_for_version(&rejection.sentence, address.is_some()) {
             return;
@@ -250,7 +251,7 @@ impl Control {
             }
             RejectionCode::Later => self.put_off(),
             RejectionCode::Stranger => {
-                let why = format!("it takes us for a stranger: {}", rejection.sentence);
+                let why = format!("it rejected this node: {}", rejection.sentence);
                 self.refuse(&by, &why);
             }
             RejectionCode::DuplicateId
@@ -258,7 +259,7 @@ impl Control {
             | RejectionCode::NameLives
             | RejectionCode::Fenced
             | RejectionCode::Removed => match address {
-                None => self.refuse(&by, "it called to say that it rejects us"),
+                None => self.refuse(&by, "it connected only to reject this node"),
                 Some(address) => self.turned_away(address, rejection),
             },
         }
@@ -271,7 +272,8 @@ impl Control {
             Ok(said) => said,
             Err(error) => {
                 self.traffic.messages_refused += 1;
-                return self.refuse(name.as_str(), &format!("it says nonsense: {error}"));
+                return self
+                    .refuse(name.as_str(), &format!("cannot decode its control message: {error}"));
             }
         };
         if self.peers.process(from) != Some(said.boot) {
@@ -281,7 +283,7 @@ impl Control {
         if let (Some(theirs), Some(ours)) = (said.cluster, self.cluster())
             && theirs != ours
         {
-            let why = format!("its cluster's id is {theirs}, this one's is {ours}");
+            let why = format!("its cluster ID is {theirs}, but this one is {ours}");
             self.refuse(name.as_str(), &why);
             return self.part(from, &RejectionCode::Stranger.with(why));
         }
@@ -319,9 +321,9 @@ impl Control {
         if let Some((generation, recovered)) = self.starts.forgotten(mark, boot) {
             let name = self.peers.get(from).map(|peer| peer.record.descriptor.name.to_string());
             let sentence = format!(
-                "{} remembers commit {} of this node's generation {}, but this data folder ended at \
-                 commit {} when generation {} began: it has forgotten acknowledged writes (an old \
-                 copy of the folder, or a disk that lied)",
+                "{} has seen commit {} of this node's generation {}, but this data directory \
+                 ended at commit {} when generation {} began: it has lost acknowledged writes \
+                 (it is an old copy, or the disk ignored fsync)",
                 name.unwrap_or_default(),
                 mark.number.0,
                 mark.generation.0,
@@ -405,9 +407,11 @@ impl Control {
             let Some(cluster) = self.founding.cluster() else { return };
             let name = &record.descriptor.name;
             if cluster.ids.iter().any(|(n, i)| *i == id && n != name) {
-                let sentence =
-                    format!("the disk of {name} is another's in the cluster that was founded");
-                self.log(Level::Warn, format!("parting with {name}: {sentence}"));
+                let sentence = format!(
+                    "the node ID of {name} belongs to another member of the bootstrapped \
+                         cluster"
+                );
+                self.log(Level::Warn, format!("disconnecting {name}: {sentence}"));
                 self.part(id, &RejectionCode::OtherDisk.with(sentence));
             }
         }
@@ -416,7 +420,7 @@ impl Control {
 
 fn duplicate(name: &NodeName, id: NodeId) -> String {
     format!(
-        "another live process has the id {id} of {name}: a data folder was copied; stop one of \
-         them, and start the other with a folder of its own"
+        "another running process has the node ID {id} of {name}: a data directory was copied; \
+         stop one of them, and start the other with its own directory"
     )
 }

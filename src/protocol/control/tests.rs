@@ -69,7 +69,7 @@ fn nothing_is_founded_while_a_founder_is_missing() {
     world.run_ms(60_000);
     assert!(world.nodes.iter().all(|node| node.view.is_none() && node.disk.len() < 3));
     let waits = world.nodes[0].control.as_ref().unwrap().not_ready();
-    assert_eq!(waits.as_deref(), Some("waits for founders node-2"));
+    assert_eq!(waits.as_deref(), Some("waiting for initial members node-2"));
     assert_eq!(world.report(0).cluster_id, "");
     world.start(2);
     assert!(world.run_until(FOUNDING_MS, World::all_founded).is_some());
@@ -103,7 +103,7 @@ fn founders_whose_configurations_differ_wait_and_say_who() {
     world.start_all();
     world.run_ms(20_000);
     assert!(world.nodes.iter().all(|node| node.view.is_none()));
-    let named = |line: &String| line.contains("node-2 promises another placement");
+    let named = |line: &String| line.contains("node-2 proposes a different placement");
     assert_eq!(world.nodes[0].log.iter().filter(|line| named(line)).count(), 1);
     let waits = world.nodes[0].control.as_ref().unwrap().not_ready().unwrap();
     assert!(waits.contains("node-2") && !waits.contains("node-1"), "{waits}");

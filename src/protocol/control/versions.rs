@@ -219,7 +219,7 @@ impl Control {
         let (mut changes, mut taken, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
         for table in tables {
             let Ok(version) = Placement::decode(table).map(Arc::new) else {
-                self.refuse(by.as_str(), "it tells of a placement version that cannot be read");
+                self.refuse(by.as_str(), "it sent a placement version that cannot be decoded");
                 continue;
             };
             let incoming = |ring: &Ring| ring.incoming.contains(&version.tag);
@@ -236,7 +236,7 @@ impl Control {
                 }
                 Err(NotTaken::Orphan(parent)) => wanted.push(parent),
                 Err(NotTaken::Misshapen) => {
-                    self.refuse(by.as_str(), "it tells of a placement version of another ring");
+                    self.refuse(by.as_str(), "it sent a placement version of another ring");
                 }
                 // More can be taken once the oldest has retired: it is told again.
                 Err(NotTaken::Known | NotTaken::TooMany) => {}
@@ -277,8 +277,10 @@ impl Control {
         let (before, evidence) = (ring.chain.newest().tag, ring.evidence());
         if ring.chain.choose(&evidence) {
             let (after, lost) = (ring.chain.newest().tag, ring.chain.lost().count());
-            let sentence =
-                format!("placement version {after} follows {before}; {lost} rivals have lost");
+            let sentence = format!(
+                "placement version {after} follows {before}; {lost} competing versions were \
+                     discarded"
+            );
             self.log(Level::Info, sentence);
         }
     }
@@ -337,7 +339,7 @@ impl Control {
         let leavers = leave.chain(known).collect();
         let members = ring.chain.oldest().members.len();
         let sentence = format!(
-            "placement version {} ({:016x}) is the oldest live one: {members} members",
+            "placement version {} ({:016x}) is now the oldest in use: {members} members",
             oldest.number, oldest.hash
         );
         self.works.leavers = leavers;

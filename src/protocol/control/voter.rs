@@ -34,7 +34,7 @@ impl Control {
         }
         if !cluster.follows(&claim.admission) {
             let name = claim.admission.name.to_string();
-            return self.refuse(&name, "it claims a place that is not as it says");
+            return self.refuse(&name, "its request does not match the membership history");
         }
         // Who has no place asks for a removal only because it is bound to.
         if claim.admission.removes() && !cluster.ids.values().any(|member| *member == from) {
@@ -102,7 +102,8 @@ impl Control {
     ) -> Result<(), Rejection> {
         let (name, id) = (&record.descriptor.name, record.descriptor.id);
         let taken = format!(
-            "{name} is the disk {present} in this cluster, which lives, and this is {id}: {STOP_ONE}"
+            "{name} is running in this cluster with node ID {present}, but this node has ID \
+             {id}: {STOP_ONE}"
         );
         if present == self.identity.id {
             return Err(RejectionCode::NameLives.with(taken));
@@ -118,7 +119,9 @@ impl Control {
             }
             return Err(RejectionCode::NameLives.with(taken));
         }
-        let sentence = format!("the disk {present} of {name} may still be running: asking it");
+        let sentence = format!(
+            "node ID {present} of {name} may still be running; checking whether it is alive"
+        );
         Err(RejectionCode::Later.with(sentence))
     }
 }

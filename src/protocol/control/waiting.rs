@@ -150,7 +150,7 @@ impl Control {
     pub(super) fn waits_in_words(&self) -> String {
         let wait = |(name, (_, stage, _)): (&NodeName, &(PlacementTag, Stage, Mono))| {
             let stage = *stage;
-            format!("; {name} holds it up: {}", remedy(name, stage, self.is_there(name)))
+            format!("; waiting for {name}: {}", remedy(name, stage, self.is_there(name)))
         };
         self.works.behind.iter().map(wait).take(3).collect()
     }
@@ -162,23 +162,26 @@ impl Control {
         let named = live.iter().position(|version| version.member(me).is_some());
         let Some(place) = named else {
             if ring.own.left {
-                return Some(format!("{me} has left the ring, and hands over what is left"));
+                return Some(format!(
+                    "{me} has left the ring and is handing off its remaining data"
+                ));
             }
             let how = self.zone_waits_for(ring.chain.newest(), me, &self.config.zone);
             let how = how.unwrap_or_else(|| {
                 if self.config.auto_join {
-                    "the steward admits it once membership has been still for membership.settle"
+                    "it joins once no node has connected or disconnected for membership.settle"
                 } else {
-                    "membership.auto_join is off: an operator joins it by a plan"
+                    "membership.auto_join is off, so add it with `coterie apply --join`"
                 }
                 .to_owned()
             });
-            return Some(format!("{me} is no member yet: {how}"));
+            return Some(format!("{me} is not a member yet: {how}"));
         };
         let disk = self.founding.cluster().and_then(|cluster| cluster.ids.get(me));
         if disk != Some(&self.identity.id) {
             return Some(format!(
-                "{me} was removed with another disk: it joins anew once the ring has been changed"
+                "{me} was removed under another node ID: it joins as a new member after the ring \
+                 change"
             ));
         }
         let synced = ring.chain.reached(ring.own.sync).unwrap_or(0);
@@ -188,7 +191,8 @@ impl Control {
         let number = live[place].tag.number;
         let waits = self.waits_in_words();
         Some(format!(
-            "{me} joins with placement version {number}, which not all have acked yet{waits}"
+            "{me} is joining with placement version {number}, which not all members have \
+             acknowledged yet{waits}"
         ))
     }
 }
@@ -204,18 +208,21 @@ fn in_words(stage: Stage) -> &'static str {
 fn remedy(name: &NodeName, stage: Stage, reachable: bool) -> String {
     if !reachable {
         return format!(
-            "start {name}; if its disk is lost, start it with an empty data folder; if it is not to come \
-             back, `coterie remove {name} --force`"
+            "start {name}; if its disk is lost, start it with an empty data directory; if it is \
+             permanently down, run `coterie remove {name} --force`"
         );
     }
     match stage {
         Stage::Ack => format!(
-            "{name} ends what runs without the version: it takes seconds; if longer, its log says why"
+            "{name} is finishing requests that began before the change; if this takes more than \
+             a few seconds, see its log"
         ),
         Stage::Sync => format!(
-            "{name} hands over what it holds: `coterie status` shows how far it is, and \
-             anti_entropy.bytes_per_second how fast it may go (it gives way to requests)"
+            "{name} is streaming its data: `coterie status` shows the progress, and \
+             anti_entropy.bytes_per_second limits the rate (client requests take priority)"
         ),
-        Stage::SyncAck => format!("{name} ends its reads of the older version: it takes seconds"),
+        Stage::SyncAck => {
+            format!("{name} is finishing reads of the older version, which takes a few seconds")
+        }
     }
 }

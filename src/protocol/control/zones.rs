@@ -29,8 +29,9 @@ impl Control {
         }
         let nearest = zones.into_iter().min_by_key(|known| distance(zone, known))?;
         Some(format!(
-            "no member is in its zone {zone:?}, and the nearest is {nearest:?}: correct node.zone and start it again; \
-             or, if the zone is new, `coterie apply --join {name} --new-zone {zone}`"
+            "no member is in its zone {zone:?}, and the closest match is {nearest:?}: correct \
+             node.zone and restart it; or, if the zone is new, run `coterie apply --join {name} \
+             --new-zone {zone}`"
         ))
     }
 }

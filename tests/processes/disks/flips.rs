@@ -74,11 +74,11 @@ fn kind(inside: &Path) -> Option<(&'static str, Expected)> {
         "LOCK" | "engine/lock" => ("lock", Serves),
         "CLUSTER" => ("CLUSTER", Serves),
         _ if text.starts_with("forgotten-") => ("set aside", Serves),
-        "FORMAT" => ("FORMAT", Either("folder")),
+        "FORMAT" => ("FORMAT", Either("directory")),
         "IDENTITY" => ("IDENTITY", Refuses("IDENTITY is damaged: restore it")),
         "GENERATION" => ("GENERATION", Refuses("GENERATION is damaged: restore it")),
-        "MARK" => ("MARK", Either("the mark, which says how far the store had come, is damaged")),
-        "engine/version" => ("engine/version", Refuses("does not open")),
+        "MARK" => ("MARK", Either("the commit marker is damaged")),
+        "engine/version" => ("engine/version", Refuses("cannot open the storage engine")),
         _ if Path::new(name).extension().is_some_and(|end| end == "jnl") => {
             ("engine/N.jnl", Either("folder as it is"))
         }

@@ -100,7 +100,7 @@ fn an_old_fenced_folder_is_refused_by_name_and_says_what_to_do() {
         world.start(back);
         assert!(world.run_until(10_000, |w| w.nodes[back].stopped.is_some()).is_some());
         let said = world.nodes[back].stopped.clone().unwrap();
-        for part in ["node-1", &old.to_string(), &new.to_string(), "set its data folder aside"] {
+        for part in ["node-1", &old.to_string(), &new.to_string(), "move its data directory away"] {
             assert!(said.contains(part), "{part} is not in {said}");
         }
         assert_eq!(world.nodes[1].stopped, None);
@@ -118,7 +118,10 @@ fn an_id_that_lives_is_never_replaced_and_its_rival_stops() {
     world.start(rival);
     assert!(world.run_until(10_000, |w| w.nodes[rival].stopped.is_some()).is_some());
     let said = world.nodes[rival].stopped.clone().unwrap();
-    assert!(said.contains("node-1 is the disk") && said.contains("two nodes claim one name"));
+    assert!(
+        said.contains("node-1 is running in this cluster")
+            && said.contains("two nodes have the same name")
+    );
     world.run_ms(10_000);
     let id = world.nodes[1].id;
     for node in world.nodes.iter().take(3) {
@@ -163,7 +166,7 @@ fn a_disk_replaced_by_a_majority_that_could_not_hear_it_ends_as_soon_as_it_is_to
     assert_eq!(world.nodes[1].stopped, None);
     world.heal();
     assert!(world.run_until(10_000, |w| w.nodes[1].stopped.is_some()).is_some());
-    assert!(world.nodes[1].stopped.as_ref().unwrap().contains("is fenced for good"));
+    assert!(world.nodes[1].stopped.as_ref().unwrap().contains("is permanently fenced"));
     for index in [0, 2, 3, 4, rival] {
         assert_eq!(world.nodes[index].view.as_ref().unwrap().ids[&name("node-1")], new);
     }
@@ -228,7 +231,7 @@ fn a_majority_of_lost_disks_is_refused_with_what_an_operator_can_do() {
     for index in [1, 2] {
         assert!(world.nodes[index].view.is_none() && world.nodes[index].stopped.is_none());
         let said = world.report(index).founding;
-        for part in ["1 of 2 members", "too few members", "export", "node-"] {
+        for part in ["1 of 2 required members", "too few members", "export", "node-"] {
             assert!(said.contains(part), "{part} is not in {said}");
         }
     }
@@ -302,14 +305,14 @@ fn a_restored_snapshot_goes_on_as_another_disk_and_not_as_the_one_that_it_was() 
             world.start(1);
             assert!(world.run_until(10_000, |w| w.nodes[1].stopped.is_some()).is_some());
             let said = world.nodes[1].stopped.clone().unwrap();
-            return assert!(said.contains("is fenced for good"), "{said}");
+            return assert!(said.contains("is permanently fenced"), "{said}");
         }
         world.start(1);
         let forgot = |world: &World| world.nodes[1].came_back.len() == 1;
         assert!(world.run_until(2_000, forgot).is_some(), "it was not told");
         comes_back(&mut world, 1);
         let node = &world.nodes[1];
-        assert!(node.came_back[0].contains("has forgotten acknowledged writes"));
+        assert!(node.came_back[0].contains("has lost acknowledged writes"));
         assert_ne!(node.id, old);
         assert_eq!(markers(&world, 1), 64);
     }

@@ -113,7 +113,7 @@ fn a_second_order_waits_for_the_first_change_and_is_told_who_holds_it_up() {
     let order = apply(&world, change(3));
     let refused = refusal(&mut world, order);
     assert!(matches!(&refused, Refusal::UnderWay { newest: 2, .. }), "{refused}");
-    assert!(refused.to_string().contains("node-2 holds it up"), "{refused}");
+    assert!(refused.to_string().contains("waiting for node-2"), "{refused}");
     world.nodes[2].holds = Hold::Nothing;
     world.work(2);
     settles(&mut world, &[0, 1, 2, 3]);

@@ -96,7 +96,7 @@ fn a_node_that_appears_becomes_a_member_by_itself_and_is_ready_once_all_know() {
     let d = add(&mut world, "node-3");
     let waits = |w: &World| {
         let said = w.nodes[d].control.as_ref().unwrap().not_ready();
-        said.is_some_and(|said| said.contains("is no member yet"))
+        said.is_some_and(|said| said.contains("is not a member yet"))
     };
     assert!(world.run_until(FOUNDING_MS, waits).is_some());
     settles(&mut world, &[0, 1, 2, d]);
@@ -158,7 +158,7 @@ fn a_join_outlives_the_death_of_the_steward_at_each_moment() {
     for step in 0..8 {
         let mut world = founded(70 + step, 3);
         let d = add(&mut world, "node-3");
-        assert!(comes_to_say(&mut world, 0, "has entered"));
+        assert!(comes_to_say(&mut world, 0, "was admitted"));
         world.run_ms(step * 300);
         world.kill(0);
         // Nothing retires without it, and the next one is the steward meanwhile.
@@ -319,7 +319,7 @@ fn has_voted_for_the_removal(world: &mut World, voter: Index, of: Index, number:
 fn a_joiner_was_voted_away(seed: u64, voters: usize) -> (World, Index) {
     let mut world = founded(seed, 3);
     let d = add(&mut world, "node-3");
-    assert!(comes_to_say(&mut world, 0, "node-3 has entered"));
+    assert!(comes_to_say(&mut world, 0, "node-3 was admitted"));
     (0..voters).for_each(|voter| has_voted_for_the_removal(&mut world, voter, d, 2));
     assert_eq!(newest(&world, 0).number, 1);
     settles(&mut world, &[0, 1, 2, d]);
@@ -331,7 +331,8 @@ fn a_joiner_was_voted_away(seed: u64, voters: usize) -> (World, Index) {
 fn a_removal_that_was_chosen_while_its_node_was_idle_never_removes_a_member() {
     for seed in 180..184 {
         let (mut world, d) = a_joiner_was_voted_away(seed, 3);
-        let as_member = format!("node-3 was removed (admission 2); its disk {}", world.nodes[d].id);
+        let as_member =
+            format!("node-3 was removed (membership change 2); its node ID {}", world.nodes[d].id);
         assert!(!is_told(&world, &as_member), "it came back as another disk");
         let times_removed = |w: &World| {
             let lines = w.nodes[..3].iter().flat_map(|node| &node.log);
@@ -340,7 +341,7 @@ fn a_removal_that_was_chosen_while_its_node_was_idle_never_removes_a_member() {
         let before = times_removed(&world);
         world.kill(d);
         let f = add(&mut world, "node-4");
-        assert!(comes_to_be_told(&mut world, "node-4 has entered"));
+        assert!(comes_to_be_told(&mut world, "node-4 was admitted"));
         world.kill(f);
         world.run_ms(CHANGE_MS);
         assert_eq!(times_removed(&world), before, "nobody has ordered it");
@@ -352,7 +353,7 @@ fn a_removal_that_was_chosen_while_its_node_was_idle_never_removes_a_member() {
 fn a_joiner_for_whose_removal_too_few_had_voted_is_reaffirmed_before_its_version_is_acknowledged() {
     for seed in 190..194 {
         let (world, _) = a_joiner_was_voted_away(seed, 2);
-        assert!(is_told(&world, "as before (admission 2)"), "{:?}", world.nodes[0].log);
+        assert!(is_told(&world, "keeps node ID"), "{:?}", world.nodes[0].log);
         assert!(!is_told(&world, "was removed"));
     }
 }
@@ -377,7 +378,7 @@ fn a_removal_that_keeps_a_lost_disk_from_its_place_is_decided_with_the_vote_of_w
     let without_consent = remove(&world, 3);
     assert!(is_refused(&mut world, without_consent));
     assert!(!is_refused(&mut world, with_consent));
-    assert!(comes_to_say(&mut world, 0, "this disk is node-0 from now on (admission 2)"));
+    assert!(comes_to_say(&mut world, 0, "this node is now node-0 (membership change 2)"));
 }
 
 /// Its node came back with an empty disk, which had to wait for the removal; and that was refused, for it leaves fewer members than N.
@@ -435,7 +436,7 @@ fn a_vote_to_clear_away_an_idle_name_is_not_brought_to_its_end_once_it_is_a_memb
         world.kill(4);
         add(&mut world, "node-5");
         assert!(
-            comes_to_be_told(&mut world, "node-5 has entered"),
+            comes_to_be_told(&mut world, "node-5 was admitted"),
             "those who live free the number"
         );
         // Seed 11291: an operator stopped a node for a removal that was no longer open.
@@ -443,7 +444,7 @@ fn a_vote_to_clear_away_an_idle_name_is_not_brought_to_its_end_once_it_is_a_memb
         assert!(cores.all(|core| core.removal_to_order().is_none()), "it is decided");
         world.run_ms(CHANGE_MS);
         assert!(!is_told(&world, "was removed"), "nobody has ordered it");
-        refused += u32::from(is_told(&world, "does not vote for the removal of node-4"));
+        refused += u32::from(is_told(&world, "refuses to remove node-4"));
     }
     assert!(refused > 0, "nobody has asked for it");
 }
@@ -456,12 +457,12 @@ fn a_removal_that_may_have_been_chosen_waits_for_an_operator_who_orders_it() {
     world.kill(4);
     add(&mut world, "node-5");
     world.run_ms(CHANGE_MS);
-    assert!(!is_told(&world, "was removed") && !is_told(&world, "has entered"));
+    assert!(!is_told(&world, "was removed") && !is_told(&world, "was admitted"));
     assert!(is_told(&world, "`coterie remove node-4 --force`"), "that ends it");
     let order = remove(&world, 4);
     give(&mut world, 0, order);
     assert!(comes_to_be_told(&mut world, "node-4 was removed"), "the operator has ordered it");
-    assert!(comes_to_be_told(&mut world, "node-5 has entered"));
+    assert!(comes_to_be_told(&mut world, "node-5 was admitted"));
 }
 
 /// Two had voted that node 4 be removed, and the disk that it had may have, too.
@@ -534,7 +535,7 @@ fn what_is_left_on_a_disk_that_forgot_is_set_aside_if_its_name_is_removed_before
     assert_eq!(world.nodes[3].id, claimant);
     assert!(world.run_until(CHANGE_MS, |w| w.nodes[3].came_back.len() == 2).is_some());
     let said = &world.nodes[3].came_back[1];
-    assert!(said.contains("sets the data folder's contents aside"), "{said}");
+    assert!(said.contains("quarantines its data"), "{said}");
     settles(&mut world, &[0, 1, 2, 3]);
     assert_ne!(world.nodes[3].id, claimant);
     assert_eq!(world.nodes[3].came_back.len(), 2);
@@ -618,7 +619,7 @@ fn a_node_of_another_cluster_is_never_admitted() {
 fn an_idle_node_that_dies_before_it_joins_is_cleared_away() {
     let mut world = founded(160, 3);
     let d = add(&mut world, "node-3");
-    assert!(comes_to_say(&mut world, 0, "node-3 has entered"));
+    assert!(comes_to_say(&mut world, 0, "node-3 was admitted"));
     // Before the version that names it.
     world.kill(d);
     assert!(comes_to_say(&mut world, 0, "node-3 was removed"), "{:?}", world.nodes[0].log);
@@ -630,7 +631,7 @@ fn a_member_that_a_steward_took_for_idle_while_it_was_cut_off_is_not_cleared_awa
  {
     let mut world = founded(161, 3);
     let d = add(&mut world, "node-3");
-    assert!(comes_to_say(&mut world, 0, "node-3 has entered"));
+    assert!(comes_to_say(&mut world, 0, "node-3 was admitted"));
     (1..4).for_each(|other| world.cut(0, other));
     let proposes = |w: &World| w.nodes[0].control.as_ref().unwrap().proposes();
     assert!(world.run_until(CHANGE_MS, proposes).is_some(), "node-0 hears nothing of node-3");

@@ -21,7 +21,7 @@ fn a_process_on_a_copied_folder_is_refused_and_stops_and_the_first_lives_on() {
         world.start(copy);
         world.run_ms(6_000);
         let stopped = world.nodes[copy].stopped.clone().expect("the copy stops");
-        assert!(stopped.contains("another live process has the id"), "{stopped}");
+        assert!(stopped.contains("another running process has the node ID"), "{stopped}");
         assert_eq!(world.nodes[1].stopped, None);
         world.nodes.pop();
         world.run_ms(15_000);
@@ -98,7 +98,7 @@ fn a_node_from_another_cluster_of_the_same_names_stops_and_no_other_node_does() 
         world.start(1);
         world.run_ms(5_000);
         let stopped = world.nodes[1].stopped.clone().expect("it does not belong here");
-        assert!(stopped.contains("node-1 is the disk"), "{stopped}");
+        assert!(stopped.contains("node-1 has node ID"), "{stopped}");
         assert_eq!((&world.nodes[0].stopped, &world.nodes[2].stopped), (&None, &None));
         let node = &mut world.nodes[1];
         (node.id, node.generation, node.disk, node.commits) = own;
@@ -126,11 +126,11 @@ fn a_hello_that_cannot_be_read_is_told_of_with_the_address_that_it_came_from() {
         let (conn, junk) = (ConnId(1_000_000 + conn), bytes::Bytes::from_static(b"junk"));
         world.step(0, ControlInput::Hello(conn, address(7), junk));
     }
-    let source = format!("somebody at {}", address(7).ip());
+    let source = format!("a peer at {}", address(7).ip());
     let strangers = world.report(0).strangers;
     let seen = strangers.iter().find(|stranger| stranger.source == source).unwrap();
     assert_eq!(seen.count, 9);
-    let told = format!("refused {source}: its hello cannot be read");
+    let told = format!("refused {source}: cannot decode its hello");
     let lines = world.nodes[0].log.iter().filter(|line| line.starts_with(&told));
     assert_eq!(lines.count(), 1);
 }
@@ -270,7 +270,7 @@ fn draining_says_goodbye() {
     world.step(1, ControlInput::Draining);
     assert!(world.nodes[1].conditions.draining);
     let not_ready = world.nodes[1].control.as_ref().unwrap().not_ready();
-    assert_eq!(not_ready.as_deref(), Some("it is stopping"));
+    assert_eq!(not_ready.as_deref(), Some("the node is shutting down"));
     let gone =
         |w: &World| w.states().iter().all(|&(o, m, s)| o == 1 || m != 1 || s == MemberState::Down);
     assert!(world.run_until(2_000, gone).is_some(), "{:?}", world.states());
@@ -325,7 +325,7 @@ fn a_copy_that_got_a_word_in_behind_a_partition_ends_the_original_s_disk_too() {
     world.run_ms(40_000);
     // What the copy acknowledged under this id, the original does not hold, nor the other way round:
     // whoever learns so goes on as another disk, and one of the two has the place in the end.
-    let forgot = |i: &usize| world.nodes[*i].came_back.iter().any(|why| why.contains("forgotten"));
+    let forgot = |i: &usize| world.nodes[*i].came_back.iter().any(|why| why.contains("has lost"));
     assert!([1, copy].iter().any(forgot), "nobody found out");
     let serves = |index: usize| {
         let node = &world.nodes[index];

@@ -46,7 +46,10 @@ fn nodes_in_a_zone_that_no_member_is_in_wait_for_an_operator_who_says_that_it_is
     for (at, node) in [(d, "node-3"), (e, "node-4")] {
         let command = format!("`coterie apply --join {node} --new-zone esat`");
         let said = waits_for(&world, at);
-        assert!(said.contains(&command) && said.contains("the nearest is \"east\""), "{said}");
+        assert!(
+            said.contains(&command) && said.contains("the closest match is \"east\""),
+            "{said}"
+        );
         let told = world.nodes[0].log.iter().filter(|line| line.contains(&command));
         assert_eq!(told.count(), 1, "{:?}", world.nodes[0].log);
     }
