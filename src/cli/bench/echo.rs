@@ -1,9 +1,9 @@
 //! The ceiling: servers that answer at once.
 //!
 //! The same service, the same message sizes, the same transport as a node, and nothing behind it.
-//! What a node reaches of their rate is what it keeps of what gRPC allows. They run as
-//! `#[tokio::main]` starts them, with a thread for each processor; on one thread each, as a node on a machine of
-//! few processors, they are faster still.
+//! What a node reaches of their rate is what it keeps of what gRPC allows. `--suite` gives each
+//! of them as many threads as a node has. Elsewhere the default is one thread per CPU, which is slower
+//! when several servers share a few CPUs.
 
 use std::net::Ipv4Addr;
 use std::num::NonZero;

@@ -16,7 +16,7 @@ use super::pairs::{self, Ratio};
 use super::request::Workload;
 use super::row::{Conditions, Row};
 use super::servers::{Own, OwnCluster};
-use crate::cli::cluster::Durability;
+use crate::cli::cluster::{Durability, threads_of};
 use crate::cli::term::Progress;
 use crate::proto::{Consistency, StatusResponse};
 
@@ -44,7 +44,9 @@ struct Case {
 /// # Errors
 /// If servers do not start or a case fails altogether.
 pub async fn suite(shape: &Shape, nodes: u16, port: u16, pairs: u32) -> anyhow::Result<Vec<Row>> {
-    let echo = EchoServers::start(usize::from(nodes), None, shape.value_bytes).await?;
+    // The thread layout changes throughput by itself, so the echo servers get that of the nodes.
+    let threads = u16::try_from(threads_of(nodes)).unwrap_or(u16::MAX);
+    let echo = EchoServers::start(usize::from(nodes), Some(threads), shape.value_bytes).await?;
     let own = Own { nodes, port, durability: Durability::Fsync, program: None };
     let mut fsync = OwnCluster::start(&own).await?;
     let port = fsync.cluster.plan().port + 300;
@@ -92,7 +94,7 @@ async fn on(
         progress.set(done);
     }
     progress.finish();
-    Ok(rows(&cases, echo.addresses.len(), &statuses))
+    Ok(rows(&cases, echo, &statuses))
 }
 
 fn cases(shape: &Shape) -> Vec<Case> {
@@ -116,10 +118,11 @@ fn cases(shape: &Shape) -> Vec<Case> {
     ]
 }
 
-fn rows(cases: &[Case], servers: usize, statuses: &[StatusResponse; 2]) -> Vec<Row> {
+fn rows(cases: &[Case], echo: &EchoServers, statuses: &[StatusResponse; 2]) -> Vec<Row> {
+    let (servers, threads) = (echo.addresses.len(), echo.threads);
     let row = |case: &Case| {
         let conditions = match case.by {
-            By::Echo => Conditions::of_echo(servers, None, case.workload, &case.shape),
+            By::Echo => Conditions::of_echo(servers, threads, case.workload, &case.shape),
             By::Fsync => case.conditions(&statuses[0]),
             By::Buffered => case.conditions(&statuses[1]),
         };

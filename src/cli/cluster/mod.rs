@@ -26,6 +26,7 @@ use tokio::process::{Child, Command};
 use crate::client::{Client, Options};
 use crate::proto::StatusResponse;
 
+pub(crate) use plan::threads_of;
 pub use plan::{Durability, Place, Plan};
 
 /// How long children may take to stop before they are killed.

@@ -243,7 +243,7 @@ impl Plan {
 }
 
 /// How many threads each of `nodes` nodes gets of this machine's processors.
-fn threads_of(nodes: u16) -> usize {
+pub(crate) fn threads_of(nodes: u16) -> usize {
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     (processors / usize::from(nodes)).max(1)
 }
