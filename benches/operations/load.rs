@@ -73,6 +73,6 @@ async fn request(client: &Client, records: Records, number: u32) -> Result<Optio
     }
     match client.get(key(number)).await.map_err(|error| error.to_string())? {
         Some(got) if got.value == value => Ok(None),
-        _ => Err(format!("{} does not read as it was written", key(number))),
+        _ => Err(format!("{} does not have the value that was written", key(number))),
     }
 }

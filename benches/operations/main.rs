@@ -35,33 +35,33 @@ use crate::records::Records;
 
 #[derive(Parser)]
 struct Args {
-    /// What to measure
+    /// Benchmarks to run
     #[arg(value_enum, default_values_t = Part::value_variants().to_vec())]
     parts: Vec<Part>,
-    /// Requests a second while the ring changes
+    /// Requests per second during the ring changes
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
-    /// Records that are there when the ring changes
+    /// Number of records loaded before the ring changes
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..))]
     records: u32,
-    /// Bytes of their values
+    /// Value size in bytes
     #[arg(long, default_value_t = 128)]
     value_bytes: usize,
-    /// Print latencies for every two seconds of the ring's phases, too
+    /// Also print latencies for every two seconds of the ring benchmark
     #[arg(long)]
     timeline: bool,
-    /// Cargo passes it
+    /// Passed by Cargo; ignored
     #[arg(long, hide = true)]
     bench: bool,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Part {
-    /// A node with a million records is killed and started; disks are wiped and rebuilt
+    /// Kill and restart a node with a million records, then wipe and rebuild data directories
     Rebuild,
-    /// A node is dead through a million writes
+    /// Replay the hints for a node that was down during a million writes
     Hints,
-    /// Three nodes become six and three again under load, and one is killed each way
+    /// Grow from three nodes to six and back under load, killing one node during each change
     Ring,
 }
 

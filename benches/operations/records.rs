@@ -34,7 +34,7 @@ impl Records {
             let numbers = (first..self.count).take(AT_A_TIME);
             let entries = numbers.map(|number| SetEntry::set(key(number), self.value(number)));
             for written in client.set_many(entries).await {
-                written.expect("a record is written");
+                written.expect("cannot write a record");
             }
         }
     }
@@ -45,10 +45,10 @@ impl Records {
         for numbers in all.chunks(AT_A_TIME) {
             let read = client.get_many(numbers.iter().copied().map(key)).await;
             for (&number, got) in numbers.iter().zip(read) {
-                let value = got.expect("a record is read").map(|got| got.value);
+                let value = got.expect("cannot read a record").map(|got| got.value);
                 assert!(value == Some(self.value(number)), "{} is lost", key(number));
             }
         }
-        println!("  {} records were read back: none is lost", all.len());
+        println!("  {} records read back, none lost", all.len());
     }
 }

@@ -20,18 +20,18 @@ pub async fn start_and_rebuild(goals: &mut Goals) {
     cluster.kill(VICTIM);
     cluster.spawn(VICTIM);
     let took = until(&cluster, VICTIM, |status| status.ready).await;
-    goals.at_most("start after SIGKILL until ready, s", took.as_secs_f64(), 3.0);
+    goals.at_most("time to ready after SIGKILL, s", took.as_secs_f64(), 3.0);
     let rate = rebuild(cluster, small).await;
-    goals.at_least("rebuild, records/s per core of the receiver", rate, 100_000.0);
+    goals.at_least("rebuild, records/s per receiver core", rate, 100_000.0);
 
     let large = Records { count: 300_000, value_bytes: 1 << 10 };
     let rate = rebuild(filled(large).await, large).await * large.value_bytes as f64;
-    goals.at_least("rebuild, MB/s per core of the receiver", rate / 1e6, 50.0);
+    goals.at_least("rebuild, MB/s per receiver core", rate / 1e6, 50.0);
 }
 
 pub async fn hints(goals: &mut Goals) {
     let records = Records { count: 100_000, value_bytes: 128 };
-    println!("one of three nodes is dead while {} keys are written ten times each", records.count);
+    println!("one of three nodes is down while {} keys are written ten times each", records.count);
     let mut cluster = Cluster::start(3).await;
     cluster.kill(VICTIM);
     let client = cluster.client(Options::default());
@@ -42,11 +42,11 @@ pub async fn hints(goals: &mut Goals) {
     for node in OTHERS {
         most = most.max(cluster.answer(node).await.counters.unwrap().hints_held);
     }
-    assert!(most > 0, "nobody keeps a hint");
-    goals.at_most("hints of the node that keeps most", most as f64, records.count.into());
+    assert!(most > 0, "no node stores a hint");
+    goals.at_most("most hints on one node", most as f64, records.count.into());
     cluster.spawn(VICTIM);
     let took = cluster.wait_without_hints().await;
-    goals.at_most("start until all hints are replayed, s", took.as_secs_f64(), 30.0);
+    goals.at_most("time from restart until all hints are replayed, s", took.as_secs_f64(), 30.0);
     assert_whole(cluster, records).await;
 }
 
@@ -67,7 +67,7 @@ async fn rebuild(mut cluster: Cluster, records: Records) -> f64 {
     let admitted = Instant::now();
     until(&cluster, VICTIM, |status| status.repair.as_ref().is_some_and(|it| it.rebuilding == 0))
         .await;
-    println!("  a wiped disk is whole {:.1?} after it has its place", admitted.elapsed());
+    println!("  a wiped node was rebuilt {:.1?} after it rejoined", admitted.elapsed());
     let seconds = processor_seconds(&cluster, VICTIM).await;
     assert_whole(cluster, records).await;
     f64::from(records.count) / seconds

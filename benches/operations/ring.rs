@@ -60,11 +60,7 @@ pub async fn grow_and_shrink(records: Records, rate: u32, timeline: bool, goals:
     goals.at_most("p99 while three join ÷ before", joining / before, 2.0);
     goals.at_most("p99 while three leave ÷ before", leaving / six, 2.0);
     let failed: Vec<_> = requests.iter().filter_map(|it| it.outcome.as_ref().err()).collect();
-    goals.at_most(
-        &format!("requests that failed, of {}", requests.len()),
-        failed.len() as f64,
-        0.0,
-    );
+    goals.at_most(&format!("failed requests, out of {}", requests.len()), failed.len() as f64, 0.0);
     failed.iter().take(5).for_each(|why| println!("    {why}"));
     let written = requests.into_iter().filter_map(|request| request.outcome.ok().flatten());
     records.assert_there(&client, written).await;

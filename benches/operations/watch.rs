@@ -21,7 +21,7 @@ pub async fn until(
         if status.as_ref().is_some_and(&holds) {
             return began.elapsed();
         }
-        assert!(began.elapsed() < PATIENCE, "node-{node} still says {status:#?}");
+        assert!(began.elapsed() < PATIENCE, "node-{node} still reports {status:#?}");
         // Asking is work for the node, too: the time is known to a twentieth.
         tokio::time::sleep(LOOK_EVERY.max(began.elapsed() / 20)).await;
     }
@@ -29,7 +29,8 @@ pub async fn until(
 
 /// The processor time that a node has used since it was started, in seconds.
 pub async fn processor_seconds(cluster: &Cluster, node: usize) -> f64 {
-    let (_, page) = http_get(cluster.place(node).admin, "/metrics").await.expect("it answers");
+    let (_, page) =
+        http_get(cluster.place(node).admin, "/metrics").await.expect("no response from /metrics");
     let seconds = page.lines().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
-    seconds.expect("processor time is known on Linux only").parse().unwrap()
+    seconds.expect("CPU time is available only on Linux").parse().unwrap()
 }

@@ -84,14 +84,14 @@ impl Book {
     /// # Errors
     /// What is wrong with it.
     pub fn check(&self, at: usize, key: &[u8], value: &[u8]) -> Result<u64, &'static str> {
-        let rest = value.strip_prefix(key).ok_or("a value of another key was read")?;
+        let rest = value.strip_prefix(key).ok_or("a read returned another key's value")?;
         let sequence = rest.first_chunk().copied().map(u64::from_be_bytes);
-        let sequence = sequence.ok_or("a value was read that is cut short")?;
+        let sequence = sequence.ok_or("a read returned a truncated value")?;
         if !(1..=self.entries[at].issued.load(Ordering::Relaxed)).contains(&sequence) {
-            return Err("a value was read that was never written");
+            return Err("a read returned a value that was never written");
         }
         if value != self::value(key, sequence, value.len()) {
-            return Err("a value was read that is damaged");
+            return Err("a read returned a corrupt value");
         }
         Ok(sequence)
     }

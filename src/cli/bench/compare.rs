@@ -92,10 +92,10 @@ impl std::str::FromStr for Difference {
         if text == "echo" {
             return Ok(Self::Echo { threads: None });
         }
-        let (key, value) = text.split_once('=').ok_or("write KEY=VALUE, or echo")?;
+        let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE or echo")?;
         let number = || value.parse::<u32>().map_err(|error| format!("{value}: {error}"));
         let positive =
-            || number().and_then(|n| if n > 0 { Ok(n) } else { Err("at least 1".into()) });
+            || number().and_then(|n| if n > 0 { Ok(n) } else { Err("must be at least 1".into()) });
         match key {
             "workload" => Workload::from_str(value, true).map(Self::Workload),
             "consistency" => args::Consistency::from_str(value, true).map(Self::Consistency),
@@ -112,11 +112,11 @@ impl std::str::FromStr for Difference {
             }
             "echo" => match value.parse() {
                 Ok(threads) if threads > 0 => Ok(Self::Echo { threads: Some(threads) }),
-                _ => Err(format!("{value} is no number of threads")),
+                _ => Err(format!("{value} is not a valid number of threads")),
             },
             "program" => Ok(Self::Program(value.into())),
-            _ => Err("known are workload, consistency, durability, distribution, clients, \
-                      connections, value-bytes, batch, rate, addr, program, and echo"
+            _ => Err("unknown key; use workload, consistency, durability, distribution, clients, \
+                      connections, value-bytes, batch, rate, addr, program or echo"
                 .to_owned()),
         }
     }
@@ -179,7 +179,7 @@ impl Side {
         match &mut self.who {
             Who::Own(own) => Ok(own),
             Who::Echo { .. } | Who::Given(_) => {
-                Err(format!("{difference} is of a cluster that --local starts"))
+                Err(format!("{difference} applies only to a cluster started with --local"))
             }
         }
     }
@@ -278,7 +278,7 @@ impl Comparison {
             parts.extend(ratio.map(|ratio| format!("{name} {}", ratio.cell())));
         }
         format!(
-            "B is A but for {}. B ÷ A, median and spread of {} A-B-B-A pairs:\n  {}",
+            "B is A with {}. B ÷ A, median and range of {} A-B-B-A pairs:\n  {}",
             self.differences.join(", "),
             per_second.pairs,
             parts.join("\n  "),
@@ -291,7 +291,7 @@ fn promise([a, b]: &[Conditions; 2]) -> Option<String> {
     if a.promise() == b.promise() {
         return None;
     }
-    Some(format!("an OK means different things: {} with A, {} with B", a.promise(), b.promise()))
+    Some(format!("the guarantees differ: {} for A, {} for B", a.promise(), b.promise()))
 }
 
 #[cfg(test)]
@@ -361,7 +361,7 @@ mod tests {
         assert!((ratio.median - 0.5).abs() < 1e-9);
         assert_eq!(comparison.cpu, None);
         let doubts = comparison.doubts.join(" ");
-        assert!(doubts.contains("indication") && doubts.contains("different things"), "{doubts}");
+        assert!(doubts.contains("indicative") && doubts.contains("guarantees differ"), "{doubts}");
         assert!(comparison.sentence().contains("0.50 (0.50–0.50)"));
     }
 }

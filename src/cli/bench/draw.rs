@@ -10,10 +10,10 @@ const THETA: f64 = 0.99;
 /// How keys are chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Default)]
 pub enum Distribution {
-    /// Each as often as any other.
+    /// All keys are equally likely.
     #[default]
     Uniform,
-    /// A few very often: the key of rank r is chosen about 1/r^0.99 as often as the first.
+    /// A few hot keys: the key of rank r is chosen with a probability proportional to 1/r^0.99.
     Zipfian,
 }
 

@@ -29,13 +29,13 @@ const CONTEXT: &[u8] = &[0; 56];
 /// An echo server listens within this.
 const START_WITHIN: Duration = Duration::from_secs(10);
 
-/// Answer at once, for `bench --echo`
+/// Run an echo server for `bench --echo`
 #[derive(Args, Debug)]
 pub struct EchoServeArgs {
-    /// Bytes of every value in an answer
+    /// Size in bytes of the value in each response
     #[arg(long, default_value_t = 128)]
     value_bytes: usize,
-    /// Threads that serve; by default one for each processor
+    /// Number of server threads; the default is one per CPU
     #[arg(long)]
     threads: Option<u16>,
 }
@@ -74,7 +74,7 @@ impl EchoServers {
             let mut first = BufReader::new(stdout).lines();
             let line = tokio::time::timeout(START_WITHIN, first.next_line()).await;
             let line = line.context("an echo server did not start in time")??;
-            servers.addresses.push(line.context("an echo server ended at once")?);
+            servers.addresses.push(line.context("an echo server exited during startup")?);
             servers.children.push(child);
         }
         Ok(servers)
@@ -106,7 +106,7 @@ async fn serve(value_bytes: usize) -> anyhow::Result<Exit> {
     tokio::select! {
         served = tonic::transport::Server::builder()
             .add_service(KvServer::new(echo))
-            .serve_with_incoming(incoming) => served.context("serving failed")?,
+            .serve_with_incoming(incoming) => served.context("the echo server failed")?,
         () = shutdown::parent_gone() => {}
     }
     Ok(Exit::Ok)

@@ -140,7 +140,7 @@ impl Target {
             });
         }
         while let Some(done) = tasks.join_next().await {
-            done?.context("cannot write the keys that are to be read")?;
+            done?.context("cannot preload the keys")?;
         }
         Ok(())
     }
@@ -166,9 +166,8 @@ impl Target {
             }
         };
         if measured.latencies.count() == 0 {
-            let why =
-                measured.first_error.unwrap_or_else(|| "none was answered in time".to_owned());
-            anyhow::bail!("no request of the benchmark succeeded: {why}");
+            let why = measured.first_error.unwrap_or_else(|| "all requests timed out".to_owned());
+            anyhow::bail!("no benchmark request succeeded: {why}");
         }
         Ok(measured)
     }
@@ -197,7 +196,7 @@ impl Target {
         }
         each.iter().for_each(|one| all.add(&lock(one)));
         for _ in 0..tasks.len() {
-            all.fail(|| format!("not answered within {ANSWERED_WITHIN:?} after the end"));
+            all.fail(|| format!("no response within {ANSWERED_WITHIN:?} after the run ended"));
         }
         Ok(all)
     }
@@ -360,7 +359,7 @@ mod tests {
         let (fake, shape) = (FakeCluster::start(3).await, shape());
         let target = target(&fake, &shape).await;
         let get = target.drive(&shape, Workload::Get, QUORUM).await;
-        assert!(get.unwrap_err().to_string().contains("absent"));
+        assert!(get.unwrap_err().to_string().contains("not found"));
         target.preload(&shape).await.unwrap();
         for workload in WORKLOADS {
             let measured = target.drive(&shape, workload, proto::Consistency::One).await.unwrap();
@@ -384,7 +383,7 @@ mod tests {
         assert!(measured.keys < 10 * measured.latencies.count(), "{measured:?}");
         fake.lose(b"bench-0000000000").unwrap();
         let measured = target.drive(&shape, Workload::Get, QUORUM).await.unwrap();
-        assert!(measured.first_error.unwrap().contains("of a batch was not read"));
+        assert!(measured.first_error.unwrap().contains("did not return every key"));
     }
 
     #[tokio::test]

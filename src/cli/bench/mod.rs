@@ -50,12 +50,15 @@ const RATE_MAX: f64 = 10_000_000.0;
 /// Measure throughput and latency
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "\
-A closed loop, for throughput: each client sends its next request when the one before is answered.
-With --rate an open loop, for latency: requests begin when they are due (a Poisson process), and a
-latency counts from then. On one machine nodes and load share the processors: only ratios within
-one run mean anything, which is what --suite and --compare print. A cluster that --addr names keeps the
-keys of the load, all of which begin with `bench-`. Rows whose N, R, W or durability
-differ promise different things.
+By default the load is a closed loop, which measures throughput: each client sends its next request
+when the previous one completes. With --rate it is an open loop, which measures latency: requests
+start on a Poisson schedule, and latency counts from the scheduled time.
+
+On one machine, the nodes and the load generator share the CPUs. Compare only ratios from the same
+run, as --suite and --compare print them. Rows with a different N, R, W or durability give different
+guarantees.
+
+The benchmark leaves its keys in a cluster given by --addr. They all start with `bench-`.
 
 Examples:
   coterie bench --addr 127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420
@@ -63,21 +66,21 @@ Examples:
   coterie bench --local 3 --workload mixed --rate 5000 --plot latency.svg
   coterie bench --local 3 --workload mixed --verify
   coterie bench --local 3 --workload get,set --batch 100
-  coterie bench --echo                bare gRPC servers, the ceiling
-  coterie bench --suite -o json       all that is compared, interleaved, with ratios
+  coterie bench --echo                bare gRPC echo servers, the upper bound
+  coterie bench --suite -o json       the standard workloads, with ratios to echo
   coterie bench --local 3 --workload set --compare durability=buffered
   coterie bench --local 3 --workload get --compare-with ./coterie-before")]
 pub struct BenchArgs {
-    /// Which requests are made
+    /// Workloads to run
     #[arg(long, value_enum, value_delimiter = ',', default_value = "get,set,mixed,read-mostly")]
     workload: Vec<Workload>,
-    /// Start a cluster of this many nodes for it, in a temporary folder
+    /// Start a cluster of this many nodes in a temporary directory, and measure it
     #[arg(long, value_name = "NODES", conflicts_with_all = ["echo", "suite"])]
     local: Option<u16>,
     /// Measure echo servers instead of a cluster
     #[arg(long, conflicts_with = "suite")]
     echo: bool,
-    /// Threads of each echo server; by default one for each processor
+    /// Threads per echo server; the default is one per CPU
     #[arg(
         long,
         value_name = "THREADS",
@@ -85,27 +88,27 @@ pub struct BenchArgs {
         value_parser = clap::value_parser!(u16).range(1..=256),
     )]
     echo_threads: Option<u16>,
-    /// Measure echo servers and clusters of three nodes in turns, and compare them
+    /// Compare three-node clusters with echo servers that have the same number of threads
     #[arg(long)]
     suite: bool,
-    /// Measure in turns with a second configuration that is the same but for this, and compare:
+    /// Compare with a second configuration that differs in this setting; may be repeated. KEY is
     /// workload, consistency, durability, distribution, clients, connections, value-bytes, batch,
-    /// rate, addr, program (each =VALUE), or echo (or echo=THREADS); may be repeated
+    /// rate, addr or program. Use echo or echo=THREADS to compare with echo servers
     #[arg(long, value_name = "KEY=VALUE", conflicts_with_all = ["suite", "verify"])]
     compare: Vec<Difference>,
     /// Compare with another binary: short for --compare program=PATH
     #[arg(long, value_name = "PATH", requires = "local", conflicts_with_all = ["suite", "verify"])]
     compare_with: Option<PathBuf>,
-    /// How often --suite and --compare go forth and back
+    /// Number of interleaved pairs of runs for --suite and --compare
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pairs: u32,
-    /// What an OK of --local waits for
+    /// Durability of the cluster that --local starts
     #[arg(long, value_enum, default_value_t)]
     durability: Durability,
-    /// How many of the N replicas must take part
+    /// Consistency level: how many replicas must respond
     #[arg(long, value_enum, default_value = "quorum")]
     consistency: Consistency,
-    /// Requests under way at a time; several numbers give a row each
+    /// Concurrent requests; a list gives one row per number
     #[arg(
         long,
         value_delimiter = ',',
@@ -113,25 +116,25 @@ pub struct BenchArgs {
         value_parser = clap::value_parser!(u32).range(1..=100_000),
     )]
     clients: Vec<u32>,
-    /// An open loop: begin this many requests a second, whatever becomes of them
+    /// Use an open loop: start this many requests per second, without waiting for responses
     #[arg(long, value_name = "PER_SECOND", value_parser = rate, conflicts_with_all = ["clients", "suite"])]
     rate: Option<f64>,
     /// Connections, spread over the nodes
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     connections: u32,
-    /// Distinct keys
+    /// Number of distinct keys
     #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..))]
     keys: u32,
-    /// How keys are chosen
+    /// Key distribution
     #[arg(long, value_enum, default_value_t)]
     distribution: Distribution,
-    /// Bytes of every key
+    /// Key size in bytes
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(16..=4096))]
     key_bytes: u32,
-    /// Bytes of every value
+    /// Value size in bytes
     #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u32).range(0..=1_048_576))]
     value_bytes: u32,
-    /// Keys of one request (`BatchGet`, `BatchSet`); rates and processor times are then those of keys
+    /// Keys per request (`BatchGet`, `BatchSet`); rates and CPU times are then reported per key
     #[arg(
         long,
         value_name = "KEYS",
@@ -149,16 +152,16 @@ pub struct BenchArgs {
     /// How long each workload runs before it is measured
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = args::duration)]
     warm_up: Duration,
-    /// Threads of the load generator
+    /// Number of load generator threads
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: u16,
-    /// The client port of node 0 of a cluster that is started for it
+    /// Client port of the first node, when the benchmark starts a cluster
     #[arg(long, default_value_t = 7400)]
     port: u16,
-    /// Write the rows as a picture to this file
+    /// Write a chart of the results to this file
     #[arg(long, value_name = "FILE.svg")]
     plot: Option<PathBuf>,
-    /// How to print the results
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
     #[command(flatten)]
@@ -207,11 +210,11 @@ async fn run(args: BenchArgs) -> anyhow::Result<Exit> {
 async fn suite_of(args: &BenchArgs) -> anyhow::Result<Report> {
     let shape = args.shape(args.clients[0]);
     let takes = suite::takes(&shape, args.pairs);
-    term::note(format_args!("about {}", term::span(takes)));
+    term::note(format_args!("estimated run time: {}", term::span(takes)));
     let rows = suite::suite(&shape, SUITE_NODES, args.port, args.pairs).await?;
     if (args.pairs as usize) < PAIRS_FOR_A_CLAIM {
         term::note(format_args!(
-            "these ratios are an indication: a claim needs at least {PAIRS_FOR_A_CLAIM} pairs"
+            "these ratios are only indicative: use at least {PAIRS_FOR_A_CLAIM} pairs"
         ));
     }
     Ok(Report { rows, comparison: None, verified: None })
@@ -225,7 +228,7 @@ async fn compared(args: &BenchArgs, differences: &[Difference]) -> anyhow::Resul
         consistency: args.consistency.into(),
     };
     let takes = compare::takes(&a.shape, args.pairs);
-    term::note(format_args!("about {}", term::span(takes)));
+    term::note(format_args!("estimated run time: {}", term::span(takes)));
     let comparison = compare::compare(a, differences, args.pairs).await?;
     let rows = comparison.rows.to_vec();
     Ok(Report { rows, comparison: Some(comparison), verified: None })
@@ -291,18 +294,19 @@ impl BenchArgs {
         let usage = |why: String| Err(Coded::error(Exit::Usage, why));
         let (workloads, clients) = (self.workload.len(), self.clients.len());
         if !differences.is_empty() && (workloads != 1 || clients != 1) {
-            return usage("a comparison is of one --workload and one number of --clients".into());
+            return usage(
+                "a comparison needs exactly one --workload and one --clients value".into(),
+            );
         }
         let least = self.key_bytes as usize + SEQUENCE_BYTES;
         if self.verify && (self.value_bytes as usize) < least {
             let why = format!(
-                "--verify needs --value-bytes of at least {least}: a value says \
-                               which key it is of"
+                "--verify needs --value-bytes of at least {least}: each value contains its key"
             );
             return usage(why);
         }
         if self.duration.is_zero() {
-            return usage("--duration is no time at all".into());
+            return usage("--duration must be greater than 0".into());
         }
         Ok(())
     }
@@ -313,8 +317,12 @@ impl BenchArgs {
 /// # Errors
 /// A sentence, if it is none.
 fn rate(text: &str) -> Result<f64, String> {
-    let rate: f64 = text.parse().map_err(|_| format!("`{text}` is no number"))?;
-    if rate > 0.0 && rate <= RATE_MAX { Ok(rate) } else { Err("more than 0 is needed".to_owned()) }
+    let rate: f64 = text.parse().map_err(|_| format!("`{text}` is not a number"))?;
+    if rate > 0.0 && rate <= RATE_MAX {
+        Ok(rate)
+    } else {
+        Err(format!("the rate must be greater than 0 and at most {RATE_MAX}"))
+    }
 }
 
 impl Report {
@@ -328,7 +336,7 @@ impl Report {
             let open = conditions.offered_per_second.is_some();
             let batches = match conditions.batch {
                 1 => String::new(),
-                batch => format!(", batches of {batch} keys, rates of keys"),
+                batch => format!(", batches of {batch} keys (rates count keys)"),
             };
             term::line(format_args!(
                 "{} keys of {} bytes ({}), values of {} bytes, {} connections, {}{batches}",
@@ -359,10 +367,10 @@ impl Report {
 
 fn sentence(verified: &Verified) -> String {
     let Verified { keys, acknowledged, lost, wrong, unread, unknown } = *verified;
-    let verdict = if verified.holds() { "nothing is lost" } else { "NOT AS IT SHOULD BE" };
+    let verdict = if verified.holds() { "verification passed" } else { "VERIFICATION FAILED" };
     format!(
-        "{verdict}: {} of {} read back; {lost} lost, {wrong} wrong, {unread} not readable; \
-         {} of unknown outcome",
+        "{verdict}: checked {} to {}; {lost} lost, {wrong} wrong, {unread} unreadable; \
+         {} with an unknown outcome",
         term::count(acknowledged, "acknowledged write"),
         term::count(keys, "key"),
         term::count(unknown, "write"),
@@ -432,6 +440,6 @@ mod tests {
         let report = Report { rows: vec![], comparison: None, verified: Some(verified) };
         assert!(!report.is_sound());
         assert!(sentence(&verified).contains("1 lost"));
-        assert!(sentence(&Verified::default()).starts_with("nothing is lost"));
+        assert!(sentence(&Verified::default()).starts_with("verification passed"));
     }
 }

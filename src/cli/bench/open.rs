@@ -59,9 +59,9 @@ pub async fn drive(
     let cpu_after = loop {
         tokio::select! {
             biased;
-            Some(done) = tasks.join_next() => note(&mut measured, done.context("a request")?),
+            Some(done) = tasks.join_next() => note(&mut measured, done.context("a request task failed")?),
             next = due.recv() => {
-                let Some(due) = next else { anyhow::bail!("the pacer has ended") };
+                let Some(due) = next else { anyhow::bail!("the request scheduler stopped unexpectedly") };
                 if due >= from && cpu_before.is_none() {
                     cpu_before = cpu();
                 }
@@ -70,7 +70,7 @@ pub async fn drive(
                 }
                 if tasks.len() >= UNDER_WAY_MAX {
                     if within(due) {
-                        measured.fail(|| format!("{UNDER_WAY_MAX} requests are under way already"));
+                        measured.fail(|| format!("{UNDER_WAY_MAX} requests are already in flight"));
                     }
                     continue;
                 }
@@ -83,7 +83,7 @@ pub async fn drive(
     drop(pacer);
     let rest = async {
         while let Some(done) = tasks.join_next().await {
-            note(&mut measured, done.context("a request")?);
+            note(&mut measured, done.context("a request task failed")?);
         }
         anyhow::Ok(())
     };
@@ -92,7 +92,7 @@ pub async fn drive(
         ended?;
     }
     for _ in 0..tasks.len() {
-        measured.fail(|| format!("not answered within {ANSWERED_WITHIN:?} after the end"));
+        measured.fail(|| format!("no response within {ANSWERED_WITHIN:?} after the run ended"));
     }
     measured.span = shape.measure;
     measured.cpu = cpu_before.zip(cpu_after).map(|(from, to)| to.saturating_sub(from));
@@ -128,7 +128,7 @@ impl Pacer {
             }
         };
         let started = std::thread::Builder::new().name("pacer".to_owned()).spawn(pace);
-        started.context("cannot start the pacer")?;
+        started.context("cannot start the request scheduler")?;
         Ok(Self { stop })
     }
 }

@@ -76,12 +76,10 @@ impl Ratio {
             } else {
                 format!("{} pairs are", self.pairs)
             };
-            return Some(format!(
-                "{pairs} an indication: a claim needs at least {PAIRS_FOR_A_CLAIM}"
-            ));
+            return Some(format!("{pairs} only indicative: use at least {PAIRS_FOR_A_CLAIM}"));
         }
         let either_way = self.least <= 1.0 && self.greatest >= 1.0;
-        either_way.then(|| "the spread includes 1: no difference is shown".to_owned())
+        either_way.then(|| "the range includes 1, so the runs show no clear difference".to_owned())
     }
 }
 
@@ -123,7 +121,7 @@ mod tests {
     #[test]
     fn what_proves_nothing_says_so() {
         let doubt = |pairs: &[f64]| Ratio::of(pairs).unwrap().doubt();
-        assert!(doubt(&[2.0]).unwrap().contains("one pair is an indication"));
+        assert!(doubt(&[2.0]).unwrap().contains("one pair is only indicative"));
         assert!(doubt(&[2.0; 4]).unwrap().contains("at least 5"));
         assert!(doubt(&[0.9, 0.9, 1.1, 0.9, 0.9]).unwrap().contains("includes 1"));
         assert_eq!(doubt(&[0.8, 0.9, 0.9, 0.9, 0.9]), None);

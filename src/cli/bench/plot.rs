@@ -70,7 +70,7 @@ pub fn svg(rows: &[Row]) -> String {
 /// Titles of the columns, and the lines of the latencies' scale.
 fn head(decades: &Decades, height: f64, out: &mut String) {
     let left = LABELS + BARS + GAP;
-    text(LABELS, 24.0, "", "requests a second", out);
+    text(LABELS, 24.0, "", "requests per second", out);
     text(left, 24.0, "", "latency: p50, p99, p99.9", out);
     for power in decades.first..=decades.last {
         let micros = 10_f64.powi(power);
@@ -181,7 +181,7 @@ mod tests {
             assert_eq!(tag.matches('"').count() % 2, 0, "{tag}");
         }
         assert!(open.is_empty(), "{open:?} are not closed");
-        assert!(picture.contains("requests a second") && !picture.contains("NaN"));
+        assert!(picture.contains("requests per second") && !picture.contains("NaN"));
         for x in picture.split("cx=\"").skip(1) {
             let x: f64 = x.split('"').next().unwrap().parse().unwrap();
             assert!((0.0..WIDTH).contains(&x), "{x}");

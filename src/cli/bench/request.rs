@@ -24,7 +24,7 @@ pub type Kv = KvClient<Channel>;
 pub enum Workload {
     /// Reads.
     Get,
-    /// Writes over existing keys.
+    /// Overwrites of existing keys.
     Set,
     /// Half reads, half writes.
     Mixed,
@@ -112,7 +112,7 @@ impl Data {
         let Some(book) = &self.book else {
             return set(kv, &self.keys[at], &self.value, consistency).await;
         };
-        let none_left = || Status::aborted("the outcome of a write of every key is unknown");
+        let none_left = || Status::aborted("every key has a write with an unknown outcome");
         let claim = book.claim(at).ok_or_else(none_left)?;
         let key = &self.keys[claim.at];
         let value = book::value(key, claim.sequence, self.value.len());
@@ -130,7 +130,7 @@ impl Data {
         let key = &self.keys[at];
         let answer = get(kv, key, consistency, false).await?;
         if !answer.found {
-            return Err(Status::not_found("a key that was written is absent"));
+            return Err(Status::not_found("a key that was written was not found"));
         }
         let checked = self.book.as_ref().map(|book| book.check(at, key, &answer.value));
         match checked {
@@ -152,7 +152,11 @@ impl Data {
         let results = kv.batch_get(request).await?.into_inner().results;
         let found = |result: &proto::BatchGetResult| matches!(&result.result, Some(batch_get_result::Result::Ok(answer)) if answer.found);
         let is_whole = results.len() == asked && results.iter().all(found);
-        if is_whole { Ok(()) } else { Err(Status::not_found("a key of a batch was not read")) }
+        if is_whole {
+            Ok(())
+        } else {
+            Err(Status::not_found("a batch read did not return every key"))
+        }
     }
 
     /// Writes several keys in one call.
@@ -177,11 +181,13 @@ impl Data {
         let failed = results.iter().find_map(|result| match &result.result {
             Some(batch_set_result::Result::Ok(_)) => None,
             Some(batch_set_result::Result::Error(error)) => Some(error.message.clone()),
-            None => Some("a result of a batch is neither good nor bad".to_owned()),
+            None => Some("a batch result contains neither a response nor an error".to_owned()),
         });
         match failed {
             Some(why) => Err(Status::unknown(why)),
-            None if results.len() != asked => Err(Status::unknown("a batch lacks results")),
+            None if results.len() != asked => {
+                Err(Status::unknown("a batch response has too few results"))
+            }
             None => Ok(asked as u64),
         }
     }

@@ -139,7 +139,7 @@ impl Conditions {
     #[must_use]
     pub fn promise(&self) -> String {
         if self.n == 0 {
-            return "nothing".to_owned();
+            return "none".to_owned();
         }
         let durability = if self.w == 0 { "" } else { self.durability.as_str() };
         format!("{} {durability}", self.quorum()).trim_end().to_owned()

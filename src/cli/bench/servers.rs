@@ -160,7 +160,7 @@ impl OwnCluster {
     /// # Errors
     /// If it does not answer.
     pub async fn status(&self) -> anyhow::Result<StatusResponse> {
-        self.cluster.status(0).await.context("cannot ask node-0 for its status")
+        self.cluster.status(0).await.context("cannot get the status of node-0")
     }
 
     /// The process ids of its nodes.
