@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use coterie::client::{Client, Options};
@@ -16,6 +16,8 @@ use crate::turn::{self, Turn};
 /// Ports of a node: clients, then other nodes, then operators; those of the next are ten further.
 const PORT: u16 = 7400;
 const PORT_STEP: u16 = 10;
+/// Ports per cluster where clusters share an IP address. 256 ranges end below the ephemeral ports.
+const PORT_RANGE: u16 = 100;
 /// A cluster is ready within this, and one that is asked for its end has ended.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// Hints are handed off within this, once all nodes are back.
@@ -26,6 +28,20 @@ const STATUS_WITHIN: Duration = Duration::from_secs(2);
 pub const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Of each log, so many last lines are shown when a test fails.
 const LOG_LINES: usize = 40;
+
+/// The loopback address of a cluster, and the client port of its first node.
+#[derive(Clone, Copy, Debug)]
+pub struct Host {
+    ip: Ipv4Addr,
+    port: u16,
+}
+
+/// Shows the IP address.
+impl std::fmt::Display for Host {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.ip.fmt(f)
+    }
+}
 
 /// Where one node is, and what it is told.
 #[derive(Clone, Debug)]
@@ -57,10 +73,10 @@ pub struct Cluster {
 }
 
 impl Place {
-    /// A place for the node of this number, alone, on `address`.
-    pub fn new(dir: &Path, address: Ipv4Addr, number: u16) -> Self {
+    /// A place for the node of this number, alone, on `host`.
+    pub fn new(dir: &Path, host: Host, number: u16) -> Self {
         let name = format!("node-{number}");
-        let at = |offset| SocketAddr::from((address, PORT + PORT_STEP * number + offset));
+        let at = |offset| SocketAddr::from((host.ip, host.port + PORT_STEP * number + offset));
         Self {
             cluster: "processes".to_owned(),
             client: at(0),
@@ -136,19 +152,25 @@ pub fn folder() -> TempDir {
     tempfile::Builder::new().prefix("coterie-processes-").tempdir().unwrap()
 }
 
-/// A loopback address on which the ports of so many nodes are free. Processes and tests have
-/// addresses of their own, so that nobody meets another's nodes.
-pub fn address(nodes: u16) -> Ipv4Addr {
-    static NEXT: AtomicU32 = AtomicU32::new(1);
+/// Finds free ports for this many nodes, which no other test uses.
+///
+/// On Linux, all of 127.0.0.0/8 is loopback, so each cluster gets its own IP address and the default
+/// ports. Other systems have only 127.0.0.1, so each cluster gets its own range of ports.
+pub fn address(nodes: u16) -> Host {
+    static NEXT: AtomicU16 = AtomicU16::new(1);
+    let [.., high, low] = std::process::id().to_be_bytes();
     loop {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        assert!(number < 255, "found no free address");
-        let process = std::process::id().to_be_bytes();
-        let [_, _, _, number] = number.to_be_bytes();
-        let address = Ipv4Addr::new(127, 64 | process[2] & 0x3f, process[3], number);
-        let places = (0..nodes).map(|node| Place::new(Path::new(""), address, node));
-        if places.into_iter().all(|place| place.is_free()) {
-            return address;
+        let number = u8::try_from(number).expect("found no free address");
+        let host = if cfg!(target_os = "linux") {
+            Host { ip: Ipv4Addr::new(127, 64 | high & 0x3f, low, number), port: PORT }
+        } else {
+            assert!(nodes * PORT_STEP <= PORT_RANGE, "{nodes} nodes do not fit into a port range");
+            let range = u16::from(number.wrapping_add(low));
+            Host { ip: Ipv4Addr::LOCALHOST, port: PORT + range * PORT_RANGE }
+        };
+        if (0..nodes).all(|node| Place::new(Path::new(""), host, node).is_free()) {
+            return host;
         }
     }
 }

@@ -175,10 +175,12 @@ async fn what_is_no_folder_or_holds_other_files_is_refused_and_left_alone() {
     }
     assert_eq!(std::fs::read(&file).unwrap(), b"text");
 
-    let nowhere = Place { data: "/proc/coterie-test".into(), ..place.clone() };
-    let (code, said) = nowhere.refuses().await;
-    assert_eq!(code, 1);
-    assert_says(&said, &["/proc/coterie-test"]);
+    if cfg!(target_os = "linux") {
+        let nowhere = Place { data: "/proc/coterie-test".into(), ..place.clone() };
+        let (code, said) = nowhere.refuses().await;
+        assert_eq!(code, 1);
+        assert_says(&said, &["/proc/coterie-test"]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -416,7 +416,9 @@ async fn a_node_shows_who_it_is_and_what_it_sees() {
         ("coterie_store_table_bytes", 0.0),
         ("coterie_gossip_datagrams_total{direction=\"in\"}", 1.0),
         ("coterie_gossip_datagrams_total{direction=\"out\"}", 1.0),
+        #[cfg(target_os = "linux")]
         ("process_resident_memory_bytes", 1e6),
+        #[cfg(target_os = "linux")]
         ("process_cpu_seconds_total", 0.0),
     ] {
         assert!(scrape.value(series) >= least, "{series} is {}", scrape.value(series));

@@ -82,7 +82,8 @@ struct Counts(Metrics);
 impl Collector {
     /// Where no call has its own end: the port can be listened at again.
     pub fn start() -> Self {
-        Self::listen(TcpListener::bind("127.0.0.2:0").unwrap())
+        let at = if cfg!(target_os = "linux") { "127.0.0.2:0" } else { "127.0.0.1:0" };
+        Self::listen(TcpListener::bind(at).unwrap())
     }
 
     /// Starts one where another has been.

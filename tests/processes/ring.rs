@@ -7,7 +7,7 @@ use coterie::client::{Client, Options};
 use coterie::proto::StatusResponse;
 
 use crate::additions::Additions;
-use crate::cluster::{Cluster, LOOK_EVERY, address};
+use crate::cluster::{Cluster, LOOK_EVERY, Place, address};
 use crate::load::{Load, once_more_elsewhere};
 use crate::process::{Said, Signal, coterie};
 use crate::turn;
@@ -285,11 +285,9 @@ async fn a_node_that_comes_back_at_another_address_is_the_same_member() {
     cluster.client_of(1).set("key", "before").await.unwrap();
     let before = cluster.answer(1).await;
     cluster.kill(1);
-    let elsewhere = address(2).into();
+    let Place { client, internal, admin, .. } = Place::new(cluster.dir(), address(2), 1);
     let place = cluster.place_mut(1);
-    for at in [&mut place.client, &mut place.internal, &mut place.admin] {
-        at.set_ip(elsewhere);
-    }
+    (place.client, place.internal, place.admin) = (client, internal, admin);
     cluster.spawn(1);
     cluster.wait_ready().await;
     let after = cluster.answer(1).await;

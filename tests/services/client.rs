@@ -9,8 +9,9 @@ use tokio::net::TcpListener;
 
 use crate::fake::{Fake, settings};
 
-/// Where a port that was given up is taken by nobody meanwhile.
-const ASIDE: &str = "127.0.0.2:0";
+/// Where a port that was given up is taken by nobody meanwhile. Only Linux has a second
+/// loopback address by default.
+const ASIDE: &str = if cfg!(target_os = "linux") { "127.0.0.2:0" } else { "127.0.0.1:0" };
 
 fn client(addresses: &[&str], options: Options) -> Client {
     Client::connect(addresses.iter().copied(), options).unwrap()

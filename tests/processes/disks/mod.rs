@@ -6,8 +6,13 @@
 //! | `cuts` | power cuts of all nodes at once, and that the layer bites |
 //! | `slow` | disks that are slow, full, or fail; clocks that jump |
 //! | `flips` | one bit of each kind of file is wrong, or the file is cut short |
+//!
+//! The layer is loaded with `LD_PRELOAD`, so the tests that use it run only on Linux.
 
+#[cfg(target_os = "linux")]
 mod cuts;
 mod flips;
+#[cfg(target_os = "linux")]
 mod power;
+#[cfg(target_os = "linux")]
 mod slow;
