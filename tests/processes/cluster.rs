@@ -18,6 +18,8 @@ const PORT: u16 = 7400;
 const PORT_STEP: u16 = 10;
 /// Ports per cluster where clusters share an IP address. 256 ranges end below the ephemeral ports.
 const PORT_RANGE: u16 = 100;
+/// `runtime.threads` of a node with several threads, as on a small server.
+const SEVERAL_THREADS: u16 = 4;
 /// A cluster is ready within this, and one that is asked for its end has ended.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// Hints are handed off within this, once all nodes are back.
@@ -28,6 +30,18 @@ const STATUS_WITHIN: Duration = Duration::from_secs(2);
 pub const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Of each log, so many last lines are shown when a test fails.
 const LOG_LINES: usize = 40;
+
+/// How many threads serve requests. With one, a node runs a single worker on a current-thread
+/// runtime. With several, it runs several workers on a work-stealing runtime.
+#[derive(Clone, Copy, Debug)]
+pub enum Threads {
+    /// One on every node.
+    One,
+    /// Several on every node.
+    Several,
+    /// One on nodes with even numbers, several on the others.
+    Mixed,
+}
 
 /// The loopback address of a cluster, and the client port of its first node.
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +72,8 @@ pub struct Place {
     pub seeds: Vec<SocketAddr>,
     /// How many found the cluster.
     pub expect: usize,
+    /// `runtime.threads`.
+    pub threads: u16,
     /// Lines of configuration, section headers among them.
     pub more: String,
     /// What the node's process has in its environment.
@@ -87,6 +103,7 @@ impl Place {
             log: dir.join(format!("{name}.log")),
             seeds: vec![],
             expect: 1,
+            threads: 1,
             more: String::new(),
             environment: vec![],
             name,
@@ -101,7 +118,7 @@ impl Place {
             text,
             "[node]\nname = \"{}\"\ndata = {:?}\n[cluster]\nname = \"{}\"\n[listen]\n\
              client = \"{}\"\ninternal = \"{}\"\nadmin = \"{}\"\n[bootstrap]\nexpect = {}\n\
-             seeds = {seeds:?}\n[replication]\nreplicas = {}\n[runtime]\nthreads = 1\n{}",
+             seeds = {seeds:?}\n[replication]\nreplicas = {}\n[runtime]\nthreads = {}\n{}",
             self.name,
             self.data.display().to_string(),
             self.cluster,
@@ -110,6 +127,7 @@ impl Place {
             self.admin,
             self.expect,
             self.expect.min(3),
+            self.threads,
             self.more
         )
         .unwrap();
@@ -196,6 +214,14 @@ impl Cluster {
         cluster
     }
 
+    /// A cluster that is ready, beside others, with the given thread layout.
+    pub async fn start_on(threads: Threads, nodes: u16) -> Self {
+        let mut cluster = Self::plan(Some(turn::shared().await), nodes);
+        cluster.set_threads(threads);
+        cluster.run().await;
+        cluster
+    }
+
     /// A cluster of which nothing runs yet.
     pub fn plan(turn: Option<Turn>, nodes: u16) -> Self {
         let dir = folder();
@@ -236,6 +262,17 @@ impl Cluster {
     pub fn tell_all(&mut self, more: &str) {
         for (place, _) in &mut self.nodes {
             more.clone_into(&mut place.more);
+        }
+    }
+
+    /// Sets the thread layout. It takes effect when a node starts.
+    pub fn set_threads(&mut self, threads: Threads) {
+        for (node, (place, _)) in self.nodes.iter_mut().enumerate() {
+            place.threads = match threads {
+                Threads::One => 1,
+                Threads::Mixed if node % 2 == 0 => 1,
+                Threads::Several | Threads::Mixed => SEVERAL_THREADS,
+            };
         }
     }
 

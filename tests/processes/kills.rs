@@ -2,12 +2,21 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Threads};
 use crate::load::{Load, once_more_elsewhere, patient};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_killed_under_load_fails_no_request_and_what_it_missed_is_handed_to_it() {
-    let mut cluster = Cluster::start(3).await;
+    kill_one_under_load(Threads::One).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_node_fails_no_request_and_gets_its_hints_with_several_threads() {
+    kill_one_under_load(Threads::Several).await;
+}
+
+async fn kill_one_under_load(threads: Threads) {
+    let mut cluster = Cluster::start_on(threads, 3).await;
     let load = Load::start(&cluster.client(once_more_elsewhere()), "one");
     load.progress(200).await;
     let killed = Instant::now();
@@ -30,7 +39,7 @@ async fn a_node_killed_under_load_fails_no_request_and_what_it_missed_is_handed_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_of_three_killed_at_once_take_no_acknowledged_write_with_them() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_on(Threads::Mixed, 3).await;
     let load = Load::start(&cluster.client(patient()), "two");
     load.progress(200).await;
     cluster.kill_at_once(&[0, 2]);
@@ -50,11 +59,13 @@ async fn two_of_three_killed_at_once_take_no_acknowledged_write_with_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_killed_at_once_take_no_acknowledged_write_with_them() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_on(Threads::Mixed, 3).await;
     let load = Load::start(&cluster.client(patient()), "all");
-    for _ in 0..2 {
+    // The number of workers changes across restarts, as when a node moves to another machine.
+    for threads in [Threads::Several, Threads::One] {
         load.progress(150).await;
         cluster.kill_at_once(&[0, 1, 2]);
+        cluster.set_threads(threads);
         (0..3).for_each(|node| cluster.spawn(node));
         cluster.wait_ready().await;
     }

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, LOOK_EVERY};
+use crate::cluster::{Cluster, LOOK_EVERY, Threads};
 use crate::impostors::stops;
 use crate::load::{History, Load, once_more_elsewhere};
 use crate::process::copy_folder;
@@ -86,7 +86,7 @@ async fn a_wiped_node_of_three_comes_back_in_its_place_and_its_old_folder_is_ref
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_node_of_five_comes_back_in_its_place_under_load() {
-    let mut cluster = Cluster::start(5).await;
+    let mut cluster = Cluster::start_on(Threads::Mixed, 5).await;
     let kept = cluster.dir().join("kept");
     let history = wiped_under_load(&mut cluster, 3, &kept).await;
     is_whole(&mut cluster, &history).await;

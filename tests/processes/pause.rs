@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use coterie::client::{ReadOptions, WriteOptions};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Threads};
 use crate::load::{Load, once_more_elsewhere};
 use crate::process::Signal;
 
@@ -16,7 +16,16 @@ const SLOWEST: Duration =
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_a_node_is_frozen_the_others_go_on_and_it_catches_up_afterwards() {
-    let mut cluster = Cluster::start(3).await;
+    pause_one_under_load(Threads::One).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_paused_node_fails_no_request_and_catches_up_with_several_threads() {
+    pause_one_under_load(Threads::Several).await;
+}
+
+async fn pause_one_under_load(threads: Threads) {
+    let mut cluster = Cluster::start_on(threads, 3).await;
     let load = Load::start(&cluster.client(once_more_elsewhere()), "pause");
     load.progress(150).await;
     cluster.process(1).signal(Signal::Stop);

@@ -7,7 +7,7 @@ use coterie::client::{Client, Options};
 use coterie::proto::StatusResponse;
 
 use crate::additions::Additions;
-use crate::cluster::{Cluster, LOOK_EVERY, Place, address};
+use crate::cluster::{Cluster, LOOK_EVERY, Place, Threads, address};
 use crate::load::{Load, once_more_elsewhere};
 use crate::process::{Said, Signal, coterie};
 use crate::turn;
@@ -21,6 +21,7 @@ const SETTLE: &str = "[membership]\nsettle = \"2s\"\n";
 async fn founded(founders: u16, nodes: u16) -> Cluster {
     let mut cluster = Cluster::plan(Some(turn::shared().await), nodes);
     cluster.tell_all(SETTLE);
+    cluster.set_threads(Threads::Mixed);
     for node in 0..cluster.len() {
         cluster.place_mut(node).expect = founders.into();
     }

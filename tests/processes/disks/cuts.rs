@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::power::{Cut, Disk, disks_of};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Threads};
 use crate::load::{History, Load, patient};
 use crate::turn;
 
@@ -20,6 +20,7 @@ const TRIES: usize = 5;
 /// A cluster on disks that forget, of nodes that make a mistake if one is named.
 async fn on_disks(durability: &str, mistake: Option<&str>) -> (Cluster, Vec<Disk>) {
     let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
+    cluster.set_threads(Threads::Mixed);
     let disks = disks_of(&mut cluster);
     for node in 0..cluster.len() {
         let place = cluster.place_mut(node);
