@@ -20,6 +20,8 @@ mod batch;
 pub mod calls;
 mod changes;
 pub mod codec;
+#[cfg(test)]
+mod compat_tests;
 pub(crate) mod connection;
 mod error;
 mod health;

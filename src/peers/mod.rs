@@ -24,6 +24,8 @@
 //! Batching needs no timer: whoever sends encodes into the queue of the stream, whose writer
 //! takes all of it at once and writes it in one go. While it writes, the next batch gathers.
 
+#[cfg(test)]
+mod compat_tests;
 mod dial;
 pub mod frame;
 #[cfg(test)]

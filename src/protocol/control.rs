@@ -25,6 +25,8 @@ mod admission;
 mod anew;
 mod claim;
 mod clocks;
+#[cfg(test)]
+mod compat_tests;
 mod disowned;
 mod exchange;
 mod founding;

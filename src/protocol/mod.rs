@@ -14,6 +14,8 @@
 
 pub mod clock;
 pub mod codec;
+#[cfg(test)]
+pub(crate) mod compat_tests;
 pub mod context;
 pub mod control;
 pub mod defect;
