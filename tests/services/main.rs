@@ -11,5 +11,6 @@ mod operators;
 mod orders;
 mod plans;
 mod reflection;
+mod released_api;
 mod scans;
 mod traces;
