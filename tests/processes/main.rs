@@ -39,6 +39,7 @@ mod process;
 mod ring;
 mod shutdown;
 mod startup;
+mod stored_data;
 /// The example is a test, too.
 #[path = "../../examples/tour.rs"]
 #[expect(dead_code, reason = "its main is for people")]

@@ -1,0 +1,186 @@
+//! Data directories that earlier builds wrote open without loss. See `tests/fixtures/README.md`.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use coterie::proto::StoredSibling;
+use coterie::proto::stored_sibling::Kind;
+use serde_json::Value;
+
+use crate::cluster::{Cluster, Threads};
+use crate::process::{coterie, run};
+use crate::turn;
+
+/// The fixtures hold the same keys three times: flushed to a table, only in the journal, and written
+/// while node-2 was down.
+const PREFIXES: [&str; 3] = ["table", "journal", "hinted"];
+
+/// One directory of `tests/fixtures`.
+struct Fixture(PathBuf);
+
+impl Fixture {
+    fn named(name: &str) -> Self {
+        Self(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name))
+    }
+
+    fn export(&self) -> PathBuf {
+        self.0.join("export.ndjson")
+    }
+
+    /// Each key, and what `get --all-siblings -o json` printed for it when the fixture was written.
+    fn reads(&self) -> Vec<(String, Value)> {
+        let text = std::fs::read_to_string(self.0.join("reads.ndjson")).unwrap();
+        let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        let pair = |line: Value| (line["key"].as_str().unwrap().to_owned(), line["read"].clone());
+        let reads: Vec<_> = lines.map(pair).collect();
+        assert_eq!(reads.len(), 9 * PREFIXES.len());
+        reads
+    }
+
+    /// A stopped cluster on a copy of the data directories.
+    async fn unpack(&self, format: u32) -> Cluster {
+        let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
+        let mut tar = Command::new("tar");
+        tar.arg("-xzf").arg(self.0.join("data.tar.gz")).arg("-C").arg(cluster.dir());
+        let said = run(tar, |tar| tar).await;
+        assert_eq!(said.code, Some(0), "{}", said.err);
+        cluster.set_threads(Threads::Mixed);
+        // The test looks for tombstones, so tombstone GC must not remove them.
+        cluster.tell_all("[collection]\ninterval = \"0s\"\n");
+        for node in 0..cluster.len() {
+            let place = cluster.place_mut(node);
+            "fixture".clone_into(&mut place.cluster);
+            let found = std::fs::read_to_string(place.data.join("FORMAT")).unwrap();
+            assert_eq!(found, format!("coterie data folder, format {format}\n"));
+        }
+        cluster
+    }
+
+    /// Every read and the export give what they gave when the fixture was written.
+    async fn assert_served_by(&self, cluster: &Cluster, node: usize) {
+        let address = cluster.address(node);
+        for (key, expected) in self.reads() {
+            let get = ["get", &key, "--all-siblings", "-o", "json", "--addr", &address, "--pinned"];
+            let said = coterie(&get).await;
+            let read = serde_json::from_str(&said.out);
+            let read: Value = read.unwrap_or_else(|_| panic!("{key}: {said:?}"));
+            assert!(includes(&read, &expected), "{key}: expected {expected}, got {read}");
+        }
+        self.assert_exported_by(cluster, node).await;
+    }
+
+    async fn assert_exported_by(&self, cluster: &Cluster, node: usize) {
+        let said = coterie(&["export", "--addr", &cluster.address(node), "--pinned"]).await;
+        assert_eq!(said.code, Some(0), "{}", said.err);
+        assert_eq!(said.out, std::fs::read_to_string(self.export()).unwrap());
+    }
+
+    /// Starts the nodes, checks their data, and returns the running cluster.
+    async fn open(&self, format: u32) -> Cluster {
+        let mut cluster = self.unpack(format).await;
+        let identity = |cluster: &Cluster, node| {
+            std::fs::read(cluster.place(node).data.join("IDENTITY")).unwrap()
+        };
+        let identities = [0, 1, 2].map(|node| identity(&cluster, node));
+        let reads = self.reads();
+
+        cluster.spawn(0);
+        cluster.spawn(1);
+        cluster.wait_ready().await;
+        let client = cluster.client_of(0);
+        for (key, _) in reads.iter().filter(|(key, _)| key.starts_with("hinted/")) {
+            let held = client.inspect(&cluster.address(0), key.clone()).await.unwrap();
+            let hints: Vec<_> = held.hints.iter().map(|h| (&*h.target, &h.copy)).collect();
+            assert_eq!(hints, [("node-2", &held.own)], "the hint for {key}");
+        }
+        self.assert_served_by(&cluster, 1).await;
+
+        cluster.spawn(2);
+        cluster.wait_ready().await;
+        cluster.wait_without_hints().await;
+        for (key, _) in &reads {
+            assert_replicated(&cluster, key).await;
+        }
+        self.assert_served_by(&cluster, 2).await;
+
+        // A node that finds damage gets a new ID or marks records as lost, and is then rebuilt.
+        for (node, before) in identities.iter().enumerate() {
+            assert_eq!(&identity(&cluster, node), before, "node-{node} got a new ID");
+            let counters = cluster.answer(node).await.counters.unwrap();
+            assert_eq!((counters.records_lost, counters.partitions_lost), (0, 0), "node-{node}");
+        }
+        cluster.assert_running();
+        cluster
+    }
+
+    /// A context from the fixture replaces exactly the siblings that it was read with.
+    async fn assert_contexts_work(&self, cluster: &Cluster) {
+        let client = cluster.client_of(0);
+        for (key, read) in self.reads().into_iter().filter(|(key, _)| key.ends_with("/siblings")) {
+            let (context, address) = (read["context"].as_str().unwrap(), cluster.address(0));
+            let set = ["set", &key, "merged", "--causal-context", context, "--addr", &address];
+            let said = coterie(&set).await;
+            assert_eq!(said.code, Some(0), "{}", said.err);
+            let got = client.get(key).await.unwrap().unwrap();
+            assert_eq!((&got.value[..], got.siblings), (&b"merged"[..], 0));
+        }
+    }
+}
+
+/// Whether `actual` has everything in `expected`. Later builds may add JSON fields.
+fn includes(actual: &Value, expected: &Value) -> bool {
+    match (actual, expected) {
+        (Value::Object(actual), Value::Object(expected)) => expected
+            .iter()
+            .all(|(name, expected)| actual.get(name).is_some_and(|it| includes(it, expected))),
+        (Value::Array(actual), Value::Array(expected)) => {
+            actual.len() == expected.len()
+                && actual.iter().zip(expected).all(|(actual, expected)| includes(actual, expected))
+        }
+        _ => actual == expected,
+    }
+}
+
+/// Each node stores the same record, with the kinds of siblings that the key's name implies.
+async fn assert_replicated(cluster: &Cluster, key: &str) {
+    let expected: &[Kind] = match key.split_once('/').unwrap().1 {
+        "expired" => &[Kind::Expired],
+        "deleted" => &[Kind::Tombstone],
+        "siblings" => &[Kind::Value, Kind::Value],
+        "beside-tombstone" => &[Kind::Value, Kind::Tombstone],
+        _ => &[Kind::Value],
+    };
+    let (client, mut hashes) = (cluster.client_of(0), Vec::new());
+    for node in 0..cluster.len() {
+        let held = client.inspect(&cluster.address(node), key.to_owned()).await.unwrap();
+        let own = held.own.unwrap();
+        let kinds: Vec<Kind> = own.siblings.iter().map(StoredSibling::kind).collect();
+        assert_eq!(kinds, expected, "{key} on node-{node}");
+        hashes.push(own.hash);
+    }
+    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{key}: {hashes:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_directories_of_22ef933_open_without_loss_and_accept_writes() {
+    let fixture = Fixture::named("22ef933");
+    let mut cluster = fixture.open(4).await;
+    fixture.assert_contexts_work(&cluster).await;
+    let client = cluster.client_of(1);
+    for prefix in PREFIXES {
+        let key = format!("{prefix}/beside-tombstone");
+        client.delete(key.clone()).await.unwrap();
+        assert_eq!(client.get(key).await.unwrap(), None);
+    }
+    cluster.assert_running();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_of_22ef933_can_be_imported() {
+    let fixture = Fixture::named("22ef933");
+    let cluster = Cluster::start(1).await;
+    let file = fixture.export();
+    let said = coterie(&["import", file.to_str().unwrap(), "--addr", &cluster.address(0)]).await;
+    assert_eq!(said.code, Some(0), "{}", said.err);
+    fixture.assert_exported_by(&cluster, 0).await;
+}
