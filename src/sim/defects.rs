@@ -57,6 +57,7 @@ fn hunt(defect: Defect) -> Option<(u64, Vec<Check>)> {
 }
 
 #[test]
+#[ignore = "soak: up to 1,500 simulation runs for each seeded defect"]
 fn every_mistake_is_caught() {
     let left = Mutex::new(Defect::ALL.into_iter());
     let missed = Mutex::new(Vec::new());

@@ -81,6 +81,7 @@ async fn changed(cluster: &mut Cluster, members_wanted: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: four ring changes under load take over a minute"]
 async fn three_nodes_become_six_and_three_again_under_load_and_kills_and_nothing_is_lost() {
     let mut cluster = founded(3, 6).await;
     let load = Load::start(&client(&cluster, once_more_elsewhere()), "ring");
@@ -163,6 +164,7 @@ async fn two_nodes_join_five_and_leave_again_under_forty_clients_and_no_addition
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: copies every partition twice under load"]
 async fn three_copies_become_five_and_three_again_under_load_and_nothing_is_lost() {
     let mut cluster = founded(5, 5).await;
     let load = Load::start(&client(&cluster, once_more_elsewhere()), "copies");

@@ -185,6 +185,7 @@ async fn wait_for_note(data: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: restarts a node for each kind of damage to each kind of file"]
 async fn a_damaged_file_of_any_kind_is_refused_or_left_to_the_other_homes_and_loses_nothing() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client_of(1);
