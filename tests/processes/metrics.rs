@@ -113,7 +113,7 @@ impl Scrape {
         assert!(shown.is_subset(&all), "{shown:?} are not all labels in: {question}");
     }
 
-    fn value(&self, series: &str) -> f64 {
+    pub fn value(&self, series: &str) -> f64 {
         let value = self.samples.get(series);
         *value.unwrap_or_else(|| panic!("no {series} among {:#?}", self.samples.keys()))
     }
