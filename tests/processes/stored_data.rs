@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use coterie::client::WriteOptions;
 use coterie::proto::StoredSibling;
 use coterie::proto::stored_sibling::Kind;
 use serde_json::Value;
@@ -183,4 +184,21 @@ async fn an_export_of_22ef933_can_be_imported() {
     let said = coterie(&["import", file.to_str().unwrap(), "--addr", &cluster.address(0)]).await;
     assert_eq!(said.code, Some(0), "{}", said.err);
     fixture.assert_exported_by(&cluster, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_directories_of_format_5_open_without_loss_and_remember_replaced_requests() {
+    let fixture = Fixture::named("format-5");
+    let mut cluster = fixture.open(5).await;
+    fixture.assert_contexts_work(&cluster).await;
+    let client = cluster.client_of(1);
+    // The fixture wrote "first" with this request ID, and then "second".
+    let request_id = Some(0x0001_0203_0405_0607_0809_0a0b_0c0d_0e0f_u128.to_be_bytes());
+    let retry = WriteOptions { request_id, ..WriteOptions::default() };
+    for prefix in PREFIXES {
+        let key = format!("{prefix}/overwritten");
+        client.set_with(key.clone(), "first", &retry).await.unwrap();
+        assert_eq!(client.get(key).await.unwrap().unwrap().value, "second");
+    }
+    cluster.assert_running();
 }
