@@ -315,7 +315,8 @@ fn tell(
             writeln!(out, "      {remark}")?;
         }
         for violation in judgement.violations.iter().take(SHOWN_MAX) {
-            writeln!(out, "      {}: {}", violation.key, violation.what)?;
+            let separator = if violation.key.is_empty() { "" } else { ": " };
+            writeln!(out, "      {}{separator}{}", violation.key, violation.what)?;
         }
         if let Some(more) = judgement.violations.len().checked_sub(SHOWN_MAX + 1) {
             writeln!(out, "      and {} more", more + 1)?;
