@@ -138,6 +138,7 @@ struct Tried {
     attempts: u32,
     second_failed_us: Option<u64>,
     unknown: bool,
+    errors: Vec<String>,
 }
 
 impl Nodes {
@@ -286,6 +287,7 @@ impl Caller {
         let until = Instant::now() + REQUEST_WITHIN;
         self.turn = self.turn.wrapping_add(1);
         let (mut asked, mut unknown, mut second_failed_us) = (Vec::new(), false, None);
+        let mut errors = Vec::new();
         loop {
             let node = self.nodes.pick(self.turn, &asked);
             asked.push(node);
@@ -293,8 +295,9 @@ impl Caller {
             let left = until.saturating_duration_since(Instant::now());
             let answer = ask.once(&self.nodes.nodes[node], left.min(ATTEMPT_WITHIN)).await;
             let Err(error) = &answer else {
-                break Tried { answer, node, attempts, second_failed_us, unknown };
+                break Tried { answer, node, attempts, second_failed_us, unknown, errors };
             };
+            errors.push(format!("{}: {}", self.nodes.name(node), error.message));
             if attempts == 2 {
                 second_failed_us = Some(self.recorder.now_us());
             }
@@ -311,7 +314,7 @@ impl Caller {
             let whole_round = asked.len().is_multiple_of(self.nodes.members().len());
             let pause = if whole_round { PAUSE * attempts } else { Duration::ZERO };
             if !elsewhere || attempts == ATTEMPTS_MAX || Instant::now() + pause >= until {
-                break Tried { answer, node, attempts, second_failed_us, unknown };
+                break Tried { answer, node, attempts, second_failed_us, unknown, errors };
             }
             tokio::time::sleep(pause).await;
         }
@@ -336,6 +339,7 @@ impl Caller {
                     dot: written.map(|written| written.dot.clone()),
                     abandoned: written.map(|_| tried.unknown),
                     unchecked: written.and_then(|written| written.unchecked),
+                    errors: tried.errors,
                 };
                 self.recorder.record(&Event::Ok(event));
                 Called::Ok(answer)

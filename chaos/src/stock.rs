@@ -108,8 +108,8 @@ fn is_unchecked(metadata: &MetadataMap) -> bool {
 /// An attempt had no effect only if the node says so, or if no connection could be made.
 fn classify(status: &Status) -> AttemptError {
     let cause = std::error::Error::source(status);
-    let never_sent = std::iter::successors(cause, |error| error.source())
-        .any(|error| error.downcast_ref::<ConnectError>().is_some());
+    let causes = || std::iter::successors(cause, |error| error.source());
+    let never_sent = causes().any(|error| error.downcast_ref::<ConnectError>().is_some());
     let info = status.get_details_error_info();
     let outcome = info.as_ref().and_then(|info| info.metadata.get("outcome"));
     let kind = match status.code() {
@@ -120,10 +120,12 @@ fn classify(status: &Status) -> AttemptError {
         Code::FailedPrecondition | Code::AlreadyExists | Code::Aborted => ErrorKind::Refused,
         _ => ErrorKind::Internal,
     };
+    // Transport errors say little more than "transport error" until their root cause.
+    let detail = causes().last().map_or_else(|| status.message().to_owned(), ToString::to_string);
     AttemptError {
         kind,
         no_effect: never_sent || outcome.is_some_and(|outcome| outcome == "known"),
-        message: format!("{:?}: {}", status.code(), status.message()),
+        message: format!("{:?}: {detail}", status.code()),
     }
 }
 

@@ -156,6 +156,9 @@ pub struct Answer {
     /// Whether the node reported the write as unchecked. None if the client cannot see that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unchecked: Option<bool>,
+    /// Why the earlier attempts failed, each with its node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub errors: Vec<String>,
 }
 
 /// An operation failed.

@@ -50,6 +50,7 @@ fn ok(op: u64, values: Option<&[&str]>, t_us: u64) -> Event {
         dot,
         abandoned,
         unchecked,
+        errors: Vec::new(),
     })
 }
 
