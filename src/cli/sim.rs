@@ -188,8 +188,8 @@ fn many(args: &SimArgs) -> anyhow::Result<Exit> {
     let show = |done, failed: &[u64]| {
         let which: Vec<String> = failed.iter().map(u64::to_string).collect();
         let colon = if failed.is_empty() { "" } else { ": " };
-        let count = term::count(failed.len() as u64, "seed");
-        progress.show(done, &format!("{count} with violations{colon}{}", which.join(", ")));
+        let count = failed.len();
+        progress.show(done, &format!("seeds, {count} with violations{colon}{}", which.join(", ")));
     };
     let (summary, sequential) = sim::run_many_judged(
         args.first,

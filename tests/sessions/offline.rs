@@ -129,6 +129,8 @@ const WORLDS: &[(&str, &str)] = &[
         r"\d+ (ops|writes|overwritten|reads|failed|with an|messages|commits|tombstone|records|node starts|events)",
         "[n] $1",
     ),
+    (r"sequential clients: .*", "sequential clients: [counts]"),
+    (r#""(keys|writes|unchecked_writes|excused_\w+)": \d+"#, r#""$1": [n]"#),
     (r"seed 7: .*", "seed 7: [topology]"),
     (r"\d+ faults took effect: .*", "[faults]"),
     (r#""(topology|plan)": ".*""#, r#""$1": [$1]"#),
