@@ -125,6 +125,20 @@ fn the_level_rises_after_the_last_upgrade_and_survives_restarts() {
     assert!(world.nodes[0].error.is_some(), "the first release opened a raised directory");
 }
 
+/// Hints name a member and a partition. Contexts and page tokens are sealed with the cluster ID.
+#[test]
+fn hints_contexts_and_page_tokens_from_before_the_upgrade_name_the_same_things_after_it() {
+    let names = |world: &World| {
+        let view = world.nodes[0].view.as_ref().unwrap();
+        (view.cluster, view.ids.clone(), view.newest().tag())
+    };
+    let mut world = cluster_of(19, &[Build::First; 3]);
+    let before = names(&world);
+    (0..3).for_each(|index| restart_as(&mut world, index, Build::Current));
+    assert_reaches(&mut world, &[1; 3]);
+    assert_eq!(names(&world), before);
+}
+
 #[test]
 fn one_held_node_keeps_rollback_open_for_all() {
     let mut world = two_upgraded(3);
