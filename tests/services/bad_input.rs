@@ -56,7 +56,7 @@ async fn every_field_that_is_not_valid_is_named_at_once() {
     assert_eq!(fields, ["key", "value", "consistency", "ttl_ms", "request_id"]);
     assert_eq!(outcome, "known");
     for part in
-        ["1 to 4096 bytes", "at most 1000 bytes (limits.value_bytes)", "1 (ONE)", "16 bytes"]
+        ["1 to 4096 bytes", "limited to 1000 bytes (limits.value_bytes)", "1 (ONE)", "16 bytes"]
     {
         assert!(status.message().contains(part), "`{part}` is not in: {}", status.message());
     }

@@ -140,7 +140,7 @@ async fn a_token_that_is_damaged_or_foreign_is_refused() {
         let request = ScanRequest { page_token: damaged.into(), ..ScanRequest::default() };
         let status = kv.scan(request).await.unwrap_err();
         assert_eq!(status.code(), Code::InvalidArgument);
-        assert!(status.message().starts_with("page_token: it "), "{}", status.message());
+        assert!(status.message().starts_with("page_token: the token is "), "{}", status.message());
     }
 }
 
