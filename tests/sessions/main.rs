@@ -11,6 +11,9 @@
 //! A session that is not deterministic is mended in [`session`], where each filter says what it
 //! takes away; nothing else is ever left out.
 
+// The snapshots contain fixed ports, so each cluster needs a loopback address of its own.
+#![cfg(target_os = "linux")]
+
 mod changes;
 #[path = "../processes/cluster.rs"]
 #[expect(dead_code, reason = "shared with the tests of processes, which use the rest")]
