@@ -13,7 +13,7 @@
 //!   what was measured is printed.
 //! - Nothing but children of these tests is ever signalled, by process id. A child ends with its
 //!   test, however that ends: its standard input is a pipe from here.
-//! - At most two clusters run at a time, and alone where time is measured.
+//! - At most three clusters run at a time, and alone where time is measured.
 
 mod acknowledged_writes;
 mod additions;

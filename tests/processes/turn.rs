@@ -3,7 +3,7 @@
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Clusters that run at a time: more would only wait for the same processors and disk.
-const PLACES: u32 = 2;
+const PLACES: u32 = 3;
 
 static TURNS: Semaphore = Semaphore::const_new(PLACES as usize);
 
