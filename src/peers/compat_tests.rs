@@ -14,7 +14,7 @@ fn encode(frames: &[Frame]) -> Bytes {
                 frame::encode_first_reject(&mut out, str::from_utf8(reason).unwrap());
             }
             Frame::Reject(reason) => {
-                frame::encode_reject(&mut out, str::from_utf8(reason).unwrap())
+                frame::encode_reject(&mut out, str::from_utf8(reason).unwrap());
             }
             Frame::Message(message) => {
                 frame::encode_message(&mut out, |out| out.put_slice(message)).unwrap();
