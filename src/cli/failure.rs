@@ -162,8 +162,7 @@ fn advice(call: &CallError) -> Option<String> {
     };
     Some(match (port, kind.filter(|_| call.was_hung_up_on())) {
         (Some(port), Some((kind, behind))) => format!(
-            "{port} is probably a node's {kind} port. Try port {}: by default, the client, \
-             internal and admin ports are consecutive.",
+            "{port} is probably a node's {kind} port. Its client port is usually {}.",
             port - behind
         ),
         _ => "Check that the cluster is running and that this is a node's client port.".to_owned(),
@@ -221,6 +220,6 @@ mod tests {
         assert!(because.contains("reset") && because.contains("node: node:7401"), "{because}");
         assert_eq!(told["request_id"], format!("{:032x}", 7));
         let advice = told["advice"].as_str().unwrap();
-        assert!(advice.contains("a node's internal port. Try port 7400"));
+        assert!(advice.contains("a node's internal port. Its client port is usually 7400"));
     }
 }
