@@ -646,8 +646,7 @@ impl<C> Host<C> {
     fn log(&self, event: &Event) {
         match event {
             Event::RecordLost(partition, key) => {
-                tracing::error!(%partition, ?key, "a stored record is corrupt; rebuilding it from \
-                     the other replicas");
+                tracing::error!(%partition, ?key, "a stored record is corrupt; rebuilding it");
             }
             Event::RecordRebuilt(partition, key) => {
                 tracing::warn!(%partition, ?key, "rebuilt a corrupt record from the other replicas");
@@ -656,10 +655,7 @@ impl<C> Host<C> {
                 tracing::debug!(%partition, why, "started a new actor epoch");
             }
             Event::PassedAgain(_) => {
-                tracing::debug!(
-                    "the replica that a write was forwarded to is gone; forwarding it to another \
-                     replica"
-                );
+                tracing::debug!("forwarding a write again: the first replica is gone");
             }
             // The client is told, and a metric counts it.
             Event::WriteUnchecked(_) => {}
@@ -680,8 +676,7 @@ impl<C> Host<C> {
                 tracing::debug!(peer, records, "anti-entropy exchanged records");
             }
             Event::PartitionRebuilt(partition, left) => {
-                tracing::debug!(%partition, left, "rebuilt a lost partition from the other \
-                     replicas");
+                tracing::debug!(%partition, left, "rebuilt a lost partition");
                 if *left == 0 {
                     tracing::info!("rebuilt all lost partitions from the other replicas");
                 }
@@ -697,23 +692,14 @@ impl<C> Host<C> {
             }
             Event::SyncRefused(peer, why) => {
                 let peer = self.name(*peer);
-                tracing::warn!(
-                    peer,
-                    why,
-                    "aborted an anti-entropy session: the peer sent an invalid message"
-                );
+                tracing::warn!(peer, why, "anti-entropy aborted: invalid message from the peer");
             }
             Event::SyncStopped(peer, why) => {
                 let peer = self.name(*peer);
-                tracing::info!(
-                    peer,
-                    why,
-                    "an anti-entropy session was interrupted and will be retried"
-                );
+                tracing::info!(peer, why, "anti-entropy was interrupted and will be retried");
             }
             Event::TreeRebuilt(partition) => {
-                tracing::warn!(%partition, "a Merkle tree did not match the stored data and was \
-                     rebuilt");
+                tracing::warn!(%partition, "rebuilt a Merkle tree that did not match the data");
             }
             Event::RoundOver(partition, records) => {
                 tracing::debug!(%partition, records, "tombstone GC finished on all members");
