@@ -509,7 +509,7 @@ impl Worker {
         if !put.replied {
             let due = put.written.map(|written| written.majority_due);
             match (reach, due.filter(|due| now.mono < *due)) {
-                (Reached::Enough, Some(due)) if spread.awaits_majority() => {
+                (Reached::Enough, Some(due)) if spread.majority_is_pending() => {
                     self.timers.cancel(put.timer);
                     put.timer = self.timers.set(due, Timer::Op(op));
                 }

@@ -168,7 +168,7 @@ impl Spread {
     }
 
     /// Whether they have not, but the answers that are still open could make a majority.
-    pub fn awaits_majority(&self) -> bool {
+    pub fn majority_is_pending(&self) -> bool {
         !self.has_majority() && self.is_majority(|state| state != State::Failed)
     }
 
