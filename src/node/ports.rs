@@ -93,9 +93,12 @@ impl ReservedPort {
     fn bind(address: SocketAddr, role: Role) -> Result<Self, PortError> {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
         let bound = socket.and_then(|socket| {
-            // Connections of the previous process may still be closing.
-            socket.set_reuseaddr(true)?;
-            socket.bind(address)?;
+            // Sockets with SO_REUSEADDR can share a port until one listens, so try without it first.
+            if socket.bind(address).is_err() {
+                // Connections of the previous process may still be closing.
+                socket.set_reuseaddr(true)?;
+                socket.bind(address)?;
+            }
             Ok(Self { socket, address, role })
         });
         bound.map_err(|source| error(address, "TCP", role, source))
@@ -103,7 +106,9 @@ impl ReservedPort {
 
     /// Starts to accept connections. Must be called within a runtime.
     pub(super) fn listen(self) -> Result<TcpListener, PortError> {
-        let listener = self.socket.listen(BACKLOG).and_then(tokio::net::TcpListener::into_std);
+        // Accepted connections inherit the option, so the next process can bind while they close.
+        let listener =
+            self.socket.set_reuseaddr(true).and_then(|()| self.socket.listen(BACKLOG)?.into_std());
         listener.map_err(|source| error(self.address, "TCP", self.role, source))
     }
 }
@@ -133,6 +138,14 @@ fn error(address: SocketAddr, protocol: &'static str, role: Role, source: Error)
 mod tests {
     use super::*;
     use crate::peers::free_ports::free_address as free;
+
+    #[test]
+    fn a_port_that_a_starting_node_has_reserved_is_refused_at_once() {
+        let address = free();
+        let _first = ReservedPort::bind(address, CLIENT).unwrap();
+        let error = ReservedPort::bind(address, CLIENT).err().unwrap();
+        assert_eq!(error.source.kind(), ErrorKind::AddrInUse);
+    }
 
     #[test]
     fn a_port_in_use_is_named_with_its_purpose_and_its_setting() {
