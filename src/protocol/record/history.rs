@@ -144,16 +144,15 @@ impl Record {
     }
 
     /// What a write with `context` lists: the siblings that it supersedes, newest first, and then
-    /// their own lists, interleaved.
+    /// their own lists, merged.
     fn replaced_by(&self, context: &VersionVector) -> Vec<Fingerprint> {
         // A sibling that is listed already has its place in the list of a newer one. Its own list is
         // older still, and would push more recent requests out.
         let mut superseded = self.unreplaced();
         superseded.retain(|sibling| context.covers(sibling.dot));
         let newest_first = || superseded.iter().rev();
-        let inherited = (0..REPLACES_MAX).flat_map(|depth| {
-            newest_first().filter_map(move |it| self.history(it.dot).replaces.get(depth).copied())
-        });
+        let lists: Vec<_> = newest_first().map(|it| &self.history(it.dot).replaces[..]).collect();
+        let inherited = merge_lists(&lists);
         let mut replaces = Vec::new();
         for request in newest_first().filter_map(|it| Fingerprint::of(it)).chain(inherited) {
             if replaces.len() < REPLACES_MAX && !replaces.contains(&request) {
@@ -162,6 +161,28 @@ impl Record {
         }
         replaces
     }
+}
+
+/// Interleaves lists that are each newest first. A request that several lists share ranks as old as
+/// the list that knows most writes after it, so a stale list cannot displace newer requests.
+fn merge_lists(lists: &[&[Fingerprint]]) -> impl Iterator<Item = Fingerprint> {
+    let mut ages: Vec<(Fingerprint, usize)> = Vec::new();
+    // The second pass applies to the first lists what the later ones have shown.
+    for list in lists.iter().chain(lists) {
+        let mut age = 0;
+        for &request in *list {
+            match ages.iter_mut().find(|(known, _)| *known == request) {
+                Some((_, known)) => {
+                    age = age.max(*known);
+                    *known = age;
+                }
+                None => ages.push((request, age)),
+            }
+            age += 1;
+        }
+    }
+    ages.sort_by_key(|(_, age)| *age);
+    ages.into_iter().map(|(request, _)| request)
 }
 
 #[cfg(test)]
@@ -218,6 +239,14 @@ mod tests {
         let merged = plain(chain(1..=17)).merge(&orphan);
         let next = merged.write_with_history(None, attempt(18, 100, "v"));
         assert!((10..=17).all(|id| lists(&next, id, "v")));
+    }
+
+    #[test]
+    fn the_stale_list_of_a_concurrent_write_does_not_push_recent_requests_out() {
+        let chain = |ids: std::ops::RangeInclusive<u8>| ids.map(|id| attempt(id, id.into(), "v"));
+        let slow = plain(chain(1..=8).chain([attempt(50, 50, "v")]));
+        let next = plain(chain(1..=15)).merge(&slow).write_with_history(None, attempt(51, 51, "v"));
+        assert!((9..=15).chain([50]).all(|id| lists(&next, id, "v")));
     }
 
     #[test]
