@@ -62,6 +62,7 @@ pub(crate) struct Judged {
 
 /// What the client knows of one of its writes.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about one write")]
 struct Write {
     /// None for a delete.
     value: Option<Bytes>,

@@ -1,4 +1,4 @@
-//! Schedules that used to undo an acknowledged write without a context, and those near them.
+//! Schedules that could undo an acknowledged write: missed writes, orphans and late attempts.
 
 use super::{Scenario, Tap};
 use crate::protocol::message::{DataMessage, RoundMessage};
@@ -196,6 +196,18 @@ fn a_stalled_attempt_that_runs_after_a_delete_changes_nothing() {
 }
 
 #[test]
+fn a_write_with_a_context_through_a_stale_replica_keeps_a_late_attempt_harmless() {
+    let (mut s, key) = with_stale_node(3);
+    let mut delete = request(&key, 2, DELETE, None);
+    let Action::Put(put) = &mut delete.action else { unreachable!() };
+    put.context = Some(s.stored(1, &key).unwrap().seen().clone());
+    written(&mut s, 0, delete);
+    s.settle();
+    written(&mut s, 2, request(&key, 1, Some("old"), None));
+    assert_eq!(finally(&mut s, &key), ABSENT);
+}
+
+#[test]
 fn two_retried_writes_that_cross_leave_the_later_one() {
     let mut s = Scenario::new(3);
     let (first, second) = (request("k", 1, Some("a"), None), request("k", 2, Some("b"), None));
@@ -239,8 +251,12 @@ fn a_tombstone_from_the_future_is_collected_only_once_the_clocks_have_passed_it(
 fn a_half_collected_tombstone_does_not_hide_a_set_whose_clock_was_set_back() {
     let mut s = collecting();
     s.tap(|_, to, message| match message {
-        DataMessage::Round(RoundMessage::Close(..)) | DataMessage::Read(_) if to == 2 => Tap::Drop,
-        DataMessage::Round(RoundMessage::Behind(..)) if to == 2 => Tap::Drop,
+        DataMessage::Round(RoundMessage::Close(..) | RoundMessage::Behind(..))
+        | DataMessage::Read(_)
+            if to == 2 =>
+        {
+            Tap::Drop
+        }
         _ => Tap::Pass,
     });
     written(&mut s, 0, request("k", 1, DELETE, None));

@@ -79,6 +79,8 @@ pub(super) struct PutOp {
     /// Whether nothing may be formed before R homes have answered.
     must_gather: bool,
     check: Check,
+    /// Until when a majority of the replicas is awaited, if the write reads one.
+    read_due: Option<Mono>,
     /// Own hint cells that have not been consulted yet.
     consulting: usize,
     /// What the write is formed over, beside the own copy.
@@ -127,11 +129,16 @@ impl PutOp {
 
     /// Until when reading goes on; none if the write takes whatever answers at once.
     fn reads_until(&self) -> Option<Mono> {
-        match self.check {
-            _ if self.must_gather => Some(self.deadline),
-            Check::Reading { until } => Some(until),
-            Check::NotRequired | Check::Passed | Check::Missed => None,
-        }
+        if self.must_gather { Some(self.deadline) } else { self.read_due }
+    }
+
+    /// Whether the context covers a write that `base` has not seen, and no majority was read yet.
+    /// Superseding that write unseen would drop its history, and with it the safety of its retries.
+    fn should_read_context(&self, base: &Record) -> bool {
+        let is_ahead = |context: &VersionVector| !base.seen().covers_all(context);
+        self.consistency != Consistency::One
+            && self.reads_until().is_none()
+            && self.put.context.as_ref().is_some_and(is_ahead)
     }
 
     /// If `base` shows that the request was written before: the dot for its receipt, and whether a
@@ -179,12 +186,10 @@ impl Worker {
         let Asked { key, put, consistency, strict, again, deadline, trace } = asked;
         let far = put.context.as_ref().is_some_and(|c| self.clock.is_far(now.wall, c.highest()));
         let is_home = route.own.is_some() && !self.is_rebuilding(partition, &key);
-        let check = if !Check::is_required(&put, consistency, strict) {
-            Check::NotRequired
-        } else if self.can_read_majority(&route, &key) {
-            Check::Reading { until: self.silence_ends(now, SILENCE_MAX, deadline) }
+        let (check, read_due) = if Check::is_required(&put, consistency, strict) {
+            (Check::NotPassed, self.majority_read_due(now, &route, &key, deadline))
         } else {
-            Check::Missed
+            (Check::NotRequired, None)
         };
         let reads_first = strict || far || again || !is_home || check != Check::NotRequired;
         let op = self.next_op();
@@ -206,6 +211,7 @@ impl Worker {
             round,
             must_gather: strict || far || again,
             check,
+            read_due,
             consulting: 0,
             base: Record::default(),
             gather: None,
@@ -261,7 +267,7 @@ impl Worker {
         // A write that waits for answers needs a majority; any other takes whatever answers at once.
         let needed = if put.reads_until().is_some() { Consistency::Quorum.of(n) } else { n };
         let mut gather = self.gather(put.route.clone(), put.key.clone(), needed, put.strict);
-        if matches!(put.check, Check::Reading { .. }) {
+        if put.read_due.is_some() {
             gather.skip_hints();
         }
         if !put.must_gather {
@@ -346,6 +352,13 @@ impl Worker {
         } else {
             Cow::Owned(held.merge(&put.base))
         };
+        if put.should_read_context(&base)
+            && let Some(due) = self.majority_read_due(now, &put.route, &put.key, put.deadline)
+        {
+            put.read_due = Some(due);
+            self.ops.insert(op, Op::Put(put));
+            return self.put_gather(now, op, out);
+        }
         let formed = put.earlier_attempt(&base).and_then(|earlier| match earlier {
             // A retry replicates the record as it is.
             Some((dot, replaced)) => Ok((Record::clone(&base), dot, replaced)),

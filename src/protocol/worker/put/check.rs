@@ -8,20 +8,19 @@
 use crate::protocol::op::Put;
 use crate::protocol::quorum::{Consistency, majority};
 use crate::protocol::worker::Worker;
+use crate::protocol::worker::calls::SILENCE_MAX;
 use crate::protocol::worker::route::Route;
-use crate::types::{Key, Mono};
+use crate::types::{Key, Mono, Now};
 
 /// How far the majority check of one write has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::protocol::worker) enum Check {
     /// The write has a context, or asks for one replica only.
     NotRequired,
-    /// A majority of the replicas may answer, and is awaited until then.
-    Reading { until: Mono },
     /// The write is formed over what a majority of the replicas holds.
     Passed,
-    /// The write may have missed an earlier one.
-    Missed,
+    /// It has not read a majority, and may miss an earlier write.
+    NotPassed,
 }
 
 impl Check {
@@ -35,7 +34,7 @@ impl Check {
         match self {
             Self::NotRequired => self,
             _ if majority_answered => Self::Passed,
-            _ => Self::Missed,
+            _ => Self::NotPassed,
         }
     }
 
@@ -44,14 +43,21 @@ impl Check {
         match self {
             Self::NotRequired => false,
             Self::Passed => !majority_stored,
-            Self::Reading { .. } | Self::Missed => true,
+            Self::NotPassed => true,
         }
     }
 }
 
 impl Worker {
-    /// Whether a majority of a key's replicas can answer a read. One that is merely slow still can.
-    pub(super) fn can_read_majority(&self, route: &Route, key: &Key) -> bool {
+    /// Until when a write waits to read a majority of its replicas; none if too few can answer. One
+    /// that is merely slow still can.
+    pub(super) fn majority_read_due(
+        &self,
+        now: Now,
+        route: &Route,
+        key: &Key,
+        deadline: Mono,
+    ) -> Option<Mono> {
         let can_answer = |node| {
             if node == route.view.me {
                 !self.is_rebuilding(route.partition, key)
@@ -60,6 +66,8 @@ impl Worker {
             }
         };
         let replicas = route.slots.iter().filter_map(|slot| slot.1);
-        replicas.filter(|&node| can_answer(node)).count() >= majority(route.slots.len())
+        let enough =
+            replicas.filter(|&node| can_answer(node)).count() >= majority(route.slots.len());
+        enough.then(|| self.silence_ends(now, SILENCE_MAX, deadline))
     }
 }
