@@ -116,7 +116,7 @@ mod tests {
         let family = page.family("b", Kind::Gauge, "Another.");
         family.sample(&[("x", "plain"), ("y", "\"a\\b\"\nc")], 0.5);
         let expected = "\
-# HELP target_info The resource that all of this is about.
+# HELP target_info Attributes of the resource that these metrics describe.
 # TYPE target_info gauge
 target_info{service_name=\"coterie\"} 1
 # HELP a_total What it is.

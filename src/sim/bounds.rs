@@ -93,7 +93,7 @@ mod tests {
         assert_eq!(limits.exceeded_by(&within, [("sessions", 2, 2)]), []);
         assert_eq!(limits.exceeded_by(&within, [("sessions", 3, 2)]), [("sessions", 3, 2)]);
         let above = Stats { in_flight: 4, hints_held: 5, hint_bytes: 6, ..Stats::default() };
-        let found = [("ops under way", 4, 3), ("hints", 5, 4), ("bytes of hints", 6, 5)];
+        let found = [("operations in flight", 4, 3), ("hints", 5, 4), ("bytes of hints", 6, 5)];
         assert_eq!(limits.exceeded_by(&above, []), found);
     }
 }

@@ -134,7 +134,7 @@ pub(super) fn decode_ask(r: &mut Reader) -> Result<(CallId, SyncAsk), DecodeErro
         }),
         4 => SyncAsk::Push(RoundNumber(r.varint()?), decode_records(r)?),
         5 => SyncAsk::Key(decode_key(r)?),
-        _ => return Err(DecodeError::Malformed("question of a home")),
+        _ => return Err(DecodeError::Malformed("anti-entropy request")),
     };
     Ok((call, ask))
 }
@@ -193,7 +193,7 @@ pub(super) fn decode_answer(r: &mut Reader) -> Result<(CallId, SyncAnswer), Deco
         6 => SyncAnswer::Key(RoundNumber(r.varint()?), option(r, decode_sealed)?),
         7 => SyncAnswer::NotNow,
         8 => SyncAnswer::NotMine,
-        _ => return Err(DecodeError::Malformed("answer of a home")),
+        _ => return Err(DecodeError::Malformed("anti-entropy reply")),
     };
     Ok((call, answer))
 }

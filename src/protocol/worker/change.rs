@@ -380,7 +380,7 @@ impl Worker {
         let mut moved: Vec<Partition> = self.tenures.keys().copied().filter(moved).collect();
         moved.sort_unstable();
         for partition in moved {
-            self.end_tenure(partition, "the partition was gained or given up", out);
+            self.end_tenure(partition, "the partition's replicas changed", out);
         }
     }
 }

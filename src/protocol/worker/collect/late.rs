@@ -293,7 +293,7 @@ impl Worker {
         let Some(route) = self.route(partition) else { return };
         let lies_here = |cut: &PastCut| cut.0.iter().all(|(key, _)| self.lies_in(partition, key));
         if matches!(&missed, Missed::Cut(_, cut) if !lies_here(cut)) {
-            return self.record_refused(from, "what a round has cut", out);
+            return self.record_refused(from, "the list of records that a GC round removed", out);
         }
         let Some(late) = self.collect.late.get_mut(&partition) else { return };
         let is_asked =

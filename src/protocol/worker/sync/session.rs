@@ -292,7 +292,7 @@ impl Worker {
                 self.session_retry(now, id, end, out);
             }
             (_, SyncAnswer::NotMine) => {
-                let end = session.declined("it says that it is no home of the partition");
+                let end = session.declined("it is not a replica of the partition");
                 self.session_end(now, id, end, out);
             }
             _ => self.session_end(now, id, End::Refused("an answer to another question"), out),
