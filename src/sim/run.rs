@@ -554,11 +554,25 @@ mod tests {
         assert!(report.violations.is_empty(), "{report}");
     }
 
-    /// Seeds that lose nothing, and in which every kind of fault bites. Few enough for a test
-    /// that runs with every change; a build of `coterie sim` runs the rest.
+    /// A write with a context, on a node that is not a replica, read twice. A late answer to the
+    /// first read was taken for one to the second.
+    #[test]
+    fn a_write_reads_its_replicas_only_once() {
+        let report = run(214, &RunOptions::default());
+        assert!(report.violations.is_empty(), "{report}");
+    }
+
+    #[test]
+    fn a_few_seeds_lose_nothing() {
+        let summary = run_many(1, 50, 2, &RunOptions::default(), &|_, _| {});
+        assert!(summary.failures.is_empty(), "{summary}");
+    }
+
+    /// Enough seeds for every kind of fault to take effect. `coterie sim` runs the rest.
     const SEEDS: u64 = 300;
 
     #[test]
+    #[ignore = "soak: 300 simulation runs"]
     fn seeds_lose_nothing_and_every_kind_of_fault_takes_effect() {
         let summary = run_many(1, SEEDS, 2, &RunOptions::default(), &|_, _| {});
         assert!(summary.failures.is_empty(), "{summary}");

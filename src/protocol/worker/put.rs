@@ -81,6 +81,8 @@ pub(super) struct PutOp {
     check: Check,
     /// Until when a majority of the replicas is awaited, if the write reads one.
     read_due: Option<Mono>,
+    /// Whether it has begun to read. It reads only once: a second read would get the first one's late answers.
+    has_read: bool,
     /// Own hint cells that have not been consulted yet.
     consulting: usize,
     /// What the write is formed over, beside the own copy.
@@ -132,12 +134,12 @@ impl PutOp {
         if self.must_gather { Some(self.deadline) } else { self.read_due }
     }
 
-    /// Whether the context covers a write that `base` has not seen, and no majority was read yet.
+    /// Whether the context covers a write that `base` has not seen, and nothing was read yet.
     /// Superseding that write unseen would drop its history, and with it the safety of its retries.
     fn should_read_context(&self, base: &Record) -> bool {
         let is_ahead = |context: &VersionVector| !base.seen().covers_all(context);
         self.consistency != Consistency::One
-            && self.reads_until().is_none()
+            && !self.has_read
             && self.put.context.as_ref().is_some_and(is_ahead)
     }
 
@@ -212,6 +214,7 @@ impl Worker {
             must_gather: strict || far || again,
             check,
             read_due,
+            has_read: false,
             consulting: 0,
             base: Record::default(),
             gather: None,
@@ -274,6 +277,7 @@ impl Worker {
             gather.skip_away(|node| self.peers.is_away(node));
         }
         gather.trace = put.trace;
+        put.has_read = true;
         // Consulting may have taken longer than the patience that it began with.
         self.timers.cancel(put.timer);
         let due = now.mono.after_micros(self.config.tuning.hedge_min).min(put.deadline);
