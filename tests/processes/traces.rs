@@ -83,15 +83,27 @@ async fn a_write_is_one_tree_of_spans_over_all_nodes() {
     let caller = Caller::sampled(7 << 64 | 1);
     client.set(KEY, "value").with_context(caller.context()).await.unwrap();
 
-    // The request; two writes, asked and done; a commit on each of three nodes.
-    let spans = collector.when("whole write", |spans| caller.of(spans).len() >= 8).await;
+    // The request; two writes, asked and done; a commit on each of three nodes. Before them come
+    // one read, asked and done, or two if the first was slow.
+    let is_complete = |all: &[&Told]| {
+        let reads = all.iter().filter(|span| span.name == "peer read").count();
+        all.len() - reads >= 8 && reads > 0 && reads % 2 == 0
+    };
+    let spans = collector.when("whole write", |spans| is_complete(&caller.of(spans))).await;
     let all = caller.of(&spans);
-    assert_eq!((all.len(), spans.len()), (8, 8), "more than was asked for: {spans:#?}");
+    let reads = all.iter().filter(|span| span.name == "peer read").count();
+    assert!(reads <= 4, "{all:#?}");
+    assert_eq!(
+        (all.len(), spans.len()),
+        (8 + reads, 8 + reads),
+        "more than was asked for: {spans:#?}"
+    );
 
     let request = only(all.iter().filter(|span| span.name == SET).copied().collect());
     assert_eq!(request.parent, Caller::SPAN.to_be_bytes());
     assert_eq!((request.kind, request.failed), (SpanKind::Server, false));
     assert_eq!(request.attribute("rpc.method"), Some(SET));
+    assert!(!children(&all, request, "peer read").is_empty(), "it read no majority: {all:#?}");
     let own = only(children(&all, request, "commit"));
     assert_eq!(own.node, request.node);
     let asked = children(&all, request, "peer write");
