@@ -532,7 +532,11 @@ pub(crate) mod tests {
                 let sibling = Sibling { dot, content, expiry, request };
                 replicas[at] = match id {
                     0 => replicas[at].write(&context, sibling),
-                    _ => replicas[at].write_with_history((what != 1).then_some(&context), sibling),
+                    _ => replicas[at].write_with_history(
+                        (what != 1).then_some(&context),
+                        id != 2,
+                        sibling,
+                    ),
                 };
             }
             replicas

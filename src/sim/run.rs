@@ -562,6 +562,16 @@ mod tests {
         assert!(report.violations.is_empty(), "{report}");
     }
 
+    /// An isolated node took the first attempt of a write, and then a late attempt of an older one.
+    /// The two requests listed each other, and the older one won by its timestamp.
+    #[test]
+    fn a_late_attempt_on_an_isolated_node_undoes_no_checked_write() {
+        for seed in [1_006_602, 1_009_381, 1_014_221, 1_016_937, 1_017_301] {
+            let report = run(seed, &RunOptions::default());
+            assert!(report.violations.is_empty(), "{report}");
+        }
+    }
+
     #[test]
     fn a_few_seeds_lose_nothing() {
         let summary = run_many(1, 50, 2, &RunOptions::default(), &|_, _| {});

@@ -20,7 +20,8 @@ use crate::types::{Actor, Dot, RequestId, Stamp, Wall};
 pub(crate) const REPLACES_MAX: usize = 8;
 /// Requests that the decoder accepts, so that a later release can list more in the same format.
 const REPLACES_DECODED_MAX: u8 = 32;
-const FLAG_PLAIN: u8 = 0x80;
+/// The first byte of a history holds its [`Basis`] in these bits, and its length in the others.
+const BASIS_BITS: u8 = 0xc0;
 
 /// Identifies a request by its id and its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -29,10 +30,24 @@ pub(crate) struct Fingerprint(u64);
 /// How a sibling was written. The default describes a sibling of record format 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct History {
-    /// Whether it was written without a context.
-    plain: bool,
+    basis: Basis,
     /// The requests that it replaced, newest first.
     replaces: Vec<Fingerprint>,
+}
+
+/// What a write was based on, and so how far its list can be trusted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[repr(u8)]
+enum Basis {
+    /// A context. Every other basis is that of a *plain* write.
+    #[default]
+    Context = 0x00,
+    /// A read of a majority.
+    Majority = 0x80,
+    /// Only what the coordinator could reach.
+    Blind = 0xc0,
+    /// The same, and that included another blind write, which may be newer than this request.
+    BlindOverBlind = 0x40,
 }
 
 impl Fingerprint {
@@ -48,7 +63,7 @@ impl Fingerprint {
 }
 
 impl History {
-    pub(super) const NONE: &Self = &Self { plain: false, replaces: Vec::new() };
+    pub(super) const NONE: &Self = &Self { basis: Basis::Context, replaces: Vec::new() };
 
     pub(super) fn encoded_len(&self) -> usize {
         1 + 8 * self.replaces.len()
@@ -56,18 +71,20 @@ impl History {
 
     pub(super) fn encode(&self, out: &mut impl Write) {
         #[expect(clippy::cast_possible_truncation, reason = "at most REPLACES_DECODED_MAX")]
-        out.put_u8(self.replaces.len() as u8 | if self.plain { FLAG_PLAIN } else { 0 });
+        out.put_u8(self.basis as u8 | self.replaces.len() as u8);
         self.replaces.iter().for_each(|request| out.put_u64_le(request.0));
     }
 
     pub(super) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         let head = reader.u8()?;
-        let count = head & !FLAG_PLAIN;
+        let count = head & !BASIS_BITS;
         if count > REPLACES_DECODED_MAX {
             return Err(DecodeError::Malformed("write history"));
         }
         let replaces = (0..count).map(|_| reader.u64().map(Fingerprint));
-        Ok(Self { plain: head & FLAG_PLAIN != 0, replaces: replaces.collect::<Result<_, _>>()? })
+        let plain = [Basis::Majority, Basis::Blind, Basis::BlindOverBlind];
+        let basis = plain.into_iter().find(|it| *it as u8 == head & BASIS_BITS).unwrap_or_default();
+        Ok(Self { basis, replaces: replaces.collect::<Result<_, _>>()? })
     }
 }
 
@@ -82,10 +99,19 @@ impl Record {
     pub(crate) fn write_with_history(
         &self,
         context: Option<&VersionVector>,
+        read_majority: bool,
         sibling: Sibling,
     ) -> Self {
+        let is_blind =
+            |it: &(Dot, History)| matches!(it.1.basis, Basis::Blind | Basis::BlindOverBlind);
+        let basis = match context {
+            Some(_) => Basis::Context,
+            None if read_majority => Basis::Majority,
+            None if self.histories.iter().any(is_blind) => Basis::BlindOverBlind,
+            None => Basis::Blind,
+        };
         let covered = context.unwrap_or(&self.seen);
-        let history = History { plain: context.is_none(), replaces: self.replaced_by(covered) };
+        let history = History { basis, replaces: self.replaced_by(covered) };
         let dot = sibling.dot;
         let mut record = self.write(covered, sibling);
         if history != *History::NONE {
@@ -98,20 +124,42 @@ impl Record {
     /// The dot for the receipt of a request that a sibling has replaced, if one has. The request's
     /// own dot is no longer known, so this one only orders it just before that sibling.
     pub(crate) fn replaced_request(&self, request: Fingerprint) -> Option<Dot> {
-        let (by, _) = self.histories.iter().find(|(_, it)| it.replaces.contains(&request))?;
-        Some(Dot::new(Actor(request.0), Stamp(by.stamp.0.saturating_sub(1))))
+        let by = self.siblings.iter().find(|it| self.list_of(it).contains(&request))?;
+        Some(Dot::new(Actor(request.0), Stamp(by.dot.stamp.0.saturating_sub(1))))
+    }
+
+    /// The requests that a sibling replaced.
+    ///
+    /// A late attempt on an isolated node can overwrite the failed first attempt of a *newer*
+    /// request there, and so list it wrongly. Such a list is ignored once a better informed sibling
+    /// shows that its request was written before.
+    fn list_of(&self, sibling: &Sibling) -> &[Fingerprint] {
+        let is_doubtful = |it: &Sibling| self.history(it.dot).basis == Basis::BlindOverBlind;
+        let mut informed = self.siblings.iter().filter(|it| !is_doubtful(it)).peekable();
+        if is_doubtful(sibling)
+            && informed.peek().is_some()
+            && let Some(request) = Fingerprint::of(sibling)
+            && informed.any(|it| {
+                it.request == sibling.request || self.history(it.dot).replaces.contains(&request)
+            })
+        {
+            return &[];
+        }
+        &self.history(sibling.dot).replaces
     }
 
     /// The siblings that no other sibling has replaced, oldest first. Two retried writes can
     /// replace each other; if that leaves none, all of them count.
     pub(crate) fn unreplaced(&self) -> Vec<&Sibling> {
-        let is_listed = |sibling: &Sibling| {
-            self.has_history()
-                && Fingerprint::of(sibling).is_some_and(|it| self.replaced_request(it).is_some())
-        };
         match &self.siblings[..] {
             [only] => vec![only],
             all => {
+                let listed: Vec<&Fingerprint> =
+                    all.iter().flat_map(|it| self.list_of(it)).collect();
+                let is_listed = |sibling: &Sibling| {
+                    !listed.is_empty()
+                        && Fingerprint::of(sibling).is_some_and(|it| listed.contains(&&it))
+                };
                 let left: Vec<&Sibling> = all.iter().filter(|it| !is_listed(it)).collect();
                 if left.is_empty() { all.iter().collect() } else { left }
             }
@@ -122,7 +170,7 @@ impl Record {
     /// the last writer wins, also when it is a tombstone or has expired.
     pub(super) fn readable(&self, wall: Wall) -> Vec<&Sibling> {
         let mut left = self.unreplaced();
-        let is_plain = |sibling: &Sibling| self.history(sibling.dot).plain;
+        let is_plain = |sibling: &Sibling| self.history(sibling.dot).basis != Basis::Context;
         let deleted = left.iter().rev().find(|it| is_plain(it) && !it.is_live(wall));
         let deleted = deleted.map(|sibling| sibling.dot);
         left.retain(|it| it.is_live(wall) && !(is_plain(it) && Some(it.dot) < deleted));
@@ -151,7 +199,7 @@ impl Record {
         let mut superseded = self.unreplaced();
         superseded.retain(|sibling| context.covers(sibling.dot));
         let newest_first = || superseded.iter().rev();
-        let lists: Vec<_> = newest_first().map(|it| &self.history(it.dot).replaces[..]).collect();
+        let lists: Vec<_> = newest_first().map(|it| self.list_of(it)).collect();
         let inherited = merge_lists(&lists);
         let mut replaces = Vec::new();
         for request in newest_first().filter_map(|it| Fingerprint::of(it)).chain(inherited) {
@@ -203,7 +251,9 @@ mod tests {
     }
 
     fn plain(writes: impl IntoIterator<Item = Sibling>) -> Record {
-        writes.into_iter().fold(Record::default(), |old, new| old.write_with_history(None, new))
+        writes
+            .into_iter()
+            .fold(Record::default(), |old, new| old.write_with_history(None, true, new))
     }
 
     fn shown(record: &Record) -> Vec<Bytes> {
@@ -237,7 +287,7 @@ mod tests {
         let chain = |ids: std::ops::RangeInclusive<u8>| ids.map(|id| attempt(id, id.into(), "v"));
         let orphan = plain(chain(1..=9).chain([attempt(10, 99, "v")]));
         let merged = plain(chain(1..=17)).merge(&orphan);
-        let next = merged.write_with_history(None, attempt(18, 100, "v"));
+        let next = merged.write_with_history(None, true, attempt(18, 100, "v"));
         assert!((10..=17).all(|id| lists(&next, id, "v")));
     }
 
@@ -245,8 +295,22 @@ mod tests {
     fn the_stale_list_of_a_concurrent_write_does_not_push_recent_requests_out() {
         let chain = |ids: std::ops::RangeInclusive<u8>| ids.map(|id| attempt(id, id.into(), "v"));
         let slow = plain(chain(1..=8).chain([attempt(50, 50, "v")]));
-        let next = plain(chain(1..=15)).merge(&slow).write_with_history(None, attempt(51, 51, "v"));
+        let next =
+            plain(chain(1..=15)).merge(&slow).write_with_history(None, true, attempt(51, 51, "v"));
         assert!((9..=15).chain([50]).all(|id| lists(&next, id, "v")));
+    }
+
+    #[test]
+    fn a_late_attempt_on_an_isolated_node_does_not_replace_the_newer_request_that_it_met() {
+        let blind = |old: Record, new| old.write_with_history(None, false, new);
+        let isolated =
+            [attempt(2, 2, "new"), attempt(1, 9, "old")].into_iter().fold(Record::default(), blind);
+        let retried = plain([attempt(1, 1, "old"), attempt(2, 3, "new")]);
+        assert_eq!(shown(&retried.merge(&isolated)), ["new"]);
+        // Here the retry comes after the isolated node is back, and must not count as replaced.
+        let healed = plain([attempt(1, 1, "old")]).merge(&isolated);
+        assert!(!lists(&healed, 2, "new"));
+        assert!(!lists(&healed.write_with_history(None, true, attempt(2, 10, "new")), 2, "new"));
     }
 
     #[test]
@@ -269,11 +333,11 @@ mod tests {
     fn timestamps_hide_neither_writes_with_a_context_nor_those_of_format_1() {
         let (none, empty) = (VersionVector::default(), Record::default());
         let tombstone = plain([attempt(0, 6, "")]);
-        let with_context = empty.write_with_history(Some(&none), attempt(0, 5, "v"));
+        let with_context = empty.write_with_history(Some(&none), true, attempt(0, 5, "v"));
         let format_1 = empty.write(&none, attempt(0, 5, "v"));
         assert_eq!(shown(&with_context.merge(&tombstone)), ["v"]);
         assert_eq!(shown(&format_1.merge(&tombstone)), ["v"]);
-        let delete_with_context = empty.write_with_history(Some(&none), attempt(0, 6, ""));
+        let delete_with_context = empty.write_with_history(Some(&none), true, attempt(0, 6, ""));
         assert_eq!(shown(&plain([attempt(0, 5, "v")]).merge(&delete_with_context)), ["v"]);
     }
 

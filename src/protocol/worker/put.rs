@@ -443,7 +443,7 @@ impl Worker {
         let record = if self.has(Defect::LoseContext) {
             base.write(&VersionVector::default(), sibling)
         } else if level >= FeatureLevel::WRITE_HISTORY || base.has_history() {
-            base.write_with_history(op.put.context.as_ref(), sibling)
+            base.write_with_history(op.put.context.as_ref(), op.check == Check::Passed, sibling)
         } else {
             base.write(&context, sibling)
         };
