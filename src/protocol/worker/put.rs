@@ -64,6 +64,7 @@ impl Guests {
 
 /// A write under way.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about one write")]
 pub(super) struct PutOp {
     origin: Origin,
     key: Key,
