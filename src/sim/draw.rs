@@ -24,13 +24,13 @@ const LATE_HINTS: &[Kind] = &[Kind::Kill, Kind::Cut, Kind::Network];
 
 impl RunOptions {
     #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-    fn mistake(&self) -> Option<Defect> {
+    pub(super) fn mistake(&self) -> Option<Defect> {
         self.defect
     }
 
     #[cfg(not(any(test, debug_assertions, feature = "seeded-defects")))]
     #[expect(clippy::unused_self, reason = "with the feature it is asked of the options")]
-    fn mistake(&self) -> Option<Defect> {
+    pub(super) fn mistake(&self) -> Option<Defect> {
         None
     }
 

@@ -184,7 +184,7 @@ pub(crate) fn run_many_judged(
 struct Runner {
     world: World,
     workload: Workload,
-    sequential: Sequential,
+    sequential: Option<Sequential>,
     judged: Judged,
     plan: Plan,
     seed: u64,
@@ -242,7 +242,8 @@ impl Runner {
         Self {
             world,
             workload,
-            sequential: Sequential::new(seed, length),
+            // Their keys would draw disk faults away from the keys that expose a seeded defect.
+            sequential: options.mistake().is_none().then(|| Sequential::new(seed, length)),
             judged: Judged::default(),
             plan,
             seed,
@@ -279,7 +280,9 @@ impl Runner {
             self.settle();
         }
         self.overwritten = self.world.judge(&self.workload.keys, &self.final_reads);
-        self.judged = self.sequential.judge(&mut self.world, &self.final_reads);
+        if let Some(sequential) = &self.sequential {
+            self.judged = sequential.judge(&mut self.world, &self.final_reads);
+        }
     }
 
     /// Homes come to agree without a reader's help; in some worlds, the next round is seen to find nothing to do.
@@ -352,7 +355,9 @@ impl Runner {
         }
         self.until(self.plan.span.begin, |_| false);
         self.workload.begin(&mut self.world);
-        self.sequential.begin(&mut self.world);
+        if let Some(sequential) = &mut self.sequential {
+            sequential.begin(&mut self.world);
+        }
     }
 
     /// Lets the world go on until a time or until `done`, which is asked every tenth of a second.
@@ -386,11 +391,13 @@ impl Runner {
     }
 
     fn planned(&mut self, what: usize) {
-        if let Some(client) = what.checked_sub(SEQUENTIAL) {
+        if let (Some(client), Some(sequential)) =
+            (what.checked_sub(SEQUENTIAL), &mut self.sequential)
+        {
             if self.workload.admits_other() {
-                self.workload.keys.insert(self.sequential.turn(&mut self.world, client));
+                self.workload.keys.insert(sequential.turn(&mut self.world, client));
             } else if !self.workload.stopped {
-                self.sequential.rest(&mut self.world, client);
+                sequential.rest(&mut self.world, client);
             }
             return;
         }
@@ -408,9 +415,9 @@ impl Runner {
 
     fn ended(&mut self, op: usize) {
         let record = &self.world.history.ops[op];
-        match record.client {
-            JUDGE => {}
-            SEQUENTIAL.. => return self.sequential.ended(&mut self.world, op),
+        match (record.client, &mut self.sequential) {
+            (JUDGE, _) => {}
+            (SEQUENTIAL.., Some(sequential)) => return sequential.ended(&mut self.world, op),
             _ => return self.workload.ended(&mut self.world, op),
         }
         let key = record.key().clone();
