@@ -139,8 +139,11 @@ pub enum Reason {
          that context"
     )]
     RecordTooLarge,
-    /// The coordinator's own store refuses writes, or could not be read, and too few other replicas took part.
-    #[error("the coordinator's storage rejected the write; see that node's /readyz and log")]
+    /// A replica's store refused the write or could not be read, and too few other replicas took part.
+    #[error(
+        "a replica's disk is full (storage.min_free) or cannot be read; that node's log names the \
+         directory"
+    )]
     StoreRefused,
     /// The node's disk is new in the ring, and no member has told it yet which dead records of the partition are
     /// gone for good; nothing was begun.

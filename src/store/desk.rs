@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::committer::{Completion, NOTES, Phase, Shared, Submission, chain, lock};
+use super::free_space::Demand;
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint, Secret};
-use super::{Change, Durability, Space, Store, StoreError, needs_room};
+use super::{Change, Durability, Space, Store, StoreError};
 use crate::types::CommitNumber;
 
 /// Bytes of keys and values after which a batch takes no more submissions: about as much as a
@@ -60,7 +61,9 @@ pub(super) struct Desk {
     members: Vec<(u32, u64)>,
     /// Whether it holds what survives power loss whatever the durability is.
     must_sync: bool,
-    /// Whether the disk has refused the last batch that needs room: those that need none go by themselves.
+    /// How many of `changes` each of `members` has.
+    lengths: Vec<usize>,
+    /// Whether the disk has refused the last batch that adds data. A batch then holds submissions of one [`Demand`].
     is_full: bool,
 }
 
@@ -92,6 +95,7 @@ impl Desk {
             changes: Vec::new(),
             members: Vec::new(),
             must_sync: false,
+            lengths: Vec::new(),
             is_full: false,
         }
     }
@@ -166,7 +170,7 @@ impl Desk {
         let completions = match committed {
             Ok(()) => {
                 self.last = point;
-                self.is_full &= !needs_room(&self.changes);
+                self.is_full = self.is_full && Demand::of(&self.changes) != Demand::Growth;
                 if self.members.iter().any(|(source, _)| *source != NOTES) {
                     self.last_but_notes = number;
                 }
@@ -177,6 +181,12 @@ impl Desk {
                     }
                 }
                 self.done()
+            }
+            // Nothing was changed, so the submissions that need less room get their own chance.
+            Err(StoreError::Full { .. }) if !self.is_full && self.members.len() > 1 => {
+                self.is_full = true;
+                self.split_batch();
+                return Ok(());
             }
             Err(StoreError::Full { .. }) => {
                 self.is_full = true;
@@ -203,20 +213,30 @@ impl Desk {
         self.changes.clear();
         self.members.clear();
         self.must_sync = false;
+        self.lengths.clear();
         let mut bytes = 0;
+        let demand = |next: &Submission| Demand::of(&next.changes);
+        let only = self.backlog.front().filter(|_| self.is_full).map(demand);
         while bytes < BATCH_BYTES_MAX && self.members.len() < BATCH_SUBMISSIONS_MAX {
-            let is_unlike =
-                |next: &Submission| needs_room(&next.changes) != needs_room(&self.changes);
-            let alone = self.is_full && !self.members.is_empty();
-            if alone && self.backlog.front().is_some_and(is_unlike) {
+            if only.is_some() && self.backlog.front().map(demand) != only {
                 break;
             }
             let Some(submission) = self.backlog.pop_front() else { break };
             bytes += weight(&submission);
             self.must_sync |= must_sync(&submission);
+            self.lengths.push(submission.changes.len());
             self.changes.extend(submission.changes);
             self.members.push((submission.source, submission.id));
             self.last.clock = self.last.clock.max(submission.clock);
+        }
+    }
+
+    /// Returns the submissions of a refused batch to the front of the backlog.
+    fn split_batch(&mut self) {
+        self.changes.truncate(self.lengths.iter().sum());
+        for ((source, id), length) in self.members.drain(..).zip(self.lengths.drain(..)).rev() {
+            let changes = self.changes.split_off(self.changes.len() - length);
+            self.backlog.push_front(Submission { source, id, changes, clock: self.last.clock });
         }
     }
 

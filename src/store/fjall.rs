@@ -20,9 +20,8 @@
 use std::io::ErrorKind;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
 
 use ::fjall::compaction::Leveled;
 use ::fjall::{
@@ -34,10 +33,10 @@ use rustc_hash::{FxBuildHasher, FxHashSet};
 
 use super::committer::lock;
 use super::folder::sync_folder_of;
+use super::free_space::FreeSpace;
 use super::memtables::Memtables;
 use super::{
     Change, DiskSpace, Durability, Page, Space, Store, StoreError, assert_keys, behind_prefix,
-    needs_room,
 };
 
 /// Each space's keyspace and the size at which its memtable goes to disk. Records get most:
@@ -63,8 +62,6 @@ const TABLE_BYTES: u64 = 16 << 20;
 /// Table files kept open: 4 GiB without reopening, and most of the usual 1,024 descriptors are left to
 /// connections.
 const OPEN_FILES_MAX: usize = 256;
-/// How often the file system is asked for its free space.
-const FREE_SPACE_EVERY: Duration = Duration::from_millis(100);
 /// Memtables that wait to be written to disk, and tables of the youngest level, with which a commit may have to
 /// wait for the background: half of what makes the engine hold writers up.
 const SEALED_MEMTABLES_MAX: usize = 2;
@@ -86,8 +83,8 @@ const COPIED_BYTES_MAX: usize = 4 << 10;
 pub struct StoreOptions {
     /// Bytes of blocks kept in memory (`storage.cache`).
     pub cache_bytes: u64,
-    /// Below this many free bytes on the file system, writes are refused (`storage.min_free`). A
-    /// disk that fills up in the middle of a batch would stop the node.
+    /// Below this many free bytes on the file system, writes other than deletes are refused
+    /// (`storage.min_free`). A disk that fills up in the middle of a batch would stop the node.
     pub min_free: u64,
 }
 
@@ -111,7 +108,7 @@ pub struct FjallStore {
 impl std::fmt::Debug for FjallStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("FjallStore")
-            .field("folder", &self.free_space.folder)
+            .field("folder", &self.free_space.directory())
             .finish_non_exhaustive()
     }
 }
@@ -154,7 +151,7 @@ impl FjallStore {
     /// and would meet again at each start.
     fn write_failed(&self, error: EngineError) -> StoreError {
         if matches!(error, EngineError::Poisoned)
-            && let Err(error) = std::fs::write(suspect(&self.free_space.folder), b"")
+            && let Err(error) = std::fs::write(suspect(self.free_space.directory()), b"")
         {
             tracing::warn!(%error, "failed to record that the tables need to be verified");
         }
@@ -322,9 +319,7 @@ impl Store for FjallStore {
 
     fn commit(&self, changes: &[Change], durability: Durability) -> Result<(), StoreError> {
         assert_keys(changes);
-        if needs_room(changes) {
-            self.free_space.check()?;
-        }
+        self.free_space.admit(changes)?;
         let mode = match durability {
             Durability::Fsync => PersistMode::SyncData,
             Durability::Buffered => PersistMode::Buffer,
@@ -403,55 +398,6 @@ fn to_bytes(slice: Slice) -> Bytes {
 
 fn read_failed(error: EngineError) -> StoreError {
     StoreError::Read(Box::new(error))
-}
-
-/// The file system's free space, asked for now and then.
-struct FreeSpace {
-    folder: PathBuf,
-    min: u64,
-    /// What the instants below are counted from.
-    start: Instant,
-    /// When to ask again, in microseconds.
-    due: AtomicU64,
-    /// The last answer, in bytes.
-    free: AtomicU64,
-}
-
-impl FreeSpace {
-    fn new(folder: &Path, min: u64) -> Self {
-        Self {
-            folder: folder.into(),
-            min,
-            start: Instant::now(),
-            due: AtomicU64::new(0),
-            free: AtomicU64::new(u64::MAX),
-        }
-    }
-
-    /// Free bytes, if the file system says.
-    fn ask(&self) -> Option<u64> {
-        let found = rustix::fs::statvfs(&self.folder).ok()?;
-        Some(found.f_bavail.saturating_mul(found.f_frsize))
-    }
-
-    /// Refuses if less than the minimum is free.
-    fn check(&self) -> Result<(), StoreError> {
-        if self.min == 0 {
-            return Ok(());
-        }
-        let now = self.start.elapsed();
-        if micros(now) >= self.due.load(Ordering::Relaxed) {
-            self.due.store(micros(now + FREE_SPACE_EVERY), Ordering::Relaxed);
-            // A file system that does not say is taken to have room: the write itself will tell.
-            self.free.store(self.ask().unwrap_or(u64::MAX), Ordering::Relaxed);
-        }
-        let free = self.free.load(Ordering::Relaxed);
-        if free < self.min { Err(StoreError::Full { free, needed: self.min }) } else { Ok(()) }
-    }
-}
-
-fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

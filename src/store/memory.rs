@@ -20,7 +20,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use rand::{Rng, RngExt};
 
-use super::{Change, Durability, Page, Space, Store, StoreError, assert_keys, needs_room};
+use super::free_space::Demand;
+use super::{Change, Durability, Page, Space, Store, StoreError, assert_keys};
 
 /// One ordered map; shared between clones until one of them writes.
 type Map = Arc<BTreeMap<Bytes, Bytes>>;
@@ -254,7 +255,7 @@ impl Store for MemoryStore {
     fn commit(&self, changes: &[Change], durability: Durability) -> Result<(), StoreError> {
         assert_keys(changes);
         let mut disk = self.disk();
-        let is_full = disk.full && needs_room(changes);
+        let is_full = disk.full && Demand::of(changes) != Demand::Nothing;
         if std::mem::take(&mut disk.refuse_next) || is_full {
             return Err(StoreError::Full { free: 0, needed: 1 });
         }

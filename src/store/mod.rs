@@ -24,6 +24,7 @@ mod desk;
 mod fjall;
 mod folder;
 mod format;
+mod free_space;
 mod journal;
 mod manifest;
 mod mark;
@@ -152,12 +153,6 @@ fn assert_keys(changes: &[Change]) {
             change.space,
         );
     }
-}
-
-/// Whether a disk that is nearly full refuses these changes. What makes room it takes, and the little that the node itself has to remember: without
-/// that, no node could join that brings relief.
-fn needs_room(changes: &[Change]) -> bool {
-    changes.iter().any(|change| change.space != Space::Meta && change.value.is_some())
 }
 
 /// The first key behind all that start with `prefix`; none if there is no such key.

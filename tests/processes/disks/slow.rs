@@ -85,7 +85,7 @@ async fn a_node_whose_disk_fills_up_in_mid_write_stops_and_goes_on_once_there_is
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn below_the_least_free_space_a_node_refuses_writes_and_serves_reads() {
+async fn below_the_least_free_space_a_node_refuses_values_and_serves_reads_and_deletes() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client_of(0);
     client.set("before", "there").await.unwrap();
@@ -94,7 +94,7 @@ async fn below_the_least_free_space_a_node_refuses_writes_and_serves_reads() {
     cluster.spawn(0);
     cluster.wait_ready().await;
     let refused = client.set("after", "not there").await.unwrap_err().to_string();
-    let why = ["the coordinator's storage rejected the write", "/readyz", "outcome unknown"];
+    let why = ["disk is full (storage.min_free)", "missing node-0", "outcome unknown"];
     assert_says(&refused, &why);
     let read = client.get("before").await.unwrap().map(|reading| reading.value);
     assert_eq!(read.as_deref(), Some(&b"there"[..]));
@@ -102,6 +102,9 @@ async fn below_the_least_free_space_a_node_refuses_writes_and_serves_reads() {
     let (code, why) = http_get(cluster.place(0).admin, "/readyz").await.unwrap();
     assert_eq!(code, 503, "{why}");
     assert_says(&why, &["storage is rejecting writes: the disk is too full"]);
+    client.delete("before").await.unwrap();
+    assert!(client.get("before").await.unwrap().is_none());
+    assert_says(&cluster.place(0).said(), &["the disk is full", "directory="]);
     cluster.assert_running();
 }
 
