@@ -3,6 +3,8 @@
 use std::time::{Duration, Instant};
 
 use coterie::client::{ReadOptions, WriteOptions};
+use coterie::proto::SetRequest;
+use coterie::proto::kv_client::KvClient;
 
 use crate::cluster::{Cluster, Threads};
 use crate::load::{Load, once_more_elsewhere};
@@ -70,4 +72,22 @@ async fn a_node_that_wakes_up_does_not_write_what_its_clients_have_given_up() {
     let read = other.get_with("key", &all).await.unwrap();
     let values: Vec<_> = read.all.iter().map(|sibling| sibling.value.clone()).collect();
     assert_eq!(values, ["after"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_replicas_that_stall_together_delay_writes_and_fail_none() {
+    let mut cluster = Cluster::start(3).await;
+    let client = KvClient::connect(format!("http://{}", cluster.address(0))).await.unwrap();
+    [1, 2].into_iter().for_each(|node| cluster.process(node).signal(Signal::Stop));
+    let mut writes = tokio::task::JoinSet::new();
+    // The later ones begin when both replicas already count as silent.
+    for number in 0..30 {
+        let (key, value) = (format!("key-{number}").into(), "value".into());
+        let (mut client, set) = (client.clone(), SetRequest { key, value, ..Default::default() });
+        writes.spawn(async move { client.set(set).await });
+        tokio::time::sleep(Duration::from_millis(60)).await;
+    }
+    [1, 2].into_iter().for_each(|node| cluster.process(node).signal(Signal::Continue));
+    let failures: Vec<_> = writes.join_all().await.into_iter().filter_map(Result::err).collect();
+    assert!(failures.is_empty(), "{failures:?}");
 }

@@ -7,14 +7,14 @@
 //! ```
 
 use super::timers::Timer;
-use super::{OpKey, Worker, hints, sync};
+use super::{Op, OpKey, Worker, hints, sync};
 use crate::protocol::message::{CallId, DataMessage};
 use crate::protocol::step::{Effect, Reach};
 use crate::protocol::timers::TimerKey;
 use crate::types::{Key, Mono, NodeId, Now, Partition, TraceContext};
 
-/// How long a late answer may still come, in milliseconds: twice the default of `timeouts.request`.
-pub(super) const LATE_MS: u64 = 10_000;
+/// How long a late answer is accepted, in milliseconds, unless its request has longer.
+const LATE_MS: u64 = 10_000;
 /// Replica timeouts that a forwarded write waits for a silent node. With one, a brief stall of a node would fail every
 /// write that was passed to it, and make every hint count that is kept for it.
 pub(super) const SILENCE_MAX: u64 = 3;
@@ -118,8 +118,14 @@ impl Worker {
                 }
                 Some(&Purpose::Gather { op, ask }) if reach == Reach::Silent => {
                     if self.calls.get(&call).is_some_and(|call| !call.late) {
-                        self.wait_on(call, now.mono.after_millis(LATE_MS));
+                        self.wait_late(now, call, op);
                         self.gather_late(now, op, ask, out);
+                    }
+                }
+                Some(&Purpose::Scan { op }) if reach == Reach::Silent => {
+                    if self.calls.get(&call).is_some_and(|call| !call.late) {
+                        self.wait_late(now, call, op);
+                        self.scan_late(now, op, node, out);
                     }
                 }
                 _ => self.call_failed(now, call, out),
@@ -139,7 +145,7 @@ impl Worker {
             Purpose::Gather { op, ask } => self.gather_failed(now, op, ask, out),
             Purpose::Spread { op, ask } => self.spread_failed(now, op, ask, out),
             Purpose::Pass { op } => self.pass_silent(now, op, out),
-            Purpose::Scan { op } => self.scan_failed(now, op, out),
+            Purpose::Scan { op } => self.scan_failed(now, op, to, out),
             Purpose::Rebuild { op } => self.rebuild_failed(now, op, out),
             Purpose::Repair { key } => self.repairs.done(to, &key),
             Purpose::Replay { delivery } => self.replay_failed(now, delivery, out),
@@ -153,12 +159,38 @@ impl Worker {
         let (to, late) = (asked.to, asked.late);
         match asked.purpose {
             Purpose::Pass { op } => return self.pass_late(now, op, call, to, out),
-            Purpose::Gather { op, ask } if !late => self.gather_late(now, op, ask, out),
-            Purpose::Spread { op, ask } if !late => self.spread_late(now, op, ask, out),
+            Purpose::Gather { op, ask } if !late => {
+                self.wait_late(now, call, op);
+                self.gather_late(now, op, ask, out);
+            }
+            Purpose::Spread { op, ask } if !late => {
+                self.wait_late(now, call, op);
+                self.spread_late(now, op, ask, out);
+            }
+            // A page can take longer than a single record, so this does not count as a timeout.
+            Purpose::Scan { op } if !late => {
+                self.wait_late(now, call, op);
+                return self.scan_late(now, op, to, out);
+            }
             _ => return self.call_failed(now, call, out),
         }
-        self.wait_on(call, now.mono.after_millis(LATE_MS));
         self.peer_timed_out(now, to, out);
+    }
+
+    /// Keeps accepting the answer to a call that has timed out, at least until the request's deadline.
+    pub(super) fn wait_late(&mut self, now: Now, call: CallId, op: OpKey) {
+        let until = now.mono.after_millis(LATE_MS);
+        self.wait_on(call, self.deadline_of(op).map_or(until, |deadline| deadline.max(until)));
+    }
+
+    /// The deadline of a request that this node coordinates.
+    pub(super) fn deadline_of(&self, op: OpKey) -> Option<Mono> {
+        match self.ops.get(&op)? {
+            Op::Put(put) => Some(put.deadline()),
+            Op::Get(get) => Some(get.deadline()),
+            Op::Scan(scan) => Some(scan.deadline),
+            Op::Pass(_) | Op::Rebuild(_) => None,
+        }
     }
 
     /// A late answer is taken until then.

@@ -5,8 +5,9 @@
 //! clock. The network may duplicate it, delay it for long or deliver it to a process that was
 //! restarted; none of these makes it run again, which could overwrite a later write. It is passed
 //! on to another only on proof that nothing was begun, or if whoever had it is gone and it bears a request id: the client would ask
-//! another node just so. The next home looks for what the first has written before it writes. One that is only silent may
-//! run it still, behind what is written meanwhile.
+//! another node just so. The next home looks for what the first has written before it writes. A replica that is only silent
+//! may still run the write later, so the write is forwarded again only if write history makes that harmless.
+//! Otherwise the replica is awaited until the deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,7 @@ use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{CallId, DataMessage, OpenSession, Pass, PassAnswer, Session};
 use crate::protocol::op::{Action, Failure, Op as ClientOp, Outcome, Reason, Receipt};
 use crate::protocol::placement::{Version, View};
-use crate::protocol::quorum::majority;
+use crate::protocol::quorum::{Consistency, majority};
 use crate::protocol::step::{Effect, Event, Ticket};
 use crate::protocol::timers::TimerKey;
 use crate::types::{Boot, Key, Mono, NodeId, Now, Partition, TraceContext};
@@ -138,7 +139,7 @@ impl Worker {
         let is_whole = route.own.is_some()
             && !self.is_rebuilding(partition, key)
             && !self.is_untold(partition);
-        if is_whole && !self.conditions.clock_suspect {
+        if is_whole && !self.conditions.clock_suspect && !self.is_disk_behind() {
             return vec![];
         }
         let homes = route.slots.iter().filter_map(|slot| slot.1).filter(|&node| node != me);
@@ -384,7 +385,8 @@ impl Worker {
         self.wait_on(call, until);
     }
 
-    /// Whoever took a passed write has been silent for that while. If it is no more, it has until the deadline.
+    /// Whoever took a passed write has been silent for that while. It has until the deadline, unless it is
+    /// still silent and another replica can safely take over.
     pub(super) fn pass_late(
         &mut self,
         now: Now,
@@ -393,12 +395,25 @@ impl Worker {
         to: NodeId,
         out: &mut Vec<Effect>,
     ) {
-        match self.ops.get(&op) {
-            Some(Op::Pass(pass)) if self.peers.reachable(to) && now.mono < pass.asked.deadline => {
-                self.wait_on(call, pass.asked.deadline);
-            }
-            _ => self.call_failed(now, call, out),
+        let Some(Op::Pass(pass)) = self.ops.get(&op) else {
+            return self.call_failed(now, call, out);
+        };
+        let has_other = pass.candidates.iter().any(|&node| self.peers.reachable(node));
+        let takes_over = !self.peers.reachable(to) && has_other && self.survives_late_attempt(pass);
+        if takes_over || now.mono >= pass.asked.deadline {
+            self.call_failed(now, call, out);
+        } else {
+            self.wait_on(call, pass.asked.deadline);
         }
+    }
+
+    /// Whether write history recognises an attempt of this write that runs after its acknowledgement.
+    fn survives_late_attempt(&self, pass: &PassOp) -> bool {
+        let Asked { put, consistency, .. } = &pass.asked;
+        let level = self.view.as_ref().map_or(FeatureLevel::BASE, |view| view.feature_level());
+        put.request.is_some()
+            && *consistency != Consistency::One
+            && level >= FeatureLevel::WRITE_HISTORY
     }
 
     /// The receiver of a passed write has not answered in time, or cannot be reached any more: it may have run.
@@ -412,7 +427,8 @@ impl Worker {
             pass.silent.push(node);
         }
         let gone = pass.silent.iter().all(|&node| self.peers.is_away(node));
-        match pass.asked.put.request.filter(|_| gone && !pass.silent.is_empty()) {
+        let is_safe = gone || self.survives_late_attempt(&pass);
+        match pass.asked.put.request.filter(|_| is_safe && !pass.silent.is_empty()) {
             Some(request) if now.mono < pass.asked.deadline => {
                 pass.asked.again = true;
                 out.push(Effect::Event(Event::PassedAgain(request)));

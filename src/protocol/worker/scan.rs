@@ -48,7 +48,11 @@ pub(super) struct ScanOp {
     pub round: RoundNumber,
     /// Homes that have not been asked yet.
     candidates: Vec<NodeId>,
-    outstanding: usize,
+    /// Replicas whose page is awaited.
+    outstanding: Vec<NodeId>,
+    /// Replicas that have timed out. Another is asked as well, and their pages still count.
+    late: Vec<NodeId>,
+    pub deadline: Mono,
     pages: Vec<Part>,
     timer: TimerKey,
 }
@@ -68,6 +72,13 @@ struct Part {
 struct Damaged {
     part: usize,
     key: Key,
+}
+
+impl ScanOp {
+    fn stop_awaiting(&mut self, node: NodeId) {
+        self.outstanding.retain(|&other| other != node);
+        self.late.retain(|&other| other != node);
+    }
 }
 
 impl Worker {
@@ -99,11 +110,19 @@ impl Worker {
         let needed = wanted.consistency.of(replicas);
         let op = self.next_op();
         let timer = self.timers.set(deadline, Timer::Op(op));
-        let pages = vec![];
-        let round = self.round(partition);
-        let outstanding = 0;
-        let scan =
-            ScanOp { ticket, wanted, needed, route, round, candidates, outstanding, pages, timer };
+        let scan = ScanOp {
+            ticket,
+            wanted,
+            needed,
+            route,
+            round: self.round(partition),
+            candidates,
+            outstanding: vec![],
+            late: vec![],
+            deadline,
+            pages: vec![],
+            timer,
+        };
         self.ops.insert(op, Op::Scan(Box::new(scan)));
         self.scan_more(now, op, out);
     }
@@ -118,17 +137,17 @@ impl Worker {
                 }
                 continue;
             }
-            if scan.pages.len() + scan.outstanding >= scan.needed {
+            if scan.pages.len() + scan.outstanding.len() >= scan.needed {
                 return;
             }
             if scan.candidates.is_empty() {
-                if scan.outstanding == 0 {
+                if scan.outstanding.is_empty() && scan.late.is_empty() {
                     self.scan_over(op, out);
                 }
                 return;
             }
             let node = scan.candidates.remove(0);
-            scan.outstanding += 1;
+            scan.outstanding.push(node);
             let (partition, me) = (scan.wanted.partition, scan.route.view.me);
             let (after, bytes_max) = (scan.wanted.after.clone(), scan.wanted.bytes_max);
             if node == me {
@@ -153,7 +172,7 @@ impl Worker {
         let Some(Op::Scan(scan)) = self.ops.get(&op) else { return };
         let me = scan.route.view.me;
         match result.ok().and_then(page_as_stored) {
-            None => self.scan_failed(now, op, out),
+            None => self.scan_failed(now, op, me, out),
             Some((entries, done)) => self.scan_part(now, op, me, entries, done, out),
         }
     }
@@ -168,7 +187,7 @@ impl Worker {
     ) {
         match answer {
             ScanAnswer::Page { round, .. } if self.is_over_for_scan(op, round) => {
-                self.scan_failed(now, op, out);
+                self.scan_failed(now, op, from, out);
             }
             ScanAnswer::Page { entries, done, round } if is_page(&entries, done) => {
                 if let Some(Op::Scan(scan)) = self.ops.get_mut(&op) {
@@ -178,9 +197,9 @@ impl Worker {
             }
             ScanAnswer::Page { .. } => {
                 self.record_refused(from, SCANNED, out);
-                self.scan_failed(now, op, out);
+                self.scan_failed(now, op, from, out);
             }
-            ScanAnswer::NotMine => self.scan_failed(now, op, out),
+            ScanAnswer::NotMine => self.scan_failed(now, op, from, out),
         }
     }
 
@@ -200,15 +219,24 @@ impl Worker {
         out: &mut Vec<Effect>,
     ) {
         if let Some(Op::Scan(scan)) = self.ops.get_mut(&op) {
-            scan.outstanding -= 1;
+            scan.stop_awaiting(of);
             scan.pages.push(Part { entries, done, of });
         }
         self.scan_more(now, op, out);
     }
 
-    pub(super) fn scan_failed(&mut self, now: Now, op: OpKey, out: &mut Vec<Effect>) {
+    /// A replica has timed out: the next one is asked as well.
+    pub(super) fn scan_late(&mut self, now: Now, op: OpKey, node: NodeId, out: &mut Vec<Effect>) {
         if let Some(Op::Scan(scan)) = self.ops.get_mut(&op) {
-            scan.outstanding -= 1;
+            scan.stop_awaiting(node);
+            scan.late.push(node);
+        }
+        self.scan_more(now, op, out);
+    }
+
+    pub(super) fn scan_failed(&mut self, now: Now, op: OpKey, node: NodeId, out: &mut Vec<Effect>) {
+        if let Some(Op::Scan(scan)) = self.ops.get_mut(&op) {
+            scan.stop_awaiting(node);
         }
         self.scan_more(now, op, out);
     }

@@ -78,7 +78,7 @@ pub(super) struct Spread {
     acks: usize,
     /// Whether a hint was refused for want of room.
     pub hints_full: bool,
-    /// Whether this node's own store has refused the record.
+    /// Whether the store of this node or of a peer has refused the record.
     pub store_refused: bool,
 }
 
@@ -310,6 +310,9 @@ impl Worker {
                 Some(node) if self.peers.reachable(node) => {
                     self.spread_send(now, op, spread, at, node, false, versions, out);
                 }
+                Some(node) if !self.peers.is_away(node) => {
+                    self.spread_to_silent(now, op, spread, at, node, out);
+                }
                 _ => self.spread_hint(now, op, spread, at, out),
             }
         }
@@ -517,6 +520,7 @@ impl Worker {
             WriteAnswer::Refused(refusal) => {
                 self.with_spread(op, out, |worker, spread, out| {
                     spread.hints_full |= refusal == Refusal::HintsFull;
+                    spread.store_refused |= refusal == Refusal::Store;
                     if refusal == Refusal::HintsFull {
                         worker.spread_owes(now, spread, spread.asked[ask].target);
                     }

@@ -10,6 +10,7 @@ mod recent;
 mod refusals;
 mod requests;
 mod ring;
+mod slow_replicas;
 mod sync;
 mod transfers;
 mod trees;

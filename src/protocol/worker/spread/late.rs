@@ -15,14 +15,16 @@
 //! does not need the home then: nobody reads a version that has retired.
 //!
 //! A home that falls silent is late. One that goes away is not waited for, nor one that refuses for another reason:
-//! what is kept for it counts at once. So does what is kept for one that was not asked, since it had been silent, or
-//! away, before the write began.
+//! what is kept for it counts at once. So does the hint for a replica that was silent or away before the write began.
+//!
+//! A silent replica may only be slow, so it is always sent the record, and its answer counts until the deadline. A
+//! replica whose disk or stream is backlogged drops records, so one that is still needed is sent the record again.
 
-use super::{Asked, Spread, State};
+use super::{Asked, Reached, Spread, State};
 use crate::protocol::message::{CallId, PlacementTag};
 use crate::protocol::placement::Versions;
 use crate::protocol::step::Effect;
-use crate::protocol::worker::calls::{LATE_MS, SILENCE_MAX};
+use crate::protocol::worker::calls::SILENCE_MAX;
 use crate::protocol::worker::route::Route;
 use crate::protocol::worker::timers::Timer;
 use crate::protocol::worker::{Op, OpKey, Worker};
@@ -58,9 +60,27 @@ impl Worker {
         out: &mut Vec<Effect>,
     ) {
         if self.calls.get(&call).is_some_and(|asked| !asked.late) {
-            self.wait_on(call, now.mono.after_millis(LATE_MS));
+            self.wait_late(now, call, op);
             self.spread_late(now, op, ask, out);
         }
+    }
+
+    /// Sends the record to a replica that is already silent, and stores a hint without waiting for it.
+    pub(super) fn spread_to_silent(
+        &mut self,
+        now: Now,
+        op: OpKey,
+        spread: &mut Spread,
+        target: usize,
+        node: NodeId,
+        out: &mut Vec<Effect>,
+    ) {
+        let ask = spread.ask(target, node, false, spread.route.targets[target].versions);
+        self.spread_post(now, op, spread, ask, out);
+        spread.asked[ask].overdue = true;
+        let resend = now.mono.after_micros(SILENCE_MAX * self.config.tuning.replica_timeout);
+        self.arm(resend, Timer::Overdue(op, ask));
+        self.spread_next(now, op, spread, ask, State::Late, out);
     }
 
     fn spread_past(
@@ -71,11 +91,7 @@ impl Worker {
         ask: usize,
         out: &mut Vec<Effect>,
     ) {
-        let deadline = match self.ops.get(&op) {
-            Some(Op::Put(put)) => put.deadline(),
-            Some(Op::Get(get)) => get.deadline(),
-            _ => now.mono,
-        };
+        let deadline = self.deadline_of(op).unwrap_or(now.mono);
         if spread.asked[ask].state == State::Outstanding {
             let overdue = self.silence_ends(now, SILENCE_MAX - 1, deadline);
             self.arm(overdue, Timer::Overdue(op, ask));
@@ -95,9 +111,16 @@ impl Worker {
         if self.behind.remove(&(op, ask)) {
             return self.spread_failed(now, op, ask, out);
         }
-        self.with_spread(op, out, |_, spread, _| {
+        let in_time = self.deadline_of(op).is_some_and(|deadline| now.mono < deadline);
+        self.with_spread(op, out, |worker, spread, out| {
             spread.asked[ask].overdue = true;
             spread.count_hints(spread.asked[ask].target);
+            let Asked { state, stale, .. } = spread.asked[ask];
+            if in_time && state.is_open() && !stale && worker.reach(spread) == Reached::Waiting {
+                worker.spread_post(now, op, spread, ask, out);
+                let pause = SILENCE_MAX * worker.config.tuning.replica_timeout;
+                worker.arm(now.mono.after_micros(pause), Timer::Overdue(op, ask));
+            }
         });
         self.spread_moved(now, op, out);
     }

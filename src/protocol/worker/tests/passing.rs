@@ -122,9 +122,9 @@ fn what_was_passed_to_a_home_that_is_back_before_its_disk_is_waited_for_until_th
 }
 
 #[test]
-fn what_was_passed_to_a_home_that_stays_silent_ends_and_if_it_is_gone_at_once() {
+fn what_was_passed_to_a_home_that_stays_silent_ends_at_the_deadline_and_if_it_is_gone_at_once() {
     let mut passed = Passed::silent_within(5 * SECOND);
-    passed.cluster.pass(740_000);
+    passed.cluster.pass(4_140_000);
     assert!(passed.is_waited_for());
     passed.cluster.pass(20_000);
     assert!(passed.is_unknown());
@@ -176,12 +176,21 @@ fn what_no_home_has_answered_of_those_it_was_passed_to_ends_as_unknown() {
 }
 
 #[test]
-fn a_silent_home_has_half_of_what_is_left_so_that_another_can_be_asked() {
-    let mut passed = Passed::silent_within(SECOND);
-    passed.cluster.pass(60_000);
-    assert!(passed.is_waited_for());
-    passed.cluster.pass(20_000);
-    assert!(passed.is_unknown());
+fn a_write_with_a_request_id_is_forwarded_again_when_its_coordinator_stays_silent() {
+    let mut cluster = Cluster::new(5, 3);
+    let key = key("k");
+    let gateway = cluster.stranger(&key);
+    cluster.set(gateway, &key, "opens a session");
+    let passed = cluster.sent.iter().find(|sent| matches!(sent.2, DataMessage::Pass(_)));
+    let home = usize::try_from(passed.unwrap().1.0).unwrap() - 1;
+    cluster.nodes[home].down = true;
+    let ticket = cluster.start(gateway, put(&key, "v", None, Some(7)));
+    cluster.input(gateway, Input::Reachability(id(home), Reach::Silent));
+    cluster.pass(700_000);
+    assert!(!cluster.replies.contains_key(&ticket));
+    cluster.pass(SECOND);
+    assert!(matches!(cluster.replies[&ticket], Outcome::Written(_)));
+    assert_eq!(cluster.get(gateway, &key, Consistency::Quorum), ["v"]);
 }
 
 #[test]

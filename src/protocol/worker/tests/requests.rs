@@ -434,10 +434,14 @@ fn a_disk_that_falls_behind_is_given_no_more_before_it_has_caught_up() {
     keys.iter().for_each(|key| drop(cluster.set(1, key, "value")));
     let waits = cluster.workers[0].commit_bytes;
     assert!((1_000..1_200).contains(&waits), "{waits} bytes are on their way");
+    [1, 2]
+        .into_iter()
+        .for_each(|peer| cluster.input(0, Input::Reachability(id(peer), Reach::Away)));
     let Outcome::Failed(failure) = cluster.run(0, put(&keys[0], "more", None, None)) else {
-        panic!("it was taken")
+        panic!("it was taken, though it cannot be forwarded")
     };
     assert_eq!(failure.reason, Reason::Overloaded);
+    cluster.introduce(0);
     cluster.release(0);
     cluster.pass(10 * SECOND);
     assert!(keys.iter().all(|key| cluster.stored(0, key).is_some()), "hints were to be kept");

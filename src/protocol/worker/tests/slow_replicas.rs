@@ -1,0 +1,99 @@
+//! Replicas that are slow, but not down: requests wait for them until the deadline.
+
+use super::*;
+
+fn is_written(cluster: &Cluster, ticket: Ticket) -> bool {
+    matches!(cluster.replies.get(&ticket), Some(Outcome::Written(_)))
+}
+
+#[test]
+fn a_write_waits_for_replicas_that_were_silent_when_it_began() {
+    for consistency in [Consistency::Quorum, Consistency::All] {
+        let mut cluster = Cluster::new(3, 3);
+        for peer in [1, 2] {
+            cluster.nodes[peer].down = true;
+            cluster.input(0, Input::Reachability(id(peer), Reach::Silent));
+        }
+        let ticket = cluster.start(0, ClientOp::set(key("k"), "v".into(), consistency));
+        cluster.pass(3 * SECOND);
+        assert_eq!(cluster.replies.get(&ticket), None, "the deadline is 5 s");
+        cluster.nodes.iter_mut().for_each(|node| node.down = false);
+        cluster.pass(SECOND);
+        assert!(is_written(&cluster, ticket), "{:?}", cluster.replies);
+        cluster.assert_over();
+    }
+}
+
+#[test]
+fn a_write_waits_for_slow_disks_until_a_long_deadline() {
+    let mut cluster = Cluster::new(3, 3);
+    cluster.nodes[1].held = true;
+    cluster.nodes[2].held = true;
+    let ticket = cluster.start_within(0, put(&key("k"), "v", None, None), 30 * SECOND);
+    cluster.pass(25 * SECOND);
+    assert_eq!(cluster.replies.get(&ticket), None);
+    cluster.release(1);
+    assert!(is_written(&cluster, ticket));
+}
+
+#[test]
+fn a_write_that_backlogged_replicas_dropped_is_sent_again() {
+    let mut cluster = Cluster::new(3, 3);
+    for peer in [1, 2] {
+        cluster.tune(peer, Tuning { commit_bytes_max: 1, ..Tuning::default() });
+        cluster.nodes[peer].held = true;
+    }
+    cluster.start(0, put(&key("backlog"), "v", None, None));
+    let ticket = cluster.start(0, put(&key("k"), "v", None, None));
+    cluster.pass(SECOND);
+    [1, 2].into_iter().for_each(|peer| cluster.release(peer));
+    cluster.pass(SECOND);
+    assert!(is_written(&cluster, ticket), "{:?}", cluster.replies);
+}
+
+#[test]
+fn a_replica_with_a_backlogged_disk_forwards_writes() {
+    let mut cluster = Cluster::new(3, 3);
+    cluster.tune(0, Tuning { commit_bytes_max: 1, ..Tuning::default() });
+    cluster.nodes[0].held = true;
+    cluster.set(0, &key("backlog"), "v");
+    cluster.set(0, &key("k"), "v");
+    assert_eq!(cluster.get(1, &key("k"), Consistency::Quorum), ["v"]);
+}
+
+#[test]
+fn a_scan_waits_for_slow_replicas() {
+    let mut cluster = Cluster::new(3, 3);
+    let key = key("k");
+    cluster.set(0, &key, "v");
+    cluster.nodes[1].late_scans = Some(vec![]);
+    cluster.nodes[2].late_scans = Some(vec![]);
+    let scan = Input::ScanPage {
+        ticket: Ticket(0),
+        partition: key.partition(64),
+        after: Bytes::new(),
+        bytes_max: 1 << 20,
+        consistency: Consistency::Quorum,
+        deadline: cluster.now.mono.after_micros(5 * SECOND),
+    };
+    cluster.input(0, scan);
+    cluster.pass(3 * SECOND);
+    assert_eq!(cluster.pages, []);
+    for page in cluster.nodes[1].late_scans.take().unwrap() {
+        cluster.input(1, page);
+    }
+    cluster.deliver();
+    assert_eq!(cluster.pages.pop().unwrap().unwrap().entries[0].0, key);
+}
+
+#[test]
+fn a_write_that_full_replicas_refuse_names_the_disk_and_the_nodes() {
+    let mut cluster = Cluster::new(3, 3);
+    cluster.nodes[1].refuses = true;
+    cluster.nodes[2].refuses = true;
+    let Outcome::Failed(failure) = cluster.run(0, put(&key("k"), "v", None, None)) else {
+        panic!("only one disk has room")
+    };
+    assert!(failure.reason.to_string().contains("storage.min_free"), "{failure:?}");
+    assert_eq!(BTreeSet::from_iter(failure.missing), BTreeSet::from([name(1), name(2)]));
+}
