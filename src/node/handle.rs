@@ -12,13 +12,14 @@ use super::host::DataCore;
 use super::inspect;
 use super::metrics::{self, Meters};
 use super::wires::{Completions, Switchboard};
+use super::write_window::WriteWindow;
 use crate::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus, Reply};
 use crate::api::calls::Calls;
 use crate::config::Settings;
 use crate::gossip::ControlCore;
 use crate::metrics::{Page, process};
 use crate::protocol::control::{Agreed, ChangeReport, FeatureReport, Identity, Order, Refusal};
-use crate::protocol::op::{Failure, Op, Outcome};
+use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::View;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::step::{MergedPage, ReadFailed};
@@ -101,6 +102,7 @@ struct Shared<W, K> {
     store: Arc<dyn Store>,
     /// Hints are counted by one at a time: it reads all of them.
     counting: tokio::sync::Mutex<()>,
+    writes: WriteWindow,
 }
 
 /// A running node. Cheap to clone; outlives the node, and then says that it has stopped.
@@ -121,8 +123,8 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
         meters: Meters,
         store: Arc<dyn Store>,
     ) -> Self {
-        let counting = tokio::sync::Mutex::default();
-        Self(Arc::new(Shared { about, node, completions, beats, meters, store, counting }))
+        let (counting, writes) = (tokio::sync::Mutex::default(), WriteWindow::default());
+        Self(Arc::new(Shared { about, node, completions, beats, meters, store, counting, writes }))
     }
 
     /// Requests under way.
@@ -192,7 +194,10 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
     }
 
     async fn write(&self, op: Op, timeout: Duration, trace: Option<TraceContext>) -> Reply {
-        self.0.node.host.reply(op, micros(timeout), trace).await
+        let Some(turn) = self.0.writes.enter(std::slice::from_ref(&op), timeout).await else {
+            return overloaded();
+        };
+        self.0.node.host.reply(op, micros(turn.time_left), trace).await
     }
 
     async fn write_many(
@@ -201,7 +206,10 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         timeout: Duration,
         trace: Option<TraceContext>,
     ) -> Vec<Reply> {
-        self.0.node.host.replies(ops, micros(timeout), trace).await
+        let Some(turn) = self.0.writes.enter(&ops, timeout).await else {
+            return ops.iter().map(|_| overloaded()).collect();
+        };
+        self.0.node.host.replies(ops, micros(turn.time_left), trace).await
     }
 
     async fn scan(
@@ -377,6 +385,10 @@ fn rebuilding(
         sentence = format!("{sentence}; waiting for {} to start", absent.join(", "));
     }
     Some(sentence)
+}
+
+fn overloaded() -> Reply {
+    Outcome::Failed(Failure::before(Reason::Overloaded)).into()
 }
 
 fn micros(timeout: Duration) -> u64 {

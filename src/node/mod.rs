@@ -35,6 +35,7 @@ mod start;
 #[cfg(test)]
 mod tests;
 mod wires;
+mod write_window;
 
 #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
 pub(crate) use cores::seeded_defect;
