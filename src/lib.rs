@@ -40,4 +40,20 @@ pub mod proto {
     /// What the admin port says to a call: clients know it by these words, for it is no node's answer.
     pub const ADMIN_PORT_SPEAKS_HTTP: &str =
         "this is the admin port (HTTP); the port for clients is listen.client";
+
+    /// The metadata by which a client states whom it expects at an address.
+    pub(crate) mod identity {
+        /// Request metadata: the ID of the node that the call is meant for.
+        pub(crate) const EXPECTED_NODE: &str = "coterie-expected-node";
+        /// Request metadata: the fingerprint of the cluster that the call is meant for.
+        pub(crate) const EXPECTED_CLUSTER: &str = "coterie-expected-cluster";
+        /// The value of [`EXPECTED_CLUSTER`] that asks for [`FINGERPRINT`].
+        pub(crate) const ANY_CLUSTER: &str = "any";
+        /// Response metadata: the fingerprint of the node's cluster.
+        pub(crate) const FINGERPRINT: &str = "coterie-cluster";
+        /// The error reason for a call that expected another node.
+        pub(crate) const WRONG_NODE: &str = "WRONG_NODE";
+        /// The error reason for a call that expected another cluster.
+        pub(crate) const WRONG_CLUSTER: &str = "WRONG_CLUSTER";
+    }
 }

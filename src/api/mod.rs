@@ -25,6 +25,7 @@ mod compat_tests;
 pub(crate) mod connection;
 mod error;
 mod health;
+mod identity;
 mod inspection;
 mod kv;
 mod orders;
@@ -56,6 +57,7 @@ use self::backend::Backend;
 use self::calls::{Calls, Timed};
 use self::connection::{Incoming, Patience};
 use self::health::HealthService;
+use self::identity::IdentityCheck;
 use self::kv::KvService;
 use self::upgrade::UpgradeService;
 use crate::config;
@@ -153,7 +155,7 @@ pub async fn serve<B: Backend>(
     let patience = Patience::FirstWord(FIRST_WORD_WITHIN);
     let incoming = Incoming::new(listener, settings.connections_max, patience);
     let grace = settings.grace;
-    let service = Dispatch::new(backend, settings);
+    let service = IdentityCheck::new(backend.clone(), Dispatch::new(backend, settings));
     let stopping = tokio::sync::Notify::new();
     let signal = async {
         shutdown.await;

@@ -222,6 +222,13 @@ impl Client {
         Called: Future<Output = Result<Response<R>, Status>>,
     {
         let (channel, timeout) = (self.channel_to(address)?, self.shared.options.timeout);
+        let known = self.shared.nodes.all();
+        let rpc = |admin, mut request: Request<M>| {
+            if let Some(node) = known.iter().find(|node| node.address == address) {
+                node.expect_for_admin(request.metadata_mut());
+            }
+            rpc(admin, request)
+        };
         call::ask(channel, address, timeout, message, effect, rpc).await
     }
 

@@ -11,7 +11,6 @@ use tonic::{Code, Request, Response, Status};
 use super::nodes::{Node, pause_before_attempt};
 use super::trace::{Attempt, Method};
 use super::{Error, Shared, error, follow, within};
-use crate::proto;
 use crate::proto::admin_client::AdminClient;
 use crate::proto::kv_client::KvClient;
 
@@ -58,6 +57,10 @@ where
 {
     let Shared { nodes, options, .. } = &**shared;
     let all = nodes.all();
+    if let Err(error) = nodes.cluster.choose(&all, options, until).await {
+        let node = all[0].clone();
+        return Tried { answer: Err(error), node, attempts: 0, outcome_unknown: false };
+    }
     let place = |node: &Arc<Node>| all.iter().position(|known| Arc::ptr_eq(known, node));
     let mut tried: Vec<usize> = asked.iter().filter_map(place).collect();
     let before = tried.len();
@@ -87,7 +90,7 @@ where
             Err(status) => Error::from_status(status, &node.address, effect == Effect::Writes),
         };
         if error.blames_the_node() {
-            nodes.failed(&node);
+            nodes.failed(&node, &error);
             shared.follow.hurry(nodes.now());
         }
         outcome_unknown |= !error.outcome_is_known();
@@ -124,11 +127,13 @@ where
     let limit = end.saturating_duration_since(Instant::now());
     let mut request = Request::new(message);
     request.set_timeout(limit);
+    node.expect(request.metadata_mut());
     let attempt = Attempt::begin::<M>(&node.address);
     attempt.tell(request.metadata_mut());
     let answer = match timeout_at(end, send(node.kv(), request)).await {
         Ok(Ok(answer)) => {
             node.answered();
+            node.learn(answer.metadata());
             Ok(answer.into_inner())
         }
         Ok(Err(status)) if is_cut_off(&status) => Err(silent(limit)),
@@ -147,19 +152,6 @@ fn is_cut_off(status: &Status) -> bool {
 /// When an attempt gives up: early if there is another node to ask.
 fn attempt_end(until: Instant, nodes: usize, patience: Duration, last: bool) -> Instant {
     if nodes == 1 || last { until } else { until.min(within(patience)) }
-}
-
-/// How a node sees itself and the cluster.
-pub(super) async fn status(
-    channel: Channel,
-    address: &str,
-    limit: Duration,
-) -> Result<proto::StatusResponse, Error> {
-    let message = proto::StatusRequest {};
-    ask(channel, address, limit, message, Effect::Reads, |mut admin, request| async move {
-        admin.status(request).await
-    })
-    .await
 }
 
 /// Asks one node, once.

@@ -6,6 +6,8 @@ use std::time::Duration;
 use tonic::{Code, ConnectError, Status};
 use tonic_types::StatusExt;
 
+use crate::proto::identity::{WRONG_CLUSTER, WRONG_NODE};
+
 /// A failed call.
 ///
 /// The details are those of the attempt that tells most: what a node has answered comes before a
@@ -284,14 +286,21 @@ impl Error {
     /// Whether the node itself is to be left out for a while.
     pub(super) fn blames_the_node(&self) -> bool {
         let goes = ["NOT_FOUNDED", "SHUTTING_DOWN", "NOT_CONFIRMED", "STORE_REFUSED"];
-        self.inner.told_by == Teller::Here || goes.contains(&self.reason())
+        self.inner.told_by == Teller::Here || goes.contains(&self.reason()) || self.is_misdirected()
+    }
+
+    /// Whether the address now belongs to another node or cluster, which refused the call.
+    fn is_misdirected(&self) -> bool {
+        [WRONG_NODE, WRONG_CLUSTER].contains(&self.reason())
     }
 
     /// Whether the node did nothing for the call at all: nobody took the connection, or it is ending, and says so.
     pub(super) fn was_turned_away(&self) -> bool {
         let cause = self.inner.status.as_ref().and_then(std::error::Error::source);
         let ends = self.reason() == "SHUTTING_DOWN" && self.inner.own_outcome_known;
-        (self.inner.told_by == Teller::Here && was_never_sent(cause)) || ends
+        (self.inner.told_by == Teller::Here && was_never_sent(cause))
+            || ends
+            || self.is_misdirected()
     }
 
     /// Whether another node may do better, and asking it cannot hurt.

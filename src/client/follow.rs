@@ -10,22 +10,20 @@
 //! What a node says of others is never trusted without asking them: their addresses may be of
 //! another network, or of another cluster by now. Nor is a node that has failed, before it has said again whose it is.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use tokio::task::JoinSet;
 
+use super::Shared;
+use super::identity::{ClusterIdentity, Membership, Report};
 use super::nodes::{All, Node};
-use super::{Shared, call};
 use crate::proto::StatusResponse;
 
 /// How often the members are asked for: they change when an operator wants it.
 const EVERY_MS: u64 = 30_000;
 /// How soon they are asked for again if a node has failed.
 const HURRY_MS: u64 = 1_000;
-/// A node says how it is within this, or is not used.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// Nodes that are asked for the members at most; if none answers, it will be tried again.
 const ASKED_MAX: usize = 3;
 /// Nodes that are known at most: no more than that share the work of one client.
@@ -37,8 +35,6 @@ pub(super) struct Follow {
     /// In milliseconds of the client's clock; at first: at once.
     due: AtomicU64,
     last: AtomicU64,
-    /// The cluster that was found first: a node that was learned leads to no other.
-    cluster: OnceLock<String>,
 }
 
 impl Follow {
@@ -69,82 +65,75 @@ pub(super) fn look_around(shared: &Arc<Shared>) {
 }
 
 async fn refresh(shared: &Arc<Shared>) {
-    let all = shared.nodes.all();
-    let Some((by, seen)) = ask_any(&all).await else { return };
-    if seen.cluster_id.is_empty() || seen.members.is_empty() {
-        return;
-    }
-    let own = shared.follow.cluster.get_or_init(|| seen.cluster_id.clone());
-    // A node that was given says where the client is meant to be, also if that was founded anew.
-    if *own != seen.cluster_id && !by.given {
+    let (all, cluster) = (shared.nodes.all(), &shared.nodes.cluster);
+    let Some(seen) = ask_any(&all, cluster).await else { return };
+    if seen.members.is_empty() {
         return;
     }
     let is_member = |node: &Node| seen.members.iter().any(|m| m.client_address == node.address);
     let mut kept: Vec<Arc<Node>> =
         all.iter().filter(|node| node.given || is_member(node)).cloned().collect();
-    // A node may be known by a name of the caller's: its id tells.
-    let ids = |kept: &[Arc<Node>]| -> Vec<String> {
-        kept.iter().filter_map(|node| node.id.get().cloned()).collect()
-    };
-    let known = ids(&kept);
     let mut asking = JoinSet::new();
-    for node in kept.iter().filter(|node| node.id.get().is_none() || node.broke()) {
-        asking.spawn(ask(node.clone()));
+    for node in kept.iter().filter(|node| node.id().is_none() || node.broke()) {
+        asking.spawn(ask(node.clone(), cluster.clone()));
     }
     for member in &seen.members {
         let address = &member.client_address;
-        let is_known =
-            known.contains(&member.node_id) || kept.iter().any(|node| node.address == *address);
-        if !is_known
+        // A node may be known by a name of the caller's: its id tells.
+        let is_known = |node: &Arc<Node>| {
+            node.address == *address || (node.has_id(&member.node_id) && !node.broke())
+        };
+        if !kept.iter().any(is_known)
             && can_be_asked(address)
-            && let Ok(node) = Node::new(address.clone(), false, &shared.options)
+            && let Ok(node) = Node::new(address.clone(), false, cluster, &shared.options)
         {
-            asking.spawn(ask(Arc::new(node)));
+            asking.spawn(ask(Arc::new(node), cluster.clone()));
         }
     }
     let mut learned = Vec::new();
     while let Some(asked) = asking.join_next().await {
         let Ok((node, Some(status))) = asked else { continue };
-        if status.cluster_id == seen.cluster_id {
-            node.is_known_again();
-            if !node.given {
-                learned.push(node);
-            }
-        } else if !node.given && !status.cluster_id.is_empty() {
-            kept.retain(|kept| !Arc::ptr_eq(kept, &node));
+        node.is_known_again();
+        if !kept.iter().any(|kept| Arc::ptr_eq(kept, &node)) {
+            learned.push((node, status.node_id));
         }
     }
-    learned.sort_by(|a, b| a.address.cmp(&b.address));
-    for node in learned {
-        let is_new = !node.id.get().is_some_and(|id| ids(&kept).contains(id));
+    learned.sort_by(|(a, _), (b, _)| a.address.cmp(&b.address));
+    for (node, id) in learned {
+        let is_new = !kept.iter().any(|kept| kept.has_id(&id) && !kept.broke());
         if is_new && kept.len() < NODES_MAX {
             kept.push(node);
         }
     }
     for node in &kept {
-        node.set_relay(seen.members.iter().any(|m| m.relay && node.id.get() == Some(&m.node_id)));
+        node.set_relay(seen.members.iter().any(|m| m.relay && node.has_id(&m.node_id)));
     }
     shared.nodes.replace(kept);
 }
 
 /// The status of a node that answers. It takes no turn of [`super::nodes::Nodes::pick`]: whom calls
 /// ask next does not depend on it.
-async fn ask_any(all: &All) -> Option<(Arc<Node>, StatusResponse)> {
+async fn ask_any(all: &All, cluster: &Arc<ClusterIdentity>) -> Option<StatusResponse> {
     let first = rand::random_range(0..all.len());
     for at in 0..all.len().min(ASKED_MAX) {
         let node = all[(first + at) % all.len()].clone();
-        if let (node, Some(status)) = ask(node).await {
-            return Some((node, status));
+        if let (_, Some(status)) = ask(node, cluster.clone()).await {
+            return Some(status);
         }
     }
     None
 }
 
-async fn ask(node: Arc<Node>) -> (Arc<Node>, Option<StatusResponse>) {
-    let status = call::status(node.channel(), &node.address, ANSWER_WITHIN).await.ok();
-    if let Some(status) = status.as_ref().filter(|status| !status.node_id.is_empty()) {
-        // Another may have asked at the same time; both were told the same.
-        let _ = node.id.set(status.node_id.clone());
+/// Returns a node's status if the node belongs to the cluster, and updates its ID.
+async fn ask(
+    node: Arc<Node>,
+    cluster: Arc<ClusterIdentity>,
+) -> (Arc<Node>, Option<StatusResponse>) {
+    let report = Report::ask(node.channel(), &node.address).await;
+    let report = report.filter(|report| cluster.observe(report) == Membership::Ours);
+    let status = report.map(|report| report.status);
+    if let Some(status) = &status {
+        node.set_id(&status.node_id);
     }
     (node, status)
 }

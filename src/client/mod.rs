@@ -43,8 +43,10 @@
 mod admin;
 mod batch;
 mod call;
+mod connector;
 mod error;
 mod follow;
+mod identity;
 mod nodes;
 mod options;
 mod scan;
@@ -129,6 +131,9 @@ pub struct WriteReply {
 /// node there has answered and named the same cluster, so one that cannot be reached from here
 /// costs no request anything; one that is a member no longer is forgotten. It does so beside its
 /// calls, and only while there are any: a client that is idle does nothing.
+///
+/// A client stays with the cluster that it first used. If an address passes to another cluster, the
+/// client skips that address. To use a cluster that was bootstrapped again, create a new client.
 #[derive(Clone, Debug)]
 pub struct Client {
     shared: Arc<Shared>,

@@ -8,13 +8,17 @@
 //! asked when no other can be.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::transport::{Channel, Endpoint};
 
+use super::connector::Connector;
+use super::identity::ClusterIdentity;
 use super::{ANSWER_BYTES_MAX, Error, Options};
+use crate::proto::identity::{EXPECTED_NODE, WRONG_NODE};
 use crate::proto::kv_client::KvClient;
 
 /// How long a node is left out after a failure: short, for it may have been one connection.
@@ -36,6 +40,7 @@ pub(super) struct Nodes {
     all: RwLock<All>,
     turn: AtomicUsize,
     started: Instant,
+    pub(super) cluster: Arc<ClusterIdentity>,
 }
 
 #[derive(Debug)]
@@ -44,7 +49,8 @@ pub(super) struct Node {
     /// Whether the caller has given the address; else it was learned.
     pub(super) given: bool,
     /// Once it has said it.
-    pub(super) id: OnceLock<String>,
+    id: RwLock<Option<AsciiMetadataValue>>,
+    cluster: Arc<ClusterIdentity>,
     channels: Vec<Channel>,
     turn: AtomicUsize,
     /// Milliseconds since `Nodes::started` until which the node is left out; 0: it is well.
@@ -57,6 +63,10 @@ pub(super) struct Node {
 
 /// A channel to `address` that connects when it is needed.
 pub(super) fn channel(address: &str, options: &Options) -> Result<Channel, Error> {
+    Ok(endpoint(address)?.connect_timeout(options.connect_timeout).connect_lazy())
+}
+
+fn endpoint(address: &str) -> Result<Endpoint, Error> {
     let uri =
         if address.contains("://") { address.to_owned() } else { format!("http://{address}") };
     let endpoint = Endpoint::from_shared(uri)
@@ -66,7 +76,6 @@ pub(super) fn channel(address: &str, options: &Options) -> Result<Channel, Error
             Error::invalid(format!("`{address}` is not a valid address; expected host:port"))
         })?;
     let endpoint = endpoint
-        .connect_timeout(options.connect_timeout)
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(3))
         .keep_alive_while_idle(true)
@@ -74,7 +83,7 @@ pub(super) fn channel(address: &str, options: &Options) -> Result<Channel, Error
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(4 * WINDOW_BYTES)
         .buffer_size(BUFFERED_REQUESTS);
-    Ok(endpoint.connect_lazy())
+    Ok(endpoint)
 }
 
 impl Nodes {
@@ -82,14 +91,15 @@ impl Nodes {
         addresses: impl Iterator<Item = String>,
         options: &Options,
     ) -> Result<Self, Error> {
-        let node = |address| Node::new(address, true, options).map(Arc::new);
+        let cluster = Arc::<ClusterIdentity>::default();
+        let node = |address| Node::new(address, true, &cluster, options).map(Arc::new);
         let nodes = addresses.map(node).collect::<Result<Vec<_>, _>>()?;
         if nodes.is_empty() {
             return Err(Error::invalid("no address was given".to_owned()));
         }
         // Clients that start together should not all begin with the same node.
         let turn = AtomicUsize::new(rand::random_range(0..nodes.len()));
-        Ok(Self { all: RwLock::new(nodes.into()), turn, started: Instant::now() })
+        Ok(Self { all: RwLock::new(nodes.into()), turn, started: Instant::now(), cluster })
     }
 
     pub(super) fn all(&self) -> All {
@@ -119,7 +129,11 @@ impl Nodes {
     }
 
     /// The node did not answer.
-    pub(super) fn failed(&self, node: &Node) {
+    pub(super) fn failed(&self, node: &Node, error: &Error) {
+        if error.reason() == WRONG_NODE && self.cluster.has_fingerprint() {
+            // Until the next refresh, any node of this cluster will do at that address.
+            node.set_id("");
+        }
         node.broke.store(true, Ordering::Relaxed);
         let (out_until, now) = (&node.out_until, self.now());
         // Calls that fail together count once, and a probe has set its own time.
@@ -144,13 +158,60 @@ pub(super) fn pause_before_attempt(nodes: usize, tried: usize) -> Duration {
 }
 
 impl Node {
-    pub(super) fn new(address: String, given: bool, options: &Options) -> Result<Self, Error> {
+    pub(super) fn new(
+        address: String,
+        given: bool,
+        cluster: &Arc<ClusterIdentity>,
+        options: &Options,
+    ) -> Result<Self, Error> {
+        let endpoint = endpoint(&address)?;
+        let connector = Connector::new(cluster.clone(), given, options);
         let channels = (0..options.channels_per_node.max(1))
-            .map(|_| channel(&address, options))
-            .collect::<Result<_, _>>()?;
-        let (turn, out_until, id) = (AtomicUsize::new(0), AtomicU64::new(0), OnceLock::new());
-        let (broke, reserve) = Default::default();
-        Ok(Self { address, given, id, channels, turn, out_until, broke, reserve })
+            .map(|_| endpoint.connect_with_connector_lazy(connector.clone()))
+            .collect();
+        let (id, turn, out_until, broke, reserve) = Default::default();
+        let cluster = cluster.clone();
+        Ok(Self { address, given, id, cluster, channels, turn, out_until, broke, reserve })
+    }
+
+    pub(super) fn id(&self) -> Option<AsciiMetadataValue> {
+        self.id.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn has_id(&self, id: &str) -> bool {
+        self.id().is_some_and(|own| own == id)
+    }
+
+    /// Sets the node ID that answers at this address. An empty ID clears it.
+    pub(super) fn set_id(&self, id: &str) {
+        let id = id.parse().ok().filter(|_| !id.is_empty());
+        *self.id.write().unwrap_or_else(PoisonError::into_inner) = id;
+    }
+
+    /// States in a request whom it is meant for. A given address may be a load balancer, so any
+    /// node of the cluster may answer there.
+    pub(super) fn expect(&self, metadata: &mut MetadataMap) {
+        self.cluster.attach(metadata);
+        if !self.given
+            && let Some(id) = self.id()
+        {
+            metadata.insert(EXPECTED_NODE, id);
+        }
+    }
+
+    /// Like [`Node::expect`], for an admin call. Its caller names an address and not a node, so
+    /// the node ID is checked only where the cluster cannot be.
+    pub(super) fn expect_for_admin(&self, metadata: &mut MetadataMap) {
+        if self.cluster.has_fingerprint() {
+            self.cluster.attach(metadata);
+        } else {
+            self.expect(metadata);
+        }
+    }
+
+    /// Takes what a response says about the cluster.
+    pub(super) fn learn(&self, response: &MetadataMap) {
+        self.cluster.learn(response);
     }
 
     pub(super) fn channel(&self) -> Channel {

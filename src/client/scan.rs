@@ -67,6 +67,7 @@ impl Scan {
         }
         let shared = self.client.shared.clone();
         let all = shared.nodes.all();
+        shared.nodes.cluster.choose(&all, &shared.options, super::within(self.limit())).await?;
         let (mut tried, mut told) = (Vec::new(), None);
         let stalled = *self.stalled.get_or_insert_with(Instant::now);
         loop {
@@ -90,7 +91,7 @@ impl Scan {
             let counts = tried.len() >= all.len() || !error.was_turned_away();
             self.failures += u32::from(counts);
             if error.blames_the_node() {
-                shared.nodes.failed(&node);
+                shared.nodes.failed(&node, &error);
                 shared.follow.hurry(shared.nodes.now());
             }
             let given_up =
@@ -141,11 +142,14 @@ impl Scan {
                         keys_only: self.options.keys_only,
                     };
                     let mut request = Request::new(message);
+                    node.expect(request.metadata_mut());
                     let attempt = Attempt::begin::<proto::ScanRequest>(&node.address);
                     attempt.tell(request.metadata_mut());
                     let answer = node.kv().scan(request).await;
                     attempt.end(&answer);
-                    &mut absent.insert((node.clone(), answer?.into_inner())).1
+                    let answer = answer?;
+                    node.learn(answer.metadata());
+                    &mut absent.insert((node.clone(), answer.into_inner())).1
                 }
             };
             // The last page says that it is the last.

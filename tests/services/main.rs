@@ -7,6 +7,7 @@ mod batches;
 mod client;
 mod fake;
 mod follow;
+mod identity;
 mod operators;
 mod orders;
 mod plans;

@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::admission::{ADMISSIONS_MAX, Admission, NOBODY};
 use super::wire::{Descriptor, Founded, Promise};
@@ -80,6 +81,14 @@ impl Cluster {
         let ids = record.ids.iter().cloned().collect();
         let (admissions, fenced, removed) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
         Some(Self { id, first: Arc::new(placement), ids, removed, record, admissions, fenced })
+    }
+
+    /// A hash of the cluster ID and the random node IDs of the initial members. It never changes,
+    /// and it differs between clusters that were bootstrapped from the same configuration.
+    pub(super) fn fingerprint(&self) -> u128 {
+        let ids = self.record.ids.iter().map(|(_, id)| id.0);
+        let bytes: Vec<u8> = ids.chain([self.id.0]).flat_map(u128::to_le_bytes).collect();
+        xxh3_128(&bytes)
     }
 
     /// The number of the next admission.

@@ -256,6 +256,7 @@ impl Control {
             .removing(cluster.removed.iter().cloned())
             .replacing(self.claims.anew.is_some())
             .with_past(self.has_past())
+            .with_fingerprint(cluster.fingerprint())
             .at_feature_level(self.upgrade.level());
         let view = Arc::new(view);
         self.swim.tune(u32::try_from(view.ids.len()).unwrap_or(u32::MAX));

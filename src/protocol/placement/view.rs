@@ -66,6 +66,7 @@ pub struct View {
     removed: Arc<BTreeSet<NodeName>>,
     names: BTreeMap<NodeId, NodeName>,
     feature_level: FeatureLevel,
+    fingerprint: Option<u128>,
 }
 
 impl Versions {
@@ -208,6 +209,7 @@ impl View {
             removed: Arc::default(),
             names: BTreeMap::new(),
             feature_level: FeatureLevel::NEWEST,
+            fingerprint: None,
         };
         view.live.push(Version::new(placement, &view));
         view.with_ids(ids)
@@ -251,6 +253,17 @@ impl View {
     /// The level whose formats this node may write. It can read every level that it supports.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         self.feature_level
+    }
+
+    /// The same view, of the cluster with this fingerprint.
+    #[must_use]
+    pub(crate) fn with_fingerprint(self, fingerprint: u128) -> Self {
+        Self { fingerprint: Some(fingerprint), ..self }
+    }
+
+    /// Distinguishes this cluster from others that have the same cluster ID.
+    pub(crate) fn fingerprint(&self) -> Option<u128> {
+        self.fingerprint
     }
 
     /// The same, with these disks fenced.
