@@ -16,7 +16,7 @@ use super::{failure, shutdown, term};
 use crate::config::{LogFormat, Settings};
 use crate::node::{self, Ports};
 use crate::store::DataFolder;
-use crate::telemetry;
+use crate::telemetry::{self, log_queue};
 use crate::types::{NodeId, NodeName};
 
 /// What `--dev` changes from the built-in defaults.
@@ -79,17 +79,26 @@ pub fn serve(args: &ServeArgs) -> anyhow::Result<Exit> {
         return check(&settings, args.output);
     }
     open_more_files();
+    // From here on SIGTERM is handled, so no thread may block on standard error.
+    log_queue::capture_panics();
+    let _flush = log_queue::FlushOnDrop;
     match node::serve(&settings, asked_to_stop(args.exit_with_parent)) {
         Ok(()) => Ok(Exit::Ok),
-        Err(error) if error.is::<node::ComesBack>() => Err(start_again()),
+        Err(error) if error.is::<node::ComesBack>() => Ok(report(&start_again())),
         // Its log has said so.
         Err(error) if error.is::<node::Failed>() => Ok(Exit::Error),
         Err(error) if settings.log.format == LogFormat::Json => {
             telemetry::apart(&settings.log, || tell(&error));
             Ok(exit::of_error(&error))
         }
-        Err(error) => Err(error),
+        Err(error) => Ok(report(&error)),
     }
+}
+
+/// Prints the error that ends the node, and returns the exit code.
+fn report(error: &anyhow::Error) -> Exit {
+    log_queue::print(&failure::text(error));
+    exit::of_error(error)
 }
 
 impl ServeArgs {
@@ -117,6 +126,8 @@ fn open_more_files() {
 /// Starts this very command again, in this very process: the folder goes on as another disk. Returns
 /// only if that is not possible.
 fn start_again() -> anyhow::Error {
+    // `exec` runs no destructors.
+    drop(log_queue::FlushOnDrop);
     let mut words = std::env::args_os();
     let Ok(program) = std::env::current_exe() else {
         return anyhow::anyhow!(
@@ -232,12 +243,13 @@ async fn asked_to_stop(exit_with_parent: bool) {
         Err(error) => {
             // Without handlers the signals end the process by themselves, and nothing
             // acknowledged is lost by that.
-            term::note(failure::text(&error));
+            log_queue::print(&failure::text(&error));
             return std::future::pending().await;
         }
     };
     let why = tokio::select! {
         signal = signals.next() => signal,
+        never = shutdown::ignore_hangups() => match never {},
         () = shutdown::parent_gone(), if exit_with_parent => "standard input was closed by the \
              parent process",
     };

@@ -50,6 +50,19 @@ impl Signals {
     }
 }
 
+/// Keeps SIGHUP from ending the process, from the first poll until the process exits. Log rotation
+/// tools and closing terminals send it.
+pub(super) async fn ignore_hangups() -> std::convert::Infallible {
+    #[cfg(unix)]
+    if let Ok(mut hangups) = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup())
+    {
+        while hangups.recv().await.is_some() {
+            tracing::info!("ignoring SIGHUP; restart the node to apply new settings");
+        }
+    }
+    std::future::pending().await
+}
+
 /// Ends when standard input does, which for a child on a pipe means that its parent has ended or
 /// asks it to stop. What comes over the pipe is ignored.
 pub async fn parent_gone() {

@@ -49,6 +49,8 @@ pub(super) fn node(status: &NodeStatus, stuck: bool, page: &mut Page) {
     page.gauge("coterie_stuck", help, u8::from(stuck));
     let help = "Placement version number; 0 before bootstrap.";
     page.gauge("coterie_placement_number", help, status.placement_number);
+    let help = "Log lines dropped because standard error was blocked or closed.";
+    page.counter("coterie_log_lines_dropped_total", help, telemetry::log_queue::dropped_lines());
 }
 
 /// What the workers have done.

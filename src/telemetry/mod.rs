@@ -3,6 +3,7 @@
 //! Spans are queued, and dropped when the queue is full: a collector that is slow or down costs
 //! spans, never time. Nothing but our own code begins one, so the exporter never traces itself.
 
+pub(crate) mod log_queue;
 mod metrics;
 mod points;
 mod traces;
@@ -19,6 +20,7 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, filter, fmt};
 
+use self::log_queue::FlushOnDrop;
 pub use self::metrics::Metrics;
 pub use self::traces::{Caller, OpenSpan, Origin, Traces};
 use crate::config::{Log, LogFormat, Telemetry};
@@ -51,6 +53,7 @@ pub enum TelemetryError {
 pub struct Guard {
     provider: Option<SdkTracerProvider>,
     metrics: Option<Metrics>,
+    _log: FlushOnDrop,
 }
 
 /// What a node's spans and metrics are about: attributes by their names in OpenTelemetry.
@@ -80,11 +83,12 @@ pub fn init(log: &Log, telemetry: &Telemetry, node_id: &str) -> Result<Guard, Te
     let filter = EnvFilter::try_new(&log.level)?;
     let lines = lines(log.format).with_filter(filter);
     tracing_subscriber::registry().with(lines).try_init()?;
-    Ok(Guard { provider, metrics })
+    Ok(Guard { provider, metrics, _log: FlushOnDrop })
 }
 
 /// Logs what `work` does as the node's log would, before that is set up or after its end.
 pub fn apart<T>(log: &Log, work: impl FnOnce() -> T) -> T {
+    let _flush = FlushOnDrop;
     let subscriber = tracing_subscriber::registry().with(lines(log.format));
     tracing::subscriber::with_default(subscriber, work)
 }
@@ -120,7 +124,7 @@ fn lines<S>(format: LogFormat) -> Box<dyn Layer<S> + Send + Sync>
 where
     S: tracing::Subscriber + for<'a> LookupSpan<'a>,
 {
-    let base = fmt::layer().with_writer(std::io::stderr);
+    let base = fmt::layer().with_writer(|| log_queue::Writer);
     match format {
         LogFormat::Text => {
             let terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
@@ -165,7 +169,7 @@ mod tests {
         }
         let spans = started.elapsed();
         assert!(spans < Duration::from_secs(2), "10,000 spans took {spans:?}");
-        Guard { provider: Some(provider), metrics: None }.flush().await;
+        Guard { provider: Some(provider), metrics: None, _log: FlushOnDrop }.flush().await;
         let all = started.elapsed();
         assert!(all < spans + FLUSH_WITHIN + Duration::from_secs(1), "the flush took {all:?}");
     }
