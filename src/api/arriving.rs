@@ -16,6 +16,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::error;
+use crate::metrics::Limit;
 
 /// The more has arrived, the longer the rest may take: who sends 62 KB a second is never given up.
 const MICROS_PER_BYTE: Duration = Duration::from_micros(16);
@@ -31,11 +32,16 @@ pub(super) struct Room {
     within: Duration,
 }
 
+/// Bytes that one request holds in the [`Room`]. They are released on drop.
+pub(super) struct Reservation {
+    room: Arc<Room>,
+    held: AtomicUsize,
+}
+
 /// The body of a request.
 pub(super) struct Arriving {
     body: Body,
-    room: Arc<Room>,
-    held: usize,
+    reservation: Arc<Reservation>,
     /// Once it has been waited for: when to give up.
     late: Option<Pin<Box<Sleep>>>,
 }
@@ -46,25 +52,41 @@ impl Room {
     }
 }
 
-impl Arriving {
-    pub(super) fn new(body: Body, room: Arc<Room>) -> Self {
-        Self { body, room, held: 0, late: None }
+impl Reservation {
+    fn new(room: Arc<Room>) -> Self {
+        Self { room, held: AtomicUsize::new(0) }
     }
 
-    fn hold(&mut self, bytes: usize) -> Result<(), Status> {
+    /// Grows to `bytes` in total, unless it is that large already.
+    pub(super) fn grow_to(&self, bytes: usize) -> Result<(), Status> {
+        self.grow(bytes.saturating_sub(self.held.load(Ordering::Relaxed)))
+    }
+
+    fn grow(&self, bytes: usize) -> Result<(), Status> {
         let held = self.room.held.fetch_add(bytes, Ordering::Relaxed) + bytes;
         if bytes > 0 && held > self.room.most {
             self.room.held.fetch_sub(bytes, Ordering::Relaxed);
+            Limit::RequestBuffer.reached(self.room.most);
             return Err(error::too_much("bytes of requests", self.room.most));
         }
-        self.held += bytes;
+        self.held.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
 }
 
-impl Drop for Arriving {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        self.room.held.fetch_sub(self.held, Ordering::Relaxed);
+        self.room.held.fetch_sub(*self.held.get_mut(), Ordering::Relaxed);
+    }
+}
+
+impl Arriving {
+    pub(super) fn new(body: Body, room: Arc<Room>) -> Self {
+        Self { body, reservation: Arc::new(Reservation::new(room)), late: None }
+    }
+
+    pub(super) fn reservation(&self) -> Arc<Reservation> {
+        self.reservation.clone()
     }
 }
 
@@ -85,11 +107,11 @@ impl http_body::Body for Arriving {
                         + MICROS_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
                     late.as_mut().reset(due);
                 }
-                Poll::Ready(Some(this.hold(bytes).map(|()| frame)))
+                Poll::Ready(Some(this.reservation.grow(bytes).map(|()| frame)))
             }
             Poll::Ready(ended) => Poll::Ready(ended),
             Poll::Pending => {
-                let within = this.room.within;
+                let within = this.reservation.room.within;
                 let late = this.late.get_or_insert_with(|| Box::pin(sleep(within)));
                 ready!(late.as_mut().poll(cx));
                 Poll::Ready(Some(Err(error::not_whole(within))))

@@ -21,7 +21,7 @@ use prost_types::FileDescriptorSet;
 use tonic::Code;
 use tonic::body::Body;
 
-use crate::metrics::{Histogram, Kind, LATENCIES, Page};
+use crate::metrics::{Histogram, Kind, LATENCIES, Limit, Page};
 use crate::proto;
 
 /// The name of a status of gRPC.
@@ -119,6 +119,7 @@ impl Calls {
                 family.times(&labels, durations);
             }
         }
+        Limit::write_all(page);
     }
 }
 

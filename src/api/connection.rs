@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -11,9 +11,14 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::coop;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_stream::Stream;
 use tonic::transport::server::Connected;
+
+use super::usage::Usage;
+use crate::metrics::Limit;
+use crate::metrics::quiet::Quiet;
 
 /// The pause after a failed accept: it fails while file descriptors are used up.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
@@ -21,13 +26,22 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
 /// The preface that a client of HTTP/2 begins with: nothing looks after a connection before it is whole.
 const FIRST_WORD_BYTES: usize = 24;
 
+/// A read costs one unit of tokio's cooperative budget for this many bytes. A task has 128 units, so
+/// a connection reads about 128 KiB before the calls that it has received get to run.
+///
+/// After a stall, the socket can hold tens of thousands of calls that have timed out. If h2 parsed
+/// them all at once, it would close the connection for too many resets or small DATA frames.
+const BYTES_PER_BUDGET_UNIT: usize = 1 << 10;
+
 /// Accepts connections up to a number; further ones are closed at once, so that their clients ask
 /// another node.
 pub(crate) struct Incoming {
     listener: TcpListener,
     room: Arc<Semaphore>,
+    connections_max: usize,
     patience: Patience,
     pause: Option<Pin<Box<Sleep>>>,
+    quiet: Quiet,
 }
 
 /// How long a connection may say nothing before it is closed.
@@ -47,13 +61,14 @@ pub(crate) struct Connection {
     said: usize,
     /// While nothing is said: when to give up.
     silence: Option<Pin<Box<Sleep>>>,
+    usage: Arc<Usage>,
     _room: OwnedSemaphorePermit,
 }
 
 impl Incoming {
     pub(crate) fn new(listener: TcpListener, connections_max: usize, patience: Patience) -> Self {
         let room = Arc::new(Semaphore::new(connections_max));
-        Self { listener, room, patience, pause: None }
+        Self { listener, room, connections_max, patience, pause: None, quiet: Quiet::new() }
     }
 
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<(Connection, SocketAddr)> {
@@ -68,10 +83,15 @@ impl Incoming {
                         let connection = Connection::new(stream, self.patience, room);
                         return Poll::Ready((connection, from));
                     }
+                    Limit::ClientConnections.reached(self.connections_max);
                     tracing::debug!(%from, "closed a connection: too many connections");
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "failed to accept a connection");
+                    if !Limit::report_if_out_of_files(&error)
+                        && let Some(suppressed) = self.quiet.allow()
+                    {
+                        tracing::warn!(%error, suppressed, "failed to accept a connection");
+                    }
                     self.pause = Some(Box::pin(sleep(PAUSE_AFTER_FAILURE)));
                 }
             }
@@ -106,8 +126,25 @@ impl Connection {
         // be set, they do.
         let _ = stream.set_nodelay(true);
         let (Patience::FirstWord(within) | Patience::EveryWord(within)) = patience;
-        Self { stream, patience, said: 0, silence: Some(Box::pin(sleep(within))), _room: room }
+        let silence = Some(Box::pin(sleep(within)));
+        Self { stream, patience, said: 0, silence, usage: Usage::new(), _room: room }
     }
+}
+
+/// See [`BYTES_PER_BUDGET_UNIT`].
+fn charge_budget(cx: &mut Context<'_>, bytes_read: usize) {
+    for _ in 0..bytes_read / BYTES_PER_BUDGET_UNIT {
+        let Poll::Ready(unit) = coop::poll_proceed(cx) else { return };
+        unit.made_progress();
+    }
+}
+
+/// Polls a write even if reads have used up the task's budget, so that uploads do not delay responses.
+fn outside_budget<T>(
+    cx: &mut Context<'_>,
+    write: impl FnMut(&mut Context<'_>) -> Poll<T>,
+) -> Poll<T> {
+    pin!(coop::unconstrained(std::future::poll_fn(write))).poll(cx)
 }
 
 impl AsyncRead for Connection {
@@ -119,6 +156,7 @@ impl AsyncRead for Connection {
         let this = self.get_mut();
         let before = buf.filled().len();
         let read = Pin::new(&mut this.stream).poll_read(cx, buf);
+        charge_budget(cx, buf.filled().len() - before);
         let Some(silence) = &mut this.silence else { return read };
         match (&read, this.patience) {
             (Poll::Ready(_), Patience::FirstWord(_)) => {
@@ -145,7 +183,7 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
+        outside_budget(cx, |cx| Pin::new(&mut self.stream).poll_write(cx, buf))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -161,7 +199,7 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+        outside_budget(cx, |cx| Pin::new(&mut self.stream).poll_write_vectored(cx, bufs))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -170,9 +208,11 @@ impl AsyncWrite for Connection {
 }
 
 impl Connected for Connection {
-    type ConnectInfo = ();
+    type ConnectInfo = Arc<Usage>;
 
-    fn connect_info(&self) {}
+    fn connect_info(&self) -> Arc<Usage> {
+        self.usage.clone()
+    }
 }
 
 #[cfg(test)]

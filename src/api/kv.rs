@@ -16,6 +16,7 @@ use super::error;
 use super::request::{self, Fields};
 use super::scan;
 use super::trace::{Sampling, Traced};
+use crate::metrics::Limit;
 use crate::proto;
 use crate::proto::kv_server::Kv;
 use crate::protocol::context::Context;
@@ -55,6 +56,7 @@ struct Call {
 
 /// Bounds how much is under way.
 pub(super) struct Gate {
+    limit: Limit,
     what: &'static str,
     under_way: AtomicUsize,
     most: usize,
@@ -64,8 +66,8 @@ pub(super) struct Gate {
 pub(super) struct Place<G: std::ops::Deref<Target = Gate>>(G, usize);
 
 impl Gate {
-    fn new(what: &'static str, most: usize) -> Self {
-        Self { what, under_way: AtomicUsize::new(0), most }
+    fn new(limit: Limit, what: &'static str, most: usize) -> Self {
+        Self { limit, what, under_way: AtomicUsize::new(0), most }
     }
 
     /// Takes so many places; what needs more than there are takes all.
@@ -73,6 +75,7 @@ impl Gate {
         let count = count.min(gate.most).max(1);
         if gate.under_way.fetch_add(count, Ordering::Relaxed) + count > gate.most {
             gate.under_way.fetch_sub(count, Ordering::Relaxed);
+            gate.limit.reached(gate.most);
             return Err(error::too_much(gate.what, gate.most));
         }
         Ok(Place(gate, count))
@@ -128,8 +131,8 @@ impl Answering {
 impl<B: Backend> KvService<B> {
     pub(super) fn new(backend: B, settings: Settings) -> Self {
         let of_requests = "requests (a batch or a large write counts as several)";
-        let requests = Gate::new(of_requests, settings.in_flight_max);
-        let scans = Arc::new(Gate::new("scans", SCANS_MAX));
+        let requests = Gate::new(Limit::RequestsInFlight, of_requests, settings.in_flight_max);
+        let scans = Arc::new(Gate::new(Limit::Scans, "scans", SCANS_MAX));
         let (ratio, slow) = (settings.sample_ratio, settings.slow_request);
         let sampling = Arc::new(Sampling::new(backend.traces(), ratio, slow));
         Self { backend, settings, requests, scans, sampling }

@@ -24,6 +24,7 @@ pub mod codec;
 mod compat_tests;
 pub(crate) mod connection;
 mod error;
+mod gzip;
 mod health;
 mod identity;
 mod inspection;
@@ -34,6 +35,7 @@ mod scan;
 mod token;
 mod trace;
 mod upgrade;
+mod usage;
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -52,15 +54,18 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use self::admin::AdminService;
-use self::arriving::{Arriving, Room};
+use self::arriving::{Arriving, Reservation, Room};
 use self::backend::Backend;
 use self::calls::{Calls, Timed};
 use self::connection::{Incoming, Patience};
+use self::gzip::Decompressed;
 use self::health::HealthService;
 use self::identity::IdentityCheck;
 use self::kv::KvService;
 use self::upgrade::UpgradeService;
+use self::usage::{Usage, WaitingCall};
 use crate::config;
+use crate::metrics::Limit;
 use crate::proto;
 use crate::proto::admin_server::AdminServer;
 use crate::proto::kv_server::KvServer;
@@ -72,6 +77,10 @@ const CONNECTIONS_MAX: usize = 8192;
 /// Calls that one connection may have under way: more clients than that share a node through
 /// more connections.
 const STREAMS_PER_CONNECTION: u32 = 1024;
+/// Calls that a client may cancel before the server has started them. Beyond this, h2 closes the
+/// connection. A connection reads about 128 KiB before it starts its calls, and that cannot hold so
+/// many, however long the node has stalled.
+const PENDING_RESETS_MAX: usize = 16_384;
 /// What a call may send ahead of being read: a value of the default limit fits.
 const STREAM_WINDOW_BYTES: u32 = (1 << 20) + (64 << 10);
 /// What a connection may send ahead of being read.
@@ -88,6 +97,8 @@ const FIRST_WORD_WITHIN: Duration = Duration::from_secs(10);
 const SCAN_PATIENCE: Duration = Duration::from_secs(60);
 /// The largest order of an operator: one that names as many nodes as a cluster can have.
 const ORDER_BYTES_MAX: usize = 1 << 20;
+/// A reflection request names one symbol or file.
+const REFLECTION_BYTES_MAX: usize = 16 << 10;
 /// What a request holds beside a value: a key, a context, and room.
 const REQUEST_BYTES_BESIDE: usize = 1 << 20;
 
@@ -178,6 +189,10 @@ pub async fn serve<B: Backend>(
 fn server() -> Server {
     Server::builder()
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
+        .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
+        // This count never falls, and it includes data that was in flight when a call was refused.
+        // Any limit would eventually close a long-lived channel.
+        .http2_max_local_error_reset_streams(None)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
@@ -213,7 +228,7 @@ impl<B: Backend> Dispatch<B> {
         let admin = AdminServer::new(AdminService::new(backend.clone()));
         let rest = Routes::new(admin.max_decoding_message_size(ORDER_BYTES_MAX))
             .add_service(UpgradeServer::new(UpgradeService(backend.clone())))
-            .add_service(HealthService::server(backend.clone()));
+            .add_service(HealthService::server(backend.clone(), settings.connections_max));
         let rest = with_reflection(rest);
         let kv = KvServer::new(KvService::new(backend, settings));
         let kv = kv.max_decoding_message_size(kv_bytes_max);
@@ -227,6 +242,8 @@ fn with_reflection(routes: Routes) -> Routes {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+            // The `google.rpc` types, which tools need to decode error details.
+            .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
     };
     match (builder().build_v1(), builder().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => routes.add_service(v1).add_service(v1alpha),
@@ -245,27 +262,39 @@ struct Answer {
     pending: Pending,
     /// The largest request that the service reads.
     bytes_max: Option<usize>,
+    /// The call's connection, until the call first has to wait.
+    usage: Option<Arc<Usage>>,
+    waiting: Option<WaitingCall>,
+    /// The decompressed size of a gzip request, which stays in memory until the call ends.
+    _decompressed: Option<Arc<Reservation>>,
 }
 
 impl Future for Answer {
     type Output = Result<http::Response<Body>, Infallible>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let answer = self.pending.as_mut().poll(cx);
-        match (self.bytes_max, answer) {
-            (Some(bytes_max), Poll::Ready(Ok(answer))) if was_cut_off(&answer) => {
-                Poll::Ready(Ok(error::too_large(bytes_max).into_http()))
+        let Poll::Ready(Ok(mut answer)) = self.pending.as_mut().poll(cx) else {
+            if self.waiting.is_none() {
+                self.waiting = self.usage.take().map(Usage::wait);
             }
-            (_, answer) => answer,
+            return Poll::Pending;
+        };
+        let status = answer.headers().get("grpc-status");
+        match status.map(|code| Code::from_bytes(code.as_bytes())) {
+            // Only an oversized request has this code. tonic's own status for it has no details.
+            Some(Code::OutOfRange) => {
+                Limit::RequestSize.reached(self.bytes_max);
+                if let Some(bytes_max) = self.bytes_max
+                    && !answer.headers().contains_key("grpc-status-details-bin")
+                {
+                    answer = error::too_large(bytes_max).into_http();
+                }
+            }
+            Some(Code::Unimplemented) => gzip::advertise(answer.headers_mut()),
+            _ => {}
         }
+        Poll::Ready(Ok(answer))
     }
-}
-
-/// Whether the transport has refused to read a request, in words of its own: no status of ours
-/// has this code.
-fn was_cut_off(answer: &http::Response<Body>) -> bool {
-    let code = answer.headers().get("grpc-status");
-    code.is_some_and(|code| Code::from_bytes(code.as_bytes()) == Code::OutOfRange)
 }
 
 impl<B: Backend> Service<http::Request<Body>> for Dispatch<B> {
@@ -278,19 +307,30 @@ impl<B: Backend> Service<http::Request<Body>> for Dispatch<B> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Timed<Answer> {
+    fn call(&mut self, mut request: http::Request<Body>) -> Timed<Answer> {
         let path = request.uri().path();
         let (method, is_kv) = (self.calls.method(path), path.starts_with("/coterie.v1.Kv/"));
-        let answer = if is_kv {
-            let request = request.map(|body| Arriving::new(body, self.room.clone()));
-            Answer { pending: self.kv.call(request), bytes_max: Some(self.kv_bytes_max) }
-        } else {
-            // Who asks for descriptions may take all the time between two questions.
-            let is_slow = path.starts_with("/grpc.reflection.");
-            let arriving = |body| Body::new(Arriving::new(body, self.room.clone()));
-            let request = if is_slow { request } else { request.map(arriving) };
-            Answer { pending: Box::pin(self.rest.call(request)), bytes_max: None }
-        };
+        // Who asks for descriptions may take all the time between two questions.
+        let is_slow = path.starts_with("/grpc.reflection.");
+        let usage = request.extensions().get::<Arc<Usage>>().cloned();
+        let bytes_max = is_kv.then_some(self.kv_bytes_max);
+        let is_gzip = gzip::take_header(request.headers_mut());
+        let mut decompressed = None;
+        let request = request.map(|body| match (is_slow, is_gzip) {
+            (true, false) => body,
+            (true, true) => Body::new(Decompressed::new(body, REFLECTION_BYTES_MAX, None)),
+            (false, false) => Body::new(Arriving::new(body, self.room.clone())),
+            (false, true) => {
+                let body = Arriving::new(body, self.room.clone());
+                decompressed = Some(body.reservation());
+                let limit = bytes_max.unwrap_or(ORDER_BYTES_MAX);
+                Body::new(Decompressed::new(Body::new(body), limit, decompressed.clone()))
+            }
+        });
+        let pending: Pending =
+            if is_kv { self.kv.call(request) } else { Box::pin(self.rest.call(request)) };
+        let answer =
+            Answer { pending, bytes_max, usage, waiting: None, _decompressed: decompressed };
         self.calls.time(method, answer)
     }
 }

@@ -12,6 +12,7 @@
 //! Requests are small, or refused before they are read.
 
 mod debug;
+mod evicting;
 mod table;
 
 use std::future::Future;
@@ -22,10 +23,12 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 
+use self::evicting::Evicting;
 use crate::api::backend::Backend;
-use crate::api::connection::{Incoming, Patience};
+use crate::api::connection::Patience;
 use crate::metrics;
 use crate::protocol::step::ReadFailed;
 
@@ -60,7 +63,7 @@ pub async fn serve<B: Backend>(
     backend: B,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
-    let incoming = Incoming::new(listener, CONNECTIONS_MAX, Patience::EveryWord(SILENCE_MAX));
+    let incoming = Evicting::new(listener, connections_max(), Patience::EveryWord(SILENCE_MAX));
     let (stopping, stopped) = tokio::sync::oneshot::channel::<()>();
     let signal = async move {
         shutdown.await;
@@ -76,6 +79,13 @@ pub async fn serve<B: Backend>(
         ended = server => ended,
         () = give_up => Ok(()),
     }
+}
+
+/// At most a quarter of the open files limit. Clients may take half, and the store needs the rest.
+fn connections_max() -> usize {
+    let files = getrlimit(Resource::Nofile).current;
+    let quarter = files.and_then(|files| usize::try_from(files / 4).ok());
+    quarter.map_or(CONNECTIONS_MAX, |quarter| quarter.clamp(1, CONNECTIONS_MAX))
 }
 
 /// All endpoints.

@@ -14,11 +14,14 @@
 //! Every instrument is bound to its labels at the start; no label ever holds what a client sent.
 
 mod histogram;
+mod limits;
 mod page;
 mod process;
+pub(crate) mod quiet;
 mod text;
 
 pub use histogram::{COUNTS, Histogram, LATENCIES};
+pub(crate) use limits::Limit;
 pub use page::{Distribution, Family, Kind, Number, Page, Sample, Value};
 pub use process::process;
 pub use text::{TEXT_TYPE, text};

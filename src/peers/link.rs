@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::frame::{self, Decoder, Frame, FrameError};
 use super::registry::{Counters, Inbox, Peers};
+use crate::metrics::Limit;
 use crate::protocol::control::ConnId;
 use crate::protocol::message::Envelope;
 use crate::types::NodeId;
@@ -134,6 +135,7 @@ impl Link {
     pub(super) fn send(self: &Arc<Self>, envelope: &Envelope) -> Queued {
         let mut queue = self.lock();
         if queue.len() >= self.queue_bytes_max {
+            Limit::PeerQueue.reached(self.queue_bytes_max);
             return Queued::Dropped;
         }
         let was_empty = queue.is_empty();

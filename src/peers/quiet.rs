@@ -2,32 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
 
+pub(crate) use crate::metrics::quiet::Quiet;
 use crate::types::NodeId;
 
-/// At most one line in this time; the others are counted and told with the next.
-const EVERY: Duration = Duration::from_secs(10);
 /// Peers with lines of their own: more than a cluster has. Others share theirs.
 const PEERS_MAX: usize = 256;
-
-/// Lets a line through now and then.
-#[derive(Debug, Default)]
-pub(crate) struct Quiet(Mutex<(Option<Instant>, u64)>);
-
-impl Quiet {
-    /// How many lines were kept back since the last one, if one may be written now.
-    pub(crate) fn allow(&self) -> Option<u64> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.0.is_some_and(|last| last.elapsed() < EVERY) {
-            state.1 += 1;
-            return None;
-        }
-        let kept_back = std::mem::take(&mut state.1);
-        state.0 = Some(Instant::now());
-        Some(kept_back)
-    }
-}
 
 /// Lets a line through now and then for each peer: nobody's lines keep back those of another.
 #[derive(Debug, Default)]
@@ -77,12 +57,5 @@ mod tests {
         };
         assert_eq!((lines(0..2), lines(0..3)), (2, 1));
         assert_eq!(lines(3..10_000), PEERS_MAX - 3 + 1);
-    }
-
-    #[test]
-    fn a_burst_of_lines_becomes_one() {
-        let quiet = Quiet::default();
-        assert_eq!(quiet.allow(), Some(0));
-        assert!((0..100).all(|_| quiet.allow().is_none()));
     }
 }

@@ -18,6 +18,7 @@ use super::dial;
 use super::frame::{self, FrameError};
 use super::link::{self, Ended, Link, Queued, ReadHalf, Wake};
 use super::quiet::{OnceByPeer, Quiet, QuietByPeer};
+use crate::metrics::Limit;
 use crate::protocol::codec::DecodeError;
 use crate::protocol::control::{ConnId, ControlInput};
 use crate::protocol::message::Envelope;
@@ -128,16 +129,12 @@ impl Counters {
                 tracing::debug!(%remote, "a peer connection ended: {ended}");
                 return;
             }
-            Ended::Refused(_) | Ended::Rejected(_) => {
+            Ended::Refused(_) | Ended::Rejected(_) | Ended::TooMany => {
                 self.refused.fetch_add(1, Ordering::Relaxed);
                 tracing::debug!(%remote, "a peer connection was not accepted: {ended}");
                 return;
             }
-            Ended::Frame(_)
-            | Ended::Slow(_)
-            | Ended::Impostor(_)
-            | Ended::Silent
-            | Ended::TooMany => {}
+            Ended::Frame(_) | Ended::Slow(_) | Ended::Impostor(_) | Ended::Silent => {}
         }
         self.refused.fetch_add(1, Ordering::Relaxed);
         let Some(peer) = peer else {
@@ -339,7 +336,9 @@ impl Peers {
             let (socket, remote) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    if let Some(others) = self.0.counters.quiet_strangers.allow() {
+                    if !Limit::report_if_out_of_files(&error)
+                        && let Some(others) = self.0.counters.quiet_strangers.allow()
+                    {
                         tracing::warn!(%error, others, "failed to accept a connection on the internal port");
                     }
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -348,6 +347,11 @@ impl Peers {
             };
             let permits =
                 (streams.clone().try_acquire_owned(), strangers.clone().try_acquire_owned());
+            match &permits {
+                (Err(_), _) => Limit::PeerConnections.reached(self.0.limits.streams_max),
+                (_, Err(_)) => Limit::PeerHandshakes.reached(self.0.limits.strangers_max),
+                (Ok(_), Ok(_)) => {}
+            }
             let (Ok(stream), Ok(stranger)) = permits else {
                 self.ended(remote, None, &Ended::TooMany);
                 continue;

@@ -1,0 +1,50 @@
+//! What one client connection is using. Every request carries it as an extension.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::STREAMS_PER_CONNECTION;
+use crate::metrics::Limit;
+
+/// Shared by the calls of one connection.
+#[derive(Debug)]
+pub(crate) struct Usage {
+    waiting_calls: AtomicUsize,
+    /// One permit: the health watch that every connection is entitled to.
+    own_watch: Arc<Semaphore>,
+}
+
+/// A call that is waiting for its response, and so occupies a stream.
+pub(super) struct WaitingCall(Arc<Usage>);
+
+impl Usage {
+    pub(super) fn new() -> Arc<Self> {
+        Arc::new(Self {
+            waiting_calls: AtomicUsize::new(0),
+            own_watch: Arc::new(Semaphore::new(1)),
+        })
+    }
+
+    /// Clients queue calls beyond the stream limit without telling the server, so the limit is
+    /// reported when a call takes the last stream.
+    pub(super) fn wait(self: Arc<Self>) -> WaitingCall {
+        let max = STREAMS_PER_CONNECTION as usize;
+        if self.waiting_calls.fetch_add(1, Ordering::Relaxed) + 1 == max {
+            Limit::ConnectionStreams.reached(max);
+        }
+        WaitingCall(self)
+    }
+
+    /// Takes the connection's own health watch, unless it is in use.
+    pub(super) fn take_watch(&self) -> Option<OwnedSemaphorePermit> {
+        self.own_watch.clone().try_acquire_owned().ok()
+    }
+}
+
+impl Drop for WaitingCall {
+    fn drop(&mut self) {
+        self.0.waiting_calls.fetch_sub(1, Ordering::Relaxed);
+    }
+}
