@@ -26,9 +26,11 @@ use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 
 use super::ending::Ending;
+use super::events;
 use super::spans::Spans;
 use crate::api::backend::Reply;
 use crate::gossip::{Mailbox, SystemClock};
+use crate::metrics::Limit;
 use crate::peers::quiet::Quiet;
 use crate::peers::{Peers, Wake};
 use crate::protocol::control::ControlInput;
@@ -580,6 +582,9 @@ impl<C: DataCore> Turn<'_, C> {
                 self.wakes.extend(around.peers.send(to, &envelope));
             }
             Effect::Reply(ticket, outcome) => {
+                if let Outcome::Failed(failure) = &outcome {
+                    count_overload(failure);
+                }
                 if let Some(Waiter::Op { answer, unchecked }) = self.state.waiting.remove(&ticket) {
                     // A client that has gone away is not told.
                     let _ = answer.send(Reply { outcome, unchecked });
@@ -592,6 +597,9 @@ impl<C: DataCore> Turn<'_, C> {
                 }
             }
             Effect::ScanReply(ticket, page) => {
+                if let Err(failure) = &page {
+                    count_overload(failure);
+                }
                 if let Some(Waiter::Scan(answer)) = self.state.waiting.remove(&ticket) {
                     let _ = answer.send(page);
                 }
@@ -606,7 +614,7 @@ impl<C: DataCore> Turn<'_, C> {
                     around.control.input(ControlInput::Progress(progress));
                 }
             }
-            Effect::Event(event) => self.host.log(&event),
+            Effect::Event(event) => events::log(&event, |id| self.host.name(id)),
         }
     }
 
@@ -636,92 +644,22 @@ impl<C> Host<C> {
         ReadFailed
     }
 
+    /// Whether the node has failed and is stopping.
+    pub(super) fn has_failed(&self) -> bool {
+        self.0.around.ending.has_failed()
+    }
+
     /// A node as people know it.
     pub(super) fn name(&self, id: NodeId) -> String {
         let view = self.0.view.read().ok();
         let name = view.as_ref().and_then(|view| view.as_ref()?.name_of(id));
         name.map_or_else(|| id.to_string(), ToString::to_string)
     }
+}
 
-    fn log(&self, event: &Event) {
-        match event {
-            Event::RecordLost(partition, key) => {
-                tracing::error!(%partition, ?key, "a stored record is corrupt; rebuilding it");
-            }
-            Event::RecordRebuilt(partition, key) => {
-                tracing::warn!(%partition, ?key, "rebuilt a corrupt record from the other replicas");
-            }
-            Event::TenureEnded(partition, why) => {
-                tracing::debug!(%partition, why, "started a new actor epoch");
-            }
-            Event::PassedAgain(_) => {
-                tracing::debug!("forwarding a write again: the first replica is gone");
-            }
-            // The client is told, and a metric counts it.
-            Event::WriteUnchecked(_) => {}
-            Event::HintUnknown { from, name, target } => {
-                let peer = name.as_ref().map_or_else(|| from.to_string(), ToString::to_string);
-                tracing::warn!(peer, %target, "a peer sent a hint for a node that is not a member");
-            }
-            Event::HintsFull => tracing::warn!(
-                "hint storage is full (hints.max_bytes); writes that need a sloppy quorum may \
-                 fail until the unavailable replicas return"
-            ),
-            Event::ReplayStarted(target) => tracing::info!(peer = %target, "replaying hints"),
-            Event::ReplayDone(target, delivered) => {
-                tracing::info!(peer = %target, delivered, "hinted handoff is complete");
-            }
-            Event::Mended(peer, records) => {
-                let peer = self.name(*peer);
-                tracing::debug!(peer, records, "anti-entropy exchanged records");
-            }
-            Event::PartitionRebuilt(partition, left) => {
-                tracing::debug!(%partition, left, "rebuilt a lost partition");
-                if *left == 0 {
-                    tracing::info!("rebuilt all lost partitions from the other replicas");
-                }
-            }
-            Event::RecordRefused(peer, what) => {
-                let peer = self.name(*peer);
-                tracing::warn!(
-                    peer,
-                    what,
-                    "rejected a corrupt or unexpected record from a peer; further ones are \
-                     counted but not logged"
-                );
-            }
-            Event::SyncRefused(peer, why) => {
-                let peer = self.name(*peer);
-                tracing::warn!(peer, why, "anti-entropy aborted: invalid message from the peer");
-            }
-            Event::SyncStopped(peer, why) => {
-                let peer = self.name(*peer);
-                tracing::info!(peer, why, "anti-entropy was interrupted and will be retried");
-            }
-            Event::TreeRebuilt(partition) => {
-                tracing::warn!(%partition, "rebuilt a Merkle tree that did not match the data");
-            }
-            Event::RoundOver(partition, records) => {
-                tracing::debug!(%partition, records, "tombstone GC finished on all members");
-            }
-            Event::RoundWaits(partition, members) => {
-                tracing::warn!(%partition, ?members, "tombstone GC is waiting for these members");
-            }
-            Event::CaughtUp(partition) => tracing::info!(
-                %partition,
-                "this replica missed a tombstone GC round; it has caught up and is being rebuilt"
-            ),
-            Event::KeptAll(partition) => tracing::warn!(
-                %partition,
-                "this replica missed a tombstone GC round whose contents are no longer known; its \
-                 data is kept, so a deleted value may reappear"
-            ),
-            Event::SetAside(partition) => tracing::error!(
-                %partition,
-                "this replica missed tombstone GC rounds that no other replica remembers; its \
-                 copy of the partition is quarantined"
-            ),
-        }
+fn count_overload(failure: &Failure) {
+    if failure.reason == Reason::Overloaded {
+        Limit::Overload.reached(None);
     }
 }
 

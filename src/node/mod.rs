@@ -19,12 +19,14 @@ mod cluster_tests;
 mod cores;
 mod disk_watch;
 mod ending;
+mod events;
 mod handle;
 mod hint_age;
 pub mod host;
 #[cfg(test)]
 mod host_tests;
 mod inspect;
+mod membership_log;
 mod metrics;
 mod orders;
 mod ports;

@@ -18,6 +18,7 @@ use tokio::sync::{Notify, mpsc};
 
 use super::ending::Ending;
 use super::host::{Commits, DataCore, Host};
+use super::membership_log::MembershipLog;
 use super::orders::Orders;
 use crate::gossip::{ControlCore, Mail, Mailbox, Outlet, SystemClock};
 use crate::peers::{Inbox, Peers};
@@ -135,11 +136,26 @@ pub(super) enum News {
 
 /// Hands news to the workers, for ever.
 pub(super) async fn tell_news<W: DataCore>(host: Host<W>, mut news: mpsc::UnboundedReceiver<News>) {
+    let mut membership = MembershipLog::default();
     while let Some(news) = news.recv().await {
         match news {
-            News::View(view) => host.set_view(&view),
-            News::Reachability(peer, reach) => host.set_reachability(peer, reach),
-            News::Conditions(conditions) => host.set_conditions(conditions),
+            News::View(view) => {
+                membership.view(&view);
+                host.set_view(&view);
+            }
+            News::Reachability(peer, reach) => {
+                if host.has_failed() {
+                    membership.stop();
+                }
+                membership.reachability(peer, reach);
+                host.set_reachability(peer, reach);
+            }
+            News::Conditions(conditions) => {
+                if conditions.draining {
+                    membership.stop();
+                }
+                host.set_conditions(conditions);
+            }
         }
     }
 }
