@@ -47,8 +47,11 @@ class Cluster:
         grpc.StatusCode.RESOURCE_EXHAUSTED,
     )
 
+    # A key's siblings can exceed grpcio's default receive limit of 4 MiB.
+    OPTIONS = (("grpc.max_receive_message_length", 64 << 20),)
+
     def __init__(self, addresses):
-        self.stubs = [services.KvStub(grpc.insecure_channel(a)) for a in addresses]
+        self.stubs = [services.KvStub(grpc.insecure_channel(a, self.OPTIONS)) for a in addresses]
 
     def call(self, method, request, attempts=5, timeout=2.0):
         for attempt in range(attempts):

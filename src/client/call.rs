@@ -169,7 +169,8 @@ where
     let until = Instant::now() + limit;
     let mut request = Request::new(message);
     request.set_timeout(limit);
-    let answer = timeout_at(until, call(AdminClient::new(channel), request)).await;
+    let client = AdminClient::new(channel).max_decoding_message_size(super::ANSWER_BYTES_MAX);
+    let answer = timeout_at(until, call(client, request)).await;
     let answer = match answer {
         Ok(Err(status)) if is_cut_off(&status) => Err(silent(limit)),
         Ok(answer) => answer,
