@@ -19,6 +19,8 @@ pub enum Signal {
     Kill,
     /// Asks it to end.
     Terminate,
+    /// Sent by log rotation and by a closing terminal.
+    Hangup,
     /// Freezes it.
     Stop,
     /// Lets it go on.
@@ -67,6 +69,7 @@ impl Process {
         let name = match signal {
             Signal::Kill => return self.child.kill().unwrap(),
             Signal::Terminate => "TERM",
+            Signal::Hangup => "HUP",
             Signal::Stop => "STOP",
             Signal::Continue => "CONT",
         };

@@ -74,3 +74,41 @@ async fn both_versions_of_reflection_name_the_services() {
         v1alpha::server_reflection_response::MessageResponse::FileDescriptorResponse(_)
     ));
 }
+
+/// Both versions have the same messages in different packages.
+macro_rules! resolves_error_details {
+    ($test:ident, $version:ident) => {
+        #[tokio::test]
+        async fn $test() {
+            use prost::Message as _;
+            use $version::server_reflection_client::ServerReflectionClient;
+            use $version::server_reflection_request::MessageRequest;
+            use $version::server_reflection_response::MessageResponse;
+
+            let server = Fake::default().serve().await;
+            let mut client = ServerReflectionClient::new(channel(&server).await)
+                .send_compressed(tonic::codec::CompressionEncoding::Gzip);
+            let types = ["Status", "ErrorInfo", "RetryInfo", "BadRequest"];
+            let symbol = |name| MessageRequest::FileContainingSymbol(format!("google.rpc.{name}"));
+            let mut wanted = Vec::from(types.map(symbol));
+            while let Some(request) = wanted.pop() {
+                let request = $version::ServerReflectionRequest {
+                    host: String::new(),
+                    message_request: Some(request),
+                };
+                let answers = client.server_reflection_info(tokio_stream::once(request)).await;
+                let answer = answers.unwrap().into_inner().message().await.unwrap().unwrap();
+                let Some(MessageResponse::FileDescriptorResponse(files)) = answer.message_response
+                else {
+                    panic!("not a file");
+                };
+                let file = &files.file_descriptor_proto[0][..];
+                let file = prost_types::FileDescriptorProto::decode(file).unwrap();
+                wanted.extend(file.dependency.into_iter().map(MessageRequest::FileByFilename));
+            }
+        }
+    };
+}
+
+resolves_error_details!(reflection_v1_has_the_error_details_and_their_imports, v1);
+resolves_error_details!(reflection_v1alpha_has_the_error_details_and_their_imports, v1alpha);

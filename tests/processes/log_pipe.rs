@@ -1,0 +1,133 @@
+//! A node keeps working, and can be stopped, when nobody reads its log.
+
+use std::io::{PipeReader, PipeWriter, Read as _, Write as _};
+use std::net::TcpListener;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use coterie::client::{Client, Options};
+use rustix::fs::{OFlags, fcntl_setfl};
+
+use crate::cluster::{LOOK_EVERY, Place, address, folder, http_get};
+use crate::process::{PROGRAM, Process, Signal};
+use crate::turn;
+
+const WITHIN: Duration = Duration::from_secs(60);
+const STOPS_WITHIN: Duration = Duration::from_secs(10);
+
+/// A pipe that blocks the next write.
+fn full_pipe() -> (PipeReader, PipeWriter) {
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    fcntl_setfl(&writer, OFlags::NONBLOCK).unwrap();
+    while writer.write(b"\n").is_ok() {}
+    fcntl_setfl(&writer, OFlags::empty()).unwrap();
+    (reader, writer)
+}
+
+fn serve(place: &Place, pipe: PipeWriter) -> Process {
+    place.write();
+    Process::start(Path::new(PROGRAM), &place.config, &place.log, |command| {
+        command.stdout(pipe.try_clone().unwrap()).stderr(pipe)
+    })
+}
+
+async fn until_ready(place: &Place) {
+    let start = Instant::now();
+    while http_get(place.admin, "/readyz").await.is_none_or(|answer| answer.0 != 200) {
+        assert!(start.elapsed() < WITHIN, "the node is not ready");
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+async fn dropped_lines(place: &Place) -> Option<u64> {
+    let (_, text) = http_get(place.admin, "/metrics").await?;
+    let value = text.lines().find_map(|line| line.strip_prefix("coterie_log_lines_dropped_total "));
+    Some(value.unwrap().parse().unwrap())
+}
+
+async fn terminate(mut process: Process) {
+    process.signal(Signal::Terminate);
+    let status = process.end_within(STOPS_WITHIN).await.expect("SIGTERM did not stop the node");
+    assert!(status.success(), "{status}");
+}
+
+#[tokio::test]
+async fn a_node_with_a_full_log_pipe_serves_counts_dropped_lines_and_stops() {
+    let _turn = turn::shared().await;
+    let dir = folder();
+    let mut place = Place::new(dir.path(), address(1), 0);
+    "[log]\nlevel = \"trace\"\n".clone_into(&mut place.more);
+    let (_reader, writer) = full_pipe();
+    let process = serve(&place, writer);
+    until_ready(&place).await;
+    let client = Client::connect([place.client.to_string()], Options::default()).unwrap();
+    let start = Instant::now();
+    while dropped_lines(&place).await.is_none_or(|lines| lines == 0) {
+        assert!(start.elapsed() < WITHIN, "no line was dropped");
+        for _ in 0..50 {
+            client.get("k").await.unwrap();
+        }
+    }
+    client.set("k", "v").await.unwrap();
+    terminate(process).await;
+}
+
+#[tokio::test]
+async fn a_node_survives_a_closed_log_pipe_and_sighup() {
+    let _turn = turn::shared().await;
+    let dir = folder();
+    let place = Place::new(dir.path(), address(1), 0);
+    let (_, writer) = std::io::pipe().unwrap();
+    let mut process = serve(&place, writer);
+    until_ready(&place).await;
+    process.signal(Signal::Hangup);
+    assert_eq!(process.end_within(Duration::from_millis(500)).await, None);
+    assert!(dropped_lines(&place).await.unwrap() > 0);
+    terminate(process).await;
+}
+
+#[tokio::test]
+async fn queued_lines_reach_a_reader_that_resumes() {
+    let _turn = turn::shared().await;
+    let dir = folder();
+    let place = Place::new(dir.path(), address(1), 0);
+    let (mut reader, writer) = full_pipe();
+    let process = serve(&place, writer);
+    until_ready(&place).await;
+    let reading = std::thread::spawn(move || {
+        let mut log = String::new();
+        reader.read_to_string(&mut log).map(|_| log)
+    });
+    terminate(process).await;
+    let log = reading.join().unwrap().unwrap();
+    assert!(log.contains("listening") && log.contains("stopped"), "{}", log.trim());
+}
+
+#[tokio::test]
+async fn a_startup_error_ends_the_process_although_the_log_pipe_is_full() {
+    let _turn = turn::shared().await;
+    let dir = folder();
+    let place = Place::new(dir.path(), address(1), 0);
+    let _taken = TcpListener::bind(place.client).unwrap();
+    let (_reader, writer) = full_pipe();
+    let status = serve(&place, writer).end_within(STOPS_WITHIN).await;
+    assert_eq!(status.expect("the process hangs").code(), Some(1));
+}
+
+/// Only debug builds read the variable that provokes the panic.
+#[cfg(debug_assertions)]
+#[tokio::test]
+async fn a_panic_is_logged_and_does_not_block_on_a_full_pipe() {
+    let _turn = turn::shared().await;
+    let dir = folder();
+    let mut place = Place::new(dir.path(), address(1), 0);
+    place.environment.push(("COTERIE_SEEDED_DEFECT", "unknown".into()));
+    assert_eq!(place.serve().end_within(WITHIN).await.unwrap().code(), Some(101));
+    assert!(place.said().contains("panicked at"), "{}", place.said());
+
+    let (_reader, writer) = full_pipe();
+    let mut process = Process::start(Path::new(PROGRAM), &place.config, &place.log, |command| {
+        command.envs(place.environment.clone()).stderr(writer)
+    });
+    assert_eq!(process.end_within(WITHIN).await.expect("the process hangs").code(), Some(101));
+}

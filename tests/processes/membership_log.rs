@@ -1,0 +1,73 @@
+//! The log names each change of membership once, and each limit that is reached.
+
+use std::time::{Duration, Instant};
+
+use tokio::net::TcpStream;
+
+use crate::cluster::{Cluster, LOOK_EVERY};
+use crate::metrics::Scrape;
+use crate::process::{Signal, coterie};
+use crate::turn;
+
+const WITHIN: Duration = Duration::from_secs(90);
+
+async fn until_logged(cluster: &Cluster, node: usize, text: &str) {
+    let start = Instant::now();
+    while !cluster.place(node).said().contains(text) {
+        assert!(start.elapsed() < WITHIN, "node-{node} did not log `{text}`");
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+#[tokio::test]
+async fn an_outage_a_join_and_a_departure_are_each_logged_once() {
+    let mut cluster = Cluster::plan(Some(turn::shared().await), 4);
+    cluster.tell_all("[membership]\nsettle = \"2s\"\n");
+    (0..4).for_each(|node| cluster.place_mut(node).expect = 3);
+    (0..3).for_each(|node| cluster.spawn(node));
+    cluster.wait_ready().await;
+    cluster.kill(2);
+    until_logged(&cluster, 0, "node-2 is down").await;
+    cluster.spawn(2);
+    until_logged(&cluster, 0, "node-2 is back up").await;
+    cluster.spawn(3);
+    until_logged(&cluster, 0, "node-3 joined").await;
+    // The command is refused until the join is complete.
+    let start = Instant::now();
+    while coterie(&["decommission", "node-3", "--addr", &cluster.address(0)]).await.code != Some(0)
+    {
+        assert!(start.elapsed() < WITHIN, "node-3 cannot be decommissioned");
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    until_logged(&cluster, 0, "node-3 left").await;
+    cluster.process(0).signal(Signal::Terminate);
+    cluster.process(0).end_within(WITHIN).await.unwrap();
+
+    let log = cluster.place(0).said();
+    for change in ["node-2 is down", "node-2 is back up", "node-3 joined", "node-3 left"] {
+        assert_eq!(log.matches(change).count(), 1, "{change}");
+    }
+    assert!(!log.contains("node-1 is down"));
+}
+
+#[tokio::test]
+async fn limits_start_at_zero_and_a_flood_is_counted_but_logged_once() {
+    let cluster = Cluster::start(1).await;
+    let scrape = Scrape::of(&cluster, 0).await;
+    let limits = scrape.samples.iter().filter(|(name, _)| name.starts_with("coterie_limit_"));
+    let counts: Vec<f64> = limits.map(|(_, count)| *count).collect();
+    assert!(counts.len() > 10 && counts.iter().all(|count| *count < 1.0), "{counts:?}");
+
+    let mut held = Vec::new();
+    for _ in 0..200 {
+        held.push(TcpStream::connect(cluster.place(0).internal).await.unwrap());
+    }
+    until_logged(&cluster, 0, "peer_handshakes").await;
+    let series = "coterie_limit_reached_total{limit=\"peer_handshakes\"}";
+    let start = Instant::now();
+    while Scrape::of(&cluster, 0).await.value(series) < 72.0 {
+        assert!(start.elapsed() < WITHIN, "the refused connections were not counted");
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    assert_eq!(cluster.place(0).said().matches("peer_handshakes").count(), 1);
+}
