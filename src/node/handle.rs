@@ -17,7 +17,7 @@ use crate::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus, Reply};
 use crate::api::calls::Calls;
 use crate::config::Settings;
 use crate::gossip::ControlCore;
-use crate::metrics::{Page, process};
+use crate::metrics::{Limit, Page, process};
 use crate::protocol::control::{Agreed, ChangeReport, FeatureReport, Identity, Order, Refusal};
 use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::View;
@@ -388,6 +388,7 @@ fn rebuilding(
 }
 
 fn overloaded() -> Reply {
+    Limit::Overload.reached(None);
     Outcome::Failed(Failure::before(Reason::Overloaded)).into()
 }
 
