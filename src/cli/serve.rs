@@ -103,10 +103,11 @@ fn report(error: &anyhow::Error) -> Exit {
 
 impl ServeArgs {
     fn settings(&self) -> anyhow::Result<Settings> {
+        let load = if self.check { Layers::settings } else { Layers::await_settings };
         if self.dev {
-            return self.layers.with_defaults(&DEV_SETTINGS).settings();
+            return load(&self.layers.with_defaults(&DEV_SETTINGS));
         }
-        match self.layers.settings() {
+        match load(&self.layers) {
             Err(error) if self.layers.is_unconfigured() => {
                 Err(Coded::error(Exit::Usage, format!("{error}\n\n{FIRST_STEPS}")))
             }

@@ -1,6 +1,7 @@
 //! `config`: what a node would run with, and the clusters that commands know by name.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -10,6 +11,9 @@ use super::exit::{Coded, Exit};
 use super::term::table;
 use super::term::{self, Output};
 use crate::config::{ConfigError, Effective, Settings};
+
+/// How long a starting node waits for DNS. Kubernetes caches a pod's record for up to 30 s.
+const DNS_WAIT: Duration = Duration::from_secs(30);
 
 /// Show a node's settings, or the named clusters in the client configuration
 #[derive(Args, Debug)]
@@ -115,6 +119,14 @@ impl Layers {
     /// Everything that is wrong with them.
     pub fn settings(&self) -> anyhow::Result<Settings> {
         Settings::load_here(&self.config, &self.set).map_err(|error| refused(&error))
+    }
+
+    /// Like [`Layers::settings`], but waits for host names whose DNS records lag behind.
+    pub(super) fn await_settings(&self) -> anyhow::Result<Settings> {
+        let seconds = DNS_WAIT.as_secs();
+        let note = |why: &str| term::note(format_args!("waiting up to {seconds} s for DNS: {why}"));
+        Settings::await_here(&self.config, &self.set, DNS_WAIT, note)
+            .map_err(|error| refused(&error))
     }
 
     /// Adds `defaults` for the settings that neither the environment nor a flag sets.

@@ -9,6 +9,7 @@ use config::{FileFormat, Source, Value, ValueKind};
 
 use super::DEFAULTS;
 use super::error::Problem;
+use super::names::Names;
 use super::values::{Parse, Raw};
 use crate::protocol::spelling::distance;
 
@@ -45,11 +46,13 @@ pub(super) struct Setting {
 pub(super) struct Layers {
     settings: BTreeMap<String, Setting>,
     pub(super) problems: Vec<Problem>,
+    pub(super) names: Names,
 }
 
 /// The defaults by key.
 static DEFAULT_VALUES: LazyLock<BTreeMap<String, Raw>> = LazyLock::new(|| {
-    let mut layers = Layers { settings: BTreeMap::new(), problems: vec![] };
+    let mut layers =
+        Layers { settings: BTreeMap::new(), problems: vec![], names: Names::default() };
     layers.collect(DEFAULTS, "the defaults", |_, _| Origin::Default, |_| true);
     assert!(layers.problems.is_empty(), "config/coterie.toml: {:?}", layers.problems);
     layers.settings.into_iter().map(|(key, setting)| (key, setting.raw)).collect()
@@ -65,7 +68,7 @@ impl Layers {
         let with_origin = |raw: &Raw| Setting { raw: raw.clone(), origin: Origin::Default };
         let each = DEFAULT_VALUES.iter();
         let settings = each.map(|(key, raw)| (key.clone(), with_origin(raw))).collect();
-        Self { settings, problems: vec![] }
+        Self { settings, problems: vec![], names: Names::default() }
     }
 
     /// The defaults, files in order, variables of the environment, flags.
@@ -152,6 +155,11 @@ impl Layers {
         let is_it =
             |problem: &Problem| matches!(problem, Problem::Invalid { key: it, .. } if *it == key);
         self.problems.iter().any(is_it)
+    }
+
+    /// The value of a key as it was given, in the form of a file.
+    pub(super) fn literal(&self, key: &str) -> String {
+        self.settings[key].raw.to_string()
     }
 
     /// Where the value of a key came from.

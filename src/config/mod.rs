@@ -13,6 +13,7 @@
 
 mod error;
 mod layers;
+mod names;
 mod values;
 mod write;
 
@@ -23,6 +24,7 @@ use std::time::Duration;
 pub use self::error::{ConfigError, Problem};
 use self::layers::Layers;
 pub use self::layers::Origin;
+use self::names::Address;
 pub use self::values::HostPort;
 use self::values::{Filter, Label, LevelLimit, Parse, Ratio, Size, Url, duration_text, size_text};
 use crate::protocol::control::ControlConfig;
@@ -335,6 +337,17 @@ impl Settings {
         Self::load(files, environment_here(), flags)
     }
 
+    /// [`Settings::load_here`] that waits up to `limit` for host names to resolve to addresses of
+    /// this host. `note` is told once what it waits for.
+    pub(crate) fn await_here(
+        files: &[PathBuf],
+        flags: &[String],
+        limit: Duration,
+        note: impl FnOnce(&str),
+    ) -> Result<Self, ConfigError> {
+        names::await_settings(|| Layers::of(files, environment_here(), flags), limit, note)
+    }
+
     /// Every setting of [`Settings::load_here`], section by section, with where it came from.
     ///
     /// # Errors
@@ -353,8 +366,11 @@ impl Settings {
     ) -> Result<Vec<Effective>, ConfigError> {
         let mut layers = Layers::of(files, environment, flags);
         let literals = Self::of(&mut layers)?.literals().into_iter();
-        let with_origin =
-            |(key, value)| Effective { key, value, origin: layers.origin(key).clone() };
+        let with_origin = |(key, value): (&'static str, String)| {
+            // The output is a configuration file, so it must not pin a name to today's address.
+            let value = if layers.names.is_named(key) { layers.literal(key) } else { value };
+            Effective { key, value, origin: layers.origin(key).clone() }
+        };
         Ok(literals.map(with_origin).collect())
     }
 
@@ -528,7 +544,7 @@ impl Listen {
         let insecure: bool = layers.get("listen.insecure");
         let mut taken: Vec<(&str, SocketAddr)> = Vec::new();
         let mut listen = |key: &'static str| {
-            let address: SocketAddr = layers.get(key);
+            let address = layers.get::<Address>(key).resolve(layers, key, None);
             if !insecure && !is_loopback(address.ip()) {
                 let why = "this port has no TLS and no authentication: listen on 127.0.0.1, or set \
                      listen.insecure = true if the network is trusted";
@@ -553,9 +569,14 @@ fn is_loopback(address: IpAddr) -> bool {
 
 impl Advertise {
     fn of(layers: &mut Layers, listen: &Listen) -> Self {
+        let client = advertised(layers, "advertise.client", "listen.client", listen.client);
+        let key = "advertise.internal";
+        let internal: Address = advertised(layers, key, "listen.internal", listen.internal);
+        // A refused `listen.internal` is only a stand-in.
+        let socket = (!layers.has_refused("listen.internal")).then_some(listen.internal);
         Self {
-            client: advertised(layers, "advertise.client", "listen.client", listen.client),
-            internal: advertised(layers, "advertise.internal", "listen.internal", listen.internal),
+            client,
+            internal: internal.resolve(layers, key, socket),
             admin: advertised(layers, "advertise.admin", "listen.admin", listen.admin),
         }
     }
