@@ -129,7 +129,7 @@ impl<B: Backend> Admin for AdminService<B> {
         let key = key(request.into_inner().key)?;
         let view = self.view()?;
         let found = self.backend.inspect(view.clone(), key).await.map_err(unread)?;
-        Ok(inspection::told(&view, found))
+        Ok(inspection::told(&view, found, self.backend.expiry_time()))
     }
 
     async fn hints(

@@ -1,7 +1,5 @@
 //! What is stored of a key, as it is told.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use bytes::Bytes;
 use tonic::Response;
 
@@ -15,8 +13,7 @@ use crate::types::Wall;
 
 /// The answer of the node whose view it is. The metadata `coterie-hidden` lists the positions of the
 /// own copy's siblings that are live values which no read returns.
-pub(super) fn told(view: &View, found: Inspection) -> Response<proto::InspectResponse> {
-    let now = now();
+pub(super) fn told(view: &View, found: Inspection, now: Wall) -> Response<proto::InspectResponse> {
     let hidden = match &found.own {
         StoredCopy::Whole(_, record) => hidden(record, now),
         StoredCopy::Absent | StoredCopy::Damaged => vec![],
@@ -86,9 +83,4 @@ fn sibling(sibling: &Sibling, now: Wall) -> proto::StoredSibling {
         expires_ms: sibling.expiry.map_or(0, |expiry| expiry.0),
         request_id: request.unwrap_or_default(),
     }
-}
-
-fn now() -> Wall {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Wall(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }

@@ -11,7 +11,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -221,7 +221,7 @@ impl Walk {
             }
             let MergedPage { entries, next } =
                 page.map_err(|failure| End::Failed(refused(backend, &failure)))?;
-            gathered.add(entries, &self.prefix, self.show);
+            gathered.add(entries, &self.prefix, self.show, backend.expiry_time());
             let Some(next) = next else { return Ok(()) };
             // A page that does not advance would be walked for ever.
             if next.bytes() <= &self.after {
@@ -314,8 +314,7 @@ impl Gathered {
         Self { entries: vec![], bytes: 0, since: Instant::now() }
     }
 
-    fn add(&mut self, entries: Vec<(Key, Record)>, prefix: &[u8], show: Show) {
-        let now = wall();
+    fn add(&mut self, entries: Vec<(Key, Record)>, prefix: &[u8], show: Show, now: Wall) {
         for (key, record) in entries {
             if !key.bytes().starts_with(prefix) {
                 continue;
@@ -330,9 +329,4 @@ impl Gathered {
     fn is_due(&self) -> bool {
         self.bytes >= MESSAGE_BYTES || self.since.elapsed() >= MESSAGE_WITHIN
     }
-}
-
-fn wall() -> Wall {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Wall(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }

@@ -144,6 +144,10 @@ impl Reports for Control {
         self.feature_report()
     }
 
+    fn clock_skew_ms(&self, now: Now) -> u64 {
+        Control::clock_skew_ms(self, now)
+    }
+
     fn gossip_report(&self, now: Now) -> serde_json::Value {
         // A report has only text for keys: nothing in it cannot be written.
         serde_json::to_value(Control::gossip_report(self, now)).unwrap_or_default()

@@ -61,6 +61,11 @@ pub trait Reports {
         FeatureReport::default()
     }
 
+    /// How far this node's clock is from the nearest majority of members, in milliseconds.
+    fn clock_skew_ms(&self, _: Now) -> u64 {
+        0
+    }
+
     /// Everything that the gossip shows.
     fn gossip_report(&self, now: Now) -> serde_json::Value;
 }
@@ -227,6 +232,11 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         self.0.node.host.view()
     }
 
+    fn expiry_time(&self) -> Wall {
+        let now = self.0.node.clock.now();
+        self.view().map_or(now.wall, |view| view.expiry_clock().earliest(now))
+    }
+
     async fn inspect(&self, view: Arc<View>, key: Key) -> Result<Inspection, ReadFailed> {
         inspect::key(self.0.store.clone(), view, key).await
     }
@@ -343,6 +353,7 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         page.counter("coterie_writes_unchecked_total", help, node.host.unchecked_writes());
         metrics::repair(&status.repair, &mut page);
         metrics::hint_age(meters.oldest_hint.age(node.clock.now().wall), &mut page);
+        metrics::clock_skew(self.core().clock_skew_ms(node.clock.now()), &mut page);
         metrics::change(&status.change, &mut page);
         metrics::committer(&node.committer, &mut page);
         metrics::store(&*self.0.store, &mut page);

@@ -177,6 +177,12 @@ pub(super) fn hint_age(age: Duration, page: &mut Page) {
     page.gauge("coterie_hints_age_max_seconds", help, age.as_secs_f64());
 }
 
+/// How far this node's wall clock is from the other members' clocks.
+pub(super) fn clock_skew(skew_ms: u64, page: &mut Page) {
+    let help = "Distance of this node's wall clock from the nearest majority of members.";
+    page.gauge("coterie_clock_skew_seconds", help, Duration::from_millis(skew_ms).as_secs_f64());
+}
+
 /// How far a change of the ring is, and who holds it up.
 pub(super) fn change(report: &ChangeReport, page: &mut Page) {
     let help =

@@ -6,7 +6,7 @@
 //!   interfaces    step       what goes into a machine, and what comes out
 //!                 op         a client's request and its outcome
 //!                 message    what nodes say to each other
-//!   arithmetic    clock · record · quorum · tree · rounds · placement · progress · context · timers
+//!   arithmetic    clock · expiry · record · quorum · tree · rounds · placement · progress · context · timers
 //!   bytes         codec · lost (marks of lost partitions) · meta (names of what is no record)
 //! ```
 //!
@@ -19,6 +19,7 @@ pub(crate) mod compat_tests;
 pub mod context;
 pub mod control;
 pub mod defect;
+pub(crate) mod expiry;
 pub(crate) mod feature;
 pub mod lost;
 pub mod message;

@@ -31,6 +31,8 @@ mod bounds;
 mod brain;
 mod checkers;
 mod clock;
+#[cfg(test)]
+mod clock_scenarios;
 mod collection;
 #[cfg(test)]
 mod collection_scenarios;

@@ -76,6 +76,12 @@ impl Scenario {
         Self::made(WorldConfig { control: true, ..Self::plan(nodes, Tuning::default()) })
     }
 
+    /// Like [`Scenario::governed`], with other settings.
+    #[cfg(test)]
+    pub(super) fn governed_with(nodes: usize, tuning: Tuning) -> Self {
+        Self::made(WorldConfig { control: true, ..Self::plan(nodes, tuning) })
+    }
+
     /// The same, in which the cores make a mistake.
     #[cfg(test)]
     pub(super) fn with_defect(

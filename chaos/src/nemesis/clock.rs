@@ -16,6 +16,7 @@ use coterie::client::WriteOptions;
 use coterie::proto::stored_sibling::Kind;
 
 use super::Watch;
+use super::upgrade::scrape;
 
 /// Values that are written: the node is home to some of them, and others coordinate some of those.
 const PROBES: usize = 20;
@@ -23,6 +24,7 @@ const PROBES: usize = 20;
 const AHEAD_SEEN: f64 = 0.7;
 /// How long a value lives that is to show a jump back.
 const BRIEF: Duration = Duration::from_secs(1);
+const SCRAPE_WITHIN: Duration = Duration::from_secs(10);
 
 /// What was written to see a jump.
 #[derive(Debug)]
@@ -75,6 +77,15 @@ impl Probes {
         }
         bail!("the clock appears unchanged, judging by {held} of {} probe values", self.keys.len())
     }
+}
+
+/// A node corrects a jump beyond `clock.max_skew`, so probes do not show it, but its metric does.
+pub async fn reported_skew(admin_address: &str, ahead_s: i64) -> Option<String> {
+    let page = tokio::time::timeout(SCRAPE_WITHIN, scrape(admin_address)).await.ok()?.ok()?;
+    let value = page.lines().find_map(|line| line.strip_prefix("coterie_clock_skew_seconds "))?;
+    let skew = Duration::try_from_secs_f64(value.parse().ok()?).ok()?;
+    (skew.as_secs() * 2 >= ahead_s.unsigned_abs())
+        .then(|| format!("it reports a skew of {skew:.1?}"))
 }
 
 /// By how much a clock is off at least, if a value's end shows it.

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, bail};
 use tokio::time::{Instant, sleep_until};
 
-use super::clock::Probes;
+use super::clock::{Probes, reported_skew};
 use super::{Director, Fault, Health, Strike};
 use crate::target::{Target, Wire};
 
@@ -103,7 +103,12 @@ impl<T: Target> Director<'_, T> {
         let until = Instant::now() + lasts;
         self.target.set_clock(node, jump_s).await?;
         sleep_until(until).await;
-        let seen = probes.seen(&self.watch, node).await?;
+        let seen = match probes.seen(&self.watch, node).await {
+            Ok(seen) => seen,
+            Err(error) => {
+                reported_skew(&self.target.admin_address(node)?, jump_s).await.ok_or(error)?
+            }
+        };
         Ok(format!("clock of {} shifted by {jump_s:+} s: {seen}", self.nodes.name(node)))
     }
 

@@ -91,7 +91,7 @@ fn steps(nodes: &[usize]) -> Vec<(usize, Build)> {
 }
 
 /// The HTTP response to `GET /metrics`. HTTP/1.0 has no chunked encoding.
-async fn scrape(address: &str) -> anyhow::Result<String> {
+pub(super) async fn scrape(address: &str) -> anyhow::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream
         .write_all(format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())

@@ -142,6 +142,13 @@ spec:
           annotations:
             summary: Scrubbing on {{ $labels.instance }} is not keeping up.
             description: The number of unverified partitions has not fallen in a week. Consider raising scrub.bytes_per_second.
+        - alert: CoterieClockSkew
+          expr: coterie_clock_skew_seconds > 60
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: The clock of {{ $labels.instance }} differs from a majority of members by over a minute.
+            description: Check time synchronization on its host. Values may outlive their TTL until the clocks agree.
         - alert: CoterieMachineOverloaded
           expr: delta(coterie_gossip_lag_max_seconds[10m]) > 1
           labels: {severity: warning}

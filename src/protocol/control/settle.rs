@@ -8,7 +8,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::anew::{Anew, begin_anew};
-use super::clocks;
 use super::founding::{Cluster, FOUNDED_KEY, NotAdopted, PROMISE_KEY, Standing, Step};
 use super::rejection::RejectionCode;
 use super::ring::Ring;
@@ -24,8 +23,6 @@ use crate::types::{NodeId, NodeName, Partition};
 
 /// Notes are kept at most this often.
 const NOTES_EVERY_MS: u64 = 500;
-/// A peer's clock counts for this long after it was last read.
-const CLOCK_FRESH_MICROS: u64 = 60_000_000;
 
 impl Control {
     /// What follows from the present state, whatever the input was; what gossip wants is carried out by then.
@@ -46,6 +43,7 @@ impl Control {
         if std::mem::take(&mut self.sights_changed) {
             self.look_around();
         }
+        self.compare_clocks();
         self.tell_reachability();
         self.tell_conditions();
         self.tell_connect();
@@ -211,6 +209,7 @@ impl Control {
 
     /// Makes the workers' view anew, if anything in it has changed.
     pub(super) fn refresh_view(&mut self) {
+        self.compare_clocks();
         let Some(cluster) = self.founding.cluster() else { return };
         let standing = cluster.standing(&self.identity.name, self.identity.id);
         if !matches!(standing, Standing::Voter | Standing::Guest) {
@@ -257,6 +256,7 @@ impl Control {
             .replacing(self.claims.anew.is_some())
             .with_past(self.has_past())
             .with_fingerprint(cluster.fingerprint())
+            .with_expiry_clock(self.clocks.expiry_clock())
             .at_feature_level(self.upgrade.level());
         let view = Arc::new(view);
         self.swim.tune(u32::try_from(view.ids.len()).unwrap_or(u32::MAX));
@@ -281,29 +281,13 @@ impl Control {
     fn tell_conditions(&mut self) {
         let Some(cluster) = self.founding.cluster() else { return };
         let (me, members) = (self.identity.id, cluster.ids.values().copied());
-        let fresh = |id: NodeId| {
-            let clock = self.peers.get(id)?.clock?;
-            let fresh = self.now.mono.micros_since(clock.at) <= CLOCK_FRESH_MICROS;
-            fresh.then(|| clock.ahead_ms(self.now.mono, self.now.wall))
-        };
-        let ahead = members.clone().filter_map(fresh);
         let conditions = Conditions {
             confirmed: self.conditions.confirmed || self.marks.confirm(me, members.clone()),
-            clock_suspect: clocks::is_suspect(ahead, members.len(), self.config.skew_ms_max),
+            clock_suspect: self.clocks.is_suspect(),
             draining: self.conditions.draining,
         };
         let generation = self.identity.generation;
         let note = conditions.confirmed.then(|| self.marks.note_confirmed(generation, members));
-        if conditions.clock_suspect != self.conditions.clock_suspect {
-            let sentence = if conditions.clock_suspect {
-                "this node's clock differs from a majority of members by more than \
-                 clock.max_skew: it forwards writes to other coordinators; check its time \
-                 synchronization"
-            } else {
-                "this node's clock agrees with the other members again"
-            };
-            self.log(Level::Warn, sentence.to_owned());
-        }
         if let Some(change) = note.flatten() {
             self.effects.push(ControlEffect::Note(vec![change]));
         }

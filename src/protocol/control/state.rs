@@ -11,6 +11,7 @@ use rand::{RngExt, SeedableRng};
 use super::admission::{ADMISSION_PREFIX, Admission, VOTE_KEY, Verdict, Vote};
 use super::anew::{ANEW_KEY, Anew};
 use super::claim::Claims;
+use super::clocks::Clocks;
 use super::disowned::{Disowned, why_fenced};
 use super::founding::{Cluster, FOUNDED_KEY, Founding, PROMISE_KEY, Standing, whole};
 use super::marks::{CONFIRMED_KEY, Confirmed, MARK_PREFIX, Marks};
@@ -133,6 +134,7 @@ pub struct Control {
     pub(super) marks: Marks,
     pub(super) starts: Starts,
     pub(super) views: Views,
+    pub(super) clocks: Clocks,
     /// Once the cluster is known to be founded.
     pub(super) ring: Option<Ring>,
     pub(super) works: Works,
@@ -206,6 +208,7 @@ impl Control {
         let mut control = Self {
             views: Views::new(identity.id, identity.generation),
             swim: Swim::new(gossip, swim_seed),
+            clocks: Clocks::new(config.skew_ms_max),
             config,
             identity,
             now,
@@ -258,7 +261,7 @@ impl Control {
         // A monotonic clock that went back would be a driver's mistake; nothing here relies on it.
         self.now = now;
         self.start();
-        let is_routine = self.run_timers() && is_routine(&input);
+        let is_routine = self.run_timers() && is_routine(&input) && !self.clocks.is_due(now);
         self.input(input);
         self.carry_out_gossip();
         if is_routine && !self.sights_changed && !self.contacts_changed {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use super::Placement;
 use super::ring::Ring;
+use crate::protocol::expiry::ExpiryClock;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::PlacementTag;
 use crate::types::{Boot, ClusterId, NodeId, NodeName, Partition};
@@ -67,6 +68,7 @@ pub struct View {
     names: BTreeMap<NodeId, NodeName>,
     feature_level: FeatureLevel,
     fingerprint: Option<u128>,
+    expiry_clock: ExpiryClock,
 }
 
 impl Versions {
@@ -210,6 +212,7 @@ impl View {
             names: BTreeMap::new(),
             feature_level: FeatureLevel::NEWEST,
             fingerprint: None,
+            expiry_clock: ExpiryClock::Local,
         };
         view.live.push(Version::new(placement, &view));
         view.with_ids(ids)
@@ -264,6 +267,17 @@ impl View {
     /// Distinguishes this cluster from others that have the same cluster ID.
     pub(crate) fn fingerprint(&self) -> Option<u128> {
         self.fingerprint
+    }
+
+    /// The same view with another source of time for expiry.
+    #[must_use]
+    pub(crate) fn with_expiry_clock(self, expiry_clock: ExpiryClock) -> Self {
+        Self { expiry_clock, ..self }
+    }
+
+    /// The source of time for expiry. The local wall clock must not be used in its place.
+    pub(crate) fn expiry_clock(&self) -> ExpiryClock {
+        self.expiry_clock
     }
 
     /// The same, with these disks fenced.

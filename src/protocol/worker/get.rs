@@ -8,6 +8,7 @@ use super::spread::{Reached, Spread};
 use super::sync::Kind;
 use super::timers::Timer;
 use super::{Op, OpKey, Origin, Worker};
+use crate::protocol::expiry::ExpiryClock;
 use crate::protocol::op::{Failure, Op as ClientOp, Outcome, ReadOutcome, Reason, VisibleSibling};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
@@ -44,6 +45,11 @@ impl GetOp {
 }
 
 impl Worker {
+    /// The source of time for expiry, from the newest view.
+    pub(super) fn expiry_clock(&self) -> ExpiryClock {
+        self.view.as_ref().map_or(ExpiryClock::Unverified, |view| view.expiry_clock())
+    }
+
     pub(super) fn start_get(
         &mut self,
         now: Now,
@@ -168,7 +174,7 @@ impl Worker {
             Some(spread) => Record::clone(&spread.record),
             None => get.gather.merged(),
         };
-        let outcome = Outcome::Read(shown(&merged, now.wall));
+        let outcome = read_outcome(&merged, self.expiry_clock(), now);
         self.request_answered(now, Kind::Read, get.came);
         self.reply(get.origin, get.gather.route.partition, outcome, out);
     }
@@ -208,6 +214,16 @@ impl Worker {
         self.timers.cancel(get.timer);
         self.repair(now, &get.gather, out);
     }
+}
+
+/// The answer to a read. It fails if only an unverified clock says that a value has expired.
+fn read_outcome(record: &Record, clock: ExpiryClock, now: Now) -> Outcome {
+    let read = shown(record, clock.earliest(now));
+    let looks_expired = |it: &VisibleSibling| it.expiry.is_some_and(|expiry| expiry <= now.wall);
+    if clock == ExpiryClock::Unverified && read.visible.iter().any(looks_expired) {
+        return Outcome::Failed(Failure::before(Reason::NotConfirmed));
+    }
+    Outcome::Read(read)
 }
 
 /// What a reader sees of a record.

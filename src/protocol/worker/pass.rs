@@ -123,7 +123,7 @@ impl Worker {
                 let (key, consistency, strict) = (op.key, op.consistency, op.strict);
                 let again = false;
                 let asked = Asked { key, put, consistency, strict, again, deadline, trace };
-                let candidates = self.better_coordinators(partition, &asked.key);
+                let candidates = self.better_coordinators(now, partition, &asked.key);
                 if candidates.is_empty() {
                     return self.start_put(now, origin, asked, out);
                 }
@@ -133,13 +133,14 @@ impl Worker {
     }
 
     /// Who should coordinate a write in this node's stead, best first; none if this node should.
-    fn better_coordinators(&mut self, partition: Partition, key: &Key) -> Vec<NodeId> {
+    fn better_coordinators(&mut self, now: Now, partition: Partition, key: &Key) -> Vec<NodeId> {
         let Some(route) = self.route(partition) else { return vec![] };
         let me = route.view.me;
         let is_whole = route.own.is_some()
             && !self.is_rebuilding(partition, key)
             && !self.is_untold(partition);
-        if is_whole && !self.conditions.clock_suspect && !self.is_disk_behind() {
+        let is_clock_off = self.conditions.clock_suspect || self.expiry_clock().has_stepped(now);
+        if is_whole && !is_clock_off && !self.is_disk_behind() {
             return vec![];
         }
         let homes = route.slots.iter().filter_map(|slot| slot.1).filter(|&node| node != me);
@@ -508,7 +509,7 @@ impl Worker {
             || self.is_disk_behind()
             || self.is_untold(partition)
             || (self.is_rebuilding(partition, &pass.key)
-                && !self.better_coordinators(partition, &pass.key).is_empty())
+                && !self.better_coordinators(now, partition, &pass.key).is_empty())
             || (pass.strict && !self.conditions.confirmed)
             || (pass.strict && !self.view.as_deref().is_some_and(may_be_strict));
         if refused {

@@ -410,6 +410,8 @@ impl Worker {
         base: &Record,
         out: &mut Vec<Effect>,
     ) -> Result<(Record, Dot), Reason> {
+        let expiry = op.put.ttl_ms.map(|ttl| self.expiry_clock().expiry(now, ttl));
+        let expiry = expiry.map(|at| at.ok_or(Reason::NotConfirmed)).transpose()?;
         let context = match &op.put.context {
             None => base.seen().clone(),
             Some(context) if self.is_borne_out(now.wall, context, base) => context.clone(),
@@ -437,7 +439,6 @@ impl Worker {
             self.guests.wrote(&op.key, dot);
         }
         let content = op.put.value.clone().map_or(Content::Tombstone, Content::Value);
-        let expiry = op.put.ttl_ms.map(|ttl| Wall(now.wall.0.saturating_add(ttl)));
         let sibling = Sibling { dot, content, expiry, request: op.put.request };
         // History in a record proves that the level has risen, even before this node hears of it.
         let level = op.route.view.feature_level();
@@ -580,7 +581,7 @@ impl Worker {
         let (Some(spread), Some(written)) = (&put.spread, put.written) else { return };
         let Written { dot, replaced, .. } = written;
         let (homes, hints) = spread.holders();
-        let visible = spread.record.visible(now.wall);
+        let visible = spread.record.visible(self.expiry_clock().earliest(now));
         let receipt = Receipt {
             dot,
             seen: spread.record.seen().clone(),

@@ -219,10 +219,10 @@ impl Worker {
         rounds.takes(round, self.is_rebuilding(partition, key)) || self.has(Defect::AcceptOverRound)
     }
 
-    /// Whether a round is worth its while for a record, by this node's clock.
+    /// Whether a round is worth its while for a record, at the earliest time that it can be.
     fn ripe(&self, now: Now, record: &Record) -> Option<Ripe> {
         let Tuning { skew_ms_max, bygone_max, .. } = self.config.tuning;
-        rounds::ripe(record, now.wall, skew_ms_max, bygone_max)
+        rounds::ripe(record, self.expiry_clock().earliest(now), skew_ms_max, bygone_max)
     }
 
     /// Whether it may be, now or later, without the record's being written again.

@@ -1,0 +1,78 @@
+//! Every kind of read gives the right answer through a node whose wall clock is two hours off.
+
+use std::time::{Duration, Instant};
+
+use coterie::client::{Consistency, WriteOptions};
+use coterie::proto::stored_sibling::Kind;
+
+use super::power::disks_of;
+use crate::cluster::{Cluster, LOOK_EVERY};
+use crate::metrics::Scrape;
+use crate::process::coterie;
+use crate::turn;
+
+const SKEW_MS: i64 = 7_200_000;
+const NOTICED_WITHIN: Duration = Duration::from_secs(30);
+const WRONG: usize = 2;
+
+async fn skew_seconds(cluster: &Cluster, node: usize) -> f64 {
+    Scrape::of(cluster, node).await.value("coterie_clock_skew_seconds")
+}
+
+/// A Get, a batch, an export and an inspection all show `live`, and soon stop showing `expired`.
+async fn assert_reads_are_right(cluster: &Cluster) {
+    let (client, address) = (cluster.client_of(WRONG), cluster.address(WRONG));
+    let start = Instant::now();
+    loop {
+        assert!(client.get("live").await.unwrap().is_some());
+        if client.get("expired").await.unwrap().is_none() {
+            break;
+        }
+        assert!(start.elapsed() < NOTICED_WITHIN, "an expired key is still returned");
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    let batch = client.get_many(["live", "expired"]).await;
+    assert_eq!(
+        batch.into_iter().map(|got| got.unwrap().is_some()).collect::<Vec<_>>(),
+        [true, false]
+    );
+    let export = coterie(&["export", "--addr", &address, "--pinned"]).await;
+    assert_eq!((export.code, export.out.lines().count()), (Some(0), 1), "{export:?}");
+    assert!(export.out.contains("\"live\""), "{export:?}");
+    for (key, kind) in [("live", Kind::Value), ("expired", Kind::Expired)] {
+        let copy = client.inspect(&address, key).await.unwrap().own.unwrap();
+        assert_eq!(copy.siblings[0].kind(), kind, "{key}");
+    }
+    assert!((7_100.0..7_300.0).contains(&skew_seconds(cluster, WRONG).await));
+    assert!(skew_seconds(cluster, 0).await < 60.0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wrong_clock_hides_no_key_after_a_jump_or_a_restart() {
+    let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
+    let disks = disks_of(&mut cluster);
+    cluster.tell_all("[collection]\ninterval = \"0s\"\n");
+    (0..3).for_each(|node| cluster.spawn(node));
+    cluster.wait_ready().await;
+    for (key, ttl) in [("live", Duration::from_secs(3_600)), ("expired", Duration::from_millis(1))]
+    {
+        let consistency = Some(Consistency::All);
+        let options = WriteOptions { ttl: Some(ttl), consistency, ..WriteOptions::default() };
+        cluster.client_of(0).set_with(key, "v", &options).await.unwrap();
+    }
+    cluster.wait_without_hints().await;
+
+    disks[WRONG].wall_clock(SKEW_MS);
+    assert_reads_are_right(&cluster).await;
+    disks[WRONG].wall_clock(-SKEW_MS);
+    assert_reads_are_right(&cluster).await;
+    let log = cluster.place(WRONG).said();
+    assert_eq!(log.matches("clock differs from a majority").count(), 1, "{log}");
+
+    cluster.kill(WRONG);
+    disks[WRONG].wall_clock(SKEW_MS);
+    cluster.spawn(WRONG);
+    cluster.wait_ready().await;
+    assert_reads_are_right(&cluster).await;
+    cluster.assert_running();
+}
