@@ -27,6 +27,7 @@ mod claim;
 mod clocks;
 #[cfg(test)]
 mod compat_tests;
+mod departed;
 mod disowned;
 mod exchange;
 mod founding;

@@ -113,7 +113,7 @@ impl Control {
             cluster.ids.get(&name).is_none_or(|known| *known == id)
                 && !cluster.ids.iter().any(|(n, i)| *i == id && *n != name)
         });
-        if !ours && fits && self.peers.hearsay(record) {
+        if !ours && fits && !self.is_fenced(id) && self.peers.hearsay(record) {
             self.contacts_changed = true;
             self.note_record(name);
             self.refresh_view();

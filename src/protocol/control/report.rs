@@ -169,6 +169,8 @@ impl Control {
                     matches!(seen.state, MemberState::Down | MemberState::Unknown)
                 }) && id != self.identity.id
             };
+        let mut differences = self.views.differences(now.mono, |id| self.name_of(id), gone);
+        differences.retain(|it| !it.id.parse().is_ok_and(|id| self.has_departed(id)));
         GossipReport {
             name: self.identity.name.to_string(),
             id: self.identity.id.to_string(),
@@ -182,7 +184,7 @@ impl Control {
                 .unwrap_or_default(),
             founding: self.not_ready().unwrap_or_else(|| "founded".to_owned()),
             members: self.members(now),
-            differences: self.views.differences(now.mono, |id| self.name_of(id), gone),
+            differences,
             change: self.change_report(now),
             trackers: self.trackers().into_iter().map(trackers).collect(),
             admissions: self.admissions(),
@@ -200,11 +202,12 @@ impl Control {
     }
 
     /// Every node that is known, this one included, in order of name; founders that were never
-    /// heard of, too.
+    /// heard of, too. Nodes that have departed are left out.
     #[must_use]
     pub fn members(&self, now: Now) -> Vec<MemberReport> {
+        let present = self.peers.iter().filter(|(id, _)| !self.has_departed(*id));
         let mut members: Vec<MemberReport> =
-            self.peers.iter().map(|(id, peer)| self.member(id, peer, now)).collect();
+            present.map(|(id, peer)| self.member(id, peer, now)).collect();
         let mut me = self.describe(&self.my_record());
         me.state = MemberState::Alive;
         me.since_ms = now.mono.micros_since(self.began) / 1000;

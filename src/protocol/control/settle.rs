@@ -303,7 +303,7 @@ impl Control {
             return;
         }
         let met = self.peers.iter().map(|(_, peer)| peer.record.internal);
-        let unmet = |who: &GossipId| self.peers.get(who.id).is_none();
+        let unmet = |who: &GossipId| self.peers.get(who.id).is_none() && !self.is_fenced(who.id);
         let heard_of = self.swim.known().filter(unmet).map(|who| who.addr);
         let found = |address: &SocketAddr| {
             let behind = self.aliases.get(address);
@@ -331,13 +331,16 @@ impl Control {
         let mut changes = self.marks.flush();
         for name in std::mem::take(&mut self.noteworthy) {
             let present = self.founding.cluster().and_then(|cluster| cluster.ids.get(&name));
-            let known = |id: &NodeId| present.is_none_or(|present| present == id);
+            let known = |id: &NodeId| present.is_none_or(|it| it == id) && !self.is_fenced(*id);
+            let key = [PEER_PREFIX, name.as_str().as_bytes()].concat();
             let Some((_, peer)) = self.peers.named(&name).find(|(id, _)| known(id)) else {
+                if self.founding.cluster().is_some_and(|cluster| cluster.removed.contains(&name)) {
+                    changes.push(Change { space: Space::Meta, key: key.into(), value: None });
+                }
                 continue;
             };
             let mut value = Vec::new();
             encode_record(&peer.record, &mut value);
-            let key = [PEER_PREFIX, name.as_str().as_bytes()].concat();
             changes.push(Change { space: Space::Meta, key: key.into(), value: Some(value.into()) });
         }
         if !changes.is_empty() {
