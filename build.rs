@@ -7,6 +7,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "proto/coterie/v1/kv.proto",
         "proto/coterie/v1/admin.proto",
         "proto/coterie/v1/upgrade.proto",
+        "proto/coterie/v1/cluster.proto",
     ];
     for file in files {
         println!("cargo::rerun-if-changed={file}");

@@ -6,6 +6,7 @@
 //!     api · http · client    gRPC services · admin HTTP · the Rust client
 //!     gossip · peers · store drivers: UDP and foca, streams between nodes, fjall
 //!     config · telemetry     settings · logs; traces and metrics for a collector
+//!     health                 collects a report from every node, and judges the cluster
 //!     metrics                instruments, and the text that Prometheus reads
 //!     sim                    the core in one deterministic world
 //!     protocol               the pure core: no async, sockets, files, clock or randomness
@@ -19,6 +20,7 @@ pub mod cli;
 pub mod client;
 pub mod config;
 pub mod gossip;
+mod health;
 pub mod http;
 pub mod metrics;
 pub mod node;
@@ -27,6 +29,7 @@ pub mod protocol;
 pub mod sim;
 pub mod store;
 pub mod telemetry;
+mod text;
 pub mod types;
 
 /// The protocol buffers of `proto/coterie/v1`, generated.

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 /// The layers, lowest first. A module imports only modules of lower layers (and, within its own
 /// folder, its neighbours).
 const LAYERS: &[&[&str]] = &[
-    &["types"],
+    &["types", "text"],
     &["protocol"],
-    &["metrics"],
+    &["metrics", "health"],
     &["store", "peers", "gossip", "sim", "api", "http", "telemetry", "client", "config"],
     &["node"],
     &["cli"],

@@ -19,7 +19,7 @@ spec:
               coterie-client: "true"
       ports:
         - {port: client, protocol: TCP}
-    # Other nodes: gossip and streams, and operators' commands within a pod, which ask every member.
+    # Other nodes: gossip and streams, and the client port, where a node queries peers of an older build.
     - from:
         - podSelector:
             matchLabels:

@@ -1,7 +1,7 @@
 //! The operator's service.
 //!
-//! Whatever is asked is asked of one node, and answered from what that node knows or holds: to
-//! put the answers of several together is left to whoever asks, who then knows whom they are of.
+//! Each call is answered from what this node knows or stores. The `Cluster` service combines the
+//! answers of all nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -142,7 +142,7 @@ impl<B: Backend> Admin for AdminService<B> {
     }
 }
 
-fn key(bytes: bytes::Bytes) -> Result<Key, Status> {
+pub(super) fn key(bytes: bytes::Bytes) -> Result<Key, Status> {
     let mut fields = Fields::default();
     let key = fields.key(bytes);
     key.ok_or_else(|| fields.into_status())
@@ -253,7 +253,7 @@ fn change(report: ChangeReport) -> proto::Change {
     }
 }
 
-fn status(status: NodeStatus) -> proto::StatusResponse {
+pub(super) fn status(status: NodeStatus) -> proto::StatusResponse {
     proto::StatusResponse {
         repair: Some(repair(&status.repair)),
         change: Some(change(status.change)),

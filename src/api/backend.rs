@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::calls::Calls;
 use crate::metrics::Page;
+use crate::proto::{ClusterView, CollectRequest};
 use crate::protocol::control::{Agreed, ChangeReport, FeatureReport, Order, Refusal};
 use crate::protocol::op::{Failure, Op, Outcome};
 use crate::protocol::placement::View;
@@ -93,6 +94,17 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// How this node sees itself and the cluster.
     fn status(&self) -> NodeStatus;
+
+    /// Collects a report from every node, without the ring. With `max_age`, callers share a view
+    /// whose collection started at most that long before the call; `request` must then be the
+    /// default. Returns `None` if the backend has no peers to query.
+    fn cluster_view(
+        &self,
+        _request: CollectRequest,
+        _max_age: Option<Duration>,
+    ) -> impl Future<Output = Option<ClusterView>> + Send {
+        async { None }
+    }
 
     /// The cluster feature level, and why it has not risen.
     fn features(&self) -> FeatureReport {

@@ -4,7 +4,7 @@
 //!  connection ──▶ Dispatch ──▶ Kv     parse ─▶ Backend::run / scan ─▶ answer or error
 //!  (bounded)      (timed)
 //!                    │
-//!                    └───────▶ Admin · Upgrade · health · reflection
+//!                    └───────▶ Admin · Cluster · Upgrade · health · reflection
 //! ```
 //!
 //! - Whatever a client sends is answered by a status that names what is wrong; nothing panics.
@@ -19,6 +19,7 @@ pub mod backend;
 mod batch;
 pub mod calls;
 mod changes;
+pub(crate) mod cluster;
 pub mod codec;
 #[cfg(test)]
 mod compat_tests;
@@ -57,6 +58,7 @@ use self::admin::AdminService;
 use self::arriving::{Arriving, Reservation, Room};
 use self::backend::Backend;
 use self::calls::{Calls, Timed};
+use self::cluster::ClusterService;
 use self::connection::{Incoming, Patience};
 use self::gzip::Decompressed;
 use self::health::HealthService;
@@ -68,6 +70,7 @@ use crate::config;
 use crate::metrics::Limit;
 use crate::proto;
 use crate::proto::admin_server::AdminServer;
+use crate::proto::cluster_server::ClusterServer;
 use crate::proto::kv_server::KvServer;
 use crate::proto::upgrade_server::UpgradeServer;
 
@@ -228,6 +231,7 @@ impl<B: Backend> Dispatch<B> {
         let admin = AdminServer::new(AdminService::new(backend.clone()));
         let rest = Routes::new(admin.max_decoding_message_size(ORDER_BYTES_MAX))
             .add_service(UpgradeServer::new(UpgradeService(backend.clone())))
+            .add_service(ClusterServer::new(ClusterService(backend.clone())))
             .add_service(HealthService::server(backend.clone(), settings.connections_max));
         let rest = with_reflection(rest);
         let kv = KvServer::new(KvService::new(backend, settings));

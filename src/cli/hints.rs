@@ -4,10 +4,12 @@ use clap::Args;
 use serde::Serialize;
 
 use super::args::Show;
+use super::cluster_view;
 use super::exit::{self, Exit};
-use super::nodes::{Answer, ask_any, ask_each, client, status_of};
+use super::nodes::client;
 use super::term::{self, Output, coarse, now_ms, table};
-use crate::proto::{HintsResponse, TargetHints};
+use crate::health::{Answer, has_no_room};
+use crate::proto::{CollectRequest, HintsResponse, TargetHints};
 
 /// Show the hints that are waiting for hinted handoff
 #[derive(Args, Debug)]
@@ -62,12 +64,10 @@ struct TargetDocument<'a> {
 /// If no node answers, or standard output is closed.
 pub async fn hints(args: HintsArgs) -> anyhow::Result<Exit> {
     let client = client(&args.show.target)?;
-    let asked = ask_any(&client, status_of).await?;
-    let members = asked.members.into_iter().map(|member| (member.name, member.client_address));
-    let ask = |client: crate::client::Client, address: String| async move {
-        client.hints(&address).await
-    };
-    let answers = ask_each(&client, members, ask).await;
+    let request = CollectRequest { hints: true, ..CollectRequest::default() };
+    let view = cluster_view::collect(&client, request).await?;
+    let answers: Vec<_> =
+        view.nodes.iter().map(|node| node.answer(|report| report.hints.clone())).collect();
     let (summary, none_left) = judge(&answers);
     exit::told(match args.show.output {
         Output::Json => term::json(&HintsDocument {
@@ -118,12 +118,6 @@ fn judge(answers: &[Answer<HintsResponse>]) -> (String, bool) {
     }
     let none_left = total == 0 && unknown.is_empty() && incomplete.is_empty();
     (parts.join("; "), none_left)
-}
-
-/// Whether a node's hints are so close to their bound that some may be refused already: a hint that
-/// does not fit is refused while smaller ones still do.
-pub fn has_no_room(bytes: u64, bytes_max: u64) -> bool {
-    bytes_max > 0 && bytes >= bytes_max / 10 * 9
 }
 
 fn print(summary: &str, answers: &[Answer<HintsResponse>]) -> anyhow::Result<()> {
@@ -190,7 +184,7 @@ mod tests {
         let targets = if hints == 0 { vec![] } else { vec![held] };
         let name_said = name.to_owned();
         let said = Ok(HintsResponse { name: name_said, targets, complete, bytes_max: 1000 });
-        Answer { name: name.to_owned(), address: String::new(), said }
+        Answer { name: name.to_owned(), said }
     }
 
     #[test]

@@ -20,6 +20,7 @@ mod balance;
 mod bench;
 mod can_restart;
 mod cluster;
+mod cluster_view;
 mod completions;
 mod demo;
 pub mod exit;
@@ -44,8 +45,6 @@ mod sim;
 mod status;
 mod term;
 mod transfer;
-mod under_way;
-mod whole;
 
 use std::ffi::OsString;
 use std::future::Future;

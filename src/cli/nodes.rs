@@ -1,4 +1,4 @@
-//! Asking nodes one by one, each for itself: what one of them says is told as its word.
+//! Sends a request to the given addresses until one node answers.
 
 use std::future::Future;
 use std::time::Duration;
@@ -9,22 +9,11 @@ use tokio::time::timeout;
 use super::args::Target;
 use super::exit::{Coded, Exit};
 use crate::client::{Client, Error, ErrorKind, Options};
-use crate::proto::StatusResponse;
 
 /// A node that does not answer within this is told as not answering.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// Where any node will do, the next one is asked as well after this: one that hangs costs no more.
 const NEXT_AFTER: Duration = Duration::from_millis(500);
-
-/// What a member has answered, or why it has not.
-pub struct Answer<T> {
-    /// The member.
-    pub name: String,
-    /// Where it was asked; empty if nobody knows where it is.
-    pub address: String,
-    /// What it said, or why nothing is known of it.
-    pub said: Result<T, String>,
-}
 
 /// A client that gives up soon.
 ///
@@ -85,43 +74,4 @@ where
 /// Whether it is the question that is at fault, and no node.
 fn is_refused(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Refused | ErrorKind::Invalid)
-}
-
-/// How the node at an address sees itself and the cluster.
-///
-/// # Errors
-/// See [`Error`].
-pub async fn status_of(client: Client, address: String) -> Result<StatusResponse, Error> {
-    client.status(&address).await
-}
-
-/// The answers of all these members (names and addresses), asked at once, in the order given.
-pub async fn ask_each<T, Called>(
-    client: &Client,
-    members: impl IntoIterator<Item = (String, String)>,
-    ask: impl Fn(Client, String) -> Called,
-) -> Vec<Answer<T>>
-where
-    T: Send + 'static,
-    Called: Future<Output = Result<T, Error>> + Send + 'static,
-{
-    let mut asking = JoinSet::new();
-    let mut answers = Vec::new();
-    for (at, (name, address)) in members.into_iter().enumerate() {
-        if address.is_empty() {
-            let said = Err("its address is unknown".to_owned());
-            answers.push((at, Answer { name, address, said }));
-            continue;
-        }
-        let call = ask(client.clone(), address.clone());
-        asking.spawn(async move {
-            let said = call.await.map_err(|error| error.message().to_owned());
-            (at, Answer { name, address, said })
-        });
-    }
-    while let Some(answered) = asking.join_next().await {
-        answers.extend(answered.ok());
-    }
-    answers.sort_by_key(|answer| answer.0);
-    answers.into_iter().map(|answer| answer.1).collect()
 }

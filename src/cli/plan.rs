@@ -6,13 +6,16 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 
 use super::args::Show;
+use super::cluster_view;
 use super::exit::{self, Exit};
 use super::nodes::{ask_any, client};
 use super::term::table;
 use super::term::{self, Output};
-use super::whole::Copies;
 use crate::client::Client;
-use crate::proto::{Move, NewWeight, NewZone, PlanRequest, PlanResponse, RingChange, Stage};
+use crate::health::not_in_sync;
+use crate::proto::{
+    CollectRequest, Move, NewWeight, NewZone, PlanRequest, PlanResponse, RingChange, Stage,
+};
 
 /// A change of the ring, in flags.
 #[derive(Args, Clone, Debug)]
@@ -191,7 +194,7 @@ impl ChangeArgs {
 /// If there is no such version, no node answers, or standard output is closed.
 pub async fn plan(args: PlanArgs) -> anyhow::Result<Exit> {
     let client = client(&args.show.target)?;
-    let not_whole = Copies::ask(&client).await?.not_whole();
+    let not_whole = not_in_sync(&cluster_view::collect(&client, CollectRequest::replicas()).await?);
     let asked = PlanRequest {
         change: Some(args.change.change()),
         not_whole: not_whole.into_keys().collect(),

@@ -11,11 +11,11 @@ use tokio::task::JoinSet;
 
 use super::args::{self, Show};
 use super::exit::{self, Exit};
-use super::nodes::{self, ask_any, ask_each, status_of};
 use super::term::{self, Output, Progress};
 use super::transfer::ndjson::text_or_base64;
+use super::{cluster_view, nodes};
 use crate::client::{Client, Consistency, Options, ReadOptions, ScanOptions};
-use crate::proto::Counters;
+use crate::proto::{CollectRequest, Counters, NodeView};
 
 /// Of the keys that could not be checked, so many are named.
 const NAMED_MAX: usize = 10;
@@ -146,11 +146,10 @@ async fn read(client: &Client, key: Bytes) -> Option<(Bytes, String)> {
 type Told = BTreeMap<String, Option<Counters>>;
 
 async fn counters(client: &Client) -> anyhow::Result<Told> {
-    let asked = ask_any(client, status_of).await?;
-    let members = asked.members.into_iter().map(|member| (member.name, member.client_address));
-    let answers = ask_each(client, members, status_of).await;
-    let told = answers.into_iter().map(|one| (one.name, one.said.ok().and_then(|s| s.counters)));
-    Ok(told.collect())
+    let view = cluster_view::collect(client, CollectRequest::default()).await?;
+    let counters =
+        |node: &NodeView| (node.member().name.clone(), node.status().and_then(|it| it.counters));
+    Ok(view.nodes.iter().filter(|node| node.member().home).map(counters).collect())
 }
 
 /// The counters once nothing is mended any more.

@@ -6,11 +6,14 @@
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
+
+pub(crate) use crate::health::now_ms;
+pub(crate) use crate::text::{coarse, count, grouped};
 
 /// Where there is no terminal, progress is a plain line this often.
 const PLAIN_EVERY: Duration = Duration::from_secs(5);
@@ -38,22 +41,6 @@ pub fn table(header: &[&str]) -> Table {
 /// For a column in which no is worth looking at.
 pub fn yes_no(yes: bool) -> &'static str {
     if yes { "yes" } else { "NO" }
-}
-
-/// How long, to the precision that an operator needs: `45s`, `12m`, `3h`, `9d`.
-pub fn coarse(millis: u64) -> String {
-    match millis / 1000 {
-        seconds @ 0..120 => format!("{seconds}s"),
-        seconds @ 120..7_200 => format!("{}m", seconds / 60),
-        seconds @ 7_200..172_800 => format!("{}h", seconds / 3_600),
-        seconds => format!("{}d", seconds / 86_400),
-    }
-}
-
-/// Milliseconds since 1970.
-pub fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Prints a line of data.
@@ -95,26 +82,6 @@ pub fn note(text: impl Display) {
 #[must_use]
 pub fn is_watched() -> bool {
     io::stderr().is_terminal()
-}
-
-/// `n` with its digits in groups of three.
-#[must_use]
-pub fn grouped(n: u64) -> String {
-    let digits = n.to_string();
-    let mut out = String::with_capacity(digits.len() + digits.len() / 3);
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            out.push(',');
-        }
-        out.push(digit);
-    }
-    out
-}
-
-/// `1 record`, `2 records`.
-#[must_use]
-pub fn count(n: u64, noun: &str) -> String {
-    format!("{} {noun}{}", grouped(n), if n == 1 { "" } else { "s" })
 }
 
 /// A duration as people say it: `850 µs`, `3.4 ms`, `12.3 s`.

@@ -1,6 +1,7 @@
 //! What operators ask: always of one node, which answers for itself, and never again elsewhere.
 
 use std::future::Future;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tonic::transport::Channel;
@@ -10,9 +11,15 @@ use super::call::Effect;
 use super::{Client, Error, call, nodes};
 use crate::proto;
 use crate::proto::admin_client::AdminClient;
+use crate::proto::cluster_client::ClusterClient;
 use crate::proto::upgrade_client::UpgradeClient;
 
-/// Whether a node has no `Upgrade` service. The admin port answers with the same code.
+/// A node may wait for one collection to end before it starts its own. Each takes up to 3 s.
+const COLLECTED_WITHIN: Duration = Duration::from_secs(7);
+/// A view holds every node's member list, so it grows with the square of the cluster size.
+const VIEW_BYTES_MAX: usize = 256 << 20;
+
+/// Whether a node is too old to have a service. The admin port answers with the same code.
 fn is_first_release(status: &Status) -> bool {
     status.code() == Code::Unimplemented && status.message() != proto::ADMIN_PORT_SPEAKS_HTTP
 }
@@ -184,6 +191,58 @@ impl Client {
             }
         };
         self.ask(address, proto::FeatureLevelRequest {}, rpc).await
+    }
+
+    /// Calls the `Cluster` service at `address`. Returns `None` if that node is too old to have it.
+    pub(crate) async fn ask_cluster<M, R, Called>(
+        &self,
+        address: &str,
+        message: M,
+        rpc: impl FnOnce(ClusterClient<Channel>, Request<M>) -> Called,
+    ) -> Result<Option<R>, Error>
+    where
+        Called: Future<Output = Result<Response<R>, Status>>,
+    {
+        let channel = self.channel_to(address)?;
+        let cluster = ClusterClient::new(channel.clone()).max_decoding_message_size(VIEW_BYTES_MAX);
+        let rpc = |_, request| async move {
+            match rpc(cluster, request).await {
+                Err(status) if is_first_release(&status) => Ok(Response::new(None)),
+                answer => answer.map(|response| response.map(Some)),
+            }
+        };
+        call::ask(channel, address, COLLECTED_WITHIN, message, Effect::Reads, rpc).await
+    }
+
+    /// Builds the report of the node `node_id` from calls that every build supports. If another
+    /// node responds at `address`, the report has only that node's status.
+    pub(crate) async fn node_report(
+        &self,
+        address: &str,
+        node_id: &str,
+        request: &proto::CollectRequest,
+    ) -> Result<proto::NodeReport, String> {
+        if address.is_empty() {
+            return Err("its address is unknown".to_owned());
+        }
+        let reason = |error: Error| error.message().to_owned();
+        let status = self.status(address).await.map_err(reason)?;
+        let is_expected = status.node_id == node_id;
+        let mut report = proto::NodeReport { status: Some(status), ..Default::default() };
+        if !is_expected {
+            return Ok(report);
+        }
+        report.features = self.feature_level(address).await.ok();
+        if request.hints {
+            report.hints = Some(self.hints(address).await.map_err(reason)?);
+        }
+        if !request.key.is_empty() {
+            let found = self.inspect_with_hidden(address, request.key.clone()).await;
+            let (found, hidden) = found.map_err(reason)?;
+            report.inspect = Some(found);
+            report.hidden = hidden.into_iter().map(|at| at as u64).collect();
+        }
+        Ok(report)
     }
 
     async fn ask<M, R, Called>(

@@ -5,12 +5,14 @@
 //! | `/healthz` | 200 if the node's loops turn, 503 with what stands still; peers do not matter |
 //! | `/readyz` | 200 if the node serves, 503 with why not; quorums do not matter |
 //! | `/metrics` | everything that the node counts, for Prometheus |
+//! | `/cluster/status` | the health of the whole cluster, as `coterie status` reports it: JSON, or a table |
 //! | `/debug/gossip` | the cluster as this node sees it: JSON, or a table for people |
 //! | `/debug/ring` | who owns what, how far a change of that is, and a rebuild: JSON, or a table |
 //! | `/debug/hints` | what this node keeps for others, counted on its disk: JSON, or a table |
 //!
 //! Requests are small, or refused before they are read.
 
+mod cluster;
 mod debug;
 mod evicting;
 mod table;
@@ -47,6 +49,7 @@ coterie: the admin port of a node
 /healthz        liveness: 200, or 503 with the part of the node that is stuck
 /readyz         readiness: 200, or 503 with the reason
 /metrics        Prometheus metrics
+/cluster/status the health of the whole cluster, as `coterie status` reports it
 /debug/gossip   the members as this node sees them, and where the nodes' views differ
 /debug/ring     the replicas of every partition, and the progress of ring changes and rebuilds
 /debug/hints    the hints that this node stores for other nodes
@@ -95,6 +98,7 @@ pub fn router<B: Backend>(backend: B) -> Router {
         .route("/healthz", get(healthz::<B>))
         .route("/readyz", get(readyz::<B>))
         .route("/metrics", get(scrape::<B>))
+        .route("/cluster/status", get(cluster::status::<B>))
         .route("/debug/gossip", get(gossip::<B>))
         .route("/debug/ring", get(ring::<B>))
         .route("/debug/hints", get(hints::<B>))

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::json;
 
+use super::collector;
 use super::hint_age::OldestHint;
 use super::host::DataCore;
 use super::inspect;
@@ -18,6 +19,7 @@ use crate::api::calls::Calls;
 use crate::config::Settings;
 use crate::gossip::ControlCore;
 use crate::metrics::{Limit, Page, process};
+use crate::proto::{ClusterView, CollectRequest};
 use crate::protocol::control::{Agreed, ChangeReport, FeatureReport, Identity, Order, Refusal};
 use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::View;
@@ -136,6 +138,10 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
     #[must_use]
     pub fn in_flight(&self) -> u64 {
         self.0.node.host.stats().in_flight
+    }
+
+    pub(super) fn switchboard(&self) -> &Switchboard<W, K> {
+        &self.0.node
     }
 
     /// Looks after the store; may wait for the disk.
@@ -296,6 +302,14 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
             synced: shared.node.committer.synced().0,
             uptime_ms: shared.node.clock.uptime_ms(),
         }
+    }
+
+    async fn cluster_view(
+        &self,
+        request: CollectRequest,
+        max_age: Option<Duration>,
+    ) -> Option<ClusterView> {
+        Some(collector::view(self, request, max_age).await)
     }
 
     fn features(&self) -> FeatureReport {

@@ -16,6 +16,7 @@
 
 #[cfg(test)]
 mod cluster_tests;
+mod collector;
 mod cores;
 mod disk_watch;
 mod ending;
@@ -29,6 +30,7 @@ mod inspect;
 mod membership_log;
 mod metrics;
 mod orders;
+mod peer_calls;
 mod ports;
 mod readiness;
 mod run;

@@ -8,6 +8,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 
+use super::collector;
 use super::disk_watch::{self, DiskWatch};
 use super::ending::{ComesBack, Ending, Failed};
 use super::handle::{NodeHandle, Reports};
@@ -146,6 +147,7 @@ async fn live<C: Cores>(
                 }
             })
         };
+    admin.spawn(collector::answer_peers(node.handle.clone(), close.clone()));
     admin.spawn(hint_age::watch(node.handle.clone(), close.clone()));
     let metrics = logs.as_ref().and_then(telemetry::Guard::metrics).map(|metrics| {
         let handle = node.handle.clone();

@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use super::collector::Collector;
 use super::ending::Ending;
 use super::handle::{About, Beats, NodeHandle, Reports};
 use super::hint_age::OldestHint;
@@ -237,6 +238,7 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
             committer,
             mailbox: mailbox.clone(),
             orders: Orders::default(),
+            collector: Collector::new(settings),
             notes: AtomicU64::new(1),
             news,
             synced: Arc::default(),

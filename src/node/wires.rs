@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{Notify, mpsc};
 
+use super::collector::Collector;
 use super::ending::Ending;
 use super::host::{Commits, DataCore, Host};
 use super::membership_log::MembershipLog;
@@ -203,6 +204,7 @@ pub(super) struct Switchboard<W, K> {
     pub(super) committer: Arc<Committer>,
     pub(super) mailbox: Mailbox,
     pub(super) orders: Orders,
+    pub(super) collector: Collector,
     /// How many notes were kept.
     pub(super) notes: AtomicU64,
     pub(super) news: mpsc::UnboundedSender<News>,
@@ -216,7 +218,9 @@ impl<W: DataCore, K: ControlCore> Inbox for Switchboard<W, K> {
         self.synced.note(from, batch);
         self.host.messages(batch);
         for envelope in batch.drain(..) {
-            if let Message::Control(bytes) = envelope.message {
+            if let Message::Control(bytes) = envelope.message
+                && !self.collector.calls.receive(self, from, &bytes)
+            {
                 self.mailbox.input(ControlInput::Message(from, bytes));
             }
         }
@@ -252,6 +256,7 @@ impl<W: DataCore, K: ControlCore> Outlet for Switchboard<W, K> {
 
     fn accept(&self, conn: ConnId, peer: NodeId) {
         self.peers.accept(conn, peer);
+        self.collector.calls.connected(self, peer);
     }
 
     fn reject(&self, conn: ConnId, reason: String) {

@@ -65,7 +65,7 @@ use bytes::Bytes;
 use super::placement::View;
 use super::progress::Progress;
 use super::step::{Change, Conditions, Reach};
-use crate::types::{Boot, CommitNumber, Generation, NodeId, NodeName};
+use crate::types::{Boot, CommitNumber, Generation, NodeId, NodeName, Wall};
 
 pub use self::anew::{forget, goes_on_as};
 pub use self::disowned::was_removed;
@@ -78,6 +78,13 @@ pub(crate) use self::upgrade::level_to_store;
 pub use self::views::{Difference, Says};
 pub use self::waiting::{ChangeReport, GaveWay, Waits};
 pub use self::wire::{MemberState, Trackers};
+
+/// Asks whether a peer answers calls for its report. The driver of a build that does intercepts
+/// it. Older builds drop it without a warning, as a message from a process that they do not know.
+pub(crate) fn peer_call_probe() -> Bytes {
+    let message = wire::ControlMessage::Alive(Boot(u64::from_le_bytes(*b"peercall")));
+    wire::Said { boot: Boot(0), cluster: None, wall: Wall(0), message }.encode()
+}
 
 /// A driver's name for one order of an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

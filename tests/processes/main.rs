@@ -21,6 +21,7 @@ mod bad_calls;
 mod batches;
 mod cli;
 mod cluster;
+mod cluster_view;
 mod disks;
 mod explain;
 mod exports;

@@ -54,7 +54,8 @@ async fn both_versions_of_reflection_name_the_services() {
         panic!("not a list: {answer:?}");
     };
     let names: Vec<&str> = list.service.iter().map(|service| &service.name[..]).collect();
-    for name in ["coterie.v1.Kv", "coterie.v1.Admin", "grpc.health.v1.Health"] {
+    for name in ["coterie.v1.Kv", "coterie.v1.Admin", "coterie.v1.Cluster", "grpc.health.v1.Health"]
+    {
         assert!(names.contains(&name), "{name} is not in {names:?}");
     }
 

@@ -38,7 +38,7 @@ async fn nodes_join_leave_and_are_given_up() {
     session.unrecorded(heard).await;
     // Each has to have heard of each, and of the ring, before nothing else is said of any.
     let calm = "until test $(coterie status | grep -c 'apply --join. *$') = 4 && \
-                test $(coterie status | grep -c ' ok  ') = 3; do sleep 0.1; done";
+                test $(coterie status | grep -c ' ok  ') = 7; do sleep 0.1; done";
     session.unrecorded(calm).await;
     for line in [
         "coterie status",

@@ -157,7 +157,9 @@ fn sentence(findings: &Findings, states: &[State], merged: &Writes, agree: bool)
         });
         parts.extend(gone(findings, merged).map(str::to_owned));
     } else {
-        if merged.is_empty() {
+        if findings.homes.iter().all(|home| home.own.is_err()) {
+            parts.push("no replica responded, so the state of the key is unknown".to_owned());
+        } else if merged.is_empty() {
             parts.push("no node that responded has the key".to_owned());
         }
         for (home, state) in findings.homes.iter().zip(states) {

@@ -50,6 +50,13 @@ fn homes_that_hold_the_same_agree() {
 }
 
 #[test]
+fn nothing_is_claimed_about_a_key_if_no_replica_responded() {
+    let verdict = judge(&findings(["a", "b", "c"].map(unknown), vec![]));
+    assert!(verdict.sentence.starts_with("no replica responded"), "{}", verdict.sentence);
+    assert!(!verdict.sentence.contains("has the key") && !verdict.nobody && !verdict.agree);
+}
+
+#[test]
 fn a_deleted_key_is_told_from_one_that_never_was() {
     let first = put(&Record::default(), 1);
     let deleted = write(&first, first.seen(), 2, Content::Tombstone);

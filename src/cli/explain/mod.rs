@@ -15,13 +15,14 @@ use std::ffi::OsString;
 use clap::Args;
 
 use super::args::Show;
+use super::cluster_view;
 use super::exit::Exit;
 use super::kv::key_of;
-use super::nodes::{Answer, ask_each, client};
+use super::nodes::client;
 use super::ring::locate_by;
 use super::term::Output;
-use crate::client::Client;
-use crate::proto::LocateResponse;
+use crate::health::Answer;
+use crate::proto::{CollectRequest, LocateResponse, NodeReport};
 use held::{Held, Holding, Inspected};
 use judge::{Elsewhere, Findings, Home, judge};
 
@@ -55,13 +56,14 @@ pub async fn explain(args: ExplainArgs) -> anyhow::Result<Exit> {
     let key = key_of(&args.key)?;
     let client = client(&args.show.target)?;
     let located = locate_by(&client, &key).await?;
-    let members = located.homes.iter().chain(&located.fallbacks);
-    let members = members.map(|place| (place.name.clone(), place.client_address.clone()));
-    let inspect = |client: Client, address: String| {
-        let key = key.clone();
-        async move { client.inspect_with_hidden(&address, key).await }
+    let view = cluster_view::collect(&client, CollectRequest { key, ..Default::default() }).await?;
+    let inspected = |report: &NodeReport| {
+        let hidden = report.hidden.iter().filter_map(|&at| usize::try_from(at).ok());
+        Some((report.inspect.clone()?, hidden.collect()))
     };
-    let answers = ask_each(&client, members, inspect).await;
+    let members = located.homes.iter().chain(&located.fallbacks);
+    let answers: Vec<Answer<Inspected>> =
+        members.map(|place| view.answer_of(&place.name, inspected)).collect();
     let findings = found(&located, &answers);
     let verdict = judge(&findings);
     match args.show.output {
@@ -105,11 +107,6 @@ fn found(located: &LocateResponse, answers: &[Answer<Inspected>]) -> Findings {
     Findings { homes: homes.iter().map(home).collect(), elsewhere, silent }
 }
 
-/// The answer, if it is that of the member that was asked.
 fn own_words(answer: &Answer<Inspected>) -> Result<&Inspected, String> {
-    let said = answer.said.as_ref().map_err(Clone::clone)?;
-    if said.0.name == answer.name {
-        return Ok(said);
-    }
-    Err(format!("a different node, {}, responded at its address", said.0.name))
+    answer.said.as_ref().map_err(Clone::clone)
 }

@@ -15,16 +15,20 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
+use tokio::task::JoinSet;
 
 use super::args::Show;
 use super::exit::{Coded, Exit};
-use super::nodes::{ask_any, ask_each, client, impatient, status_of};
+use super::nodes::{ask_any, client, impatient};
 use super::plan::{ChangeArgs, PlanDocument, print as print_plan};
 use super::term::{self, Output};
 use crate::client::{Client, Error, Options};
-use crate::proto::{ApplyRequest, OrderResponse, PlanRequest, RemoveRequest, StatusResponse};
+use crate::health::check_identity;
+use crate::proto::{
+    ApplyRequest, MemberStatus, OrderResponse, PlanRequest, RemoveRequest, StatusResponse,
+};
 use planned::Planned;
-use wait::{Goal, WaitArgs};
+use wait::{Goal, WaitArgs, Watchers};
 
 /// A majority of members may have to agree: as long as that is given by the nodes, and a little more.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
@@ -161,7 +165,7 @@ pub async fn apply(args: ApplyArgs) -> anyhow::Result<Exit> {
 pub async fn decommission(args: DecommissionArgs) -> anyhow::Result<Exit> {
     let (client, taker) = taker(&args.show, &args.name).await?;
     let agreed = client.decommission(&taker.address, &args.name).await.map_err(unless_unknown)?;
-    let goal = Goal::version(&agreed.tag).without(&args.name, taker.address_of(&args.name));
+    let goal = Goal::version(&agreed.tag).without(&args.name, taker.member(&args.name));
     let order = Order { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
     order.follow(None, &goal).await
 }
@@ -180,7 +184,7 @@ pub async fn remove(args: RemoveArgs) -> anyhow::Result<Exit> {
     }
     let asked = RemoveRequest { name: name.clone(), force, accept_loss };
     let agreed = client.remove(&taker.address, asked).await.map_err(unless_unknown)?;
-    let goal = Goal::version(&agreed.tag).without(name, String::new());
+    let goal = Goal::version(&agreed.tag).without(name, None);
     let order = Order { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
     order.follow(None, &goal).await
 }
@@ -200,9 +204,27 @@ struct Taker {
 }
 
 impl Taker {
-    fn address_of(&self, name: &str) -> String {
-        let found = self.knows.members.iter().find(|member| member.home && member.name == name);
-        found.map(|member| member.client_address.clone()).unwrap_or_default()
+    fn member(&self, name: &str) -> Option<MemberStatus> {
+        self.knows.members.iter().find(|member| member.home && member.name == name).cloned()
+    }
+
+    /// Another ready member, if one responds at its advertised address with the expected identity.
+    async fn substitute(&self, client: &Client, leaving: &str) -> Option<Self> {
+        let is_other = |name: &str| name != leaving && name != self.knows.name;
+        let mut calls = JoinSet::new();
+        for member in &self.knows.members {
+            if member.home && member.reachable && is_other(&member.name) {
+                let (client, member) = (client.clone(), member.clone());
+                calls.spawn(async move { (client.status(&member.client_address).await, member) });
+            }
+        }
+        let mut answers = calls.join_all().await;
+        answers.sort_by(|a, b| a.1.name.cmp(&b.1.name));
+        answers.into_iter().find_map(|(status, member)| {
+            let knows = status.ok().filter(|status| status.ready)?;
+            check_identity(&member, &self.knows.cluster_id, &knows).ok()?;
+            Some(Self { address: member.client_address, knows })
+        })
     }
 }
 
@@ -214,18 +236,7 @@ async fn taker(show: &Show, leaving: &str) -> anyhow::Result<(Client, Taker)> {
     let asking = client(&show.target)?;
     let mut taker = ask_any(&asking, ask).await?;
     if !taker.knows.ready || taker.knows.name == leaving {
-        let others = taker.knows.members.iter().filter(|member| {
-            member.home
-                && member.reachable
-                && ![leaving, &taker.knows.name].contains(&&*member.name)
-        });
-        let others = others.map(|member| (member.name.clone(), member.client_address.clone()));
-        let answers = ask_each(&asking, others.collect::<Vec<_>>(), status_of).await;
-        let ready = answers.into_iter().find_map(|answer| {
-            let knows = answer.said.ok().filter(|status| status.ready)?;
-            Some(Taker { address: answer.address, knows })
-        });
-        taker = ready.unwrap_or(taker);
+        taker = taker.substitute(&asking, leaving).await.unwrap_or(taker);
     }
     let options = Options { timeout: ANSWER_WITHIN, pinned: true, ..Options::default() };
     Ok((show.target.client(options)?, taker))
@@ -266,15 +277,18 @@ impl Order<'_> {
     }
 
     /// A client of all members, for those that were named may be the ones that leave.
-    fn watchers(&self) -> anyhow::Result<Client> {
+    fn watchers(&self) -> anyhow::Result<Watchers> {
         let target = &self.show.target;
         let mut addresses = target.addresses()?;
+        let mut learned = Vec::new();
         let members = self.taker.knows.members.iter().filter(|_| !target.pinned);
         for member in members.filter(|member| member.home && !member.client_address.is_empty()) {
             if !addresses.contains(&member.client_address) {
                 addresses.push(member.client_address.clone());
+                learned.push(member.clone());
             }
         }
-        Ok(Client::connect(addresses, impatient())?)
+        let cluster_id = self.taker.knows.cluster_id.clone();
+        Ok(Watchers { client: Client::connect(addresses, impatient())?, cluster_id, learned })
     }
 }

@@ -1,9 +1,10 @@
 //! Before a dead node is given up: whether a lost disk that is being rebuilt still needs what it held.
 
+use crate::cli::cluster_view;
 use crate::cli::exit::{Coded, Exit};
-use crate::cli::nodes::{Answer, ask_each, status_of};
 use crate::client::Client;
-use crate::proto::{MemberStatus, StatusResponse};
+use crate::health::Answer;
+use crate::proto::{CollectRequest, MemberStatus, StatusResponse};
 
 /// Whether all that a dead node held is elsewhere, too, as far as the members know. One that lives, or is no member,
 /// is refused for that by whoever takes the order.
@@ -19,10 +20,10 @@ pub(super) async fn is_elsewhere(
     if !knows.members.iter().any(dead) {
         return Ok(());
     }
+    let view = cluster_view::collect(client, CollectRequest::default()).await?;
     let others = knows.members.iter().filter(|member| member.home && member.reachable);
-    let others = others.map(|member| (member.name.clone(), member.client_address.clone()));
-    let answers = ask_each(client, others.collect::<Vec<_>>(), status_of).await;
-    let lacks = answers.iter().filter_map(|answer| why(answer, name));
+    let answers = others.map(|member| view.answer_of(&member.name, |it| it.status.clone()));
+    let lacks = answers.filter_map(|answer| why(&answer, name));
     let wanted: Vec<String> = claimants(&knows.members, name).chain(lacks).collect();
     if wanted.is_empty() {
         return Ok(());
@@ -66,7 +67,7 @@ mod tests {
 
     #[test]
     fn a_rebuilding_member_wants_what_it_waits_for_and_a_silent_one_may() {
-        let answer = |said| Answer { name: "b".to_owned(), address: String::new(), said };
+        let answer = |said| Answer { name: "b".to_owned(), said };
         let rebuilding = |waits_for: &[&str]| {
             let waits_for = waits_for.iter().map(|&name| name.to_owned()).collect();
             let repair = Some(Repair { rebuilding: 7, waits_for, ..Repair::default() });

@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use crate::cli::args;
 use crate::cli::exit::{Coded, Exit};
-use crate::cli::nodes::{ask_any, ask_each, status_of};
+use crate::cli::nodes::ask_any;
 use crate::cli::term::{self, Output};
-use crate::cli::under_way::UnderWay;
-use crate::client::{Client, ErrorKind};
-use crate::proto::{GaveWay, RingResponse, StatusResponse};
+use crate::cli::{args, cluster_view};
+use crate::client::{Client, Error};
+use crate::health::{UnderWay, check_identity};
+use crate::proto::{CollectRequest, GaveWay, MemberStatus, RingResponse, StatusResponse};
 
 /// Between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -40,19 +40,27 @@ pub(super) struct Goal {
     tag: String,
     /// Who is to be nobody.
     gone: Option<String>,
-    /// Where nobody is to answer then; empty if that does not matter.
-    silent: String,
+    /// The node whose process must have exited by then.
+    exits: Option<MemberStatus>,
+}
+
+/// The nodes that can report progress.
+pub(super) struct Watchers {
+    pub(super) client: Client,
+    pub(super) cluster_id: String,
+    /// The members whose addresses came from the member list. Another node may have one by now.
+    pub(super) learned: Vec<MemberStatus>,
 }
 
 impl Goal {
     /// That no version is live but this one, or one that followed on it.
     pub(super) fn version(tag: &str) -> Self {
-        Self { tag: tag.to_owned(), gone: None, silent: String::new() }
+        Self { tag: tag.to_owned(), gone: None, exits: None }
     }
 
-    /// And that nobody has this name, and nobody answers at this address.
-    pub(super) fn without(self, name: &str, address: String) -> Self {
-        Self { gone: Some(name.to_owned()), silent: address, ..self }
+    /// And that nobody has this name, and that this node has exited.
+    pub(super) fn without(self, name: &str, exits: Option<MemberStatus>) -> Self {
+        Self { gone: Some(name.to_owned()), exits, ..self }
     }
 
     /// What became of the version, if it gave way to another one: whoever made it knows.
@@ -109,15 +117,15 @@ impl WaitArgs {
     /// If it is not in time, or was given up.
     pub(super) async fn until(
         &self,
-        client: &Client,
+        watchers: &Watchers,
         goal: &Goal,
         output: Output,
     ) -> anyhow::Result<()> {
         let began = Instant::now();
         let until = began + self.timeout;
-        let mut told = Told::default();
+        let (mut told, mut was_reached) = (Told::default(), false);
         loop {
-            let seen = look(client).await;
+            let seen = look(watchers).await;
             let gave_way = match &seen {
                 Ok(seen) => goal.gave_way(&seen.statuses)?,
                 Err(_) => None,
@@ -126,7 +134,8 @@ impl WaitArgs {
                 Ok(Seen { statuses, ring, .. })
                     if goal.is_reached(&statuses[0], &ring, gave_way.as_ref()) =>
                 {
-                    if goal.silent.is_empty() || has_ended(client, &goal.silent, began).await {
+                    was_reached = true;
+                    if watchers.has_exited(goal, &statuses[0].members, began).await {
                         return Ok(());
                     }
                     told.tell(output, "the node is shutting down", "");
@@ -143,6 +152,10 @@ impl WaitArgs {
                     "the next placement version has not been published yet".to_owned()
                 }
                 Err(error) => {
+                    // The only reachable node may have been the one that left.
+                    if was_reached && watchers.has_exited(goal, &[], began).await {
+                        return Ok(());
+                    }
                     told.tell(output, &error.to_string(), "");
                     error.to_string()
                 }
@@ -184,28 +197,43 @@ struct Seen {
     change: Option<UnderWay>,
 }
 
-async fn look(client: &Client) -> anyhow::Result<Seen> {
-    // The ring first: a version that is made between the two answers is then seen to be live, and under way.
-    let ask = |client: Client, address: String| async move {
-        let ring = client.ring(&address).await?;
-        Ok((client.status(&address).await?, ring))
+async fn look(watchers: &Watchers) -> anyhow::Result<Seen> {
+    let ask = |client: Client, address: String| {
+        let expected = watchers.learned.iter().find(|it| it.client_address == address).cloned();
+        let cluster_id = watchers.cluster_id.clone();
+        async move {
+            let request = CollectRequest { ring: true, ..CollectRequest::default() };
+            let view = cluster_view::collect_at(client, address.clone(), request).await?;
+            // A given address can lead to any node of the cluster.
+            let node_id = view.asked().node_id.clone();
+            let expected = expected.unwrap_or(MemberStatus { node_id, ..MemberStatus::default() });
+            match check_identity(&expected, &cluster_id, view.asked()) {
+                Ok(()) => Ok(view),
+                Err(why) => {
+                    Err(Error::from_status(tonic::Status::unavailable(why), &address, false))
+                }
+            }
+        }
     };
-    let (status, ring) = ask_any(client, ask).await?;
-    let others = status.members.iter().filter(|member| member.name != status.name && member.home);
-    let others = others.map(|member| (member.name.clone(), member.client_address.clone()));
-    let answers = ask_each(client, others.collect::<Vec<_>>(), status_of).await;
-    let others = answers.into_iter().filter_map(|answer| answer.said.ok());
-    let statuses: Vec<StatusResponse> = [status].into_iter().chain(others).collect();
+    let view = ask_any(&watchers.client, ask).await?;
+    let others = view.statuses().filter(|other| other.node_id != view.asked().node_id);
+    let statuses: Vec<_> = [view.asked()].into_iter().chain(others).cloned().collect();
     let change = UnderWay::of(&statuses[0], &statuses);
-    Ok(Seen { statuses, ring, change })
+    Ok(Seen { statuses, ring: view.ring.unwrap_or_default(), change })
 }
 
-/// Whether the process at an address has ended: nobody takes connections there, or another one does, for some are started again at
-/// once.
-async fn has_ended(client: &Client, address: &str, began: Instant) -> bool {
-    match client.status(address).await {
-        Ok(status) => Duration::from_millis(status.uptime_ms) < began.elapsed(),
-        Err(error) => error.kind() == ErrorKind::Unreachable,
+impl Watchers {
+    /// Whether the leaving node has exited: `members` shows no connection to it, and its process
+    /// does not respond at its address. That address may be unreachable from here.
+    async fn has_exited(&self, goal: &Goal, members: &[MemberStatus], began: Instant) -> bool {
+        let Some(leaver) = &goal.exits else { return true };
+        if members.iter().any(|member| member.node_id == leaver.node_id && member.reachable) {
+            return false;
+        }
+        self.client.status(&leaver.client_address).await.ok().is_none_or(|status| {
+            let has_restarted = Duration::from_millis(status.uptime_ms) < began.elapsed();
+            status.node_id != leaver.node_id || has_restarted
+        })
     }
 }
 
@@ -253,7 +281,7 @@ mod tests {
 
     #[test]
     fn a_name_is_gone_when_the_only_version_does_not_name_it() {
-        let goal = Goal::version("").without("b", String::new());
+        let goal = Goal::version("").without("b", None);
         let reached =
             |live: &[&str], members: &[&str]| goal.is_reached(&status(live), &ring(members), None);
         assert!(reached(&["2:0a"], &["a"]));

@@ -1,7 +1,5 @@
 //! `status` and `members`: how a cluster is.
 
-mod builds;
-mod health;
 mod rebuild;
 
 use std::time::{Duration, Instant};
@@ -10,13 +8,13 @@ use clap::Args;
 use serde::Serialize;
 
 use super::args::{self, Show};
+use super::cluster_view;
 use super::exit::{self, Exit};
-use super::nodes::{ask_any, ask_each, client, status_of};
+use super::nodes::{ask_any, client};
 use super::term::{self, Output, coarse, table, yes_no};
 use crate::client::Client;
+use crate::health::{Build, Grade, Health, Row, is_present, skew_label};
 use crate::proto::{GaveWay, MemberStatus, StatusResponse};
-use builds::{Build, ClusterLevel, ask_builds};
-use health::{Answers, Grade, Health, Row, judge};
 use rebuild::Rebuild;
 
 /// Between two looks, where someone waits for the cluster to be well.
@@ -66,21 +64,6 @@ pub struct MembersArgs {
 }
 
 #[derive(Serialize)]
-struct StatusDocument<'a> {
-    cluster_id: &'a str,
-    cluster_name: &'a str,
-    placement_number: u32,
-    placement_hash: &'a str,
-    replicas: u32,
-    partitions: u32,
-    durability: &'a str,
-    #[serde(flatten)]
-    level: &'a ClusterLevel,
-    #[serde(flatten)]
-    health: &'a Health,
-}
-
-#[derive(Serialize)]
 struct MemberDocument<'a> {
     name: &'a str,
     node_id: &'a str,
@@ -103,18 +86,18 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<Exit> {
     let client = client(&args.show.target)?;
     let until = Instant::now() + args.timeout;
     let (mut told, mut rebuild) = (String::new(), Rebuild::default());
-    let (asked, mut health) = loop {
-        let seen = look(&client).await;
-        let fine = seen.as_ref().is_ok_and(|(_, health)| health.fine);
+    let health = loop {
+        let seen = cluster_view::health(&client).await.map(Health::from);
+        let fine = seen.as_ref().is_ok_and(|health| health.fine);
         if fine || !args.exit_when_healthy || Instant::now() >= until {
             break seen?;
         }
         if args.show.output == Output::Text && term::is_watched() {
-            let members = seen.iter().flat_map(|(_, health)| &health.members);
+            let members = seen.iter().flat_map(|health| &health.members);
             rebuild.show(members.filter_map(|row| row.status.as_ref()));
         }
         let summary = match seen {
-            Ok((_, health)) => health.summary,
+            Ok(health) => health.summary,
             Err(error) => error.to_string(),
         };
         if summary != told && args.show.output == Output::Text {
@@ -124,21 +107,9 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<Exit> {
         tokio::time::sleep(LOOK_EVERY).await;
     };
     rebuild.finish();
-    ask_builds(&client, &mut health.members).await;
-    let level = ClusterLevel::of(health.members.iter().filter_map(|row| row.build.as_ref()));
     exit::told(match args.show.output {
-        Output::Json => term::json(&StatusDocument {
-            cluster_id: &asked.cluster_id,
-            cluster_name: &asked.cluster_name,
-            placement_number: asked.placement_number,
-            placement_hash: &asked.placement_hash,
-            replicas: asked.replicas,
-            partitions: asked.partitions,
-            durability: &asked.durability,
-            level: &level,
-            health: &health,
-        }),
-        Output::Text => print_status(&asked, &health, &level),
+        Output::Json => term::json(&health),
+        Output::Text => print_status(&health),
     })?;
     Ok(if health.fine { Exit::Ok } else { Exit::Degraded })
 }
@@ -149,7 +120,10 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<Exit> {
 /// If no node answers, or standard output is closed.
 pub async fn members(args: MembersArgs) -> anyhow::Result<Exit> {
     let ask = |client: Client, address: String| async move { client.members(&address).await };
-    let asked = ask_any(&client(&args.show.target)?, ask).await?;
+    let mut asked = ask_any(&client(&args.show.target)?, ask).await?;
+    if asked.members.iter().any(|member| member.home) {
+        asked.members.retain(is_present);
+    }
     match args.show.output {
         Output::Json => {
             let documents: Vec<_> = asked.members.iter().map(MemberDocument::new).collect();
@@ -188,40 +162,18 @@ pub async fn members(args: MembersArgs) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-async fn look(client: &Client) -> anyhow::Result<(StatusResponse, Health)> {
-    let asked = ask_any(client, status_of).await?;
-    let answers = ask_all(client, &asked).await;
-    let health = judge(&asked, &answers);
-    Ok((asked, health))
-}
-
-/// The status of every member that `asked` knows, all asked at once.
-async fn ask_all(client: &Client, asked: &StatusResponse) -> Answers {
-    let others = asked.members.iter().filter(|member| member.name != asked.name);
-    let others = others.map(|member| (member.name.clone(), member.client_address.clone()));
-    let answers = ask_each(client, others, status_of).await;
-    let mut all: Answers =
-        answers.into_iter().map(|answer| (answer.address, answer.said.ok())).collect();
-    let own = asked.members.iter().find(|member| member.name == asked.name);
-    all.extend(own.map(|own| (own.client_address.clone(), Some(asked.clone()))));
-    all
-}
-
-fn print_status(
-    asked: &StatusResponse,
-    health: &Health,
-    level: &ClusterLevel,
-) -> anyhow::Result<()> {
+fn print_status(health: &Health) -> anyhow::Result<()> {
+    let level = &health.level;
     term::line(&health.summary)?;
     term::line(format_args!("Can the cluster tolerate a node failure? {}", health.tolerance))?;
     term::line(format_args!(
         "\ncluster {} ({})  placement {}  N = {}  Q = {}  durability {}  feature level {}",
-        asked.cluster_name,
-        asked.cluster_id.chars().take(8).collect::<String>(),
-        asked.placement_number,
-        asked.replicas,
-        asked.partitions,
-        asked.durability,
+        health.cluster_name,
+        health.cluster_id.chars().take(8).collect::<String>(),
+        health.placement_number,
+        health.replicas,
+        health.partitions,
+        health.durability,
         level.label(),
     ))?;
     if !level.blockers().is_empty() {
@@ -244,7 +196,7 @@ fn print_status(
         ))?;
     }
     let mut table = table(&[
-        "NODE", "", "CLIENTS", "BUILD", "UP", "GETS", "PUTS", "FAILED", "HINTS", "WARNINGS",
+        "NODE", "", "CLIENTS", "BUILD", "UP", "GETS", "PUTS", "FAILED", "HINTS", "SKEW", "WARNINGS",
     ]);
     for row in &health.members {
         table.add_row(cells(row));
@@ -274,6 +226,8 @@ fn cells(row: &Row) -> Vec<String> {
     let counted = |of: &dyn Fn(crate::proto::Counters) -> u64| {
         told(&|status| term::grouped(of(status.counters.unwrap_or_default())))
     };
+    let remarks = [&row.note].into_iter().chain(&row.troubles).filter(|text| !text.is_empty());
+    let remarks: Vec<&str> = remarks.map(String::as_str).collect();
     vec![
         row.name.clone(),
         grade.to_owned(),
@@ -284,7 +238,8 @@ fn cells(row: &Row) -> Vec<String> {
         counted(&|counters| counters.puts),
         counted(&|counters| counters.failures),
         counted(&|counters| counters.hints_held),
-        row.troubles.join("; "),
+        row.clock_skew_ms.map_or_else(|| "-".to_owned(), skew_label),
+        remarks.join("; "),
     ]
 }
 

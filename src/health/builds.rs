@@ -2,9 +2,6 @@
 
 use serde::Serialize;
 
-use super::health::Row;
-use crate::cli::nodes::ask_each;
-use crate::client::Client;
 use crate::proto::FeatureLevelResponse;
 
 /// What a node runs.
@@ -23,7 +20,7 @@ pub struct Build {
 
 /// The cluster feature level, from the answers of all nodes.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(super) struct ClusterLevel {
+pub(crate) struct ClusterLevel {
     /// None if no node answered.
     feature_level: Option<u32>,
     /// Why the level is below what the newest build supports.
@@ -31,7 +28,7 @@ pub(super) struct ClusterLevel {
 }
 
 impl Build {
-    fn new(version: &str, said: FeatureLevelResponse) -> Self {
+    pub(super) fn new(version: &str, said: FeatureLevelResponse) -> Self {
         Self {
             version: version.to_owned(),
             feature_level: said.feature_level,
@@ -41,7 +38,7 @@ impl Build {
         }
     }
 
-    pub(super) fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         match self.supported_feature_level {
             0 => format!("{} (level 0)", self.version),
             newest => format!("{} (levels 0-{newest})", self.version),
@@ -52,7 +49,7 @@ impl Build {
 impl ClusterLevel {
     /// The level never falls, so the highest answer is the newest. The blockers come from one node
     /// with the newest build: older builds do not know what they are missing.
-    pub(super) fn of<'a>(builds: impl Iterator<Item = &'a Build> + Clone) -> Self {
+    pub(crate) fn of<'a>(builds: impl Iterator<Item = &'a Build> + Clone) -> Self {
         let newest = builds.clone().max_by_key(|it| (it.supported_feature_level, it.feature_level));
         Self {
             feature_level: builds.map(|build| build.feature_level).max(),
@@ -60,27 +57,12 @@ impl ClusterLevel {
         }
     }
 
-    pub(super) fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         self.feature_level.map_or_else(|| "unknown".to_owned(), |level| level.to_string())
     }
 
-    pub(super) fn blockers(&self) -> &[String] {
+    pub(crate) fn blockers(&self) -> &[String] {
         &self.feature_level_blockers
-    }
-}
-
-/// Fills in the build of every member that has answered for its status.
-pub(super) async fn ask_builds(client: &Client, rows: &mut [Row]) {
-    let mut rows: Vec<&mut Row> = rows.iter_mut().filter(|row| row.status.is_some()).collect();
-    let nodes: Vec<_> =
-        rows.iter().map(|row| (row.name.clone(), row.client_address.clone())).collect();
-    let ask = |client: Client, address: String| async move { client.feature_level(&address).await };
-    for answer in ask_each(client, nodes, ask).await {
-        if let Some(row) = rows.iter_mut().find(|row| row.client_address == answer.address)
-            && let (Some(status), Ok(said)) = (&row.status, answer.said)
-        {
-            row.build = Some(Build::new(&status.version, said));
-        }
     }
 }
 

@@ -4,9 +4,8 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::term;
-use super::term::coarse;
-use crate::proto::{StatusResponse, Wait};
+use crate::proto::{ClusterView, NodeView, StatusResponse, Wait};
+use crate::text::{coarse, grouped};
 
 /// A change that is under way.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -46,6 +45,13 @@ struct Held {
 }
 
 impl UnderWay {
+    /// The change that the collecting node or any ring member knows of.
+    pub fn in_view(view: &ClusterView) -> Option<Self> {
+        let members = view.nodes.iter().filter(|node| node.member().home);
+        let mut statuses = [view.asked()].into_iter().chain(members.filter_map(NodeView::status));
+        statuses.find_map(|status| Self::of(status, view.statuses()))
+    }
+
     /// The change that `asked` knows of, with what is left to be done by all of `members` (which may name it,
     /// too).
     pub fn of<'a>(
@@ -105,7 +111,7 @@ impl UnderWay {
         ];
         let some = counts.into_iter().filter(|(count, _, _)| *count > 0);
         let told = some.map(|(count, one, more)| {
-            format!("{} {}", term::grouped(count), if count == 1 { one } else { more })
+            format!("{} {}", grouped(count), if count == 1 { one } else { more })
         });
         let told: Vec<String> = told.collect();
         let some_are_away = self.waits.iter().any(|held| !held.reachable);

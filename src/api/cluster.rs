@@ -1,0 +1,103 @@
+//! The service that reports on the whole cluster, and this node's part in such a report.
+
+use std::time::Duration;
+
+use tonic::{Request, Response, Status};
+
+use super::admin::{self, AdminService};
+use super::backend::Backend;
+use super::upgrade::UpgradeService;
+use crate::health;
+use crate::proto::admin_server::Admin;
+use crate::proto::cluster_server::Cluster;
+use crate::proto::upgrade_server::Upgrade;
+use crate::proto::{self, ClusterView, CollectRequest, NodeReport};
+
+/// The oldest view that a caller can accept.
+const AGE_MAX: Duration = Duration::from_secs(10);
+/// Counting hints stops early enough for the report to reach the collecting node in time.
+const COUNT_FOR: Duration = Duration::from_millis(1500);
+
+pub(super) struct ClusterService<B>(pub(super) B);
+
+impl<B: Backend> ClusterService<B> {
+    async fn view(
+        &self,
+        request: CollectRequest,
+        max_age: Option<Duration>,
+    ) -> Result<ClusterView, Status> {
+        if !request.key.is_empty() {
+            admin::key(request.key.clone())?;
+        }
+        // The ring is read first, so that a version made during the call shows as a change.
+        let mut ring = None;
+        if request.ring {
+            let admin = AdminService::new(self.0.clone());
+            ring = Some(admin.ring(Request::new(proto::RingRequest {})).await?.into_inner());
+        }
+        let view = self.0.cluster_view(request, max_age).await;
+        let view = view.ok_or_else(|| Status::unimplemented("this node cannot query its peers"))?;
+        Ok(ClusterView { ring, ..view })
+    }
+}
+
+#[tonic::async_trait]
+impl<B: Backend> Cluster for ClusterService<B> {
+    async fn health(
+        &self,
+        request: Request<proto::ClusterHealthRequest>,
+    ) -> Result<Response<proto::ClusterHealth>, Status> {
+        let max_age = Duration::from_millis(request.get_ref().max_age_ms.into()).min(AGE_MAX);
+        let view = self.view(CollectRequest::default(), Some(max_age)).await?;
+        Ok(Response::new(health::judge(view)))
+    }
+
+    async fn can_restart(
+        &self,
+        request: Request<proto::CanRestartRequest>,
+    ) -> Result<Response<proto::CanRestartResponse>, Status> {
+        let view = self.view(CollectRequest::replicas(), None).await?;
+        Ok(Response::new(health::can_restart(&request.get_ref().name, view)))
+    }
+
+    async fn collect(
+        &self,
+        request: Request<CollectRequest>,
+    ) -> Result<Response<ClusterView>, Status> {
+        self.view(request.into_inner(), None).await.map(Response::new)
+    }
+}
+
+/// This node's status, as the `Admin` service returns it.
+pub(crate) fn status(backend: &impl Backend) -> proto::StatusResponse {
+    admin::status(backend.status())
+}
+
+/// This node's report.
+///
+/// # Errors
+/// Why a requested part could not be read.
+pub(crate) async fn report<B: Backend>(
+    backend: &B,
+    request: CollectRequest,
+) -> Result<NodeReport, String> {
+    let reason = |status: Status| status.message().to_owned();
+    let (admin, upgrade) = (AdminService::new(backend.clone()), UpgradeService(backend.clone()));
+    let mut report = NodeReport { wall_ms: health::now_ms(), ..NodeReport::default() };
+    if request.hints {
+        let mut request = Request::new(proto::HintsRequest {});
+        request.set_timeout(COUNT_FOR);
+        report.hints = Some(admin.hints(request).await.map_err(reason)?.into_inner());
+    }
+    if !request.key.is_empty() {
+        let request = Request::new(proto::InspectRequest { key: request.key });
+        let found = admin.inspect(request).await.map_err(reason)?;
+        let hidden = found.metadata().get_all("coterie-hidden");
+        report.hidden = hidden.iter().filter_map(|at| at.to_str().ok()?.parse().ok()).collect();
+        report.inspect = Some(found.into_inner());
+    }
+    let features = upgrade.feature_level(Request::new(proto::FeatureLevelRequest {})).await;
+    report.features = Some(features.map_err(reason)?.into_inner());
+    report.status = Some(status(backend));
+    Ok(report)
+}

@@ -1,0 +1,171 @@
+//! A verdict in the form that `coterie status` and the admin port show.
+
+use serde::Serialize;
+
+use super::builds::{Build, ClusterLevel};
+use super::under_way::UnderWay;
+use crate::proto::{ClusterHealth, NodeHealth, NodeView, StatusResponse, node_health};
+
+/// The health of a cluster.
+#[derive(Debug, Serialize)]
+pub struct Health {
+    pub cluster_id: String,
+    pub cluster_name: String,
+    pub placement_number: u32,
+    pub placement_hash: String,
+    pub replicas: u32,
+    pub partitions: u32,
+    pub durability: String,
+    #[serde(flatten)]
+    pub level: ClusterLevel,
+    /// Whether everything is as it should be.
+    pub fine: bool,
+    /// Whether another node can be lost with every key still readable and writable by quorum.
+    pub can_lose_another: bool,
+    /// The first answer, in a sentence.
+    pub summary: String,
+    /// The second, in a sentence.
+    pub tolerance: String,
+    /// The change of the ring that is under way.
+    pub change: Option<UnderWay>,
+    /// Every member, the worst first.
+    pub members: Vec<Row>,
+}
+
+/// What a member's row starts with; the worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Grade {
+    /// It does not answer, or others cannot reach it.
+    Down,
+    /// It answers and is not as it should be.
+    Impaired,
+    /// As it should be.
+    Fine,
+}
+
+/// A member, as it and the others see it.
+#[derive(Clone, Debug, Serialize)]
+pub struct Row {
+    /// How it is.
+    pub grade: Grade,
+    /// Its name.
+    pub name: String,
+    /// Whether it may be home to something.
+    pub home: bool,
+    /// What is wrong with it, in phrases.
+    pub troubles: Vec<String>,
+    /// Where clients reach it.
+    pub client_address: String,
+    /// What it says of itself, if it answers.
+    #[serde(rename = "says", serialize_with = "serialize_says")]
+    pub status: Option<StatusResponse>,
+    /// What it runs, if it answers.
+    pub build: Option<Build>,
+    /// How far its clock is ahead of the cluster's median clock, if that is known.
+    pub clock_skew_ms: Option<i64>,
+    /// The state of a node that is joining or leaving.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub note: String,
+}
+
+/// What programs are shown of a node's own words.
+#[derive(Serialize)]
+struct Says<'a> {
+    node_id: &'a str,
+    version: &'a str,
+    ready: bool,
+    uptime_ms: u64,
+    synced_commit: u64,
+    gets: u64,
+    puts: u64,
+    failures: u64,
+    in_flight: u64,
+    hints_held: u64,
+    hint_bytes: u64,
+    hint_bytes_max: u64,
+    hints_refused: u64,
+    hints_written: u64,
+    hints_replayed: u64,
+    repairs_sent: u64,
+    records_lost: u64,
+    store_reads_failed: u64,
+    partitions_lost: u64,
+}
+
+#[expect(clippy::ref_option, reason = "the signature that serde calls")]
+fn serialize_says<S: serde::Serializer>(
+    status: &Option<StatusResponse>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    let says = status.as_ref().map(|status| {
+        let counters = status.counters.unwrap_or_default();
+        Says {
+            node_id: &status.node_id,
+            version: &status.version,
+            ready: status.ready,
+            uptime_ms: status.uptime_ms,
+            synced_commit: status.synced_commit,
+            gets: counters.gets,
+            puts: counters.puts,
+            failures: counters.failures,
+            in_flight: counters.in_flight,
+            hints_held: counters.hints_held,
+            hint_bytes: counters.hint_bytes,
+            hint_bytes_max: counters.hint_bytes_max,
+            hints_refused: counters.hints_refused,
+            hints_written: counters.hints_written,
+            hints_replayed: counters.hints_replayed,
+            repairs_sent: counters.repairs_sent,
+            records_lost: counters.records_lost,
+            store_reads_failed: counters.store_reads_failed,
+            partitions_lost: counters.partitions_lost,
+        }
+    });
+    says.serialize(serializer)
+}
+
+impl From<ClusterHealth> for Health {
+    fn from(verdict: ClusterHealth) -> Self {
+        let view = verdict.view.unwrap_or_default();
+        let mut members: Vec<Row> = verdict.nodes.into_iter().zip(&view.nodes).map(row).collect();
+        members.sort_by(|a, b| (a.grade, &a.name).cmp(&(b.grade, &b.name)));
+        let asked = view.asked();
+        Self {
+            cluster_id: asked.cluster_id.clone(),
+            cluster_name: asked.cluster_name.clone(),
+            placement_number: asked.placement_number,
+            placement_hash: asked.placement_hash.clone(),
+            replicas: asked.replicas,
+            partitions: asked.partitions,
+            durability: asked.durability.clone(),
+            level: ClusterLevel::of(members.iter().filter_map(|row| row.build.as_ref())),
+            fine: verdict.healthy,
+            can_lose_another: verdict.can_lose_another,
+            summary: verdict.summary,
+            tolerance: verdict.tolerance,
+            change: UnderWay::in_view(&view),
+            members,
+        }
+    }
+}
+
+fn row((verdict, node): (NodeHealth, &NodeView)) -> Row {
+    let grade = match verdict.grade() {
+        node_health::Grade::Down => Grade::Down,
+        node_health::Grade::Impaired | node_health::Grade::Unspecified => Grade::Impaired,
+        node_health::Grade::Fine => Grade::Fine,
+    };
+    let features = node.report.as_ref().and_then(|report| report.features.clone());
+    Row {
+        grade,
+        name: verdict.name,
+        home: node.member().home,
+        troubles: verdict.warnings,
+        client_address: node.member().client_address.clone(),
+        status: node.status().cloned(),
+        build: node.status().zip(features).map(|(it, features)| Build::new(&it.version, features)),
+        clock_skew_ms: verdict.clock_skew_ms,
+        note: verdict.note,
+    }
+}

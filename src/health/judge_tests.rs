@@ -1,0 +1,302 @@
+use std::collections::BTreeMap;
+
+use super::judge::tolerance;
+use super::{Grade, Health};
+use crate::proto::{
+    Change, ClusterView, Counters, Left, MemberStatus, NodeReport, Repair, StatusResponse, Wait,
+};
+
+/// By name, the status of each node that answers.
+type Answers = BTreeMap<String, Option<StatusResponse>>;
+
+fn view(asked: &StatusResponse, answers: &Answers) -> ClusterView {
+    let mut view = ClusterView::pending(asked.clone());
+    for node in &mut view.nodes {
+        let status = answers.get(&node.member().name).cloned().flatten();
+        node.report = status.map(|it| NodeReport { status: Some(it), ..NodeReport::default() });
+    }
+    view
+}
+
+fn judge(asked: &StatusResponse, answers: &Answers) -> Health {
+    super::judge(view(asked, answers)).into()
+}
+
+fn member(name: &str) -> MemberStatus {
+    MemberStatus {
+        name: name.to_owned(),
+        node_id: name.to_owned(),
+        state: "alive".to_owned(),
+        reachable: true,
+        client_address: name.to_owned(),
+        home: true,
+        ..MemberStatus::default()
+    }
+}
+
+fn cluster() -> Vec<StatusResponse> {
+    let names = ["node-0", "node-1", "node-2"];
+    let status = |name: &&str| StatusResponse {
+        name: (*name).to_owned(),
+        node_id: (*name).to_owned(),
+        ready: true,
+        placement_number: 1,
+        replicas: 3,
+        members: names.iter().map(|name| member(name)).collect(),
+        counters: Some(Counters::default()),
+        ..StatusResponse::default()
+    };
+    names.iter().map(status).collect()
+}
+
+fn answers(statuses: &[StatusResponse]) -> Answers {
+    statuses.iter().map(|status| (status.name.clone(), Some(status.clone()))).collect()
+}
+
+#[test]
+fn who_rebuilds_its_copies_counts_as_out() {
+    let mut cluster = cluster();
+    cluster[2].repair = Some(Repair { partitions: 64, rebuilding: 3, ..Repair::default() });
+    assert!(!judge(&cluster[0], &answers(&cluster)).can_lose_another);
+}
+
+#[test]
+fn a_whole_cluster_is_fine_and_can_lose_a_node() {
+    let cluster = cluster();
+    let health = judge(&cluster[0], &answers(&cluster));
+    assert!(health.fine && health.can_lose_another, "{health:?}");
+    assert!(health.summary.starts_with("OK"));
+    let json = serde_json::to_value(&health).unwrap();
+    assert_eq!(json["members"][0]["says"]["ready"], true);
+    assert_eq!(json["members"][0]["grade"], "fine");
+}
+
+#[test]
+fn a_silent_node_is_down_comes_first_and_no_other_can_be_lost() {
+    let mut cluster = cluster();
+    for status in &mut cluster {
+        status.members[2].reachable = false;
+    }
+    let mut answers = answers(&cluster);
+    answers.insert("node-2".to_owned(), None);
+    let health = judge(&cluster[0], &answers);
+    assert!(!health.fine && !health.can_lose_another);
+    assert_eq!(health.members[0].name, "node-2");
+    assert_eq!(health.members[0].grade, Grade::Down);
+    assert_eq!(health.members[0].troubles.len(), 3, "{:?}", health.members[0].troubles);
+    assert!(health.summary.contains("node-2"));
+}
+
+/// One of the nodes says this of itself.
+fn counting(counters: Counters) -> Health {
+    let mut cluster = cluster();
+    cluster[1].counters = Some(counters);
+    judge(&cluster[0], &answers(&cluster))
+}
+
+#[test]
+fn a_disk_that_could_not_be_read_is_degraded_and_says_what_to_do() {
+    let health = counting(Counters { store_reads_failed: 2, ..Counters::default() });
+    assert!(!health.fine && health.can_lose_another);
+    let said = &health.members[0].troubles[0];
+    assert!(said.contains("could not read its disk 2 times"), "{said}");
+    assert!(said.contains("empty data directory"), "{said}");
+}
+
+#[test]
+fn hints_and_unreadiness_are_degraded() {
+    let health = counting(Counters { hints_held: 7, ..Counters::default() });
+    assert!(!health.fine && health.can_lose_another);
+    assert_eq!(health.members[0].grade, Grade::Impaired);
+
+    let mut cluster = cluster();
+    let waits_for = vec!["node-0".to_owned(), "node-2".to_owned()];
+    cluster[1].repair =
+        Some(Repair { partitions: 64, rebuilding: 12, waits_for, ..Repair::default() });
+    let health = judge(&cluster[0], &answers(&cluster));
+    let told = "is rebuilding 12 of 64 partitions, waiting for node-0, node-2";
+    assert_eq!(health.members[0].troubles, [told]);
+
+    let mut cluster = self::cluster();
+    cluster[1].ready = false;
+    let health = judge(&cluster[0], &answers(&cluster));
+    assert!(!health.fine && !health.can_lose_another);
+}
+
+#[test]
+fn a_link_that_only_one_node_sees_broken_is_told() {
+    let mut cluster = cluster();
+    cluster[1].members[2].reachable = false;
+    let health = judge(&cluster[0], &answers(&cluster));
+    assert!(!health.fine);
+    assert_eq!(health.members[0].troubles, ["node-1 cannot reach it"]);
+}
+
+#[test]
+fn before_the_founding_nothing_is_fine() {
+    let mut cluster = cluster();
+    cluster[0].placement_number = 0;
+    let health = judge(&cluster[0], &answers(&cluster));
+    assert!(!health.fine && health.summary.starts_with("NOT BOOTSTRAPPED"));
+}
+
+#[test]
+fn a_change_under_way_is_not_fine_and_tells_who_holds_it_up() {
+    let mut cluster = cluster();
+    for status in &mut cluster {
+        let left = Some(Left { partitions: 7, ..Left::default() });
+        let live = vec!["1:0a".to_owned(), "2:0b".to_owned()];
+        let wait = |name: &str, reachable| Wait {
+            name: name.to_owned(),
+            stage: "sync".to_owned(),
+            since_ms: 90_000,
+            reachable,
+            remedy: "start it".to_owned(),
+            ..Wait::default()
+        };
+        let waits = vec![wait("node-1", true), wait("node-2", false)];
+        status.change = Some(Change { live, waits, left, ..Change::default() });
+    }
+    let health = judge(&cluster[0], &answers(&cluster));
+    assert!(!health.fine && health.can_lose_another, "{health:?}");
+    assert!(health.summary.starts_with("CHANGING"), "{}", health.summary);
+    assert!(health.summary.ends_with("from version 1 to 2"), "{}", health.summary);
+    let change = health.change.unwrap();
+    assert_eq!(change.left(), "21 partitions to transfer");
+    let away: Vec<String> = change.away().collect();
+    assert_eq!(away, ["node-2 (sync for 90s, unreachable): start it"]);
+}
+
+#[test]
+fn who_was_removed_counts_as_out_until_the_ring_has_changed() {
+    let mut cluster = cluster();
+    let live = vec!["1:0a".to_owned(), "2:0b".to_owned()];
+    for status in &mut cluster {
+        status.change =
+            Some(Change { live: live.clone(), members: 4, replicas: 3, ..Change::default() });
+    }
+    let health = judge(&cluster[0], &answers(&cluster));
+    assert!(!health.can_lose_another, "{health:?}");
+}
+
+#[test]
+fn while_n_grows_no_more_can_be_lost_than_before() {
+    let mut cluster = cluster();
+    cluster[0].replicas = 5;
+    cluster[0].change = Some(Change { replicas: 3, members: 3, ..Change::default() });
+    let health = judge(&cluster[0], &answers(&cluster));
+    assert!(health.tolerance.contains("one more node"), "{}", health.tolerance);
+}
+
+#[test]
+fn who_is_no_member_and_does_not_live_is_not_missed() {
+    let mut cluster = cluster();
+    let mut stranger = member("node-9");
+    (stranger.home, stranger.state, stranger.reachable) = (false, "down".to_owned(), false);
+    cluster[0].members.push(stranger);
+    let health = judge(&cluster[0], &answers(&cluster));
+    assert!(health.fine && health.members.len() == 3, "{health:?}");
+    // It is about to join: it is looked at, and nothing that is stored depends on it.
+    cluster[0].members[3].state = "alive".to_owned();
+    let health = judge(&cluster[0], &answers(&cluster));
+    assert!(!health.fine && health.can_lose_another, "{health:?}");
+}
+
+#[test]
+fn a_lost_disk_is_told_once() {
+    let mut cluster = cluster();
+    cluster[1].rebuilding = "12 partitions are being rebuilt".to_owned();
+    cluster[1].repair = Some(Repair { rebuilding: 12, ..Repair::default() });
+    let health = judge(&cluster[0], &answers(&cluster));
+    assert_eq!(health.members[0].troubles, ["12 partitions are being rebuilt"]);
+}
+
+#[test]
+fn what_can_be_lost_follows_from_n() {
+    assert!(tolerance(3, 0).1);
+    assert!(!tolerance(3, 1).1);
+    assert!(!tolerance(3, 2).1);
+    assert!(tolerance(5, 1).1);
+    assert!(!tolerance(5, 2).1);
+    assert!(!tolerance(1, 0).1);
+    let (sentence, _) = tolerance(1, 1);
+    assert!(
+        sentence.starts_with("No: with 1 node unavailable, some keys already have no"),
+        "{sentence}"
+    );
+}
+
+/// Three members and `node-3`, which is not ready for `reason`.
+fn with_newcomer(in_ring: bool, reason: &str) -> Vec<StatusResponse> {
+    let mut cluster = cluster();
+    let (name, node_id, not_ready_because) = ("node-3".into(), "node-3".into(), reason.into());
+    let first = cluster[0].clone();
+    cluster.push(StatusResponse { name, node_id, ready: false, not_ready_because, ..first });
+    for status in &mut cluster {
+        status.members.push(MemberStatus { home: in_ring, relay: true, ..member("node-3") });
+        let live = ["1:0a", "2:0b"].map(str::to_owned)[..=usize::from(in_ring)].to_vec();
+        status.change = Some(Change { live, ..Change::default() });
+    }
+    cluster
+}
+
+#[test]
+fn no_stage_of_a_normal_join_is_degraded() {
+    let mut waiting = with_newcomer(false, "node-3 is not a member yet");
+    waiting[1].members[3].reachable = false;
+    waiting[3].members[2].reachable = false;
+    let mut joining = with_newcomer(true, "node-3 is joining");
+    joining[1].placement_hash = "older".to_owned();
+    joining[1].change = waiting[1].change.clone();
+    for cluster in [waiting, joining] {
+        let health = judge(&cluster[0], &answers(&cluster));
+        assert!(health.summary.starts_with("CHANGING"), "{health:?}");
+        assert!(!health.fine && health.can_lose_another, "{health:?}");
+        assert_eq!(health.members[3].note, cluster[3].not_ready_because);
+    }
+}
+
+#[test]
+fn a_joining_node_that_fails_is_degraded() {
+    let cluster = with_newcomer(true, "storage is rejecting writes");
+    assert_eq!(judge(&cluster[0], &answers(&cluster)).summary, "DEGRADED: warnings on node-3");
+    assert_eq!(judge(&cluster[0], &answers(&cluster[..3])).summary, "DEGRADED: down: node-3");
+}
+
+#[test]
+fn a_connected_node_that_cannot_be_queried_is_neither_down_nor_counted() {
+    let cluster = cluster();
+    let mut view = view(&cluster[0], &answers(&cluster[..1]));
+    view.nodes.iter_mut().for_each(|node| node.direct = true);
+    let health = super::judge(view);
+    assert_eq!(health.summary, "DEGRADED: warnings on node-1, node-2");
+    assert_eq!(health.tolerance, "Unknown: could not query node-1, node-2.");
+    assert!(!health.can_lose_another);
+}
+
+#[test]
+fn a_node_that_answers_but_that_no_member_reaches_counts_as_out() {
+    let mut cluster = cluster();
+    cluster[..2].iter_mut().for_each(|status| status.members[2].reachable = false);
+    assert!(!judge(&cluster[0], &answers(&cluster)).can_lose_another);
+}
+
+#[test]
+fn the_wrong_clock_is_named_whichever_node_is_asked() {
+    let cluster = cluster();
+    let judged = |offsets: [i64; 3]| {
+        let mut view = view(&cluster[0], &answers(&cluster));
+        view.max_skew_ms = 60_000;
+        for (node, offset) in view.nodes.iter_mut().zip(offsets) {
+            node.clock_offset_ms = Some(offset);
+        }
+        super::judge(view)
+    };
+    assert!(judged([0, 60_000, -60_000]).healthy);
+    assert_eq!(judged([0, 0, -60_001]).summary, "DEGRADED: warnings on node-2");
+    let health = judged([0, -7_200_000, -7_200_000]);
+    assert_eq!(health.summary, "DEGRADED: warnings on node-0");
+    assert_eq!(health.nodes[0].clock_skew_ms, Some(7_200_000));
+    let warning = "its clock is 2h ahead of the cluster's (clock.max_skew is 60s)";
+    assert_eq!(health.nodes[0].warnings, [warning]);
+}

@@ -1,0 +1,29 @@
+//! The state of the whole cluster: collecting a report from every node, and judging the result.
+//!
+//! ```text
+//!   collect ──▶ ClusterView ──▶ judge ──▶ ClusterHealth ──▶ document (CLI and HTTP)
+//!                    └────────▶ restart ──▶ CanRestartResponse
+//! ```
+//!
+//! The node that receives a request runs this code. The CLI runs it only for nodes of older builds.
+//! Everything except `collect` is pure.
+
+mod builds;
+mod collect;
+mod document;
+mod judge;
+#[cfg(test)]
+mod judge_tests;
+mod restart;
+mod skew;
+mod under_way;
+mod view;
+
+pub(crate) use builds::Build;
+pub(crate) use collect::{ANSWER_WITHIN, Reply, check_identity, collect, now_ms};
+pub(crate) use document::{Grade, Health, Row};
+pub(crate) use judge::{has_no_room, judge};
+pub(crate) use restart::{can_restart, not_in_sync};
+pub(crate) use skew::label as skew_label;
+pub(crate) use under_way::UnderWay;
+pub(crate) use view::{Answer, is_present};

@@ -1,0 +1,146 @@
+//! Calls for a peer's report, over the streams between nodes.
+//!
+//! ```text
+//!   a stream is accepted:  probe ───────────▶   older builds drop it silently
+//!                          ◀─── empty frame     "I answer calls"
+//!   from then on:          frame{request} ──▶
+//!                          ◀─── frame{report or error}
+//! ```
+//!
+//! Frames travel as control messages, but never reach the control core: they change no state. A
+//! stream belongs to one node ID, so a reused address cannot answer for a peer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use prost::Message as _;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::gossip::Outlet;
+use crate::health::ANSWER_WITHIN;
+use crate::proto::{CollectRequest, NodeReport};
+use crate::protocol::control::peer_call_probe;
+use crate::types::NodeId;
+
+/// The first byte of a frame. Messages of the control core start with their format version.
+const TAG: u8 = 0xff;
+/// Calls that wait to be answered. More are dropped, and time out at the caller.
+const QUEUED_MAX: usize = 256;
+
+type Report = Result<NodeReport, String>;
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Frame {
+    #[prost(fixed64, tag = "1")]
+    id: u64,
+    #[prost(message, optional, tag = "2")]
+    request: Option<CollectRequest>,
+    #[prost(message, optional, tag = "3")]
+    report: Option<NodeReport>,
+    #[prost(string, tag = "4")]
+    error: String,
+}
+
+/// A call from a peer.
+pub(super) struct Call {
+    from: NodeId,
+    id: u64,
+    pub(super) request: CollectRequest,
+}
+
+/// The calls between this node and its peers.
+pub(super) struct PeerCalls {
+    probe: Bytes,
+    state: Mutex<State>,
+    incoming: mpsc::Sender<Call>,
+    queue: tokio::sync::Mutex<mpsc::Receiver<Call>>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Peers that have sent a frame since their newest stream was accepted.
+    supported: BTreeSet<NodeId>,
+    waiting: BTreeMap<(NodeId, u64), oneshot::Sender<Report>>,
+}
+
+impl PeerCalls {
+    pub(super) fn new() -> Self {
+        let (incoming, queue) = mpsc::channel(QUEUED_MAX);
+        Self { probe: peer_call_probe(), state: Mutex::default(), incoming, queue: queue.into() }
+    }
+
+    /// Probes a peer whose stream was just accepted. It may have restarted with another build.
+    pub(super) fn connected(&self, outlet: &impl Outlet, peer: NodeId) {
+        self.state().supported.remove(&peer);
+        outlet.send(peer, self.probe.clone());
+    }
+
+    /// Whether a peer is known to answer calls.
+    pub(super) fn is_supported(&self, peer: NodeId) -> bool {
+        self.state().supported.contains(&peer)
+    }
+
+    /// Handles a control message. Returns false if it is for the control core.
+    pub(super) fn receive(&self, outlet: &impl Outlet, from: NodeId, message: &Bytes) -> bool {
+        if *message == self.probe {
+            send(outlet, from, &Frame::default());
+            return true;
+        }
+        let frame = message.strip_prefix(&[TAG]).and_then(|frame| Frame::decode(frame).ok());
+        let Some(Frame { id, request, report, error }) = frame else { return false };
+        let mut state = self.state();
+        state.supported.insert(from);
+        if let Some(request) = request {
+            let _ = self.incoming.try_send(Call { from, id, request });
+        } else if let Some(caller) = state.waiting.remove(&(from, id)) {
+            let _ = caller.send(report.ok_or(error));
+        }
+        true
+    }
+
+    /// Asks a peer for its report.
+    pub(super) async fn call(
+        &self,
+        outlet: &impl Outlet,
+        peer: NodeId,
+        request: CollectRequest,
+    ) -> Report {
+        // Random, so that a late answer to this node's previous process matches no call.
+        let id = rand::random();
+        let (sender, receiver) = oneshot::channel();
+        {
+            let mut state = self.state();
+            state.waiting.retain(|_, caller| !caller.is_closed());
+            state.waiting.insert((peer, id), sender);
+        }
+        send(outlet, peer, &Frame { id, request: Some(request), ..Frame::default() });
+        match tokio::time::timeout(ANSWER_WITHIN, receiver).await {
+            Ok(Ok(report)) => report,
+            _ => Err(format!("no response within {:.1} s", ANSWER_WITHIN.as_secs_f64())),
+        }
+    }
+
+    /// Waits for a call from a peer.
+    pub(super) async fn next(&self) -> Option<Call> {
+        self.queue.lock().await.recv().await
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Call {
+    pub(super) fn answer(&self, outlet: &impl Outlet, report: Report) {
+        let frame = match report {
+            Ok(report) => Frame { id: self.id, report: Some(report), ..Frame::default() },
+            Err(error) => Frame { id: self.id, error, ..Frame::default() },
+        };
+        send(outlet, self.from, &frame);
+    }
+}
+
+fn send(outlet: &impl Outlet, to: NodeId, frame: &Frame) {
+    outlet.send(to, [vec![TAG], frame.encode_to_vec()].concat().into());
+}

@@ -1,0 +1,214 @@
+//! The cluster view that one node collects: through a single address, with strangers at members'
+//! addresses, while nodes join and depart, and with a wrong clock.
+
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
+
+use coterie::client::{Client, Options};
+use serde_json::Value;
+
+use crate::cluster::{Cluster, LOOK_EVERY, http_get};
+use crate::process::{Said, coterie};
+use crate::turn;
+
+/// Bounds every wait.
+const WITHIN: Duration = Duration::from_secs(90);
+
+/// Runs a command that knows only the address of node-0.
+async fn run(cluster: &Cluster, line: &str) -> Said {
+    let address = cluster.address(0);
+    coterie(&line.split(' ').chain(["--addr", &address]).collect::<Vec<_>>()).await
+}
+
+async fn succeeds(cluster: &Cluster, line: &str) -> String {
+    let said = run(cluster, line).await;
+    assert_eq!(said.code, Some(0), "{line}: {said:?}");
+    said.out
+}
+
+/// Repeats `status` until `holds` accepts its JSON.
+async fn status_until(cluster: &Cluster, holds: impl Fn(&Value) -> bool) -> Value {
+    let began = Instant::now();
+    loop {
+        let said = run(cluster, "status -o json").await;
+        let status = serde_json::from_str(&said.out).unwrap_or_default();
+        if holds(&status) {
+            return status;
+        }
+        assert!(began.elapsed() < WITHIN, "{said:?}");
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+fn is_healthy(status: &Value, nodes: usize) -> bool {
+    status["fine"] == true && status["members"].as_array().is_some_and(|all| all.len() == nodes)
+}
+
+async fn page(cluster: &Cluster, node: usize, path: &str) -> String {
+    let (code, body) = http_get(cluster.place(node).admin, path).await.unwrap();
+    assert_eq!(code, 200, "{body}");
+    body
+}
+
+/// Three running nodes, and room for `nodes`.
+async fn three_of(nodes: u16, more: &str) -> Cluster {
+    let mut cluster = Cluster::plan(Some(turn::shared().await), nodes);
+    cluster.tell_all(&format!("[membership]\nsettle = \"2s\"\n{more}"));
+    (0..cluster.len()).for_each(|node| cluster.place_mut(node).expect = 3);
+    (0..3).for_each(|node| cluster.spawn(node));
+    cluster.wait_ready().await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_command_works_through_one_address() {
+    // Accepts connections and never answers, like an address behind a firewall.
+    let unreachable = TcpListener::bind("127.0.0.1:0").unwrap();
+    let advertise = format!("[advertise]\nclient = \"{}\"\n", unreachable.local_addr().unwrap());
+    let mut cluster = three_of(4, &advertise).await;
+    succeeds(&cluster, "set k v --consistency all --strict").await;
+    status_until(&cluster, |status| is_healthy(status, 3)).await;
+    assert!(succeeds(&cluster, "explain k").await.starts_with("all 3 replicas agree"));
+    assert_eq!(run(&cluster, "explain absent").await.code, Some(3));
+    succeeds(&cluster, "hints").await;
+    succeeds(&cluster, "can-restart node-1").await;
+    assert!(succeeds(&cluster, "repair").await.contains("repaired: 0 records"));
+
+    let served: Value = serde_json::from_str(&page(&cluster, 1, "/cluster/status").await).unwrap();
+    assert_eq!(served["summary"], "OK: all 3 nodes are healthy");
+    assert_eq!(served["members"][2]["build"]["feature_level"], served["feature_level"]);
+
+    cluster.spawn(3);
+    status_until(&cluster, |status| is_healthy(status, 4)).await;
+    succeeds(&cluster, "decommission node-3 --wait").await;
+    assert!(cluster.take(3).end_within(WITHIN).await.is_some_and(|status| status.success()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stranger_at_the_address_of_a_dead_node_does_not_answer_for_it() {
+    let mut cluster = Cluster::start(3).await;
+    succeeds(&cluster, "can-restart node-0").await;
+    cluster.kill(2);
+    // It has the same cluster name, node name and client address, as if from the same manifests.
+    let mut twin = Cluster::plan(None, 3);
+    twin.place_mut(2).client = cluster.place(2).client;
+    (0..3).for_each(|node| twin.spawn(node));
+    twin.wait_ready().await;
+    assert_node_2_is_missed(&cluster, "responded at its address").await;
+    drop(twin);
+
+    let address = cluster.place(2).client;
+    cluster.kill(1);
+    cluster.place_mut(1).client = address;
+    cluster.spawn(1);
+    cluster.wait_ready().await;
+    assert_node_2_is_missed(&cluster, "a different node, node-1").await;
+}
+
+async fn assert_node_2_is_missed(cluster: &Cluster, reason: &str) {
+    for line in ["can-restart node-0", "hints", "explain k"] {
+        let said = run(cluster, line).await;
+        assert!(said.code == Some(4) && said.out.contains(reason), "{line}: {said:?}");
+    }
+    let status = status_until(cluster, |_| true).await;
+    assert_eq!(status["can_lose_another"], false, "{status}");
+    let first = &status["members"][0];
+    assert!(first["name"] == "node-2" && first["grade"] == "down", "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_join_without_a_warning_and_depart_from_every_view() {
+    let mut cluster = three_of(5, "").await;
+    status_until(&cluster, |status| is_healthy(status, 3)).await;
+    let never_degraded = |nodes| {
+        move |status: &Value| {
+            assert!(!status["summary"].as_str().unwrap().contains("DEGRADED"), "{status:#}");
+            is_healthy(status, nodes)
+        }
+    };
+    (3..5).for_each(|node| cluster.spawn(node));
+    status_until(&cluster, never_degraded(5)).await;
+    let client = Client::connect([cluster.address(0)], Options::default()).unwrap();
+    client_learns(&client, 5).await;
+
+    succeeds(&cluster, "decommission node-4").await;
+    status_until(&cluster, never_degraded(4)).await;
+    assert!(cluster.take(4).end_within(WITHIN).await.is_some());
+    cluster.kill(3);
+    let began = Instant::now();
+    // The members refuse until they have not heard the node for a while.
+    while run(&cluster, "remove node-3 --force --wait").await.code != Some(0) {
+        assert!(began.elapsed() < WITHIN, "node-3 was not removed");
+        tokio::time::sleep(LOOK_EVERY * 10).await;
+    }
+    status_until(&cluster, |status| is_healthy(status, 3)).await;
+    assert_departed(&cluster).await;
+    client_learns(&client, 3).await;
+
+    cluster.kill_at_once(&[0, 1, 2]);
+    (0..3).for_each(|node| cluster.spawn(node));
+    cluster.wait_ready().await;
+    status_until(&cluster, |status| is_healthy(status, 3)).await;
+    assert_departed(&cluster).await;
+}
+
+async fn client_learns(client: &Client, nodes: usize) {
+    let began = Instant::now();
+    while client.addresses().len() != nodes {
+        // The client refreshes its list after a call, whatever the result.
+        let _ = client.get("k").await;
+        assert!(began.elapsed() < WITHIN, "{:?}", client.addresses());
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Checks for longer than the nodes take to exchange their member lists, which could revive a record.
+async fn assert_departed(cluster: &Cluster) {
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_secs(4) {
+        let mut views = Vec::new();
+        for line in ["members", "status", "hints -o json"] {
+            views.push(succeeds(cluster, line).await);
+        }
+        for node in 0..3 {
+            views.push(page(cluster, node, "/metrics").await);
+            let gossip = page(cluster, node, "/debug/gossip").await;
+            let gossip: Value = serde_json::from_str(&gossip).unwrap();
+            views.extend(["members", "differences", "trackers"].map(|it| gossip[it].to_string()));
+        }
+        for line in views.iter().flat_map(|view| view.lines()) {
+            assert!(!line.contains("node-3") && !line.contains("node-4"), "{line}");
+        }
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_names_the_node_whose_clock_is_wrong() {
+    const TWO_HOURS_AHEAD: &str = "
+        #include <sys/syscall.h>
+        #include <time.h>
+        #include <unistd.h>
+        int clock_gettime(clockid_t clock, struct timespec *time) {
+            int failed = syscall(SYS_clock_gettime, clock, time);
+            if (!failed && clock == CLOCK_REALTIME) time->tv_sec += 7200;
+            return failed;
+        }";
+    let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
+    let (source, library) = (cluster.dir().join("clock.c"), cluster.dir().join("clock.so"));
+    std::fs::write(&source, TWO_HOURS_AHEAD).unwrap();
+    let mut compile = std::process::Command::new("cc");
+    compile.args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source);
+    assert!(compile.status().unwrap().success());
+    cluster.place_mut(0).environment = vec![("LD_PRELOAD", library)];
+    (0..3).for_each(|node| cluster.spawn(node));
+
+    // The node with the wrong clock is the one that is asked.
+    let is_named = |status: &Value| status["summary"] == "DEGRADED: warnings on node-0";
+    let answered = |status: &Value| status["members"][2]["says"]["ready"] == true;
+    let status = status_until(&cluster, |status| is_named(status) && answered(status)).await;
+    let skew = |row: usize| status["members"][row]["clock_skew_ms"].as_i64().unwrap();
+    assert!((skew(0) - 7_200_000).abs() < 3000 && skew(1).abs() < 3000, "{status}");
+    let said = coterie(&["status", "--addr", &cluster.address(1)]).await;
+    assert!(said.code == Some(4) && said.out.contains("ahead of the cluster's"), "{said:?}");
+}
