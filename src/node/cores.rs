@@ -1,5 +1,7 @@
 //! The cores of a real node: joins the core's own types to what the drivers ask of them.
 
+use std::os::unix::fs::MetadataExt as _;
+
 use bytes::Bytes;
 
 use super::handle::{NodeHandle, Reports};
@@ -7,10 +9,11 @@ use super::host::DataCore;
 use super::run::{Services, run};
 use super::start::{Cores, Start};
 use crate::api::backend::MemberStatus;
-use crate::config::Settings;
+use crate::config::{Seed, Settings};
 use crate::gossip::ControlCore;
 use crate::protocol::control::{
     ChangeReport, Control, ControlEffect, ControlInput, FeatureReport, MemberReport, MemberState,
+    SeedKind,
 };
 #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
 use crate::protocol::defect::Defect;
@@ -66,7 +69,19 @@ impl Cores for RealCores {
         if let Some(limit) = settings.upgrade.max_feature_level {
             control.limit_feature_level(FeatureLevel(limit));
         }
+        let directory = std::fs::metadata(&settings.node.data)?.ino();
+        control.describe_start(seed_kind(&settings.bootstrap.seeds), directory);
         Ok(control)
+    }
+}
+
+fn seed_kind(seeds: &[Seed]) -> SeedKind {
+    if seeds.iter().any(|seed| matches!(seed, Seed::Dns(_))) {
+        SeedKind::Dns
+    } else if seeds.is_empty() {
+        SeedKind::None
+    } else {
+        SeedKind::Hosts
     }
 }
 

@@ -28,6 +28,7 @@ mod clocks;
 #[cfg(test)]
 mod compat_tests;
 mod departed;
+mod discovery;
 mod disowned;
 mod exchange;
 mod founding;
@@ -68,6 +69,7 @@ use super::step::{Change, Conditions, Reach};
 use crate::types::{Boot, CommitNumber, Generation, NodeId, NodeName, Wall};
 
 pub use self::anew::{forget, goes_on_as};
+pub(crate) use self::discovery::SeedKind;
 pub use self::disowned::was_removed;
 pub use self::operator::{Agreed, Order, Refusal};
 pub use self::rejection::Stranger;

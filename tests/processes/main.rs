@@ -40,6 +40,7 @@ mod notice;
 mod otlp;
 mod pause;
 mod process;
+mod reused_addresses;
 mod ring;
 mod shared_channel;
 mod shutdown;

@@ -12,6 +12,7 @@ use super::founding::{Cluster, Standing};
 use super::rejection::{Rejection, RejectionCode};
 use super::settle::put;
 use super::state::{Control, Pending};
+use super::wire::MemberState;
 use super::{ControlEffect, Level};
 use crate::protocol::quorum::majority;
 use crate::types::{Mono, NodeId};
@@ -77,13 +78,66 @@ impl Control {
 
     /// A node that we called wants us to stop.
     pub(super) fn turned_away(&mut self, by: SocketAddr, rejection: Rejection) {
+        if self.doubts(by, &rejection) {
+            let why = format!(
+                "it rejected this node, but may belong to another cluster or to a copy of this \
+                 one: {}",
+                rejection.sentence
+            );
+            return self.refuse(&by.to_string(), &why);
+        }
         let has_place = self.founding.standing() == Some(Standing::Voter);
         match rejection.code {
-            RejectionCode::DuplicateId => self.stop(rejection.sentence),
+            RejectionCode::DuplicateId if !self.is_established(by) => {
+                self.stop(rejection.sentence);
+            }
             // A member parts with its place only when a majority says so.
             RejectionCode::NameLives if !has_place => self.place_is_taken(rejection.sentence),
             _ => self.disowned(by, rejection),
         }
+    }
+
+    /// Whether to ignore a rejection, because the address may have passed to a node of a twin
+    /// cluster or of a restored copy.
+    fn doubts(&self, by: SocketAddr, rejection: &Rejection) -> bool {
+        let is_confirmed = self.conditions.confirmed;
+        let is_unlisted = self.discovery.has_seeds() && !self.seeds.contains(&by);
+        match (rejection.code, self.founding.standing()) {
+            (RejectionCode::DuplicateId, _) => self.is_established(by) && self.reaches_majority(),
+            (RejectionCode::NameLives, Some(Standing::Claimant(_))) => {
+                self.concerns_other_predecessor(rejection)
+            }
+            (RejectionCode::NameLives | RejectionCode::OtherDisk, Some(standing)) => {
+                is_unlisted || (is_confirmed && standing == Standing::Voter)
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether this process holds its node ID against one peer's claim that it is a duplicate.
+    ///
+    /// A confirmed process does, with one exception. A copy that starts behind a partition can be
+    /// confirmed there, and afterwards neither process is rejected by a majority. The copy yields:
+    /// it has moved, and it is rejected by a live member that has never accepted it.
+    fn is_established(&self, by: SocketAddr) -> bool {
+        let has_never_accepted = |id: NodeId| {
+            let sight = self.peers.get(id).and_then(|peer| peer.sight);
+            sight.is_some_and(|seen| seen.state == MemberState::Alive)
+                && self.member_ids().contains(&id)
+                && !self.marks.has_answered(id)
+        };
+        let is_copy = self.discovery.may_have_moved()
+            && self.peers.at(by).into_iter().any(has_never_accepted);
+        self.conditions.confirmed && !is_copy
+    }
+
+    /// Whether a rejection is about a running node other than the one that this node wants to
+    /// replace. A twin cluster has its own node of this name.
+    pub(super) fn concerns_other_predecessor(&self, rejection: &Rejection) -> bool {
+        let Some(Standing::Claimant(present)) = self.founding.standing() else { return false };
+        let is_about_predecessor = rejection.code == RejectionCode::NameLives
+            || rejection.sentence.contains("may still be running");
+        is_about_predecessor && !rejection.sentence.contains(&present.to_string())
     }
 
     /// The node at an address says that the cluster knows another disk under our name, or none.

@@ -56,6 +56,13 @@ impl Control {
         else {
             return;
         };
+        if let Some(founded) = push.founded {
+            self.told_founded(founded, from, &name);
+            if self.peers.get(from).is_none() {
+                // The peer belongs to another cluster, and so does the rest of its message.
+                return;
+            }
+        }
         for record in push.records.into_iter().flatten() {
             self.hearsay(record);
         }
@@ -66,9 +73,6 @@ impl Control {
             let observer = view.version.observer;
             let known = self.peers.get(observer).is_some();
             self.views.hear(view, known, self.now.mono);
-        }
-        if let Some(founded) = push.founded {
-            self.told_founded(founded, from, &name);
         }
         if let Some(admissions) = push.admissions {
             self.told_admissions(admissions, &name);

@@ -146,6 +146,11 @@ impl Marks {
         self.confirmed = Some(confirmed);
     }
 
+    /// Whether a peer has accepted this process and told what it remembers of it.
+    pub(super) fn has_answered(&self, id: NodeId) -> bool {
+        self.answered.contains(&id)
+    }
+
     fn knows(&self, id: NodeId) -> bool {
         self.confirmed.is_none() || self.known.contains(&id)
     }

@@ -185,9 +185,10 @@ impl Control {
         };
         let known = self.founding.cluster().and_then(|cluster| cluster.ids.get(by).copied());
         self.part(from, &RejectionCode::OtherDisk.with(differs(by, known)));
+        self.forget_foreign_peer(from);
         if let Some(address) = address {
             let sentence = differs(&self.identity.name, theirs);
-            self.disowned(address, RejectionCode::OtherDisk.with(sentence));
+            self.turned_away(address, RejectionCode::OtherDisk.with(sentence));
         }
     }
 
@@ -343,6 +344,8 @@ impl Control {
             encode_record(&peer.record, &mut value);
             changes.push(Change { space: Space::Meta, key: key.into(), value: Some(value.into()) });
         }
+        let is_member = self.founding.cluster().is_some();
+        self.discovery.add_notes(self.config.internal, is_member, &mut changes);
         if !changes.is_empty() {
             self.effects.push(ControlEffect::Note(changes));
         }

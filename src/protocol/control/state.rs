@@ -12,6 +12,7 @@ use super::admission::{ADMISSION_PREFIX, Admission, VOTE_KEY, Verdict, Vote};
 use super::anew::{ANEW_KEY, Anew};
 use super::claim::Claims;
 use super::clocks::Clocks;
+use super::discovery::{Discovery, LOCATION_KEY, Location};
 use super::disowned::{Disowned, why_fenced};
 use super::founding::{Cluster, FOUNDED_KEY, Founding, PROMISE_KEY, Standing, whole};
 use super::marks::{CONFIRMED_KEY, Confirmed, MARK_PREFIX, Marks};
@@ -142,6 +143,7 @@ pub struct Control {
     pub(super) strangers: Strangers,
     pub(super) traffic: Traffic,
     pub(super) seeds: Vec<SocketAddr>,
+    pub(super) discovery: Discovery,
     /// Streams that we opened, until they end, and where to.
     pub(super) dialled: BTreeMap<ConnId, SocketAddr>,
     /// Addresses at which we were told that our disk is not ours, and when last.
@@ -225,6 +227,7 @@ impl Control {
             strangers: Strangers::default(),
             traffic: Traffic::default(),
             seeds: Vec::new(),
+            discovery: Discovery::default(),
             dialled: BTreeMap::new(),
             disowned_by: BTreeMap::new(),
             aliases: BTreeMap::new(),
@@ -360,6 +363,7 @@ impl Control {
         let mut cluster = None;
         let mut admissions = Vec::new();
         let mut own = None;
+        let (mut location, mut records) = (None, Vec::new());
         let mut stored = StoredRing::default();
         for (key, value) in durable {
             let damaged = || ControlError::Damaged(String::from_utf8_lossy(&key).into_owned());
@@ -385,6 +389,8 @@ impl Control {
                 self.starts = starts.still_of(self.identity.id);
             } else if key == FEATURE_KEY {
                 self.upgrade.restore(whole(&value, Steps::decode).ok_or_else(damaged)?)?;
+            } else if key == LOCATION_KEY {
+                location = Some(whole(&value, Location::decode).ok_or_else(damaged)?);
             } else if key == PLAN_KEY {
                 self.works.plan = Some(whole(&value, Plan::decode).ok_or_else(damaged)?);
             } else if stored.read(&key, &value).ok_or_else(damaged)? {
@@ -393,9 +399,12 @@ impl Control {
             } else if key.starts_with(PEER_PREFIX) {
                 let record = whole(&value, decode_record).ok_or_else(damaged)?;
                 if record.descriptor.id != self.identity.id {
-                    self.peers.hearsay(record);
+                    records.push(record);
                 }
             }
+        }
+        for record in self.discovery.restore(location, records, self.config.internal) {
+            self.peers.hearsay(record);
         }
         self.claims.anew = own.filter(|anew| anew.id == self.identity.id);
         if let Some(cluster) = &mut cluster {
@@ -503,6 +512,7 @@ impl Control {
                 self.contacts_changed = true;
                 self.aliases.retain(|address, _| seeds.contains(address));
                 self.seeds = seeds.into_iter().take(MEMBERS_MAX).collect();
+                self.seeds_resolved();
             }
             ControlInput::Datagram(from, bytes) => self.datagram(from, bytes),
             ControlInput::Dialled(conn, address) => {

@@ -53,7 +53,7 @@ impl Control {
         {
             self.aliases.insert(address, hello.record.descriptor.id);
         }
-        let verdict = self.judge_sender(&hello).and_then(|()| {
+        let verdict = self.judge_sender(&hello, dialled.is_some()).and_then(|()| {
             let record = hello.record.clone();
             let room = self.peers.accept(conn, record, self.now.mono);
             if room { Ok(()) } else { Err(RejectionCode::Later.with("too many nodes are known")) }
@@ -80,7 +80,7 @@ impl Control {
     }
 
     /// Whether a node that says this of itself belongs here.
-    fn judge_sender(&mut self, hello: &Hello) -> Result<(), Rejection> {
+    fn judge_sender(&mut self, hello: &Hello, was_dialled: bool) -> Result<(), Rejection> {
         let record = &hello.record;
         let descriptor = &record.descriptor;
         if hello.cluster_name != self.config.cluster_name {
@@ -93,6 +93,9 @@ impl Control {
         {
             let sentence = format!("its cluster ID is {theirs}, but this one is {ours}");
             return Err(RejectionCode::Stranger.with(sentence));
+        }
+        if !was_dialled {
+            self.judge_caller(hello)?;
         }
         if descriptor.id == self.identity.id {
             return Err(self.judge_namesake(record));
@@ -195,6 +198,7 @@ impl Control {
     }
 
     fn welcome(&mut self, conn: ConnId, hello: Hello) {
+        self.drop_stored_addresses();
         let record = hello.record;
         self.disowned_by.remove(&record.internal);
         let id = record.descriptor.id;
@@ -249,6 +253,7 @@ impl Control {
                     self.contacts_changed = true;
                 }
             }
+            RejectionCode::Later if self.concerns_other_predecessor(&rejection) => {}
             RejectionCode::Later => self.put_off(),
             RejectionCode::Stranger => {
                 let why = format!("it rejected this node: {}", rejection.sentence);
@@ -260,7 +265,10 @@ impl Control {
             | RejectionCode::Fenced
             | RejectionCode::Removed => match address {
                 None => self.refuse(&by, "it connected only to reject this node"),
-                Some(address) => self.turned_away(address, rejection),
+                Some(address) => {
+                    self.broken(conn);
+                    self.turned_away(address, rejection);
+                }
             },
         }
     }
@@ -397,6 +405,13 @@ impl Control {
             self.broken(conn);
             self.effects.push(ControlEffect::Reject(conn, rejection.to_string()));
         }
+    }
+
+    /// Removes a disconnected peer of another cluster from the member list.
+    pub(super) fn forget_foreign_peer(&mut self, id: NodeId) {
+        self.peers.remove(id);
+        self.contacts_changed = true;
+        self.refresh_view();
     }
 
     /// The cluster has just been founded: part with those who are not as it says.

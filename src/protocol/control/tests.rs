@@ -3,6 +3,7 @@
 mod builds;
 mod crowd;
 mod disks;
+mod identity;
 mod net;
 mod orders;
 mod ring;
