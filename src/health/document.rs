@@ -64,7 +64,7 @@ pub struct Row {
     pub build: Option<Build>,
     /// How far its clock is ahead of the cluster's median clock, if that is known.
     pub clock_skew_ms: Option<i64>,
-    /// The state of a node that is joining or leaving.
+    /// A normal effect of joining, leaving or a ring change.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub note: String,
 }

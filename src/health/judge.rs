@@ -10,6 +10,10 @@ use crate::proto::{
 };
 use crate::text::{count, grouped};
 
+/// A write can reach a new replica before the placement version does, and then leaves a hint. Such
+/// hints are expected during a ring change and for this long after it.
+const HANDOFF_AFTER_CHANGE_MS: u64 = 10_000;
+
 /// Whether a node's replicas can serve requests.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Replicas {
@@ -42,7 +46,7 @@ pub(crate) fn judge(view: ClusterView) -> ClusterHealth {
             format!("NOT BOOTSTRAPPED: the cluster does not serve requests yet ({because})");
         (summary, false, ("Nothing is stored yet.".to_owned(), false))
     } else {
-        let (summary, healthy) = summary(&nodes, change.as_ref());
+        let (summary, healthy) = summary(&view, &nodes, change.as_ref());
         (summary, healthy, fault_tolerance(&view, &replicas))
     };
     ClusterHealth { healthy, can_lose_another, summary, tolerance, nodes, view: Some(view) }
@@ -69,7 +73,7 @@ fn outsider(node: &NodeView) -> NodeHealth {
 
 fn member(view: &ClusterView, node: &NodeView, is_changing: bool) -> (NodeHealth, Replicas) {
     let member = node.member();
-    let (mut warnings, mut note) = (Vec::new(), String::new());
+    let (mut warnings, mut notes) = (Vec::new(), Vec::new());
     match member.state.as_str() {
         "alive" => {}
         "unknown" => warnings.push("never seen".to_owned()),
@@ -91,9 +95,17 @@ fn member(view: &ClusterView, node: &NodeView, is_changing: bool) -> (NodeHealth
         Some(status) => {
             let is_moving = is_changing && waits_for_ring_change(status);
             if is_moving {
-                note.clone_from(&status.not_ready_because);
+                notes.push(status.not_ready_because.clone());
             } else if !status.ready {
                 warnings.push(format!("not ready: {}", status.not_ready_because));
+            }
+            let hints = status.counters.unwrap_or_default().hints_held;
+            if hints > 0 {
+                let holds = format!("holds {} for other nodes", count(hints, "hint"));
+                let has_changed =
+                    view.since_change_ms.is_some_and(|ms| ms < HANDOFF_AFTER_CHANGE_MS);
+                let list = if is_changing || has_changed { &mut notes } else { &mut warnings };
+                list.push(holds);
             }
             warnings.extend(own_troubles(view.asked(), status));
             // A copy that is being rebuilt does not count toward a quorum.
@@ -103,7 +115,7 @@ fn member(view: &ClusterView, node: &NodeView, is_changing: bool) -> (NodeHealth
             (Grade::Fine, if serves { Replicas::Available } else { Replicas::Unavailable })
         }
     };
-    let (name, grade) = (member.name.clone(), grade.into());
+    let (name, grade, note) = (member.name.clone(), grade.into(), notes.join("; "));
     (NodeHealth { name, grade, warnings, note, clock_skew_ms: None }, replicas)
 }
 
@@ -133,10 +145,6 @@ fn own_troubles(asked: &StatusResponse, status: &StatusResponse) -> Vec<String> 
         troubles.push(status.rebuilding.clone());
     }
     let counters = status.counters.unwrap_or_default();
-    if counters.hints_held > 0 {
-        let hints = count(counters.hints_held, "hint");
-        troubles.push(format!("holds {hints} for other nodes"));
-    }
     if has_no_room(counters.hint_bytes, counters.hint_bytes_max) {
         troubles.push("is almost out of space for hints (hints.max_bytes)".to_owned());
     }
@@ -165,20 +173,24 @@ fn own_troubles(asked: &StatusResponse, status: &StatusResponse) -> Vec<String> 
 }
 
 /// The first line of the verdict, and whether the cluster is healthy.
-fn summary(nodes: &[NodeHealth], change: Option<&UnderWay>) -> (String, bool) {
+fn summary(view: &ClusterView, nodes: &[NodeHealth], change: Option<&UnderWay>) -> (String, bool) {
     let names = |select: &dyn Fn(&NodeHealth) -> bool| {
         let selected = nodes.iter().filter(|node| select(node));
         selected.map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ")
     };
     let down = names(&|node| node.grade() == Grade::Down);
     let impaired = names(&|node| node.grade() == Grade::Impaired);
-    let moving = names(&|node| !node.note.is_empty());
+    let moving = names(&|node| view.ring_member(&node.name).is_none());
+    let is_settled = nodes.iter().all(|node| node.note.is_empty());
     let all = match nodes.len() {
         1 => "the only node is healthy".to_owned(),
         all => format!("all {all} nodes are healthy"),
     };
     let summary = match (down.is_empty(), impaired.is_empty(), change) {
-        (true, true, None) if moving.is_empty() => return (format!("OK: {all}"), true),
+        (true, true, None) if is_settled => return (format!("OK: {all}"), true),
+        (true, true, None) if moving.is_empty() => {
+            format!("CHANGING: {all}, and hints from the ring change are being delivered")
+        }
         (true, true, None) => format!("CHANGING: {all}; joining or leaving: {moving}"),
         (true, true, Some(change)) => {
             format!("CHANGING: {all}, and the ring is changing {}", change.way())

@@ -257,6 +257,20 @@ fn no_stage_of_a_normal_join_is_degraded() {
 }
 
 #[test]
+fn hints_are_no_warning_during_a_ring_change_and_shortly_after_it() {
+    let summary = |mut cluster: Vec<StatusResponse>, since_change_ms| {
+        cluster[1].counters = Some(Counters { hints_held: 1, ..Counters::default() });
+        let view = ClusterView { since_change_ms, ..view(&cluster[0], &answers(&cluster)) };
+        let health = super::judge(view);
+        assert!(!health.healthy);
+        health.summary
+    };
+    assert!(summary(with_newcomer(true, "node-3 is joining"), None).starts_with("CHANGING"));
+    assert!(summary(cluster(), Some(500)).starts_with("CHANGING"));
+    assert!(summary(cluster(), Some(60_000)).starts_with("DEGRADED"));
+}
+
+#[test]
 fn a_joining_node_that_fails_is_degraded() {
     let cluster = with_newcomer(true, "storage is rejecting writes");
     assert_eq!(judge(&cluster[0], &answers(&cluster)).summary, "DEGRADED: warnings on node-3");

@@ -1,6 +1,6 @@
 //! Collects the cluster view on a running node, and answers the peers that do the same.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Mutex, Semaphore};
@@ -25,7 +25,16 @@ const ANSWERING_MAX: usize = 64;
 pub(super) struct Collector {
     pub(super) calls: PeerCalls,
     cache: Cache,
+    ring: std::sync::Mutex<RingChange>,
     max_skew_ms: u64,
+}
+
+/// The last ring change that this process has seen.
+#[derive(Clone, Copy)]
+enum RingChange {
+    Never,
+    InProgress,
+    Ended(Instant),
 }
 
 /// The last shared view, and when its collection started. The lock is held during a collection.
@@ -35,7 +44,30 @@ struct Cache(Mutex<Option<(Instant, ClusterView)>>);
 impl Collector {
     pub(super) fn new(settings: &Settings) -> Self {
         let max_skew_ms = settings.control().skew_ms_max;
-        Self { calls: PeerCalls::new(), cache: Cache::default(), max_skew_ms }
+        Self {
+            calls: PeerCalls::new(),
+            cache: Cache::default(),
+            ring: RingChange::Never.into(),
+            max_skew_ms,
+        }
+    }
+
+    /// Records whether the ring is changing, whenever the workers get a new view.
+    pub(super) fn note_ring(&self, is_changing: bool) {
+        let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
+        if is_changing {
+            *ring = RingChange::InProgress;
+        } else if matches!(*ring, RingChange::InProgress) {
+            *ring = RingChange::Ended(Instant::now());
+        }
+    }
+
+    fn since_change_ms(&self) -> Option<u64> {
+        match *self.ring.lock().unwrap_or_else(PoisonError::into_inner) {
+            RingChange::Never => None,
+            RingChange::InProgress => Some(0),
+            RingChange::Ended(at) => u64::try_from(at.elapsed().as_millis()).ok(),
+        }
     }
 }
 
@@ -102,6 +134,7 @@ async fn collect<W: DataCore, K: ControlCore + Reports>(
     let mut view = ClusterView::pending(cluster::status(node));
     view.max_skew_ms = node.switchboard().collector.max_skew_ms;
     health::collect(&mut view, |_| true, |member| ask(node.clone(), member, request.clone())).await;
+    view.since_change_ms = node.switchboard().collector.since_change_ms();
     // Older builds do not report their clock, but every control message carries it.
     if view.nodes.iter().any(|peer| peer.direct && peer.member().reachable)
         && let Ok(gossip) = serde_json::from_value::<GossipReport>(node.gossip())

@@ -275,6 +275,7 @@ impl<W: DataCore, K: ControlCore> Outlet for Switchboard<W, K> {
     }
 
     fn view(&self, view: Arc<View>) {
+        self.collector.note_ring(view.is_changing());
         let _ = self.news.send(News::View(view));
     }
 
