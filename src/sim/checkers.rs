@@ -75,7 +75,8 @@ impl World {
             }
             let is_excused = |begun, ended| self.observer.was_set_back(begun, ended);
             let is_forgotten = |dot, by| self.observer.collected.covers_by(key, dot, by);
-            found.list.extend(super::register::judge(&ops, is_excused, is_forgotten));
+            let is_replaced = |retry, by| self.observer.is_replaced_retry(retry, by);
+            found.list.extend(super::register::judge(&ops, is_excused, is_forgotten, is_replaced));
             let reads = super::reads::judge(&self.observer, &ops);
             found.list.extend(reads.into_iter().map(|what| (Check::R, what)));
             if let Some(&read) = final_reads.get(key) {

@@ -119,6 +119,8 @@ pub(super) struct Observer {
     contents: BTreeMap<(Key, Dot), u128>,
     /// The writes that were made for a request.
     written: BTreeMap<RequestId, BTreeSet<Dot>>,
+    /// A retry, and a write with a lower dot that had replaced an earlier attempt of its request.
+    replaced_retries: BTreeSet<(Dot, Dot)>,
     /// How often a request was passed to another home after one that is gone.
     passed_again: BTreeMap<RequestId, usize>,
     /// All that a node has ever durably held of a key for a home, or what superseded it.
@@ -178,6 +180,7 @@ impl Observer {
             gone: BTreeSet::new(),
             contents: BTreeMap::new(),
             written: BTreeMap::new(),
+            replaced_retries: BTreeSet::new(),
             passed_again: BTreeMap::new(),
             held: BTreeMap::new(),
             acked: BTreeSet::new(),
@@ -294,6 +297,21 @@ impl Observer {
         self.written.get(&request).into_iter().flatten().copied()
     }
 
+    /// Whether `by` replaced an earlier attempt of the request that `retry` repeats.
+    pub(super) fn is_replaced_retry(&self, retry: Dot, by: Dot) -> bool {
+        self.replaced_retries.contains(&(retry, by))
+    }
+
+    fn note_replaced_retries(&mut self, record: &Record) {
+        let shown = record.unreplaced();
+        for retry in record.siblings().iter().filter(|sibling| !shown.contains(sibling)) {
+            let first = retry.request.and_then(|request| self.dots_of(request).next());
+            let between = |by: &Dot| first.is_some_and(|first| first < *by) && *by < retry.dot;
+            let replacing = shown.iter().map(|sibling| sibling.dot).filter(between);
+            self.replaced_retries.extend(replacing.map(|by| (retry.dot, by)));
+        }
+    }
+
     /// Whether a hint of a key was durable by then.
     pub(super) fn was_hinted(&self, key: &Key, by: Time) -> bool {
         self.hinted.get(key).is_some_and(|first| *first <= by)
@@ -354,6 +372,9 @@ impl Observer {
                 let what = format!("the dot {dot} of {name} has different content on node-{node}");
                 self.violate(Check::C3, time, what);
             }
+        }
+        if record.siblings().len() > 1 {
+            self.note_replaced_retries(record);
         }
     }
 

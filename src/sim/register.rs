@@ -11,6 +11,9 @@
 //! it. Within one client's session the same rules are its guarantees, read-your-writes and
 //! monotonic reads (Terry et al., *Session Guarantees*, 1994): then they count as C8, else as C4.
 //!
+//! A retried request has several dots, and takes effect with its first. If another write replaced
+//! that attempt, reads must order the retry before that write, although its dot is higher.
+//!
 //! A read that shows a higher dot must know the lower one too, or the two stand side by side: unless a round of collection
 //! has made the homes forget it.
 
@@ -33,18 +36,19 @@ struct Event<'a> {
 /// Judges the strict ops of one key: what was violated, in words. `is_excused` says of when one ran whether
 /// it is held to nothing: a disk that is set back is found out once somebody answers who remembers more
 /// of it, and a majority may have answered before. `is_forgotten` says whether a home need not know a dot any more, by
-/// some time.
+/// some time. `is_replaced` says whether a write replaced an earlier attempt of a retry.
 pub(super) fn judge(
     ops: &[&OpRecord],
     is_excused: impl Fn(Time, Time) -> bool,
     is_forgotten: impl Fn(Dot, Time) -> bool,
+    is_replaced: impl Fn(Dot, Dot) -> bool,
 ) -> Vec<(Check, String)> {
     let events: Vec<Event<'_>> = ops.iter().filter_map(|op| Event::of(op)).collect();
     let mut found = Vec::new();
     for later in events.iter().filter(|op| !is_excused(op.op.invoked, op.ended)) {
         let before = events.iter().filter(|earlier| earlier.ended < later.op.invoked);
         let broken: Vec<&Event<'_>> =
-            before.filter(|earlier| !later.follows(earlier, &is_forgotten)).collect();
+            before.filter(|earlier| !later.follows(earlier, &is_forgotten, &is_replaced)).collect();
         let own = broken.iter().find(|earlier| earlier.op.client == later.op.client);
         if let Some(earlier) = own.or(broken.first()) {
             let check = if own.is_some() { Check::C8 } else { Check::C4 };
@@ -66,14 +70,25 @@ impl<'a> Event<'a> {
     }
 
     /// Whether this op may come after `earlier` in the order of the register.
-    fn follows(&self, earlier: &Self, is_forgotten: impl Fn(Dot, Time) -> bool) -> bool {
+    fn follows(
+        &self,
+        earlier: &Self,
+        is_forgotten: impl Fn(Dot, Time) -> bool,
+        is_replaced: impl Fn(Dot, Dot) -> bool,
+    ) -> bool {
         let known = match (&self.op.end, earlier.dot) {
             (Some(End::Read(read)), Some(dot)) => {
                 read.seen.covers(dot) || is_forgotten(dot, self.ended)
             }
             _ => true,
         };
-        known && if self.is_write { self.dot > earlier.dot } else { self.dot >= earlier.dot }
+        let is_in_order = match (earlier.dot, self.dot) {
+            _ if self.is_write => self.dot > earlier.dot,
+            (Some(before), Some(shown)) if is_replaced(before, shown) => true,
+            (Some(before), Some(shown)) if is_replaced(shown, before) => false,
+            _ => self.dot >= earlier.dot,
+        };
+        known && is_in_order
     }
 
     fn describe(&self, earlier: &Self) -> String {
@@ -142,7 +157,20 @@ mod tests {
 
     fn checks_forgetting(ops: &[OpRecord], forgets: impl Fn(Dot, Time) -> bool) -> Vec<Check> {
         let ops: Vec<_> = ops.iter().collect();
-        judge(&ops, |_, _| false, forgets).into_iter().map(|(check, _)| check).collect()
+        judge(&ops, |_, _| false, forgets, |_, _| false)
+            .into_iter()
+            .map(|(check, _)| check)
+            .collect()
+    }
+
+    #[test]
+    fn a_retry_comes_before_the_write_that_replaced_its_first_attempt() {
+        let violations = |first, second| {
+            let ops = [read(0, first, &[2, 3], (1, 2)), read(1, second, &[2, 3], (3, 4))];
+            let is_replaced = |retry, by| (retry, by) == (dot(3), dot(2));
+            judge(&ops.each_ref(), |_, _| false, |_, _| false, is_replaced).len()
+        };
+        assert_eq!((violations(3, 2), violations(2, 3)), (0, 1));
     }
 
     #[test]
