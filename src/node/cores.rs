@@ -13,7 +13,7 @@ use crate::config::{Seed, Settings};
 use crate::gossip::ControlCore;
 use crate::protocol::control::{
     ChangeReport, Control, ControlEffect, ControlInput, FeatureReport, MemberReport, MemberState,
-    SeedKind,
+    SeedKind, Site,
 };
 #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
 use crate::protocol::defect::Defect;
@@ -70,7 +70,9 @@ impl Cores for RealCores {
             control.limit_feature_level(FeatureLevel(limit));
         }
         let directory = std::fs::metadata(&settings.node.data)?.ino();
-        control.describe_start(seed_kind(&settings.bootstrap.seeds), directory);
+        let listed: Vec<String> = settings.bootstrap.seeds.iter().map(Seed::to_string).collect();
+        let seeds = xxhash_rust::xxh3::xxh3_64(listed.join(",").as_bytes());
+        control.describe_start(seed_kind(&settings.bootstrap.seeds), Site { seeds, directory });
         Ok(control)
     }
 }

@@ -69,7 +69,7 @@ use super::step::{Change, Conditions, Reach};
 use crate::types::{Boot, CommitNumber, Generation, NodeId, NodeName, Wall};
 
 pub use self::anew::{forget, goes_on_as};
-pub(crate) use self::discovery::SeedKind;
+pub(crate) use self::discovery::{SeedKind, Site};
 pub use self::disowned::was_removed;
 pub use self::operator::{Agreed, Order, Refusal};
 pub use self::rejection::Stranger;

@@ -4,13 +4,14 @@
 //! dialled them, it could take the original's place. So a node uses the stored addresses only if
 //! one of these holds:
 //!
-//! - It runs at the address that it recorded.
-//! - Its seeds name other nodes, and all of them are at stored addresses.
-//! - It has no seeds, had none before, and runs in the same directory. Directories of older releases
-//!   have no record of that, and pass.
+//! - It runs at the address that it recorded, with the same seeds or in the same directory.
+//! - Its seeds lead to a stored address. A DNS name that lists all nodes must lead to nothing else,
+//!   because such addresses are reused.
+//! - It has no seeds, and an older release wrote its directory without recording an address.
 //!
 //! Otherwise it deletes them and learns all addresses through its seeds. The rules compare resolved
-//! addresses, because one DNS name can mean different nodes in different environments.
+//! addresses, because one DNS name can mean different nodes in different environments. A copy that
+//! still advertises the original's address stops, because the other copies would dial that address.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,7 +20,7 @@ use super::Level;
 use super::rejection::{Rejection, RejectionCode};
 use super::settle::put;
 use super::state::{Control, PEER_PREFIX};
-use super::wire::{Hello, PeerRecord, decode_option, encode_option, put_u64};
+use super::wire::{Hello, PeerRecord, put_u64};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::step::{Change, Space};
 use crate::types::{NodeId, NodeName};
@@ -42,25 +43,34 @@ pub(crate) enum SeedKind {
     Dns,
 }
 
+/// What a copy of a data directory is unlikely to share with its original.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Site {
+    /// A hash of `bootstrap.seeds`.
+    pub seeds: u64,
+    /// The file ID of the data directory.
+    pub directory: u64,
+}
+
 /// Where a node ran when it stored its peers' addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Location {
     address: SocketAddr,
-    /// The file ID of the data directory, if the node had no seeds.
-    seedless_directory: Option<u64>,
+    site: Site,
 }
 
 impl Location {
     fn encode(self) -> Vec<u8> {
         let mut out = Vec::new();
         out.bytes(self.address.to_string().as_bytes());
-        encode_option(self.seedless_directory.as_ref(), &mut out, |id, out| put_u64(out, *id));
+        put_u64(&mut out, self.site.seeds);
+        put_u64(&mut out, self.site.directory);
         out
     }
 
     pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         let address = r.text()?.parse().map_err(|_| DecodeError::Malformed("address"))?;
-        Ok(Self { address, seedless_directory: decode_option(r, Reader::u64)? })
+        Ok(Self { address, site: Site { seeds: r.u64()?, directory: r.u64()? } })
     }
 }
 
@@ -68,7 +78,7 @@ impl Location {
 #[derive(Default)]
 pub(super) struct Discovery {
     seeds: SeedKind,
-    directory: u64,
+    site: Site,
     recorded: Option<Location>,
     /// This process started at another address than the recorded one, or none was recorded.
     may_have_moved: bool,
@@ -81,16 +91,16 @@ pub(super) struct Discovery {
 }
 
 impl Discovery {
-    /// Takes what is stored. Returns the records that can be used at once.
+    /// Takes what is stored.
     pub(super) fn restore(
         &mut self,
         recorded: Option<Location>,
         records: Vec<PeerRecord>,
         own: SocketAddr,
-    ) -> Vec<PeerRecord> {
+    ) {
         self.recorded = recorded;
-        if records.is_empty() || recorded.is_some_and(|location| location.address == own) {
-            return records;
+        if records.is_empty() {
+            return;
         }
         if records.iter().any(|record| record.internal == own) {
             let peer = |record: &PeerRecord| (record.descriptor.id, record.internal);
@@ -98,7 +108,20 @@ impl Discovery {
         }
         self.may_have_moved = true;
         self.undecided = Some(records);
-        Vec::new()
+    }
+
+    /// Returns the stored records if the node runs where it ran before.
+    pub(super) fn take_if_unmoved(&mut self, own: SocketAddr) -> Vec<PeerRecord> {
+        let Site { seeds, directory } = self.site;
+        let is_unmoved = self.recorded.is_some_and(|Location { address, site }| {
+            address == own && (site.seeds == seeds || site.directory == directory)
+        });
+        if !is_unmoved {
+            return Vec::new();
+        }
+        self.may_have_moved = false;
+        self.former_peers.clear();
+        self.undecided.take().unwrap_or_default()
     }
 
     pub(super) fn may_have_moved(&self) -> bool {
@@ -122,9 +145,13 @@ impl Discovery {
                     || self.recorded.is_some_and(|location| location.address == *seed)
             };
             let mut others = seeds.iter().filter(|seed| **seed != own).peekable();
-            others.peek().is_some() && others.all(is_stored)
+            if self.seeds == SeedKind::Dns {
+                others.peek().is_some() && others.all(is_stored)
+            } else {
+                others.any(is_stored)
+            }
         } else {
-            self.recorded.is_none_or(|location| location.seedless_directory == Some(self.directory))
+            self.recorded.is_none()
         };
         if !is_usable {
             return None;
@@ -152,8 +179,7 @@ impl Discovery {
                 notes.push(Change { space: Space::Meta, key: key.into(), value: None });
             }
         }
-        let seedless_directory = (!self.has_seeds()).then_some(self.directory);
-        let location = Location { address: own, seedless_directory };
+        let location = Location { address: own, site: self.site };
         if is_member && self.recorded.replace(location) != Some(location) {
             notes.push(put(LOCATION_KEY, location.encode()));
         }
@@ -161,10 +187,9 @@ impl Discovery {
 }
 
 impl Control {
-    /// Describes the configured seeds, and gives the file ID of the data directory, which a copy of
-    /// the directory does not share. Call it before the first step.
-    pub(crate) fn describe_start(&mut self, seeds: SeedKind, directory: u64) {
-        (self.discovery.seeds, self.discovery.directory) = (seeds, directory);
+    /// Describes the configured seeds and the data directory. Call it before the first step.
+    pub(crate) fn describe_start(&mut self, seeds: SeedKind, site: Site) {
+        (self.discovery.seeds, self.discovery.site) = (seeds, site);
     }
 
     /// Decides on the stored addresses once the seeds are known.
@@ -181,11 +206,22 @@ impl Control {
 
     /// Drops the stored addresses unless they are in use.
     pub(super) fn drop_stored_addresses(&mut self) {
-        if self.discovery.drop_undecided() {
-            let line = "this data directory may have been moved or copied, so its stored peer \
-                        addresses are not used; the node finds its peers through bootstrap.seeds";
-            self.log(Level::Info, line.to_owned());
+        if !self.discovery.drop_undecided() {
+            return;
         }
+        let own = self.config.internal;
+        if self.discovery.recorded.is_some_and(|location| location.address == own) {
+            return self.stop(format!(
+                "this data directory looks like a copy, but it still advertises the original's \
+                 address {own}: give a copy its own advertise.internal; if this is the original, \
+                 add a running member to bootstrap.seeds"
+            ));
+        }
+        // After a known move this is routine. An older release may have run with stale seeds.
+        let level = if self.discovery.recorded.is_some() { Level::Info } else { Level::Warn };
+        let line = "this data directory may have been moved or copied, so its stored peer \
+                    addresses are not used; the node finds its peers through bootstrap.seeds";
+        self.log(level, line.to_owned());
     }
 
     /// Judges a peer that dialled this node. It may be looking for the previous owner of this

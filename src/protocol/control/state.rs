@@ -403,9 +403,7 @@ impl Control {
                 }
             }
         }
-        for record in self.discovery.restore(location, records, self.config.internal) {
-            self.peers.hearsay(record);
-        }
+        self.discovery.restore(location, records, self.config.internal);
         self.claims.anew = own.filter(|anew| anew.id == self.identity.id);
         if let Some(cluster) = &mut cluster {
             for admission in admissions {
@@ -447,6 +445,9 @@ impl Control {
             return;
         }
         self.started = true;
+        for record in self.discovery.take_if_unmoved(self.config.internal) {
+            self.peers.hearsay(record);
+        }
         let start = self.starts.begin(&self.identity);
         // A disk that knows no cluster has nothing to forget.
         if self.founding.cluster().is_some() {

@@ -158,14 +158,37 @@ fn members_keep_their_peers_whatever_their_seeds_become() {
 }
 
 #[test]
-fn a_member_that_never_had_seeds_can_move() {
+fn a_moved_member_without_seeds_is_found_through_the_seeds_of_the_others() {
     let mut world = settled(9);
-    restart_all(&mut world, |world, at| world.nodes[at].seeds.clear());
+    world.nodes[1].config.internal = address(9);
+    restart_all(&mut world, |world, at| {
+        world.nodes[at].seeds = if at == 1 { vec![] } else { vec![address(9)] };
+    });
+    assert_cluster(&world, ORIGINALS);
+}
+
+#[test]
+fn a_moved_member_finds_a_running_peer_while_its_seeds_are_down_or_unknown() {
+    let mut world = settled(16);
+    world.kill(0);
     world.kill(1);
     world.nodes[1].config.internal = address(9);
+    world.nodes[1].seeds = vec![address(0), address(8)];
     world.start(1);
     world.run_ms(8_000);
-    assert_cluster(&world, ORIGINALS);
+    assert_cluster(&world, 1..3);
+}
+
+#[test]
+fn a_copy_that_still_advertises_the_address_of_its_original_stops() {
+    let mut world = settled(17);
+    add_copies(&mut world);
+    world.kill(2);
+    world.nodes[2].config.internal = address(22);
+    world.nodes[5].config.internal = address(2);
+    world.start(5);
+    assert!(world.nodes[5].stopped.as_ref().is_some_and(|why| why.contains("looks like a copy")));
+    assert!(!world.nodes[5].connect.contains(&address(0)));
 }
 
 #[test]

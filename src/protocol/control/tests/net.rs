@@ -280,7 +280,12 @@ impl World {
         let control = Control::new(node.config.clone(), identity, durable, seed, now);
         let is_raised = stored_steps(&node.disk).is_some();
         match control.and_then(|control| node.build.start(control, is_raised)) {
-            Ok(control) => node.control = Some(control),
+            Ok(mut control) => {
+                let seeds = xxhash_rust::xxh3::xxh3_64(format!("{:?}", node.seeds).as_bytes());
+                let site = crate::protocol::control::Site { seeds, directory: index as u64 };
+                control.describe_start(crate::protocol::control::SeedKind::None, site);
+                node.control = Some(control);
+            }
             Err(error) => {
                 node.error = Some(error);
                 return;
