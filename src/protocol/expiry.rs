@@ -8,6 +8,7 @@
 //! The range advances with the monotonic clock, so a step of the local wall clock cannot hide data
 //! in the moment before the control core notices it.
 
+use super::record::Record;
 use crate::types::{Now, Wall};
 
 /// A wall clock, as its reading in milliseconds when the local monotonic clock was zero. It stays
@@ -63,9 +64,15 @@ impl ExpiryClock {
         self.range(now).map_or(Wall(0), |(earliest, _)| earliest)
     }
 
-    /// When a value that is written now expires; none if the time is unknown.
-    pub(crate) fn expiry(self, now: Now, ttl_ms: u64) -> Option<Wall> {
-        self.range(now).map(|(_, latest)| Wall(latest.0.saturating_add(ttl_ms)))
+    /// When a value that is written now expires. Without a comparison, the local clock is used.
+    pub(crate) fn expiry(self, now: Now, ttl_ms: u64) -> Wall {
+        let latest = self.range(now).map_or(now.wall, |(_, latest)| latest);
+        Wall(latest.0.saturating_add(ttl_ms))
+    }
+
+    /// Whether only an unverified clock says that a value of the record has expired.
+    pub(crate) fn cannot_judge(self, now: Now, record: &Record) -> bool {
+        self == Self::Unverified && record.visible(Wall(0)).iter().any(|it| !it.is_live(now.wall))
     }
 
     /// Whether the local wall clock was stepped after the comparison.
@@ -130,7 +137,7 @@ mod tests {
     /// The range one second after the comparison, if the local clock then reads `wall`.
     fn range(clock: ExpiryClock, wall: u64) -> (u64, u64) {
         let now = Now { mono: START.mono.after_millis(1_000), wall: Wall(wall) };
-        (clock.earliest(now).0, clock.expiry(now, 0).unwrap().0)
+        (clock.earliest(now).0, clock.expiry(now, 0).0)
     }
 
     #[test]
@@ -154,8 +161,8 @@ mod tests {
     }
 
     #[test]
-    fn an_unverified_clock_expires_nothing_and_starts_no_ttl() {
+    fn an_unverified_clock_expires_nothing() {
         let clock = ExpiryClock::Unverified;
-        assert_eq!((clock.earliest(START), clock.expiry(START, 1)), (Wall(0), None));
+        assert_eq!((clock.earliest(START), clock.expiry(START, 1)), (Wall(0), Wall(10 * HOUR + 1)));
     }
 }

@@ -158,11 +158,11 @@ pub enum Reason {
     /// The node is stopping; nothing was begun.
     #[error("the node is shutting down; the request was not started")]
     ShuttingDown,
-    /// Strict requests wait until a majority has confirmed that this node forgot nothing. Requests
-    /// that depend on the time wait until it has compared its clock with another member's.
+    /// Strict requests wait until a majority has confirmed that this node forgot nothing. Reads
+    /// of values that look expired wait until it has compared its clock with another member's.
     #[error(
         "this node cannot serve strict requests until a majority of members has confirmed it \
-         after startup, and cannot apply TTLs until it has compared its clock with another member"
+         after startup, and cannot expire values until it has compared its clock with another member"
     )]
     NotConfirmed,
     /// Strict requests are served by members of the newest placement version: nobody waits for the reads

@@ -112,7 +112,7 @@ fn a_node_that_starts_alone_does_not_trust_its_clock() {
     let read = s.ask(2, Op::get(key("live"), Consistency::One));
     assert!(is_unconfirmed(&read), "{read:?}");
     let write = try_set(&mut s, 2, "new", HOUR_MS, Consistency::One);
-    assert!(is_unconfirmed(&write), "{write:?}");
+    assert!(matches!(write, Outcome::Written(_)), "{write:?}");
     s.mend();
     s.run(2 * NOTICE_MS);
     assert!(is_live(&mut s, 2, "live") && !is_live(&mut s, 2, "expired"));

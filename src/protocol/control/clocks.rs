@@ -250,7 +250,7 @@ mod tests {
         let peers = ahead.iter().map(reading).collect();
         let clock = clocks.compare(now, &Readings { peers, members, is_member: true });
         let offset = |wall: Wall| wall.0.cast_signed() - now.wall.0.cast_signed();
-        (offset(clock.earliest(now)), offset(clock.expiry(now, 0).unwrap()))
+        (offset(clock.earliest(now)), offset(clock.expiry(now, 0)))
     }
 
     #[test]

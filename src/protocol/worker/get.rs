@@ -218,12 +218,10 @@ impl Worker {
 
 /// The answer to a read. It fails if only an unverified clock says that a value has expired.
 fn read_outcome(record: &Record, clock: ExpiryClock, now: Now) -> Outcome {
-    let read = shown(record, clock.earliest(now));
-    let looks_expired = |it: &VisibleSibling| it.expiry.is_some_and(|expiry| expiry <= now.wall);
-    if clock == ExpiryClock::Unverified && read.visible.iter().any(looks_expired) {
+    if clock.cannot_judge(now, record) {
         return Outcome::Failed(Failure::before(Reason::NotConfirmed));
     }
-    Outcome::Read(read)
+    Outcome::Read(shown(record, clock.earliest(now)))
 }
 
 /// What a reader sees of a record.

@@ -411,7 +411,6 @@ impl Worker {
         out: &mut Vec<Effect>,
     ) -> Result<(Record, Dot), Reason> {
         let expiry = op.put.ttl_ms.map(|ttl| self.expiry_clock().expiry(now, ttl));
-        let expiry = expiry.map(|at| at.ok_or(Reason::NotConfirmed)).transpose()?;
         let context = match &op.put.context {
             None => base.seen().clone(),
             Some(context) if self.is_borne_out(now.wall, context, base) => context.clone(),

@@ -243,11 +243,15 @@ impl Worker {
 
     /// Answers, unless a copy is damaged: then its home does not count. Tells whether it is over.
     fn scan_reply(&mut self, now: Now, op: OpKey, out: &mut Vec<Effect>) -> bool {
+        let clock = self.expiry_clock();
         let Some(Op::Scan(scan)) = self.ops.get_mut(&op) else { return true };
         let partition = scan.wanted.partition;
         match merge_parts(partition, &scan.pages) {
             Ok(page) => {
-                out.push(Effect::ScanReply(scan.ticket, Ok(page)));
+                let in_doubt = page.entries.iter().any(|(_, it)| clock.cannot_judge(now, it));
+                let page =
+                    if in_doubt { Err(Failure::before(Reason::NotConfirmed)) } else { Ok(page) };
+                out.push(Effect::ScanReply(scan.ticket, page));
                 self.timers.cancel(scan.timer);
                 self.ops.remove(&op);
                 true

@@ -130,3 +130,18 @@ fn a_write_fails_for_the_coordinators_own_store_where_that_has_refused_it() {
         }
     }
 }
+
+#[test]
+fn a_scan_fails_if_only_an_unverified_clock_says_that_a_value_has_expired() {
+    let mut cluster = Cluster::new(3, 3);
+    let key = key("k");
+    let put = Put { value: Some("v".into()), ttl_ms: Some(3_000), context: None, request: None };
+    let action = Action::Put(put);
+    cluster.run(0, ClientOp { action, ..ClientOp::get(key.clone(), Consistency::All) });
+    let view = View::clone(cluster.workers[0].view.as_ref().unwrap());
+    let view = view.with_expiry_clock(crate::protocol::expiry::ExpiryClock::Unverified);
+    cluster.input(0, Input::View(Arc::new(view)));
+    assert_eq!(cluster.scan(0, key.partition(64), Consistency::One), Some(vec![key.clone()]));
+    cluster.pass(2 * SECOND);
+    assert_eq!(cluster.scan(0, key.partition(64), Consistency::One), None);
+}
