@@ -15,7 +15,8 @@ use super::usage::Usage;
 use crate::metrics::Limit;
 
 /// The services that can be asked about; the empty name is the node as a whole.
-const SERVICES: [&str; 4] = ["", "coterie.v1.Kv", "coterie.v1.Admin", "coterie.v1.Upgrade"];
+const SERVICES: [&str; 5] =
+    ["", "coterie.v1.Kv", "coterie.v1.Admin", "coterie.v1.Cluster", "coterie.v1.Upgrade"];
 /// How often readiness is checked, once for all watches.
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 

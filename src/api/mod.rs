@@ -190,12 +190,14 @@ pub async fn serve<B: Backend>(
 }
 
 fn server() -> Server {
+    /// Resets that this node may send on one connection: one a second for six months.
+    const LOCAL_RESETS_MAX: usize = 1 << 24;
     Server::builder()
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
         .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
         // This count never falls, and it includes data that was in flight when a call was refused.
-        // Any limit would eventually close a long-lived channel.
-        .http2_max_local_error_reset_streams(None)
+        // The default of 1,024 would therefore close a long-lived channel.
+        .http2_max_local_error_reset_streams(Some(LOCAL_RESETS_MAX))
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_max_header_list_size(HEADER_BYTES_MAX)

@@ -52,7 +52,8 @@ impl Connector {
                     .into())
             }
             Membership::Foreign => Err("this address now belongs to a different cluster than the \
-                                        one that the client first used"
+                                        one that the client first used; if the cluster was \
+                                        bootstrapped again, create a new client"
                 .into()),
         }
     }

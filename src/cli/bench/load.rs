@@ -129,7 +129,7 @@ impl Target {
     /// If a write fails.
     pub async fn preload(&self, shape: &Shape) -> anyhow::Result<()> {
         let mut tasks = JoinSet::new();
-        let clients = shape.clients.max(PRELOAD_CLIENTS);
+        let clients = shape.clients.clamp(PRELOAD_CLIENTS, 4 * PRELOAD_CLIENTS);
         for client in 0..clients {
             let (mut kv, data) = (self.kv(client), self.data.clone());
             tasks.spawn(async move {
