@@ -5,7 +5,8 @@
 //! therefore keeps a client for each node and moves on by itself.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use coterie::client::{Client, Error, ErrorKind, Options, ReadOptions, Reading, W
 
 use crate::history::{Action, Answer, Event, Failure, Invoke, Recorder};
 use crate::scenario::WorkloadKind;
-use crate::stock::Stock;
+use crate::stock::{Acknowledged, AttemptError, Change, Stock};
 
 /// A request ends after this, with all its attempts.
 const REQUEST_WITHIN: Duration = Duration::from_secs(5);
@@ -64,41 +65,6 @@ pub struct Subject<'a> {
     pub key: &'a str,
     /// Whether it is a strict request.
     pub strict: bool,
-}
-
-/// A write to be made.
-#[derive(Clone, Debug, Default)]
-pub struct Change {
-    /// None: a tombstone.
-    pub value: Option<String>,
-    /// The context of the read that it is based on.
-    pub context: Bytes,
-    /// Names the request.
-    pub request_id: [u8; 16],
-    /// The TTL of the value, in milliseconds.
-    pub ttl_ms: Option<u64>,
-}
-
-/// An acknowledged write.
-#[derive(Debug)]
-pub struct Acknowledged {
-    /// The context for the next write of the key.
-    pub context: Bytes,
-    /// The dot in the receipt.
-    pub dot: String,
-    /// Whether the node reported the write as unchecked. None if the client cannot see that.
-    pub unchecked: Option<bool>,
-}
-
-/// Why one attempt failed.
-#[derive(Debug)]
-pub struct AttemptError {
-    /// Decides whether another node is tried.
-    pub kind: ErrorKind,
-    /// Whether the attempt certainly changed nothing.
-    pub no_effect: bool,
-    /// The text for the history.
-    pub message: String,
 }
 
 impl From<Error> for AttemptError {

@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail};
 use clap::{Args, Parser, Subcommand};
 
+use crate::fault::Fault;
 use crate::history::History;
-use crate::nemesis::Fault;
 use crate::report;
 use crate::run::{self, Job};
 use crate::scenario::{Scenario, TargetKind};

@@ -19,8 +19,10 @@
 mod caller;
 mod checkers;
 mod cli;
+mod fault;
 mod history;
 mod nemesis;
+mod partition;
 mod report;
 mod run;
 mod scenario;

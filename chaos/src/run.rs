@@ -1,6 +1,5 @@
 //! A run: sets a cluster up, loads and breaks it, lets it come to rest, and takes it away again.
 
-use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -9,11 +8,12 @@ use anyhow::{Context as _, bail};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::caller::Nodes;
-use crate::history::{Event, Header, History, Recorder};
-use crate::nemesis::{Director, Fault, Health, Watch};
+use crate::fault::Fault;
+use crate::history::{Event, Header, History, Recorder, say};
+use crate::nemesis::{Director, Health, Watch};
 use crate::scenario::{Scenario, TargetKind};
 use crate::settle::Settle;
-use crate::target::{Docker, Kubernetes, Local, Netns, Plan, Target};
+use crate::target::{Docker, Kubernetes, Local, Plan, Target};
 use crate::workload::{Load, Mix};
 
 /// How long the load runs before the first and after the last fault at least.
@@ -48,12 +48,6 @@ pub struct Job {
     pub pods: (String, String),
 }
 
-/// Says what happens, with the time since the run began.
-pub fn say(t_us: u64, what: &str) {
-    // Whoever listened may have gone. The run goes on, and takes away what it has set up.
-    let _ = writeln!(std::io::stdout(), "t+{:6.1}s  {what}", t_us as f64 / 1e6);
-}
-
 /// Runs a job. What came of it is in the history.
 ///
 /// # Errors
@@ -76,7 +70,7 @@ pub async fn run(job: &Job) -> anyhow::Result<()> {
     };
     match scenario.target {
         TargetKind::Local => guarded(job, Local::new(&plan)?).await,
-        TargetKind::Netns => guarded(job, Netns::new(&plan)?).await,
+        TargetKind::Netns => guarded(job, Local::in_namespaces(&plan)?).await,
         TargetKind::Docker => guarded(job, Docker::new(&plan)).await,
         TargetKind::Kubernetes => guarded(job, Kubernetes::find(&plan).await?).await,
     }

@@ -10,7 +10,8 @@ use anyhow::{Context as _, bail};
 use clap::ValueEnum;
 use serde::{Deserialize, Deserializer};
 
-use crate::nemesis::{Fault, Shape};
+use crate::fault::Fault;
+use crate::partition::Shape;
 
 /// The most replicas that a key has.
 pub const REPLICAS: usize = 3;

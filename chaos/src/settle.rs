@@ -10,9 +10,10 @@ use coterie::proto::stored_copy::State;
 use tokio::task::JoinSet;
 
 use crate::caller::{Nodes, values};
-use crate::history::{Copies, Copy, DAMAGED, Event, Final, History, NodeState, Recorder, Settled};
+use crate::history::{
+    Copies, Copy, DAMAGED, Event, Final, History, NodeState, Recorder, Settled, say,
+};
 use crate::nemesis::{Health, Watch};
-use crate::run::say;
 use crate::scenario::WorkloadKind;
 use crate::workload::TTL_MS;
 

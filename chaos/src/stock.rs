@@ -13,8 +13,6 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, ConnectError, Request, Status};
 use tonic_types::StatusExt as _;
 
-use crate::caller::{Acknowledged, AttemptError, Change};
-
 /// Response metadata: the write did not read a majority of replicas, or no majority stored it.
 const UNCHECKED: &str = "coterie-unchecked";
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
@@ -127,6 +125,41 @@ fn classify(status: &Status) -> AttemptError {
         no_effect: never_sent || outcome.is_some_and(|outcome| outcome == "known"),
         message: format!("{:?}: {detail}", status.code()),
     }
+}
+
+/// A write to be made.
+#[derive(Clone, Debug, Default)]
+pub struct Change {
+    /// None: a tombstone.
+    pub value: Option<String>,
+    /// The context of the read that it is based on.
+    pub context: Bytes,
+    /// Names the request.
+    pub request_id: [u8; 16],
+    /// The TTL of the value, in milliseconds.
+    pub ttl_ms: Option<u64>,
+}
+
+/// An acknowledged write.
+#[derive(Debug)]
+pub struct Acknowledged {
+    /// The context for the next write of the key.
+    pub context: Bytes,
+    /// The dot in the receipt.
+    pub dot: String,
+    /// Whether the node reported the write as unchecked. None if the client cannot see that.
+    pub unchecked: Option<bool>,
+}
+
+/// Why one attempt failed.
+#[derive(Debug)]
+pub struct AttemptError {
+    /// Decides whether another node is tried.
+    pub kind: ErrorKind,
+    /// Whether the attempt certainly changed nothing.
+    pub no_effect: bool,
+    /// The text for the history.
+    pub message: String,
 }
 
 #[cfg(test)]

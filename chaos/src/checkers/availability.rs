@@ -7,7 +7,7 @@
 
 use std::collections::HashMap;
 
-use super::Judgement;
+use super::judgement::Judgement;
 use crate::history::{FaultEvent, History, Op, Outcome, Phase};
 
 /// How requests fared while a quorum lived.

@@ -1,7 +1,7 @@
 //! C6: convergence. In bounded time after the last fault every home of a key holds the same, nobody
 //! keeps anything for others, and every node says that it is ready.
 
-use super::Judgement;
+use super::judgement::Judgement;
 use crate::history::History;
 
 /// Compares what is on the disks, key by key.

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Judgement;
+use super::judgement::Judgement;
 use crate::history::{Action, History, Op};
 use crate::scenario::WorkloadKind;
 

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use super::Judgement;
+use super::judgement::Judgement;
 use crate::history::{Action, History};
 use crate::scenario::WorkloadKind;
 

@@ -12,7 +12,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::{Judgement, guarantee};
+use super::guarantee;
+use super::judgement::Judgement;
 use crate::history::{Action, History, Op};
 use crate::scenario::WorkloadKind;
 

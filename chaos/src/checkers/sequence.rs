@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Judgement;
 use super::guarantee::{self, Excuse};
+use super::judgement::Judgement;
 use crate::history::{History, Op};
 use crate::scenario::WorkloadKind;
 

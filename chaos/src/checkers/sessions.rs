@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Judgement, guarantee};
+use super::guarantee;
+use super::judgement::Judgement;
 use crate::history::{Action, History, Op};
 use crate::scenario::WorkloadKind;
 

@@ -1,6 +1,6 @@
 //! C1: unique keys. What was acknowledged is there; what is there was attempted.
 
-use super::Judgement;
+use super::judgement::Judgement;
 use crate::history::{Action, History};
 use crate::scenario::WorkloadKind;
 

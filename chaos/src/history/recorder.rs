@@ -3,13 +3,14 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use anyhow::Context as _;
 
-use super::Event;
+use super::event::Event;
 
 /// Takes events from many tasks and writes each as one line.
 #[derive(Debug)]
@@ -69,10 +70,17 @@ impl Recorder {
     }
 }
 
+/// Says what happens, with the time since the run began.
+pub fn say(t_us: u64, what: &str) {
+    // Whoever listened may have gone. The run goes on, and takes away what it has set up.
+    let _ = writeln!(std::io::stdout(), "t+{:6.1}s  {what}", t_us as f64 / 1e6);
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::*;
     use super::*;
+    use crate::history::History;
 
     #[test]
     fn what_is_written_is_what_is_read() {

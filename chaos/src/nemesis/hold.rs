@@ -4,8 +4,10 @@ use anyhow::{Context as _, bail};
 use tokio::time::{Instant, sleep_until};
 
 use super::clock::{Probes, reported_skew};
-use super::{Director, Fault, Health, Strike};
-use crate::target::{Target, Wire};
+use super::{Director, Health, Strike};
+use crate::fault::Fault;
+use crate::partition::Wire;
+use crate::target::Target;
 
 impl<T: Target> Director<'_, T> {
     /// Brings it about, and answers with what was seen of it after its time.

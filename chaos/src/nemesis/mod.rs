@@ -7,11 +7,9 @@
 
 mod clock;
 mod hold;
-mod shape;
 mod upgrade;
 mod watch;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,64 +17,15 @@ use anyhow::Context as _;
 use rand::rngs::ChaCha8Rng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
-use serde::Deserialize;
 use tokio::time::Instant;
 
-pub use self::shape::Shape;
 pub use self::watch::{Health, Watch};
 use crate::caller::Nodes;
-use crate::history::{Event, FaultEvent, Phase, Recorder};
+use crate::fault::Fault;
+use crate::history::{Event, FaultEvent, Phase, Recorder, say};
+use crate::partition::{Shape, Wire};
 use crate::scenario::{Nemesis, Network, Order, Scenario};
-use crate::target::{Target, Wire};
-
-/// What goes wrong.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Fault {
-    /// SIGKILL, and a new start on the same data. Outside k3d, pods can only be stopped gracefully.
-    Kill,
-    /// The process stands still; its connections stand.
-    Pause,
-    /// Packets between some nodes are dropped.
-    Partition,
-    /// Packets between all nodes are delayed and lost.
-    Network,
-    /// No room is left on the disk.
-    FullDisk,
-    /// The disk stalls.
-    SlowDisk,
-    /// The clock goes ahead or back, and is set right again.
-    ClockJump,
-    /// SIGKILL, and a new start on an empty disk.
-    Wipe,
-    /// Every node is asked to stop and started again, one after the other.
-    RollingRestart,
-    /// A rolling restart from the old binary to the new one, with one rollback. It happens once.
-    Upgrade,
-    /// A node that is no member is started, on an empty disk.
-    Join,
-    /// A member is told to leave, and ends by itself once it has handed over what it holds.
-    Leave,
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Kill => "kill",
-            Self::Pause => "pause",
-            Self::Partition => "partition",
-            Self::Network => "network",
-            Self::FullDisk => "full-disk",
-            Self::SlowDisk => "slow-disk",
-            Self::ClockJump => "clock-jump",
-            Self::Wipe => "wipe",
-            Self::RollingRestart => "rolling-restart",
-            Self::Upgrade => "upgrade",
-            Self::Join => "join",
-            Self::Leave => "leave",
-        })
-    }
-}
+use crate::target::Target;
 
 impl Fault {
     /// How well the cluster must be before it: one disk after the other may be taken, and no sooner.
@@ -367,7 +316,7 @@ impl<'a, T: Target> Director<'a, T> {
                 .or(unseen.clone().map(|why| format!("NOT CONFIRMED: {why}")))
                 .unwrap_or_default(),
         };
-        crate::run::say(t_us, &words);
+        say(t_us, &words);
         let event = FaultEvent { t_us, fault, kind, phase, nodes, impaired, seen, unseen };
         self.recorder.record(&Event::Fault(event));
     }

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Director, Health, Strike};
+use crate::history::say;
 use crate::target::{Build, Target};
 
 const METRIC: &str = "coterie_feature_level";
@@ -43,7 +44,7 @@ impl<T: Target> Director<'_, T> {
             self.target.start(node).await?;
             self.watch.well(nodes, Health::Ready).await?;
             let what = if build == Build::New { "upgraded" } else { "rolled back" };
-            crate::run::say(self.recorder.now_us(), &format!("{} {what}", self.nodes.name(node)));
+            say(self.recorder.now_us(), &format!("{} {what}", self.nodes.name(node)));
         }
         let began = Instant::now();
         loop {

@@ -6,7 +6,8 @@
 use std::fmt::Write as _;
 
 use super::bins::Bins;
-use super::{Fault, escaped};
+use super::faults::Fault;
+use super::markup::escaped;
 
 /// Units of the drawing; it is scaled to the screen.
 const WIDTH: f64 = 960.0;
@@ -225,7 +226,7 @@ fn round_up(number: f64) -> f64 {
 mod tests {
     use super::*;
     use crate::history::testing::*;
-    use crate::report::faults;
+    use crate::report::faults::faults;
 
     #[test]
     fn scales_end_at_round_numbers() {

@@ -2,10 +2,14 @@
 
 mod bins;
 mod chart;
+mod faults;
+mod markup;
 
 use std::fmt::Write as _;
 
 use self::bins::Bins;
+pub use self::faults::{Fault, faults};
+use self::markup::escaped;
 use crate::checkers::{Judgement, Violation};
 use crate::history::{FaultEvent, History, Phase};
 use crate::verdict::{Judged, Verdict};
@@ -13,31 +17,6 @@ use crate::verdict::{Judged, Verdict};
 const STYLE: &str = include_str!("style.css");
 /// How many violations of a promise are shown at once; the others unfold.
 const SHOWN_MAX: usize = 12;
-
-/// A fault, whole.
-pub struct Fault<'a> {
-    /// Its beginning.
-    pub begin: &'a FaultEvent,
-    /// What was seen of it.
-    pub held: Option<&'a FaultEvent>,
-    /// Its end.
-    pub end: Option<&'a FaultEvent>,
-}
-
-/// The faults of a history.
-pub fn faults(history: &History) -> Vec<Fault<'_>> {
-    let of = |fault: u32, phase: Phase| {
-        history.faults.iter().find(move |event| event.fault == fault && event.phase == phase)
-    };
-    let begins = history.faults.iter().filter(|event| event.phase == Phase::Begin);
-    begins
-        .map(|begin| Fault {
-            begin,
-            held: of(begin.fault, Phase::Held),
-            end: of(begin.fault, Phase::End),
-        })
-        .collect()
-}
 
 /// The whole page.
 pub fn page(history: &History, judged: &Judged) -> String {
@@ -265,21 +244,6 @@ fn grouped(number: usize) -> String {
         text.push(digit);
     }
     text
-}
-
-/// Text that is no markup.
-fn escaped(text: &str) -> String {
-    let mut safe = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '<' => safe += "&lt;",
-            '>' => safe += "&gt;",
-            '&' => safe += "&amp;",
-            '"' => safe += "&quot;",
-            other => safe.push(other),
-        }
-    }
-    safe
 }
 
 #[cfg(test)]

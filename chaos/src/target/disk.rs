@@ -11,6 +11,7 @@ use anyhow::{Context as _, bail};
 use tokio::process::{Child, Command};
 
 use super::command::{is_root, run};
+use super::interface::linux_only;
 
 /// Large enough for a run of some minutes.
 const SIZE_MIB: u64 = 512;
@@ -30,7 +31,7 @@ pub struct OwnDisk {
 
 /// What keeps nodes from having disks of their own here, if anything does.
 pub fn disks_can_be_made() -> Result<(), String> {
-    super::linux_only("a disk fault")?;
+    linux_only("a disk fault")?;
     if !is_root() {
         return Err("disk faults mount a file system, which requires root".to_owned());
     }

@@ -7,9 +7,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 
 use super::command::{is_root, run};
+use super::interface::{
+    ANTI_ENTROPY, COLLECTION, LEFT_WITHIN, Plan, SETTLE, Target, linux_only, not_here,
+};
 use super::wires::Port;
-use super::{LEFT_WITHIN, Plan, Target, Wire, linux_only, not_here};
-use crate::nemesis::Fault;
+use crate::fault::Fault;
+use crate::partition::Wire;
 use crate::scenario::Network;
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -75,9 +78,9 @@ impl Docker {
             ("BOOTSTRAP__SEEDS", seeds.join(",")),
             ("REPLICATION__REPLICAS", self.plan.replicas.to_string()),
             ("RUNTIME__THREADS", self.plan.threads_of(number).to_string()),
-            ("MEMBERSHIP__SETTLE", super::SETTLE.to_owned()),
-            ("ANTI_ENTROPY__INTERVAL", super::ANTI_ENTROPY.to_owned()),
-            ("COLLECTION__INTERVAL", super::COLLECTION.to_owned()),
+            ("MEMBERSHIP__SETTLE", SETTLE.to_owned()),
+            ("ANTI_ENTROPY__INTERVAL", ANTI_ENTROPY.to_owned()),
+            ("COLLECTION__INTERVAL", COLLECTION.to_owned()),
         ];
         let (name, network) = (self.container(number), self.network_name());
         let mut words = ["docker", "create", "--name", &name, "--network", &network, "--ip"]

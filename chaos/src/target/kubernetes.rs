@@ -21,8 +21,8 @@ use tokio::process::Command;
 use tokio::task::JoinHandle;
 
 use super::command::run;
-use super::{Plan, Target};
-use crate::nemesis::Fault;
+use super::interface::{Plan, Target};
+use crate::fault::Fault;
 use crate::scenario::parse_span;
 
 /// How long the `StatefulSet` may take to make a pod again.

@@ -1,18 +1,22 @@
-//! Processes on this machine, each on its own ports of 127.0.0.1.
+//! Processes on this machine, each on its own ports of 127.0.0.1 or in its own network namespace.
 
 use std::time::Duration;
 
 use super::disk::disks_can_be_made;
+use super::interface::{Build, Plan, Target, not_here};
+use super::netns::Netns;
 use super::ports::Ports;
 use super::processes::{Place, Processes, clocks_can_jump};
-use super::{Build, Plan, Target};
-use crate::nemesis::Fault;
+use crate::fault::Fault;
+use crate::partition::Wire;
+use crate::scenario::Network;
 
 /// See the module.
 #[derive(Debug)]
 pub struct Local {
     processes: Processes,
-    _ports: Ports,
+    _ports: Option<Ports>,
+    netns: Option<Netns>,
 }
 
 impl Local {
@@ -24,13 +28,32 @@ impl Local {
         let ports = Ports::reserve(plan.nodes + plan.spares)?;
         let place = |&port| Place { ip: "127.0.0.1".to_owned(), port, prefix: Vec::new() };
         let processes = Processes::new(plan, ports.clients.iter().map(place).collect());
-        Ok(Self { processes, _ports: ports })
+        Ok(Self { processes, _ports: Some(ports), netns: None })
+    }
+
+    /// The `netns` target. Nothing is set up yet.
+    ///
+    /// # Errors
+    /// If this is not root.
+    pub fn in_namespaces(plan: &Plan) -> anyhow::Result<Self> {
+        let netns = Netns::new(plan)?;
+        let processes = Processes::new(plan, netns.places());
+        Ok(Self { processes, _ports: None, netns: Some(netns) })
+    }
+
+    fn netns(&self, fault: &str) -> anyhow::Result<&Netns> {
+        self.netns.as_ref().map_or_else(|| not_here(fault), Ok)
     }
 }
 
 impl Target for Local {
     fn nodes(&self) -> Vec<(String, String)> {
         self.processes.nodes()
+    }
+
+    async fn set_up(&mut self) -> anyhow::Result<()> {
+        let Some(netns) = &mut self.netns else { return Ok(()) };
+        netns.set_up().await
     }
 
     fn offers(&self, fault: Fault) -> Result<(), String> {
@@ -42,9 +65,13 @@ impl Target for Local {
             | Fault::Wipe
             | Fault::Join
             | Fault::Leave => Ok(()),
-            Fault::Partition | Fault::Network => {
-                Err("all nodes share the loopback interface; use the netns target".to_owned())
-            }
+            Fault::Partition | Fault::Network => match &self.netns {
+                Some(netns) if fault == Fault::Network => netns.worse.clone(),
+                Some(_) => Ok(()),
+                None => {
+                    Err("all nodes share the loopback interface; use the netns target".to_owned())
+                }
+            },
             Fault::FullDisk | Fault::SlowDisk => disks_can_be_made(),
             Fault::ClockJump => clocks_can_jump(),
         }
@@ -87,6 +114,26 @@ impl Target for Local {
         self.processes.resume(node).await
     }
 
+    async fn cut(&mut self, wires: &[Wire]) -> anyhow::Result<()> {
+        self.netns("partition")?.cut(wires).await
+    }
+
+    async fn dropped(&mut self, wires: &[Wire]) -> anyhow::Result<Vec<u64>> {
+        self.netns("partition")?.dropped(wires).await
+    }
+
+    async fn mend(&mut self) -> anyhow::Result<()> {
+        self.netns("partition")?.mend().await
+    }
+
+    async fn shape(&mut self, network: Option<Network>) -> anyhow::Result<()> {
+        self.netns("degraded network")?.shape(network).await
+    }
+
+    async fn shaped(&mut self, network: Network) -> anyhow::Result<String> {
+        self.netns("degraded network")?.shaped(network).await
+    }
+
     async fn fill(&mut self, node: usize) -> anyhow::Result<String> {
         self.processes.disk(node)?.fill().await
     }
@@ -120,6 +167,10 @@ impl Target for Local {
     }
 
     async fn clean_up(&mut self) -> Vec<String> {
-        self.processes.clean_up().await
+        let mut troubles = self.processes.clean_up().await;
+        if let Some(netns) = &mut self.netns {
+            troubles.extend(netns.clean_up().await);
+        }
+        troubles
     }
 }

@@ -12,17 +12,15 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::bail;
 
 use super::command::{is_root, run};
-use super::disk::disks_can_be_made;
 use super::ether::{self, Ether, Place};
-use super::processes::{self, Processes, clocks_can_jump};
+use super::interface::{Plan, linux_only, not_here};
+use super::processes;
 use super::wires::{Port, netem_is_there};
-use super::{Build, Plan, Target, Wire, linux_only, not_here};
-use crate::nemesis::Fault;
+use crate::partition::Wire;
 use crate::scenario::Network;
 
 /// What the names of our namespaces begin with; the process id and the node's number follow.
@@ -31,13 +29,12 @@ const NAMES: &str = "coterie-chaos-";
 /// See the module.
 #[derive(Debug)]
 pub struct Netns {
-    processes: Processes,
     id: u32,
     ports: Vec<Port>,
     addresses: Vec<String>,
     plan: Plan,
     /// Why the network cannot become worse, if it cannot.
-    worse: Result<(), String>,
+    pub worse: Result<(), String>,
     ether: Option<Ether>,
 }
 
@@ -59,12 +56,8 @@ impl Netns {
         let address = |number: usize| format!("10.213.{}.{}", id % 250, 10 + number);
         let count = plan.nodes + plan.spares;
         let addresses: Vec<String> = (0..count).map(address).collect();
-        let place =
-            |number| processes::Place { ip: address(number), port: 7400, prefix: prefix(number) };
-        let places = (0..count).map(place).collect();
         let port = |number| Port { prefix: prefix(number), interface: "eth0".to_owned() };
         Ok(Self {
-            processes: Processes::new(plan, places),
             id,
             ports: (0..count).map(port).collect(),
             addresses,
@@ -72,6 +65,16 @@ impl Netns {
             worse: Ok(()),
             ether: None,
         })
+    }
+
+    /// Where the nodes run.
+    pub fn places(&self) -> Vec<processes::Place> {
+        let place = |(port, ip): (&Port, &String)| processes::Place {
+            ip: ip.clone(),
+            port: 7400,
+            prefix: port.prefix.clone(),
+        };
+        self.ports.iter().zip(&self.addresses).map(place).collect()
     }
 
     fn bridge(&self) -> String {
@@ -123,28 +126,8 @@ impl Netns {
         }
         unheard
     }
-}
 
-/// Takes away what runs have left that did not come to their end: those whose process is gone.
-async fn sweep() -> anyhow::Result<()> {
-    let listed = run(&["ip", "netns", "list"]).await?;
-    for name in listed.lines().filter_map(|line| line.split_whitespace().next()) {
-        let id = name.strip_prefix(NAMES).and_then(|rest| rest.split('-').next());
-        let Some(id) = id.filter(|id| !Path::new("/proc").join(id).exists()) else { continue };
-        // With its namespace a veth goes, too.
-        run(&["ip", "netns", "delete", name]).await?;
-        // The bridge is deleted with the first of its namespaces.
-        let _ = run(&["ip", "link", "delete", &format!("ctb{id}")]).await;
-    }
-    Ok(())
-}
-
-impl Target for Netns {
-    fn nodes(&self) -> Vec<(String, String)> {
-        self.processes.nodes()
-    }
-
-    async fn set_up(&mut self) -> anyhow::Result<()> {
+    pub async fn set_up(&mut self) -> anyhow::Result<()> {
         sweep().await?;
         for port in &self.ports {
             let name = &port.prefix[3];
@@ -164,78 +147,25 @@ impl Target for Netns {
         self.add_bridge().await
     }
 
-    fn offers(&self, fault: Fault) -> Result<(), String> {
-        match fault {
-            Fault::Kill
-            | Fault::Pause
-            | Fault::RollingRestart
-            | Fault::Upgrade
-            | Fault::Partition
-            | Fault::Wipe
-            | Fault::Join
-            | Fault::Leave => Ok(()),
-            Fault::Network => self.worse.clone(),
-            Fault::FullDisk | Fault::SlowDisk => disks_can_be_made(),
-            Fault::ClockJump => clocks_can_jump(),
-        }
-    }
-
-    async fn start_all(&mut self) -> anyhow::Result<()> {
-        self.processes.start_all().await
-    }
-
-    async fn start(&mut self, node: usize) -> anyhow::Result<()> {
-        self.processes.start(node)
-    }
-
-    async fn start_missing(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
-        self.processes.start_missing(nodes)
-    }
-
-    async fn kill(&mut self, nodes: &[usize]) -> anyhow::Result<String> {
-        self.processes.kill(nodes).await
-    }
-
-    async fn stop(&mut self, node: usize) -> anyhow::Result<String> {
-        self.processes.stop(node).await
-    }
-
-    fn install(&mut self, node: usize, build: Build) -> anyhow::Result<()> {
-        self.processes.install(node, build);
-        Ok(())
-    }
-
-    fn admin_address(&self, node: usize) -> anyhow::Result<String> {
-        Ok(self.processes.admin_address(node))
-    }
-
-    async fn pause(&mut self, node: usize) -> anyhow::Result<String> {
-        self.processes.pause(node).await
-    }
-
-    async fn resume(&mut self, node: usize) -> anyhow::Result<()> {
-        self.processes.resume(node).await
-    }
-
-    async fn cut(&mut self, wires: &[Wire]) -> anyhow::Result<()> {
+    pub async fn cut(&self, wires: &[Wire]) -> anyhow::Result<()> {
         for (node, from) in self.unheard(wires) {
             self.ports[node].refuse(&from).await?;
         }
         Ok(())
     }
 
-    async fn dropped(&mut self, wires: &[Wire]) -> anyhow::Result<Vec<u64>> {
+    pub async fn dropped(&self, wires: &[Wire]) -> anyhow::Result<Vec<u64>> {
         super::wires::dropped(&self.ports, &self.addresses, wires).await
     }
 
-    async fn mend(&mut self) -> anyhow::Result<()> {
+    pub async fn mend(&self) -> anyhow::Result<()> {
         for port in &self.ports {
             port.accept().await?;
         }
         Ok(())
     }
 
-    async fn shape(&mut self, network: Option<Network>) -> anyhow::Result<()> {
+    pub async fn shape(&self, network: Option<Network>) -> anyhow::Result<()> {
         if let (Some(_), Err(why)) = (network, &self.worse) {
             return not_here(&format!("degraded network: {why}"));
         }
@@ -247,47 +177,15 @@ impl Target for Netns {
         Ok(())
     }
 
-    async fn shaped(&mut self, network: Network) -> anyhow::Result<String> {
+    pub async fn shaped(&self, network: Network) -> anyhow::Result<String> {
         match &self.ether {
             Some(ether) => ether.shaped(network),
             None => super::wires::shaped(&self.ports, network).await,
         }
     }
 
-    async fn fill(&mut self, node: usize) -> anyhow::Result<String> {
-        self.processes.disk(node)?.fill().await
-    }
-
-    async fn unfill(&mut self, node: usize) -> anyhow::Result<()> {
-        self.processes.disk(node)?.unfill()
-    }
-
-    async fn stall(&mut self, node: usize, lasts: Duration) -> anyhow::Result<String> {
-        self.processes.disk(node)?.stall(lasts).await
-    }
-
-    async fn set_clock(&mut self, node: usize, ahead_s: i64) -> anyhow::Result<()> {
-        self.processes.set_clock(node, ahead_s)
-    }
-
-    async fn wipe(&mut self, node: usize) -> anyhow::Result<String> {
-        self.processes.wipe(node).await
-    }
-
-    async fn join(&mut self, node: usize) -> anyhow::Result<()> {
-        self.processes.join(node)
-    }
-
-    async fn left(&mut self, node: usize) -> anyhow::Result<String> {
-        self.processes.left(node).await
-    }
-
-    fn unasked_ends(&mut self) -> Vec<String> {
-        self.processes.unasked_ends()
-    }
-
-    async fn clean_up(&mut self) -> Vec<String> {
-        let mut troubles = self.processes.clean_up().await;
+    pub async fn clean_up(&mut self) -> Vec<String> {
+        let mut troubles = Vec::new();
         if let Some(ether) = self.ether.take() {
             troubles.extend(ether.take_away().await);
         }
@@ -307,4 +205,18 @@ impl Target for Netns {
         }
         troubles
     }
+}
+
+/// Takes away what runs have left that did not come to their end: those whose process is gone.
+async fn sweep() -> anyhow::Result<()> {
+    let listed = run(&["ip", "netns", "list"]).await?;
+    for name in listed.lines().filter_map(|line| line.split_whitespace().next()) {
+        let id = name.strip_prefix(NAMES).and_then(|rest| rest.split('-').next());
+        let Some(id) = id.filter(|id| !Path::new("/proc").join(id).exists()) else { continue };
+        // With its namespace a veth goes, too.
+        run(&["ip", "netns", "delete", name]).await?;
+        // The bridge is deleted with the first of its namespaces.
+        let _ = run(&["ip", "link", "delete", &format!("ctb{id}")]).await;
+    }
+    Ok(())
 }

@@ -13,8 +13,9 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use tokio::process::{Child, ChildStdin, Command};
 
+use super::command;
 use super::disk::OwnDisk;
-use super::{ANTI_ENTROPY, Build, COLLECTION, LEFT_WITHIN, Plan, SETTLE, command};
+use super::interface::{ANTI_ENTROPY, Build, COLLECTION, LEFT_WITHIN, Plan, SETTLE, linux_only};
 
 /// How long a node may take to stop when it is asked to.
 const STOP_WITHIN: Duration = Duration::from_secs(15);
@@ -89,7 +90,7 @@ fn libfaketime() -> Option<&'static str> {
 
 /// What keeps clocks from being set, if anything does.
 pub fn clocks_can_jump() -> Result<(), String> {
-    super::linux_only("a clock jump")?;
+    linux_only("a clock jump")?;
     libfaketime().map(drop).ok_or_else(|| "libfaketime is not installed (Debian: faketime)".into())
 }
 

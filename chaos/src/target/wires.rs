@@ -6,21 +6,13 @@
 use anyhow::{Context as _, bail};
 
 use super::command::{run, words};
+use crate::partition::Wire;
 use crate::scenario::Network;
 
 /// Our own chain, so that healing takes away nothing else.
 const CHAIN: &str = "COTERIE-CHAOS";
 /// Fewer lost packets than this may be luck.
 const LOSSES_EXPECTED: f64 = 20.0;
-
-/// One direction between two nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Wire {
-    /// Who sends.
-    pub from: usize,
-    /// Who receives.
-    pub to: usize,
-}
 
 /// A node's network.
 #[derive(Clone, Debug)]

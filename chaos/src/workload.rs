@@ -1,13 +1,11 @@
 //! What clients do. Each does one thing after the other; all choices come from the seed and the
 //! client's number, so that a seed repeats them.
 
-mod sequence;
-
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,11 +13,10 @@ use rand::rngs::ChaCha8Rng;
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 
-use self::sequence::OpenKey;
-pub use self::sequence::TTL_MS;
-use crate::caller::{Called, Caller, Change, Nodes, Subject, values};
+use crate::caller::{Called, Caller, Nodes, Subject, values};
 use crate::history::Recorder;
 use crate::scenario::WorkloadKind;
+use crate::stock::Change;
 
 /// Keys that all clients add to at a time: few, so that they meet.
 const CARTS: u64 = 8;
@@ -33,6 +30,21 @@ const OVERWRITTEN: u64 = 16;
 const WRITES_PERCENT: u64 = 40;
 /// Of a hundred operations on unique keys, how many write.
 const NEW_PERCENT: u64 = 70;
+/// The TTL of values that have one. All of them expire before the final read.
+pub const TTL_MS: u64 = 500;
+/// How many keys a client works on. With few, a key's next write falls into the same fault.
+const OPEN_KEYS: usize = 2;
+/// Writes per key.
+const SHORT: std::ops::RangeInclusive<u32> = 2..=4;
+/// Writes per key for one key in ten: around the limit of eight writes for a safe retry.
+const LONG: std::ops::RangeInclusive<u32> = 5..=12;
+
+/// A key that a client will write again.
+struct OpenKey {
+    key: String,
+    written: u32,
+    planned: u32,
+}
 
 /// What clients share.
 #[derive(Debug, Default)]
@@ -249,6 +261,41 @@ impl Worker {
         let change = self.change(Some(format!("doomed@{key}")), Bytes::new());
         if let Called::Ok(context) = self.caller.write(&subject, &change).await {
             self.doomed = Some((key, context));
+        }
+    }
+
+    /// The workload of an ordinary client. It writes each key strictly in sequence, through random
+    /// nodes, at the default consistency level and without contexts: set, overwrite, set with a TTL,
+    /// and delete.
+    ///
+    /// Only the final state of a key is checked, and a later write repairs earlier damage. So a client
+    /// writes many keys a few times each, and every fault falls near the last write of some keys.
+    async fn sequence(&mut self) {
+        while self.open_keys.len() < OPEN_KEYS {
+            let count = self.count(WorkloadKind::Sequence);
+            let key = self.key(WorkloadKind::Sequence, format_args!("{}/{count}", self.number));
+            let lengths = if self.percent() < 10 { LONG } else { SHORT };
+            let planned = self.random.random_range(lengths);
+            self.open_keys.push(OpenKey { key, written: 0, planned });
+        }
+        let mut open = self.open_keys.swap_remove(self.random.random_range(0..OPEN_KEYS));
+        open.written += 1;
+        let value = format!("v{}", open.written);
+        let (value, ttl_ms) = match self.percent() {
+            _ if open.written == 1 => (Some(value), None),
+            0..45 => (Some(value), None),
+            45..65 => (Some(value), Some(TTL_MS)),
+            _ => (None, None),
+        };
+        let mut change = self.change(value, Bytes::new());
+        change.ttl_ms = ttl_ms;
+        self.caller.set_turn(self.random.random::<u16>().into());
+        let subject = Subject { workload: WorkloadKind::Sequence, key: &open.key, strict: false };
+        let outcome = self.caller.write(&subject, &change).await;
+        // A write with an unknown outcome may take effect at any time, so nothing can follow it in
+        // sequence.
+        if open.written < open.planned && !matches!(outcome, Called::Unknown) {
+            self.open_keys.push(open);
         }
     }
 }

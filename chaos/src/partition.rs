@@ -3,7 +3,14 @@
 use rand::seq::SliceRandom as _;
 use serde::Deserialize;
 
-use crate::target::Wire;
+/// One direction between two nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Wire {
+    /// Who sends.
+    pub from: usize,
+    /// Who receives.
+    pub to: usize,
+}
 
 /// Who is cut off from whom.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]

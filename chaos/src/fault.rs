@@ -1,0 +1,54 @@
+//! The kinds of faults that a scenario can name.
+
+use std::fmt;
+
+use serde::Deserialize;
+
+/// What goes wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Fault {
+    /// SIGKILL, and a new start on the same data. Outside k3d, pods can only be stopped gracefully.
+    Kill,
+    /// The process stands still; its connections stand.
+    Pause,
+    /// Packets between some nodes are dropped.
+    Partition,
+    /// Packets between all nodes are delayed and lost.
+    Network,
+    /// No room is left on the disk.
+    FullDisk,
+    /// The disk stalls.
+    SlowDisk,
+    /// The clock goes ahead or back, and is set right again.
+    ClockJump,
+    /// SIGKILL, and a new start on an empty disk.
+    Wipe,
+    /// Every node is asked to stop and started again, one after the other.
+    RollingRestart,
+    /// A rolling restart from the old binary to the new one, with one rollback. It happens once.
+    Upgrade,
+    /// A node that is no member is started, on an empty disk.
+    Join,
+    /// A member is told to leave, and ends by itself once it has handed over what it holds.
+    Leave,
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Kill => "kill",
+            Self::Pause => "pause",
+            Self::Partition => "partition",
+            Self::Network => "network",
+            Self::FullDisk => "full-disk",
+            Self::SlowDisk => "slow-disk",
+            Self::ClockJump => "clock-jump",
+            Self::Wipe => "wipe",
+            Self::RollingRestart => "rolling-restart",
+            Self::Upgrade => "upgrade",
+            Self::Join => "join",
+            Self::Leave => "leave",
+        })
+    }
+}

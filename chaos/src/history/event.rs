@@ -1,0 +1,275 @@
+//! The events of a history, as they are written to its file.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::scenario::WorkloadKind;
+
+/// In the place of a hash: the bytes are not what was written.
+pub const DAMAGED: &str = "damaged";
+
+/// One line.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "event", rename_all = "snake_case")]
+pub enum Event {
+    /// What is run.
+    Run(Header),
+    /// An operation begins.
+    Invoke(Invoke),
+    /// It was answered.
+    Ok(Answer),
+    /// It failed, and certainly changed nothing.
+    Fail(Failure),
+    /// It failed, and may have changed something.
+    Unknown(Failure),
+    /// A fault.
+    Fault(FaultEvent),
+    /// What a key reads as when all is over.
+    Final(Final),
+    /// What the disks of its homes hold of a key when all is over.
+    Copies(Copies),
+    /// How a node is when all is over.
+    Node(NodeState),
+    /// Whether the cluster came to rest.
+    Settled(Settled),
+}
+
+/// The head of a history.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Header {
+    /// The scenario's name.
+    pub scenario: String,
+    /// What it is about.
+    pub about: String,
+    /// Where the nodes ran.
+    pub target: String,
+    /// The nodes' names.
+    pub nodes: Vec<String>,
+    /// N.
+    pub replicas: usize,
+    /// Clients.
+    pub clients: u32,
+    /// How long the load lasted.
+    pub seconds: u32,
+    /// The seed.
+    pub seed: u64,
+    /// What repeats the run.
+    pub command: String,
+    /// When it began, in milliseconds since 1970.
+    pub began_unix_ms: u64,
+    /// What stands in all of its keys, behind the first `/`.
+    #[serde(default)]
+    pub run: String,
+    /// How many of a hundred requests may fail although a quorum lives.
+    pub failed_percent_max: f64,
+    /// How long no request may succeed although a quorum lives.
+    pub silence_ms_max: u64,
+    /// The kinds of faults that were to strike.
+    #[serde(default)]
+    pub nemeses: BTreeSet<String>,
+    /// What clients did.
+    #[serde(default)]
+    pub workloads: BTreeSet<WorkloadKind>,
+}
+
+/// What an operation does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    /// Reads a key.
+    Read,
+    /// Writes a value.
+    Write,
+    /// Writes a tombstone.
+    Delete,
+}
+
+/// An operation begins. Times are microseconds since the run began.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Invoke {
+    /// When.
+    pub t_us: u64,
+    /// Its number, unique in the run.
+    pub op: u64,
+    /// Which client.
+    pub client: u32,
+    /// What for.
+    pub workload: WorkloadKind,
+    /// What it does.
+    pub action: Action,
+    /// Of which key.
+    pub key: String,
+    /// What is written.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    /// The request id, in hexadecimal digits: all attempts of the operation have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
+    /// Whether it is a strict request.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub strict: bool,
+    /// The TTL of the value, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
+}
+
+/// An operation was answered.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Answer {
+    /// When.
+    pub t_us: u64,
+    /// Which.
+    pub op: u64,
+    /// Who answered.
+    pub node: String,
+    /// How many attempts it took.
+    pub attempts: u32,
+    /// When its second attempt had failed, if it came to that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub second_failed_us: Option<u64>,
+    /// What was read: the last writer's value first; nothing if the key is absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub values: Option<Vec<String>>,
+    /// The store's name for the write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dot: Option<String>,
+    /// Whether an earlier attempt of the write may have had an effect. Older histories omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub abandoned: Option<bool>,
+    /// Whether the node reported the write as unchecked. None if the client cannot see that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unchecked: Option<bool>,
+    /// Why the earlier attempts failed, each with its node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub errors: Vec<String>,
+}
+
+/// An operation failed.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Failure {
+    /// When.
+    pub t_us: u64,
+    /// Which.
+    pub op: u64,
+    /// Who was asked last.
+    pub node: String,
+    /// How many attempts were made.
+    pub attempts: u32,
+    /// When its second attempt had failed, if it came to that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub second_failed_us: Option<u64>,
+    /// Whether the state of the key forbade it, which is no want of availability.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refused: bool,
+    /// What was said.
+    pub error: String,
+}
+
+/// How far a fault is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Phase {
+    /// It is about to be brought about.
+    Begin,
+    /// It is there, or should be: `seen` says what was seen of its effect.
+    Held,
+    /// It is healed, and every node is ready again.
+    End,
+}
+
+/// A fault.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FaultEvent {
+    /// When.
+    pub t_us: u64,
+    /// Its number.
+    pub fault: u32,
+    /// What goes wrong.
+    pub kind: String,
+    /// How far it is.
+    pub phase: Phase,
+    /// Where.
+    pub nodes: Vec<String>,
+    /// The nodes that cannot be counted on meanwhile.
+    pub impaired: Vec<String>,
+    /// What was seen of its effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seen: Option<String>,
+    /// Why it must be taken for not having taken effect, or not having been healed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unseen: Option<String>,
+}
+
+/// What a key reads as when all is over.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Final {
+    /// When it was asked for.
+    pub t_us: u64,
+    /// Which.
+    pub key: String,
+    /// All of its values, the last writer's first; none if nobody could read it.
+    pub values: Option<Vec<String>>,
+}
+
+/// What the disks of its homes hold of a key when all is over.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Copies {
+    /// Of which key.
+    pub key: String,
+    /// One a home.
+    #[serde(rename = "copies")]
+    pub homes: Vec<Copy>,
+    /// The nodes that did not tell whether they hold it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unanswered: Vec<String>,
+}
+
+/// What one disk holds of a key.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Copy {
+    /// The node.
+    pub node: String,
+    /// Of the record; empty if there is none.
+    pub hash: String,
+    /// The writes in it that nothing has superseded.
+    pub dots: Vec<String>,
+}
+
+/// How a node is when all is over.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct NodeState {
+    /// Its name.
+    pub node: String,
+    /// Whether it says that it is ready.
+    pub ready: bool,
+    /// The rest, in words.
+    pub state: String,
+    /// How many writes it keeps for others.
+    pub hints: u64,
+    /// Damaged records that it has found.
+    pub records_lost: u64,
+    /// How long it has been up.
+    pub uptime_ms: u64,
+}
+
+/// Whether the cluster came to rest.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Settled {
+    /// How long it took, from the end of the load.
+    pub after_ms: u64,
+    /// What was still not as it should be when the time was up.
+    pub unsettled: Vec<String>,
+    /// What could not be found out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unknown: Option<String>,
+}
+
+impl Copies {
+    /// Whether every home is known to hold the same.
+    pub fn are_equal(&self, homes: usize) -> bool {
+        let all = self.unanswered.is_empty() && self.homes.len() == homes;
+        let alike = |copy: &Copy| copy.hash == self.homes[0].hash && copy.hash != DAMAGED;
+        all && self.homes.iter().all(alike)
+    }
+}
