@@ -15,13 +15,17 @@
 //! summed. Neither depends on the present time: an expired sibling stays what it was.
 
 mod history;
+mod sibling;
+mod vector;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use self::history::History;
 pub(crate) use self::history::{Fingerprint, REPLACES_MAX};
+use self::history::{History, Lineage};
+pub use self::sibling::{Content, Sibling};
+pub use self::vector::VersionVector;
 use super::codec::{DecodeError, Reader, Write};
-use crate::types::{Actor, Dot, Key, Partition, RecordHash, RequestId, Stamp, Wall};
+use crate::types::{Actor, Dot, Key, Partition, RecordHash, RequestId, Wall};
 
 /// The version of the canonical encoding, for a record without write history.
 const FORMAT: u8 = 1;
@@ -29,39 +33,8 @@ const FORMAT: u8 = 1;
 const FORMAT_WITH_HISTORY: u8 = 2;
 /// A sealed record begins with its checksum.
 const CRC_BYTES: usize = 4;
-const FLAG_TOMBSTONE: u8 = 1;
-const FLAG_EXPIRY: u8 = 2;
-const FLAG_REQUEST: u8 = 4;
 /// The fewest bytes a sibling takes: dot, flags and an empty value's length.
 const SIBLING_BYTES_MIN: usize = 18;
-
-/// Which dots are known: for each actor, all up to a stamp.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct VersionVector {
-    entries: Vec<(Actor, Stamp)>,
-}
-
-/// What a sibling holds.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Content {
-    /// A value that was put.
-    Value(Bytes),
-    /// The mark of a delete.
-    Tombstone,
-}
-
-/// One write that nothing has superseded.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Sibling {
-    /// The name of the write.
-    pub dot: Dot,
-    /// What was written.
-    pub content: Content,
-    /// After this wall-clock time the sibling reads as a tombstone.
-    pub expiry: Option<Wall>,
-    /// The client's name for the request, if it gave one.
-    pub request: Option<RequestId>,
-}
 
 /// What a replica holds of one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -78,137 +51,6 @@ pub struct Record {
 pub struct Sealed {
     /// `crc32 (4, little-endian) ‖ canonical bytes`; never shorter than the checksum.
     stored: Bytes,
-}
-
-impl VersionVector {
-    /// The stamp up to which `actor`'s dots are covered.
-    #[must_use]
-    pub fn of(&self, actor: Actor) -> Option<Stamp> {
-        let at = self.entries.binary_search_by_key(&actor, |entry| entry.0).ok()?;
-        Some(self.entries[at].1)
-    }
-
-    /// Whether `dot` is covered.
-    #[must_use]
-    pub fn covers(&self, dot: Dot) -> bool {
-        self.of(dot.actor).is_some_and(|stamp| stamp >= dot.stamp)
-    }
-
-    /// Whether everything that `other` covers is covered.
-    #[must_use]
-    pub fn covers_all(&self, other: &Self) -> bool {
-        other.entries.iter().all(|&(actor, stamp)| self.covers(Dot::new(actor, stamp)))
-    }
-
-    /// Covers `dot`, and with it everything earlier of its actor.
-    pub fn add(&mut self, dot: Dot) {
-        match self.entries.binary_search_by_key(&dot.actor, |entry| entry.0) {
-            Ok(at) => self.entries[at].1 = self.entries[at].1.max(dot.stamp),
-            Err(at) => self.entries.insert(at, (dot.actor, dot.stamp)),
-        }
-    }
-
-    /// Covers whatever either covered: the pointwise maximum.
-    pub fn join(&mut self, other: &Self) {
-        for &(actor, stamp) in &other.entries {
-            self.add(Dot::new(actor, stamp));
-        }
-    }
-
-    /// The greatest stamp in it.
-    #[must_use]
-    pub fn highest(&self) -> Stamp {
-        self.entries.iter().map(|entry| entry.1).max().unwrap_or_default()
-    }
-
-    /// The entries that `other` does not cover.
-    #[must_use]
-    pub fn beyond(&self, other: &Self) -> Self {
-        let entries = self.entries.iter().copied();
-        let beyond = entries.filter(|&(actor, stamp)| !other.covers(Dot::new(actor, stamp)));
-        Self { entries: beyond.collect() }
-    }
-
-    /// Each actor and the stamp up to which it is covered, sorted by actor.
-    #[must_use]
-    pub fn entries(&self) -> &[(Actor, Stamp)] {
-        &self.entries
-    }
-
-    pub(crate) fn encode(&self, out: &mut impl Write) {
-        out.varint(self.entries.len() as u64);
-        for &(actor, stamp) in &self.entries {
-            out.put_u64_le(actor.0);
-            out.put_u64_le(stamp.0);
-        }
-    }
-
-    pub(crate) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let count = reader.count(16)?;
-        let mut entries: Vec<(Actor, Stamp)> = Vec::with_capacity(count);
-        for _ in 0..count {
-            let entry = (Actor(reader.u64()?), Stamp(reader.u64()?));
-            if entries.last().is_some_and(|last| last.0 >= entry.0) {
-                return Err(DecodeError::Malformed("version vector"));
-            }
-            entries.push(entry);
-        }
-        Ok(Self { entries })
-    }
-}
-
-impl Sibling {
-    /// Whether the sibling reads as a value at `wall`.
-    #[must_use]
-    pub fn is_live(&self, wall: Wall) -> bool {
-        matches!(self.content, Content::Value(_)) && self.expiry.is_none_or(|expiry| wall < expiry)
-    }
-
-    /// The value, whether it has expired or not.
-    #[must_use]
-    pub fn value(&self) -> Option<&Bytes> {
-        match &self.content {
-            Content::Value(value) => Some(value),
-            Content::Tombstone => None,
-        }
-    }
-
-    pub(crate) fn encode(&self, out: &mut impl Write) {
-        out.put_u64_le(self.dot.actor.0);
-        out.put_u64_le(self.dot.stamp.0);
-        let tombstone = if self.value().is_none() { FLAG_TOMBSTONE } else { 0 };
-        let expiry = if self.expiry.is_some() { FLAG_EXPIRY } else { 0 };
-        let request = if self.request.is_some() { FLAG_REQUEST } else { 0 };
-        out.put_u8(tombstone | expiry | request);
-        if let Some(expiry) = self.expiry {
-            out.put_u64_le(expiry.0);
-        }
-        if let Some(request) = self.request {
-            out.put_slice(&request.0);
-        }
-        out.bytes(self.value().map_or(&[], |value| value));
-    }
-
-    pub(crate) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let dot = Dot::new(Actor(reader.u64()?), Stamp(reader.u64()?));
-        let flags = reader.u8()?;
-        if flags & !(FLAG_TOMBSTONE | FLAG_EXPIRY | FLAG_REQUEST) != 0 {
-            return Err(DecodeError::Malformed("sibling"));
-        }
-        let expiry = if flags & FLAG_EXPIRY == 0 { None } else { Some(Wall(reader.u64()?)) };
-        let request = if flags & FLAG_REQUEST == 0 {
-            None
-        } else {
-            Some(RequestId(reader.u128()?.to_le_bytes()))
-        };
-        let value = reader.bytes()?;
-        let content = match (flags & FLAG_TOMBSTONE, value.is_empty()) {
-            (0, _) => Content::Value(value),
-            (_, true) => Content::Tombstone,
-            (_, false) => return Err(DecodeError::Malformed("tombstone")),
-        };
-        Ok(Self { dot, content, expiry, request })
-    }
 }
 
 impl Record {
@@ -256,7 +98,7 @@ impl Record {
         if let [only] = &self.siblings[..] {
             return if only.is_live(wall) { vec![only] } else { vec![] };
         }
-        let live = self.readable(wall);
+        let live = self.lineage().readable(wall);
         let is_twin = |at: usize, sibling: &Sibling| {
             sibling.request.is_some()
                 && live[at + 1..].iter().any(|later| later.request == sibling.request)
@@ -303,7 +145,11 @@ impl Record {
         }
         let mut seen = self.seen.clone();
         seen.join(&other.seen);
-        Self { seen, histories: Self::histories_of(&siblings, &[self, other]), siblings }
+        Self {
+            seen,
+            histories: Lineage::histories_of(&siblings, &[self.lineage(), other.lineage()]),
+            siblings,
+        }
     }
 
     /// Whether merging `other` in would change nothing.
@@ -331,13 +177,51 @@ impl Record {
         let mut siblings: Vec<Sibling> = kept.cloned().collect();
         let at = siblings.partition_point(|old| old.dot < sibling.dot);
         siblings.insert(at, sibling);
-        Self { seen, histories: Self::histories_of(&siblings, &[self]), siblings }
+        Self { seen, histories: Lineage::histories_of(&siblings, &[self.lineage()]), siblings }
+    }
+
+    /// Like [`Record::write`], and the new sibling lists the requests that it replaces. A write
+    /// without a context supersedes every sibling.
+    pub(crate) fn write_with_history(
+        &self,
+        context: Option<&VersionVector>,
+        read_majority: bool,
+        sibling: Sibling,
+    ) -> Self {
+        let covered = context.unwrap_or(&self.seen);
+        let history = self.lineage().next(context, read_majority, covered);
+        let dot = sibling.dot;
+        let mut record = self.write(covered, sibling);
+        if history != *History::NONE {
+            let at = record.histories.partition_point(|(other, _)| *other < dot);
+            record.histories.insert(at, (dot, history));
+        }
+        record
+    }
+
+    /// Whether any sibling has a history, which only record format 2 can hold.
+    pub(crate) fn has_history(&self) -> bool {
+        !self.histories.is_empty()
+    }
+
+    /// The dot for the receipt of a request that a sibling has replaced, if one has.
+    pub(crate) fn replaced_request(&self, request: Fingerprint) -> Option<Dot> {
+        self.lineage().replaced_request(request)
+    }
+
+    /// The siblings that no other sibling has replaced, oldest first.
+    pub(crate) fn unreplaced(&self) -> Vec<&Sibling> {
+        self.lineage().unreplaced()
+    }
+
+    fn lineage(&self) -> Lineage<'_> {
+        Lineage { siblings: &self.siblings, histories: &self.histories }
     }
 
     /// The same record with only the siblings that `keep` accepts.
     pub(crate) fn retaining(&self, keep: impl Fn(&Sibling) -> bool) -> Self {
         let siblings: Vec<Sibling> = self.siblings.iter().filter(|it| keep(it)).cloned().collect();
-        let histories = Self::histories_of(&siblings, &[self]);
+        let histories = Lineage::histories_of(&siblings, &[self.lineage()]);
         Self { seen: self.seen.clone(), siblings, histories }
     }
 
@@ -390,7 +274,7 @@ impl Record {
         for sibling in &self.siblings {
             sibling.encode(out);
             if self.has_history() {
-                self.history(sibling.dot).encode(out);
+                self.lineage().history(sibling.dot).encode(out);
             }
         }
     }
@@ -510,6 +394,7 @@ fn checksum(partition: Partition, key: &Key, canonical: &[u8]) -> u32 {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::types::Stamp;
     use proptest::prelude::*;
 
     /// Records as the protocol makes them: a history of writes by a few actors over a few

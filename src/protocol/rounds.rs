@@ -21,7 +21,7 @@ mod ripe;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-pub use self::past::{Ghosts, Missed, PAST_ROUNDS_MAX, Past, PastCut};
+pub use self::past::{CUT_ENTRIES_MAX, Ghosts, Missed, PAST_ROUNDS_MAX, Past, PastCut};
 pub use self::ripe::{Ripe, is_dead, may_die, remainder, ripe};
 use super::codec::{DecodeError, Reader, Write};
 use super::record::Record;
@@ -29,8 +29,6 @@ use crate::types::{Key, NodeId, RecordHash, RoundNumber};
 
 /// The version of the encoding. The first one knew of no past rounds, the second of no stay.
 const FORMAT: u8 = 3;
-/// Records that one cut may list.
-pub const CUT_ENTRIES_MAX: usize = 1024;
 /// Bytes that the keys of one cut may take, and what their records had seen; one more may come on top. Every home keeps the
 /// cut of a round in memory until the round is over, and on disk for some more.
 pub const CUT_BYTES_MAX: usize = 64 << 10;

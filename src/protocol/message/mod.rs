@@ -24,6 +24,7 @@
 //! the sender's placement, its highest synced commit number and a trace context; a node that
 //! cannot read an envelope drops it and counts it.
 
+mod fields;
 mod round;
 mod sync;
 mod wire;

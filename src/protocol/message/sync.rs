@@ -17,8 +17,9 @@
 
 use bytes::Bytes;
 
-use super::CallId;
-use super::wire::{decode_key, decode_sealed, encode_sealed, list, option};
+use super::fields::{
+    decode_key, decode_records, decode_sealed, encode_records, encode_sealed, list, option,
+};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::record::Sealed;
 use crate::protocol::tree::{LeafSet, Tree};
@@ -88,8 +89,7 @@ pub struct SyncDifference {
     pub wanted: Vec<Key>,
 }
 
-pub(super) fn encode_ask(call: CallId, ask: &SyncAsk, out: &mut impl Write) {
-    out.put_u64_le(call.0);
+pub(super) fn encode_ask(ask: &SyncAsk, out: &mut impl Write) {
     match ask {
         SyncAsk::Fold(fold) => {
             out.put_u8(1);
@@ -120,9 +120,8 @@ pub(super) fn encode_ask(call: CallId, ask: &SyncAsk, out: &mut impl Write) {
     }
 }
 
-pub(super) fn decode_ask(r: &mut Reader) -> Result<(CallId, SyncAsk), DecodeError> {
-    let call = CallId(r.u64()?);
-    let ask = match r.u8()? {
+pub(super) fn decode_ask(r: &mut Reader) -> Result<SyncAsk, DecodeError> {
+    Ok(match r.u8()? {
         1 => SyncAsk::Fold(r.u128()?),
         2 => SyncAsk::Leaves,
         3 => SyncAsk::Page(SyncRange {
@@ -135,12 +134,10 @@ pub(super) fn decode_ask(r: &mut Reader) -> Result<(CallId, SyncAsk), DecodeErro
         4 => SyncAsk::Push(RoundNumber(r.varint()?), decode_records(r)?),
         5 => SyncAsk::Key(decode_key(r)?),
         _ => return Err(DecodeError::Malformed("anti-entropy request")),
-    };
-    Ok((call, ask))
+    })
 }
 
-pub(super) fn encode_answer(call: CallId, answer: &SyncAnswer, out: &mut impl Write) {
-    out.put_u64_le(call.0);
+pub(super) fn encode_answer(answer: &SyncAnswer, out: &mut impl Write) {
     match answer {
         SyncAnswer::Equal => out.put_u8(1),
         SyncAnswer::Roots(roots) => {
@@ -177,9 +174,8 @@ pub(super) fn encode_answer(call: CallId, answer: &SyncAnswer, out: &mut impl Wr
     }
 }
 
-pub(super) fn decode_answer(r: &mut Reader) -> Result<(CallId, SyncAnswer), DecodeError> {
-    let call = CallId(r.u64()?);
-    let answer = match r.u8()? {
+pub(super) fn decode_answer(r: &mut Reader) -> Result<SyncAnswer, DecodeError> {
+    Ok(match r.u8()? {
         1 => SyncAnswer::Equal,
         2 => SyncAnswer::Roots(list(r, 18, |r| Ok((Partition(r.u16()?), r.u128()?)))?),
         3 => SyncAnswer::Leaves(Tree::decode(r)?),
@@ -194,8 +190,7 @@ pub(super) fn decode_answer(r: &mut Reader) -> Result<(CallId, SyncAnswer), Deco
         7 => SyncAnswer::NotNow,
         8 => SyncAnswer::NotMine,
         _ => return Err(DecodeError::Malformed("anti-entropy reply")),
-    };
-    Ok((call, answer))
+    })
 }
 
 fn encode_end(end: Option<&Key>, out: &mut impl Write) {
@@ -203,55 +198,4 @@ fn encode_end(end: Option<&Key>, out: &mut impl Write) {
     if let Some(end) = end {
         out.bytes(end.bytes());
     }
-}
-
-fn encode_records(records: &[(Key, Sealed)], out: &mut impl Write) {
-    out.varint(records.len() as u64);
-    for (key, record) in records {
-        out.bytes(key.bytes());
-        encode_sealed(record, out);
-    }
-}
-
-fn decode_records(r: &mut Reader) -> Result<Vec<(Key, Sealed)>, DecodeError> {
-    list(r, 6, |r| Ok((decode_key(r)?, decode_sealed(r)?)))
-}
-
-/// One of each message, around a record.
-#[cfg(test)]
-pub(super) fn samples(key: &Key, sealed: &Sealed) -> Vec<super::DataMessage> {
-    use super::DataMessage;
-    let call = CallId(6);
-    let records = vec![(key.clone(), sealed.clone())];
-    let mut tree = Tree::default();
-    tree.change(key, None, Some(sealed.hash()));
-    let range = SyncRange {
-        round: RoundNumber(4),
-        leaves: LeafSet(5),
-        after: Bytes::from_static(b"a"),
-        end: Some(key.clone()),
-        held: vec![(key.clone(), sealed.hash())],
-    };
-    let (round, wanted) = (RoundNumber(300), vec![key.clone()]);
-    let difference = SyncDifference { round, end: None, records: records.clone(), wanted };
-    let asks = [
-        SyncAsk::Fold(1),
-        SyncAsk::Leaves,
-        SyncAsk::Page(range),
-        SyncAsk::Push(round, records),
-        SyncAsk::Key(key.clone()),
-    ];
-    let answers = [
-        SyncAnswer::Equal,
-        SyncAnswer::Roots(vec![(Partition(3), 7)]),
-        SyncAnswer::Leaves(tree),
-        SyncAnswer::Page(difference),
-        SyncAnswer::Stored,
-        SyncAnswer::Key(round, Some(sealed.clone())),
-        SyncAnswer::Key(round, None),
-        SyncAnswer::NotNow,
-        SyncAnswer::NotMine,
-    ];
-    let asks = asks.map(|ask| DataMessage::Sync(call, ask));
-    asks.into_iter().chain(answers.map(|answer| DataMessage::SyncReply(call, answer))).collect()
 }

@@ -2,6 +2,9 @@
 
 use bytes::Bytes;
 
+use super::fields::{
+    decode_key, decode_records, decode_sealed, encode_records, encode_sealed, list, option,
+};
 use super::{
     CallId, DataMessage, Envelope, FORMAT, Known, Message, OpenSession, PartialRecord,
     PartialSibling, Pass, PassAnswer, PlacementTag, ReadAnswer, ReadRequest, Refusal, RoundMessage,
@@ -11,9 +14,9 @@ use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::context::ContextError;
 use crate::protocol::op::{Failure, Outcome, Put, Reason, Receipt};
 use crate::protocol::quorum::Consistency;
-use crate::protocol::record::{Sealed, Sibling, VersionVector};
+use crate::protocol::record::{Sibling, VersionVector};
 use crate::types::{
-    Actor, Boot, CommitNumber, Dot, Key, Mono, NodeId, NodeName, Partition, RecordHash, RequestId,
+    Actor, Boot, CommitNumber, Dot, Mono, NodeId, NodeName, Partition, RecordHash, RequestId,
     RoundNumber, Stamp, TraceContext,
 };
 
@@ -134,11 +137,13 @@ fn encode_data(message: &DataMessage, out: &mut impl Write) {
         }
         DataMessage::Sync(call, ask) => {
             out.put_u8(11);
-            sync::encode_ask(*call, ask, out);
+            out.put_u64_le(call.0);
+            sync::encode_ask(ask, out);
         }
         DataMessage::SyncReply(call, answer) => {
             out.put_u8(12);
-            sync::encode_answer(*call, answer, out);
+            out.put_u64_le(call.0);
+            sync::encode_answer(answer, out);
         }
         DataMessage::Round(round) => {
             out.put_u8(13);
@@ -178,14 +183,8 @@ fn decode_data(r: &mut Reader) -> Result<DataMessage, DecodeError> {
             bytes_max: r.u32()?,
         }),
         10 => DataMessage::ScanReply(CallId(r.u64()?), decode_scan_answer(r)?),
-        11 => {
-            let (call, ask) = sync::decode_ask(r)?;
-            DataMessage::Sync(call, ask)
-        }
-        12 => {
-            let (call, answer) = sync::decode_answer(r)?;
-            DataMessage::SyncReply(call, answer)
-        }
+        11 => DataMessage::Sync(CallId(r.u64()?), sync::decode_ask(r)?),
+        12 => DataMessage::SyncReply(CallId(r.u64()?), sync::decode_answer(r)?),
         13 => DataMessage::Round(RoundMessage::decode(r)?),
         _ => return Err(DecodeError::Malformed("message")),
     })
@@ -271,11 +270,7 @@ fn encode_scan_answer(answer: &ScanAnswer, out: &mut impl Write) {
         ScanAnswer::Page { entries, done, round } => {
             out.put_u8(1);
             out.varint(round.0);
-            out.varint(entries.len() as u64);
-            for (key, record) in entries {
-                out.bytes(key.bytes());
-                encode_sealed(record, out);
-            }
+            encode_records(entries, out);
             out.bool(*done);
         }
     }
@@ -286,7 +281,7 @@ fn decode_scan_answer(r: &mut Reader) -> Result<ScanAnswer, DecodeError> {
         0 => ScanAnswer::NotMine,
         1 => ScanAnswer::Page {
             round: RoundNumber(r.varint()?),
-            entries: list(r, 6, |r| Ok((decode_key(r)?, decode_sealed(r)?)))?,
+            entries: decode_records(r)?,
             done: r.bool()?,
         },
         _ => return Err(DecodeError::Malformed("page")),
@@ -461,14 +456,6 @@ fn decode_failure(r: &mut Reader) -> Result<Failure, DecodeError> {
     })
 }
 
-pub(super) fn encode_sealed(record: &Sealed, out: &mut impl Write) {
-    out.bytes(record.stored());
-}
-
-pub(super) fn decode_sealed(r: &mut Reader) -> Result<Sealed, DecodeError> {
-    Sealed::from_stored(r.bytes()?)
-}
-
 fn encode_dot(dot: Dot, out: &mut impl Write) {
     out.put_u64_le(dot.actor.0);
     out.put_u64_le(dot.stamp.0);
@@ -476,10 +463,6 @@ fn encode_dot(dot: Dot, out: &mut impl Write) {
 
 fn decode_dot(r: &mut Reader) -> Result<Dot, DecodeError> {
     Ok(Dot::new(Actor(r.u64()?), Stamp(r.u64()?)))
-}
-
-pub(super) fn decode_key(r: &mut Reader) -> Result<Key, DecodeError> {
-    Key::new(r.bytes()?).map_err(|_| DecodeError::Malformed("key"))
 }
 
 fn encode_name(name: Option<&NodeName>, out: &mut impl Write) {
@@ -496,22 +479,6 @@ fn encode_names(names: &[NodeName], out: &mut impl Write) {
 
 fn decode_name(r: &mut Reader) -> Result<NodeName, DecodeError> {
     NodeName::new(&r.text()?).map_err(|_| DecodeError::Malformed("name"))
-}
-
-pub(super) fn option<T>(
-    r: &mut Reader,
-    read: impl FnOnce(&mut Reader) -> Result<T, DecodeError>,
-) -> Result<Option<T>, DecodeError> {
-    if r.bool()? { read(r).map(Some) } else { Ok(None) }
-}
-
-pub(super) fn list<T>(
-    r: &mut Reader,
-    each: usize,
-    mut read: impl FnMut(&mut Reader) -> Result<T, DecodeError>,
-) -> Result<Vec<T>, DecodeError> {
-    let count = r.count(each)?;
-    (0..count).map(|_| read(r)).collect()
 }
 
 impl Refusal {
@@ -537,10 +504,13 @@ impl Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::message::Reached;
+    use crate::protocol::message::{Reached, SyncAnswer, SyncAsk, SyncDifference, SyncRange};
     use crate::protocol::record::Record;
+    use crate::protocol::record::Sealed;
     use crate::protocol::record::tests::histories;
     use crate::protocol::rounds::Cut;
+    use crate::protocol::tree::{LeafSet, Tree};
+    use crate::types::Key;
     use proptest::prelude::*;
 
     fn envelope(message: Message) -> Envelope {
@@ -584,6 +554,43 @@ mod tests {
             RoundMessage::Where(vec![Partition(3), Partition(67)]),
             RoundMessage::There(vec![(Partition(3), Some(reached)), (Partition(67), None)]),
         ]
+    }
+
+    /// One of each anti-entropy message, around a record.
+    fn of_sync(key: &Key, sealed: &Sealed) -> Vec<DataMessage> {
+        let call = CallId(6);
+        let records = vec![(key.clone(), sealed.clone())];
+        let mut tree = Tree::default();
+        tree.change(key, None, Some(sealed.hash()));
+        let range = SyncRange {
+            round: RoundNumber(4),
+            leaves: LeafSet(5),
+            after: Bytes::from_static(b"a"),
+            end: Some(key.clone()),
+            held: vec![(key.clone(), sealed.hash())],
+        };
+        let (round, wanted) = (RoundNumber(300), vec![key.clone()]);
+        let difference = SyncDifference { round, end: None, records: records.clone(), wanted };
+        let asks = [
+            SyncAsk::Fold(1),
+            SyncAsk::Leaves,
+            SyncAsk::Page(range),
+            SyncAsk::Push(round, records),
+            SyncAsk::Key(key.clone()),
+        ];
+        let answers = [
+            SyncAnswer::Equal,
+            SyncAnswer::Roots(vec![(Partition(3), 7)]),
+            SyncAnswer::Leaves(tree),
+            SyncAnswer::Page(difference),
+            SyncAnswer::Stored,
+            SyncAnswer::Key(round, Some(sealed.clone())),
+            SyncAnswer::Key(round, None),
+            SyncAnswer::NotNow,
+            SyncAnswer::NotMine,
+        ];
+        let asks = asks.map(|ask| DataMessage::Sync(call, ask));
+        asks.into_iter().chain(answers.map(|answer| DataMessage::SyncReply(call, answer))).collect()
     }
 
     /// One of each message, around a record.
@@ -664,7 +671,7 @@ mod tests {
         all.extend(Refusal::ALL.map(refused));
         let ended = |reason| PassAnswer::Ended(Outcome::Failed(failure(reason)));
         all.extend(REASONS.map(|reason| DataMessage::PassReply(call, ended(reason))));
-        all.extend(sync::samples(&key, &sealed));
+        all.extend(of_sync(&key, &sealed));
         all
     }
 

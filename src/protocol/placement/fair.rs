@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Placement;
+use super::table::Placement;
 
 /// Halvings of the range in which a water level is sought: more than a float can tell apart.
 const HALVINGS: u32 = 200;

@@ -1,6 +1,6 @@
 //! The table of the first version, taken from the ring.
 
-use super::Member;
+use super::member::Member;
 use super::ring::Ring;
 use super::share::deal;
 use super::zoning::{Zoning, distinct_zones_first};
@@ -17,7 +17,7 @@ pub(super) fn first_table(members: &[Member], replicas: u8, partitions: u16) -> 
     let extras = vec![shares.extras; usize::from(partitions)];
     let extras = deal(&zone_ring, &extras, shares.extra.clone());
     let mut homes: Vec<Vec<u16>> = vec![Vec::new(); usize::from(partitions)];
-    let inside = ring.of_each_zone(&zoning);
+    let inside = ring.of_each_zone(zone_of, &zoning.members);
     for (zone, (room, inside)) in shares.nodes.into_iter().zip(inside).enumerate() {
         let need = |extras: &Vec<u16>| {
             shares.base[zone] + u8::from(extras.iter().any(|&z| usize::from(z) == zone))

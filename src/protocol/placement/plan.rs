@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Change, Placement, PlanRefused};
+use super::succession::{Change, PlanRefused};
+use super::table::Placement;
 use crate::types::{NodeName, Partition};
 
 /// What a change would come to.

@@ -9,8 +9,7 @@ use std::iter::Chain;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Member;
-use super::zoning::Zoning;
+use super::member::Member;
 
 /// Points of a member of mean weight. More points make shares on the bare ring more even; the
 /// bounded load makes them exact, so that the ring need only be well mixed.
@@ -61,16 +60,16 @@ impl Ring {
 
     /// The ring of each zone's members alone: an item is an index among the zone's.
     #[must_use]
-    pub(super) fn of_each_zone(&self, zoning: &Zoning) -> Vec<Self> {
+    pub(super) fn of_each_zone(&self, zone_of: &[usize], zones: &[Vec<u16>]) -> Vec<Self> {
         let mut place = vec![0; self.items];
-        let mut rings = Vec::with_capacity(zoning.members.len());
-        for of_zone in &zoning.members {
+        let mut rings = Vec::with_capacity(zones.len());
+        for of_zone in zones {
             (0u16..).zip(of_zone).for_each(|(index, &item)| place[usize::from(item)] = index);
             rings.push(Self { points: Vec::new(), items: of_zone.len() });
         }
         for &(position, item) in &self.points {
             let item = usize::from(item);
-            rings[zoning.zone_of[item]].points.push((position, place[item]));
+            rings[zone_of[item]].points.push((position, place[item]));
         }
         rings
     }

@@ -18,7 +18,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Member;
+use super::member::Member;
 use super::share::Shares;
 use super::zoning::{Zoning, distinct_zones_first};
 

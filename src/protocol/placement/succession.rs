@@ -4,8 +4,9 @@
 
 use std::collections::BTreeSet;
 
+use super::member::Member;
 use super::steal::steal;
-use super::{MEMBERS_MAX, Member, Placement, REPLICAS_MAX, ZONE_BYTES_MAX, met};
+use super::table::{MEMBERS_MAX, Placement, REPLICAS_MAX, ZONE_BYTES_MAX, met};
 use crate::protocol::message::PlacementTag;
 use crate::types::NodeName;
 

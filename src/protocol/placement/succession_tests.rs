@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::tests::{assert_sound, member, members, plain};
 use super::*;
-use crate::types::NodeName;
+use crate::types::{NodeName, Partition};
 
 fn name(index: usize) -> NodeName {
     NodeName::new(&format!("node-{index}")).unwrap()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::*;
-use crate::types::{Boot, NodeId};
+use crate::types::{Boot, NodeId, NodeName, Partition};
 
 pub(super) fn member(index: usize, zone: &str, weight: u32) -> Member {
     let name = NodeName::new(&format!("node-{index}")).unwrap();

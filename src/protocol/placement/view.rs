@@ -10,8 +10,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::Placement;
+use super::member::Member;
 use super::ring::Ring;
+use super::table::Placement;
 use crate::protocol::expiry::ExpiryClock;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::PlacementTag;
@@ -122,7 +123,7 @@ impl Version {
         let known = view.live.iter().find(|known| known.placement.tag == placement.tag);
         let ring =
             known.map_or_else(|| Arc::new(Ring::new(&placement.members)), |it| it.ring.clone());
-        let id = |member: &super::Member| view.ids.get(&member.name).copied();
+        let id = |member: &Member| view.ids.get(&member.name).copied();
         let member_ids = placement.members.iter().map(id).collect();
         let my_member = placement.member(&view.name).filter(|_| view.has_my_name());
         Self { placement, ring, member_ids, my_member }

@@ -1,6 +1,6 @@
 //! Members by zone.
 
-use super::Member;
+use super::member::Member;
 use super::share::{Shares, Zone};
 
 /// Members by zone: zones are numbered in the order of their names.

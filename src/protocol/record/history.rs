@@ -12,7 +12,8 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{Record, Sibling, VersionVector};
+use super::sibling::Sibling;
+use super::vector::VersionVector;
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::types::{Actor, Dot, RequestId, Stamp, Wall};
 
@@ -48,6 +49,13 @@ enum Basis {
     Blind = 0xc0,
     /// The same, and that included another blind write, which may be newer than this request.
     BlindOverBlind = 0x40,
+}
+
+/// The siblings of a record with their histories, both sorted by dot.
+#[derive(Clone, Copy)]
+pub(super) struct Lineage<'a> {
+    pub(super) siblings: &'a [Sibling],
+    pub(super) histories: &'a [(Dot, History)],
 }
 
 impl Fingerprint {
@@ -88,20 +96,14 @@ impl History {
     }
 }
 
-impl Record {
-    /// Whether any sibling has a history, which only record format 2 can hold.
-    pub(crate) fn has_history(&self) -> bool {
-        !self.histories.is_empty()
-    }
-
-    /// Like [`Record::write`], and the new sibling lists the requests that it replaces. A write
-    /// without a context supersedes every sibling.
-    pub(crate) fn write_with_history(
-        &self,
+impl<'a> Lineage<'a> {
+    /// The history of a new write that supersedes `covered`.
+    pub(super) fn next(
+        self,
         context: Option<&VersionVector>,
         read_majority: bool,
-        sibling: Sibling,
-    ) -> Self {
+        covered: &VersionVector,
+    ) -> History {
         let is_blind =
             |it: &(Dot, History)| matches!(it.1.basis, Basis::Blind | Basis::BlindOverBlind);
         let basis = match context {
@@ -110,20 +112,12 @@ impl Record {
             None if self.histories.iter().any(is_blind) => Basis::BlindOverBlind,
             None => Basis::Blind,
         };
-        let covered = context.unwrap_or(&self.seen);
-        let history = History { basis, replaces: self.replaced_by(covered) };
-        let dot = sibling.dot;
-        let mut record = self.write(covered, sibling);
-        if history != *History::NONE {
-            let at = record.histories.partition_point(|(other, _)| *other < dot);
-            record.histories.insert(at, (dot, history));
-        }
-        record
+        History { basis, replaces: self.replaced_by(covered) }
     }
 
     /// The dot for the receipt of a request that a sibling has replaced, if one has. The request's
     /// own dot is no longer known, so this one only orders it just before that sibling.
-    pub(crate) fn replaced_request(&self, request: Fingerprint) -> Option<Dot> {
+    pub(super) fn replaced_request(self, request: Fingerprint) -> Option<Dot> {
         let by = self.siblings.iter().find(|it| self.list_of(it).contains(&request))?;
         Some(Dot::new(Actor(request.0), Stamp(by.dot.stamp.0.saturating_sub(1))))
     }
@@ -133,7 +127,7 @@ impl Record {
     /// A late attempt on an isolated node can overwrite the failed first attempt of a *newer*
     /// request there, and so list it wrongly. Such a list is ignored once a better informed sibling
     /// shows that its request was written before.
-    fn list_of(&self, sibling: &Sibling) -> &[Fingerprint] {
+    fn list_of(self, sibling: &Sibling) -> &'a [Fingerprint] {
         let is_doubtful = |it: &Sibling| self.history(it.dot).basis == Basis::BlindOverBlind;
         let mut informed = self.siblings.iter().filter(|it| !is_doubtful(it)).peekable();
         if is_doubtful(sibling)
@@ -150,8 +144,8 @@ impl Record {
 
     /// The siblings that no other sibling has replaced, oldest first. Two retried writes can
     /// replace each other; if that leaves none, all of them count.
-    pub(crate) fn unreplaced(&self) -> Vec<&Sibling> {
-        match &self.siblings[..] {
+    pub(super) fn unreplaced(self) -> Vec<&'a Sibling> {
+        match self.siblings {
             [only] => vec![only],
             all => {
                 let listed: Vec<&Fingerprint> =
@@ -168,7 +162,7 @@ impl Record {
 
     /// The values that a read may return at `wall`, oldest first. Among writes without a context
     /// the last writer wins, also when it is a tombstone or has expired.
-    pub(super) fn readable(&self, wall: Wall) -> Vec<&Sibling> {
+    pub(super) fn readable(self, wall: Wall) -> Vec<&'a Sibling> {
         let mut left = self.unreplaced();
         let is_plain = |sibling: &Sibling| self.history(sibling.dot).basis != Basis::Context;
         let deleted = left.iter().rev().find(|it| is_plain(it) && !it.is_live(wall));
@@ -177,13 +171,13 @@ impl Record {
         left
     }
 
-    pub(super) fn history(&self, dot: Dot) -> &History {
+    pub(super) fn history(self, dot: Dot) -> &'a History {
         let found = self.histories.binary_search_by_key(&dot, |(dot, _)| *dot);
         found.map_or(History::NONE, |at| &self.histories[at].1)
     }
 
     /// The histories of `siblings`, each taken from the first of `sources` that has one.
-    pub(super) fn histories_of(siblings: &[Sibling], sources: &[&Self]) -> Vec<(Dot, History)> {
+    pub(super) fn histories_of(siblings: &[Sibling], sources: &[Self]) -> Vec<(Dot, History)> {
         let find = |sibling: &Sibling| {
             let mut found = sources.iter().map(|source| source.history(sibling.dot));
             Some((sibling.dot, found.find(|history| *history != History::NONE)?.clone()))
@@ -193,7 +187,7 @@ impl Record {
 
     /// What a write with `context` lists: the siblings that it supersedes, newest first, and then
     /// their own lists, merged.
-    fn replaced_by(&self, context: &VersionVector) -> Vec<Fingerprint> {
+    fn replaced_by(self, context: &VersionVector) -> Vec<Fingerprint> {
         // A sibling that is listed already has its place in the list of a newer one. Its own list is
         // older still, and would push more recent requests out.
         let mut superseded = self.unreplaced();
@@ -238,7 +232,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::protocol::record::Content;
+    use crate::protocol::record::{Content, Record};
 
     const NOW: Wall = Wall(1_000);
 

@@ -6,13 +6,14 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::CUT_ENTRIES_MAX;
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::record::{Record, VersionVector};
 use crate::types::{Actor, Dot, Key, RoundNumber, Stamp};
 
 /// The version of the encoding.
 const FORMAT: u8 = 1;
+/// Records that one cut may list.
+pub const CUT_ENTRIES_MAX: usize = 1024;
 /// Past rounds of which a home remembers what was cut.
 pub const PAST_ROUNDS_MAX: usize = 4;
 /// The fewest bytes that a record takes: a key of one byte with its length, and two counts.

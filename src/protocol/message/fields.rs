@@ -1,0 +1,45 @@
+//! Encodings of the fields that several messages share.
+
+use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::protocol::record::Sealed;
+use crate::types::Key;
+
+pub(super) fn encode_sealed(record: &Sealed, out: &mut impl Write) {
+    out.bytes(record.stored());
+}
+
+pub(super) fn decode_sealed(r: &mut Reader) -> Result<Sealed, DecodeError> {
+    Sealed::from_stored(r.bytes()?)
+}
+
+pub(super) fn decode_key(r: &mut Reader) -> Result<Key, DecodeError> {
+    Key::new(r.bytes()?).map_err(|_| DecodeError::Malformed("key"))
+}
+
+pub(super) fn option<T>(
+    r: &mut Reader,
+    read: impl FnOnce(&mut Reader) -> Result<T, DecodeError>,
+) -> Result<Option<T>, DecodeError> {
+    if r.bool()? { read(r).map(Some) } else { Ok(None) }
+}
+
+pub(super) fn list<T>(
+    r: &mut Reader,
+    each: usize,
+    mut read: impl FnMut(&mut Reader) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    let count = r.count(each)?;
+    (0..count).map(|_| read(r)).collect()
+}
+
+pub(super) fn encode_records(records: &[(Key, Sealed)], out: &mut impl Write) {
+    out.varint(records.len() as u64);
+    for (key, record) in records {
+        out.bytes(key.bytes());
+        encode_sealed(record, out);
+    }
+}
+
+pub(super) fn decode_records(r: &mut Reader) -> Result<Vec<(Key, Sealed)>, DecodeError> {
+    list(r, 6, |r| Ok((decode_key(r)?, decode_sealed(r)?)))
+}
