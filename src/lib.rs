@@ -44,6 +44,9 @@ pub mod proto {
     pub const ADMIN_PORT_SPEAKS_HTTP: &str =
         "this is the admin port (HTTP); the port for clients is listen.client";
 
+    /// The response metadata that reports unchecked writes: `true` for one, a count for a batch.
+    pub(crate) const UNCHECKED: &str = "coterie-unchecked";
+
     /// The metadata by which a client states whom it expects at an address.
     pub(crate) mod identity {
         /// Request metadata: the ID of the node that the call is meant for.

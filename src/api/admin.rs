@@ -90,7 +90,7 @@ impl<B: Backend> Admin for AdminService<B> {
     ) -> Result<Response<proto::OrderResponse>, Status> {
         let view = self.view()?;
         let within = timeout(request.metadata(), orders::ANSWER_WITHIN);
-        let order = orders::apply(request.into_inner(), &view, &self.backend.status())?;
+        let order = changes::apply(request.into_inner(), &view, &self.backend.status())?;
         orders::give(&self.backend, order, within).await.map(Response::new)
     }
 

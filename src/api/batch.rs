@@ -18,8 +18,8 @@ use prost::Message as _;
 use tonic::Status;
 use tonic_types::StatusExt;
 
+use super::convert::{self, Answering};
 use super::error;
-use super::kv::{self, Answering};
 use super::request::Fields;
 use crate::proto;
 use crate::protocol::op::{Action, Op, Outcome};
@@ -151,7 +151,7 @@ impl Batch {
         use proto::batch_get_result::Result as Is;
         let mut bytes = 0;
         let got = |asked: Answering, outcome| {
-            let answer = kv::shown(outcome, cluster, &asked, all_siblings)?;
+            let answer = convert::shown(outcome, cluster, &asked, all_siblings)?;
             let more = answer.encoded_len();
             if bytes > 0 && bytes + more > ANSWER_BYTES_MAX {
                 return Err(error::answer_full(ANSWER_BYTES_MAX));
@@ -176,7 +176,7 @@ impl Batch {
     ) -> Vec<proto::BatchSetResult> {
         use proto::batch_set_result::Result as Is;
         let unanswered = || error::defect("a key of the batch has no result");
-        let written = |asked: Answering, outcome| kv::written(outcome, cluster, &asked);
+        let written = |asked: Answering, outcome| convert::written(outcome, cluster, &asked);
         let results = self.results(outcomes, unanswered, written);
         let result = |result| match result {
             Ok((context, receipt)) => {
@@ -221,9 +221,9 @@ fn put(entry: proto::BatchSetEntry, common: Common) -> Result<Op, Status> {
     } else {
         Some(value)
     };
-    let parts = kv::PutParts { key, value, ttl_ms, request_id, context };
+    let parts = convert::PutParts { key, value, ttl_ms, request_id, context };
     let Common { consistency, strict, cluster, value_bytes_max } = common;
-    kv::put(fields, parts, (consistency, strict), value_bytes_max, || Ok(cluster))
+    convert::put(fields, parts, (consistency, strict), value_bytes_max, || Ok(cluster))
 }
 
 /// What a status says, as the answer of one key.

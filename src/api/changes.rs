@@ -6,12 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::backend::{MemberStatus, NodeStatus};
 use super::request::Fields;
 use super::{error, orders};
 use crate::proto;
+use crate::protocol::control::Order;
 use crate::protocol::placement::{Change, MEMBERS_MAX, Member, Placement, Plan, Stage, View};
 use crate::types::NodeName;
 
@@ -22,9 +23,9 @@ const NAMES_MAX: usize = 4 * MEMBERS_MAX;
 const WEIGHT_UNHEARD: u32 = 100;
 
 /// A change, and the names that join in it without having been heard of.
-pub(super) struct Asked {
-    pub(super) change: Change,
-    pub(super) unheard: Vec<NodeName>,
+struct Asked {
+    change: Change,
+    unheard: Vec<NodeName>,
 }
 
 /// What a change would come to.
@@ -79,12 +80,38 @@ pub(super) fn plan(
     })
 }
 
+/// The order to carry a plan out.
+pub(super) fn apply(
+    request: proto::ApplyRequest,
+    view: &View,
+    status: &NodeStatus,
+) -> Result<Order, Status> {
+    let parent = &view.newest().placement;
+    let expected = orders::newest(&request.parent, parent)?;
+    let mut fields = Fields::default();
+    let made = match request.tag.as_str() {
+        "" => Some(None),
+        text => orders::tag(&mut fields, "tag", text).map(Some),
+    };
+    let Some(made) = made else { return Err(fields.into_status()) };
+    let asked = parse(request.change.unwrap_or_default(), parent, status)?;
+    let makes = parent.next(&asked.change).map_err(|refused| error::plan_refused(&refused))?.tag;
+    if let Some(planned) = made.filter(|planned| *planned != makes) {
+        let message = format!(
+            "the plan was for placement version {planned}, but applying it would create {makes}: \
+             the zone or weight of a joining node has changed; create a new plan"
+        );
+        return Err(error::not_begun("PLAN_STALE", Code::Aborted, message));
+    }
+    Ok(Order::Apply { expected, change: asked.change })
+}
+
 fn stage(stage: Stage) -> proto::Stage {
     proto::Stage { copies_min: stage.copies_min.into(), unwritable: stage.unwritable }
 }
 
 /// The change that is asked for.
-pub(super) fn parse(
+fn parse(
     asked: proto::RingChange,
     parent: &Placement,
     status: &NodeStatus,

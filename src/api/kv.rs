@@ -1,7 +1,6 @@
 //! The service of keys.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -9,22 +8,21 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response, Status};
 
-use super::Settings;
 use super::backend::{Backend, Reply};
 use super::batch::{self, Batch};
+use super::convert::{Answering, PutParts, put, shown, written};
 use super::error;
+use super::gate::{Gate, Place};
 use super::request::{self, Fields};
 use super::scan;
+use super::settings::Settings;
 use super::trace::{Sampling, Traced};
 use crate::metrics::Limit;
-use crate::proto;
 use crate::proto::kv_server::Kv;
-use crate::protocol::context::Context;
-use crate::protocol::op::{Action, Failure, Op, Outcome, Put, Reason, Receipt, VisibleSibling};
-use crate::types::{ClusterId, Key};
+use crate::proto::{self, UNCHECKED};
+use crate::protocol::op::{Action, Failure, Op, Outcome, Reason};
+use crate::types::ClusterId;
 
-/// The response metadata that reports unchecked writes: `true` for one, a count for a batch.
-const UNCHECKED: &str = "coterie-unchecked";
 /// Walks over all keys that a node carries out at a time: each reads several partitions ahead.
 const SCANS_MAX: usize = 32;
 /// A write takes a place for so many bytes begun: with the default of `limits.in_flight`, 64 MiB are under way at the most. The
@@ -54,56 +52,6 @@ struct Call {
     unchecked: Option<MetadataValue<tonic::metadata::Ascii>>,
 }
 
-/// Bounds how much is under way.
-pub(super) struct Gate {
-    limit: Limit,
-    what: &'static str,
-    under_way: AtomicUsize,
-    most: usize,
-}
-
-/// Places in a gate; given back when dropped.
-pub(super) struct Place<G: std::ops::Deref<Target = Gate>>(G, usize);
-
-impl Gate {
-    fn new(limit: Limit, what: &'static str, most: usize) -> Self {
-        Self { limit, what, under_way: AtomicUsize::new(0), most }
-    }
-
-    /// Takes so many places; what needs more than there are takes all.
-    fn enter<G: std::ops::Deref<Target = Self>>(gate: G, count: usize) -> Result<Place<G>, Status> {
-        let count = count.min(gate.most).max(1);
-        if gate.under_way.fetch_add(count, Ordering::Relaxed) + count > gate.most {
-            gate.under_way.fetch_sub(count, Ordering::Relaxed);
-            gate.limit.reached(gate.most);
-            return Err(error::too_much(gate.what, gate.most));
-        }
-        Ok(Place(gate, count))
-    }
-}
-
-impl<G: std::ops::Deref<Target = Gate>> Drop for Place<G> {
-    fn drop(&mut self) {
-        self.0.under_way.fetch_sub(self.1, Ordering::Relaxed);
-    }
-}
-
-/// What is needed to answer for an op that has been handed over.
-pub(super) struct Answering {
-    key: Key,
-    /// Without its value: what tells whether a retry is safe.
-    action: Action,
-}
-
-/// A write as a client sent it; no value: a delete.
-pub(super) struct PutParts {
-    pub(super) key: Bytes,
-    pub(super) value: Option<Bytes>,
-    pub(super) ttl_ms: u64,
-    pub(super) request_id: Bytes,
-    pub(super) context: Bytes,
-}
-
 impl PutParts {
     fn places(&self) -> usize {
         let value = self.value.as_ref().map_or(0, Bytes::len);
@@ -114,18 +62,6 @@ impl PutParts {
 /// How many places a write of so many bytes takes among the requests under way.
 fn places(bytes: usize) -> usize {
     bytes.div_ceil(PLACE_BYTES).max(1)
-}
-
-impl Answering {
-    pub(super) fn of(op: &Op) -> Self {
-        let action = match &op.action {
-            Action::Get => Action::Get,
-            Action::Put(put) => {
-                Action::Put(Put { value: None, ttl_ms: None, context: None, request: put.request })
-            }
-        };
-        Self { key: op.key.clone(), action }
-    }
 }
 
 impl<B: Backend> KvService<B> {
@@ -369,95 +305,4 @@ impl Call {
 /// wait of a call.
 async fn unless_given_up() {
     tokio::task::yield_now().await;
-}
-
-/// The op of a write, with its consistency and whether it is strict. Its context is looked at only once everything else is valid, for that needs
-/// the cluster.
-pub(super) fn put(
-    mut fields: Fields,
-    parts: PutParts,
-    (consistency, strict): (i32, bool),
-    value_bytes_max: usize,
-    cluster: impl FnOnce() -> Result<ClusterId, Status>,
-) -> Result<Op, Status> {
-    let key = fields.key(parts.key);
-    let value = match parts.value {
-        Some(value) => fields.value(value, value_bytes_max).map(Some),
-        None => Some(None),
-    };
-    let consistency = fields.consistency(consistency);
-    let (ttl_ms, request) = (fields.ttl(parts.ttl_ms), fields.request_id(&parts.request_id));
-    let (Some(key), Some(value), Some(consistency), Some(ttl_ms), Some(request), false) =
-        (key, value, consistency, ttl_ms, request, fields.any_refused())
-    else {
-        return Err(fields.into_status());
-    };
-    let context = context(parts.context, cluster()?, &key)?.map(|context| context.seen);
-    Ok(Op {
-        key,
-        consistency,
-        strict,
-        action: Action::Put(Put { value, ttl_ms, context, request }),
-    })
-}
-
-fn context(bytes: Bytes, cluster: ClusterId, key: &Key) -> Result<Option<Context>, Status> {
-    if bytes.is_empty() {
-        return Ok(None);
-    }
-    let refused = |error| error::failed(&Failure::before(Reason::Context(error)), &Action::Get);
-    Context::decode(bytes, cluster, key).map(Some).map_err(refused)
-}
-
-/// What a client is shown of a read: the last writer's value, and the others if it wants them.
-pub(super) fn shown(
-    outcome: Outcome,
-    cluster: ClusterId,
-    asked: &Answering,
-    all: bool,
-) -> Result<proto::GetResponse, Status> {
-    let read = match outcome {
-        Outcome::Read(read) => read,
-        Outcome::Failed(failure) => return Err(error::failed(&failure, &asked.action)),
-        Outcome::Written(_) => return Err(error::defect("a read produced the result of a write")),
-    };
-    let sibling = |sibling: &VisibleSibling| proto::Sibling {
-        value: sibling.value.clone(),
-        written_ms: sibling.dot.stamp.wall().0,
-        expires_ms: sibling.expiry.map_or(0, |expiry| expiry.0),
-    };
-    let last = read.visible.last();
-    let others = read.visible.len().saturating_sub(1);
-    Ok(proto::GetResponse {
-        found: last.is_some(),
-        value: last.map(|last| last.value.clone()).unwrap_or_default(),
-        context: read.context(cluster, &asked.key, all).encode(),
-        siblings: u32::try_from(others).unwrap_or(u32::MAX),
-        expires_ms: last.and_then(|last| last.expiry).map_or(0, |expiry| expiry.0),
-        all: if all { read.visible.iter().rev().map(sibling).collect() } else { vec![] },
-    })
-}
-
-/// The context and the receipt of a write.
-pub(super) fn written(
-    outcome: Outcome,
-    cluster: ClusterId,
-    asked: &Answering,
-) -> Result<(Bytes, proto::Receipt), Status> {
-    match outcome {
-        Outcome::Written(written) => {
-            Ok((written.context(cluster, &asked.key).encode(), receipt(written)))
-        }
-        Outcome::Failed(failure) => Err(error::failed(&failure, &asked.action)),
-        Outcome::Read(_) => Err(error::defect("a write produced the result of a read")),
-    }
-}
-
-fn receipt(receipt: Receipt) -> proto::Receipt {
-    proto::Receipt {
-        dot: format!("{:?}", receipt.dot),
-        homes: receipt.homes.into_iter().map(String::from).collect(),
-        hints: receipt.hints.into_iter().map(String::from).collect(),
-        placement: receipt.placement,
-    }
 }

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 
-use super::backend::{Backend, NodeStatus};
+use super::backend::Backend;
+use super::error;
 use super::request::Fields;
-use super::{changes, error};
 use crate::proto;
 use crate::protocol::control::{Agreed, Order, Refusal};
 use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{Placement, PlanRefused, View};
+use crate::protocol::placement::{Placement, PlanRefused};
 use crate::types::NodeName;
 
 /// A little longer than the control core works on an order: what it has to say is worth waiting for.
@@ -40,32 +40,6 @@ pub(super) async fn give<B: Backend>(
         }),
         Err(refusal) => Err(refused(&refusal)),
     }
-}
-
-/// The order to carry a plan out.
-pub(super) fn apply(
-    request: proto::ApplyRequest,
-    view: &View,
-    status: &NodeStatus,
-) -> Result<Order, Status> {
-    let parent = &view.newest().placement;
-    let expected = newest(&request.parent, parent)?;
-    let mut fields = Fields::default();
-    let made = match request.tag.as_str() {
-        "" => Some(None),
-        text => tag(&mut fields, "tag", text).map(Some),
-    };
-    let Some(made) = made else { return Err(fields.into_status()) };
-    let asked = changes::parse(request.change.unwrap_or_default(), parent, status)?;
-    let makes = parent.next(&asked.change).map_err(|refused| error::plan_refused(&refused))?.tag;
-    if let Some(planned) = made.filter(|planned| *planned != makes) {
-        let message = format!(
-            "the plan was for placement version {planned}, but applying it would create {makes}: \
-             the zone or weight of a joining node has changed; create a new plan"
-        );
-        return Err(error::not_begun("PLAN_STALE", Code::Aborted, message));
-    }
-    Ok(Order::Apply { expected, change: asked.change })
 }
 
 /// The version that a plan was made on, which has to be the newest. Asked before anything else is judged: a plan that
@@ -90,7 +64,7 @@ pub(super) fn name(text: &str) -> Result<NodeName, Status> {
     })
 }
 
-fn tag(fields: &mut Fields, field: &str, text: &str) -> Option<PlacementTag> {
+pub(super) fn tag(fields: &mut Fields, field: &str, text: &str) -> Option<PlacementTag> {
     let parsed = text.split_once(':').and_then(|(number, hash)| {
         let hash = u64::from_str_radix(hash, 16).ok()?;
         Some(PlacementTag { number: number.parse().ok()?, hash })

@@ -22,11 +22,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use super::Settings;
 use super::backend::Backend;
 use super::error;
-use super::kv::{Gate, Place};
+use super::gate::{Gate, Place};
 use super::request::{self, Fields};
+use super::settings::Settings;
 use super::token::{self, PageToken};
 use super::trace::Traced;
 use crate::proto;

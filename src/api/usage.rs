@@ -5,8 +5,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::STREAMS_PER_CONNECTION;
 use crate::metrics::Limit;
+
+/// Calls that one connection may have under way: more clients than that share a node through
+/// more connections.
+pub(super) const STREAMS_PER_CONNECTION: u32 = 1024;
 
 /// Shared by the calls of one connection.
 #[derive(Debug)]
