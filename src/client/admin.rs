@@ -7,8 +7,9 @@ use bytes::Bytes;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
-use super::call::Effect;
-use super::{Client, Error, call, nodes};
+use super::error::Error;
+use super::kv::Client;
+use super::transport::{self, Effect};
 use crate::proto;
 use crate::proto::admin_client::AdminClient;
 use crate::proto::cluster_client::ClusterClient;
@@ -211,7 +212,7 @@ impl Client {
                 answer => answer.map(|response| response.map(Some)),
             }
         };
-        call::ask(channel, address, COLLECTED_WITHIN, message, Effect::Reads, rpc).await
+        transport::ask(channel, address, COLLECTED_WITHIN, message, Effect::Reads, rpc).await
     }
 
     /// Builds the report of the node `node_id` from calls that every build supports. If another
@@ -288,14 +289,14 @@ impl Client {
             }
             rpc(admin, request)
         };
-        call::ask(channel, address, timeout, message, effect, rpc).await
+        transport::ask(channel, address, timeout, message, effect, rpc).await
     }
 
     fn channel_to(&self, address: &str) -> Result<Channel, Error> {
         let known = self.shared.nodes.all();
         match known.iter().find(|node| node.address == address) {
             Some(node) => Ok(node.channel()),
-            None => nodes::channel(address, &self.shared.options),
+            None => transport::channel(address, &self.shared.options),
         }
     }
 }

@@ -21,9 +21,12 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use super::call::{self, Effect, Tried};
+use super::call::{self, Tried};
+use super::error::Error;
+use super::kv::{Client, Got, Reading, Written, millis, request_id};
+use super::options::BatchOptions;
 use super::trace::Method;
-use super::{BatchOptions, Client, Error, Got, Reading, Written, millis, request_id};
+use super::transport::Effect;
 use crate::proto;
 use crate::proto::kv_client::KvClient;
 
@@ -178,7 +181,7 @@ impl Client {
         entries: Vec<K::Entry>,
         options: &BatchOptions,
     ) -> Vec<Result<K::Answer, Error>> {
-        let until = super::within(options.timeout.unwrap_or(self.shared.options.timeout));
+        let until = call::within(options.timeout.unwrap_or(self.shared.options.timeout));
         let mut batches = split::<K>(entries);
         if batches.len() <= 1 {
             return match batches.pop() {

@@ -6,20 +6,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
+use super::error::Error;
+use super::follow::{self, Shared};
 use super::nodes::{Node, pause_before_attempt};
 use super::trace::{Attempt, Method};
-use super::{Error, Shared, error, follow, within};
-use crate::proto::admin_client::AdminClient;
+use super::transport::{Effect, is_cut_off, silent};
 use crate::proto::kv_client::KvClient;
-
-/// Whether a call can change anything: the outcome of one that cannot is always known.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Effect {
-    Reads,
-    Writes,
-}
 
 /// A further attempt gets this much time, or it is not begun: a node keeps a part of it for its
 /// answer's way back (see `api::request`), and an attempt that ends in silence turns a failure that
@@ -57,7 +51,7 @@ where
 {
     let Shared { nodes, options, .. } = &**shared;
     let all = nodes.all();
-    if let Err(error) = nodes.cluster.choose(&all, options, until).await {
+    if let Err(error) = nodes.choose_cluster(&all, options, until).await {
         let node = all[0].clone();
         return Tried { answer: Err(error), node, attempts: 0, outcome_unknown: false };
     }
@@ -144,51 +138,12 @@ where
     answer
 }
 
-/// Whether the transport of either end has ended a call whose time was up, in words of its own.
-fn is_cut_off(status: &Status) -> bool {
-    status.code() == Code::Cancelled && status.message() == "Timeout expired"
-}
-
 /// When an attempt gives up: early if there is another node to ask.
 fn attempt_end(until: Instant, nodes: usize, patience: Duration, last: bool) -> Instant {
     if nodes == 1 || last { until } else { until.min(within(patience)) }
 }
 
-/// Asks one node, once.
-pub(super) async fn ask<M, R, Called>(
-    channel: Channel,
-    address: &str,
-    limit: Duration,
-    message: M,
-    effect: Effect,
-    call: impl FnOnce(AdminClient<Channel>, Request<M>) -> Called,
-) -> Result<R, Error>
-where
-    Called: Future<Output = Result<Response<R>, Status>>,
-{
-    let until = Instant::now() + limit;
-    let mut request = Request::new(message);
-    request.set_timeout(limit);
-    let client = AdminClient::new(channel).max_decoding_message_size(super::ANSWER_BYTES_MAX);
-    let answer = timeout_at(until, call(client, request)).await;
-    let answer = match answer {
-        Ok(Err(status)) if is_cut_off(&status) => Err(silent(limit)),
-        Ok(answer) => answer,
-        Err(_) => Err(silent(limit)),
-    };
-    let writes = effect == Effect::Writes;
-    answer.map(Response::into_inner).map_err(|status| Error::from_status(status, address, writes))
-}
-
-/// The status of an attempt that brought nothing in time. Its source tells it from a status that
-/// a node has sent.
-pub(super) fn silent(limit: Duration) -> Status {
-    let within = if limit < Duration::from_secs(1) {
-        format!("{} ms", limit.as_millis())
-    } else {
-        format!("{:.1} s", limit.as_secs_f64())
-    };
-    let mut status = Status::new(Code::DeadlineExceeded, format!("no response within {within}"));
-    status.set_source(Arc::new(error::Silent));
-    status
+/// So long from now; `Duration::MAX` is a year.
+pub(super) fn within(limit: Duration) -> Instant {
+    Instant::now() + limit.min(Duration::from_secs(365 * 86_400))
 }

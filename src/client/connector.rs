@@ -13,8 +13,8 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use tonic::codegen::Service;
 use tonic::transport::{Endpoint, Uri};
 
-use super::Options;
 use super::identity::{ClusterIdentity, Membership, Report};
+use super::options::Options;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 

@@ -15,9 +15,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::task::JoinSet;
 
-use super::Shared;
 use super::identity::{ClusterIdentity, Membership, Report};
-use super::nodes::{All, Node};
+use super::nodes::{All, Node, Nodes};
+use super::options::Options;
 use crate::proto::StatusResponse;
 
 /// How often the members are asked for: they change when an operator wants it.
@@ -28,6 +28,14 @@ const HURRY_MS: u64 = 1_000;
 const ASKED_MAX: usize = 3;
 /// Nodes that are known at most: no more than that share the work of one client.
 const NODES_MAX: usize = 128;
+
+/// The state that the clones of a client share with its background refresh.
+#[derive(Debug)]
+pub(super) struct Shared {
+    pub(super) nodes: Nodes,
+    pub(super) options: Options,
+    pub(super) follow: Follow,
+}
 
 /// When to look around.
 #[derive(Debug, Default)]
@@ -111,7 +119,7 @@ async fn refresh(shared: &Arc<Shared>) {
     shared.nodes.replace(kept);
 }
 
-/// The status of a node that answers. It takes no turn of [`super::nodes::Nodes::pick`]: whom calls
+/// The status of a node that answers. It takes no turn of [`Nodes::pick`]: whom calls
 /// ask next does not depend on it.
 async fn ask_any(all: &All, cluster: &Arc<ClusterIdentity>) -> Option<StatusResponse> {
     let first = rand::random_range(0..all.len());

@@ -15,9 +15,9 @@ use tokio::time::{Instant, timeout_at};
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::transport::Channel;
 
-use super::call::{self, Effect};
-use super::nodes::{self, All};
-use super::{Error, Options};
+use super::error::Error;
+use super::options::Options;
+use super::transport::{self, Effect};
 use crate::proto::identity::{ANY_CLUSTER, EXPECTED_CLUSTER, FINGERPRINT};
 use crate::proto::{StatusRequest, StatusResponse};
 
@@ -101,29 +101,29 @@ impl ClusterIdentity {
         Membership::Ours
     }
 
+    pub(super) fn is_chosen(&self) -> bool {
+        self.chosen.initialized() || self.has_fingerprint()
+    }
+
     /// Before the first call, chooses the cluster that most of the given addresses belong to. One
     /// of them may already have passed to another cluster.
     pub(super) async fn choose(
         &self,
-        given: &All,
+        given: &[String],
         options: &Options,
         until: Instant,
     ) -> Result<(), Error> {
-        if given.len() == 1 || self.chosen.initialized() || self.has_fingerprint() {
-            return Ok(());
-        }
         // Leaves most of a short timeout to the call itself.
         let limit = CHOOSE_WITHIN.min(until.saturating_duration_since(Instant::now()) / 8);
         let poll = || self.poll(given, options, Instant::now() + limit);
         Box::pin(self.chosen.get_or_try_init(poll)).await.copied()
     }
 
-    async fn poll(&self, given: &All, options: &Options, until: Instant) -> Result<(), Error> {
+    async fn poll(&self, given: &[String], options: &Options, until: Instant) -> Result<(), Error> {
         let mut asking = JoinSet::new();
-        for node in given.iter() {
+        for address in given {
             // The node's own channels must not connect before there is a cluster to check for.
-            let (channel, address) =
-                (nodes::channel(&node.address, options)?, node.address.clone());
+            let (channel, address) = (transport::channel(address, options)?, address.clone());
             asking.spawn(async move { (Report::ask(channel, &address).await, address) });
         }
         // One report of each cluster, and the given addresses that it answered at or lists.
@@ -132,7 +132,7 @@ impl ClusterIdentity {
             let Ok((Some(report), address)) = asked else { continue };
             let Some(members) = Members::of(&report.status) else { continue };
             let listed = report.status.members.iter().map(|member| &member.client_address);
-            let listed = listed.filter(|listed| given.iter().any(|node| node.address == **listed));
+            let listed = listed.filter(|listed| given.contains(listed));
             let addresses: BTreeSet<String> = listed.cloned().chain([address]).collect();
             match clusters.iter_mut().find(|(_, known, _)| known.overlap(&members)) {
                 Some((_, _, known)) => known.extend(addresses),
@@ -160,11 +160,10 @@ impl ClusterIdentity {
     }
 }
 
-fn ambiguous(given: &All) -> Error {
-    let addresses: Vec<&str> = given.iter().map(|node| node.address.as_str()).collect();
+fn ambiguous(given: &[String]) -> Error {
     Error::invalid(format!(
         "the addresses {} belong to different clusters; give the addresses of one cluster",
-        addresses.join(", ")
+        given.join(", ")
     ))
 }
 
@@ -172,15 +171,22 @@ impl Report {
     /// Asks whoever answers on a channel.
     pub(super) async fn ask(channel: Channel, address: &str) -> Option<Self> {
         let (message, effect) = (StatusRequest {}, Effect::Reads);
-        call::ask(channel, address, STATUS_WITHIN, message, effect, |mut admin, mut request| {
-            let any = AsciiMetadataValue::from_static(ANY_CLUSTER);
-            request.metadata_mut().insert(EXPECTED_CLUSTER, any);
-            async move {
-                let response = admin.status(request).await?;
-                let fingerprint = response.metadata().get(FINGERPRINT).cloned();
-                Ok(response.map(|status| Self { status, fingerprint }))
-            }
-        })
+        transport::ask(
+            channel,
+            address,
+            STATUS_WITHIN,
+            message,
+            effect,
+            |mut admin, mut request| {
+                let any = AsciiMetadataValue::from_static(ANY_CLUSTER);
+                request.metadata_mut().insert(EXPECTED_CLUSTER, any);
+                async move {
+                    let response = admin.status(request).await?;
+                    let fingerprint = response.metadata().get(FINGERPRINT).cloned();
+                    Ok(response.map(|status| Self { status, fingerprint }))
+                }
+            },
+        )
         .await
         .ok()
     }

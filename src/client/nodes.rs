@@ -13,11 +13,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use super::connector::Connector;
+use super::error::Error;
 use super::identity::ClusterIdentity;
-use super::{ANSWER_BYTES_MAX, Error, Options};
+use super::options::Options;
+use super::transport::{ANSWER_BYTES_MAX, endpoint};
 use crate::proto::identity::{EXPECTED_NODE, WRONG_NODE};
 use crate::proto::kv_client::KvClient;
 
@@ -27,10 +29,6 @@ const LEFT_OUT_MS: u64 = 200;
 const PROBE_MS: u64 = 1_000;
 /// The pause before a node is asked again that this very call has asked already.
 const PAUSE_FIRST: Duration = Duration::from_millis(25);
-/// Windows that a value of the largest default size fits into without a round trip.
-const WINDOW_BYTES: u32 = 2 << 20;
-/// Requests that may wait for a connection's task.
-const BUFFERED_REQUESTS: usize = 4096;
 
 /// The nodes of a cluster as they are known at some time; never empty.
 pub(super) type All = Arc<[Arc<Node>]>;
@@ -61,31 +59,6 @@ pub(super) struct Node {
     reserve: AtomicBool,
 }
 
-/// A channel to `address` that connects when it is needed.
-pub(super) fn channel(address: &str, options: &Options) -> Result<Channel, Error> {
-    Ok(endpoint(address)?.connect_timeout(options.connect_timeout).connect_lazy())
-}
-
-fn endpoint(address: &str) -> Result<Endpoint, Error> {
-    let uri =
-        if address.contains("://") { address.to_owned() } else { format!("http://{address}") };
-    let endpoint = Endpoint::from_shared(uri)
-        .ok()
-        .filter(|endpoint| endpoint.uri().authority().is_some_and(|a| a.port().is_some()))
-        .ok_or_else(|| {
-            Error::invalid(format!("`{address}` is not a valid address; expected host:port"))
-        })?;
-    let endpoint = endpoint
-        .http2_keep_alive_interval(Duration::from_secs(5))
-        .keep_alive_timeout(Duration::from_secs(3))
-        .keep_alive_while_idle(true)
-        .tcp_nodelay(true)
-        .initial_stream_window_size(WINDOW_BYTES)
-        .initial_connection_window_size(4 * WINDOW_BYTES)
-        .buffer_size(BUFFERED_REQUESTS);
-    Ok(endpoint)
-}
-
 impl Nodes {
     pub(super) fn new(
         addresses: impl Iterator<Item = String>,
@@ -104,6 +77,20 @@ impl Nodes {
 
     pub(super) fn all(&self) -> All {
         self.all.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Chooses the cluster before the first call: see [`ClusterIdentity::choose`].
+    pub(super) async fn choose_cluster(
+        &self,
+        all: &All,
+        options: &Options,
+        until: Instant,
+    ) -> Result<(), Error> {
+        if all.len() == 1 || self.cluster.is_chosen() {
+            return Ok(());
+        }
+        let addresses: Vec<String> = all.iter().map(|node| node.address.clone()).collect();
+        self.cluster.choose(&addresses, options, until).await
     }
 
     /// Makes other nodes the known ones; there must be one.

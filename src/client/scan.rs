@@ -7,11 +7,15 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Status, Streaming};
 
-use super::call::silent;
+use super::call::within;
+use super::error::Error;
+use super::follow;
+use super::kv::Client;
 use super::nodes::{Node, pause_before_attempt};
 use super::trace::Attempt;
-use super::{Client, Consistency, Error, follow};
+use super::transport::silent;
 use crate::proto;
+use crate::protocol::quorum::Consistency;
 
 /// What a walk shows, and where it starts.
 #[derive(Clone, Debug, Default)]
@@ -50,11 +54,23 @@ pub struct Scan {
     ended: bool,
 }
 
-impl Scan {
-    pub(super) fn new(client: Client, options: ScanOptions) -> Self {
-        Self { client, options, stream: None, failures: 0, stalled: None, ended: false }
+impl Client {
+    /// Walks all keys, ordered by partition, then key. A walk that loses its node goes on with
+    /// another where it was.
+    #[must_use]
+    pub fn scan(&self, options: ScanOptions) -> Scan {
+        Scan {
+            client: self.clone(),
+            options,
+            stream: None,
+            failures: 0,
+            stalled: None,
+            ended: false,
+        }
     }
+}
 
+impl Scan {
     /// The next page; none at the end. A page may be empty and yet tell of progress.
     ///
     /// After an error the walk can be asked again: it goes on where it was.
@@ -67,7 +83,7 @@ impl Scan {
         }
         let shared = self.client.shared.clone();
         let all = shared.nodes.all();
-        shared.nodes.cluster.choose(&all, &shared.options, super::within(self.limit())).await?;
+        shared.nodes.choose_cluster(&all, &shared.options, within(self.limit())).await?;
         let (mut tried, mut told) = (Vec::new(), None);
         let stalled = *self.stalled.get_or_insert_with(Instant::now);
         loop {
@@ -128,7 +144,7 @@ impl Scan {
 
     async fn page_from(&mut self, node: &Arc<Node>) -> Result<ScanPage, Error> {
         let limit = self.limit();
-        let until = super::within(limit);
+        let until = within(limit);
         let page = async {
             let stream = match &mut self.stream {
                 Some((_, stream)) => stream,
