@@ -2,7 +2,18 @@
 
 use std::fmt;
 
-use super::layers::Origin;
+/// Where a value came from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// The compiled-in defaults.
+    Default,
+    /// A file, and the line if it could be found.
+    File(String, Option<usize>),
+    /// A variable of the environment.
+    Environment(String),
+    /// A flag.
+    Flag(String),
+}
 
 /// A configuration that cannot be used. Nothing was started.
 #[derive(Debug)]
@@ -82,3 +93,15 @@ impl fmt::Display for ConfigError {
 }
 
 impl std::error::Error for ConfigError {}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Default => f.write_str("the defaults"),
+            Self::File(path, Some(line)) => write!(f, "{path}:{line}"),
+            Self::File(path, None) => f.write_str(path),
+            Self::Environment(name) => write!(f, "the environment variable {name}"),
+            Self::Flag(flag) => write!(f, "the flag --set {flag}"),
+        }
+    }
+}

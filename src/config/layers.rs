@@ -2,16 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use config::{FileFormat, Source, Value, ValueKind};
 
-use super::DEFAULTS;
-use super::error::Problem;
-use super::names::Names;
+use super::error::{Origin, Problem};
+use super::names::{Address, Names};
 use super::values::{Parse, Raw};
 use crate::protocol::spelling::distance;
+
+/// All settings with their meaning, units and defaults.
+pub const DEFAULTS: &str = include_str!("../../config/coterie.toml");
 
 /// What variables of the environment begin with. Others, such as the `COTERIE_PORT` that
 /// Kubernetes makes of a service's name, are not ours.
@@ -20,19 +23,6 @@ pub(super) const ENV_PREFIX: &str = "COTERIE__";
 const DISTANCE_MAX: usize = 4;
 /// Longer than every key; longer input is not compared.
 const KEY_LEN_MAX: usize = 64;
-
-/// Where a value came from.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
-    /// The compiled-in defaults.
-    Default,
-    /// A file, and the line if it could be found.
-    File(String, Option<usize>),
-    /// A variable of the environment.
-    Environment(String),
-    /// A flag.
-    Flag(String),
-}
 
 /// A value and where it came from.
 #[derive(Clone, Debug)]
@@ -140,6 +130,23 @@ impl Layers {
                 self.refuse(key, format!("expected {low} to {high}"));
                 low
             }
+        }
+    }
+
+    /// The IP address for the setting `key`. An advertised name must suit the socket at `listen`.
+    pub(super) fn resolve(
+        &mut self,
+        address: Address,
+        key: &'static str,
+        listen: Option<SocketAddr>,
+    ) -> SocketAddr {
+        match address {
+            Address::Ip(address) => address,
+            Address::Name(name) => self.names.resolve(&name, key, listen).unwrap_or_else(|why| {
+                self.refuse(key, format!("{why}; check the name, or use an IP address"));
+                // A stand-in, so that the other problems are found too.
+                (Ipv4Addr::LOCALHOST, name.port()).into()
+            }),
         }
     }
 
@@ -292,18 +299,6 @@ fn nearest(key: &str) -> Option<&'static str> {
     };
     let (rating, _, known) = DEFAULT_VALUES.keys().map(|known| rate(known)).min()?;
     (rating <= DISTANCE_MAX.min(key.len() / 2)).then_some(known)
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Default => f.write_str("the defaults"),
-            Self::File(path, Some(line)) => write!(f, "{path}:{line}"),
-            Self::File(path, None) => f.write_str(path),
-            Self::Environment(name) => write!(f, "the environment variable {name}"),
-            Self::Flag(flag) => write!(f, "the flag --set {flag}"),
-        }
-    }
 }
 
 #[cfg(test)]

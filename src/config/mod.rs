@@ -14,26 +14,27 @@
 mod error;
 mod layers;
 mod names;
+mod settings;
 mod values;
 mod write;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-pub use self::error::{ConfigError, Problem};
+pub use self::error::{ConfigError, Origin, Problem};
+pub use self::layers::DEFAULTS;
 use self::layers::Layers;
-pub use self::layers::Origin;
-use self::names::Address;
-pub use self::values::HostPort;
+use self::names::{Address, Names};
+use self::settings::derived_founders;
+pub use self::settings::{
+    Advertise, AntiEntropy, Bootstrap, ClockSettings, ClusterSettings, Collection, Effective,
+    Hints, Limits, Listen, Log, Membership, NodeSettings, Replication, Runtime, Scrub, Settings,
+    Storage, Telemetry, Timeouts, Upgrade,
+};
 use self::values::{Filter, Label, LevelLimit, Parse, Ratio, Size, Url, duration_text, size_text};
-use crate::protocol::control::ControlConfig;
-use crate::protocol::step::Tuning;
-use crate::store::Durability;
+pub use self::values::{HostPort, LogFormat, Seed};
 use crate::types::NodeName;
-
-/// All settings with their meaning, units and defaults.
-pub const DEFAULTS: &str = include_str!("../../config/coterie.toml");
 
 /// The largest `limits.value_bytes`.
 const VALUE_BYTES_MAX: u64 = 16 << 20;
@@ -42,278 +43,14 @@ const VALUE_BYTES_MAX: u64 = 16 << 20;
 const RECORD_BYTES_MAX: u64 = 48 << 20;
 /// What a record holds beside one value: its version vector and the sibling's own fields.
 const RECORD_BYTES_BESIDE: u64 = 64 << 10;
-/// Bytes of records that a node has on their way to its disk, over all workers; and the least of one worker, so that some large
-/// values do not keep it from taking others.
-const COMMIT_BYTES_MAX: usize = 64 << 20;
-const COMMIT_BYTES_MIN: usize = 16 << 20;
 /// Bytes a second below which comparing, rebuilding or scrubbing would take for ever.
 const RATE_MIN: u64 = 64 << 10;
 /// The least time between two exports of metrics: nobody looks at them more often.
 const METRICS_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The most nodes that may found a cluster: all of them must have been seen once.
 const FOUNDERS_MAX: u64 = 100;
-
-/// The settings of one node.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Settings {
-    /// `[node]`
-    pub node: NodeSettings,
-    /// `[cluster]`
-    pub cluster: ClusterSettings,
-    /// `[listen]`
-    pub listen: Listen,
-    /// `[advertise]`
-    pub advertise: Advertise,
-    /// `[bootstrap]`
-    pub bootstrap: Bootstrap,
-    /// `[replication]`
-    pub replication: Replication,
-    /// `[storage]`
-    pub storage: Storage,
-    /// `[limits]`
-    pub limits: Limits,
-    /// `[membership]`
-    pub membership: Membership,
-    /// `[clock]`
-    pub clock: ClockSettings,
-    /// `[timeouts]`
-    pub timeouts: Timeouts,
-    /// `[hints]`
-    pub hints: Hints,
-    /// `[anti_entropy]`
-    pub anti_entropy: AntiEntropy,
-    /// `[scrub]`
-    pub scrub: Scrub,
-    /// `[collection]`
-    pub collection: Collection,
-    /// `[runtime]`
-    pub runtime: Runtime,
-    /// `[log]`
-    pub log: Log,
-    /// `[telemetry]`
-    pub telemetry: Telemetry,
-    /// `[upgrade]`
-    pub upgrade: Upgrade,
-}
-
-/// A setting as a node runs with it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Effective {
-    /// `section.key`
-    pub key: &'static str,
-    /// As a file writes it.
-    pub value: String,
-    /// The layer that has set it.
-    pub origin: Origin,
-}
-
-/// Who this node is.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeSettings {
-    /// Its place on the ring.
-    pub name: NodeName,
-    /// Its folder.
-    pub data: PathBuf,
-    /// Its failure domain; may be empty.
-    pub zone: String,
-    /// Its share of the data, relative to the others'.
-    pub weight: u32,
-}
-
-/// Which cluster it belongs to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterSettings {
-    /// The cluster's name.
-    pub name: String,
-}
-
-/// Where it listens.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listen {
-    /// gRPC for clients.
-    pub client: SocketAddr,
-    /// UDP and TCP for other nodes.
-    pub internal: SocketAddr,
-    /// HTTP for operators.
-    pub admin: SocketAddr,
-    /// Whether the operator has said that the network is trusted.
-    pub insecure: bool,
-}
-
-/// Where others reach it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Advertise {
-    /// gRPC for clients.
-    pub client: HostPort,
-    /// UDP and TCP for other nodes.
-    pub internal: SocketAddr,
-    /// HTTP for operators.
-    pub admin: HostPort,
-}
-
-/// How the cluster comes about.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bootstrap {
-    /// Those who found it; sorted, each once, at least one.
-    pub founders: Vec<NodeName>,
-    /// Where to look for other nodes.
-    pub seeds: Vec<Seed>,
-}
-
-/// Where to look for other nodes: their internal addresses.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Seed {
-    /// One node.
-    Host(HostPort),
-    /// Every address that a name has, each with this port.
-    Dns(HostPort),
-}
-
-/// How data is spread.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Replication {
-    /// N.
-    pub replicas: u8,
-    /// Q.
-    pub partitions: u16,
-}
-
-/// How data is kept.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Storage {
-    /// What an acknowledgement waits for.
-    pub durability: Durability,
-    /// Free bytes below which writes are refused.
-    pub min_free: u64,
-    /// Bytes of memory for blocks that were read.
-    pub cache: u64,
-    /// Bytes of memory for recently used records.
-    pub record_cache: u64,
-}
-
-/// What is too much.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Limits {
-    /// Bytes of a value.
-    pub value_bytes: usize,
-    /// Concurrent values that a write may leave of one key.
-    pub siblings: usize,
-    /// Bytes of a record after a write.
-    pub record_bytes: usize,
-    /// Requests that the node works on at a time.
-    pub in_flight: usize,
-}
-
-/// How nodes become members.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Membership {
-    /// Whether nodes that appear become members by themselves.
-    pub auto_join: bool,
-    /// They do once no node has come or gone for this long.
-    pub settle: Duration,
-}
-
-/// What is expected of clocks.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClockSettings {
-    /// How far the nodes' clocks may differ.
-    pub max_skew: Duration,
-}
-
-/// How long things may take.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Timeouts {
-    /// A request.
-    pub request: Duration,
-    /// A replica's answer.
-    pub replica: Duration,
-    /// A replica's answer before one more is asked.
-    pub hedge: Duration,
-}
-
-/// What is kept for others.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hints {
-    /// Bytes on this node.
-    pub max_bytes: u64,
-    /// Hints on their way to one node at a time.
-    pub replay_window: usize,
-}
-
-/// How homes compare what they hold.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AntiEntropy {
-    /// From one round to the next.
-    pub interval: Duration,
-    /// Bytes a second that this node exchanges for it.
-    pub bytes_per_second: u64,
-    /// Bytes a second that this node fetches to rebuild what its disk lost.
-    pub rebuild_bytes_per_second: u64,
-}
-
-/// How records are read again and verified.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Scrub {
-    /// All of them once in this time.
-    pub interval: Duration,
-    /// Bytes a second that are read for it.
-    pub bytes_per_second: u64,
-}
-
-/// How dead records go.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Collection {
-    /// How often they are looked for; zero: never.
-    pub interval: Duration,
-    /// The rest between two pages of looking.
-    pub rest: Duration,
-}
-
-/// How the process runs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Runtime {
-    /// Threads that serve requests; 0: one on up to two processors, else as many as there are.
-    pub threads: usize,
-}
-
-/// What is logged.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Log {
-    /// A filter that `tracing_subscriber::EnvFilter` accepts.
-    pub level: String,
-    /// For whom.
-    pub format: LogFormat,
-}
-
-/// For whom the log is written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogFormat {
-    /// People.
-    Text,
-    /// Programs.
-    Json,
-}
-
-/// What is told to a collector.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Telemetry {
-    /// Where spans and metrics are sent; none: nowhere.
-    pub otlp_endpoint: Option<String>,
-    /// Which part of the requests is traced if the caller has not decided, 0 to 1.
-    pub sample_ratio: f64,
-    /// A request that takes longer is traced all the same.
-    pub slow_request: Duration,
-    /// How often metrics are sent; none: never.
-    pub metrics_interval: Option<Duration>,
-}
-
-/// Rolling upgrades.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Upgrade {
-    /// The highest cluster feature level that this node agrees to; none: the newest.
-    pub max_feature_level: Option<u16>,
-}
+/// The pause between two attempts to resolve a name.
+const RETRY_EVERY: Duration = Duration::from_millis(250);
 
 impl Settings {
     /// Reads all layers: the defaults, `files` in order, the variables of `environment` that are
@@ -345,7 +82,7 @@ impl Settings {
         limit: Duration,
         note: impl FnOnce(&str),
     ) -> Result<Self, ConfigError> {
-        names::await_settings(|| Layers::of(files, environment_here(), flags), limit, note)
+        await_settings(|| Layers::of(files, environment_here(), flags), limit, note)
     }
 
     /// Every setting of [`Settings::load_here`], section by section, with where it came from.
@@ -382,57 +119,6 @@ impl Settings {
         let mut layers = Layers::defaults();
         layers.add_text(text, name);
         Self::of(&mut layers)
-    }
-
-    /// What a worker is told, one of `workers` that share the node's limits.
-    #[must_use]
-    pub fn tuning(&self, workers: usize) -> Tuning {
-        let workers = workers.max(1);
-        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        Tuning {
-            siblings_max: self.limits.siblings,
-            record_bytes_max: self.limits.record_bytes,
-            is_buffered: self.storage.durability == Durability::Buffered,
-            skew_ms_max: micros(self.clock.max_skew) / 1000,
-            replica_timeout: micros(self.timeouts.replica),
-            hedge_min: micros(self.timeouts.hedge),
-            hint_bytes_max: self.hints.max_bytes / workers as u64,
-            replay_window: self.hints.replay_window,
-            recent_bytes_max: usize::try_from(self.storage.record_cache).unwrap_or(usize::MAX)
-                / workers,
-            in_flight_max: self.limits.in_flight.div_ceil(workers),
-            commit_bytes_max: (COMMIT_BYTES_MAX / workers).max(COMMIT_BYTES_MIN),
-            sync_interval: micros(self.anti_entropy.interval),
-            sync_bytes_per_second: self.anti_entropy.bytes_per_second.div_ceil(workers as u64),
-            rebuild_bytes_per_second: self
-                .anti_entropy
-                .rebuild_bytes_per_second
-                .div_ceil(workers as u64),
-            scrub_interval: micros(self.scrub.interval),
-            scrub_bytes_per_second: self.scrub.bytes_per_second.div_ceil(workers as u64),
-            collect_interval: micros(self.collection.interval),
-            collect_rest: micros(self.collection.rest),
-            ..Tuning::default()
-        }
-    }
-
-    /// What the control core is told.
-    #[must_use]
-    pub fn control(&self) -> ControlConfig {
-        ControlConfig {
-            cluster_name: self.cluster.name.clone(),
-            zone: self.node.zone.clone(),
-            weight: self.node.weight,
-            internal: self.advertise.internal,
-            client: self.advertise.client.to_string(),
-            admin: self.advertise.admin.to_string(),
-            founders: self.bootstrap.founders.clone(),
-            replicas: self.replication.replicas,
-            partitions: self.replication.partitions,
-            skew_ms_max: u64::try_from(self.clock.max_skew.as_millis()).unwrap_or(u64::MAX),
-            auto_join: self.membership.auto_join,
-            settle_ms: u64::try_from(self.membership.settle.as_millis()).unwrap_or(u64::MAX),
-        }
     }
 
     fn of(layers: &mut Layers) -> Result<Self, ConfigError> {
@@ -544,7 +230,8 @@ impl Listen {
         let insecure: bool = layers.get("listen.insecure");
         let mut taken: Vec<(&str, SocketAddr)> = Vec::new();
         let mut listen = |key: &'static str| {
-            let address = layers.get::<Address>(key).resolve(layers, key, None);
+            let address = layers.get(key);
+            let address = layers.resolve(address, key, None);
             if !insecure && !is_loopback(address.ip()) {
                 let why = "this port has no TLS and no authentication: listen on 127.0.0.1, or set \
                      listen.insecure = true if the network is trusted";
@@ -576,7 +263,7 @@ impl Advertise {
         let socket = (!layers.has_refused("listen.internal")).then_some(listen.internal);
         Self {
             client,
-            internal: internal.resolve(layers, key, socket),
+            internal: layers.resolve(internal, key, socket),
             admin: advertised(layers, "advertise.admin", "listen.admin", listen.admin),
         }
     }
@@ -628,20 +315,6 @@ impl Bootstrap {
         }
         Self { founders, seeds: layers.get("bootstrap.seeds") }
     }
-}
-
-/// The names with the prefix of `name` and the numbers 0 to `expect - 1`, sorted; none if `name`
-/// has no number at its end.
-fn derived_founders(name: &NodeName, expect: u64) -> Option<Vec<NodeName>> {
-    let (prefix, number) = name.as_str().rsplit_once('-')?;
-    let is_number = !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit());
-    if !is_number {
-        return None;
-    }
-    let names = (0..expect).map(|number| NodeName::new(&format!("{prefix}-{number}")).ok());
-    let mut founders = names.collect::<Option<Vec<_>>>()?;
-    founders.sort();
-    Some(founders)
 }
 
 impl Replication {
@@ -728,6 +401,29 @@ fn duration(layers: &mut Layers, key: &'static str, low: Duration, high: Duratio
         layers.refuse(key, format!("expected {low} to {high}"));
     }
     time.clamp(low, high.max(low))
+}
+
+/// Reads the settings until every name resolves to a local address, or `limit` has passed. `note`
+/// is told once what is being waited for. Any other problem ends the wait at once.
+fn await_settings(
+    mut read: impl FnMut() -> Layers,
+    limit: Duration,
+    note: impl FnOnce(&str),
+) -> Result<Settings, ConfigError> {
+    let (start, mut note) = (Instant::now(), Some(note));
+    loop {
+        let mut layers = read();
+        let settings = Settings::of(&mut layers);
+        let Names { pending, unresolved, .. } = layers.names;
+        let is_invalid = settings.as_ref().is_err_and(|error| error.problems.len() > unresolved);
+        if pending.is_empty() || is_invalid || start.elapsed() >= limit {
+            return settings;
+        }
+        if let Some(note) = note.take() {
+            note(&pending.join("; "));
+        }
+        std::thread::sleep(RETRY_EVERY);
+    }
 }
 
 #[cfg(test)]

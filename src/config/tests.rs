@@ -4,6 +4,8 @@ use proptest::prelude::*;
 
 use super::values::{Raw, quoted};
 use super::*;
+use crate::protocol::step::Tuning;
+use crate::store::Durability;
 
 fn problems(text: &str) -> String {
     Settings::from_text(text, "test.toml").expect_err("the text is wrong").to_string()

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{LogFormat, Seed};
 use crate::store::Durability;
 use crate::types::{NAME_BYTES_MAX, NodeName};
 
@@ -262,6 +261,15 @@ impl Parse for HostPort {
     }
 }
 
+/// Where to look for other nodes: their internal addresses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Seed {
+    /// One node.
+    Host(HostPort),
+    /// Every address that a name has, each with this port.
+    Dns(HostPort),
+}
+
 impl Parse for Seed {
     const ALLOWED: &'static str = "\"host:port\" or \"dns:///name:port\"";
     fn parse(raw: &Raw) -> Option<Self> {
@@ -282,6 +290,15 @@ impl Parse for Durability {
             _ => None,
         }
     }
+}
+
+/// For whom the log is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogFormat {
+    /// People.
+    Text,
+    /// Programs.
+    Json,
 }
 
 impl Parse for LogFormat {

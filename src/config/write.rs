@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::layers::default_of;
-use super::values::{duration_text, quoted, size_text};
-use super::{LogFormat, Settings, derived_founders};
+use super::settings::{Settings, derived_founders};
+use super::values::{LogFormat, duration_text, quoted, size_text};
 use crate::store::Durability;
 
 /// How many founders are expected if nobody says otherwise; `config/coterie.toml` agrees.
