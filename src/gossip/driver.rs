@@ -1,6 +1,6 @@
 //! The thread: one loop that steps the control core and carries out what it says.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::net::{SocketAddr, UdpSocket as StdUdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,12 +12,15 @@ use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
 
 use super::clock::SystemClock;
+use super::mailbox::{Letters, Mail, Mailbox};
 use super::seeds::{RESOLVE_EVERY, RESOLVE_EVERY_SETTLED, Resolver, Seed};
-use super::{ControlCore, Letters, Mail, Mailbox, Outlet};
 use crate::peers::quiet::Quiet;
-use crate::protocol::control::{ControlEffect, ControlInput, Level};
-use crate::protocol::step::Change;
-use crate::types::Mono;
+use crate::protocol::control::{
+    Agreed, ConnId, ControlEffect, ControlInput, Level, OrderId, Refusal,
+};
+use crate::protocol::placement::View;
+use crate::protocol::step::{Change, Conditions, Reach};
+use crate::types::{Mono, NodeId, Now};
 
 /// The largest datagram that UDP can carry.
 const DATAGRAM_BYTES_MAX: usize = 65_535;
@@ -27,6 +30,51 @@ const BEAT_EVERY_MICROS: u64 = 1_000_000;
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
 /// A batch of changes that was refused is tried again after this.
 const PERSIST_RETRY_MS: u64 = 1000;
+
+/// What the thread needs of the control core.
+pub trait ControlCore: Send + 'static {
+    /// Takes one input.
+    fn step(&mut self, now: Now, input: ControlInput, out: &mut Vec<ControlEffect>);
+
+    /// When to step with [`ControlInput::Tick`] at the latest.
+    fn next_timer(&self) -> Option<Mono>;
+
+    /// What to greet a peer with.
+    fn hello(&self, now: Now) -> Bytes;
+
+    /// Whether the node has found its cluster: seeds are then asked less often.
+    fn settled(&self) -> bool;
+}
+
+/// Where the effects of the control core go. Nothing here may block.
+pub trait Outlet: Send + Sync + 'static {
+    /// Sends a control message to a peer.
+    fn send(&self, to: NodeId, message: Bytes);
+    /// Keeps a stream to each address, and drops others.
+    fn connect(&self, addresses: &BTreeSet<SocketAddr>);
+    /// A stream is this peer's.
+    fn accept(&self, conn: ConnId, peer: NodeId);
+    /// A stream is refused.
+    fn reject(&self, conn: ConnId, reason: String);
+    /// Makes changes durable; answered by [`Mail::Stored`] or [`Mail::Refused`].
+    fn persist(&self, id: u64, changes: Vec<Change>);
+    /// Keeps changes when convenient; not answered.
+    fn note(&self, changes: Vec<Change>);
+    /// Tells all workers.
+    fn view(&self, view: Arc<View>);
+    /// Tells all workers.
+    fn reachability(&self, peer: NodeId, reach: Reach);
+    /// Tells all workers.
+    fn conditions(&self, conditions: Conditions);
+    /// The node must stop, and why.
+    fn stop(&self, reason: String);
+    /// The node must stop, and start again from its folder at once; and why.
+    fn come_back(&self, reason: String);
+    /// The node has left the ring: it must stop, and has done what it was told to.
+    fn decommissioned(&self, reason: String);
+    /// An operator's order was carried out, or refused.
+    fn answer(&self, id: OrderId, answer: Result<Agreed, Refusal>);
+}
 
 /// What the thread needs to begin.
 #[derive(Debug)]

@@ -5,8 +5,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::mailbox::MESSAGES_MAX;
 use super::*;
-use crate::protocol::step::{Reach, Space};
+use crate::protocol::control::{Agreed, ConnId, ControlEffect, ControlInput, OrderId, Refusal};
+use crate::protocol::placement::View;
+use crate::protocol::step::{Change, Conditions, Reach, Space};
+use crate::types::{Mono, NodeId, Now};
 
 /// Answers "ping" with "pong", ticks every 20 ms, and does what the test tells it.
 #[derive(Default)]

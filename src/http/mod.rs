@@ -12,7 +12,6 @@
 //!
 //! Requests are small, or refused before they are read.
 
-mod cluster;
 mod debug;
 mod evicting;
 mod table;
@@ -31,7 +30,9 @@ use tokio::net::TcpListener;
 use self::evicting::Evicting;
 use crate::api::backend::Backend;
 use crate::api::connection::Patience;
+use crate::health::{Health, judge};
 use crate::metrics;
+use crate::proto::CollectRequest;
 use crate::protocol::step::ReadFailed;
 
 /// Connections at a time: probes, a few people, a collector.
@@ -40,6 +41,8 @@ const CONNECTIONS_MAX: usize = 256;
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Hints are counted for so long at most: a count that takes longer is told as incomplete.
 const COUNT_FOR: Duration = Duration::from_secs(2);
+/// Pollers share a view this old, so the peers are queried at most once a second.
+const VIEW_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long answers under way may take to end when the node stops.
 const GRACE: Duration = Duration::from_secs(1);
 
@@ -98,7 +101,7 @@ pub fn router<B: Backend>(backend: B) -> Router {
         .route("/healthz", get(healthz::<B>))
         .route("/readyz", get(readyz::<B>))
         .route("/metrics", get(scrape::<B>))
-        .route("/cluster/status", get(cluster::status::<B>))
+        .route("/cluster/status", get(cluster_status::<B>))
         .route("/debug/gossip", get(gossip::<B>))
         .route("/debug/ring", get(ring::<B>))
         .route("/debug/hints", get(hints::<B>))
@@ -138,6 +141,17 @@ struct ViewQuery {
 }
 
 type AskedFormat = Result<Query<ViewQuery>, axum::extract::rejection::QueryRejection>;
+
+async fn cluster_status<B: Backend>(
+    State(backend): State<B>,
+    asked: AskedFormat,
+    headers: HeaderMap,
+) -> Response {
+    match backend.cluster_view(CollectRequest::default(), Some(VIEW_AGE_MAX)).await {
+        Some(view) => written(&serde_json::json!(Health::from(judge(view))), asked, &headers),
+        None => unavailable("this node cannot query its peers\n"),
+    }
+}
 
 async fn gossip<B: Backend>(
     State(backend): State<B>,

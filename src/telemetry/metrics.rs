@@ -17,8 +17,11 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
-use super::{EXPORT_WITHIN, points};
+use super::points;
 use crate::metrics::Page;
+
+/// How long one export may take.
+pub(super) const EXPORT_WITHIN: Duration = Duration::from_secs(5);
 
 /// Where and how often a node's metrics are sent.
 #[derive(Clone, Debug)]

@@ -21,14 +21,13 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, filter, fmt};
 
 use self::log_queue::FlushOnDrop;
+use self::metrics::EXPORT_WITHIN;
 pub use self::metrics::Metrics;
 pub use self::traces::{Caller, OpenSpan, Origin, Traces};
 use crate::config::{Log, LogFormat, Telemetry};
 
 /// How long the exit waits for spans that were not exported yet.
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);
-/// How long one export may take.
-const EXPORT_WITHIN: Duration = Duration::from_secs(5);
 
 /// Why logging or tracing could not be set up.
 #[derive(Debug, thiserror::Error)]
