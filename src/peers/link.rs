@@ -11,8 +11,9 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use super::counters::Counters;
 use super::frame::{self, Decoder, Frame, FrameError};
-use super::registry::{Counters, Inbox, Peers};
+use super::inbox::Inbox;
 use crate::metrics::Limit;
 use crate::protocol::control::ConnId;
 use crate::protocol::message::Envelope;
@@ -170,7 +171,11 @@ impl Link {
 }
 
 /// Writes what is queued until the stream ends, and pings. Closes the link when it fails.
-pub(super) async fn write_all(link: Arc<Link>, mut socket: OwnedWriteHalf, peers: Peers) {
+pub(super) async fn write_all(
+    link: Arc<Link>,
+    mut socket: OwnedWriteHalf,
+    counters: Arc<Counters>,
+) {
     let mut tick = tokio::time::interval(PING_EVERY);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut batch = BytesMut::new();
@@ -196,7 +201,7 @@ pub(super) async fn write_all(link: Arc<Link>, mut socket: OwnedWriteHalf, peers
             continue;
         }
         quiet = false;
-        peers.counters().bytes_out.fetch_add(batch.len() as u64, Ordering::Relaxed);
+        counters.bytes_out.fetch_add(batch.len() as u64, Ordering::Relaxed);
         let writing = socket.write_all(&batch);
         tokio::pin!(writing);
         loop {

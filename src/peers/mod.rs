@@ -26,10 +26,11 @@
 
 #[cfg(test)]
 mod compat_tests;
-mod dial;
+mod counters;
 pub mod frame;
 #[cfg(test)]
 pub(crate) mod free_ports;
+mod inbox;
 mod link;
 pub(crate) mod quiet;
 mod registry;
@@ -37,5 +38,6 @@ mod registry;
 #[cfg(test)]
 mod tests;
 
+pub use inbox::Inbox;
 pub use link::Wake;
-pub use registry::{Inbox, Limits, Peers, Report};
+pub use registry::{Limits, Peers, Report};

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use serde::Serialize;
 use tokio::io::AsyncWriteExt;
 use tokio::net::tcp::OwnedWriteHalf;
@@ -14,12 +14,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use super::dial;
+use super::counters::Counters;
 use super::frame::{self, FrameError};
+use super::inbox::Inbox;
 use super::link::{self, Ended, Link, Queued, ReadHalf, Wake};
-use super::quiet::{OnceByPeer, Quiet, QuietByPeer};
 use crate::metrics::Limit;
-use crate::protocol::codec::DecodeError;
 use crate::protocol::control::{ConnId, ControlInput};
 use crate::protocol::message::Envelope;
 use crate::types::NodeId;
@@ -30,22 +29,13 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 const STREAMS_A_PEER: usize = 4;
 /// When the process is out of file descriptors: try again after this.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// Where what comes over the streams goes.
-pub trait Inbox: Send + Sync + 'static {
-    /// The messages of one read, in order, from one accepted peer. What is left in `batch` is
-    /// dropped.
-    fn messages(&self, from: NodeId, batch: &mut Vec<Envelope>);
-
-    /// News for the control core; must not be lost.
-    fn control(&self, input: ControlInput);
-
-    /// The hello to greet with just now.
-    fn hello(&self) -> Bytes;
-
-    /// An accepted peer as people know it.
-    fn name(&self, peer: NodeId) -> String;
-}
+/// After a stream has broken, and at first between attempts: a node that was restarted is back
+/// on the stream before anyone misses it.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+/// Between attempts at last: a node that is down costs its peers one packet a second.
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// An address that answers nothing at all, not even with a refusal.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Bounds of what the streams may use.
 #[derive(Clone, Copy, Debug)]
@@ -89,67 +79,6 @@ pub struct Report {
     pub refused: u64,
 }
 
-/// Counts, as they are kept.
-#[derive(Debug, Default)]
-pub(super) struct Counters {
-    pub(super) sent: AtomicU64,
-    pub(super) received: AtomicU64,
-    pub(super) bytes_in: AtomicU64,
-    pub(super) bytes_out: AtomicU64,
-    dropped_no_stream: AtomicU64,
-    dropped_full: AtomicU64,
-    unreadable: AtomicU64,
-    refused: AtomicU64,
-    quiet_unreadable: OnceByPeer,
-    quiet_ended: QuietByPeer,
-    quiet_strangers: Quiet,
-}
-
-impl Counters {
-    /// Counts a message that could not be read.
-    pub(super) fn unreadable(&self, inbox: &dyn Inbox, peer: NodeId, error: &DecodeError) {
-        self.unreadable.fetch_add(1, Ordering::Relaxed);
-        if self.quiet_unreadable.allow(peer) {
-            let peer = inbox.name(peer);
-            tracing::warn!(peer, %error, "cannot decode a message from a peer; further failures are counted but not logged");
-        }
-    }
-
-    /// Counts a stream that did not end like any other, and tells of it and whose it was, if it was
-    /// accepted. What the control core or the peer's has refused is told there.
-    fn ended(
-        &self,
-        inbox: Option<&dyn Inbox>,
-        remote: SocketAddr,
-        peer: Option<NodeId>,
-        ended: &Ended,
-    ) {
-        match ended {
-            Ended::Here | Ended::Closed | Ended::Io(_) => {
-                tracing::debug!(%remote, "a peer connection ended: {ended}");
-                return;
-            }
-            Ended::Refused(_) | Ended::Rejected(_) | Ended::TooMany => {
-                self.refused.fetch_add(1, Ordering::Relaxed);
-                tracing::debug!(%remote, "a peer connection was not accepted: {ended}");
-                return;
-            }
-            Ended::Frame(_) | Ended::Slow(_) | Ended::Impostor(_) | Ended::Silent => {}
-        }
-        self.refused.fetch_add(1, Ordering::Relaxed);
-        let Some(peer) = peer else {
-            if let Some(others) = self.quiet_strangers.allow() {
-                tracing::warn!(%remote, others, "closed a connection on the internal port: {ended}");
-            }
-            return;
-        };
-        if let Some(others) = self.quiet_ended.allow(peer) {
-            let peer = inbox.map_or_else(|| peer.to_string(), |inbox| inbox.name(peer));
-            tracing::warn!(peer, %remote, others, "closed the connection to a peer: {ended}");
-        }
-    }
-}
-
 /// The control core's verdict on a hello.
 enum Verdict {
     Accepted(NodeId),
@@ -172,7 +101,7 @@ struct Streams {
 
 struct Inner {
     limits: Limits,
-    counters: Counters,
+    counters: Arc<Counters>,
     /// Held by whoever holds the node: its end is the streams' end.
     inbox: OnceLock<Weak<dyn Inbox>>,
     runtime: tokio::runtime::Handle,
@@ -193,7 +122,7 @@ impl Peers {
     pub fn new(limits: Limits, runtime: tokio::runtime::Handle) -> Self {
         Self(Arc::new(Inner {
             limits,
-            counters: Counters::default(),
+            counters: Arc::default(),
             inbox: OnceLock::new(),
             runtime,
             streams: Mutex::default(),
@@ -228,7 +157,7 @@ impl Peers {
             if !streams.dialling.contains_key(address) {
                 let stop = self.0.stop.child_token();
                 streams.dialling.insert(*address, stop.clone());
-                self.0.runtime.spawn(dial::keep(self.clone(), *address, stop));
+                self.0.runtime.spawn(self.clone().redial(*address, stop));
             }
         }
     }
@@ -305,23 +234,78 @@ impl Peers {
         }
     }
 
-    pub(super) fn counters(&self) -> &Counters {
-        &self.0.counters
-    }
-
     fn inbox(&self) -> Option<Arc<dyn Inbox>> {
         self.0.inbox.get().and_then(Weak::upgrade)
     }
 
-    pub(super) fn tell(&self, input: ControlInput) {
+    fn tell(&self, input: ControlInput) {
         if let Some(inbox) = self.inbox() {
             inbox.control(input);
         }
     }
 
-    /// A stream has ended; whose it was, if it was accepted.
-    pub(super) fn ended(&self, remote: SocketAddr, peer: Option<NodeId>, ended: &Ended) {
-        self.0.counters.ended(self.inbox().as_deref(), remote, peer, ended);
+    /// Counts a stream that did not end like any other, and tells of it and whose it was, if it was
+    /// accepted. What the control core or the peer's has refused is told there.
+    fn ended(&self, remote: SocketAddr, peer: Option<NodeId>, ended: &Ended) {
+        let counters = &self.0.counters;
+        match ended {
+            Ended::Here | Ended::Closed | Ended::Io(_) => {
+                tracing::debug!(%remote, "a peer connection ended: {ended}");
+                return;
+            }
+            Ended::Refused(_) | Ended::Rejected(_) | Ended::TooMany => {
+                counters.refused.fetch_add(1, Ordering::Relaxed);
+                tracing::debug!(%remote, "a peer connection was not accepted: {ended}");
+                return;
+            }
+            Ended::Frame(_) | Ended::Slow(_) | Ended::Impostor(_) | Ended::Silent => {}
+        }
+        counters.refused.fetch_add(1, Ordering::Relaxed);
+        let Some(peer) = peer else {
+            if let Some(others) = counters.quiet_strangers.allow() {
+                tracing::warn!(%remote, others, "closed a connection on the internal port: {ended}");
+            }
+            return;
+        };
+        if let Some(others) = counters.quiet_ended.allow(peer) {
+            let peer = self.inbox().map_or_else(|| peer.to_string(), |inbox| inbox.name(peer));
+            tracing::warn!(peer, %remote, others, "closed the connection to a peer: {ended}");
+        }
+    }
+
+    /// Keeps a stream to `address` until it is told to stop.
+    async fn redial(self, address: SocketAddr, stop: CancellationToken) {
+        let mut backoff = BACKOFF_MIN;
+        while !stop.is_cancelled() {
+            let outcome = tokio::select! {
+                () = stop.cancelled() => return,
+                outcome = self.dial(address, &stop) => outcome,
+            };
+            match outcome {
+                Some((Some(_), _)) => backoff = BACKOFF_MIN,
+                Some((None, Ended::Refused(_) | Ended::Rejected(_))) => {}
+                // Nobody answered, or not as a node does.
+                _ => self.tell(ControlInput::DialFailed(address)),
+            }
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep(jittered(backoff)) => {}
+            }
+            backoff = (backoff * 2).min(BACKOFF_MAX);
+        }
+    }
+
+    /// Connects and runs one stream. Returns `None` if no connection was made.
+    async fn dial(
+        &self,
+        address: SocketAddr,
+        stop: &CancellationToken,
+    ) -> Option<(Option<NodeId>, Ended)> {
+        let socket =
+            tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect(address)).await.ok()?.ok()?;
+        let (peer, ended) = self.run(socket, address, true, stop.child_token(), || ()).await;
+        self.ended(address, peer, &ended);
+        Some((peer, ended))
     }
 
     /// Takes in streams until told to stop.
@@ -367,23 +351,12 @@ impl Peers {
     async fn take_in(&self, socket: TcpStream, remote: SocketAddr, stranger: OwnedSemaphorePermit) {
         let stop = self.0.stop.child_token();
         let mut stranger = Some(stranger);
-        let (peer, ended) =
-            self.run_then(socket, remote, false, stop, || drop(stranger.take())).await;
+        let (peer, ended) = self.run(socket, remote, false, stop, || drop(stranger.take())).await;
         self.ended(remote, peer, &ended);
     }
 
     /// Runs a stream to its end; its peer, if that was accepted in between.
-    pub(super) async fn run(
-        &self,
-        socket: TcpStream,
-        remote: SocketAddr,
-        dialled: bool,
-        stop: CancellationToken,
-    ) -> (Option<NodeId>, Ended) {
-        self.run_then(socket, remote, dialled, stop, || ()).await
-    }
-
-    async fn run_then(
+    async fn run(
         &self,
         socket: TcpStream,
         remote: SocketAddr,
@@ -415,7 +388,8 @@ impl Peers {
             }
         };
         accepted();
-        let writer = self.0.runtime.spawn(link::write_all(link.clone(), write, self.clone()));
+        let writer =
+            self.0.runtime.spawn(link::write_all(link.clone(), write, self.0.counters.clone()));
         let reading = read.messages(&link, peer, inbox.as_ref(), &self.0.counters);
         let ended = tokio::select! {
             biased;
@@ -537,4 +511,9 @@ async fn farewell(dialled: bool, ended: &Ended, write: &mut OwnedWriteHalf) {
         frame::encode_first_reject(&mut bytes, &reason);
     }
     let _ = tokio::time::timeout(Duration::from_secs(1), write.write_all(&bytes)).await;
+}
+
+/// Between half and all of `backoff`, so that nodes started together do not dial in step.
+fn jittered(backoff: Duration) -> Duration {
+    backoff.mul_f64(rand::random_range(0.5..1.0))
 }

@@ -1,0 +1,23 @@
+//! The receiver of what peer connections deliver.
+
+use bytes::Bytes;
+
+use crate::protocol::control::ControlInput;
+use crate::protocol::message::Envelope;
+use crate::types::NodeId;
+
+/// Where what comes over the streams goes.
+pub trait Inbox: Send + Sync + 'static {
+    /// The messages of one read, in order, from one accepted peer. What is left in `batch` is
+    /// dropped.
+    fn messages(&self, from: NodeId, batch: &mut Vec<Envelope>);
+
+    /// News for the control core; must not be lost.
+    fn control(&self, input: ControlInput);
+
+    /// The hello to greet with just now.
+    fn hello(&self) -> Bytes;
+
+    /// An accepted peer as people know it.
+    fn name(&self, peer: NodeId) -> String;
+}
