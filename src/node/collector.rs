@@ -6,20 +6,26 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use super::handle::{NodeHandle, Reports};
-use super::host::DataCore;
 use super::peer_calls::PeerCalls;
 use crate::api::backend::Backend;
 use crate::api::cluster;
 use crate::client::{Client, Options};
 use crate::config::Settings;
-use crate::gossip::ControlCore;
+use crate::gossip::Outlet;
 use crate::health::{self, ANSWER_WITHIN, Reply};
 use crate::proto::{ClusterView, CollectRequest, MemberStatus, NodeReport};
 use crate::protocol::control::GossipReport;
+use crate::types::NodeId;
 
 /// Calls from peers that are answered at a time. Those that count hints wait for each other.
 const ANSWERING_MAX: usize = 64;
+
+/// The node that a collector runs on.
+pub(super) trait LocalNode: Backend {
+    fn id(&self) -> NodeId;
+    fn collector(&self) -> &Collector;
+    fn outlet(&self) -> &impl Outlet;
+}
 
 /// What a node needs to collect views.
 pub(super) struct Collector {
@@ -91,34 +97,31 @@ impl Cache {
 }
 
 /// Implements [`Backend::cluster_view`].
-pub(super) async fn view<W: DataCore, K: ControlCore + Reports>(
-    node: &NodeHandle<W, K>,
+pub(super) async fn view(
+    node: &impl LocalNode,
     request: CollectRequest,
     max_age: Option<Duration>,
 ) -> ClusterView {
     let fresh = collect(node, request);
     match max_age {
-        Some(max_age) => node.switchboard().collector.cache.get(max_age, fresh).await,
+        Some(max_age) => node.collector().cache.get(max_age, fresh).await,
         None => fresh.await,
     }
 }
 
 /// Answers calls from peers until `stop` is cancelled.
-pub(super) async fn answer_peers<W: DataCore, K: ControlCore + Reports>(
-    node: NodeHandle<W, K>,
-    stop: CancellationToken,
-) {
+pub(super) async fn answer_peers(node: impl LocalNode, stop: CancellationToken) {
     let permits = Arc::new(Semaphore::new(ANSWERING_MAX));
     let answer = async {
         while let Ok(permit) = permits.clone().acquire_owned().await
-            && let Some(call) = node.switchboard().collector.calls.next().await
+            && let Some(call) = node.collector().calls.next().await
         {
             let node = node.clone();
             tokio::spawn(async move {
                 let report = cluster::report(&node, call.request.clone());
                 // After that, the caller has given up.
                 if let Ok(report) = tokio::time::timeout(ANSWER_WITHIN, report).await {
-                    call.answer(node.switchboard(), report);
+                    call.answer(node.outlet(), report);
                 }
                 drop(permit);
             });
@@ -127,14 +130,11 @@ pub(super) async fn answer_peers<W: DataCore, K: ControlCore + Reports>(
     stop.run_until_cancelled(answer).await;
 }
 
-async fn collect<W: DataCore, K: ControlCore + Reports>(
-    node: &NodeHandle<W, K>,
-    request: CollectRequest,
-) -> ClusterView {
+async fn collect(node: &impl LocalNode, request: CollectRequest) -> ClusterView {
     let mut view = ClusterView::pending(cluster::status(node));
-    view.max_skew_ms = node.switchboard().collector.max_skew_ms;
+    view.max_skew_ms = node.collector().max_skew_ms;
     health::collect(&mut view, |_| true, |member| ask(node.clone(), member, request.clone())).await;
-    view.since_change_ms = node.switchboard().collector.since_change_ms();
+    view.since_change_ms = node.collector().since_change_ms();
     // Older builds do not report their clock, but every control message carries it.
     if view.nodes.iter().any(|peer| peer.direct && peer.member().reachable)
         && let Ok(gossip) = serde_json::from_value::<GossipReport>(node.gossip())
@@ -147,19 +147,14 @@ async fn collect<W: DataCore, K: ControlCore + Reports>(
     view
 }
 
-async fn ask<W: DataCore, K: ControlCore + Reports>(
-    node: NodeHandle<W, K>,
-    member: MemberStatus,
-    request: CollectRequest,
-) -> Reply {
-    let switchboard = node.switchboard();
-    let calls = &switchboard.collector.calls;
+async fn ask(node: impl LocalNode, member: MemberStatus, request: CollectRequest) -> Reply {
+    let calls = &node.collector().calls;
     match member.node_id.parse() {
-        Ok(id) if switchboard.me == id => {
+        Ok(id) if node.id() == id => {
             Reply { direct: false, report: cluster::report(&node, request).await }
         }
         Ok(id) if member.reachable && calls.is_supported(id) => {
-            Reply { direct: false, report: calls.call(switchboard, id, request).await }
+            Reply { direct: false, report: calls.call(node.outlet(), id, request).await }
         }
         _ => Reply { direct: true, report: ask_directly(&member, &request).await },
     }

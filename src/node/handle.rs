@@ -7,17 +7,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::json;
 
-use super::collector;
-use super::hint_age::OldestHint;
+use super::collector::{self, Collector, LocalNode};
 use super::host::DataCore;
 use super::inspect;
-use super::metrics::{self, Meters};
+use super::metrics::{self, Meters, OldestHint};
 use super::wires::{Completions, Switchboard};
 use super::write_window::WriteWindow;
 use crate::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus, Reply};
 use crate::api::calls::Calls;
 use crate::config::Settings;
-use crate::gossip::ControlCore;
+use crate::gossip::{ControlCore, Outlet};
 use crate::metrics::{Limit, Page, process};
 use crate::proto::{ClusterView, CollectRequest};
 use crate::protocol::control::{Agreed, ChangeReport, FeatureReport, Identity, Order, Refusal};
@@ -140,10 +139,6 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
         self.0.node.host.stats().in_flight
     }
 
-    pub(super) fn switchboard(&self) -> &Switchboard<W, K> {
-        &self.0.node
-    }
-
     /// Looks after the store; may wait for the disk.
     pub(super) fn tidy_store(&self) {
         self.0.store.tidy();
@@ -187,6 +182,20 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
     fn core(&self) -> MutexGuard<'_, K> {
         // A core that panicked stops the node; reports may still look at it.
         self.0.node.core.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<W: DataCore, K: ControlCore + Reports> LocalNode for NodeHandle<W, K> {
+    fn id(&self) -> NodeId {
+        self.0.node.me
+    }
+
+    fn collector(&self) -> &Collector {
+        &self.0.node.collector
+    }
+
+    fn outlet(&self) -> &impl Outlet {
+        &*self.0.node
     }
 }
 

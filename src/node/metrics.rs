@@ -2,9 +2,9 @@
 //! for it but what the drivers count anyway.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::hint_age::OldestHint;
 use crate::api::backend::{MemberStatus, NodeStatus};
 use crate::api::calls::Calls;
 use crate::gossip;
@@ -15,6 +15,7 @@ use crate::protocol::progress::Waiting;
 use crate::protocol::step::{RepairReport, Stats};
 use crate::store::{Beat, Committer, Store};
 use crate::telemetry;
+use crate::types::Wall;
 
 /// The states that gossip knows.
 const STATES: [&str; 4] = ["alive", "suspect", "down", "unknown"];
@@ -23,6 +24,24 @@ const STATES: [&str; 4] = ["alive", "suspect", "down", "unknown"];
 pub(super) struct Meters {
     pub(super) calls: Arc<Calls>,
     pub(super) oldest_hint: OldestHint,
+}
+
+/// When the oldest write was made that a hint keeps, as last seen; 0: no hint was seen.
+#[derive(Debug, Default)]
+pub(super) struct OldestHint(AtomicU64);
+
+impl OldestHint {
+    pub(super) fn note(&self, oldest: Option<Wall>) {
+        self.0.store(oldest.map_or(0, |wall| wall.0), Ordering::Relaxed);
+    }
+
+    /// How old it is; zero if there is none.
+    pub(super) fn age(&self, now: Wall) -> Duration {
+        match self.0.load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            oldest => Duration::from_millis(now.0.saturating_sub(oldest)),
+        }
+    }
 }
 
 /// Who this is, and whether it serves.
@@ -362,5 +381,17 @@ mod tests {
         repair(&report, &mut page);
         let text = metrics::text(&page);
         assert!(text.contains("coterie_rebuilding_waits_for{peer=\"node-1\"} 7\n"), "{text}");
+    }
+
+    #[test]
+    fn an_age_is_that_of_the_oldest_write_and_none_is_zero() {
+        let oldest = OldestHint::default();
+        assert_eq!(oldest.age(Wall(9_000)), Duration::ZERO);
+        oldest.note(Some(Wall(1_500)));
+        assert_eq!(oldest.age(Wall(9_000)), Duration::from_millis(7_500));
+        // Another node's clock may be ahead of ours.
+        assert_eq!(oldest.age(Wall(1_000)), Duration::ZERO);
+        oldest.note(None);
+        assert_eq!(oldest.age(Wall(9_000)), Duration::ZERO);
     }
 }
