@@ -28,6 +28,7 @@ pub mod peers;
 pub mod protocol;
 pub mod sim;
 pub mod store;
+mod sync;
 pub mod telemetry;
 mod text;
 pub mod types;

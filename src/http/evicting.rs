@@ -4,7 +4,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::api::connection::{Connection, Incoming, Patience};
 use crate::metrics::Limit;
+use crate::sync::lock;
 
 /// A new connection is safe from eviction for this long, so that a probe can send its request. With
 /// 256 connections, a full listen backlog still drains within a second.
@@ -144,8 +145,4 @@ impl AsyncWrite for Evictable {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         lock(&self.0).poll(cx, AsyncWrite::poll_shutdown)
     }
-}
-
-fn lock(slot: &Mutex<Slot>) -> MutexGuard<'_, Slot> {
-    slot.lock().unwrap_or_else(PoisonError::into_inner)
 }

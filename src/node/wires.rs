@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +28,7 @@ use crate::protocol::message::{Envelope, Message};
 use crate::protocol::placement::View;
 use crate::protocol::step::{Change, CommitId, Conditions, Input, Reach};
 use crate::store::{Committer, Completion, NOTES, Submission};
+use crate::sync::lock;
 use crate::types::{CommitNumber, Mono, NodeId, Stamp};
 
 /// The control core's name among the committer's sources, beside [`NOTES`]; workers are numbered
@@ -302,9 +303,4 @@ impl<W: DataCore, K: ControlCore> Outlet for Switchboard<W, K> {
     fn answer(&self, id: OrderId, answer: Result<Agreed, Refusal>) {
         self.orders.answer(id, answer);
     }
-}
-
-/// Nothing under these locks can be left half done.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -17,6 +17,7 @@ use super::inbox::Inbox;
 use crate::metrics::Limit;
 use crate::protocol::control::ConnId;
 use crate::protocol::message::Envelope;
+use crate::sync::lock;
 use crate::types::NodeId;
 
 /// A stream over which nothing was sent for so long carries a ping.
@@ -129,12 +130,12 @@ impl Link {
 
     /// Puts something into the queue in front of all messages: the hello.
     pub(super) fn greet(&self, hello: &[u8]) {
-        frame::encode_hello(&mut self.lock(), hello);
+        frame::encode_hello(&mut lock(&self.queue), hello);
     }
 
     /// Encodes a message straight into the queue.
     pub(super) fn send(self: &Arc<Self>, envelope: &Envelope) -> Queued {
-        let mut queue = self.lock();
+        let mut queue = lock(&self.queue);
         if queue.len() >= self.queue_bytes_max {
             Limit::PeerQueue.reached(self.queue_bytes_max);
             return Queued::Dropped;
@@ -148,10 +149,6 @@ impl Link {
                 Queued::Dropped
             }
         }
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, BytesMut> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn heard(&self) {
@@ -185,7 +182,7 @@ pub(super) async fn write_all(
         if batch.capacity() > KEPT_BYTES_MAX {
             batch = BytesMut::new();
         }
-        std::mem::swap(&mut *link.lock(), &mut batch);
+        std::mem::swap(&mut *lock(&link.queue), &mut batch);
         if batch.is_empty() {
             tokio::select! {
                 biased;
@@ -194,7 +191,7 @@ pub(super) async fn write_all(
                 _ = tick.tick() => {
                     if !check(&link) { return }
                     if std::mem::replace(&mut quiet, true) {
-                        frame::encode_ping(&mut link.lock());
+                        frame::encode_ping(&mut lock(&link.queue));
                     }
                 }
             }

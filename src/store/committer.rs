@@ -27,60 +27,19 @@
 //! their values.
 //! A second thread writes the mark: an fsync of its own that no acknowledgement waits for.
 
-use std::error::Error;
 use std::io;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::desk::{Desk, Next};
+use super::engine::{Durability, Store, assert_keys};
+use super::mark::Mark;
 use super::point::{CommitPoint, Secret};
-use super::{Change, Durability, Mark, Store, assert_keys};
-use crate::metrics::{COUNTS, Histogram, LATENCIES};
-use crate::types::{CommitNumber, Stamp};
-
-/// The mark follows this long after a commit, and is written at most this often. With the time
-/// of the write itself it stays within 100 ms.
-const MARK_AFTER: Duration = Duration::from_millis(50);
-/// The source of notes: changes that nobody waits for. A commit of nothing else does not move
-/// [`Committer::announced`].
-pub const NOTES: u32 = u32::MAX - 1;
-
-/// Changes that go in together.
-#[derive(Clone, Debug)]
-pub struct Submission {
-    /// Who submits; completions name it.
-    pub source: u32,
-    /// Rises within a source.
-    pub id: u64,
-    /// The changes, in order. The committer's own key in `Space::Meta` is not among them.
-    pub changes: Vec<Change>,
-    /// The source's clock: the highest stamp that it has given out.
-    pub clock: Stamp,
-}
-
-/// What has become of submissions.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Completion {
-    /// Every submission of `source` up to this id is durable, save those that were refused.
-    Done {
-        /// Whose.
-        source: u32,
-        /// The highest id.
-        through: u64,
-    },
-    /// The disk is too full: nothing of this submission is stored. Later ones may go in.
-    Refused {
-        /// Whose.
-        source: u32,
-        /// Which.
-        id: u64,
-    },
-    /// Writing failed, for the reason given; what is on disk is unknown and the node must stop.
-    /// Nothing is reported after this.
-    Failed(String),
-}
+use super::queue::{Completion, Meters, Phase, Shared, Submission};
+use crate::sync::lock;
+use crate::types::CommitNumber;
 
 /// Whether the committer gets on, for health checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,17 +51,6 @@ pub enum Beat {
     Working(Duration),
     /// It has ended: stopped, or after a failure.
     Ended,
-}
-
-/// What the committer has done since its start.
-#[derive(Debug)]
-pub struct Meters {
-    /// How long commits took, in microseconds.
-    pub durations: Histogram,
-    /// How many submissions went into one commit.
-    pub sizes: Histogram,
-    /// Commits that were refused.
-    pub refused: AtomicU64,
 }
 
 /// The handle of the committer; shared by all who submit.
@@ -127,22 +75,7 @@ impl Committer {
         (start, secret): (CommitPoint, Secret),
         complete: impl FnMut(&[Completion]) + Send + 'static,
     ) -> io::Result<Self> {
-        let shared = Arc::new(Shared {
-            queue: Mutex::default(),
-            work: Condvar::new(),
-            outstanding: AtomicUsize::new(0),
-            synced: AtomicU64::new(start.number.0),
-            announced: AtomicU64::new(start.number.0),
-            started: Instant::now(),
-            progress: AtomicU64::new(0),
-            mark: Mutex::new(MarkTask { due: start, behind_since: None, stop: false }),
-            mark_work: Condvar::new(),
-            meters: Meters {
-                durations: Histogram::new(LATENCIES),
-                sizes: Histogram::new(COUNTS),
-                refused: AtomicU64::new(0),
-            },
-        });
+        let shared = Arc::new(Shared::new(start));
         let desk = Desk::new(Arc::clone(&shared), store, durability, (start, secret), complete);
         let desk = Arc::new(Mutex::new(desk));
         let (at, threads) = (Arc::clone(&desk), Mutex::default());
@@ -151,7 +84,7 @@ impl Committer {
         let spawn = std::thread::Builder::new().name("mark".into());
         lock(&committer.threads).push(spawn.spawn(move || marker.keep_mark(mark))?);
         let spawn = std::thread::Builder::new().name("commit".into());
-        lock(&committer.threads).push(spawn.spawn(move || shared.commit_all(&at))?);
+        lock(&committer.threads).push(spawn.spawn(move || commit_all(&shared, &at))?);
         Ok(committer)
     }
 
@@ -213,7 +146,7 @@ impl Committer {
         CommitNumber(self.shared.synced.load(Ordering::Acquire))
     }
 
-    /// The highest commit that a power cut leaves and that holds anything but [`NOTES`]: what
+    /// The highest commit that a power cut leaves and that holds anything but [`super::NOTES`]: what
     /// peers are told. Whoever is told a number notes it: if notes moved it, idle nodes would keep
     /// each other awake for ever.
     #[must_use]
@@ -264,169 +197,32 @@ impl Drop for Committer {
     }
 }
 
-#[derive(Debug)]
-pub(super) struct Shared {
-    pub queue: Mutex<Queue>,
-    work: Condvar,
-    /// Submissions queued or being committed.
-    pub outstanding: AtomicUsize,
-    pub synced: AtomicU64,
-    /// At most `synced`.
-    announced: AtomicU64,
-    started: Instant,
-    /// When a step was last finished, or work came to an idle committer: microseconds from
-    /// `started`.
-    progress: AtomicU64,
-    mark: Mutex<MarkTask>,
-    mark_work: Condvar,
-    pub meters: Meters,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Queue {
-    pub submissions: Vec<Submission>,
-    /// The committer waits for `work`.
-    asleep: bool,
-    /// Something at the desk has changed what it waits for.
-    news: bool,
-    pub phase: Phase,
-    /// Why the mark could not be written.
-    pub mark_failed: Option<String>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Phase {
-    #[default]
-    Open,
-    /// No more submissions; what is queued is committed.
-    Stopping,
-    Ended,
-}
-
-#[derive(Debug)]
-struct MarkTask {
-    /// Synced: the mark may stand here, and soon must.
-    due: CommitPoint,
-    /// Since when it stands below.
-    behind_since: Option<Instant>,
-    stop: bool,
-}
-
-impl Shared {
-    pub fn progressed(&self) {
-        let micros = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
-        self.progress.store(micros, Ordering::Relaxed);
-    }
-
-    fn begin_stop(&self) {
-        let mut queue = lock(&self.queue);
-        if queue.phase == Phase::Open {
-            queue.phase = Phase::Stopping;
-        }
-        drop(queue);
-        self.work.notify_one();
-    }
-
-    /// Has the committer's thread look at the desk again.
-    fn tell_thread(&self) {
-        lock(&self.queue).news = true;
-        self.work.notify_one();
-    }
-
-    /// The body of the committer's thread.
-    fn commit_all(self: Arc<Self>, at: &Mutex<Desk>) {
-        let _guard = EndGuard(Arc::clone(&self));
-        loop {
-            // Whoever has panicked there has left a batch half made.
-            let Ok(mut desk) = at.lock() else { return };
-            let done = match desk.next() {
-                Next::Batch => desk.commit_batch(),
-                Next::Sync => desk.sync(),
-                Next::Stop => {
-                    if let Err(reason) = desk.sync() {
-                        desk.fail(reason);
-                    }
-                    return;
+/// The body of the committer's thread.
+fn commit_all(shared: &Arc<Shared>, at: &Mutex<Desk>) {
+    let _guard = EndGuard(Arc::clone(shared));
+    loop {
+        // Whoever has panicked there has left a batch half made.
+        let Ok(mut desk) = at.lock() else { return };
+        let done = match desk.next() {
+            Next::Batch => desk.commit_batch(),
+            Next::Sync => desk.sync(),
+            Next::Stop => {
+                if let Err(reason) = desk.sync() {
+                    desk.fail(reason);
                 }
-                Next::End => return,
-                Next::Fail(reason) => Err(reason),
-                Next::Wait(limit) => {
-                    drop(desk);
-                    self.wait(limit);
-                    continue;
-                }
-            };
-            if let Err(reason) = done {
-                desk.fail(reason);
                 return;
             }
-        }
-    }
-
-    /// Sleeps until there is something to do at the desk.
-    fn wait(&self, limit: Option<Duration>) {
-        let mut queue = lock(&self.queue);
-        let nothing = queue.submissions.is_empty() && queue.mark_failed.is_none();
-        if nothing && !queue.news && queue.phase == Phase::Open {
-            queue.asleep = true;
-            queue = match limit {
-                None => self.work.wait(queue).unwrap_or_else(PoisonError::into_inner),
-                Some(limit) => {
-                    let woken = self.work.wait_timeout(queue, limit);
-                    woken.unwrap_or_else(PoisonError::into_inner).0
-                }
-            };
-            queue.asleep = false;
-        }
-        queue.news = false;
-    }
-
-    /// Everything up to `point` is on disk.
-    pub fn set_synced(&self, point: CommitPoint, but_notes: CommitNumber) {
-        self.synced.store(point.number.0, Ordering::Release);
-        self.announced.store(but_notes.0, Ordering::Release);
-        let mut task = lock(&self.mark);
-        task.due = point;
-        // While the mark is behind already, its thread knows, and looks again by itself.
-        let first = task.behind_since.is_none();
-        task.behind_since.get_or_insert_with(Instant::now);
-        drop(task);
-        if first {
-            self.mark_work.notify_one();
-        }
-    }
-
-    /// The body of the mark's thread.
-    fn keep_mark(&self, mut mark: Mark) {
-        let mut task = lock(&self.mark);
-        loop {
-            while task.due.number <= mark.at().number && !task.stop {
-                task = self.mark_work.wait(task).unwrap_or_else(PoisonError::into_inner);
+            Next::End => return,
+            Next::Fail(reason) => Err(reason),
+            Next::Wait(limit) => {
+                drop(desk);
+                shared.wait(limit);
+                continue;
             }
-            let before = Instant::now();
-            while !task.stop && before.elapsed() < MARK_AFTER {
-                let left = MARK_AFTER.saturating_sub(before.elapsed());
-                let woken = self.mark_work.wait_timeout(task, left);
-                task = woken.unwrap_or_else(PoisonError::into_inner).0;
-            }
-            let (point, stop) = (task.due, task.stop);
-            drop(task);
-            if point.number > mark.at().number
-                && let Err(error) = mark.raise(point)
-            {
-                let text = format!("cannot write the commit marker {}", mark.path().display());
-                let mut queue = lock(&self.queue);
-                queue.mark_failed = Some(format!("{text}: {}", chain(&error)));
-                drop(queue);
-                self.work.notify_one();
-                return;
-            }
-            if stop {
-                return;
-            }
-            task = lock(&self.mark);
-            let behind = task.due.number > mark.at().number;
-            task.behind_since = behind.then(Instant::now);
+        };
+        if let Err(reason) = done {
+            desk.fail(reason);
+            return;
         }
     }
 }
@@ -454,22 +250,6 @@ impl Drop for Alarm<'_> {
             self.0.tell_thread();
         }
     }
-}
-
-/// An error and what lies behind it, on one line.
-pub(super) fn chain(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text = format!("{text}: {cause}");
-        source = cause.source();
-    }
-    text
-}
-
-/// Nothing is done under these locks that could leave them half-changed.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

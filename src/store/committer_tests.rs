@@ -1,15 +1,18 @@
 //! What the committer promises, against engines that are watched, slowed and broken.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Condvar, PoisonError};
 use std::thread::ThreadId;
+use std::time::Instant;
 
 use bytes::Bytes;
 
 use super::super::desk::{BATCH_BYTES_MAX, BATCH_SUBMISSIONS_MAX, HERE_BYTES_MAX, SYNC_EVERY};
 use super::super::point::{BatchPoint, COMMIT_KEY};
-use super::super::{MemoryStore, Page, Space, StoreError};
+use super::super::{Change, MemoryStore, NOTES, Page, Space, StoreError};
 use super::*;
+use crate::types::Stamp;
 
 const SECRET: Secret = Secret(7);
 

@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::committer::{Completion, NOTES, Phase, Shared, Submission, chain, lock};
+use super::engine::{Change, Durability, Space, Store, StoreError};
 use super::free_space::Demand;
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint, Secret};
-use super::{Change, Durability, Space, Store, StoreError};
+use super::queue::{Completion, NOTES, Phase, Shared, Submission, chain};
+use crate::sync::lock;
 use crate::types::CommitNumber;
 
 /// Bytes of keys and values after which a batch takes no more submissions: about as much as a

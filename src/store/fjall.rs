@@ -31,13 +31,11 @@ use ::fjall::{
 use bytes::Bytes;
 use rustc_hash::{FxBuildHasher, FxHashSet};
 
-use super::committer::lock;
+use super::engine::{Change, DiskSpace, Durability, Page, Space, Store, StoreError, assert_keys};
 use super::folder::sync_folder_of;
 use super::free_space::FreeSpace;
 use super::memtables::Memtables;
-use super::{
-    Change, DiskSpace, Durability, Page, Space, Store, StoreError, assert_keys, behind_prefix,
-};
+use crate::sync::lock;
 
 /// Each space's keyspace and the size at which its memtable goes to disk. Records get most:
 /// larger memtables are rewritten less often, and at least two exist under load. Hints and names
@@ -398,6 +396,14 @@ fn to_bytes(slice: Slice) -> Bytes {
 
 fn read_failed(error: EngineError) -> StoreError {
     StoreError::Read(Box::new(error))
+}
+
+/// The first key behind all that start with `prefix`; none if there is no such key.
+fn behind_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
+    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
+    Some(end)
 }
 
 #[cfg(test)]

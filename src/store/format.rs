@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::engine::{Change, DiskSpace, Durability, Page, Space, Store, StoreError};
 use super::folder::raise_format;
-use super::{Change, DiskSpace, Durability, Page, Space, Store, StoreError};
 use crate::protocol::control::level_to_store;
 
 /// A store whose directory older builds refuse from the moment that it prepares a feature level.

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use super::committer::lock;
-use super::{Change, Space, StoreError};
+use super::engine::{Change, Space, StoreError};
 use crate::protocol::record::Sealed;
+use crate::sync::lock;
 
 /// How often the file system is asked for its free space.
 const POLL_EVERY: Duration = Duration::from_millis(100);

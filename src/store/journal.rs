@@ -35,7 +35,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::open::Loss;
+use super::loss::Loss;
 use super::point::{BatchPoint, COMMIT_KEY, Secret};
 use crate::types::CommitNumber;
 

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::journal::JournalError;
-use super::open::Loss;
+use super::loss::Loss;
 
 /// How many there are: the engine's own and ours.
 const KEYSPACES: usize = 4;

@@ -20,8 +20,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use rand::{Rng, RngExt};
 
+use super::engine::{Change, Durability, Page, Space, Store, StoreError, assert_keys};
 use super::free_space::Demand;
-use super::{Change, Durability, Page, Space, Store, StoreError, assert_keys};
 
 /// One ordered map; shared between clones until one of them writes.
 type Map = Arc<BTreeMap<Bytes, Bytes>>;
