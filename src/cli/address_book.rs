@@ -18,7 +18,6 @@ use std::path::{Path, PathBuf};
 use config::{Config, File, FileFormat};
 use serde::Deserialize;
 
-use super::args;
 use super::exit::{Coded, Exit};
 
 /// Where commands go if nobody says anything.
@@ -75,7 +74,7 @@ impl AddressBook {
                 return Err(wrong(path, format!("contexts.{name}.addr is empty")));
             }
             let addresses: Result<Vec<String>, String> =
-                cluster.addr.iter().map(|address| args::address(address)).collect();
+                cluster.addr.iter().map(|text| address(text)).collect();
             let addresses =
                 addresses.map_err(|why| wrong(path, format!("contexts.{name}.addr: {why}")))?;
             all.insert(name, addresses);
@@ -135,6 +134,23 @@ fn wrong(path: &Path, why: String) -> anyhow::Error {
     Coded { exit: Exit::Usage, message, source: Some(why.into()) }.into()
 }
 
+/// `HOST:PORT`, with or without `http://` before it.
+///
+/// # Errors
+/// A sentence, if it is neither.
+pub fn address(text: &str) -> Result<String, String> {
+    let bare = text.trim().trim_start_matches("http://").trim_end_matches('/');
+    let wrong = || format!("`{text}` is not HOST:PORT (such as 127.0.0.1:7400 or [::1]:7400)");
+    let (host, port) = bare.rsplit_once(':').ok_or_else(wrong)?;
+    let host_is_plain = !host.is_empty() && !host.contains(['/', '@', ' ', '?', '#']);
+    let host_is_whole = !host.contains(':') || (host.starts_with('[') && host.ends_with(']'));
+    if !host_is_plain || !host_is_whole || port.parse::<u16>().is_ok_and(|port| port == 0) {
+        return Err(wrong());
+    }
+    port.parse::<u16>().map_err(|_| wrong())?;
+    Ok(bare.to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -190,5 +206,15 @@ mod tests {
         assert_eq!(xdg, Some("/x/coterie/client.toml".into()));
         assert_eq!(of(&[("HOME", "/h")]), Some("/h/.config/coterie/client.toml".into()));
         assert_eq!(of(&[]), None);
+    }
+
+    #[test]
+    fn addresses_are_host_and_port_with_or_without_scheme() {
+        assert_eq!(address("127.0.0.1:7400").unwrap(), "127.0.0.1:7400");
+        assert_eq!(address("http://node-0.coterie:7400/").unwrap(), "node-0.coterie:7400");
+        assert_eq!(address("[::1]:1").unwrap(), "[::1]:1");
+        for wrong in ["", "7400", ":7400", "host", "host:", "host:0", "host:99999", "::1:7400"] {
+            assert!(address(wrong).is_err(), "accepted {wrong}");
+        }
     }
 }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 
 use super::address_book::AddressBook;
+pub use super::address_book::address;
 use super::exit::{Coded, Exit};
 use super::term::Output;
 use crate::{client, proto};
@@ -107,23 +108,6 @@ impl From<Consistency> for client::Consistency {
     }
 }
 
-/// `HOST:PORT`, with or without `http://` before it.
-///
-/// # Errors
-/// A sentence, if it is neither.
-pub fn address(text: &str) -> Result<String, String> {
-    let bare = text.trim().trim_start_matches("http://").trim_end_matches('/');
-    let wrong = || format!("`{text}` is not HOST:PORT (such as 127.0.0.1:7400 or [::1]:7400)");
-    let (host, port) = bare.rsplit_once(':').ok_or_else(wrong)?;
-    let host_is_plain = !host.is_empty() && !host.contains(['/', '@', ' ', '?', '#']);
-    let host_is_whole = !host.contains(':') || (host.starts_with('[') && host.ends_with(']'));
-    if !host_is_plain || !host_is_whole || port.parse::<u16>().is_ok_and(|port| port == 0) {
-        return Err(wrong());
-    }
-    port.parse::<u16>().map_err(|_| wrong())?;
-    Ok(bare.to_owned())
-}
-
 /// A duration such as `250ms`, `10s`, `5m`, `2h` or `7d`; a fraction is allowed.
 ///
 /// # Errors
@@ -182,16 +166,6 @@ pub fn to_base64(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn addresses_are_host_and_port_with_or_without_scheme() {
-        assert_eq!(address("127.0.0.1:7400").unwrap(), "127.0.0.1:7400");
-        assert_eq!(address("http://node-0.coterie:7400/").unwrap(), "node-0.coterie:7400");
-        assert_eq!(address("[::1]:1").unwrap(), "[::1]:1");
-        for wrong in ["", "7400", ":7400", "host", "host:", "host:0", "host:99999", "::1:7400"] {
-            assert!(address(wrong).is_err(), "accepted {wrong}");
-        }
-    }
 
     #[test]
     fn durations_need_a_unit() {

@@ -1,10 +1,10 @@
 //! `completions`: what a shell needs to complete our commands and flags.
 
-use clap::{Args, CommandFactory as _};
+use clap::{Args, Command};
 use clap_complete::{Shell, generate};
 
 use super::exit::Exit;
-use super::{Cli, term};
+use super::term;
 
 /// Generate a shell completion script
 #[derive(Args, Debug)]
@@ -22,9 +22,9 @@ pub struct CompletionsArgs {
 ///
 /// # Errors
 /// If standard output is closed.
-pub fn completions(args: &CompletionsArgs) -> anyhow::Result<Exit> {
+pub fn completions(args: &CompletionsArgs, mut command: Command) -> anyhow::Result<Exit> {
     let mut script = Vec::new();
-    generate(args.shell, &mut Cli::command(), "coterie", &mut script);
+    generate(args.shell, &mut command, "coterie", &mut script);
     term::raw(&script)?;
     Ok(Exit::Ok)
 }

@@ -37,6 +37,7 @@ mod orders;
 mod plan;
 mod repair;
 mod ring;
+mod runtime;
 mod scan;
 mod serve;
 mod settings;
@@ -47,15 +48,13 @@ mod term;
 mod transfer;
 
 use std::ffi::OsString;
-use std::future::Future;
 use std::process::ExitCode;
 
-use anyhow::Context as _;
 use clap::error::{ContextKind, ContextValue};
-use clap::{Parser, Subcommand};
-use tokio::runtime::Builder;
+use clap::{CommandFactory as _, Parser, Subcommand};
 
 use exit::Exit;
+use runtime::on_one_thread;
 
 /// A leaderless, replicated key-value store
 #[derive(Parser, Debug)]
@@ -175,42 +174,14 @@ fn run(cli: Cli) -> anyhow::Result<Exit> {
         Command::Config(args) => settings::config(&args),
         Command::Sim(args) => sim::sim(&args),
         Command::Bench(args) => bench::bench(args),
-        Command::Completions(args) => completions::completions(&args),
+        Command::Completions(args) => completions::completions(&args, Cli::command()),
         Command::BenchEchoServe(args) => bench::echo_serve(&args),
     }
-}
-
-/// Clients are bound by the network, not by the processor: one thread leaves the others to the
-/// nodes, and spares every request two wake-ups.
-fn on_one_thread(command: impl Future<Output = anyhow::Result<Exit>>) -> anyhow::Result<Exit> {
-    on(&mut Builder::new_current_thread(), command)
-}
-
-/// For a command that is told how many threads it may take: with one, only the caller's.
-fn on_threads(
-    threads: u16,
-    command: impl Future<Output = anyhow::Result<Exit>>,
-) -> anyhow::Result<Exit> {
-    match threads {
-        1 => on_one_thread(command),
-        _ => on(Builder::new_multi_thread().worker_threads(threads.into()), command),
-    }
-}
-
-fn on(
-    runtime: &mut Builder,
-    command: impl Future<Output = anyhow::Result<Exit>>,
-) -> anyhow::Result<Exit> {
-    let runtime = runtime.enable_all().build().context("cannot start the runtime")?;
-    let ran = runtime.block_on(command);
-    runtime.shutdown_background();
-    ran
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory as _;
 
     #[test]
     fn the_flags_are_consistent() {

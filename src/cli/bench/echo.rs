@@ -20,7 +20,8 @@ use tonic::{Request, Response, Status};
 
 use crate::cli::cluster::this_program;
 use crate::cli::exit::Exit;
-use crate::cli::{on_threads, shutdown, term};
+use crate::cli::runtime::on_threads;
+use crate::cli::{shutdown, term};
 use crate::proto;
 use crate::proto::kv_server::{Kv, KvServer};
 

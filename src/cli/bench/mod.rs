@@ -183,7 +183,7 @@ struct Report {
 /// # Errors
 /// If servers cannot be reached or started, or standard output is closed.
 pub fn bench(args: BenchArgs) -> anyhow::Result<Exit> {
-    super::on_threads(args.threads, run(args))
+    super::runtime::on_threads(args.threads, run(args))
 }
 
 async fn run(args: BenchArgs) -> anyhow::Result<Exit> {

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use clap::Args;
 use serde::Serialize;
 
-use super::{Format, Record};
+use super::format::Format;
+use super::record::Record;
 use crate::cli::args::{self, Consistency, Target};
 use crate::cli::exit::Exit;
 use crate::cli::term::{self, Output, Progress};

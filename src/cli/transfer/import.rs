@@ -22,8 +22,9 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::format::Format;
 use super::lines::{self, Next};
-use super::{Format, Record};
+use super::record::Record;
 use crate::cli::args::{self, Consistency, Target};
 use crate::cli::exit::{self, Coded, Exit};
 use crate::cli::term::{self, Output, Progress};

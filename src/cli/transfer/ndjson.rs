@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
-use super::{LineError, Record};
+use super::record::{LineError, Record};
 
 /// A record as a line has it: at most one of the two names of each field is there.
 #[derive(Serialize, Deserialize)]

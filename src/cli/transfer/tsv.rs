@@ -10,7 +10,7 @@
 //! byte. That is why an unescaped carriage return or a needless escape is refused and not
 //! tolerated.
 
-use super::{LineError, Record};
+use super::record::{LineError, Record};
 
 /// Appends the record's line, line feed included.
 pub fn encode(record: &Record, out: &mut Vec<u8>) {

@@ -1,0 +1,35 @@
+//! Runs an async command on a new runtime.
+
+use anyhow::Context as _;
+use tokio::runtime::Builder;
+
+use super::exit::Exit;
+
+/// Clients are bound by the network, not by the processor: one thread leaves the others to the
+/// nodes, and spares every request two wake-ups.
+pub(super) fn on_one_thread(
+    command: impl Future<Output = anyhow::Result<Exit>>,
+) -> anyhow::Result<Exit> {
+    on(&mut Builder::new_current_thread(), command)
+}
+
+/// For a command that is told how many threads it may take: with one, only the caller's.
+pub(super) fn on_threads(
+    threads: u16,
+    command: impl Future<Output = anyhow::Result<Exit>>,
+) -> anyhow::Result<Exit> {
+    match threads {
+        1 => on_one_thread(command),
+        _ => on(Builder::new_multi_thread().worker_threads(threads.into()), command),
+    }
+}
+
+fn on(
+    runtime: &mut Builder,
+    command: impl Future<Output = anyhow::Result<Exit>>,
+) -> anyhow::Result<Exit> {
+    let runtime = runtime.enable_all().build().context("cannot start the runtime")?;
+    let ran = runtime.block_on(command);
+    runtime.shutdown_background();
+    ran
+}
