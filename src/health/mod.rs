@@ -11,9 +11,11 @@
 mod builds;
 mod collect;
 mod document;
+pub(crate) mod explain;
 mod judge;
 #[cfg(test)]
 mod judge_tests;
+mod only_copy;
 mod restart;
 mod skew;
 mod under_way;
@@ -23,6 +25,7 @@ pub(crate) use builds::Build;
 pub(crate) use collect::{ANSWER_WITHIN, Reply, check_identity, collect, now_ms};
 pub(crate) use document::{Grade, Health, Row};
 pub(crate) use judge::{has_no_room, judge};
+pub(crate) use only_copy::removal_risks;
 pub(crate) use restart::{can_restart, not_in_sync};
 pub(crate) use skew::label as skew_label;
 pub(crate) use under_way::UnderWay;

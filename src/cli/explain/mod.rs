@@ -6,8 +6,6 @@
 //!        └── judge: what all have, merged, against what each home has ──▶ a verdict, a table
 //! ```
 
-mod held;
-mod judge;
 mod show;
 
 use std::ffi::OsString;
@@ -22,9 +20,9 @@ use super::nodes::client;
 use super::ring::locate_by;
 use super::term::Output;
 use crate::health::Answer;
-use crate::proto::{CollectRequest, LocateResponse, NodeReport};
-use held::{Held, Holding, Inspected};
-use judge::{Elsewhere, Findings, Home, judge};
+use crate::health::explain::held::Inspected;
+use crate::health::explain::judge::{found, judge};
+use crate::proto::{CollectRequest, NodeReport};
 
 /// Compare the replicas of a key and show which are stale
 #[derive(Args, Debug)]
@@ -75,38 +73,4 @@ pub async fn explain(args: ExplainArgs) -> anyhow::Result<Exit> {
         (true, false) if findings.silent.is_empty() => Exit::Ok,
         _ => Exit::Degraded,
     })
-}
-
-/// Sorts the answers: homes come first among them, in their order.
-fn found(located: &LocateResponse, answers: &[Answer<Inspected>]) -> Findings {
-    let (homes, others) = answers.split_at(located.homes.len().min(answers.len()));
-    let mut elsewhere = Vec::new();
-    let mut silent = Vec::new();
-    for answer in answers {
-        let Ok((said, _)) = own_words(answer) else { continue };
-        for hint in &said.hints {
-            // One that this version cannot read may be anything: it is told as damaged.
-            let held = Held::of(hint.copy.as_ref()).unwrap_or(Held::Damaged);
-            let (holder, target) = (answer.name.clone(), Some(hint.target.clone()));
-            elsewhere.push(Elsewhere { holder, target, held });
-        }
-    }
-    for answer in others {
-        match own_words(answer).and_then(Holding::of) {
-            Err(_) => silent.push(answer.name.clone()),
-            Ok(Holding { held: Held::Nothing, .. }) => {}
-            Ok(Holding { held, .. }) => {
-                elsewhere.push(Elsewhere { holder: answer.name.clone(), target: None, held });
-            }
-        }
-    }
-    let home = |answer: &Answer<Inspected>| Home {
-        name: answer.name.clone(),
-        own: own_words(answer).and_then(Holding::of),
-    };
-    Findings { homes: homes.iter().map(home).collect(), elsewhere, silent }
-}
-
-fn own_words(answer: &Answer<Inspected>) -> Result<&Inspected, String> {
-    answer.said.as_ref().map_err(Clone::clone)
 }

@@ -5,11 +5,11 @@ use std::ffi::OsString;
 use comfy_table::Table;
 use serde::Serialize;
 
-use super::held::{Described, Held};
-use super::judge::{Findings, State, Verdict};
 use crate::cli::term;
 use crate::cli::term::{coarse, now_ms, table};
 use crate::cli::transfer::ndjson::text_or_base64;
+use crate::health::explain::held::{Described, Held};
+use crate::health::explain::judge::{Findings, State, Verdict};
 use crate::proto::LocateResponse;
 
 #[derive(Serialize)]

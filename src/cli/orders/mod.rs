@@ -7,7 +7,6 @@
 //! An order is given to one node, once: given to a second one because the first is slow, it would be
 //! refused there as somebody else's.
 
-mod only_copy;
 mod planned;
 mod wait;
 
@@ -18,14 +17,16 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 
 use super::args::Show;
+use super::cluster_view;
 use super::exit::{Coded, Exit};
 use super::nodes::{ask_any, client, impatient};
 use super::plan::{ChangeArgs, PlanDocument, print as print_plan};
 use super::term::{self, Output};
 use crate::client::{Client, Error, Options};
-use crate::health::check_identity;
+use crate::health::{check_identity, removal_risks};
 use crate::proto::{
-    ApplyRequest, MemberStatus, OrderResponse, PlanRequest, RemoveRequest, StatusResponse,
+    ApplyRequest, CollectRequest, MemberStatus, OrderResponse, PlanRequest, RemoveRequest,
+    StatusResponse,
 };
 use planned::Planned;
 use wait::{Goal, WaitArgs, Watchers};
@@ -180,7 +181,7 @@ pub async fn remove(args: RemoveArgs) -> anyhow::Result<Exit> {
     let RemoveArgs { name, force, accept_loss, .. } = &args;
     let (force, accept_loss) = (*force, *accept_loss);
     if force && !accept_loss {
-        only_copy::is_elsewhere(&asking, &taker.knows, name).await?;
+        is_elsewhere(&asking, &taker.knows, name).await?;
     }
     let asked = RemoveRequest { name: name.clone(), force, accept_loss };
     let agreed = client.remove(&taker.address, asked).await.map_err(unless_unknown)?;
@@ -291,4 +292,27 @@ impl Order<'_> {
         let cluster_id = self.taker.knows.cluster_id.clone();
         Ok(Watchers { client: Client::connect(addresses, impatient())?, cluster_id, learned })
     }
+}
+
+/// Whether all that a dead node held is elsewhere, too, as far as the members know. One that lives, or is no member,
+/// is refused for that by whoever takes the order.
+///
+/// # Errors
+/// If some member lacks what the node held, or does not say.
+async fn is_elsewhere(client: &Client, knows: &StatusResponse, name: &str) -> anyhow::Result<()> {
+    let dead = |member: &MemberStatus| member.home && !member.reachable && member.name == name;
+    if !knows.members.iter().any(dead) {
+        return Ok(());
+    }
+    let view = cluster_view::collect(client, CollectRequest::default()).await?;
+    let wanted = removal_risks(&view, knows, name);
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "{}: {name} may hold the only copy of some data. Restart it, or pass --accept-loss if you \
+         cannot",
+        wanted.join("; ")
+    );
+    Err(Coded::error(Exit::Error, message))
 }

@@ -7,7 +7,9 @@
 
 use serde::Serialize;
 
-use super::held::{Held, Holding, Writes};
+use super::held::{Held, Holding, Inspected, Writes};
+use crate::health::view::Answer;
+use crate::proto::LocateResponse;
 use crate::types::Dot;
 
 /// What is known of a home's own copy.
@@ -78,6 +80,40 @@ pub struct Verdict {
     pub agree: bool,
     /// Whether everyone was asked and nobody holds anything.
     pub nobody: bool,
+}
+
+/// Sorts the answers: homes come first among them, in their order.
+pub fn found(located: &LocateResponse, answers: &[Answer<Inspected>]) -> Findings {
+    let (homes, others) = answers.split_at(located.homes.len().min(answers.len()));
+    let mut elsewhere = Vec::new();
+    let mut silent = Vec::new();
+    for answer in answers {
+        let Ok((said, _)) = own_words(answer) else { continue };
+        for hint in &said.hints {
+            // One that this version cannot read may be anything: it is told as damaged.
+            let held = Held::of(hint.copy.as_ref()).unwrap_or(Held::Damaged);
+            let (holder, target) = (answer.name.clone(), Some(hint.target.clone()));
+            elsewhere.push(Elsewhere { holder, target, held });
+        }
+    }
+    for answer in others {
+        match own_words(answer).and_then(Holding::of) {
+            Err(_) => silent.push(answer.name.clone()),
+            Ok(Holding { held: Held::Nothing, .. }) => {}
+            Ok(Holding { held, .. }) => {
+                elsewhere.push(Elsewhere { holder: answer.name.clone(), target: None, held });
+            }
+        }
+    }
+    let home = |answer: &Answer<Inspected>| Home {
+        name: answer.name.clone(),
+        own: own_words(answer).and_then(Holding::of),
+    };
+    Findings { homes: homes.iter().map(home).collect(), elsewhere, silent }
+}
+
+fn own_words(answer: &Answer<Inspected>) -> Result<&Inspected, String> {
+    answer.said.as_ref().map_err(Clone::clone)
 }
 
 /// Judges what was found.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::cli::explain::held::HeldRecord;
+use crate::health::explain::held::HeldRecord;
 use crate::protocol::record::{Content, Record, Sibling, VersionVector};
 use crate::types::{Actor, Stamp};
 

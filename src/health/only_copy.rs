@@ -1,39 +1,14 @@
 //! Before a dead node is given up: whether a lost disk that is being rebuilt still needs what it held.
 
-use crate::cli::cluster_view;
-use crate::cli::exit::{Coded, Exit};
-use crate::client::Client;
-use crate::health::Answer;
-use crate::proto::{CollectRequest, MemberStatus, StatusResponse};
+use super::view::Answer;
+use crate::proto::{ClusterView, MemberStatus, StatusResponse};
 
-/// Whether all that a dead node held is elsewhere, too, as far as the members know. One that lives, or is no member,
-/// is refused for that by whoever takes the order.
-///
-/// # Errors
-/// If some member lacks what the node held, or does not say.
-pub(super) async fn is_elsewhere(
-    client: &Client,
-    knows: &StatusResponse,
-    name: &str,
-) -> anyhow::Result<()> {
-    let dead = |member: &MemberStatus| member.home && !member.reachable && member.name == name;
-    if !knows.members.iter().any(dead) {
-        return Ok(());
-    }
-    let view = cluster_view::collect(client, CollectRequest::default()).await?;
+/// The reasons why the dead member `name` may hold the only copy of some data.
+pub(crate) fn removal_risks(view: &ClusterView, knows: &StatusResponse, name: &str) -> Vec<String> {
     let others = knows.members.iter().filter(|member| member.home && member.reachable);
     let answers = others.map(|member| view.answer_of(&member.name, |it| it.status.clone()));
     let lacks = answers.filter_map(|answer| why(&answer, name));
-    let wanted: Vec<String> = claimants(&knows.members, name).chain(lacks).collect();
-    if wanted.is_empty() {
-        return Ok(());
-    }
-    let message = format!(
-        "{}: {name} may hold the only copy of some data. Restart it, or pass --accept-loss if you \
-         cannot",
-        wanted.join("; ")
-    );
-    Err(Coded::error(Exit::Error, message))
+    claimants(&knows.members, name).chain(lacks).collect()
 }
 
 /// Members that are there with another disk, which has not their place yet.
