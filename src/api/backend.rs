@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -75,8 +75,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// The time by which values count as expired. By default it is the system's wall clock.
     fn expiry_time(&self) -> Wall {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Wall(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+        Wall(crate::health::now_ms())
     }
 
     /// What this node's own disk holds of a key, as `view` places it. Nobody else is asked.

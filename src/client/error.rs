@@ -363,14 +363,8 @@ fn code_means_nothing_began(code: Code) -> bool {
 }
 
 /// Whether there was no connection that the request could have been sent on.
-fn was_never_sent(mut cause: Option<&(dyn std::error::Error + 'static)>) -> bool {
-    while let Some(error) = cause {
-        if error.downcast_ref::<ConnectError>().is_some() {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
+fn was_never_sent(cause: Option<&(dyn std::error::Error + 'static)>) -> bool {
+    cause.into_iter().flat_map(anyhow::Chain::new).any(<dyn std::error::Error>::is::<ConnectError>)
 }
 
 /// What the node said, which tells whom it reached; then who was asked, and what earlier attempts

@@ -200,14 +200,7 @@ impl FjallStore {
 
 /// Whether the system could not read, rather than that what it read made no sense.
 fn is_of_the_disk(error: &EngineError) -> bool {
-    let mut cause: Option<&(dyn std::error::Error + 'static)> = Some(error);
-    while let Some(error) = cause {
-        if error.is::<std::io::Error>() {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
+    anyhow::Chain::new(error).any(<dyn std::error::Error>::is::<std::io::Error>)
 }
 
 /// The note that the tables of the engine in this folder have to be read before they are trusted.
