@@ -3,12 +3,12 @@
 use std::io::{Error, ErrorKind};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 
-use tokio::net::TcpSocket;
+use socket2::{Domain, Socket, Type};
 
 use crate::config::Listen;
 
 /// Connections that may wait to be accepted. The kernel caps this at `net.core.somaxconn`.
-const BACKLOG: u32 = 4096;
+const BACKLOG: i32 = 4096;
 /// What each port is for, and its setting.
 const CLIENT: Role = ("clients (gRPC)", "listen.client");
 const INTERNAL: Role = ("other nodes", "listen.internal");
@@ -40,7 +40,7 @@ pub(super) struct Reserved {
 
 /// A TCP port that refuses connections until [`ReservedPort::listen`].
 pub(super) struct ReservedPort {
-    socket: TcpSocket,
+    socket: Socket,
     address: SocketAddr,
     role: Role,
 }
@@ -64,16 +64,12 @@ impl Ports {
     /// # Errors
     /// The first that cannot be bound, what it is for, and what to do.
     pub fn bind(listen: &Listen) -> Result<Self, PortError> {
-        let tcp = |address, role| {
-            let bound = TcpListener::bind(address)
-                .and_then(|socket| socket.set_nonblocking(true).map(|()| socket));
-            bound.map_err(|source| error(address, "TCP", role, source))
-        };
+        let Reserved { client, internal, gossip, admin } = Reserved::bind(listen)?;
         Ok(Self {
-            client: tcp(listen.client, CLIENT)?,
-            internal: tcp(listen.internal, INTERNAL)?,
-            gossip: bind_gossip(listen.internal)?,
-            admin: tcp(listen.admin, ADMIN)?,
+            client: client.listen()?,
+            internal: internal.listen()?,
+            gossip,
+            admin: admin.listen()?,
         })
     }
 }
@@ -83,7 +79,8 @@ impl Reserved {
         Ok(Self {
             client: ReservedPort::bind(listen.client, CLIENT)?,
             internal: ReservedPort::bind(listen.internal, INTERNAL)?,
-            gossip: bind_gossip(listen.internal)?,
+            gossip: UdpSocket::bind(listen.internal)
+                .map_err(|source| error(listen.internal, "UDP", INTERNAL, source))?,
             admin: ReservedPort::bind(listen.admin, ADMIN)?,
         })
     }
@@ -91,30 +88,28 @@ impl Reserved {
 
 impl ReservedPort {
     fn bind(address: SocketAddr, role: Role) -> Result<Self, PortError> {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
-        let bound = socket.and_then(|socket| {
-            // Sockets with SO_REUSEADDR can share a port until one listens, so try without it first.
-            if socket.bind(address).is_err() {
-                // Connections of the previous process may still be closing.
-                socket.set_reuseaddr(true)?;
-                socket.bind(address)?;
-            }
-            Ok(Self { socket, address, role })
-        });
+        let bound =
+            Socket::new(Domain::for_address(address), Type::STREAM, None).and_then(|socket| {
+                socket.set_nonblocking(true)?;
+                // Sockets with SO_REUSEADDR can share a port until one listens, so try without it first.
+                if socket.bind(&address.into()).is_err() {
+                    // Connections of the previous process may still be closing.
+                    socket.set_reuse_address(true)?;
+                    socket.bind(&address.into())?;
+                }
+                Ok(Self { socket, address, role })
+            });
         bound.map_err(|source| error(address, "TCP", role, source))
     }
 
-    /// Starts to accept connections. Must be called within a runtime.
+    /// Starts to accept connections.
     pub(super) fn listen(self) -> Result<TcpListener, PortError> {
         // Accepted connections inherit the option, so the next process can bind while they close.
-        let listener =
-            self.socket.set_reuseaddr(true).and_then(|()| self.socket.listen(BACKLOG)?.into_std());
-        listener.map_err(|source| error(self.address, "TCP", self.role, source))
+        let listening =
+            self.socket.set_reuse_address(true).and_then(|()| self.socket.listen(BACKLOG));
+        listening.map_err(|source| error(self.address, "TCP", self.role, source))?;
+        Ok(self.socket.into())
     }
-}
-
-fn bind_gossip(address: SocketAddr) -> Result<UdpSocket, PortError> {
-    UdpSocket::bind(address).map_err(|source| error(address, "UDP", INTERNAL, source))
 }
 
 fn error(address: SocketAddr, protocol: &'static str, role: Role, source: Error) -> PortError {
