@@ -162,8 +162,8 @@ fn upkeep(stats: &Stats, page: &mut Page) {
     page.counter("coterie_sync_records_total", help, sync_records);
     let help = "Bytes that anti-entropy fetched from or sent to another replica.";
     page.counter("coterie_sync_bytes_total", help, sync_bytes);
-    let help = "Factor by which transfers are throttled below anti_entropy.bytes_per_second to \
-         protect request latency.";
+    let help =
+        "Always 1: transfers run at anti_entropy.bytes_per_second. Kept for existing dashboards.";
     let slowing = *sync_slowing_percent as f64 / 100.0;
     page.gauge("coterie_sync_slowing_ratio", help, slowing);
     let help = "Lost partitions that are being rebuilt from the other replicas.";

@@ -370,7 +370,7 @@ pub struct Stats {
     pub round_age_micros_max: u64,
     /// Partitions that this node has given up, and of which records are left to be dropped.
     pub partitions_leaving: u64,
-    /// How much slower than set exchanges go, because requests take longer, in percent: from 100.
+    /// Always 100: transfers run at their configured rate.
     pub sync_slowing_percent: u64,
 }
 

@@ -147,7 +147,7 @@ impl Worker {
         if !view.live().iter().any(|version| version.tag() == self.change.synced) {
             self.change.synced = view.oldest().tag();
         }
-        self.sync_viewed(now, view);
+        self.sync_viewed(now);
         self.begin_transfer(now, view);
         self.change_look(now, out);
     }

@@ -5,7 +5,6 @@
 
 use super::gather::{Gather, Progress};
 use super::spread::{Reached, Spread};
-use super::sync::Kind;
 use super::timers::Timer;
 use super::{Op, OpKey, Origin, Worker};
 use crate::protocol::expiry::ExpiryClock;
@@ -29,7 +28,6 @@ pub(super) struct GetOp {
     /// Of a strict read whose answers differed.
     pub spread: Option<Spread>,
     pub replied: bool,
-    came: Mono,
 }
 
 impl GetOp {
@@ -74,8 +72,8 @@ impl Worker {
         let due = now.mono.after_micros(patience).min(deadline);
         let timer = self.timers.set(due, Timer::Op(key));
         let strict = op.strict;
-        let (came, spread, replied) = (now.mono, None, false);
-        let get = GetOp { origin, deadline, timer, strict, gather, spread, replied, came };
+        let (spread, replied) = (None, false);
+        let get = GetOp { origin, deadline, timer, strict, gather, spread, replied };
         self.ops.insert(key, Op::Get(Box::new(get)));
         self.get_gathered(now, key, out);
     }
@@ -175,13 +173,11 @@ impl Worker {
             None => get.gather.merged(),
         };
         let outcome = read_outcome(&merged, self.expiry_clock(), now);
-        self.request_answered(now, Kind::Read, get.came);
         self.reply(get.origin, get.gather.route.partition, outcome, out);
     }
 
     fn get_fail(&mut self, now: Now, key: OpKey, mut get: Box<GetOp>, out: &mut Vec<Effect>) {
         get.replied = true;
-        self.request_answered(now, Kind::Read, get.came);
         let gather = &get.gather;
         let (reached, missing) = gather.reached();
         let names = |nodes: Vec<_>| {

@@ -1,6 +1,6 @@
 //! Giving up partitions that this node is no home of any more.
 //!
-//! Their records are dropped page by page, at the pace of comparisons, giving way to requests like these, once only one version is live
+//! Their records are dropped page by page, at the pace of comparisons, once only one version is live
 //! in which this node is a member and no home of them: what they held has been merged by all homes by
 //! then. A node that is no member drops nothing: it is about to stop, or its disk is not the one that
 //! the cluster knows.
@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 use super::cells::{Waiter, stored_name};
 use super::replica::scan_effect;
-use super::sync::{PAGE_BYTES, weight};
+use super::sync::{PAGE_BYTES, duration, weight};
 use super::timers::Timer;
 use super::{RETRY_MS, Reading, Worker};
 use crate::protocol::step::{Change, Effect, Page, ReadFailed, Space};
@@ -143,7 +143,7 @@ impl Worker {
             self.leaving.left.insert(partition);
             return self.leave_later(now, RETRY_MS * 1_000);
         }
-        let pause = self.pause_after_dropping(now, weight);
+        let pause = duration(weight, self.config.tuning.sync_bytes_per_second);
         self.leave_later(now, pause);
     }
 }

@@ -347,7 +347,7 @@ impl Worker {
             rounds_open: self.collect.driven(),
             round_age_micros_max: self.collect.age_micros_max(),
             partitions_leaving: self.leaving.count() as u64,
-            sync_slowing_percent: self.sync_slowing_percent(),
+            sync_slowing_percent: 100,
             hint_bytes_max: self.config.tuning.hint_bytes_max,
             ..self.stats
         }
@@ -361,9 +361,6 @@ impl Worker {
         message: DataMessage,
         out: &mut Vec<Effect>,
     ) {
-        if matches!(message, DataMessage::Read(_) | DataMessage::Write(_)) {
-            self.request_served(now);
-        }
         match message {
             DataMessage::Read(read) => self.serve_read(now, sender, partition, read, out),
             DataMessage::Write(write) => self.serve_write(now, sender, partition, write, out),
@@ -490,7 +487,6 @@ impl Worker {
         let void: Vec<NodeId> = void.map(|(_, id)| **id).collect();
         self.spread_noted(&void);
         if moved {
-            self.ring_changed(now);
             self.heed_moves(&before, &view, out);
             self.learn_trees(now);
         }

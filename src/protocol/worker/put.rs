@@ -28,7 +28,6 @@ use super::cells::{CellId, Task, Waiter};
 use super::gather::{Gather, Progress};
 use super::route::Route;
 use super::spread::{Reached, Spread};
-use super::sync::Kind;
 use super::timers::Timer;
 use super::{Op, OpKey, Origin, Worker};
 use crate::protocol::context::ContextError;
@@ -92,7 +91,6 @@ pub(super) struct PutOp {
     pub spread: Option<Spread>,
     written: Option<Written>,
     replied: bool,
-    came: Mono,
 }
 
 /// A write that has been formed.
@@ -222,7 +220,6 @@ impl Worker {
             spread: None,
             written: None,
             replied: false,
-            came: now.mono,
         };
         let own = state.route.own_target.is_some();
         self.ops.insert(op, Op::Put(Box::new(state)));
@@ -532,7 +529,7 @@ impl Worker {
                     put.timer = self.timers.set(due, Timer::Op(op));
                 }
                 (Reached::Enough, _) => self.put_reply(now, &mut put, out),
-                (Reached::Lost, _) => self.put_fail(now, &mut put, out),
+                (Reached::Lost, _) => self.put_fail(&mut put, out),
                 (Reached::Waiting, _) => {}
             }
         }
@@ -551,7 +548,7 @@ impl Worker {
                 return self.put_failed_before(put, Reason::QuorumNotReached, out);
             }
             if !put.replied {
-                self.put_fail(now, &mut put, out);
+                self.put_fail(&mut put, out);
             }
             self.ops.insert(op, Op::Put(put));
             return self.put_moved(now, op, out);
@@ -589,7 +586,6 @@ impl Worker {
             hints,
             placement: put.route.view.newest().tag().number,
         };
-        self.request_answered(now, Kind::Write, put.came);
         let partition = put.route.partition;
         if put.check.is_unchecked(spread.has_majority()) {
             self.reply_unchecked(put.origin, partition, receipt, out);
@@ -599,9 +595,8 @@ impl Worker {
     }
 
     /// W was not reached. What was written stays written.
-    fn put_fail(&mut self, now: Now, put: &mut PutOp, out: &mut Vec<Effect>) {
+    fn put_fail(&mut self, put: &mut PutOp, out: &mut Vec<Effect>) {
         put.replied = true;
-        self.request_answered(now, Kind::Write, put.came);
         let Some(spread) = &put.spread else { return };
         let (mut reached, hints) = spread.holders();
         reached.extend(hints);

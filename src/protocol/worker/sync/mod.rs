@@ -15,25 +15,22 @@
 //! Whoever leads keeps the state of it and the [`pace`].
 
 mod batch;
-mod foreground;
 mod pace;
 mod queue;
 mod serve;
 mod session;
-mod tail;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) use self::batch::BatchId;
-pub(super) use self::foreground::Kind;
-pub(super) use self::pace::weight;
+pub(super) use self::pace::{duration, weight};
 pub(super) use self::serve::{PAGE_BYTES, ServedKey, ServedPage};
 use self::session::Session;
 use super::Worker;
 use super::timers::Timer;
 use crate::protocol::placement::{LIVE_MAX, Version, View};
 use crate::protocol::step::Effect;
-use crate::types::{LANES, Mono, NodeId, Now, Partition};
+use crate::types::{LANES, NodeId, Now, Partition};
 
 /// Sessions that one worker leads at a time: each may hold a page of each side in memory.
 const SESSIONS_MAX: usize = 16;
@@ -195,37 +192,11 @@ impl Worker {
         }
     }
 
-    /// A request has been answered here, so long after it came.
-    pub(super) fn request_answered(&mut self, now: Now, kind: Kind, came: Mono) {
-        self.sync.pace.foreground.answered(now, kind, now.mono.micros_since(came));
-    }
-
-    /// A read or a write of another coordinator has come.
-    pub(super) fn request_served(&mut self, now: Now) {
-        self.sync.pace.foreground.served(now);
-    }
-
     /// A view was taken: transfers may have begun, or ended.
-    pub(super) fn sync_viewed(&mut self, now: Now, view: &View) {
-        self.sync.pace.foreground.set_changing(view.is_changing());
+    pub(super) fn sync_viewed(&mut self, now: Now) {
         for (goal, node) in std::mem::take(&mut self.sync.deferred) {
             self.sync_later(now, goal, node);
         }
-    }
-
-    /// The ring has changed: what requests take now is not usual.
-    pub(super) fn ring_changed(&mut self, now: Now) {
-        self.sync.pace.foreground.ring_changed(now);
-    }
-
-    /// Something of this [`weight`] has been dropped: how long to wait before the next, in microseconds.
-    pub(super) fn pause_after_dropping(&mut self, now: Now, weight: u64) -> u64 {
-        self.sync.pace.pause_after(now, &self.config.tuning, weight)
-    }
-
-    /// How much slower than set exchanges go, in percent: from 100.
-    pub(super) fn sync_slowing_percent(&self) -> u64 {
-        self.sync.pace.foreground.slowing_percent()
     }
 
     /// What is held here goes to another version, or to none any more.

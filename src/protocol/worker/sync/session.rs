@@ -78,8 +78,6 @@ struct Walk {
     passed: u64,
     /// What the page has been given of the rate.
     turn: Turn,
-    /// How much is read for it here.
-    page_bytes: u32,
     /// The round that the own copy was of when the page was asked for.
     round: RoundNumber,
     /// What this node holds of the page, in all leaves, in order.
@@ -145,7 +143,6 @@ impl Walk {
             short_pages: 0,
             passed: 0,
             turn: Turn::default(),
-            page_bytes: PAGE_BYTES,
             round: RoundNumber::default(),
             own: vec![],
             end: None,
@@ -201,13 +198,13 @@ impl Worker {
         let Some(session) = self.sync.sessions.get_mut(&id) else { return };
         let at = match &mut session.walk {
             Some(walk) => {
-                let begin = self.sync.pace.turn(now, &self.config.tuning, session.goal);
-                (walk.turn, walk.page_bytes) = (begin.turn, begin.bytes);
-                begin.at
+                let (at, turn) = self.sync.pace.turn(now.mono, &self.config.tuning, session.goal);
+                walk.turn = turn;
+                at
             }
             // What another home has brought is found equal: thousands of partitions in a row.
             None if matches!(session.goal, Goal::Transfer(_)) && !session.todo.is_empty() => {
-                self.sync.pace.look(now, &self.config.tuning)
+                self.sync.pace.look(now.mono, &self.config.tuning, session.goal)
             }
             None => now.mono,
         };
@@ -234,12 +231,12 @@ impl Worker {
     fn session_go(&mut self, now: Now, id: SessionId, out: &mut Vec<Effect>) {
         let Some(session) = self.sync.sessions.get_mut(&id) else { return };
         if let Some(walk) = &mut session.walk {
-            let (partition, after, bytes) = (walk.partition, walk.after.clone(), walk.page_bytes);
+            let (partition, after) = (walk.partition, walk.after.clone());
             session.stage = Stage::Reading;
             walk.round = self.collect.of_own(partition);
             let token = self.next_token();
             self.reads.insert(token, Reading::SyncOwn(id));
-            out.push(scan_effect(token, partition, &after, bytes));
+            out.push(scan_effect(token, partition, &after, PAGE_BYTES));
         } else if let Some(partition) = session.todo.pop() {
             self.session_ask(now, id, Stage::Leafing(partition), partition, SyncAsk::Leaves, out);
         } else {
@@ -411,7 +408,7 @@ impl Worker {
         self.stats.sync_records += (fetched.len() + push.len()) as u64;
         self.stats.sync_bytes += bytes as u64;
         let weight = weight(bytes, page.records.len() + push.len());
-        self.sync.pace.settle(now, &self.config.tuning, goal, turn, weight);
+        self.sync.pace.settle(now.mono, &self.config.tuning, goal, turn, weight);
         // Before the push: what has only now heard where the rounds are refuses it if it is older. And before anybody is asked for
         // the next round: who drives it may be the one that is behind.
         self.tell_if_behind(node, partition, page.round, out);

@@ -34,21 +34,19 @@ fn comparisons_fill_a_new_home_while_no_transfer_can_begin() {
 }
 
 #[test]
-fn nodes_that_cannot_tell_what_a_transfer_does_to_requests_keep_to_a_quarter_of_the_rate() {
+fn a_transfer_keeps_its_rate_while_clients_write() {
     let (mut cluster, old, new) = joining(None);
     let keys = moved(&new, 300);
     keys.iter().for_each(|key| (0..3).for_each(|node| cluster.plant(node, key, "v")));
     cluster.live(&[&old, &new], 0, 0);
     (0..3).for_each(|node| cluster.restart(node));
-    for acked in [0, 1] {
-        cluster.live(&[&old, &new], 0, acked);
-        for _ in 0..450 {
-            cluster.set(0, &keys[0], "w");
-            cluster.pass(10_000);
-        }
+    cluster.pass(SECOND);
+    cluster.live(&[&old, &new], 0, 1);
+    for _ in 0..30 {
+        cluster.set(0, &keys[0], "w");
+        cluster.pass(10_000);
     }
-    // The first has never seen requests at rest, and the second is only a replica for them.
-    assert_eq!([0, 1].map(|node| cluster.workers[node].stats().sync_slowing_percent), [400; 2]);
+    assert_eq!(cluster.held(3, &keys), 300);
 }
 
 #[test]
