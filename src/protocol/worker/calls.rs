@@ -146,7 +146,7 @@ impl Worker {
             Purpose::Spread { op, ask } => self.spread_failed(now, op, ask, out),
             Purpose::Pass { op } => self.pass_silent(now, op, out),
             Purpose::Scan { op } => self.scan_failed(now, op, to, out),
-            Purpose::Rebuild { op } => self.rebuild_failed(now, op, out),
+            Purpose::Rebuild { op } => self.rebuild_failed(now, op),
             Purpose::Repair { key } => self.repairs.done(to, &key),
             Purpose::Replay { delivery } => self.replay_failed(now, delivery, out),
             Purpose::Sync { session } => self.sync_silent(now, session, out),

@@ -225,8 +225,18 @@ pub(super) fn put_hint_prefix(out: &mut BytesMut, target: &NodeName) {
 }
 
 impl Worker {
+    /// Queues `task` for the dispatcher, which runs it once the view of the cell is known.
+    pub(super) fn with_cell(&mut self, id: CellId, task: Task) {
+        self.queued.push_back((id, task));
+    }
+
+    /// The cells that are being read or committed, or have a queued task.
+    pub(super) fn cells_in_use(&self) -> impl Iterator<Item = &CellId> {
+        self.cells.keys().chain(self.queued.iter().map(|(id, _)| id))
+    }
+
     /// Runs `task` on the view of a cell, now or once the cell has been read.
-    pub(super) fn with_cell(&mut self, now: Now, id: CellId, task: Task, out: &mut Vec<Effect>) {
+    pub(super) fn open_cell(&mut self, now: Now, id: CellId, task: Task, out: &mut Vec<Effect>) {
         match self.cells.get_mut(&id) {
             Some(Cell::Reading { waiting }) => waiting.push(task),
             Some(Cell::Held { .. }) => self.run_task(now, &id, task, out),
@@ -354,7 +364,7 @@ impl Worker {
                     // Later writes must outrank the record even if the wall clock is set back.
                     self.clock.keep_above(record.seen().highest());
                 }
-                self.looked(now, look, at, held, out);
+                self.looked(look, at, held, out);
             }
             Task::Cut(hash) => self.cut(now, id, &record, hash, out),
             Task::Bury(ghosts) => {
@@ -370,7 +380,7 @@ impl Worker {
             Task::Consult(op) => self.put_consulted(now, op, &Record::default(), out),
             Task::Merge(_, waiter) => self.tell(now, waiter, Some(id), false, out),
             Task::DropHint(_) => {}
-            Task::Look { look, at, .. } => self.looked(now, look, at, None, out),
+            Task::Look { look, at, .. } => self.looked(look, at, None, out),
             Task::Cut(_) => self.cut_failed(id.partition, out),
             Task::Bury(_) => self.buried(now, id.partition, false),
         }
@@ -468,7 +478,7 @@ impl Worker {
     /// other homes have nothing to put in its place. Nothing of the cell is queued before this. The mark that
     /// it is lost is in the same commit: without it, a restart would take the key for absent.
     fn drop_damaged_record(&mut self, now: Now, id: &CellId, out: &mut Vec<Effect>) {
-        let is_new = self.note_record_lost(id, out);
+        self.note_record_lost(id, out);
         let mark = mark_record_lost(id.partition, &id.key);
         let removal = Change { space: Space::Records, key: id.store_key(), value: None };
         let mut changes = vec![removal, mark];
@@ -479,9 +489,6 @@ impl Worker {
         if let Some(Cell::Held { outstanding, last, .. }) = self.cells.get_mut(id) {
             *outstanding += 1;
             *last = self.last_commit;
-        }
-        if is_new {
-            self.start_rebuild(now, id.partition, &id.key, out);
         }
     }
 
@@ -536,6 +543,7 @@ impl Worker {
             }
             for waiter in pending.waiters {
                 self.tell(now, waiter, pending.cell.as_ref(), true, out);
+                self.run_signals(now, out);
             }
         }
     }
@@ -559,6 +567,7 @@ impl Worker {
         self.release(pending.cell.as_ref());
         for waiter in pending.waiters {
             self.tell(now, waiter, pending.cell.as_ref(), false, out);
+            self.run_signals(now, out);
         }
     }
 

@@ -194,17 +194,11 @@ impl Worker {
     }
 
     /// An exchange of a transfer has come to its end.
-    pub(super) fn brought(
-        &mut self,
-        now: Now,
-        partition: Partition,
-        node: NodeId,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn brought(&mut self, partition: Partition, node: NodeId) {
         if let Some(transfer) = &mut self.change.transfer {
             transfer.done.insert((partition, node));
         }
-        self.bring(now, partition, out);
+        self.bring(partition);
     }
 
     /// Something of a partition was lost here. An exchange that has gone past it has not brought it.
@@ -216,7 +210,7 @@ impl Worker {
     }
 
     /// Begins the exchanges of a partition that are still to be made.
-    fn bring(&mut self, now: Now, partition: Partition, out: &mut Vec<Effect>) {
+    fn bring(&mut self, partition: Partition) {
         // What was lost here may be what others acknowledged writes with: it is brought on once it is whole.
         if self.is_any_rebuilding(partition) {
             return;
@@ -248,7 +242,7 @@ impl Worker {
         };
         let open: Vec<Option<NodeId>> = homes.filter(open).collect();
         for &node in open.iter().flatten() {
-            self.sync_with(now, Goal::Transfer(partition), node, out);
+            self.sync_with(Goal::Transfer(partition), node);
         }
         if open.is_empty()
             && let Some(transfer) = &mut self.change.transfer
@@ -353,7 +347,7 @@ impl Worker {
             transfer.cursor = turn.last().copied().filter(|_| turn.len() == room);
         }
         for partition in turn {
-            self.bring(now, partition, out);
+            self.bring(partition);
         }
         let mut targets = self.hint_targets();
         targets.retain(|target| self.change.wants_hints(target));

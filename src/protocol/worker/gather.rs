@@ -281,7 +281,7 @@ impl Worker {
             if id.hint_for.is_none()
                 && let Some(stored) = self.recent.get(&id.key)
             {
-                let held = self.own_answer(now, &id, Ok(Some(stored)), out);
+                let held = self.own_answer(&id, Ok(Some(stored)), out);
                 gather.accept_own(ask, held);
                 return true;
             }
@@ -323,7 +323,7 @@ impl Worker {
         if self.gather_of(op).is_none() {
             return;
         }
-        let held = self.own_answer(now, id, result, out);
+        let held = self.own_answer(id, result, out);
         let round = self.round_read(id.partition, id.hint_for.is_some());
         let Some(gather) = self.gather_of(op) else { return };
         gather.round = gather.round.min(round);
@@ -334,7 +334,6 @@ impl Worker {
     /// What this node's own copy, or its hint, answers; nothing if it is damaged, or no hint.
     fn own_answer(
         &mut self,
-        now: Now,
         id: &CellId,
         result: Result<Option<Bytes>, ReadFailed>,
         out: &mut Vec<Effect>,
@@ -346,7 +345,7 @@ impl Worker {
                 let hash = stored_hash(&stored);
                 let opened = open_stored(id, stored);
                 if opened.is_err() {
-                    self.record_lost(now, id, out);
+                    self.record_lost(id, out);
                 }
                 opened.ok().map(|record| (record, hash))
             }

@@ -141,11 +141,10 @@ impl Worker {
         self.spread_start(now, key, &mut spread, &equal, out);
         let own_differs = spread.route.own_target.is_some_and(|target| !equal.contains(&target));
         if own_differs && let Some(ask) = Self::spread_own(&spread) {
-            self.later.push((own, Task::Merge(spread.incoming(), Waiter::Spread { op: key, ask })));
+            self.with_cell(own, Task::Merge(spread.incoming(), Waiter::Spread { op: key, ask }));
         }
         get.spread = Some(spread);
         self.ops.insert(key, Op::Get(get));
-        self.run_later(now, out);
         self.get_moved(now, key, out);
     }
 

@@ -166,7 +166,7 @@ impl Worker {
 
     /// Whether a hint for a target is being read or committed.
     fn any_hint_in_use(&self, target: &NodeName) -> bool {
-        self.cells.keys().any(|id| id.hint_for.as_ref() == Some(target))
+        self.cells_in_use().any(|id| id.hint_for.as_ref() == Some(target))
     }
 
     /// At the start, before anything is served: counts what the store holds for others. Begins anew when

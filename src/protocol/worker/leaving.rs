@@ -83,8 +83,9 @@ impl Worker {
         // Saved trees are true of what is stored until all of them are loaded.
         let may =
             self.trees.is_loaded && !view.is_changing() && view.newest().my_member().is_some();
-        let in_use =
-            |p: &Partition| self.cells.keys().any(|id| id.hint_for.is_none() && id.partition == *p);
+        let in_use = |p: &Partition| {
+            self.cells_in_use().any(|id| id.hint_for.is_none() && id.partition == *p)
+        };
         let behind = |p: &&Partition| Some(**p) > self.leaving.unreadable;
         let (first, last): (Vec<Partition>, Vec<Partition>) =
             self.leaving.left.iter().partition(behind);

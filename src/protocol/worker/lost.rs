@@ -22,6 +22,7 @@ use super::timers::Timer;
 use super::{RETRY_MS, Worker};
 use crate::protocol::lost::{LOST_PREFIX, Mark, unmark};
 use crate::protocol::step::{Effect, Event, Page};
+use crate::protocol::worker::signals::Signal;
 use crate::types::{NodeId, NodeName, Now, Partition};
 
 /// The partitions that are not whole here, each with the disks that were merged since.
@@ -81,15 +82,12 @@ impl Worker {
     }
 
     /// A partition was lost in mid-run, and is durably marked.
-    pub(super) fn partition_lost(&mut self, now: Now, partition: Partition, out: &mut Vec<Effect>) {
+    pub(super) fn partition_lost(&mut self, partition: Partition, out: &mut Vec<Effect>) {
         // What was merged before the loss may be among what was lost.
         self.lost.partitions.insert(partition, BTreeSet::new());
-        self.abandon_rebuilds(partition);
-        self.bring_anew(partition);
         self.end_tenure(partition, "the partition was lost", out);
         self.recent.forget_all();
-        self.doubt_tree(now, partition);
-        self.rebuild_lost(now, out);
+        self.signals.push_back(Signal::PartitionLost(partition));
     }
 
     /// The time to try again has come.
@@ -104,7 +102,7 @@ impl Worker {
             return;
         }
         for partition in self.lost.partitions() {
-            self.rebuild_partition(now, partition, out);
+            self.rebuild_partition(partition, out);
         }
         if !self.lost.partitions.is_empty() && !self.lost.is_armed {
             self.lost.is_armed = true;
@@ -114,12 +112,7 @@ impl Worker {
 
     /// Asks the homes of a lost partition that have not been merged yet. Nothing is taken in before the rounds of
     /// the partition are known, nor while its copy is set aside.
-    pub(super) fn rebuild_partition(
-        &mut self,
-        now: Now,
-        partition: Partition,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn rebuild_partition(&mut self, partition: Partition, out: &mut Vec<Effect>) {
         if self.collect.is_late(partition) {
             return;
         }
@@ -128,7 +121,7 @@ impl Worker {
             Some(_) if self.is_untold(partition) => {}
             Some(nodes) => {
                 for node in nodes.into_iter().flatten() {
-                    self.sync_with(now, Goal::Rebuild(partition), node, out);
+                    self.sync_with(Goal::Rebuild(partition), node);
                 }
             }
             None => self.lost_elsewhere(partition, out),

@@ -46,6 +46,7 @@ mod replica;
 mod rescan;
 mod route;
 mod scan;
+mod signals;
 mod spread;
 mod start;
 mod sync;
@@ -131,10 +132,13 @@ pub struct Worker {
     last_call: u64,
     ops: FxHashMap<OpKey, Op>,
     last_op: u64,
+    /// How many of `ops` rebuild a record. They are not client requests.
+    rebuilds: usize,
     /// Keys with a write under way here, and how many: repair leaves them alone.
     putting: HashMap<Key, u32, Seeded>,
-    /// What an op that is being stepped wants left in cells of this node afterwards.
-    later: Vec<(CellId, cells::Task)>,
+    /// Tasks on cells that the dispatcher has yet to start.
+    queued: VecDeque<(CellId, cells::Task)>,
+    signals: VecDeque<signals::Signal>,
     /// Of ops under way: who refused a record because this node was behind.
     behind: BTreeSet<(OpKey, usize)>,
     timers: Timers<Timer>,
@@ -258,8 +262,10 @@ impl Worker {
             last_call: 0,
             ops: FxHashMap::default(),
             last_op: 0,
+            rebuilds: 0,
             putting: HashMap::with_hasher(hashing),
-            later: Vec::new(),
+            queued: VecDeque::new(),
+            signals: VecDeque::new(),
             behind: BTreeSet::new(),
             timers: Timers::default(),
             peers: peers::Peers::default(),
@@ -326,7 +332,7 @@ impl Worker {
 
     /// Whether as many ops are under way as it takes on at a time.
     fn is_full(&self) -> bool {
-        self.ops.len() >= self.config.tuning.in_flight_max
+        self.ops.len() - self.rebuilds >= self.config.tuning.in_flight_max
     }
 
     /// Whether a partition is of this worker's lanes.
@@ -339,7 +345,7 @@ impl Worker {
     pub fn stats(&self) -> Stats {
         let held = self.hints.total();
         Stats {
-            in_flight: self.ops.len() as u64,
+            in_flight: (self.ops.len() - self.rebuilds) as u64,
             hints_held: held.count,
             hint_bytes: held.bytes,
             partitions_rebuilding: self.partitions_rebuilding(),
@@ -362,7 +368,7 @@ impl Worker {
         out: &mut Vec<Effect>,
     ) {
         match message {
-            DataMessage::Read(read) => self.serve_read(now, sender, partition, read, out),
+            DataMessage::Read(read) => self.serve_read(sender, partition, read, out),
             DataMessage::Write(write) => self.serve_write(now, sender, partition, write, out),
             DataMessage::Scan(scan) => self.serve_scan(sender, partition, scan, out),
             DataMessage::OpenSession(open) => self.serve_session(now, sender, partition, open, out),
@@ -433,9 +439,9 @@ impl Worker {
                 self.keep_read(&id, &result, since);
                 self.gather_read(now, op, ask, &id, result, out);
             }
-            Some(Reading::Replica(read)) => self.replica_read(now, read, result, out),
-            Some(Reading::SyncKey(asked)) => self.answer_sync_key(now, asked, result, out),
-            Some(Reading::Past(asked)) => self.past_read(now, asked, result, out),
+            Some(Reading::Replica(read)) => self.replica_read(read, result, out),
+            Some(Reading::SyncKey(asked)) => self.answer_sync_key(asked, result, out),
+            Some(Reading::Past(asked)) => self.past_read(asked, result, out),
             _ => {}
         }
     }
@@ -450,14 +456,14 @@ impl Worker {
         self.stats.store_reads_failed += u64::from(result.is_err());
         match self.reads.remove(&token) {
             Some(Reading::ScanOwn { op }) => self.scan_own(now, op, result, out),
-            Some(Reading::ScanPeer(scan)) => self.answer_scan(now, &scan, result, out),
+            Some(Reading::ScanPeer(scan)) => self.answer_scan(&scan, result, out),
             Some(Reading::CountHints) => self.hints_counted(now, result, out),
             Some(Reading::Replay(target)) => self.replay_scanned(now, &target, result, out),
             Some(Reading::Kept(place)) => self.kept_read(now, place, result, out),
             Some(Reading::SavedTrees) => self.saved_trees_read(now, result, out),
             Some(Reading::Rescan(partition)) => self.rescanned(now, partition, result, out),
             Some(Reading::SyncOwn(session)) => self.sync_own_read(now, session, result, out),
-            Some(Reading::SyncPage(asked)) => self.answer_sync_page(now, &asked, result, out),
+            Some(Reading::SyncPage(asked)) => self.answer_sync_page(&asked, result, out),
             Some(Reading::Sweep) => self.swept(now, result, out),
             Some(Reading::Drain(partition)) => self.drain_scanned(partition, result, out),
             Some(Reading::Aside(partition)) => self.aside_scanned(now, partition, result, out),
@@ -549,6 +555,7 @@ impl Worker {
     }
 
     fn run_timers(&mut self, now: Now, out: &mut Vec<Effect>) {
+        self.settle(now, out);
         while let Some(timer) = self.timers.pop(now.mono) {
             match timer {
                 Timer::Op(op) => self.op_timer(now, op, out),
@@ -562,9 +569,9 @@ impl Worker {
                 Timer::LoadTrees => self.load_trees(out),
                 Timer::Rescan => self.rescan_page(out),
                 Timer::Scrub => self.scrub_due(now),
-                Timer::Compare => self.compare_due(now, out),
-                Timer::CompareWith(node) => self.compare_back(now, node, out),
-                Timer::SyncAgain(goal, node) => self.sync_again(now, goal, node, out),
+                Timer::Compare => self.compare_due(now),
+                Timer::CompareWith(node) => self.compare_back(now, node),
+                Timer::SyncAgain(goal, node) => self.sync_again(goal, node),
                 Timer::Sync(session) => self.sync_resume(now, session, out),
                 Timer::Lost => self.lost_due(now, out),
                 Timer::Untold => self.untold_due(now, out),
@@ -576,6 +583,7 @@ impl Worker {
                 Timer::Collect => self.sweep_due(now, out),
                 Timer::Round(partition) => self.round_due(now, partition, out),
             }
+            self.settle(now, out);
         }
     }
 

@@ -224,22 +224,22 @@ impl Worker {
         let own = state.route.own_target.is_some();
         self.ops.insert(op, Op::Put(Box::new(state)));
         if !own {
-            self.consult_own_hints(now, op, out);
+            self.consult_own_hints(op);
         } else if reads_first {
             self.put_gather(now, op, out);
         } else {
-            self.with_cell(now, CellId::own(partition, &key), Task::Form(op), out);
+            self.with_cell(CellId::own(partition, &key), Task::Form(op));
         }
     }
 
-    fn consult_own_hints(&mut self, now: Now, op: OpKey, out: &mut Vec<Effect>) {
+    fn consult_own_hints(&mut self, op: OpKey) {
         let Some(Op::Put(put)) = self.ops.get_mut(&op) else { return };
         let names = put.route.targets.iter().map(|target| &target.name);
         let cells: Vec<CellId> =
             names.map(|name| CellId::hint(name, put.route.partition, &put.key)).collect();
         put.consulting = cells.len();
         for cell in cells {
-            self.with_cell(now, cell, Task::Consult(op), out);
+            self.with_cell(cell, Task::Consult(op));
         }
     }
 
@@ -315,7 +315,7 @@ impl Worker {
         let own = put.route.own_target.map(|_| CellId::own(put.route.partition, &put.key));
         self.ops.insert(op, Op::Put(put));
         match own {
-            Some(cell) => self.with_cell(now, cell, Task::Form(op), out),
+            Some(cell) => self.with_cell(cell, Task::Form(op)),
             None => self.form_put(now, op, &Record::default(), out),
         }
     }
@@ -391,11 +391,10 @@ impl Worker {
         let (own_ask, incoming) = (Self::spread_own(&spread), spread.incoming());
         put.spread = Some(spread);
         self.ops.insert(op, Op::Put(put));
+        self.put_moved(now, op, out);
         if let (Some(cell), Some(ask)) = (own, own_ask) {
             self.leave(now, &cell, incoming, Waiter::Spread { op, ask }, out);
         }
-        self.run_later(now, out);
-        self.put_moved(now, op, out);
     }
 
     /// The record that a write makes of `base`, and the write's dot.

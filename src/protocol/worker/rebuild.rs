@@ -16,6 +16,7 @@ use crate::protocol::defect::Defect;
 use crate::protocol::message::{DataMessage, SyncAnswer, SyncAsk};
 use crate::protocol::record::Record;
 use crate::protocol::step::{Change, Effect, Event, Page, Space};
+use crate::protocol::worker::signals::Signal;
 use crate::types::{Key, NodeId, Now, Partition, RoundNumber};
 
 /// Keys of `Space::Meta` under which lost records are marked: `prefix ‖ partition ‖ key`.
@@ -81,16 +82,15 @@ impl Worker {
     }
 
     /// What is stored in a cell is damaged.
-    pub(super) fn record_lost(&mut self, now: Now, id: &CellId, out: &mut Vec<Effect>) {
+    pub(super) fn record_lost(&mut self, id: &CellId, out: &mut Vec<Effect>) {
         let (partition, key) = (id.partition, id.key.clone());
         if id.hint_for.is_some() {
             // Looked at again as a cell, where it can be told apart from what is queued over it.
             let nothing = Task::Merge(Record::default().into(), Waiter::None);
-            return self.with_cell(now, id.clone(), nothing, out);
+            return self.with_cell(id.clone(), nothing);
         }
         if self.note_record_lost(id, out) {
             self.commit_all_meta(vec![mark_record_lost(partition, &key)], out);
-            self.start_rebuild(now, partition, &key, out);
         }
     }
 
@@ -102,7 +102,7 @@ impl Worker {
             return false;
         }
         self.stats.records_lost += 1;
-        self.bring_anew(partition);
+        self.signals.push_back(Signal::RecordLost(partition, key.clone()));
         out.push(Effect::Event(Event::RecordLost(partition, key)));
         if !self.has(Defect::KeepActorAfterLoss) {
             self.end_tenure(partition, "a record is damaged", out);
@@ -139,9 +139,10 @@ impl Worker {
             round: RoundNumber::MAX,
         };
         self.ops.insert(op, Op::Rebuild(Box::new(state)));
+        self.rebuilds += 1;
         for node in others.iter().copied() {
             let Some(node) = node else {
-                self.rebuild_failed(now, op, out);
+                self.rebuild_failed(now, op);
                 continue;
             };
             let key = key.clone();
@@ -151,7 +152,7 @@ impl Worker {
         }
         if others.is_empty() {
             // The only home: what is lost is lost.
-            self.rebuild_over(now, op, out);
+            self.rebuild_over(now, op);
         }
     }
 
@@ -177,7 +178,7 @@ impl Worker {
             SyncAnswer::Key(round, _) if round < self.collect.floor_of_rebuilding(partition) => {
                 // First: whoever drives may have been set back, and must not open a number that was closed.
                 self.tell_if_behind(from, partition, round, out);
-                self.want_round(now, partition, out);
+                self.want_round(partition, out);
                 None
             }
             SyncAnswer::Key(round, Some(sealed)) => {
@@ -196,32 +197,33 @@ impl Worker {
             | SyncAnswer::NotNow
             | SyncAnswer::NotMine => None,
         };
-        let Some((round, record)) = answer else { return self.rebuild_failed(now, op, out) };
+        let Some((round, record)) = answer else { return self.rebuild_failed(now, op) };
         let Some(Op::Rebuild(rebuild)) = self.ops.get_mut(&op) else { return };
         rebuild.merged = rebuild.merged.merge(&record);
         rebuild.round = round.min(rebuild.round);
         rebuild.missing -= 1;
-        self.rebuild_moved(now, op, out);
+        self.rebuild_moved(now, op);
     }
 
-    pub(super) fn rebuild_failed(&mut self, now: Now, op: OpKey, out: &mut Vec<Effect>) {
+    pub(super) fn rebuild_failed(&mut self, now: Now, op: OpKey) {
         let Some(Op::Rebuild(rebuild)) = self.ops.get_mut(&op) else { return };
         rebuild.failed = true;
         rebuild.missing -= 1;
-        self.rebuild_moved(now, op, out);
+        self.rebuild_moved(now, op);
     }
 
-    fn rebuild_moved(&mut self, now: Now, op: OpKey, out: &mut Vec<Effect>) {
+    fn rebuild_moved(&mut self, now: Now, op: OpKey) {
         if let Some(Op::Rebuild(rebuild)) = self.ops.get(&op)
             && rebuild.missing == 0
         {
-            self.rebuild_over(now, op, out);
+            self.rebuild_over(now, op);
         }
     }
 
     /// All have answered, or will not: keeps what was learnt; asks again if some were silent.
-    fn rebuild_over(&mut self, now: Now, op: OpKey, out: &mut Vec<Effect>) {
+    fn rebuild_over(&mut self, now: Now, op: OpKey) {
         let Some(Op::Rebuild(rebuild)) = self.ops.remove(&op) else { return };
+        self.rebuilds -= 1;
         let RebuildOp { partition, key, failed, merged, round, .. } = *rebuild;
         let waiter = if failed { Waiter::None } else { Waiter::Rebuilt };
         if failed {
@@ -229,7 +231,7 @@ impl Worker {
             self.arm(now.mono.after_millis(RETRY_MS), timer);
         }
         let incoming = Incoming { round, ..Incoming::from(merged) };
-        self.with_cell(now, CellId::own(partition, &key), Task::Merge(incoming, waiter), out);
+        self.with_cell(CellId::own(partition, &key), Task::Merge(incoming, waiter));
     }
 
     /// What the other homes hold could not be kept: they are asked again.

@@ -56,7 +56,7 @@ impl Worker {
                 let id = CellId::own(partition, key);
                 self.stats.repairs_sent += 1;
                 let incoming = Incoming { round: gather.round, ..merged.clone().into() };
-                self.with_cell(now, id, Task::Merge(incoming, Waiter::None), out);
+                self.with_cell(id, Task::Merge(incoming, Waiter::None));
             } else if self.peers.reachable(node) && self.repairs.begin(node, key) {
                 self.stats.repairs_sent += 1;
                 let record = merged.seal(partition, key);

@@ -64,7 +64,6 @@ impl Worker {
 
     pub(super) fn serve_read(
         &mut self,
-        now: Now,
         sender: Sender,
         partition: Partition,
         read: ReadRequest,
@@ -94,7 +93,7 @@ impl Worker {
         let (space, key) = (id.space(), id.store_key());
         let read = ReplicaRead { sender, call, id, known, since, round };
         if recent.is_some() {
-            return self.answer_read(now, read, Ok(recent), out);
+            return self.answer_read(read, Ok(recent), out);
         }
         let token = self.next_token();
         self.reads.insert(token, Reading::Replica(read));
@@ -104,19 +103,17 @@ impl Worker {
     /// What a peer asked for has been read from the store.
     pub(super) fn replica_read(
         &mut self,
-        now: Now,
         read: ReplicaRead,
         result: Result<Option<Bytes>, ReadFailed>,
         out: &mut Vec<Effect>,
     ) {
         self.keep_read(&read.id, &result, read.since);
-        self.answer_read(now, read, result, out);
+        self.answer_read(read, result, out);
     }
 
     /// What a peer asked for is known.
     fn answer_read(
         &mut self,
-        now: Now,
         read: ReplicaRead,
         result: Result<Option<Bytes>, ReadFailed>,
         out: &mut Vec<Effect>,
@@ -130,7 +127,7 @@ impl Worker {
             Ok(Some(stored)) => match open_stored(&id, stored.clone()) {
                 Ok(record) => self.conditional(&id, &stored, &record, known),
                 Err(()) => {
-                    self.record_lost(now, &id, out);
+                    self.record_lost(&id, out);
                     ReadAnswer::Rebuilding
                 }
             },
@@ -215,7 +212,7 @@ impl Worker {
             // What a home hears of a key belongs to its own copy first.
             let own = CellId::own(partition, &key);
             let incoming = Incoming { round, ..Incoming::from(record.clone()) };
-            self.with_cell(now, own, Task::Merge(incoming, Waiter::None), out);
+            self.with_cell(own, Task::Merge(incoming, Waiter::None));
         }
         let hash = sealed.hash();
         let peer = PeerWaiter { to: sender.from, call, trace: sender.trace, hash };
@@ -223,7 +220,7 @@ impl Worker {
         let waiter = if syncs_first { Waiter::HintHolder(peer) } else { Waiter::Peer(peer) };
         let id = CellId { hint_for, partition, key };
         let incoming = Incoming { record: Arc::new(record), sealed: Some(sealed), round };
-        self.with_cell(now, id, Task::Merge(incoming, waiter), out);
+        self.with_cell(id, Task::Merge(incoming, waiter));
     }
 
     pub(super) fn serve_scan(
@@ -250,7 +247,6 @@ impl Worker {
     /// and not decoded: the asker opens them.
     pub(super) fn answer_scan(
         &mut self,
-        now: Now,
         scan: &ReplicaScan,
         result: Result<Page, ReadFailed>,
         out: &mut Vec<Effect>,
@@ -263,7 +259,7 @@ impl Worker {
             match entries.iter().find(damaged) {
                 None => ScanAnswer::Page { entries, done, round },
                 Some((key, _)) => {
-                    self.record_lost(now, &CellId::own(scan.partition, key), out);
+                    self.record_lost(&CellId::own(scan.partition, key), out);
                     ScanAnswer::NotMine
                 }
             }

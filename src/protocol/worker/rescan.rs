@@ -187,7 +187,7 @@ impl Worker {
         };
         let bytes: usize = page.entries.iter().map(|(key, value)| key.len() + value.len()).sum();
         let done = page.done;
-        let entries = self.verified(now, partition, page, out);
+        let entries = self.verified(partition, page, out);
         let Some(rescan) = &mut self.rescans.active else { return };
         let end = entries.last().map(|(key, _)| key.clone()).filter(|_| !done);
         let why = rescan.why;
@@ -214,7 +214,6 @@ impl Worker {
     /// The keys of a page in order, each with its record, or without one if that is damaged.
     pub(super) fn verified(
         &mut self,
-        now: Now,
         partition: Partition,
         page: Page,
         out: &mut Vec<Effect>,
@@ -226,7 +225,7 @@ impl Worker {
             let sealed = Sealed::from_stored(stored).ok();
             let whole = sealed.filter(|sealed| sealed.verify(partition, &key).is_ok());
             if whole.is_none() {
-                self.record_lost(now, &CellId::own(partition, &key), out);
+                self.record_lost(&CellId::own(partition, &key), out);
             }
             entries.push((key, whole));
         }

@@ -266,7 +266,7 @@ impl Worker {
                 {
                     self.stats.store_reads_failed += 1;
                 } else if of == me {
-                    self.record_lost(now, &id, out);
+                    self.record_lost(&id, out);
                 } else {
                     self.record_refused(of, SCANNED, out);
                 }

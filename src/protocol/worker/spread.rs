@@ -26,6 +26,7 @@ use crate::protocol::placement::{LIVE_MAX, Versions};
 use crate::protocol::quorum::{Consistency, Tally};
 use crate::protocol::record::{Record, Sealed, VersionVector};
 use crate::protocol::step::Effect;
+use crate::protocol::worker::signals::Signal;
 use crate::types::{Key, NodeId, NodeName, Now, RecordHash, RoundNumber, TraceContext};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -434,14 +435,14 @@ impl Worker {
         }
         let cell = CellId::hint(&route.targets[target].name, route.partition, &spread.key);
         let task = Task::Merge(spread.incoming(), Waiter::Spread { op, ask });
-        self.later.push((cell, task));
+        self.with_cell(cell, task);
     }
 
     /// Nobody keeps a hint for a target: comparing with it has to do what a hint would have.
-    fn spread_owes(&mut self, now: Now, spread: &Spread, target: usize) {
+    fn spread_owes(&mut self, spread: &Spread, target: usize) {
         let node = spread.route.targets[target].node;
         if let Some(node) = node.filter(|_| spread.route.own_target.is_some()) {
-            self.compare_for_a_hint(now, node);
+            self.signals.push_back(Signal::HintDropped(node));
         }
     }
 
@@ -503,7 +504,7 @@ impl Worker {
             WriteAnswer::Stored(hash) => {
                 self.with_spread(op, out, |_, spread, _| spread.hold(ask));
                 if self.has(Defect::DeleteHintOnAnyAck) {
-                    self.drop_own_hints(now, op, ask, hash, out);
+                    self.drop_own_hints(op, ask, hash);
                 }
             }
             // It waits for this node to hear of what it has heard of, and takes the record then.
@@ -522,7 +523,7 @@ impl Worker {
                     spread.hints_full |= refusal == Refusal::HintsFull;
                     spread.store_refused |= refusal == Refusal::Store;
                     if refusal == Refusal::HintsFull {
-                        worker.spread_owes(now, spread, spread.asked[ask].target);
+                        worker.spread_owes(spread, spread.asked[ask].target);
                     }
                     worker.spread_next(now, op, spread, ask, State::Failed, out);
                 });
@@ -532,14 +533,7 @@ impl Worker {
     }
 
     /// The seeded defect: what one home holds is taken to be held by those that hints wait for.
-    fn drop_own_hints(
-        &mut self,
-        now: Now,
-        op: OpKey,
-        ask: usize,
-        hash: RecordHash,
-        out: &mut Vec<Effect>,
-    ) {
+    fn drop_own_hints(&mut self, op: OpKey, ask: usize, hash: RecordHash) {
         let Some(Op::Put(put)) = self.ops.get(&op) else { return };
         let Some(spread) = put.spread.as_ref().filter(|spread| !spread.asked[ask].hint) else {
             return;
@@ -549,7 +543,7 @@ impl Worker {
         let cells: Vec<CellId> =
             names.map(|name| CellId::hint(name, route.partition, &spread.key)).collect();
         for cell in cells {
-            self.with_cell(now, cell, Task::DropHint(hash), out);
+            self.with_cell(cell, Task::DropHint(hash));
         }
     }
 
@@ -606,7 +600,7 @@ impl Worker {
     ) {
         self.with_spread(op, out, |worker, spread, _| {
             spread.hints_full = true;
-            worker.spread_owes(now, spread, spread.asked[ask].target);
+            worker.spread_owes(spread, spread.asked[ask].target);
         });
         self.spread_failed(now, op, ask, out);
     }
@@ -630,19 +624,10 @@ impl Worker {
     }
 
     fn spread_moved(&mut self, now: Now, op: OpKey, out: &mut Vec<Effect>) {
-        self.run_later(now, out);
         match self.ops.get(&op) {
             Some(Op::Put(_)) => self.put_moved(now, op, out),
             Some(Op::Get(_)) => self.get_moved(now, op, out),
             _ => {}
-        }
-    }
-
-    /// Leaves in their cells what spreads have decided to keep here. It comes after the spread
-    /// is back in its op, because a cell may answer at once.
-    pub(super) fn run_later(&mut self, now: Now, out: &mut Vec<Effect>) {
-        while let Some((cell, task)) = self.later.pop() {
-            self.with_cell(now, cell, task, out);
         }
     }
 }

@@ -203,7 +203,8 @@ impl Cluster {
     /// A node finds out in mid-run that it has lost a partition.
     fn partition_lost(&mut self, node: usize, partition: Partition) {
         let mut out = vec![];
-        self.workers[node].partition_lost(self.now, partition, &mut out);
+        self.workers[node].partition_lost(partition, &mut out);
+        self.workers[node].settle(self.now, &mut out);
         self.carry_out_all(node, out);
     }
 

@@ -28,6 +28,7 @@ use crate::protocol::defect::Defect;
 use crate::protocol::meta::partition_key;
 use crate::protocol::step::{Change, Effect, Page, ReadFailed, Space};
 use crate::protocol::tree::Tree;
+use crate::protocol::worker::signals::Signal;
 use crate::types::{NodeId, Now, Partition, RecordHash, Wall};
 
 /// Keys of [`Space::Meta`]: `prefix ‖ partition (2, big-endian)`.
@@ -235,7 +236,7 @@ impl Worker {
         let known = self.trees.held.keys().chain(&self.trees.dirty_at_start);
         let mut left: Vec<Partition> = known.copied().filter(|p| !view.is_home(*p)).collect();
         left.sort_unstable();
-        left.into_iter().for_each(|partition| self.leave_partition(now, partition));
+        left.into_iter().for_each(|partition| self.signals.push_back(Signal::Orphaned(partition)));
         // Before, any of them may yet be found among those that were saved.
         if self.trees.is_loaded {
             self.know_untouched(now, &before);
@@ -277,7 +278,7 @@ impl Worker {
         for (partition, saved) in self.marks_in(TREE_PREFIX, &page) {
             let is_own = self.trees.own.binary_search(&partition).is_ok();
             if !is_own {
-                self.leave_partition(now, partition);
+                self.signals.push_back(Signal::Orphaned(partition));
             }
             let dirty =
                 self.trees.dirty_at_start.contains(&partition) || self.rescans.is_due(partition);
@@ -318,7 +319,7 @@ impl Worker {
     ) -> bool {
         if self.trees.own.binary_search(&partition).is_err() {
             // It has come and gone since it was to be read: something may be left of what it was before.
-            self.leave_partition(now, partition);
+            self.signals.push_back(Signal::Orphaned(partition));
             return false;
         }
         let held = self.trees.of(partition);

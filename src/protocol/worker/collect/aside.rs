@@ -14,6 +14,7 @@ use super::Durable;
 use super::late::Stage;
 use crate::protocol::lost::Mark;
 use crate::protocol::step::{Change, Effect, Event, Page, ReadFailed, Space};
+use crate::protocol::worker::signals::Signal;
 use crate::types::{NodeName, Now, Partition, RoundNumber};
 
 /// Keys of [`Space::Meta`] under which lies what was set aside: `prefix ‖ round (8, big-endian) ‖ r or h ‖
@@ -42,7 +43,7 @@ impl Worker {
         let Some(late) = self.collect.late.get_mut(&partition) else { return };
         late.stage = Stage::SettingAside(Moving { places, is_marked: false, is_busy: false });
         out.push(Effect::Event(Event::SetAside(partition)));
-        self.forget_tree(partition);
+        self.signals.push_back(Signal::Quarantined(partition));
         self.set_aside_more(now, partition, out);
     }
 

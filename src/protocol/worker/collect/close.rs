@@ -48,10 +48,10 @@ impl Worker {
                 self.commit_rounds(partition, state.after_closing(), Then::Apply(Some(from)), out);
             }
             Verdict::Done if number == state.number && state.is_applying() => {
-                self.apply_cut(now, partition, Some(from), out);
+                self.apply_cut(partition, Some(from), out);
             }
             Verdict::Done => {
-                self.say_of_round(now, from, partition, RoundMessage::Closed(number), out);
+                self.say_of_round(from, partition, RoundMessage::Closed(number), out);
             }
             Verdict::Late => self.copy_is_late(now, partition, number, out),
             Verdict::CloseFirst | Verdict::Behind => {}
@@ -114,7 +114,6 @@ impl Worker {
     /// Drops what the cut lists, as far as it is still what it lists.
     pub(super) fn apply_cut(
         &mut self,
-        now: Now,
         partition: Partition,
         asker: Option<NodeId>,
         out: &mut Vec<Effect>,
@@ -123,7 +122,7 @@ impl Worker {
         let Some(cut) = state.cut.as_ref().filter(|_| state.is_applying()) else {
             if let Some(asker) = asker {
                 let closed = RoundMessage::Closed(state.number);
-                self.say_of_round(now, asker, partition, closed, out);
+                self.say_of_round(asker, partition, closed, out);
             }
             return;
         };
@@ -134,7 +133,7 @@ impl Worker {
         }
         for (key, hash) in cut.entries() {
             let id = CellId::own(partition, key);
-            self.with_cell(now, id, Task::Cut(*hash), out);
+            self.with_cell(id, Task::Cut(*hash));
         }
     }
 

@@ -14,7 +14,7 @@ use super::Then;
 use crate::protocol::message::RoundMessage;
 use crate::protocol::rounds::{CutId, Verdict};
 use crate::protocol::step::{Effect, Page, ReadFailed, Space};
-use crate::types::{NodeId, NodeName, Now, Partition, RoundNumber};
+use crate::types::{NodeId, NodeName, Partition, RoundNumber};
 
 /// A look for hints under way.
 #[derive(Debug)]
@@ -29,7 +29,6 @@ pub(super) struct Draining {
 impl Worker {
     pub(super) fn asked_to_drain(
         &mut self,
-        now: Now,
         from: NodeId,
         partition: Partition,
         number: RoundNumber,
@@ -41,7 +40,7 @@ impl Worker {
         }
         match self.collect.state(partition).judge_drain(number, id) {
             Verdict::Done => {
-                self.say_of_round(now, from, partition, RoundMessage::Drained(number, id), out);
+                self.say_of_round(from, partition, RoundMessage::Drained(number, id), out);
             }
             Verdict::Go if self.holds_nothing_older(partition, number) => {
                 let members = self.view.iter().flat_map(|view| view.members());
@@ -53,7 +52,7 @@ impl Worker {
             }
             // It has set aside the copy that had opened the round, and will never drain it.
             Verdict::Behind if !self.is_untold(partition) => {
-                self.answer_behind(now, from, partition, out);
+                self.answer_behind(from, partition, out);
             }
             Verdict::Go | Verdict::CloseFirst | Verdict::Behind | Verdict::Late => {}
         }
@@ -61,7 +60,8 @@ impl Worker {
 
     /// Whether nothing in memory is, or may become, a copy from before a round.
     fn holds_nothing_older(&self, partition: Partition, number: RoundNumber) -> bool {
-        let hints = self.cells.keys().any(|id| id.hint_for.is_some() && id.partition == partition);
+        let hints =
+            self.cells_in_use().any(|id| id.hint_for.is_some() && id.partition == partition);
         let older = |op: &Op| match op {
             Op::Get(get) => get.gather.route.partition == partition && get.gather.round < number,
             Op::Put(put) => {

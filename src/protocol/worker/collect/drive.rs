@@ -81,13 +81,12 @@ impl Worker {
     /// The copy of another home is of an older round than this one, which waits for it: tells whoever drives.
     pub(in crate::protocol::worker) fn want_round(
         &mut self,
-        now: Now,
         partition: Partition,
         out: &mut Vec<Effect>,
     ) {
         if let Some(driver) = self.driver(partition) {
             let message = RoundMessage::Wanted(self.collect.state(partition).number);
-            self.say_of_round(now, driver, partition, message, out);
+            self.say_of_round(driver, partition, message, out);
         }
     }
 
@@ -195,7 +194,7 @@ impl Worker {
             }
         };
         self.ask_again_later(now, partition);
-        self.ask(now, partition, out);
+        self.ask(partition, out);
     }
 
     fn ask_again_later(&mut self, now: Now, partition: Partition) {
@@ -206,7 +205,7 @@ impl Worker {
     }
 
     /// Asks those who have not answered; none but this node while it has not.
-    fn ask(&mut self, now: Now, partition: Partition, out: &mut Vec<Effect>) {
+    fn ask(&mut self, partition: Partition, out: &mut Vec<Effect>) {
         let Some(view) = self.view.clone() else { return };
         let closed = self.collect.state(partition).closed;
         let Some(drive) = self.collect.drives.get(&partition) else { return };
@@ -221,7 +220,7 @@ impl Worker {
             Stage::Closing => RoundMessage::Close(number, id),
         };
         for to in asked {
-            self.say_of_round(now, to, partition, message.clone(), out);
+            self.say_of_round(to, partition, message.clone(), out);
         }
     }
 
@@ -248,7 +247,7 @@ impl Worker {
             out.push(Effect::Event(Event::RoundWaits(partition, names)));
         }
         self.ask_again_later(now, partition);
-        self.ask(now, partition, out);
+        self.ask(partition, out);
     }
 
     /// Gives a round up that can never close, or that nobody has confirmed.
@@ -342,7 +341,7 @@ impl Worker {
         let Some(drive) = self.collect.drives.get(&partition) else { return };
         if !drive.waiting.is_empty() {
             if me == Some(from) {
-                self.ask(now, partition, out);
+                self.ask(partition, out);
             }
             return;
         }
@@ -374,7 +373,7 @@ impl Worker {
         let members = self.view.iter().flat_map(|view| view.ids.values());
         let members: Vec<NodeId> = members.copied().collect();
         for to in members {
-            self.say_of_round(now, to, partition, RoundMessage::Over(drive.number), out);
+            self.say_of_round(to, partition, RoundMessage::Over(drive.number), out);
         }
         self.sweep_unfinished(now, partition);
     }

@@ -36,6 +36,7 @@ use crate::protocol::message::RoundMessage;
 use crate::protocol::meta::partition_key;
 use crate::protocol::rounds::{Missed, PastCut, Rounds, Verdict};
 use crate::protocol::step::{Change, Effect, Event, ReadFailed, Space};
+use crate::protocol::worker::signals::Signal;
 use crate::types::{Mono, NodeId, Now, Partition, RoundNumber};
 
 /// Keys of [`Space::Meta`] under which a home keeps what rounds have cut: `prefix ‖ partition ‖ round (8, big-endian)`.
@@ -124,7 +125,7 @@ impl Worker {
         let Rounds { number, closed: after, .. } = self.collect.state(partition);
         if number >= closed {
             // It had opened another round of that number, perhaps: what is under way counts as of before.
-            self.date_back(partition, after);
+            self.signals.push_back(Signal::GcRoundMissed(partition, after));
         }
         let (stage, ignorant) = (Stage::Asking, BTreeSet::new());
         let late = Late { closed, stage, after, ignorant, asked: 0, due: now.mono };
@@ -134,7 +135,11 @@ impl Worker {
     }
 
     /// What is under way of a partition was formed from no later round than this.
-    fn date_back(&mut self, partition: Partition, round: RoundNumber) {
+    pub(in crate::protocol::worker) fn date_back(
+        &mut self,
+        partition: Partition,
+        round: RoundNumber,
+    ) {
         for op in self.ops.values_mut() {
             match op {
                 Op::Get(get) if get.gather.route.partition == partition => {
@@ -171,7 +176,7 @@ impl Worker {
     /// Takes the next step, once nothing of the partition is queued; and again if nobody answers.
     fn late_due(&mut self, now: Now, partition: Partition, out: &mut Vec<Effect>) {
         let in_use =
-            self.cells.keys().any(|id| id.partition == partition) || self.is_replaying(partition);
+            self.cells_in_use().any(|id| id.partition == partition) || self.is_replaying(partition);
         let Some(late) = self.collect.late.get_mut(&partition) else { return };
         match &mut late.stage {
             Stage::Burying { .. } | Stage::Ending(true) => return,
@@ -209,7 +214,7 @@ impl Worker {
         if !others.is_empty() && (late.asked <= ASKED_MAX || late.ignorant.is_empty()) {
             let question = RoundMessage::Missed { after: late.after, closed: late.closed };
             for member in others.into_iter().flatten() {
-                self.say_of_round(now, member, partition, question.clone(), out);
+                self.say_of_round(member, partition, question.clone(), out);
             }
         } else if !is_told {
             self.set_aside(now, partition, out);
@@ -228,7 +233,6 @@ impl Worker {
     /// A late copy asks what was cut after a round.
     pub(super) fn asked_missed(
         &mut self,
-        now: Now,
         to: NodeId,
         partition: Partition,
         after: RoundNumber,
@@ -261,13 +265,12 @@ impl Worker {
             // If it has opened a later one, it had drained that one, too, whether it has heard that it is closed or not.
             Missed::Nothing(state.closed.max(closed))
         };
-        self.say_of_round(now, to, partition, RoundMessage::WasCut(after, missed), out);
+        self.say_of_round(to, partition, RoundMessage::WasCut(after, missed), out);
     }
 
     /// What a round has cut has been read for a late copy.
     pub(in crate::protocol::worker) fn past_read(
         &mut self,
-        now: Now,
         read: PastRead,
         result: Result<Option<Bytes>, ReadFailed>,
         out: &mut Vec<Effect>,
@@ -277,7 +280,7 @@ impl Worker {
         let Ok(stored) = result else { return };
         let cut = stored.and_then(|stored| PastCut::from_stored(stored).ok());
         let missed = cut.map_or(Missed::Unknown, |cut| Missed::Cut(round, cut));
-        self.say_of_round(now, to, partition, RoundMessage::WasCut(after, missed), out);
+        self.say_of_round(to, partition, RoundMessage::WasCut(after, missed), out);
     }
 
     /// A member says what was cut after a round.
@@ -304,7 +307,7 @@ impl Worker {
         late.asked = 0;
         match missed {
             Missed::Cut(round, cut) if round > after => {
-                self.bury(now, partition, round, cut, out);
+                self.bury(now, partition, round, cut);
             }
             Missed::Nothing(closed) if closed >= late.closed => {
                 late.closed = closed;
@@ -328,14 +331,7 @@ impl Worker {
     }
 
     /// Drops what the records that a round has cut had superseded, from the own copies and from the hints.
-    fn bury(
-        &mut self,
-        now: Now,
-        partition: Partition,
-        round: RoundNumber,
-        cut: PastCut,
-        out: &mut Vec<Effect>,
-    ) {
+    fn bury(&mut self, now: Now, partition: Partition, round: RoundNumber, cut: PastCut) {
         let targets = self.hint_targets();
         let cells = cut.0.into_iter().flat_map(|(key, ghosts)| {
             let ghosts = Arc::new(ghosts);
@@ -348,7 +344,7 @@ impl Worker {
         // One more, for the case that there are none.
         late.stage = Stage::Burying { round, left: cells.len() + 1, failed: false };
         for (cell, ghosts) in cells {
-            self.with_cell(now, cell, Task::Bury(ghosts), out);
+            self.with_cell(cell, Task::Bury(ghosts));
         }
         self.buried(now, partition, true);
     }
@@ -408,7 +404,7 @@ impl Worker {
         self.collect.drives.remove(&partition);
         self.collect.rounds.insert(partition, self.as_told(Rounds::caught_up(late.closed)));
         // It takes writes, and no answer of it counts, until it has been rebuilt from all other homes.
-        self.partition_lost(now, partition, out);
+        self.partition_lost(partition, out);
     }
 }
 

@@ -50,7 +50,6 @@ impl Worker {
     /// Looks at the records of a cut.
     pub(super) fn look(
         &mut self,
-        now: Now,
         from: NodeId,
         partition: Partition,
         number: RoundNumber,
@@ -72,10 +71,10 @@ impl Worker {
         looks.under_way.insert(look, Look { from, partition, number, open, missing, held });
         for (at, (key, hash)) in cut.entries().iter().enumerate() {
             let task = Task::Look { look, at, hash: *hash };
-            self.with_cell(now, CellId::own(partition, key), task, out);
+            self.with_cell(CellId::own(partition, key), task);
         }
         if missing == 0 {
-            self.look_over(now, look, out);
+            self.look_over(look, out);
         }
     }
 
@@ -96,7 +95,6 @@ impl Worker {
     /// One of the records of a look is known.
     pub(in crate::protocol::worker) fn looked(
         &mut self,
-        now: Now,
         look: LookId,
         at: usize,
         held: Option<Ghosts>,
@@ -106,23 +104,17 @@ impl Worker {
         found.held[at] = held;
         found.missing -= 1;
         if found.missing == 0 {
-            self.look_over(now, look, out);
+            self.look_over(look, out);
         }
     }
 
     /// All records of a look are known.
-    fn look_over(&mut self, now: Now, look: LookId, out: &mut Vec<Effect>) {
+    fn look_over(&mut self, look: LookId, out: &mut Vec<Effect>) {
         let look = self.collect.looks.under_way.remove(&look);
         let Some(Look { from, partition, number, open, held, .. }) = look else { return };
         let Some(cut) = open.filter(|_| held.iter().all(Option::is_some)) else {
             let held = held.iter().map(Option::is_some).collect();
-            return self.say_of_round(
-                now,
-                from,
-                partition,
-                RoundMessage::Surveyed(number, held),
-                out,
-            );
+            return self.say_of_round(from, partition, RoundMessage::Surveyed(number, held), out);
         };
         // The state may have moved while the records were read.
         if !self.collect.is_busy(partition) && number > self.collect.state(partition).number {

@@ -47,6 +47,7 @@ use crate::protocol::meta::partition_key;
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::rounds::{self, Cut, CutId, PastCut, Ripe, Rounds, Verdict};
 use crate::protocol::step::{Change, Effect, Page, Space, Tuning};
+use crate::protocol::worker::signals::Signal;
 use crate::types::{Key, Mono, NodeId, Now, Partition, RoundNumber};
 
 /// Keys of `Space::Meta` under which the rounds of a partition are kept: `prefix ‖ partition`.
@@ -277,19 +278,19 @@ impl Worker {
         match message {
             // The number is taken. Whoever drives knows less than it did once, if it drives at all.
             RoundMessage::Survey(number, _) if number <= self.collect.state(partition).number => {
-                self.answer_behind(now, from, partition, out);
+                self.answer_behind(from, partition, out);
             }
             RoundMessage::Survey(number, cut) => {
                 if self.is_home(partition) {
                     self.heed_survey(partition, number, &cut, out);
-                    self.look(now, from, partition, number, &cut, LookFor::Survey, out);
+                    self.look(from, partition, number, &cut, LookFor::Survey, out);
                 }
             }
             RoundMessage::Open { number, closed, cut } => {
                 self.asked_to_open(now, from, partition, number, closed, &cut, out);
             }
             RoundMessage::Drain(number, id) => {
-                self.asked_to_drain(now, from, partition, number, id, out);
+                self.asked_to_drain(from, partition, number, id, out);
             }
             RoundMessage::Close(number, id) => {
                 self.asked_to_close(now, from, partition, number, id, out);
@@ -298,7 +299,7 @@ impl Worker {
                 self.round_is_over(partition, number, out);
             }
             RoundMessage::Behind(reached) => self.told_rounds(now, from, partition, reached, out),
-            RoundMessage::Where(asked) => self.asked_where(now, from, partition, &asked, out),
+            RoundMessage::Where(asked) => self.asked_where(from, partition, &asked, out),
             RoundMessage::There(told) => {
                 for (partition, reached) in told {
                     match reached {
@@ -310,7 +311,7 @@ impl Worker {
             }
             RoundMessage::Wanted(number) => self.round_wanted(now, partition, number, out),
             RoundMessage::Missed { after, closed } => {
-                self.asked_missed(now, from, partition, after, closed, out);
+                self.asked_missed(from, partition, after, closed, out);
             }
             RoundMessage::WasCut(after, missed) => {
                 self.told_missed(now, from, partition, after, missed, out);
@@ -360,14 +361,13 @@ impl Worker {
     /// Says something of a round to a member, or to this node itself.
     fn say_of_round(
         &mut self,
-        now: Now,
         to: NodeId,
         partition: Partition,
         message: RoundMessage,
         out: &mut Vec<Effect>,
     ) {
         if self.view.as_ref().is_some_and(|view| view.me == to) {
-            return self.round_heard(now, to, partition, message, out);
+            return self.signals.push_back(Signal::GcMessage(partition, message));
         }
         let message = DataMessage::Round(message);
         out.push(Effect::Send { to, trace: None, partition, message });
@@ -396,25 +396,25 @@ impl Worker {
                 self.commit_rounds(partition, state.after_closing(), Then::Apply(None), out);
             }
             // A cut that is closed goes first.
-            Verdict::Go if state.is_applying() => self.apply_cut(now, partition, None, out),
+            Verdict::Go if state.is_applying() => self.apply_cut(partition, None, out),
             Verdict::Go if self.is_home(partition) => {
-                self.look(now, from, partition, number, cut, LookFor::Open, out);
+                self.look(from, partition, number, cut, LookFor::Open, out);
             }
             Verdict::Go => self.open_round(from, partition, number, id, None, out),
             // It was no home when it opened the round, and need not hold what is to be cut.
             Verdict::Done if self.is_home(partition) && !cut.is_empty() && state.lacks_cut() => {
-                self.answer_behind(now, from, partition, out);
+                self.answer_behind(from, partition, out);
             }
             Verdict::Done => {
-                self.say_of_round(now, from, partition, RoundMessage::Opened(number, id), out);
+                self.say_of_round(from, partition, RoundMessage::Opened(number, id), out);
             }
-            Verdict::Behind => self.answer_behind(now, from, partition, out),
+            Verdict::Behind => self.answer_behind(from, partition, out),
         }
     }
 
-    fn answer_behind(&mut self, now: Now, to: NodeId, partition: Partition, out: &mut Vec<Effect>) {
+    fn answer_behind(&mut self, to: NodeId, partition: Partition, out: &mut Vec<Effect>) {
         let behind = RoundMessage::Behind(self.collect.reached(partition));
-        self.say_of_round(now, to, partition, behind, out);
+        self.say_of_round(to, partition, behind, out);
     }
 
     /// Confirms a cut, durably, and then says so. A home keeps it, to apply it; and what its records have superseded, for copies
@@ -503,11 +503,11 @@ impl Worker {
                 self.collect.unreadable.remove(&partition);
                 match then {
                     Then::Nothing => {}
-                    Then::Begin => self.begin(now, partition, out),
+                    Then::Begin => self.begin(partition),
                     Then::Answer(to, message) => {
-                        self.say_of_round(now, to, partition, message, out);
+                        self.say_of_round(to, partition, message, out);
                     }
-                    Then::Apply(asker) => self.apply_cut(now, partition, asker, out),
+                    Then::Apply(asker) => self.apply_cut(partition, asker, out),
                 }
             }
         }

@@ -24,6 +24,7 @@ use crate::protocol::defect::Defect;
 use crate::protocol::message::{DataMessage, RoundMessage};
 use crate::protocol::rounds::{Rounds, Verdict};
 use crate::protocol::step::Effect;
+use crate::protocol::worker::signals::Signal;
 use crate::types::{Mono, NodeId, Now, Partition, RoundNumber};
 
 /// How far a worker of a disk that is new in its place has come with asking.
@@ -181,7 +182,6 @@ impl Worker {
     /// A newcomer asks where the rounds of some partitions are.
     pub(super) fn asked_where(
         &mut self,
-        now: Now,
         from: NodeId,
         partition: Partition,
         asked: &[Partition],
@@ -190,7 +190,7 @@ impl Worker {
         let reached = |&p: &Partition| (p, self.knows_rounds(p).then(|| self.collect.reached(p)));
         let known = asked.iter().filter(|partition| self.has_part_in(**partition)).map(reached);
         let answer = RoundMessage::There(known.collect());
-        self.say_of_round(now, from, partition, answer, out);
+        self.say_of_round(from, partition, answer, out);
     }
 
     /// Someone who knows has said where the rounds of a partition are: which may have been opened, and which was
@@ -249,11 +249,9 @@ impl Worker {
     }
 
     /// All is known that there is to know: from now on records of the partition are taken.
-    pub(super) fn begin(&mut self, now: Now, partition: Partition, out: &mut Vec<Effect>) {
+    pub(super) fn begin(&mut self, partition: Partition) {
         self.collect.newcomers.ignorant.remove(&partition);
-        if self.is_lost(partition) {
-            self.rebuild_partition(now, partition, out);
-        }
+        self.signals.push_back(Signal::GcStateKnown(partition));
     }
 
     /// A round was closed that this node never confirmed. If it is a newcomer to the partition, was told that the round

@@ -254,7 +254,7 @@ impl Worker {
         let ripe = found.into_entries(are_due);
         if self.has(Defect::CollectEarly) {
             for (key, hash) in ripe {
-                self.with_cell(now, CellId::own(partition, &key), Task::Cut(hash), out);
+                self.with_cell(CellId::own(partition, &key), Task::Cut(hash));
             }
             return;
         }

@@ -90,6 +90,7 @@ impl Lone {
     fn does(&mut self, act: impl FnOnce(&mut Worker, &mut Vec<Effect>)) {
         let mut effects = vec![];
         act(&mut self.worker, &mut effects);
+        self.worker.settle(NOW, &mut effects);
         let mut inputs: Vec<Input> =
             effects.into_iter().filter_map(|it| self.carry_out(it)).collect();
         while let Some(input) = inputs.pop() {

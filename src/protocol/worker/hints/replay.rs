@@ -187,7 +187,7 @@ impl Worker {
                 replay.seen += 1;
             }
             if open_stored(&id, stored.clone()).is_err() {
-                self.record_lost(now, &id, out);
+                self.record_lost(&id, out);
             } else if let (Ok(sealed), Some(replay)) =
                 (Sealed::from_stored(stored), self.hints.replays.get_mut(target))
             {
@@ -261,7 +261,7 @@ impl Worker {
         }
         let (partition, round) = (cell.partition, self.round_read(cell.partition, true));
         if self.has(Defect::DropHintBeforeAck) {
-            self.with_cell(now, cell.clone(), Task::DropHint(hash), out);
+            self.with_cell(cell.clone(), Task::DropHint(hash));
         }
         let key = cell.key.clone();
         let target = target.clone();
@@ -295,7 +295,7 @@ impl Worker {
         };
         let incoming = Incoming { round, ..Incoming::from(record) };
         let task = Task::Merge(incoming, Waiter::Delivered(id));
-        self.with_cell(now, CellId::own(partition, key), task, out);
+        self.with_cell(CellId::own(partition, key), task);
     }
 
     /// A hint has not reached all who are to have it.
@@ -399,7 +399,7 @@ impl Worker {
             replay.delivered += u64::from(!failed);
         }
         if !failed {
-            self.with_cell(now, cell, Task::DropHint(hash), out);
+            self.with_cell(cell, Task::DropHint(hash));
         }
         self.replay_more(now, &target, out);
     }

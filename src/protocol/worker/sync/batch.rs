@@ -71,7 +71,7 @@ impl Worker {
         for Received { key, record, sealed } in records {
             let incoming = Incoming { record: Arc::new(record), sealed: Some(sealed), round };
             let task = Task::Merge(incoming, Waiter::Batch(id));
-            self.with_cell(now, CellId::own(partition, &key), task, out);
+            self.with_cell(CellId::own(partition, &key), task);
         }
         self.batch_told(now, id, true, out);
     }

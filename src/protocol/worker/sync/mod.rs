@@ -30,6 +30,7 @@ use super::Worker;
 use super::timers::Timer;
 use crate::protocol::placement::{LIVE_MAX, Version, View};
 use crate::protocol::step::Effect;
+use crate::protocol::worker::signals::Signal;
 use crate::types::{LANES, NodeId, Now, Partition};
 
 /// Sessions that one worker leads at a time: each may hold a page of each side in memory.
@@ -67,7 +68,6 @@ pub(super) struct Sync {
     owed: BTreeSet<NodeId>,
     sessions: BTreeMap<SessionId, Session>,
     last_session: u64,
-    is_starting: bool,
     pace: pace::Pace,
     batches: batch::Batches,
     /// Pages that are being read for others.
@@ -103,11 +103,11 @@ impl Worker {
     }
 
     /// The time for a round has come.
-    pub(super) fn compare_due(&mut self, now: Now, out: &mut Vec<Effect>) {
+    pub(super) fn compare_due(&mut self, now: Now) {
         self.arm(now.mono.after_micros(self.config.tuning.sync_interval), Timer::Compare);
         let Some(view) = self.view.clone() else { return };
         let others: Vec<NodeId> = view.ids.values().copied().collect();
-        others.into_iter().for_each(|node| self.compare_with(now, node, false, out));
+        others.into_iter().for_each(|node| self.compare_with(node, false));
     }
 
     /// A peer has come back, or what it lacks was not kept for it: it is compared with soon.
@@ -129,17 +129,17 @@ impl Worker {
     }
 
     /// Compares with a peer that has come back, once the hints that wait for it here are gone.
-    pub(super) fn compare_back(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
+    pub(super) fn compare_back(&mut self, now: Now, node: NodeId) {
         self.sync.soon.remove(&node);
         if self.peers.reachable(node) && self.keeps_hints_for(node) {
             return self.compare_soon(now, node);
         }
         let is_owed = self.peers.reachable(node) && self.sync.owed.remove(&node);
-        self.compare_with(now, node, is_owed, out);
+        self.compare_with(node, is_owed);
     }
 
     /// Compares every lane that is shared with a node, if it is for this one to lead.
-    fn compare_with(&mut self, now: Now, node: NodeId, is_owed: bool, out: &mut Vec<Effect>) {
+    fn compare_with(&mut self, node: NodeId, is_owed: bool) {
         let Some(view) = self.view.clone() else { return };
         let leads = is_owed || view.name_of(node).is_some_and(|name| view.name < *name);
         if !leads || !self.peers.reachable(node) {
@@ -148,7 +148,7 @@ impl Worker {
         let shared = Shared::with(&view, node);
         for lane in 0..LANES {
             if self.is_mine(Partition(lane)) && shared.of(lane).next().is_some() {
-                self.sync_with(now, Goal::Compare(lane), node, out);
+                self.sync_with(Goal::Compare(lane), node);
             }
         }
     }
@@ -161,16 +161,16 @@ impl Worker {
     }
 
     /// What has failed is tried again, if it is still to be done.
-    pub(super) fn sync_again(&mut self, now: Now, goal: Goal, node: NodeId, out: &mut Vec<Effect>) {
+    pub(super) fn sync_again(&mut self, goal: Goal, node: NodeId) {
         if self.sync.again.remove(&(goal, node)) {
-            self.sync_with(now, goal, node, out);
+            self.sync_with(goal, node);
         }
     }
 
     /// Begins a session, now or once there is room.
-    pub(super) fn sync_with(&mut self, now: Now, goal: Goal, node: NodeId, out: &mut Vec<Effect>) {
+    pub(super) fn sync_with(&mut self, goal: Goal, node: NodeId) {
         if self.may_answer(node) && self.sync.queue.push(goal, node) {
-            self.sync_more(now, out);
+            self.signals.push_back(Signal::SessionWanted);
         }
     }
 
@@ -224,10 +224,6 @@ impl Worker {
 
     /// Begins what waits, as far as there is room.
     pub(super) fn sync_more(&mut self, now: Now, out: &mut Vec<Effect>) {
-        // A session that ends as soon as it begins makes room for the next one in this loop.
-        if std::mem::replace(&mut self.sync.is_starting, true) {
-            return;
-        }
         while let Some((goal, node)) = self.sync.next_to_begin() {
             if self.may_answer(node) {
                 self.session_start(now, goal, node, out);
@@ -236,7 +232,6 @@ impl Worker {
                 self.sync.queue.ended(goal, node);
             }
         }
-        self.sync.is_starting = false;
     }
 }
 

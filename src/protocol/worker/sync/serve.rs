@@ -131,7 +131,6 @@ impl Worker {
     /// A page of the own store has been read: tells in what it differs from the asker's.
     pub(in crate::protocol::worker) fn answer_sync_page(
         &mut self,
-        now: Now,
         asked: &ServedPage,
         result: Result<Page, ReadFailed>,
         out: &mut Vec<Effect>,
@@ -142,7 +141,7 @@ impl Worker {
             Err(ReadFailed) => SyncAnswer::NotNow,
             Ok(page) => {
                 let done = page.done;
-                let entries = self.verified(now, *partition, page, out);
+                let entries = self.verified(*partition, page, out);
                 let round = self.round(*partition).min(*round);
                 SyncAnswer::Page(difference(round, range, &entries, done))
             }
@@ -153,7 +152,6 @@ impl Worker {
     /// A key that another home has lost has been read. What cannot be opened is lost here, too.
     pub(in crate::protocol::worker) fn answer_sync_key(
         &mut self,
-        now: Now,
         asked: ServedKey,
         result: Result<Option<Bytes>, ReadFailed>,
         out: &mut Vec<Effect>,
@@ -165,7 +163,7 @@ impl Worker {
             Ok(None) => SyncAnswer::Key(round, None),
             Ok(Some(stored)) => {
                 if open_stored(&id, stored.clone()).is_err() {
-                    self.record_lost(now, &id, out);
+                    self.record_lost(&id, out);
                     SyncAnswer::Key(round, None)
                 } else {
                     SyncAnswer::Key(round, Sealed::from_stored(stored).ok())

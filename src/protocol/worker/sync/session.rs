@@ -22,6 +22,7 @@ use crate::protocol::step::{Effect, Event, Page, ReadFailed};
 use crate::protocol::tree::{LeafSet, fold, leaf_of};
 use crate::protocol::worker::lost::Lost;
 use crate::protocol::worker::replica::scan_effect;
+use crate::protocol::worker::signals::Signal;
 use crate::protocol::worker::timers::Timer;
 use crate::protocol::worker::{Purpose, Reading, Worker};
 use crate::types::{Key, NodeId, Now, Partition, RoundNumber};
@@ -347,7 +348,7 @@ impl Worker {
             return self.session_retry(now, id, end, out);
         };
         let done = page.done;
-        let entries = self.verified(now, partition, page, out);
+        let entries = self.verified(partition, page, out);
         let end = entries.last().map(|(key, _)| key.clone()).filter(|_| !done);
         let whole = entries.into_iter().filter_map(|(key, sealed)| Some((key, sealed?)));
         let own: Vec<_> = whole.collect();
@@ -415,7 +416,7 @@ impl Worker {
         let is_rebuilding = matches!(goal, Goal::Rebuild(_)) && !fetched.is_empty();
         if is_rebuilding && page.round < self.collect.floor_of_rebuilding(partition) {
             // It is refused: what was lost here is no longer there to outlive what an older copy brings back.
-            self.want_round(now, partition, out);
+            self.want_round(partition, out);
         }
         if !push.is_empty() {
             self.session_ask(now, id, Stage::Merging, partition, SyncAsk::Push(oldest, push), out);
@@ -508,11 +509,10 @@ impl Worker {
         }
         match (goal, end) {
             (Goal::Compare(_), End::Equal) => self.agreed(now, node, &todo),
-            (Goal::Rebuild(partition), End::Mended) => self.lost_merged(partition, node, out),
-            (Goal::Transfer(partition), End::Mended) => self.brought(now, partition, node, out),
+            (_, End::Mended) => self.signals.push_back(Signal::Synced(goal, node)),
             _ => {}
         }
-        self.sync_more(now, out);
+        self.signals.push_back(Signal::SessionWanted);
     }
 
     /// Another home was seen to hold the same of some partitions.
