@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Mutex;
 
 use clap::Args;
 use serde::Serialize;
@@ -39,6 +40,9 @@ pub struct SimArgs {
     /// Number of threads; 0 means one per CPU
     #[arg(long, default_value_t = 0, conflicts_with = "seed")]
     threads: usize,
+    /// Print each seed and the hash of its trace, to compare two builds
+    #[arg(long, conflicts_with_all = ["seed", "output"])]
+    hashes: bool,
     /// Run one seed
     #[arg(long)]
     seed: Option<u64>,
@@ -191,16 +195,30 @@ fn many(args: &SimArgs) -> anyhow::Result<Exit> {
         let count = failed.len();
         progress.show(done, &format!("seeds, {count} with violations{colon}{}", which.join(", ")));
     };
+    let hashes = Mutex::new(BTreeMap::new());
+    let keep_hash = |report: &Report| {
+        if args.hashes
+            && let Ok(mut hashes) = hashes.lock()
+        {
+            hashes.insert(report.seed, report.trace_hash);
+        }
+    };
     let (summary, sequential) = sim::run_many_judged(
         args.first,
         args.seeds,
         threads,
         &options(args.story, TraceMode::Hash, Limits::default()),
         &show,
+        &keep_hash,
     );
     progress.finish();
     let good = summary.failures.is_empty();
     match args.output {
+        Output::Text if args.hashes => {
+            for (seed, hash) in hashes.into_inner().unwrap_or_default() {
+                term::line(format_args!("{seed} {hash:016x}"))?;
+            }
+        }
         Output::Text => term::line(format_args!("{sequential}\n{summary}"))?,
         Output::Json => term::json(&WithOracle {
             sequential,

@@ -193,6 +193,7 @@ impl World {
 
     /// Carries out one effect of a control core.
     pub(super) fn carry_control(&mut self, at: usize, effect: ControlEffect) {
+        self.trace.control_effect(self.time, at, &effect);
         match effect {
             ControlEffect::SendDatagram(to, bytes) => self.send_datagram(at, to, &bytes),
             ControlEffect::Send(to, bytes) => self.say_control(at, to, bytes),

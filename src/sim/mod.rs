@@ -27,6 +27,8 @@
 //! test cover those.
 
 mod agenda;
+#[cfg(test)]
+mod baseline;
 mod bounds;
 mod brain;
 mod checkers;

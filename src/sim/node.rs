@@ -371,6 +371,7 @@ impl World {
 
     /// Carries out one effect of a worker.
     fn carry(&mut self, at: usize, worker: usize, effect: Effect) {
+        self.trace.effect(self.time, at, &effect);
         match effect {
             Effect::Read { token, space, key } => self.begin_read(at, worker, token, space, key),
             Effect::Scan { token, space, prefix, after, bytes_max } => {

@@ -136,16 +136,17 @@ pub fn run_many(
     options: &RunOptions,
     progress: &(dyn Fn(u64, &[u64]) + Sync),
 ) -> Summary {
-    run_many_judged(first, count, threads, options, progress).0
+    run_many_judged(first, count, threads, options, progress, &|_| ()).0
 }
 
-/// Like [`run_many`], with the counts of the sequential clients' oracle.
+/// Like [`run_many`], with the counts of the sequential clients' oracle. `each` sees every report.
 pub(crate) fn run_many_judged(
     first: u64,
     count: u64,
     threads: usize,
     options: &RunOptions,
     progress: &(dyn Fn(u64, &[u64]) + Sync),
+    each: &(dyn Fn(&Report) + Sync),
 ) -> (Summary, Judged) {
     let begun = Instant::now();
     let (next, done) = (AtomicU64::new(first), AtomicU64::new(0));
@@ -160,6 +161,7 @@ pub(crate) fn run_many_judged(
                         break;
                     }
                     let (report, judged) = examine_judged(seed, options);
+                    each(&report);
                     let Ok(mut found) = found.lock() else { break };
                     found.0.add(&report.stats);
                     found.2.add(&judged);

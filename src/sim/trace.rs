@@ -1,4 +1,4 @@
-//! What happened: a hash over every event, and on demand lines that a person can read.
+//! What happened: a hash over every event and effect, and on demand lines that a person can read.
 //!
 //! The hash is what makes "one seed, one run" a claim that can be tested. The lines cost nothing
 //! while nobody wants them: they are made by closures.
@@ -15,11 +15,14 @@
 //! A column a node: `│` while it runs, `┊` while it is stopped, nothing while it is down, and `●`
 //! where something happens; a line across is of the whole world.
 
-use std::fmt::Write as _;
+use std::fmt::{Debug, Write as _};
 
+use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::clock::Time;
+use crate::protocol::control::ControlEffect;
+use crate::protocol::step::{Change, Effect};
 
 /// Lines kept at most: a trace of a whole run stays below some hundred megabytes.
 const LINES_MAX: usize = 2_000_000;
@@ -48,6 +51,8 @@ pub(super) enum Lane {
 /// The trace of one run.
 pub(super) struct Trace {
     hasher: Xxh3,
+    /// A reused buffer for the debug text of effects.
+    text: String,
     mode: TraceMode,
     lines: Vec<String>,
     lanes: Vec<Lane>,
@@ -55,7 +60,13 @@ pub(super) struct Trace {
 
 impl Trace {
     pub(super) fn new(mode: TraceMode, nodes: usize) -> Self {
-        Self { hasher: Xxh3::new(), mode, lines: Vec::new(), lanes: vec![Lane::Down; nodes] }
+        Self {
+            hasher: Xxh3::new(),
+            text: String::new(),
+            mode,
+            lines: Vec::new(),
+            lanes: vec![Lane::Down; nodes],
+        }
     }
 
     /// A node's column shows this from now on.
@@ -74,6 +85,47 @@ impl Trace {
         head[16] = kind;
         self.hasher.update(&head);
         self.hasher.update(bytes);
+    }
+
+    /// Hashes an effect of a worker. Messages are hashed where they are encoded.
+    pub(super) fn effect(&mut self, time: Time, node: usize, effect: &Effect) {
+        self.event(time, node, b'E', &[]);
+        match effect {
+            Effect::Send { to, .. } => self.hasher.update(&to.0.to_le_bytes()),
+            Effect::Commit { id, changes, clock } => self.changes((id, clock), changes),
+            other => self.debug(other),
+        }
+    }
+
+    /// Hashes an effect of the control core.
+    pub(super) fn control_effect(&mut self, time: Time, node: usize, effect: &ControlEffect) {
+        self.event(time, node, b'K', &[]);
+        match effect {
+            ControlEffect::SendDatagram(to, bytes) => self.tagged(to, bytes),
+            ControlEffect::Send(to, bytes) => self.tagged(to.0, bytes),
+            ControlEffect::Persist(number, changes) => self.changes(number, changes),
+            ControlEffect::Note(changes) => self.changes((), changes),
+            other => self.debug(other),
+        }
+    }
+
+    fn changes(&mut self, tag: impl Debug, changes: &[Change]) {
+        self.debug(tag);
+        for Change { space, key, value } in changes {
+            self.tagged((space, value.as_ref().map(Bytes::len)), key);
+            self.hasher.update(value.as_deref().unwrap_or_default());
+        }
+    }
+
+    fn tagged(&mut self, tag: impl Debug, bytes: &[u8]) {
+        self.debug(tag);
+        self.hasher.update(bytes);
+    }
+
+    fn debug(&mut self, value: impl Debug) {
+        self.text.clear();
+        let _ = write!(self.text, "{value:?}");
+        self.hasher.update(self.text.as_bytes());
     }
 
     /// A line for a reader. `who` is a node, or the world if none.

@@ -300,6 +300,7 @@ impl World {
         self.counts.messages += 1;
         let mut bytes = Vec::with_capacity(128);
         envelope.encode(&mut bytes);
+        self.trace.event(self.time, from, b'S', &bytes);
         let bytes = Bytes::from(bytes);
         let tap = match (&mut self.tap, &envelope.message) {
             (Some(tap), Message::Data(_, message)) => tap(from, to, message),
