@@ -26,70 +26,29 @@
 //! What this cannot see: the storage engine, the transports and the kernel. Real processes under
 //! test cover those.
 
-mod agenda;
 #[cfg(test)]
 mod baseline;
-mod bounds;
-mod brain;
-mod checkers;
-mod clock;
-#[cfg(test)]
-mod clock_scenarios;
-mod collection;
-#[cfg(test)]
-mod collection_scenarios;
+mod checks;
 #[cfg(test)]
 mod defects;
-mod describe;
-mod disk;
-mod disks;
-mod draw;
 mod faults;
-#[cfg(test)]
-mod hint_scenarios;
-mod history;
-#[cfg(test)]
-mod losses;
-mod network;
-mod node;
+mod model;
 mod observer;
-mod orders;
-mod reads;
-mod register;
-mod remembered;
 mod report;
-mod reports;
-mod ring;
 mod run;
-mod scans;
-mod scenario;
-#[cfg(test)]
 mod scenarios;
-#[cfg(test)]
-mod scenarios_disks;
-#[cfg(test)]
-mod scenarios_sync;
-mod sequential;
-mod shrink;
 mod story;
-mod streams;
-mod tally;
-mod trace;
-mod twin;
-mod views;
 mod workload;
 mod world;
-#[cfg(test)]
-mod write_scenarios;
 
+pub use self::model::tally::{FaultCounts, FaultKind};
+pub use self::model::trace::TraceMode;
 pub use self::observer::{Check, Violation};
-pub use self::report::{FAILURES_MAX, Report, RunStats, Summary};
-pub use self::run::{RunOptions, examine, run, run_many};
-pub(crate) use self::run::{examine_judged, run_many_judged};
-pub use self::scenario::{Begun, KeptDisk, Scenario};
-pub(crate) use self::sequential::Judged;
-pub use self::shrink::{Limits, Shrunk, Size};
+pub use self::report::summary::{FAILURES_MAX, Report, RunStats, Summary};
+pub use self::run::runner::{RunOptions, examine, run, run_many};
+pub(crate) use self::run::runner::{examine_judged, run_many_judged};
+pub use self::run::shrink::{Limits, Shrunk, Size};
+pub use self::scenarios::script::{Begun, KeptDisk, Scenario};
 pub use self::story::Story;
-pub use self::tally::{FaultCounts, FaultKind};
-pub use self::trace::TraceMode;
-pub use self::world::{Counts, Tap};
+pub(crate) use self::workload::sequential::Judged;
+pub use self::world::state::{Counts, Tap};

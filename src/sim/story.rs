@@ -7,11 +7,11 @@ use std::str::FromStr;
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 
-use super::clock::Time;
-use super::faults::{Cast, Fault, Moves, Plan, Span};
-use super::ring::Move;
-use super::workload::Workload;
-use super::world::WorldConfig;
+use super::faults::plan::{Cast, Fault, Moves, Plan, Span};
+use super::model::clock::Time;
+use super::workload::mixed::Workload;
+use super::world::ring::Move;
+use super::world::state::WorldConfig;
 
 const SECOND: Time = 1_000_000;
 /// How long clients and changes are at work, in the nodes' time.
@@ -43,16 +43,16 @@ impl Story {
     }
 
     /// What the command that repeats a run says of its story, with a space before it.
-    pub(super) fn flag(story: Option<Self>) -> String {
+    pub(crate) fn flag(story: Option<Self>) -> String {
         story.map(|story| format!(" --story {story}")).unwrap_or_default()
     }
 
     /// The world of a seed, as the story has it.
-    pub(super) fn stage(self, drawn: WorldConfig) -> WorldConfig {
+    pub(crate) fn stage(self, drawn: WorldConfig) -> WorldConfig {
         let drawn = WorldConfig { control: true, ..drawn };
         match self {
             Self::Riak1754 => {
-                let (nodes, founders, replicas, pace) = (7, 5, 3, super::run::PACE);
+                let (nodes, founders, replicas, pace) = (7, 5, 3, super::run::runner::PACE);
                 WorldConfig { nodes, founders, replicas, pace, auto_join: true, ..drawn }
             }
             Self::RingChanges => {
@@ -64,16 +64,16 @@ impl Story {
     }
 
     /// How long clients are at work, in the world's time; none: that is drawn.
-    pub(super) fn length(self, pace: u64) -> Option<Time> {
+    pub(crate) fn length(self, pace: u64) -> Option<Time> {
         (self == Self::Riak1754).then_some(LENGTH / pace)
     }
 
     /// What they do; none: that is drawn.
-    pub(super) fn workload(self, length: Time) -> Option<Workload> {
+    pub(crate) fn workload(self, length: Time) -> Option<Workload> {
         (self == Self::Riak1754).then(|| Workload::add_to_sets(40, 10, 1_000, length))
     }
 
-    pub(super) fn plan(self, cast: Cast, span: Span, rng: &mut ChaCha8Rng) -> Plan {
+    pub(crate) fn plan(self, cast: Cast, span: Span, rng: &mut ChaCha8Rng) -> Plan {
         match self {
             Self::Riak1754 => two_come_and_go(span, rng),
             Self::RingChanges => Plan::draw(&Cast { moves: Moves::Always, ..cast }, span, rng),

@@ -1,0 +1,3 @@
+//! Fault plans and their injection.
+
+pub(super) mod plan;

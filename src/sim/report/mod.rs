@@ -1,0 +1,3 @@
+//! Results of runs, and their text.
+
+pub(super) mod summary;

@@ -1,0 +1,117 @@
+//! Which world a seed makes, and what it is about.
+
+use rand::rngs::ChaCha8Rng;
+use rand::{RngExt, SeedableRng};
+
+use super::runner::{PACE, ROUND, RunOptions, SCRUB_IDLE, SECOND};
+use crate::protocol::defect::Defect;
+use crate::protocol::step::Tuning;
+use crate::sim::faults::plan::Kind;
+use crate::sim::model::clock::Time;
+use crate::sim::world::state::WorldConfig;
+
+/// From one round of collection to the next; none in half of the worlds.
+const COLLECT: [Time; 6] = [0, 0, 0, 5 * SECOND, 15 * SECOND, 45 * SECOND];
+/// A world with many partitions takes as long as two with few, most of it to find equal what holds nothing.
+const PARTITIONS: [u16; 8] = [16, 16, 32, 32, 64, 64, 128, 256];
+/// One seed in so many is of disks that are new in their places, and of dead records that go meanwhile.
+const NEWCOMERS_EVERY: u64 = 16;
+const NEWCOMERS: &[Kind] = &[Kind::Kill, Kind::Cut, Kind::Wipe, Kind::Restore, Kind::Ring];
+/// Records that are lost one by one, while others are late: in the smallest world, where each copy counts.
+const DAMAGE: &[Kind] = &[Kind::Pause, Kind::Cut, Kind::Damage];
+/// Hints that arrive late, while dead records go.
+const LATE_HINTS: &[Kind] = &[Kind::Kill, Kind::Cut, Kind::Network];
+
+impl RunOptions {
+    #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
+    pub(crate) fn mistake(&self) -> Option<Defect> {
+        self.defect
+    }
+
+    #[cfg(not(any(test, debug_assertions, feature = "seeded-defects")))]
+    #[expect(clippy::unused_self, reason = "with the feature it is asked of the options")]
+    pub(crate) fn mistake(&self) -> Option<Defect> {
+        None
+    }
+
+    /// Whether nobody joins or leaves: a mistake that has nothing to do with that is met sooner without.
+    pub(crate) fn is_still(&self) -> bool {
+        self.mistake().is_some_and(|mistake| !mistake.is_of_the_ring())
+    }
+
+    /// Whether it is about dead records that go: much is deleted, and collected often.
+    pub(crate) fn collects(&self, seed: u64) -> bool {
+        [Some(NEWCOMERS), Some(LATE_HINTS)].contains(&self.theme(seed))
+    }
+
+    /// Just these kinds of faults, where few seeds have them together by chance: those that bring a mistake out, or
+    /// those of newcomers.
+    pub(crate) fn theme(&self, seed: u64) -> Option<&'static [Kind]> {
+        match self.mistake() {
+            Some(Defect::CountRebuilding | Defect::KeepActorAfterLoss) => Some(DAMAGE),
+            Some(Defect::TakeUntold) => Some(NEWCOMERS),
+            Some(Defect::ConfirmWithoutBarrier) => Some(LATE_HINTS),
+            Some(mistake) if mistake.is_of_the_ring() => Some(&[Kind::Kill, Kind::Cut, Kind::Ring]),
+            Some(_) => None,
+            None => {
+                let is_drawn = self.story.is_none();
+                (is_drawn && seed % NEWCOMERS_EVERY == NEWCOMERS_EVERY - 1).then_some(NEWCOMERS)
+            }
+        }
+    }
+}
+
+/// The world that a seed makes.
+pub(crate) fn draw_world(seed: u64, options: &RunOptions) -> WorldConfig {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x5eed);
+    let founders = rng.random_range(3..=7);
+    let replicas = if founders >= 5 && rng.random_ratio(1, 4) { 5 } else { 3 };
+    let nodes = options.limits.nodes.unwrap_or(founders).clamp(usize::from(replicas), founders);
+    let recent_bytes_max = *[0, 250, 1 << 20].get(rng.random_range(0..3)).unwrap_or(&0);
+    let control = rng.random_ratio(1, 2);
+    let still = options.is_still();
+    let joiners = if still { 0 } else { rng.random_range(0..=2) };
+    let mut drawn = WorldConfig {
+        seed,
+        nodes: nodes + joiners,
+        founders: nodes,
+        auto_join: !still && rng.random_ratio(1, 2),
+        replicas,
+        partitions: *PARTITIONS.get(rng.random_range(0..8)).unwrap_or(&16),
+        workers: rng.random_range(1..=2),
+        pace: if rng.random_ratio(1, 100) { 1 } else { PACE },
+        control,
+        tuning: Tuning {
+            recent_bytes_max,
+            sync_interval: ROUND,
+            scrub_interval: SCRUB_IDLE,
+            collect_interval: *COLLECT.get(rng.random_range(0..6)).unwrap_or(&0),
+            collect_rest: rng.random_range(100..=20_000),
+            bygone_max: if seed % 3 == 1 { 16 } else { 2 },
+            ..Tuning::default()
+        },
+        trace: options.trace,
+        #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
+        defect: options.defect,
+    };
+    if options.collects(seed) {
+        drawn.tuning.collect_interval = 5 * SECOND;
+    }
+    match options.theme(seed) {
+        Some(NEWCOMERS) => WorldConfig { nodes: nodes + 2, control: true, ..drawn },
+        Some(DAMAGE) => WorldConfig { nodes: 3, founders: 3, replicas: 3, control: false, ..drawn },
+        _ => options.story.map_or(drawn.clone(), |story| story.stage(drawn)),
+    }
+}
+
+/// How long clients and faults are at work, in the world's time: mostly short, for what goes wrong
+/// goes wrong soon; sometimes long.
+pub(crate) fn draw_length(pace: u64, rng: &mut impl RngExt) -> Time {
+    let tenths = match rng.random_range(0..6) {
+        _ if pace == 1 => rng.random_range(50..=100),
+        0..3 => rng.random_range(5..=20),
+        3..5 => rng.random_range(20..=60),
+        _ => rng.random_range(60..=160),
+    };
+    tenths * SECOND / 10
+}

@@ -1,0 +1,5 @@
+//! Runs from seeds: the setup, the phases of a run, and shrinking.
+
+pub(super) mod draw;
+pub(super) mod runner;
+pub(super) mod shrink;

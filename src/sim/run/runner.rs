@@ -1,0 +1,604 @@
+//! One seed, one run; many seeds on many threads.
+//!
+//! ```text
+//!   start ── safety: clients and faults ── heal ── hints drain ── homes agree ── ALL read of every key ── judge
+//!            until everybody is tired      late    bounded        bounded        bounded
+//! ```
+//!
+//! All times below are the nodes' own; in most worlds they live at twenty times the world's
+//! pace, so that a run of six hundred of their seconds takes thirty of the world's.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Instant;
+
+use rand::RngExt;
+use rand::seq::SliceRandom;
+
+use super::draw::{draw_length, draw_world};
+use super::shrink;
+use super::shrink::{Limits, Size};
+#[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
+use crate::protocol::defect::Defect;
+use crate::protocol::op::Op;
+use crate::protocol::quorum::Consistency;
+use crate::sim::faults::plan::{Cast, Fault, Kind, Moves, Plan, Span};
+use crate::sim::model::clock::{NodeClock, Time};
+use crate::sim::model::trace::TraceMode;
+use crate::sim::observer::Check;
+use crate::sim::report::summary::{FAILURES_MAX, Report, RunStats, Summary};
+use crate::sim::story::Story;
+use crate::sim::workload::mixed::{TURNS, Workload};
+use crate::sim::workload::sequential::{Judged, SEQUENTIAL, Sequential};
+use crate::sim::world::clients::End;
+use crate::sim::world::state::{Event, Notice, World};
+use crate::types::Key;
+
+pub(crate) const SECOND: Time = 1_000_000;
+/// Clients and faults begin when the cluster has had this long to come up.
+const WARM_UP: Time = 8 * SECOND;
+/// After the last message that was under way at the healing has arrived, coordinators wait for
+/// answers that were lost for ten seconds: until then they leave the key to the write under way.
+const LATE: Time = 12 * SECOND;
+/// Hints must be gone this long after the healing.
+const DRAIN_MAX: Time = 90 * SECOND;
+/// Homes must agree this long after the hints are gone, by what they do of their own accord: two
+/// rounds of comparisons, and the scrub that finds what was damaged behind their backs.
+const AGREE_MAX: Time = 210 * SECOND;
+/// From one round of comparisons to the next: a tenth of the usual.
+pub(crate) const ROUND: Time = 60 * SECOND;
+/// From one scrub to the next; and where nothing is damaged behind anybody's back, so that none has anything to find.
+const SCRUB: Time = 60 * SECOND;
+pub(crate) const SCRUB_IDLE: Time = 600 * SECOND;
+/// In one seed of so many it is seen that the round after that finds nothing to do: homes that exchange what they have
+/// agreed on would do so in most worlds, and the wait takes a tenth of a run.
+const IDLE_ROUND_EVERY: u64 = 9;
+/// Exchanges that are under way when homes agree are over by then.
+const EXCHANGE: Time = 3 * SECOND;
+/// Every key must have been read at ALL within this, and every replica repaired.
+const REPAIR_MAX: Time = 60 * SECOND;
+/// What is under way after all that must have ended within this.
+const REST_MAX: Time = 30 * SECOND;
+/// Ops that a worker takes on at a time where requests come in floods.
+const IN_FLIGHT_FEW: usize = 8;
+/// Bytes that a worker has on their way to the disk there: a dozen records.
+const COMMIT_BYTES_FEW: usize = 1 << 10;
+/// Bytes of hints that a worker keeps there: as many.
+const HINT_BYTES_FEW: u64 = 1 << 10;
+/// Most nodes live at this pace; one seed in a hundred has the production constants.
+pub(crate) const PACE: u64 = 20;
+/// A run has at most so many events: a core that never rests is a finding, not a hang.
+const EVENTS_MAX: u64 = 3_000_000;
+/// ALL reads that are under way at a time at the end.
+const FINAL_READS: usize = 8;
+/// The client's number of those reads: no client of the workload.
+const JUDGE: usize = usize::MAX;
+
+/// How to run a seed.
+#[derive(Clone, Debug, Default)]
+pub struct RunOptions {
+    /// Whether lines are wanted.
+    pub trace: TraceMode,
+    /// What is left out of what the seed says.
+    pub limits: Limits,
+    /// What is told rather than drawn.
+    pub story: Option<Story>,
+    /// The mistake that the cores are to make.
+    #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
+    pub defect: Option<Defect>,
+}
+
+/// Runs one seed to its verdict.
+#[must_use]
+pub fn run(seed: u64, options: &RunOptions) -> Report {
+    run_judged(seed, options).0
+}
+
+fn run_judged(seed: u64, options: &RunOptions) -> (Report, Judged) {
+    let made = catch_unwind(AssertUnwindSafe(|| Runner::new(seed, options)));
+    let Ok(mut runner) = made else {
+        return (Report::of_panic(seed, options.story), Judged::default());
+    };
+    let done = catch_unwind(AssertUnwindSafe(|| runner.run()));
+    if let Err(panic) = done {
+        let text = panic.downcast_ref::<String>().cloned();
+        let text = text.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
+        let what = format!("the core panicked: {}", text.unwrap_or_default());
+        let time = runner.world.time;
+        runner.world.observer.violate(Check::Panic, time, what);
+    }
+    let judged = runner.judged;
+    (runner.report(), judged)
+}
+
+/// Runs one seed to its verdict; if it fails, looks for a smaller run that fails in the same way.
+#[must_use]
+pub fn examine(seed: u64, options: &RunOptions) -> Report {
+    examine_judged(seed, options).0
+}
+
+/// Like [`examine`], with the counts of the sequential clients' oracle.
+pub(crate) fn examine_judged(seed: u64, options: &RunOptions) -> (Report, Judged) {
+    let (mut report, judged) = run_judged(seed, options);
+    if !report.violations.is_empty() {
+        report.shrunk = shrink::shrink(&report, options).map(Box::new);
+    }
+    (report, judged)
+}
+
+/// Runs `count` seeds from `first` on, on so many threads. `progress` is told of each how
+/// many seeds are done by now, and which have failed. Stops after [`FAILURES_MAX`] failures.
+pub fn run_many(
+    first: u64,
+    count: u64,
+    threads: usize,
+    options: &RunOptions,
+    progress: &(dyn Fn(u64, &[u64]) + Sync),
+) -> Summary {
+    run_many_judged(first, count, threads, options, progress, &|_| ()).0
+}
+
+/// Like [`run_many`], with the counts of the sequential clients' oracle. `each` sees every report.
+pub(crate) fn run_many_judged(
+    first: u64,
+    count: u64,
+    threads: usize,
+    options: &RunOptions,
+    progress: &(dyn Fn(u64, &[u64]) + Sync),
+    each: &(dyn Fn(&Report) + Sync),
+) -> (Summary, Judged) {
+    let begun = Instant::now();
+    let (next, done) = (AtomicU64::new(first), AtomicU64::new(0));
+    let stop = AtomicBool::new(false);
+    let found = Mutex::new((RunStats::default(), Vec::new(), Judged::default()));
+    std::thread::scope(|scope| {
+        for _ in 0..threads.max(1) {
+            scope.spawn(|| {
+                while !stop.load(Ordering::Relaxed) {
+                    let seed = next.fetch_add(1, Ordering::Relaxed);
+                    if seed >= first.saturating_add(count) {
+                        break;
+                    }
+                    let (report, judged) = examine_judged(seed, options);
+                    each(&report);
+                    let Ok(mut found) = found.lock() else { break };
+                    found.0.add(&report.stats);
+                    found.2.add(&judged);
+                    if !report.violations.is_empty() {
+                        found.1.push(report);
+                    }
+                    let failed: Vec<u64> = found.1.iter().map(|report| report.seed).collect();
+                    if failed.len() >= FAILURES_MAX {
+                        stop.store(true, Ordering::Relaxed);
+                    }
+                    drop(found);
+                    progress(done.fetch_add(1, Ordering::Relaxed) + 1, &failed);
+                }
+            });
+        }
+    });
+    let (stats, mut failures, judged) = found.into_inner().unwrap_or_default();
+    failures.sort_by_key(|report| report.seed);
+    (Summary { seeds: done.into_inner(), stats, elapsed: begun.elapsed(), failures }, judged)
+}
+
+struct Runner {
+    world: World,
+    workload: Workload,
+    sequential: Option<Sequential>,
+    judged: Judged,
+    plan: Plan,
+    seed: u64,
+    story: Option<Story>,
+    /// The ALL read of each key that has been answered.
+    final_reads: BTreeMap<Key, usize>,
+    unread: Vec<Key>,
+    overwritten: u64,
+    /// The world had more events than any sound run: no further verdict means anything.
+    exhausted: bool,
+}
+
+impl Runner {
+    fn new(seed: u64, options: &RunOptions) -> Self {
+        let mut world = World::new(draw_world(seed, options));
+        let pace = world.config.pace;
+        let begin = WARM_UP / pace;
+        let drawn = draw_length(pace, &mut world.rng);
+        let length = options.story.and_then(|story| story.length(pace)).unwrap_or(drawn);
+        let told = options.story.and_then(|story| story.workload(length));
+        let mut workload = told.unwrap_or_else(|| Workload::draw(length, &mut world.rng));
+        if options.collects(seed) {
+            workload.delete_often();
+        }
+        let span = Span { begin, heal: begin + length, pace, beat: workload.beat() };
+        let cast = Cast {
+            nodes: world.nodes.len(),
+            founders: world.config.founders,
+            disks: world.config.control,
+            replicas: world.config.replicas,
+            moves: if options.is_still() { Moves::Never } else { Moves::Sometimes },
+            theme: options.theme(seed),
+        };
+        let mut plan = match options.story {
+            Some(story) => story.plan(cast, span, &mut world.rng),
+            None => Plan::draw(&cast, span, &mut world.rng),
+        };
+        if !plan.victims.is_empty() {
+            // A good copy in memory would hide the damage on disk from the reads that mend it.
+            world.config.tuning.recent_bytes_max = 0;
+            world.config.tuning.scrub_interval = SCRUB;
+            workload.ask_for_quorums();
+        }
+        if plan.has(Kind::Overload) {
+            world.config.tuning.in_flight_max = IN_FLIGHT_FEW;
+            world.config.tuning.commit_bytes_max = COMMIT_BYTES_FEW;
+            world.config.tuning.hint_bytes_max = HINT_BYTES_FEW;
+        }
+        if let Some(faults) = &options.limits.faults {
+            plan.keep(faults);
+        }
+        if let Some(window) = &options.limits.ops {
+            workload.limit(window);
+        }
+        Self {
+            world,
+            workload,
+            // Their keys would draw disk faults away from the keys that expose a seeded defect.
+            sequential: options.mistake().is_none().then(|| Sequential::new(seed, length)),
+            judged: Judged::default(),
+            plan,
+            seed,
+            story: options.story,
+            final_reads: BTreeMap::new(),
+            unread: Vec::new(),
+            overwritten: 0,
+            exhausted: false,
+        }
+    }
+
+    fn run(&mut self) {
+        self.begin();
+        self.until(self.plan.span.heal, |_| false);
+        self.world.heal();
+        self.workload.stopped = true;
+        let healed = self.world.time;
+        let late = self.world.network.last_arrival().max(healed);
+        self.until(late + self.world.paced(LATE), |_| false);
+        let drained = self.until(late + self.world.paced(DRAIN_MAX), |runner| {
+            let world = &runner.world;
+            world.hints_left() == 0 && world.partitions_lost() == 0 && world.is_ring_still()
+        });
+        if self.exhausted {
+            return;
+        }
+        if drained {
+            self.agree();
+        } else {
+            self.violate_hints("after healing");
+        }
+        self.read_all();
+        if drained {
+            self.settle();
+        }
+        self.overwritten = self.world.judge(&self.workload.keys, &self.final_reads);
+        if let Some(sequential) = &self.sequential {
+            self.judged = sequential.judge(&mut self.world, &self.final_reads);
+        }
+    }
+
+    /// Homes come to agree without a reader's help; in some worlds, the next round is seen to find nothing to do.
+    fn agree(&mut self) {
+        let until = self.world.time + self.world.paced(AGREE_MAX);
+        let divergent = |runner: &Self| runner.world.divergent(&runner.workload.keys);
+        if !self.until(until, |runner| divergent(runner).is_none()) {
+            let copies = divergent(self).map(|copies| copies.describe());
+            let what = format!("replicas still differ: {}", copies.unwrap_or_default());
+            return self.world.observer.violate(Check::C6, self.world.time, what);
+        }
+        if !self.seed.is_multiple_of(IDLE_ROUND_EVERY) {
+            return;
+        }
+        self.until(self.world.time + self.world.paced(EXCHANGE), |_| false);
+        let (before, collected) = (self.world.exchanged(), self.world.counts.collected);
+        self.until(self.world.time + self.world.paced(ROUND + EXCHANGE), |_| false);
+        let more = self.world.exchanged() - before;
+        // Homes apply a round of collection one after the other, and differ in between.
+        if more > 0 && self.world.counts.collected == collected {
+            let what = format!("the replicas agreed, but {more} more records were exchanged");
+            self.world.observer.violate(Check::C6, self.world.time, what);
+        }
+    }
+
+    /// After the ALL reads all homes are equal, and everything comes to rest.
+    fn settle(&mut self) {
+        let began = self.world.time;
+        // A home that has just collected a record takes no repair with it, though others may: that is left to comparisons.
+        let repaired =
+            self.until(began + self.world.paced(REPAIR_MAX), |Self { world, workload, .. }| {
+                let mut keys =
+                    workload.keys.iter().filter(|key| !world.observer.collected.has(key));
+                world.hints_left() == 0 && keys.all(|key| world.copies(key).agree())
+            });
+        let settled = repaired
+            && self.until(began + self.world.paced(AGREE_MAX), |runner| {
+                runner.world.hints_left() == 0
+                    && runner.world.divergent(&runner.workload.keys).is_none()
+            });
+        if !settled {
+            self.violate_divergence();
+        }
+        let until = self.world.time + self.world.paced(REST_MAX);
+        self.until(until, |runner| runner.world.is_at_rest());
+        self.world.check_rest();
+    }
+
+    fn begin(&mut self) {
+        let world = &mut self.world;
+        let pace = world.config.pace;
+        for node in 0..world.config.nodes {
+            let drift = world.rng.random_range(-10_000..=10_000);
+            world.nodes[node].clock = NodeClock::new(drift, pace);
+            for other in 0..world.config.nodes {
+                if world.rng.random_ratio(1, 6) {
+                    let far = world.rng.random_range(0..=20_000) / pace;
+                    world.network.stretch(node, other, far);
+                }
+            }
+            if !self.plan.late.contains(&node) {
+                world.start(node);
+            }
+        }
+        if world.config.control {
+            world.begin_streams();
+        }
+        for at in 0..self.plan.faults.len() {
+            world.schedule(self.plan.faults[at].0, Event::Planned(at));
+        }
+        self.until(self.plan.span.begin, |_| false);
+        self.workload.begin(&mut self.world);
+        if let Some(sequential) = &mut self.sequential {
+            sequential.begin(&mut self.world);
+        }
+    }
+
+    /// Lets the world go on until a time or until `done`, which is asked every tenth of a second.
+    /// Limits are looked at every half second.
+    fn until(&mut self, time: Time, done: impl Fn(&Self) -> bool) -> bool {
+        let (mut look_at, mut bounds_at) = (self.world.time, self.world.time);
+        while self.world.counts.events < EVENTS_MAX {
+            if self.world.time >= look_at {
+                if self.world.time >= bounds_at {
+                    self.world.check_bounds(self.workload.keys.len());
+                    bounds_at = self.world.time + self.world.paced(SECOND / 2);
+                }
+                if done(self) {
+                    return true;
+                }
+                look_at = self.world.time + self.world.paced(SECOND / 10);
+            }
+            match self.world.next(time.min(look_at)) {
+                None if self.world.time >= time => return done(self),
+                None | Some(Notice::None) => {}
+                Some(Notice::Ended(op)) => self.ended(op),
+                Some(Notice::Planned(what)) => self.planned(what),
+            }
+        }
+        if !self.exhausted {
+            self.exhausted = true;
+            let what = format!("more than {EVENTS_MAX} events: the simulation does not quiesce");
+            self.world.observer.violate(Check::Panic, self.world.time, what);
+        }
+        false
+    }
+
+    fn planned(&mut self, what: usize) {
+        if let (Some(client), Some(sequential)) =
+            (what.checked_sub(SEQUENTIAL), &mut self.sequential)
+        {
+            if self.workload.admits_other() {
+                self.workload.keys.insert(sequential.turn(&mut self.world, client));
+            } else if !self.workload.stopped {
+                sequential.rest(&mut self.world, client);
+            }
+            return;
+        }
+        if what >= TURNS {
+            return self.workload.turn(&mut self.world, what - TURNS);
+        }
+        if self.world.time >= self.plan.span.heal {
+            return;
+        }
+        self.world.inflict(&self.plan.faults[what].1);
+        if let Fault::Overload(node, count) = self.plan.faults[what].1 {
+            self.workload.flood(&mut self.world, node, count);
+        }
+    }
+
+    fn ended(&mut self, op: usize) {
+        let record = &self.world.history.ops[op];
+        match (record.client, &mut self.sequential) {
+            (JUDGE, _) => {}
+            (SEQUENTIAL.., Some(sequential)) => return sequential.ended(&mut self.world, op),
+            _ => return self.workload.ended(&mut self.world, op),
+        }
+        let key = record.key().clone();
+        match &record.end {
+            Some(End::Read(_)) => _ = self.final_reads.insert(key, op),
+            _ => self.unread.push(key),
+        }
+        self.read_next();
+    }
+
+    /// Reads every key at ALL, each until it succeeds.
+    fn read_all(&mut self) {
+        self.unread = self.workload.keys.iter().cloned().collect();
+        (0..FINAL_READS).for_each(|_| self.read_next());
+        let until = self.world.time + self.world.paced(REPAIR_MAX);
+        let keys = self.workload.keys.len();
+        if !self.until(until, |runner| runner.final_reads.len() == keys) {
+            let unread: BTreeSet<_> = self.workload.keys.iter().collect();
+            let first = unread.into_iter().find(|key| !self.final_reads.contains_key(*key));
+            let what = format!("{first:?} could not be read at ALL after healing");
+            self.world.observer.violate(Check::C6, self.world.time, what);
+        }
+    }
+
+    fn read_next(&mut self) {
+        let Some(key) = self.unread.pop() else { return };
+        let mut nodes: Vec<usize> = (0..self.world.config.nodes).collect();
+        nodes.shuffle(&mut self.world.rng);
+        self.world.submit(
+            JUDGE,
+            Op::get(key, Consistency::All),
+            nodes,
+            self.world.paced(2 * SECOND),
+        );
+    }
+
+    fn violate_hints(&mut self, when: &str) {
+        let each = self.world.nodes.iter().map(|node| {
+            let disk = node.disk.len(crate::protocol::step::Space::Hints);
+            format!("{} {disk} (worker: {})", node.name, node.stats().hints_held)
+        });
+        let each = each.collect::<Vec<_>>().join(", ");
+        let lost = self.world.partitions_lost();
+        let what = format!(
+            "hints are still pending {} s {when}: {each}; {lost} partitions are waiting to be \
+             rebuilt",
+            DRAIN_MAX / SECOND
+        );
+        self.world.observer.violate(Check::C6, self.world.time, what);
+        for what in self.world.ring_waits() {
+            self.world.observer.violate(Check::M, self.world.time, what);
+        }
+    }
+
+    fn violate_divergence(&mut self) {
+        let what = match self.world.divergent(&self.workload.keys) {
+            Some(copies) => format!("replicas differ after a read of {} at ALL", copies.describe()),
+            None => return self.violate_hints("after the reads at ALL"),
+        };
+        self.world.observer.violate(Check::C6, self.world.time, what);
+    }
+
+    fn report(mut self) -> Report {
+        let config = &self.world.config;
+        let topology = format!(
+            "{} nodes, N = {}, {} partitions, {} workers per node, pace {}, {}",
+            config.nodes,
+            config.replicas,
+            config.partitions,
+            config.workers,
+            config.pace,
+            if config.control { "real membership protocol" } else { "membership from an oracle" }
+        );
+        let mut stats = RunStats {
+            virtual_micros: self.world.time,
+            node_micros: self.world.time * self.world.config.pace,
+            faults: self.world.took_effect(),
+            counts: self.world.counts,
+            overwritten: self.overwritten,
+            ..RunStats::default()
+        };
+        for op in self.world.history.ops.iter().filter(|op| op.client != JUDGE) {
+            stats.ops += 1;
+            match &op.end {
+                Some(End::Written(_)) => stats.acknowledged += 1,
+                Some(End::Read(_)) => stats.reads += 1,
+                Some(End::Failed(_)) if !op.maybe => stats.failed += 1,
+                Some(End::Failed(_)) | None => stats.unknown += 1,
+            }
+        }
+        let ops = usize::try_from(stats.ops).unwrap_or(usize::MAX);
+        let size = Size {
+            nodes: config.nodes,
+            ops,
+            wanted: self.workload.wanted(),
+            faults: self.plan.faults.len(),
+        };
+        Report {
+            seed: self.seed,
+            story: self.story,
+            topology,
+            size,
+            plan: self.plan.to_string(),
+            trace_hash: self.world.trace.hash(),
+            violations: self.world.observer.violations().to_vec(),
+            stats,
+            lines: self.world.trace.take_lines(),
+            shrunk: None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::FaultKind;
+
+    #[test]
+    fn one_seed_gives_one_trace() {
+        for seed in 0..5 {
+            let (first, second) =
+                (run(seed, &RunOptions::default()), run(seed, &RunOptions::default()));
+            assert_eq!(first.trace_hash, second.trace_hash, "seed {seed}");
+            assert_eq!(first.stats, second.stats, "seed {seed}");
+        }
+    }
+
+    /// The removal of a dead member had been ordered, and two had voted for it; then its node came back with an empty disk, and
+    /// could not have its place, for a third vote may have been lost with the old one. It said what to do, to nobody.
+    #[test]
+    fn an_operator_who_does_as_he_is_told_ends_what_waits_for_him() {
+        let report = run(20_917, &RunOptions::default());
+        assert!(report.violations.is_empty(), "{report}");
+    }
+
+    /// Three had voted for the removal of a dead member, and the disk of a fourth was lost with its vote; then the member came
+    /// back. Nobody votes against one that lives, and nothing else could be voted for: the lost disk was never replaced.
+    #[test]
+    fn a_removal_that_may_have_been_decided_ends_though_its_node_has_come_back() {
+        let report = run(8_813, &RunOptions::default());
+        assert!(report.violations.is_empty(), "{report}");
+    }
+
+    /// A write with a context, on a node that is not a replica, read twice. A late answer to the
+    /// first read was taken for one to the second.
+    #[test]
+    fn a_write_reads_its_replicas_only_once() {
+        let report = run(214, &RunOptions::default());
+        assert!(report.violations.is_empty(), "{report}");
+    }
+
+    /// An isolated node took the first attempt of a write, and then a late attempt of an older one.
+    /// The two requests listed each other, and the older one won by its timestamp.
+    #[test]
+    fn a_late_attempt_on_an_isolated_node_undoes_no_checked_write() {
+        for seed in [1_006_602, 1_009_381, 1_014_221, 1_016_937, 1_017_301] {
+            let report = run(seed, &RunOptions::default());
+            assert!(report.violations.is_empty(), "{report}");
+        }
+    }
+
+    #[test]
+    fn a_few_seeds_lose_nothing() {
+        let summary = run_many(1, 50, 2, &RunOptions::default(), &|_, _| {});
+        assert!(summary.failures.is_empty(), "{summary}");
+    }
+
+    /// Enough seeds for every kind of fault to take effect. `coterie sim` runs the rest.
+    const SEEDS: u64 = 300;
+
+    #[test]
+    #[ignore = "soak: 300 simulation runs"]
+    fn seeds_lose_nothing_and_every_kind_of_fault_takes_effect() {
+        let summary = run_many(1, SEEDS, 2, &RunOptions::default(), &|_, _| {});
+        assert!(summary.failures.is_empty(), "{summary}");
+        let faults = &summary.stats.faults;
+        let idle = FaultKind::ALL.into_iter().filter(|kind| faults.of(*kind) == 0);
+        let idle: Vec<FaultKind> = idle.collect();
+        assert!(idle.is_empty(), "{idle:?} took no effect in {SEEDS} seeds: {summary}");
+    }
+}

@@ -1,0 +1,19 @@
+//! Scripted scenarios. Each test is named after the rule that it checks.
+
+#[cfg(test)]
+mod anti_entropy;
+#[cfg(test)]
+mod clocks;
+#[cfg(test)]
+mod disks;
+#[cfg(test)]
+mod gc;
+#[cfg(test)]
+mod hints;
+#[cfg(test)]
+mod losses;
+#[cfg(test)]
+mod replication;
+pub(super) mod script;
+#[cfg(test)]
+mod writes;

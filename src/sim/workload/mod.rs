@@ -1,0 +1,4 @@
+//! Simulated clients.
+
+pub(super) mod mixed;
+pub(super) mod sequential;
