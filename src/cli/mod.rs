@@ -17,19 +17,24 @@
 mod address_book;
 mod args;
 mod balance;
+#[path = "../harness/bench/mod.rs"]
 mod bench;
 mod can_restart;
+#[path = "../harness/cluster/mod.rs"]
 mod cluster;
 mod cluster_view;
 mod completions;
+#[path = "../harness/demo/mod.rs"]
 mod demo;
 pub mod exit;
 mod explain;
 mod failure;
 #[cfg(test)]
+#[path = "../harness/fake.rs"]
 mod fake;
 mod hints;
 mod kv;
+#[path = "../harness/latency.rs"]
 mod latency;
 mod local;
 mod nodes;
@@ -44,6 +49,7 @@ mod settings;
 mod shutdown;
 mod sim;
 mod status;
+#[path = "../term.rs"]
 mod term;
 mod transfer;
 
