@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!     cli, main              flags, printing, exit codes
+//!     harness                local cluster launcher, load generator, bench and demo
 //!     node                   wires everything: start, shutdown, background drivers
 //!     api · http · client    gRPC services · admin HTTP · the Rust client
 //!     gossip · peers · store drivers: UDP and foca, streams between nodes, fjall
@@ -20,6 +21,8 @@ pub mod cli;
 pub mod client;
 pub mod config;
 pub mod gossip;
+#[doc(hidden)]
+pub mod harness;
 mod health;
 pub mod http;
 pub mod metrics;
@@ -30,6 +33,7 @@ pub mod sim;
 pub mod store;
 mod sync;
 pub mod telemetry;
+mod term;
 mod text;
 pub mod types;
 

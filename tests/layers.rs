@@ -11,7 +11,8 @@ const LAYERS: &[&[&str]] = &[
     &["protocol"],
     &["metrics", "health"],
     &["store", "peers", "gossip", "sim", "api", "http", "telemetry", "client", "config"],
-    &["node"],
+    &["node", "term"],
+    &["harness"],
     &["cli"],
     &["main"],
 ];

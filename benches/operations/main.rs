@@ -65,7 +65,8 @@ enum Part {
     Ring,
 }
 
-#[tokio::main(flavor = "current_thread")]
+// The load runs on the worker thread, because starting and killing processes blocks this one.
+#[tokio::main(worker_threads = 1)]
 async fn main() -> ExitCode {
     let args = Args::parse();
     let mut goals = Goals::default();

@@ -4,11 +4,12 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use coterie::client::{Client, Options};
+use coterie::harness::load::latencies;
 use coterie::proto::StatusResponse;
 
 use crate::cluster::Cluster;
 use crate::goals::Goals;
-use crate::load::{Load, Request};
+use crate::load::{self, Request};
 use crate::process::coterie;
 use crate::records::Records;
 use crate::watch::until;
@@ -34,7 +35,7 @@ pub async fn grow_and_shrink(records: Records, rate: u32, timeline: bool, goals:
     let client = Client::connect(&founders, Options::default()).unwrap();
     records.write(&client).await;
 
-    let load = Load::start(founders, records, rate);
+    let load = load::start(founders, records, rate);
     tokio::time::sleep(WARM_UP).await;
     let before = rest().await;
     (3..6).for_each(|node| cluster.spawn(node));
@@ -43,7 +44,7 @@ pub async fn grow_and_shrink(records: Records, rate: u32, timeline: bool, goals:
     let six = rest().await;
     let leaving = change(&mut cluster, "--leave", 2).await;
     let after = rest().await;
-    let requests = load.stop();
+    let (requests, _) = load.stop().await;
 
     let p99 = |name, phase: Range<Instant>| {
         let whole = print_latencies(name, &requests, &phase);
@@ -59,10 +60,10 @@ pub async fn grow_and_shrink(records: Records, rate: u32, timeline: bool, goals:
     p99("three nodes again", after);
     goals.at_most("p99 while three join ÷ before", joining / before, 2.0);
     goals.at_most("p99 while three leave ÷ before", leaving / six, 2.0);
-    let failed: Vec<_> = requests.iter().filter_map(|it| it.outcome.as_ref().err()).collect();
+    let failed: Vec<_> = requests.iter().filter_map(|it| it.result.as_ref().err()).collect();
     goals.at_most(&format!("failed requests, out of {}", requests.len()), failed.len() as f64, 0.0);
     failed.iter().take(5).for_each(|why| println!("    {why}"));
-    let written = requests.into_iter().filter_map(|request| request.outcome.ok().flatten());
+    let written = requests.into_iter().filter_map(|request| request.result.ok().flatten());
     records.assert_there(&client, written).await;
 }
 
@@ -103,12 +104,10 @@ fn print_timeline(requests: &[Request], phase: &Range<Instant>) {
 
 /// Prints what all requests of a phase took; its p99 in milliseconds, NaN if it had none.
 fn print_latencies(name: &str, requests: &[Request], phase: &Range<Instant>) -> f64 {
-    let within = requests.iter().filter(|request| phase.contains(&request.due));
-    let mut took: Vec<Duration> = within.map(|request| request.took).collect();
-    took.sort_unstable();
-    let [p50, p99, p999] = [500, 990, 999].map(|per_mille| {
-        took.get(took.len() * per_mille / 1_000).map_or(f64::NAN, |it| it.as_secs_f64() * 1e3)
-    });
+    let took = latencies(requests, phase.clone());
+    let millis = |part| took.quantile(part).as_secs_f64() * 1e3;
+    let [p50, p99, p999] =
+        if took.count() == 0 { [f64::NAN; 3] } else { [0.5, 0.99, 0.999].map(millis) };
     let seconds = (phase.end - phase.start).as_secs();
     println!(
         "  {name:<28} {seconds:>4} s   p50 / p99 / p99.9   {p50:.1} / {p99:.1} / {p999:.1} ms"

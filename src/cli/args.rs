@@ -10,7 +10,7 @@ use clap::{Args, ValueEnum};
 use super::address_book::AddressBook;
 pub use super::address_book::address;
 use super::exit::{Coded, Exit};
-use super::term::Output;
+use crate::term::Output;
 use crate::{client, proto};
 
 /// Which nodes to talk to.

@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 use clap::Args;
 
 use super::exit::Exit;
-use super::term;
 use crate::protocol::placement::{Change, Member, Placement};
+use crate::term;
 use crate::types::NodeName;
 
 /// How many nodes the clusters have.

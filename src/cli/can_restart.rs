@@ -9,8 +9,8 @@ use super::args::Show;
 use super::cluster_view;
 use super::exit::{self, Coded, Exit};
 use super::nodes::client;
-use super::term::{self, Output};
 use crate::proto::RingResponse;
+use crate::term::{self, Output};
 
 /// Check whether a node can be stopped without any partition losing its quorum
 #[derive(Args, Debug)]

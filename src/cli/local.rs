@@ -6,10 +6,10 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 
-use super::cluster::{Cluster, Durability, Place, Plan};
 use super::exit::Exit;
-use super::term::Output;
-use super::{shutdown, term};
+use super::shutdown;
+use crate::harness::cluster::{Cluster, Durability, POLL_INTERVAL, Place, Plan};
+use crate::term::{self, Output};
 
 /// Nodes on one machine find each other in a second or two; recovery of much data takes longer.
 const READY_WITHIN: Duration = Duration::from_secs(120);
@@ -68,7 +68,7 @@ pub async fn local(args: LocalArgs) -> anyhow::Result<Exit> {
         term::note(warning);
     }
     let mut stop = shutdown::Signals::install()?;
-    let mut cluster = Cluster::start(plan).await?;
+    let mut cluster = Cluster::start(plan)?;
     let ran = run(&mut cluster, args.output, &mut stop).await;
     let killed = cluster.stop().await;
     for name in &killed {
@@ -83,7 +83,7 @@ async fn run(
     stop: &mut shutdown::Signals,
 ) -> anyhow::Result<()> {
     print_nodes(cluster, output)?;
-    let replicas = u64::from(cluster.plan().replicas());
+    let replicas = u64::from(cluster.layout().replicas());
     if replicas < 3 {
         term::note(format_args!(
             "Warning: with fewer than 3 nodes, the cluster cannot tolerate a node failure. Each \
@@ -108,16 +108,17 @@ async fn run(
     loop {
         tokio::select! {
             signal = stop.next() => {
-            stopping(signal);
-            return Ok(());
-        }
-            death = cluster.next_death() => {
-                term::note(death.sentence());
-                if cluster.places().all(|(_, process)| process.is_none()) {
-                    anyhow::bail!("all nodes have exited");
-                }
-                term::note("The other nodes are still running.");
+                stopping(signal);
+                return Ok(());
             }
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+        }
+        while let Some(exit) = cluster.unexpected_exit() {
+            term::note(exit);
+            if cluster.running().next().is_none() {
+                anyhow::bail!("all nodes have exited");
+            }
+            term::note("The other nodes are still running.");
         }
     }
 }
@@ -148,6 +149,6 @@ pub fn print_nodes(cluster: &Cluster, output: Output) -> anyhow::Result<()> {
             place.name, place.client, place.internal, place.admin
         ))?;
     }
-    term::line(format_args!("data, configuration and logs: {}", cluster.plan().dir.display()))?;
+    term::line(format_args!("data, configuration and logs: {}", cluster.layout().dir.display()))?;
     Ok(())
 }

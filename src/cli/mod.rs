@@ -4,7 +4,7 @@
 //!   main ─▶ Cli (flags) ─▶ one module a command ─▶ Exit or an error ─▶ message and exit code
 //!
 //!   serve                     a node in this process; config: what it would run with
-//!   local · demo · bench      nodes as child processes: cluster
+//!   local · demo · bench      nodes as child processes: harness
 //!   get · set · delete · scan · import · export                  client
 //!   status · members · ring · locate · explain · hints · repair  every node, each for itself: nodes
 //!   plan · can-restart                                           what a change would come to
@@ -17,25 +17,16 @@
 mod address_book;
 mod args;
 mod balance;
-#[path = "../harness/bench/mod.rs"]
 mod bench;
 mod can_restart;
-#[path = "../harness/cluster/mod.rs"]
-mod cluster;
 mod cluster_view;
 mod completions;
-#[path = "../harness/demo/mod.rs"]
 mod demo;
 pub mod exit;
 mod explain;
 mod failure;
-#[cfg(test)]
-#[path = "../harness/fake.rs"]
-mod fake;
 mod hints;
 mod kv;
-#[path = "../harness/latency.rs"]
-mod latency;
 mod local;
 mod nodes;
 mod orders;
@@ -49,8 +40,6 @@ mod settings;
 mod shutdown;
 mod sim;
 mod status;
-#[path = "../term.rs"]
-mod term;
 mod transfer;
 
 use std::ffi::OsString;
@@ -59,6 +48,7 @@ use std::process::ExitCode;
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory as _, Parser, Subcommand};
 
+use crate::term;
 use exit::Exit;
 use runtime::on_one_thread;
 

@@ -9,13 +9,13 @@ use super::args::Show;
 use super::cluster_view;
 use super::exit::{self, Exit};
 use super::nodes::{ask_any, client};
-use super::term::table;
-use super::term::{self, Output};
 use crate::client::Client;
 use crate::health::not_in_sync;
 use crate::proto::{
     CollectRequest, Move, NewWeight, NewZone, PlanRequest, PlanResponse, RingChange, Stage,
 };
+use crate::term::table;
+use crate::term::{self, Output};
 
 /// A change of the ring, in flags.
 #[derive(Args, Clone, Debug)]

@@ -10,10 +10,10 @@ use super::args::Show;
 use super::exit::Exit;
 use super::kv::key_of;
 use super::nodes::{ask_any, client};
-use super::term::{self, Output};
-use super::term::{table, yes_no};
 use crate::client::Client;
 use crate::proto::{LocateResponse, Place, RingMember, RingResponse};
+use crate::term::{self, Output};
+use crate::term::{table, yes_no};
 
 /// Show how partitions are distributed across the nodes
 #[derive(Args, Debug)]

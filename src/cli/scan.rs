@@ -11,10 +11,10 @@ use serde::Serialize;
 
 use super::args::{self, Consistency, Target};
 use super::exit::{Coded, Exit};
-use super::term::{self, Progress};
 use super::transfer::ndjson::Line;
 use super::transfer::tsv;
 use crate::client::{Entry, Options, Scan, ScanOptions};
+use crate::term::{self, Progress};
 
 /// How entries are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Default)]
@@ -193,8 +193,8 @@ impl Printer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::fake::FakeCluster;
     use crate::client::Client;
+    use crate::harness::fake::FakeCluster;
 
     async fn printed(
         fake: &FakeCluster,

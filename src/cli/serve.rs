@@ -11,12 +11,13 @@ use serde::Serialize;
 
 use super::exit::{self, Coded, Exit};
 use super::settings::Layers;
-use super::term::Output;
-use super::{failure, shutdown, term};
+use super::{failure, shutdown};
 use crate::config::{LogFormat, Settings};
 use crate::node::{self, Ports};
 use crate::store::DataFolder;
 use crate::telemetry::{self, log_queue};
+use crate::term;
+use crate::term::Output;
 use crate::types::{NodeId, NodeName};
 
 /// What `--dev` changes from the built-in defaults.

@@ -8,9 +8,9 @@ use serde::Serialize;
 
 use super::address_book::AddressBook;
 use super::exit::{Coded, Exit};
-use super::term::table;
-use super::term::{self, Output};
 use crate::config::{ConfigError, Effective, Settings};
+use crate::term::table;
+use crate::term::{self, Output};
 
 /// How long a starting node waits for DNS. Kubernetes caches a pod's record for up to 30 s.
 const DNS_WAIT: Duration = Duration::from_secs(30);

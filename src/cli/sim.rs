@@ -8,8 +8,8 @@ use clap::Args;
 use serde::Serialize;
 
 use super::exit::{Coded, Exit};
-use super::term::{self, Output, Progress};
 use crate::sim::{self, Limits, Report, RunOptions, RunStats, Story, TraceMode};
+use crate::term::{self, Output, Progress};
 
 /// Test the protocol in a deterministic simulation with injected faults
 #[derive(Args, Debug)]

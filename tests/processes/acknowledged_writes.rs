@@ -82,7 +82,7 @@ async fn a_late_first_attempt_does_not_undo_a_later_write() {
         let key = format!("key/{number}");
         // Node 0 has one thread and node 1 has several.
         let (paused, other) = if delete == strict { (0, 1) } else { (1, 0) };
-        cluster.process(paused).signal(Signal::Stop);
+        cluster.signal(paused, Signal::STOP);
         let first = SetRequest {
             key: key.clone().into(),
             value: "old".into(),
@@ -98,7 +98,7 @@ async fn a_late_first_attempt_does_not_undo_a_later_write() {
         clients[other].set_with(key.clone(), "old", &retry).await.unwrap();
         let expected = change(&clients[2], &key, delete).await;
 
-        cluster.process(paused).signal(Signal::Continue);
+        cluster.signal(paused, Signal::CONT);
         late.await.unwrap();
         cluster.wait_ready().await;
         cluster.wait_without_hints().await;

@@ -3,15 +3,13 @@
 //! acknowledged addition has lost it.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use coterie::client::{Client, Consistency, ReadOptions, WriteOptions};
-use tokio::task::JoinSet;
+use coterie::harness::load::Operation;
 
 use crate::cluster::{Cluster, LOOK_EVERY};
-use crate::load;
+use crate::load::{Running, progress};
 
 const CLIENTS: usize = 40;
 const KEYS: usize = 10;
@@ -24,10 +22,12 @@ const SHOWN_WITHIN: Duration = Duration::from_secs(20);
 type Addition = String;
 
 /// Clients at work.
-pub struct Additions {
-    stop: Arc<AtomicBool>,
-    acknowledged: Arc<AtomicUsize>,
-    clients: JoinSet<Told>,
+pub struct Additions(Running<Adder>);
+
+struct Adder {
+    client: Client,
+    number: usize,
+    turn: usize,
 }
 
 /// What clients were told.
@@ -40,29 +40,24 @@ pub struct Told {
 
 impl Additions {
     pub fn start(client: &Client) -> Self {
-        let (stop, acknowledged) = (Arc::default(), Arc::default());
-        let mut clients = JoinSet::new();
-        for number in 0..CLIENTS {
-            let (stop, acknowledged) = (Arc::clone(&stop), Arc::clone(&acknowledged));
-            clients.spawn(add(client.clone(), number, stop, acknowledged));
-        }
-        Self { stop, acknowledged, clients }
+        let adder = |number| Adder { client: client.clone(), number, turn: 0 };
+        Self(Running::closed((0..CLIENTS).map(adder)))
     }
 
     /// Waits until so many more additions have been acknowledged.
     pub async fn progress(&self, more: usize) {
-        load::progress(&self.acknowledged, more).await;
+        progress(|| self.0.recorder().iter().filter(|it| it.result.is_ok()).count(), more).await;
     }
 
-    pub async fn stop(mut self) -> Told {
-        self.stop.store(true, Ordering::Relaxed);
-        let mut all = Told::default();
-        while let Some(told) = self.clients.join_next().await {
-            let told = told.unwrap();
-            all.acknowledged.extend(told.acknowledged);
-            all.failed.extend(told.failed);
+    pub async fn stop(self) -> Told {
+        let mut told = Told::default();
+        for sample in self.0.stop().await.0 {
+            match sample.result {
+                Ok(added) => told.acknowledged.push(added),
+                Err(why) => told.failed.push(why),
+            }
         }
-        all
+        told
     }
 }
 
@@ -116,34 +111,23 @@ async fn read(client: &Client, key: &str) -> Result<(BTreeSet<Addition>, bytes::
     Ok((set.filter(|addition| !addition.is_empty()).collect(), read.context))
 }
 
-async fn add(
-    client: Client,
-    number: usize,
-    stop: Arc<AtomicBool>,
-    acknowledged: Arc<AtomicUsize>,
-) -> Told {
-    let mut told = Told::default();
-    for turn in 0.. {
-        if stop.load(Ordering::Relaxed) {
-            break;
-        }
+impl Operation for Adder {
+    type Output = (String, Addition);
+
+    async fn request(&mut self) -> Result<Self::Output, String> {
+        let Self { ref client, number, turn } = *self;
         let (key, addition) = (key((number * 7 + turn) % KEYS), format!("{number}.{turn}"));
-        let added = async {
-            let (mut set, context) = read(&client, &key).await?;
-            set.insert(addition.clone());
-            let value = set.into_iter().collect::<Vec<_>>().join(" ");
-            let with = WriteOptions { context, ..WriteOptions::default() };
-            let written = client.set_with(key.clone(), value, &with).await;
-            written.map_err(|error| error.to_string())
-        };
-        match added.await {
-            Ok(_) => {
-                acknowledged.fetch_add(1, Ordering::Relaxed);
-                told.acknowledged.push((key, addition));
-            }
-            Err(why) => told.failed.push(format!("{key} {addition}: {why}")),
-        }
-        tokio::time::sleep(REST).await;
+        self.turn += 1;
+        let failed = |why: String| format!("{key} {addition}: {why}");
+        let (mut set, context) = read(client, &key).await.map_err(failed)?;
+        set.insert(addition.clone());
+        let value = set.into_iter().collect::<Vec<_>>().join(" ");
+        let with = WriteOptions { context, ..WriteOptions::default() };
+        client.set_with(key.clone(), value, &with).await.map_err(|e| failed(e.to_string()))?;
+        Ok((key, addition))
     }
-    told
+
+    fn think_time(&mut self) -> Duration {
+        REST
+    }
 }

@@ -104,12 +104,12 @@ async fn exit_codes_tell_a_whole_cluster_from_a_degraded_a_silent_and_an_absent_
     assert_says(&said.out, &["node-2", "DOWN"]);
 
     // One silent besides: no majority.
-    cluster.process(1).signal(Signal::Stop);
+    cluster.signal(1, Signal::STOP);
     let said = ended(run(&["set", "key", "unknown", "--timeout", "3s"]).await, 5);
     assert_says(&said.err, &["the outcome is unknown", "--request-id"]);
     ended(run(&["get", "key", "--timeout", "3s"]).await, 4);
     ended(run(&["get", "key", "--consistency", "one"]).await, 0);
-    cluster.process(1).signal(Signal::Continue);
+    cluster.signal(1, Signal::CONT);
 
     // None.
     cluster.kill_at_once(&[0, 1]);
@@ -144,7 +144,7 @@ async fn a_command_led_to_a_wrong_port_says_so_and_ends() {
     }
     ended(coterie(&["get", "key", "--addr", &place.client.to_string()]).await, 3);
     // The node says whom it has turned away.
-    let said = place.said();
+    let said = place.log_text();
     assert_says(&said, &["a client was probably given the internal port"]);
     cluster.assert_running();
 }

@@ -54,7 +54,7 @@ async fn page(cluster: &Cluster, node: usize, path: &str) -> String {
 async fn three_of(nodes: u16, more: &str) -> Cluster {
     let mut cluster = Cluster::plan(Some(turn::shared().await), nodes);
     cluster.tell_all(&format!("[membership]\nsettle = \"2s\"\n{more}"));
-    (0..cluster.len()).for_each(|node| cluster.place_mut(node).expect = 3);
+    (0..cluster.size()).for_each(|node| cluster.place_mut(node).expect = 3);
     (0..3).for_each(|node| cluster.spawn(node));
     cluster.wait_ready().await;
     cluster

@@ -160,7 +160,7 @@ async fn a_frozen_replica_is_unknown_and_never_well() {
     let mut cluster = Cluster::start(3).await;
     set(&cluster, 0, "first").await;
     agreed(&cluster).await;
-    cluster.process(1).signal(Signal::Stop);
+    cluster.signal(1, Signal::STOP);
     // Nothing was written since: it would agree if it could be asked, and that is not known.
     let frozen = explain(&cluster, &[0]).await;
     assert_eq!((frozen.code, frozen.state("node-1")), (Some(4), "unknown"));
@@ -168,7 +168,7 @@ async fn a_frozen_replica_is_unknown_and_never_well() {
     set(&cluster, 2, "second").await;
     let written = explain(&cluster, &[2]).await;
     assert_eq!((written.code, written.state("node-1")), (Some(4), "unknown"));
-    cluster.process(1).signal(Signal::Continue);
+    cluster.signal(1, Signal::CONT);
     cluster.wait_ready().await;
     cluster.wait_without_hints().await;
     agreed(&cluster).await;

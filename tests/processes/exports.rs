@@ -134,7 +134,7 @@ async fn a_collector_that_is_down_is_spoken_of_once_and_missed_by_no_request() {
 
     let began = Instant::now();
     let said = |cluster: &Cluster, node: usize, what: &str| {
-        cluster.place(node).said().lines().filter(|line| line.contains(what)).count()
+        cluster.place(node).log_text().lines().filter(|line| line.contains(what)).count()
     };
     while began.elapsed() < DOWN_FOR || (0..3).any(|node| said(&cluster, node, LOST) == 0) {
         assert!(began.elapsed() < SEEN_WITHIN, "nobody says that the collector is down");
@@ -144,10 +144,10 @@ async fn a_collector_that_is_down_is_spoken_of_once_and_missed_by_no_request() {
     when_sent(&cluster, &collector, 2).await;
 
     for node in 0..3 {
-        cluster.process(node).signal(Signal::Terminate);
+        cluster.signal(node, Signal::TERM);
         let ended = cluster.process(node).end_within(ENDS_WITHIN).await;
         assert!(ended.is_some_and(|status| status.success()), "{ended:?}");
-        let log = cluster.place(node).said();
+        let log = cluster.place(node).log_text();
         assert_eq!((said(&cluster, node, LOST), said(&cluster, node, BACK)), (1, 1), "{log}");
         let of_export = ["export", "otel", "opentelemetry", "spans"];
         assert!(!of_export.iter().any(|word| log.to_lowercase().contains(word)), "{log}");

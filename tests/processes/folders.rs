@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use coterie::client::{Client, Options};
 
-use crate::cluster::{Cluster, Place, address, folder};
+use crate::cluster::{Cluster, Place, address, folder, new_place, refuses};
 use crate::load::{Load, once_more_elsewhere};
-use crate::process::{PROGRAM, Process, files_of};
+use crate::process::{PROGRAM, files_of};
 use crate::turn;
 
 /// Held while a process uses the folder; it may name the last one that did.
@@ -21,7 +21,7 @@ const NOBODY: u32 = 65_534;
 /// Starts a node that must refuse its folder: for that reason, and without touching it.
 async fn refuses_and_leaves_alone(place: &Place, parts: &[&str]) {
     let before = files_of(&place.data, &[LOCK]);
-    let (code, said) = place.refuses().await;
+    let (code, said) = refuses(place).await;
     assert_eq!(code, 1, "{said}");
     assert_says(&said, parts);
     let after = files_of(&place.data, &[LOCK]);
@@ -50,11 +50,11 @@ async fn a_second_process_on_a_folder_refuses_and_the_first_goes_on() {
     let load = Load::start(&cluster.client(once_more_elsewhere()), "first");
     load.progress(50).await;
     let began = std::time::Instant::now();
-    let mut second = Place::new(cluster.dir(), address(1), 0);
+    let mut second = new_place(cluster.dir(), address(1), 0);
     second.data.clone_from(&cluster.place(0).data);
     second.config = cluster.dir().join("second.toml");
     second.log = cluster.dir().join("second.log");
-    let (code, said) = second.refuses().await;
+    let (code, said) = refuses(&second).await;
     assert_eq!(code, 1);
     let holder = format!("is in use by process {}", cluster.process(0).id());
     let folder = second.data.display().to_string();
@@ -73,8 +73,8 @@ async fn a_second_process_on_a_folder_refuses_and_the_first_goes_on() {
 
 /// A folder in which a node has served once, and its place.
 async fn used(dir: &Path) -> Place {
-    let place = Place::new(dir, address(1), 0);
-    let mut process = place.serve();
+    let place = new_place(dir, address(1), 0);
+    let mut process = place.spawn().unwrap();
     let client = Client::connect([place.client.to_string()], Options::default()).unwrap();
     let mut written = client.set("key", "value").await;
     for _ in 0..100 {
@@ -82,17 +82,17 @@ async fn used(dir: &Path) -> Place {
             break;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
-        assert_eq!(process.ended(), None, "{}", place.said());
+        assert_eq!(process.ended(), None, "{}", place.log_text());
         written = client.set("key", "value").await;
     }
     written.unwrap();
-    process.kill();
+    drop(process);
     place
 }
 
 /// The folder still serves its own node, with what was written.
 async fn still_serves(place: &Place) {
-    let process = place.serve();
+    let process = place.spawn().unwrap();
     let client = Client::connect([place.client.to_string()], Options::default()).unwrap();
     let mut got = client.get("key").await;
     for _ in 0..100 {
@@ -103,7 +103,7 @@ async fn still_serves(place: &Place) {
         got = client.get("key").await;
     }
     assert_eq!(got.unwrap().expect("it was written").value, "value");
-    process.kill();
+    drop(process);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -141,7 +141,7 @@ async fn a_folder_of_another_node_cluster_or_format_is_refused_and_still_serves_
     // Whose cluster it is stands in the store, which must be opened to be read.
     let mut elsewhere = place.clone();
     elsewhere.cluster = "elsewhere".to_owned();
-    let (code, said) = elsewhere.refuses().await;
+    let (code, said) = refuses(&elsewhere).await;
     assert_eq!(code, 1);
     assert_says(&said, &["does not belong to the cluster", "elsewhere", "cluster.name"]);
 
@@ -152,7 +152,7 @@ async fn a_folder_of_another_node_cluster_or_format_is_refused_and_still_serves_
 async fn what_is_no_folder_or_holds_other_files_is_refused_and_left_alone() {
     let _turn = turn::shared().await;
     let dir = folder();
-    let place = Place::new(dir.path(), address(1), 0);
+    let place = new_place(dir.path(), address(1), 0);
 
     std::fs::create_dir(&place.data).unwrap();
     std::fs::write(place.data.join("holiday.jpg"), "sunshine").unwrap();
@@ -165,7 +165,7 @@ async fn what_is_no_folder_or_holds_other_files_is_refused_and_left_alone() {
     std::fs::write(&file, "text").unwrap();
     for path in [file.clone(), file.join("below")] {
         let place = Place { data: path.clone(), ..place.clone() };
-        let (code, said) = place.refuses().await;
+        let (code, said) = refuses(&place).await;
         assert_eq!(code, 1);
         let path = path.display().to_string();
         assert_says(
@@ -177,7 +177,7 @@ async fn what_is_no_folder_or_holds_other_files_is_refused_and_left_alone() {
 
     if cfg!(target_os = "linux") {
         let nowhere = Place { data: "/proc/coterie-test".into(), ..place.clone() };
-        let (code, said) = nowhere.refuses().await;
+        let (code, said) = refuses(&nowhere).await;
         assert_eq!(code, 1);
         assert_says(&said, &["/proc/coterie-test"]);
     }
@@ -187,8 +187,8 @@ async fn what_is_no_folder_or_holds_other_files_is_refused_and_left_alone() {
 async fn a_folder_that_may_not_be_read_is_refused_with_what_permission_it_takes() {
     let _turn = turn::shared().await;
     let dir = folder();
-    let place = used(dir.path()).await;
-    place.write();
+    let mut place = used(dir.path()).await;
+    place.write().unwrap();
     let open = std::fs::metadata(&place.data).unwrap().permissions();
     std::fs::set_permissions(&place.data, PermissionsExt::from_mode(0o000)).unwrap();
     // Permissions do not bind a privileged user: such a one becomes another for this.
@@ -196,13 +196,14 @@ async fn a_folder_that_may_not_be_read_is_refused_with_what_permission_it_takes(
     std::fs::set_permissions(dir.path(), PermissionsExt::from_mode(0o755)).unwrap();
     let program = dir.path().join("coterie");
     std::fs::copy(PROGRAM, &program).unwrap();
-    let before = place.said().len();
-    let mut process = Process::start(&program, &place.config, &place.log, |command| {
-        if privileged { command.uid(NOBODY).gid(NOBODY) } else { command }
-    });
+    let before = place.log_text().len();
+    let original = std::mem::replace(&mut place.program, program);
+    let process = place.spawn_with(|c| if privileged { c.uid(NOBODY).gid(NOBODY) } else { c });
+    let mut process = process.unwrap();
+    place.program = original;
     let ended = process.end_within(Duration::from_secs(30)).await;
     std::fs::set_permissions(&place.data, open).unwrap();
-    let said = place.said().split_off(before);
+    let said = place.log_text().split_off(before);
     assert_eq!(ended.and_then(|status| status.code()), Some(1), "{said}");
     let path = place.data.display().to_string();
     assert_says(&said, &["no permission to", &path, "read and write permission"]);

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, Place, address};
+use crate::cluster::{Cluster, Place, address, new_place};
 use crate::folders::assert_says;
 use crate::load::{Load, once_more_elsewhere};
 use crate::process::{Process, copy_folder};
@@ -15,7 +15,7 @@ const STOPS_WITHIN: Duration = Duration::from_secs(30);
 /// It has stopped by itself, with a sentence that says why.
 pub async fn stops(place: &Place, process: &mut Process, parts: &[&str]) {
     let ended = process.end_within(STOPS_WITHIN).await;
-    let said = place.said();
+    let said = place.log_text();
     let status = ended.unwrap_or_else(|| panic!("{} goes on, and said:\n{said}", place.name));
     assert_eq!(status.code(), Some(1), "{said}");
     assert!(!said.contains("panicked"), "{said}");
@@ -29,7 +29,7 @@ async fn a_copied_folder_beside_its_original_stops_and_the_original_goes_on() {
     let load = Load::start(&cluster.client(once_more_elsewhere()), "copied");
     load.progress(100).await;
     let original = cluster.place(1).clone();
-    let mut copy = Place::new(cluster.dir(), address(2), 1);
+    let mut copy = new_place(cluster.dir(), address(2), 1);
     copy.config = cluster.dir().join("copy.toml");
     copy.log = cluster.dir().join("copy.log");
     copy.expect = 3;
@@ -49,9 +49,9 @@ async fn a_copied_folder_beside_its_original_stops_and_the_original_goes_on() {
         for seeds in [vec![0, 2], vec![0, 1, 2]] {
             copy.seeds = seeds.iter().map(|seed| cluster.place(*seed).internal).collect();
             std::fs::write(&copy.log, "").unwrap();
-            let mut process = copy.serve();
+            let mut process = copy.spawn().unwrap();
             let ended = process.end_within(STOPS_WITHIN).await;
-            let said = copy.said();
+            let said = copy.log_text();
             assert!(ended.is_some(), "the copy goes on beside the original:\n{said}");
             let why = ["a data directory was copied", "two nodes have the same name"];
             assert!(why.iter().any(|why| said.contains(why)), "no clear sentence:\n{said}");
@@ -82,7 +82,7 @@ async fn a_node_brought_from_another_cluster_of_one_name_stops_and_no_other_node
     let mut place = cluster.place(1).clone();
     place.data.clone_from(&elsewhere.place(1).data);
     std::fs::write(&place.log, "").unwrap();
-    let mut process = place.serve();
+    let mut process = place.spawn().unwrap();
     stops(&place, &mut process, &["node-1", "node ID"]).await;
     cluster.assert_running();
     load.progress(100).await;

@@ -6,13 +6,12 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use coterie::client::{Client, Consistency, Error, Options, ReadOptions, WriteOptions};
+use coterie::harness::load::{self as generator, Operation, Sample, concurrently, latencies};
 use coterie::proto::Receipt;
-use tokio::task::JoinSet;
+use futures_util::StreamExt as _;
 
 use crate::cluster::{Cluster, LOOK_EVERY};
 
@@ -27,14 +26,12 @@ const READ_TRIES: u32 = 5;
 /// After a read of all replicas, every replica holds everything within this.
 const REPAIR_WITHIN: Duration = Duration::from_secs(20);
 
-/// What a request was, and how it ended.
-#[derive(Clone, Debug)]
-pub struct Request {
-    pub key: String,
-    pub writes: bool,
-    pub began: Instant,
-    pub took: Duration,
-    pub fate: Fate,
+/// What a request that got a response did.
+#[derive(Debug)]
+pub enum Request {
+    /// It wrote this key.
+    Wrote(String),
+    Read(Fate),
 }
 
 /// How a request ended.
@@ -50,15 +47,21 @@ pub enum Fate {
 }
 
 /// Writers under way.
-pub struct Load {
-    stop: Arc<AtomicBool>,
-    acknowledged: Arc<AtomicUsize>,
-    writers: JoinSet<Vec<Request>>,
-}
+pub struct Load(Running<Writer>);
+
+/// A closed loop that keeps every sample.
+pub type Running<O> = generator::Load<O, Vec<Sample<<O as Operation>::Output>>>;
 
 /// Every request of a load.
-pub struct History {
-    pub requests: Vec<Request>,
+pub struct History(Vec<Sample<Request>>);
+
+/// Alternates between writing a new key and reading one of its acknowledged keys.
+struct Writer {
+    client: Client,
+    prefix: String,
+    writes: usize,
+    reads_next: bool,
+    held: Vec<Held>,
 }
 
 /// How clients of the load behave: they try each request once more, elsewhere.
@@ -85,83 +88,85 @@ fn request_id(key: &str) -> [u8; 16] {
 impl Load {
     /// Starts writers whose keys begin with `tag`.
     pub fn start(client: &Client, tag: &str) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
-        let acknowledged = Arc::new(AtomicUsize::new(0));
-        let mut writers = JoinSet::new();
-        for writer in 0..WRITERS {
-            let prefix = format!("{tag}/{writer}");
-            writers.spawn(write(client.clone(), prefix, stop.clone(), acknowledged.clone()));
-        }
-        Self { stop, acknowledged, writers }
+        Self(Running::closed((0..WRITERS).map(|writer| Writer {
+            client: client.clone(),
+            prefix: format!("{tag}/{writer}"),
+            writes: 0,
+            reads_next: false,
+            held: Vec::new(),
+        })))
     }
 
     /// Waits until so many more writes have been acknowledged.
     pub async fn progress(&self, more: usize) {
-        progress(&self.acknowledged, more).await;
+        progress(|| writes(&self.0.recorder()).count(), more).await;
     }
 
     /// Lets the requests under way end.
-    pub async fn stop(mut self) -> History {
-        self.stop.store(true, Ordering::Relaxed);
-        let mut requests = Vec::new();
-        while let Some(writer) = self.writers.join_next().await {
-            requests.extend(writer.unwrap());
-        }
-        requests.sort_by_key(|request| request.began);
-        History { requests }
+    pub async fn stop(self) -> History {
+        History(self.0.stop().await.0)
     }
 }
 
-/// Waits until so many more requests of a load have been acknowledged.
-pub async fn progress(acknowledged: &AtomicUsize, more: usize) {
-    let (began, before) = (Instant::now(), acknowledged.load(Ordering::Relaxed));
-    while acknowledged.load(Ordering::Relaxed) < before + more {
+/// Waits until `acknowledged` has grown by `more`.
+pub async fn progress(acknowledged: impl Fn() -> usize, more: usize) {
+    let (began, before) = (Instant::now(), acknowledged());
+    while acknowledged() < before + more {
         assert!(began.elapsed() < Duration::from_secs(60), "the load does not go on");
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 
-async fn write(
-    client: Client,
-    prefix: String,
-    stop: Arc<AtomicBool>,
-    acknowledged: Arc<AtomicUsize>,
-) -> Vec<Request> {
-    let mut requests: Vec<Request> = Vec::new();
-    let mut held: Vec<Held> = Vec::new();
-    for number in 0.. {
-        if stop.load(Ordering::Relaxed) {
-            break;
-        }
-        let key = format!("{prefix}/{number}");
-        let id = Some(request_id(&key));
-        let options = WriteOptions { request_id: id, ..WriteOptions::default() };
-        let began = Instant::now();
-        let written = client.set_with(key.clone(), value_of(&key), &options).await;
-        let fate = match written {
-            Ok(written) => {
-                acknowledged.fetch_add(1, Ordering::Relaxed);
-                let (key, receipt, at) = (key.clone(), written.receipt, Instant::now());
-                held.push(Held { key, receipt, took: began.elapsed(), at });
-                Fate::Acknowledged
-            }
-            Err(error) => Fate::Failed(error.to_string()),
-        };
-        requests.push(Request { key, writes: true, began, took: began.elapsed(), fate });
-        // An old one or the newest, by turns.
-        let old = held.get(number * 7919 % held.len().max(1));
-        if let Some(held) = if number % 2 == 0 { old } else { held.last() } {
-            let (key, began) = (held.key.clone(), Instant::now());
-            let got = client.get(key.clone()).await.map(|got| got.map(|got| got.value));
-            let fate = match got {
-                Ok(None) => held.missed(began),
-                got => judge(&key, got),
-            };
-            requests.push(Request { key, writes: false, began, took: began.elapsed(), fate });
-        }
-        tokio::time::sleep(PAUSE).await;
+fn writes(samples: &[Sample<Request>]) -> impl Iterator<Item = (&String, &Sample<Request>)> {
+    samples.iter().filter_map(|sample| match &sample.result {
+        Ok(Request::Wrote(key)) => Some((key, sample)),
+        Ok(Request::Read(_)) | Err(_) => None,
+    })
+}
+
+impl Operation for Writer {
+    type Output = Request;
+
+    async fn request(&mut self) -> Result<Request, String> {
+        if std::mem::take(&mut self.reads_next) { self.read().await } else { self.write().await }
     }
-    requests
+
+    fn think_time(&mut self) -> Duration {
+        if self.reads_next { Duration::ZERO } else { PAUSE }
+    }
+}
+
+impl Writer {
+    async fn write(&mut self) -> Result<Request, String> {
+        let (key, began) = (format!("{}/{}", self.prefix, self.writes), Instant::now());
+        let options =
+            WriteOptions { request_id: Some(request_id(&key)), ..WriteOptions::default() };
+        let written = self.client.set_with(key.clone(), value_of(&key), &options).await;
+        self.writes += 1;
+        self.reads_next = written.is_ok() || !self.held.is_empty();
+        let receipt = written.map_err(|error| format!("set {key}: {error}"))?.receipt;
+        self.held.push(Held {
+            key: key.clone(),
+            receipt,
+            took: began.elapsed(),
+            at: Instant::now(),
+        });
+        Ok(Request::Wrote(key))
+    }
+
+    /// Reads an old key or the newest, in turn.
+    async fn read(&self) -> Result<Request, String> {
+        let (number, count, began) = (self.writes - 1, self.held.len(), Instant::now());
+        let held = &self.held[if number % 2 == 0 { number * 7919 % count } else { count - 1 }];
+        let fate = match self.client.get(held.key.clone()).await {
+            Ok(None) => held.missed(began),
+            got => judge(&held.key, got.map(|got| got.map(|got| got.value))),
+        };
+        match fate {
+            Fate::Failed(why) => Err(format!("get {why}")),
+            fate => Ok(Request::Read(fate)),
+        }
+    }
 }
 
 /// An acknowledged write.
@@ -195,60 +200,45 @@ fn judge(key: &str, read: Result<Option<bytes::Bytes>, Error>) -> Fate {
 }
 
 impl History {
+    /// The acknowledged writes, with their keys.
+    pub fn writes(&self) -> impl Iterator<Item = (&String, &Sample<Request>)> {
+        writes(&self.0)
+    }
+
     /// Keys whose writes were acknowledged.
     pub fn acknowledged(&self) -> Vec<String> {
-        let written = self.requests.iter().filter(|r| r.writes && r.fate == Fate::Acknowledged);
-        written.map(|request| request.key.clone()).collect()
+        self.writes().map(|(key, _)| key.clone()).collect()
     }
 
-    /// Requests that ended in an error, with when they had begun after `since`.
-    pub fn failures(&self, since: Instant) -> Vec<String> {
-        let failed = self.requests.iter().filter_map(|request| match &request.fate {
-            Fate::Failed(why) => {
-                let what = if request.writes { "set" } else { "get" };
-                let at = request.began.saturating_duration_since(since);
-                Some(format!(
-                    "{what} {} at {at:.1?}, took {:.1?}: {why}",
-                    request.key, request.took
-                ))
-            }
-            Fate::Acknowledged | Fate::Wrong(_) | Fate::Hidden(_) => None,
-        });
-        failed.collect()
-    }
-
-    /// No request has failed.
+    /// No request has failed. Times in the message count from `since`.
     pub fn assert_no_failure(&self, since: Instant) {
-        let failures = self.failures(since);
-        assert!(failures.is_empty(), "{} requests failed: {:#?}", failures.len(), {
-            failures.iter().take(5).collect::<Vec<_>>()
+        let failed = self.0.iter().filter_map(|Sample { began, took, result, .. }| {
+            let (at, why) = (began.saturating_duration_since(since), result.as_ref().err()?);
+            Some(format!("at {at:.1?}, took {took:.1?}: {why}"))
         });
+        let failures: Vec<String> = failed.collect();
+        let first = &failures[..failures.len().min(5)];
+        assert!(failures.is_empty(), "{} requests failed: {first:#?}", failures.len());
     }
 
-    /// The time that a part of the requests stayed below, of those begun within a span, and how
-    /// many those are.
-    pub fn quantile(&self, from: Instant, to: Instant, part: f64) -> (Duration, usize) {
-        let begun = self.requests.iter().filter(|r| (from..to).contains(&r.began));
-        let mut took: Vec<Duration> = begun.map(|request| request.took).collect();
-        took.sort();
-        let last = took.len().saturating_sub(1) as f64;
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "an index")]
-        let at = (last * part).ceil() as usize;
-        (took.get(at).copied().unwrap_or_default(), took.len())
+    /// A latency quantile of the requests that began within a span, and their number.
+    pub fn quantile(&self, from: Instant, to: Instant, part: f64) -> (Duration, u64) {
+        let latencies = latencies(&self.0, from..to);
+        (latencies.quantile(part), latencies.count())
     }
 
     /// No read was wrong meanwhile, and each node that runs shows every acknowledged write.
     pub async fn assert_nothing_lost(&self, cluster: &Cluster) {
-        let wrong = self.wrong();
+        let mut wrong = Vec::new();
+        for sample in &self.0 {
+            match &sample.result {
+                Ok(Request::Read(Fate::Wrong(what))) => wrong.push(what),
+                Ok(Request::Read(Fate::Hidden(what))) => println!("hidden for a time: {what}"),
+                _ => {}
+            }
+        }
         assert!(wrong.is_empty(), "wrong answers under load: {wrong:#?}");
-        let hidden = self.requests.iter().filter(|r| matches!(r.fate, Fate::Hidden(_)));
-        hidden.for_each(|request| println!("hidden for a time: {:?}", request.fate));
         self.assert_all_there(cluster).await;
-    }
-
-    /// Reads that did not show what had been acknowledged before them.
-    pub fn wrong(&self) -> Vec<&Request> {
-        self.requests.iter().filter(|r| matches!(r.fate, Fate::Wrong(_))).collect()
     }
 
     /// Each node that runs shows every acknowledged write.
@@ -270,8 +260,7 @@ impl History {
     /// A node has on its own disk whatever was acknowledged before some time, as far as it is a home. Looking repairs nothing.
     pub async fn assert_on_disk(&self, cluster: &Cluster, node: usize, before: Instant) {
         let (client, mut held) = (cluster.client_of(node), 0);
-        let written = self.requests.iter().filter(|r| r.writes && r.fate == Fate::Acknowledged);
-        for Request { key, .. } in written.filter(|r| r.began + r.took < before) {
+        for (key, _) in self.writes().filter(|(_, write)| write.began + write.took < before) {
             let seen = client.inspect(&cluster.address(node), key.clone()).await.unwrap();
             let holds = seen.own.is_some_and(|own| !own.siblings.is_empty());
             assert!(holds || !seen.home, "the disk of node-{node} lacks {key}");
@@ -286,7 +275,7 @@ impl History {
         let keys = self.acknowledged();
         let lost = missing(&cluster.client_of(0), &keys, Consistency::All).await;
         assert!(lost.is_empty(), "of all replicas, none has {}: {lost:#?}", lost.len());
-        for node in 0..cluster.len() {
+        for node in 0..cluster.size() {
             let client = cluster.client_of(node);
             let began = Instant::now();
             let mut absent = keys.clone();
@@ -306,25 +295,11 @@ async fn missing(
     keys: &[String],
     consistency: Consistency,
 ) -> BTreeMap<String, Fate> {
-    let mut readers = JoinSet::new();
-    for part in keys.chunks(keys.len().div_ceil(READERS).max(1)) {
-        let (client, part) = (client.clone(), part.to_vec());
-        readers.spawn(async move {
-            let mut missing = BTreeMap::new();
-            for key in part {
-                let fate = read(&client, &key, consistency).await;
-                if fate != Fate::Acknowledged {
-                    missing.insert(key, fate);
-                }
-            }
-            missing
-        });
-    }
-    let mut missing = BTreeMap::new();
-    while let Some(part) = readers.join_next().await {
-        missing.extend(part.unwrap());
-    }
-    missing
+    let reads =
+        keys.iter().map(|key| async move { (key.clone(), read(client, key, consistency).await) });
+    let mut fates: BTreeMap<String, Fate> = concurrently(READERS, reads).collect().await;
+    fates.retain(|_, fate| *fate != Fate::Acknowledged);
+    fates
 }
 
 async fn read(client: &Client, key: &str, consistency: Consistency) -> Fate {

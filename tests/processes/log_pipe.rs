@@ -2,14 +2,13 @@
 
 use std::io::{PipeReader, PipeWriter, Read as _, Write as _};
 use std::net::TcpListener;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use coterie::client::{Client, Options};
 use rustix::fs::{OFlags, fcntl_setfl};
 
-use crate::cluster::{LOOK_EVERY, Place, address, folder, http_get};
-use crate::process::{PROGRAM, Process, Signal};
+use crate::cluster::{LOOK_EVERY, Place, address, folder, http_get, new_place};
+use crate::process::{Process, Signal};
 use crate::turn;
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -25,10 +24,8 @@ fn full_pipe() -> (PipeReader, PipeWriter) {
 }
 
 fn serve(place: &Place, pipe: PipeWriter) -> Process {
-    place.write();
-    Process::start(Path::new(PROGRAM), &place.config, &place.log, |command| {
-        command.stdout(pipe.try_clone().unwrap()).stderr(pipe)
-    })
+    place.write().unwrap();
+    place.spawn_with(|command| command.stdout(pipe.try_clone().unwrap()).stderr(pipe)).unwrap()
 }
 
 async fn until_ready(place: &Place) {
@@ -46,7 +43,7 @@ async fn dropped_lines(place: &Place) -> Option<u64> {
 }
 
 async fn terminate(mut process: Process) {
-    process.signal(Signal::Terminate);
+    process.signal(Signal::TERM).unwrap();
     let status = process.end_within(STOPS_WITHIN).await.expect("SIGTERM did not stop the node");
     assert!(status.success(), "{status}");
 }
@@ -55,7 +52,7 @@ async fn terminate(mut process: Process) {
 async fn a_node_with_a_full_log_pipe_serves_counts_dropped_lines_and_stops() {
     let _turn = turn::shared().await;
     let dir = folder();
-    let mut place = Place::new(dir.path(), address(1), 0);
+    let mut place = new_place(dir.path(), address(1), 0);
     "[log]\nlevel = \"trace\"\n".clone_into(&mut place.more);
     let (_reader, writer) = full_pipe();
     let process = serve(&place, writer);
@@ -76,11 +73,11 @@ async fn a_node_with_a_full_log_pipe_serves_counts_dropped_lines_and_stops() {
 async fn a_node_survives_a_closed_log_pipe_and_sighup() {
     let _turn = turn::shared().await;
     let dir = folder();
-    let place = Place::new(dir.path(), address(1), 0);
+    let place = new_place(dir.path(), address(1), 0);
     let (_, writer) = std::io::pipe().unwrap();
     let mut process = serve(&place, writer);
     until_ready(&place).await;
-    process.signal(Signal::Hangup);
+    process.signal(Signal::HUP).unwrap();
     assert_eq!(process.end_within(Duration::from_millis(500)).await, None);
     assert!(dropped_lines(&place).await.unwrap() > 0);
     terminate(process).await;
@@ -90,7 +87,7 @@ async fn a_node_survives_a_closed_log_pipe_and_sighup() {
 async fn queued_lines_reach_a_reader_that_resumes() {
     let _turn = turn::shared().await;
     let dir = folder();
-    let place = Place::new(dir.path(), address(1), 0);
+    let place = new_place(dir.path(), address(1), 0);
     let (mut reader, writer) = full_pipe();
     let process = serve(&place, writer);
     until_ready(&place).await;
@@ -107,7 +104,7 @@ async fn queued_lines_reach_a_reader_that_resumes() {
 async fn a_startup_error_ends_the_process_although_the_log_pipe_is_full() {
     let _turn = turn::shared().await;
     let dir = folder();
-    let place = Place::new(dir.path(), address(1), 0);
+    let place = new_place(dir.path(), address(1), 0);
     let _taken = TcpListener::bind(place.client).unwrap();
     let (_reader, writer) = full_pipe();
     let status = serve(&place, writer).end_within(STOPS_WITHIN).await;
@@ -120,14 +117,12 @@ async fn a_startup_error_ends_the_process_although_the_log_pipe_is_full() {
 async fn a_panic_is_logged_and_does_not_block_on_a_full_pipe() {
     let _turn = turn::shared().await;
     let dir = folder();
-    let mut place = Place::new(dir.path(), address(1), 0);
+    let mut place = new_place(dir.path(), address(1), 0);
     place.environment.push(("COTERIE_SEEDED_DEFECT", "unknown".into()));
-    assert_eq!(place.serve().end_within(WITHIN).await.unwrap().code(), Some(101));
-    assert!(place.said().contains("panicked at"), "{}", place.said());
+    assert_eq!(place.spawn().unwrap().end_within(WITHIN).await.unwrap().code(), Some(101));
+    assert!(place.log_text().contains("panicked at"), "{}", place.log_text());
 
     let (_reader, writer) = full_pipe();
-    let mut process = Process::start(Path::new(PROGRAM), &place.config, &place.log, |command| {
-        command.envs(place.environment.clone()).stderr(writer)
-    });
+    let mut process = place.spawn_with(|command| command.stderr(writer)).unwrap();
     assert_eq!(process.end_within(WITHIN).await.expect("the process hangs").code(), Some(101));
 }

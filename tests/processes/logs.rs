@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::cluster::{LOOK_EVERY, Place, address, folder, http_get};
+use crate::cluster::{LOOK_EVERY, Place, address, folder, http_get, new_place, refuses};
 use crate::process::Signal;
 use crate::turn;
 
@@ -27,7 +27,7 @@ fn lines(said: &str) -> Vec<Value> {
 }
 
 fn place(dir: &std::path::Path) -> Place {
-    let mut place = Place::new(dir, address(1), 0);
+    let mut place = new_place(dir, address(1), 0);
     "[log]\nformat = \"json\"\n".clone_into(&mut place.more);
     place
 }
@@ -37,15 +37,15 @@ async fn from_start_to_stop_every_line_is_a_document() {
     let _turn = turn::shared().await;
     let dir = folder();
     let place = place(dir.path());
-    let mut process = place.serve();
+    let mut process = place.spawn().unwrap();
     let began = Instant::now();
     while http_get(place.admin, "/readyz").await.is_none_or(|answer| answer.0 != 200) {
-        assert!(began.elapsed() < WITHIN, "it is not ready: {}", place.said());
+        assert!(began.elapsed() < WITHIN, "it is not ready: {}", place.log_text());
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    process.signal(Signal::Terminate);
+    process.signal(Signal::TERM).unwrap();
     assert!(process.end_within(WITHIN).await.is_some_and(|status| status.success()));
-    let lines = lines(&place.said());
+    let lines = lines(&place.log_text());
     let find = |message: &str| {
         let found = lines.iter().find(|line| line["message"] == message);
         found.unwrap_or_else(|| panic!("no `{message}` in {lines:#?}"))
@@ -64,7 +64,7 @@ async fn an_error_is_told_once_with_its_cause() {
     let dir = folder();
     let place = place(dir.path());
     let _held = TcpListener::bind(place.client).unwrap();
-    let (code, said) = place.refuses().await;
+    let (code, said) = refuses(&place).await;
     assert_eq!(code, 1);
     let lines = lines(&said);
     let [line] = &lines[..] else { panic!("not one line: {said}") };

@@ -56,7 +56,7 @@ async fn wiped_under_load(cluster: &mut Cluster, node: usize, kept: &Path) -> Hi
     let history = load.stop().await;
     history.assert_no_failure(began);
     history.assert_on_disk(cluster, node, began).await;
-    let said = cluster.place(node).said();
+    let said = cluster.place(node).log_text();
     for part in ["it will replace the old ID", &old, "is fenced"] {
         assert!(said.contains(part), "`{part}` is not in:\n{said}");
     }
@@ -75,7 +75,7 @@ async fn a_wiped_node_of_three_comes_back_in_its_place_and_its_old_folder_is_ref
     let mut old = place.clone();
     old.data = kept;
     std::fs::write(&old.log, "").unwrap();
-    let mut process = old.serve();
+    let mut process = old.spawn().unwrap();
     stops(&old, &mut process, &["node-1", "is permanently fenced", "move its data directory away"])
         .await;
     cluster.assert_running();
@@ -123,7 +123,7 @@ async fn a_restored_snapshot_is_not_served_as_the_disk_that_it_was_and_loses_not
     let history = load.stop().await;
     history.assert_no_failure(began);
     history.assert_on_disk(&cluster, 1, began).await;
-    let said = cluster.place(1).said();
+    let said = cluster.place(1).log_text();
     assert!(said.contains("has lost acknowledged writes"), "{said}");
     is_whole(&mut cluster, &history).await;
 }

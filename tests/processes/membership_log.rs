@@ -13,7 +13,7 @@ const WITHIN: Duration = Duration::from_secs(90);
 
 async fn until_logged(cluster: &Cluster, node: usize, text: &str) {
     let start = Instant::now();
-    while !cluster.place(node).said().contains(text) {
+    while !cluster.place(node).log_text().contains(text) {
         assert!(start.elapsed() < WITHIN, "node-{node} did not log `{text}`");
         tokio::time::sleep(LOOK_EVERY).await;
     }
@@ -40,10 +40,10 @@ async fn an_outage_a_join_and_a_departure_are_each_logged_once() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     until_logged(&cluster, 0, "node-3 left").await;
-    cluster.process(0).signal(Signal::Terminate);
+    cluster.signal(0, Signal::TERM);
     cluster.process(0).end_within(WITHIN).await.unwrap();
 
-    let log = cluster.place(0).said();
+    let log = cluster.place(0).log_text();
     for change in ["node-2 is down", "node-2 is back up", "node-3 joined", "node-3 left"] {
         assert_eq!(log.matches(change).count(), 1, "{change}");
     }
@@ -69,5 +69,5 @@ async fn limits_start_at_zero_and_a_flood_is_counted_but_logged_once() {
         assert!(start.elapsed() < WITHIN, "the refused connections were not counted");
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    assert_eq!(cluster.place(0).said().matches("peer_handshakes").count(), 1);
+    assert_eq!(cluster.place(0).log_text().matches("peer_handshakes").count(), 1);
 }

@@ -30,10 +30,10 @@ async fn pause_one_under_load(threads: Threads) {
     let mut cluster = Cluster::start_on(threads, 3).await;
     let load = Load::start(&cluster.client(once_more_elsewhere()), "pause");
     load.progress(150).await;
-    cluster.process(1).signal(Signal::Stop);
+    cluster.signal(1, Signal::STOP);
     let frozen = Instant::now();
     tokio::time::sleep(FROZEN).await;
-    cluster.process(1).signal(Signal::Continue);
+    cluster.signal(1, Signal::CONT);
     let thawed = Instant::now();
     cluster.wait_ready().await;
     load.progress(150).await;
@@ -58,14 +58,14 @@ async fn a_node_that_wakes_up_does_not_write_what_its_clients_have_given_up() {
     let mut cluster = Cluster::start(3).await;
     let (frozen, other) = (cluster.client_of(1), cluster.client_of(0));
     frozen.set("key", "before").await.unwrap();
-    cluster.process(1).signal(Signal::Stop);
+    cluster.signal(1, Signal::STOP);
     let timeout = Some(Duration::from_millis(300));
     let options = WriteOptions { timeout, ..WriteOptions::default() };
     for _ in 0..3 {
         frozen.set_with("key", "given up", &options).await.unwrap_err();
     }
     other.set("key", "after").await.unwrap();
-    cluster.process(1).signal(Signal::Continue);
+    cluster.signal(1, Signal::CONT);
     cluster.wait_ready().await;
     cluster.wait_without_hints().await;
     let all = ReadOptions { all_siblings: true, ..ReadOptions::default() };
@@ -78,7 +78,7 @@ async fn a_node_that_wakes_up_does_not_write_what_its_clients_have_given_up() {
 async fn two_replicas_that_stall_together_delay_writes_and_fail_none() {
     let mut cluster = Cluster::start(3).await;
     let client = KvClient::connect(format!("http://{}", cluster.address(0))).await.unwrap();
-    [1, 2].into_iter().for_each(|node| cluster.process(node).signal(Signal::Stop));
+    [1, 2].into_iter().for_each(|node| cluster.signal(node, Signal::STOP));
     let mut writes = tokio::task::JoinSet::new();
     // The later ones begin when both replicas already count as silent.
     for number in 0..30 {
@@ -87,7 +87,7 @@ async fn two_replicas_that_stall_together_delay_writes_and_fail_none() {
         writes.spawn(async move { client.set(set).await });
         tokio::time::sleep(Duration::from_millis(60)).await;
     }
-    [1, 2].into_iter().for_each(|node| cluster.process(node).signal(Signal::Continue));
+    [1, 2].into_iter().for_each(|node| cluster.signal(node, Signal::CONT));
     let failures: Vec<_> = writes.join_all().await.into_iter().filter_map(Result::err).collect();
     assert!(failures.is_empty(), "{failures:?}");
 }

@@ -7,7 +7,7 @@ use coterie::client::{Client, Options};
 use coterie::proto::StatusResponse;
 
 use crate::additions::Additions;
-use crate::cluster::{Cluster, LOOK_EVERY, Place, Threads, address};
+use crate::cluster::{Cluster, LOOK_EVERY, Place, Threads, address, new_place};
 use crate::load::{Load, once_more_elsewhere};
 use crate::process::{Said, Signal, coterie};
 use crate::turn;
@@ -22,7 +22,7 @@ async fn founded(founders: u16, nodes: u16) -> Cluster {
     let mut cluster = Cluster::plan(Some(turn::shared().await), nodes);
     cluster.tell_all(SETTLE);
     cluster.set_threads(Threads::Mixed);
-    for node in 0..cluster.len() {
+    for node in 0..cluster.size() {
         cluster.place_mut(node).expect = founders.into();
     }
     (0..founders).for_each(|node| cluster.spawn(node.into()));
@@ -218,7 +218,7 @@ async fn a_dead_node_is_given_up_and_when_it_returns_it_joins_anew_without_its_o
     })
     .await;
     changed(&mut cluster, 4).await;
-    let told = cluster.place(3).said();
+    let told = cluster.place(3).log_text();
     for part in [&old, "of node-3 was removed from the cluster", "joins as a new member"] {
         assert!(told.contains(part), "`{part}` is not in:\n{told}");
     }
@@ -266,7 +266,7 @@ async fn nodes_are_restarted_one_after_the_other_when_they_may_be_and_nobody_is_
             may = type_at(&cluster, &[0, 1, 2], &line).await;
         }
         let mut process = cluster.take(node);
-        process.signal(Signal::Terminate);
+        process.signal(Signal::TERM).unwrap();
         let ended = process.end_within(CHANGED_WITHIN).await.expect("it ends when it is told to");
         assert_eq!(ended.code(), Some(0));
         let (other, line) = ((node + 1) % 3, format!("can-restart node-{}", (node + 2) % 3));
@@ -288,7 +288,7 @@ async fn a_node_that_comes_back_at_another_address_is_the_same_member() {
     cluster.client_of(1).set("key", "before").await.unwrap();
     let before = cluster.answer(1).await;
     cluster.kill(1);
-    let Place { client, internal, admin, .. } = Place::new(cluster.dir(), address(2), 1);
+    let Place { client, internal, admin, .. } = new_place(cluster.dir(), address(2), 1);
     let place = cluster.place_mut(1);
     (place.client, place.internal, place.admin) = (client, internal, admin);
     cluster.spawn(1);

@@ -21,7 +21,7 @@ async fn writes_survive_thousands_of_timeouts_during_a_stall() {
         let set = SetRequest { key: "k".into(), value: "v".into(), ..SetRequest::default() };
         kv.set(set.clone()).await.unwrap();
 
-        cluster.process(0).signal(Signal::Stop);
+        cluster.signal(0, Signal::STOP);
         let mut writes = JoinSet::new();
         for _ in 0..ROUNDS {
             let mut reads = JoinSet::new();
@@ -39,7 +39,7 @@ async fn writes_survive_thousands_of_timeouts_during_a_stall() {
             writes.spawn(async move { kv.set(set).await });
         }
         tokio::time::sleep(Duration::from_millis(150)).await;
-        cluster.process(0).signal(Signal::Continue);
+        cluster.signal(0, Signal::CONT);
         for write in writes.join_all().await {
             write.unwrap_or_else(|status| panic!("{threads:?}: {status:?}"));
         }

@@ -22,9 +22,9 @@ async fn a_node_asked_to_stop_under_load_ends_soon_and_clients_do_not_notice() {
     for node in [1, 0] {
         let mut process = cluster.take(node);
         let began = Instant::now();
-        process.signal(Signal::Terminate);
+        process.signal(Signal::TERM).unwrap();
         let ended = process.end_within(ENDS_WITHIN).await;
-        let said = cluster.place(node).said();
+        let said = cluster.place(node).log_text();
         println!("node-{node} ended {:.1?} after it was asked to", began.elapsed());
         let status = ended.unwrap_or_else(|| panic!("it does not end, and said:\n{said}"));
         assert_eq!(status.code(), Some(0), "{said}");
@@ -50,13 +50,13 @@ async fn a_node_that_stops_is_unready_at_once_and_ends_what_is_under_way() {
     assert_eq!(http_get(admin, "/readyz").await.unwrap().0, 200);
     assert_eq!(http_get(admin, "/healthz").await.unwrap().0, 200);
     // A write that cannot end: nobody else answers, for now.
-    cluster.process(1).signal(Signal::Stop);
-    cluster.process(2).signal(Signal::Stop);
+    cluster.signal(1, Signal::STOP);
+    cluster.signal(2, Signal::STOP);
     let client = Client::connect([cluster.address(0)], Options::default()).unwrap();
     let write = tokio::spawn(async move { client.set("under way", "value").await });
     tokio::time::sleep(Duration::from_millis(500)).await;
     let mut process = cluster.take(0);
-    process.signal(Signal::Terminate);
+    process.signal(Signal::TERM).unwrap();
     let asked = Instant::now();
     let body = loop {
         let (code, body) = http_get(admin, "/readyz").await.expect("the admin port still answers");
@@ -70,8 +70,8 @@ async fn a_node_that_stops_is_unready_at_once_and_ends_what_is_under_way() {
     assert_eq!(http_get(admin, "/healthz").await.unwrap().0, 200, "it is not stuck");
 
     // The others wake up in time, and what was under way is acknowledged by the stopping node.
-    cluster.process(1).signal(Signal::Continue);
-    cluster.process(2).signal(Signal::Continue);
+    cluster.signal(1, Signal::CONT);
+    cluster.signal(2, Signal::CONT);
     let written = write.await.unwrap();
     let ended = process.end_within(ENDS_WITHIN).await;
     assert_eq!(ended.and_then(|status| status.code()), Some(0));
@@ -86,9 +86,9 @@ async fn a_child_stops_when_the_process_that_started_it_is_gone() {
     let mut cluster = Cluster::start(1).await;
     cluster.client_of(0).set("key", "value").await.unwrap();
     let mut process = cluster.take(0);
-    process.leave_alone();
+    process.close_stdin();
     let ended = process.end_within(ENDS_WITHIN).await;
-    assert_eq!(ended.and_then(|status| status.code()), Some(0), "{}", cluster.place(0).said());
+    assert_eq!(ended.and_then(|status| status.code()), Some(0), "{}", cluster.place(0).log_text());
     cluster.spawn(0);
     cluster.wait_ready().await;
     assert_eq!(cluster.client_of(0).get("key").await.unwrap().unwrap().value, "value");

@@ -2,7 +2,7 @@
 
 use std::net::{TcpListener, UdpSocket};
 
-use crate::cluster::{Place, address, folder};
+use crate::cluster::{address, folder, new_place, refuses};
 use crate::folders::assert_says;
 use crate::turn;
 
@@ -17,7 +17,7 @@ enum Holder {
 async fn a_port_in_use_is_named_with_its_setting_and_nothing_is_written() {
     let _turn = turn::shared().await;
     let dir = folder();
-    let place = Place::new(dir.path(), address(1), 0);
+    let place = new_place(dir.path(), address(1), 0);
     let cases = [
         (place.client, "TCP", "listen.client"),
         (place.internal, "TCP", "listen.internal"),
@@ -29,7 +29,7 @@ async fn a_port_in_use_is_named_with_its_setting_and_nothing_is_written() {
             "UDP" => Holder::Udp(UdpSocket::bind(at).unwrap()),
             _ => Holder::Tcp(TcpListener::bind(at).unwrap()),
         };
-        let (code, said) = place.refuses().await;
+        let (code, said) = refuses(&place).await;
         assert_eq!(code, 1);
         let parts = [&at.to_string(), protocol, setting, "another process is using this port"];
         assert_says(&said, &parts);
@@ -42,7 +42,7 @@ async fn a_port_in_use_is_named_with_its_setting_and_nothing_is_written() {
 async fn a_mistyped_setting_is_led_to_the_nearest_one_and_nothing_is_written() {
     let _turn = turn::shared().await;
     let dir = folder();
-    let mut place = Place::new(dir.path(), address(1), 0);
+    let mut place = new_place(dir.path(), address(1), 0);
     let cases = [
         ("[storage]\ndurabilty = \"fsync\"\n", ["storage.durabilty", "`storage.durability`"]),
         ("[storage]\ndurability = \"often\"\n", ["storage.durability", "often"]),
@@ -51,7 +51,7 @@ async fn a_mistyped_setting_is_led_to_the_nearest_one_and_nothing_is_written() {
     ];
     for (more, parts) in cases {
         more.clone_into(&mut place.more);
-        let (code, said) = place.refuses().await;
+        let (code, said) = refuses(&place).await;
         assert_eq!(code, 2, "{said}");
         assert_says(&said, &parts);
         assert_says(&said, &["invalid configuration"]);
@@ -68,9 +68,9 @@ async fn a_mistyped_setting_is_led_to_the_nearest_one_and_nothing_is_written() {
 async fn a_bind_beyond_loopback_is_refused_until_the_network_is_said_to_be_trusted() {
     let _turn = turn::shared().await;
     let dir = folder();
-    let mut place = Place::new(dir.path(), address(1), 0);
+    let mut place = new_place(dir.path(), address(1), 0);
     place.admin.set_ip([0, 0, 0, 0].into());
-    let (code, said) = place.refuses().await;
+    let (code, said) = refuses(&place).await;
     assert_eq!(code, 2);
     assert_says(&said, &["listen.admin", "listen.insecure"]);
     assert!(!place.data.exists());

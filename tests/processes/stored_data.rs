@@ -48,7 +48,7 @@ impl Fixture {
         cluster.set_threads(Threads::Mixed);
         // The test looks for tombstones, so tombstone GC must not remove them.
         cluster.tell_all("[collection]\ninterval = \"0s\"\n");
-        for node in 0..cluster.len() {
+        for node in 0..cluster.size() {
             let place = cluster.place_mut(node);
             "fixture".clone_into(&mut place.cluster);
             let found = std::fs::read_to_string(place.data.join("FORMAT")).unwrap();
@@ -152,7 +152,7 @@ async fn assert_replicated(cluster: &Cluster, key: &str) {
         _ => &[Kind::Value],
     };
     let (client, mut hashes) = (cluster.client_of(0), Vec::new());
-    for node in 0..cluster.len() {
+    for node in 0..cluster.size() {
         let held = client.inspect(&cluster.address(node), key.to_owned()).await.unwrap();
         let own = held.own.unwrap();
         let kinds: Vec<Kind> = own.siblings.iter().map(StoredSibling::kind).collect();

@@ -16,10 +16,10 @@ const SETTLED: &str = "until coterie status > /dev/null; do sleep 0.1; done";
 async fn with_guests() -> Cluster {
     let mut cluster = Cluster::plan(Some(turn::shared().await), NODES);
     cluster.tell_all(BY_HAND);
-    (0..cluster.len()).for_each(|node| cluster.place_mut(node).expect = FOUNDERS);
+    (0..cluster.size()).for_each(|node| cluster.place_mut(node).expect = FOUNDERS);
     (0..FOUNDERS).for_each(|node| cluster.spawn(node));
     cluster.wait_ready().await;
-    (FOUNDERS..cluster.len()).for_each(|node| cluster.spawn(node));
+    (FOUNDERS..cluster.size()).for_each(|node| cluster.spawn(node));
     cluster
 }
 

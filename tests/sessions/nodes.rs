@@ -144,7 +144,7 @@ async fn a_node_that_hangs_costs_a_moment_and_is_named() {
     let mut session = Session::of(&cluster);
     session.run("coterie set greeting hello").await;
     session.unrecorded(SETTLED).await;
-    cluster.process(0).signal(Signal::Stop);
+    cluster.signal(0, Signal::STOP);
     session.note("node-0, which is asked first, is frozen");
     // Until then the others may still wait for it.
     session.unrecorded("until coterie members | grep -q 'node-0 *down'; do sleep 0.1; done").await;
@@ -159,7 +159,7 @@ async fn a_node_that_hangs_costs_a_moment_and_is_named() {
     }
     let took = began.elapsed();
     assert!(took < Duration::from_secs(40), "four looks at it took {took:?}");
-    cluster.process(0).signal(Signal::Continue);
+    cluster.signal(0, Signal::CONT);
     session.filtered_is("frozen", &[(r"(located|reported) by node-\d", "$1 by [node]")]);
 }
 

@@ -80,7 +80,7 @@ async fn settings_are_told_with_where_they_came_from() {
 async fn clusters_have_names() {
     let folder = folder();
     let mut session = Session::new(folder.path(), String::new());
-    let nobody = address(1);
+    let nobody = address(1).ip();
     std::fs::create_dir_all(folder.path().join(".config/coterie")).unwrap();
     let text = format!(
         "current = \"dev\"\n[contexts.dev]\naddr = [\"{nobody}:7400\"]\n\

@@ -18,11 +18,11 @@ use super::exit::Exit;
 use super::kv::key_of;
 use super::nodes::client;
 use super::ring::locate_by;
-use super::term::Output;
 use crate::health::Answer;
 use crate::health::explain::held::Inspected;
 use crate::health::explain::judge::{found, judge};
 use crate::proto::{CollectRequest, NodeReport};
+use crate::term::Output;
 
 /// Compare the replicas of a key and show which are stale
 #[derive(Args, Debug)]

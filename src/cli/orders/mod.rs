@@ -21,13 +21,13 @@ use super::cluster_view;
 use super::exit::{Coded, Exit};
 use super::nodes::{ask_any, client, impatient};
 use super::plan::{ChangeArgs, PlanDocument, print as print_plan};
-use super::term::{self, Output};
 use crate::client::{Client, Error, Options};
 use crate::health::{check_identity, removal_risks};
 use crate::proto::{
     ApplyRequest, CollectRequest, MemberStatus, OrderResponse, PlanRequest, RemoveRequest,
     StatusResponse,
 };
+use crate::term::{self, Output};
 use planned::Planned;
 use wait::{Goal, WaitArgs, Watchers};
 

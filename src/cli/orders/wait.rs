@@ -6,11 +6,11 @@ use clap::Args;
 
 use crate::cli::exit::{Coded, Exit};
 use crate::cli::nodes::ask_any;
-use crate::cli::term::{self, Output};
 use crate::cli::{args, cluster_view};
 use crate::client::{Client, Error};
 use crate::health::{UnderWay, check_identity};
 use crate::proto::{CollectRequest, GaveWay, MemberStatus, RingResponse, StatusResponse};
+use crate::term::{self, Output};
 
 /// Between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

@@ -11,10 +11,10 @@ use super::args::{self, Show};
 use super::cluster_view;
 use super::exit::{self, Exit};
 use super::nodes::{ask_any, client};
-use super::term::{self, Output, coarse, table, yes_no};
 use crate::client::Client;
 use crate::health::{Build, Grade, Health, Row, is_present, skew_label};
 use crate::proto::{GaveWay, MemberStatus, StatusResponse};
+use crate::term::{self, Output, coarse, table, yes_no};
 use rebuild::Rebuild;
 
 /// Between two looks, where someone waits for the cluster to be well.

@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
-use crate::cli::term::{self, Progress};
 use crate::proto::StatusResponse;
+use crate::term::{self, Progress};
 
 /// Lost partitions of all nodes together, from when most of them were left.
 #[derive(Default)]

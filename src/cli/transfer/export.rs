@@ -14,8 +14,8 @@ use super::format::Format;
 use super::record::Record;
 use crate::cli::args::{self, Consistency, Target};
 use crate::cli::exit::Exit;
-use crate::cli::term::{self, Output, Progress};
 use crate::client::{Options, Scan, ScanOptions};
+use crate::term::{self, Output, Progress};
 
 /// Walks that fail this often in a row, without a page between, are given up.
 const FAILURES_MAX: u32 = 5;
@@ -206,8 +206,8 @@ pub async fn run(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::fake::FakeCluster;
     use crate::client::Client;
+    use crate::harness::fake::FakeCluster;
 
     #[tokio::test]
     async fn the_sorted_export_of_what_was_imported_is_the_sorted_input() {

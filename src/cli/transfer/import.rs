@@ -27,8 +27,8 @@ use super::lines::{self, Next};
 use super::record::Record;
 use crate::cli::args::{self, Consistency, Target};
 use crate::cli::exit::{self, Coded, Exit};
-use crate::cli::term::{self, Output, Progress};
 use crate::client::{Client, Options, SetEntry};
+use crate::term::{self, Output, Progress};
 
 /// Batches under way at a time: enough that nodes have one to work at while others travel.
 const LANES: usize = 8;
@@ -336,7 +336,7 @@ fn print(summary: &Summary) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::fake::FakeCluster;
+    use crate::harness::fake::FakeCluster;
     use std::io::Cursor;
 
     async fn import_text(fake: &FakeCluster, text: &str, format: Format) -> Summary {

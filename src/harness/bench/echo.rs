@@ -5,23 +5,18 @@
 //! of them as many threads as a node has. Elsewhere the default is one thread per CPU, which is slower
 //! when several servers share a few CPUs.
 
-use std::net::Ipv4Addr;
-use std::num::NonZero;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use clap::Args;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, Command};
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
-use crate::cli::cluster::this_program;
-use crate::cli::exit::Exit;
-use crate::cli::runtime::on_threads;
-use crate::cli::{shutdown, term};
+use crate::harness::cluster::this_program;
 use crate::proto;
 use crate::proto::kv_server::{Kv, KvServer};
 
@@ -29,17 +24,6 @@ use crate::proto::kv_server::{Kv, KvServer};
 const CONTEXT: &[u8] = &[0; 56];
 /// An echo server listens within this.
 const START_WITHIN: Duration = Duration::from_secs(10);
-
-/// Run an echo server for `bench --echo`
-#[derive(Args, Debug)]
-pub struct EchoServeArgs {
-    /// Size in bytes of the value in each response
-    #[arg(long, default_value_t = 128)]
-    value_bytes: usize,
-    /// Number of server threads; the default is one per CPU
-    #[arg(long)]
-    threads: Option<u16>,
-}
 
 /// Echo servers as child processes; they end when this is dropped.
 pub struct EchoServers {
@@ -88,29 +72,19 @@ impl EchoServers {
     }
 }
 
-/// Runs an echo server: prints its address, serves until standard input ends.
+/// Binds a free port. Returns its address, and the future that serves requests.
 ///
 /// # Errors
-/// If no port can be had, or no thread.
-pub fn echo_serve(args: &EchoServeArgs) -> anyhow::Result<Exit> {
-    let processors = || std::thread::available_parallelism().map_or(1, NonZero::get);
-    let threads = args.threads.or_else(|| u16::try_from(processors()).ok());
-    on_threads(threads.unwrap_or(u16::MAX), serve(args.value_bytes))
-}
-
-async fn serve(value_bytes: usize) -> anyhow::Result<Exit> {
+/// If no port is free.
+pub fn listen(
+    value_bytes: usize,
+) -> anyhow::Result<(SocketAddr, impl Future<Output = Result<(), tonic::transport::Error>>)> {
     let incoming = TcpIncoming::bind((Ipv4Addr::LOCALHOST, 0).into());
     let incoming = incoming.map_err(|error| anyhow::anyhow!(error)).context("cannot listen")?;
     let incoming = incoming.with_nodelay(Some(true));
-    term::line(incoming.local_addr()?)?;
-    let echo = Echo { value: Bytes::from(vec![b'v'; value_bytes]) };
-    tokio::select! {
-        served = tonic::transport::Server::builder()
-            .add_service(KvServer::new(echo))
-            .serve_with_incoming(incoming) => served.context("the echo server failed")?,
-        () = shutdown::parent_gone() => {}
-    }
-    Ok(Exit::Ok)
+    let echo = KvServer::new(Echo { value: Bytes::from(vec![b'v'; value_bytes]) });
+    let server = tonic::transport::Server::builder().add_service(echo);
+    Ok((incoming.local_addr()?, server.serve_with_incoming(incoming)))
 }
 
 struct Echo {
@@ -118,6 +92,11 @@ struct Echo {
 }
 
 impl Echo {
+    fn found(&self) -> proto::GetResponse {
+        let (value, context) = (self.value.clone(), Bytes::from_static(CONTEXT));
+        proto::GetResponse { found: true, value, context, ..proto::GetResponse::default() }
+    }
+
     fn receipt() -> proto::Receipt {
         proto::Receipt {
             dot: "0123456789abcdef@1790000000000.0".to_owned(),
@@ -134,12 +113,7 @@ impl Kv for Echo {
         &self,
         _: Request<proto::GetRequest>,
     ) -> Result<Response<proto::GetResponse>, Status> {
-        Ok(Response::new(proto::GetResponse {
-            found: true,
-            value: self.value.clone(),
-            context: Bytes::from_static(CONTEXT),
-            ..proto::GetResponse::default()
-        }))
+        Ok(Response::new(self.found()))
     }
 
     async fn set(
@@ -163,13 +137,7 @@ impl Kv for Echo {
         request: Request<proto::BatchGetRequest>,
     ) -> Result<Response<proto::BatchGetResponse>, Status> {
         use proto::batch_get_result::Result as Is;
-        let ok = proto::GetResponse {
-            found: true,
-            value: self.value.clone(),
-            context: Bytes::from_static(CONTEXT),
-            ..proto::GetResponse::default()
-        };
-        let result = proto::BatchGetResult { result: Some(Is::Ok(ok)) };
+        let result = proto::BatchGetResult { result: Some(Is::Ok(self.found())) };
         let results = vec![result; request.into_inner().keys.len()];
         Ok(Response::new(proto::BatchGetResponse { results }))
     }

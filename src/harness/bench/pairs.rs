@@ -7,9 +7,15 @@
 //! The mean time of every case's two runs of a pair is the same. A ratio compares the two runs of
 //! one case with the two runs of another in the same pair.
 
+use std::time::Duration;
+
+use anyhow::Context as _;
 use serde::Serialize;
 
-use super::load::Measured;
+use super::side::Side;
+use super::target::{Shape, Target};
+use crate::harness::load::Measured;
+use crate::term::Progress;
 
 /// With fewer pairs than this, a ratio is an indication and not a claim.
 pub const PAIRS_FOR_A_CLAIM: usize = 5;
@@ -27,8 +33,34 @@ pub struct Ratio {
     pub pairs: usize,
 }
 
+/// Runs each case twice per pair, and returns the runs of each. A case's label names it in errors.
+///
+/// # Errors
+/// If no request of a run succeeds.
+pub async fn run(
+    title: &str,
+    cases: &[(String, &Target, &Side)],
+    pairs: u32,
+) -> anyhow::Result<Vec<Vec<Measured>>> {
+    let progress = Progress::start(title, Some(u64::from(pairs) * 2 * cases.len() as u64), "runs");
+    let mut runs = vec![Vec::new(); cases.len()];
+    for (done, at) in (1..).zip(order(cases.len(), pairs)) {
+        let (label, target, side) = &cases[at];
+        let run = target.drive(&side.shape, side.workload, side.consistency).await;
+        runs[at].push(run.with_context(|| label.clone())?);
+        progress.set(done);
+    }
+    progress.finish();
+    Ok(runs)
+}
+
+/// How long [`run`] takes.
+pub fn takes(shape: &Shape, cases: u32, pairs: u32) -> Duration {
+    (shape.warm_up + shape.measure) * cases * 2 * pairs
+}
+
 /// Which of so many cases runs when, for so many pairs.
-pub fn order(cases: usize, pairs: u32) -> impl Iterator<Item = usize> {
+fn order(cases: usize, pairs: u32) -> impl Iterator<Item = usize> {
     (0..pairs).flat_map(move |_| (0..cases).chain((0..cases).rev()))
 }
 
@@ -108,6 +140,9 @@ mod tests {
     #[test]
     fn cases_run_forth_and_back() {
         assert_eq!(order(3, 2).collect::<Vec<_>>(), [0, 1, 2, 2, 1, 0, 0, 1, 2, 2, 1, 0]);
+        let (warm_up, measure) = (Duration::from_secs(1), Duration::from_secs(3));
+        let shape = Shape { warm_up, measure, ..crate::harness::bench::target::tests::shape() };
+        assert_eq!(takes(&shape, 8, 5), Duration::from_secs(8 * 2 * 5 * 4));
     }
 
     #[test]

@@ -8,7 +8,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::book::{self, Book};
-use super::draw::{Choice, Random};
+use crate::harness::load::draw::{Choice, Random};
+use crate::harness::load::{Done, Operation};
 use crate::proto::kv_client::KvClient;
 use crate::proto::{self, batch_get_result, batch_set_result};
 
@@ -64,9 +65,12 @@ pub struct Data {
     pub book: Option<Book>,
 }
 
-/// Requests of one kind.
-#[derive(Clone, Debug)]
+/// One client of a benchmark.
 pub struct Requests {
+    /// Its connection.
+    pub kv: Kv,
+    /// Chooses keys and operations.
+    pub random: Random,
     /// What they are about.
     pub data: Arc<Data>,
     /// Reads or writes.
@@ -203,28 +207,26 @@ impl Data {
     }
 }
 
-impl Requests {
-    /// Makes one request, and says how many keys it has read or written.
-    ///
-    /// # Errors
-    /// The call's, or what is wrong with its answer.
-    pub async fn one(&self, kv: &mut Kv, random: &mut Random) -> Result<u64, Status> {
-        let data = &*self.data;
-        if self.batch > 1 {
-            let keys: Vec<usize> = (0..self.batch).map(|_| data.choice.draw(random)).collect();
-            return if random.bits() % 100 < self.workload.reads_percent() {
-                data.get_many(kv, keys, self.consistency).await.map(|()| self.batch as u64)
-            } else {
-                data.set_many(kv, keys, self.consistency).await
-            };
-        }
-        let at = data.choice.draw(random);
-        if random.bits() % 100 < self.workload.reads_percent() {
-            data.get(kv, at, self.consistency).await?;
-        } else {
-            data.set(kv, at, self.consistency).await?;
-        }
-        Ok(1)
+impl Operation for Requests {
+    type Output = Done;
+
+    async fn request(&mut self) -> Result<Done, String> {
+        let Self { kv, random, data, workload, consistency, batch } = self;
+        let reads = random.bits() % 100 < workload.reads_percent();
+        let mut key = || data.choice.draw(random);
+        let done = match (*batch, reads) {
+            (1, true) => data.get(kv, key(), *consistency).await.map(|()| Done::Read(1)),
+            (1, false) => data.set(kv, key(), *consistency).await.map(|()| Done::Wrote(1)),
+            (batch, true) => {
+                let read = data.get_many(kv, (0..batch).map(|_| key()).collect(), *consistency);
+                read.await.map(|()| Done::Read(batch as u64))
+            }
+            (batch, false) => {
+                let keys = (0..batch).map(|_| key()).collect();
+                data.set_many(kv, keys, *consistency).await.map(Done::Wrote)
+            }
+        };
+        done.map_err(|status| described(&status))
     }
 }
 
@@ -255,8 +257,7 @@ async fn set(
 }
 
 /// A failed request in a few words.
-#[must_use]
-pub fn described(status: &Status) -> String {
+fn described(status: &Status) -> String {
     match status.code() {
         // Ours: see `Data::get`.
         Code::DataLoss => status.message().to_owned(),
@@ -267,7 +268,7 @@ pub fn described(status: &Status) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::bench::draw::Distribution;
+    use crate::harness::load::draw::Distribution;
 
     #[test]
     fn keys_have_the_length_that_was_asked_for() {

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::load::{Measured, Shape};
 use super::pairs::{Ratio, median};
 use super::request::Workload;
-use crate::cli::term;
-use crate::cli::term::table;
+use super::target::Shape;
+use crate::harness::load::Measured;
 use crate::proto::{Consistency, StatusResponse};
+use crate::term;
+use crate::term::table;
 
 /// The conditions that rows must share to be compared.
 #[derive(Clone, Debug, Serialize, PartialEq)]
@@ -242,7 +243,7 @@ pub fn render(rows: &[Row]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::bench::tests::shape;
+    use crate::harness::bench::target::tests::shape;
 
     #[test]
     fn a_row_prints_what_an_ok_means() {

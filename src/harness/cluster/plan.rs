@@ -1,31 +1,22 @@
-//! Where the nodes of a cluster on this machine go: names, ports, folders, configuration.
-//!
-//! ```text
-//!   node i: clients port+10·i · internal port+10·i+1 · admin port+10·i+2
-//!   DIR/node-i.toml   what `coterie serve --config` reads
-//!   DIR/node-i/       its data
-//!   DIR/node-i.log    what it says
-//! ```
+//! The layout of a local cluster, and the checks that run before it starts.
 
-use std::fmt::Write as _;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use clap::ValueEnum;
+use tempfile::TempDir;
 
+use super::place::{PORT_STEP, Place, REPLICAS};
 use crate::store::DataFolder;
 use crate::types::NodeName;
 
-/// The ports of neighbouring nodes are this far apart.
-const PORT_STEP: u16 = 10;
 /// More nodes than this on one machine are a mistake.
 pub const NODES_MAX: u16 = 25;
-/// N, unless there are fewer nodes.
-const REPLICAS: u16 = 3;
 
 /// What an acknowledgement waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Default)]
+#[non_exhaustive]
 pub enum Durability {
     /// Fsync the journal first. Writes survive a power loss.
     #[default]
@@ -36,34 +27,18 @@ pub enum Durability {
 
 /// A cluster on this machine.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Plan {
     /// How many nodes.
     pub nodes: u16,
     /// Where configuration, data and logs go.
     pub dir: PathBuf,
-    /// The client port of node 0.
-    pub port: u16,
+    /// The client address of node 0.
+    pub first: SocketAddr,
+    /// The binary.
+    pub program: PathBuf,
     /// For all nodes.
     pub durability: Durability,
-}
-
-/// One node of a [`Plan`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
-    /// `node-i`.
-    pub name: String,
-    /// gRPC for clients.
-    pub client: SocketAddr,
-    /// Gossip and streams.
-    pub internal: SocketAddr,
-    /// HTTP.
-    pub admin: SocketAddr,
-    /// Its configuration.
-    pub config: PathBuf,
-    /// Its data.
-    pub data: PathBuf,
-    /// What it says.
-    pub log: PathBuf,
 }
 
 impl Durability {
@@ -98,28 +73,22 @@ impl Plan {
                  --port"
             );
         }
-        Ok(Self { nodes, dir, port, durability })
+        let first = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        Ok(Self { nodes, dir, first, program: this_program()?, durability })
     }
 
     /// All nodes, in order.
     #[must_use]
     pub fn places(&self) -> Vec<Place> {
-        (0..self.nodes).map(|index| self.place(index)).collect()
-    }
-
-    fn place(&self, index: u16) -> Place {
-        let base = self.port + PORT_STEP * index;
-        let at = |offset| SocketAddr::from((Ipv4Addr::LOCALHOST, base + offset));
-        let name = format!("node-{index}");
-        Place {
-            client: at(0),
-            internal: at(1),
-            admin: at(2),
-            config: self.dir.join(format!("{name}.toml")),
-            data: self.dir.join(&name),
-            log: self.dir.join(format!("{name}.log")),
-            name,
-        }
+        let alone = |index| Place::new(&self.program, &self.dir, self.first, index);
+        let member = |index| Place {
+            seeds: (0..self.nodes).filter(|&i| i != index).map(|i| alone(i).internal).collect(),
+            expect: self.nodes.into(),
+            threads: threads_of(self.nodes),
+            more: format!("[storage]\ndurability = \"{}\"\n", self.durability.as_str()),
+            ..alone(index)
+        };
+        (0..self.nodes).map(member).collect()
     }
 
     /// How many replicas a key has.
@@ -146,7 +115,7 @@ impl Plan {
     /// # Errors
     /// Names every port that is not, and its node.
     pub fn check_ports(&self) -> anyhow::Result<()> {
-        let busy: Vec<String> = self.places().iter().flat_map(busy_ports).collect();
+        let busy: Vec<String> = self.places().iter().flat_map(Place::busy_ports).collect();
         if busy.is_empty() {
             return Ok(());
         }
@@ -165,12 +134,12 @@ impl Plan {
         let first = self.check_ports();
         let Err(busy) = first else { return Ok(self) };
         let step = 100.max(PORT_STEP * self.nodes.div_ceil(10) * 10);
-        for port in (self.port..=u16::MAX).step_by(usize::from(step)).take(40).skip(1) {
-            let Ok(moved) = Self::new(self.nodes, self.dir.clone(), port, self.durability) else {
+        for port in (self.first.port()..=u16::MAX).step_by(usize::from(step)).take(40).skip(1) {
+            if Self::new(self.nodes, PathBuf::new(), port, self.durability).is_err() {
                 break;
-            };
-            if moved.check_ports().is_ok() {
-                self.port = port;
+            }
+            self.first.set_port(port);
+            if self.check_ports().is_ok() {
                 return Ok(self);
             }
         }
@@ -184,61 +153,7 @@ impl Plan {
     pub fn write_configs(&self) -> anyhow::Result<()> {
         let made = std::fs::create_dir_all(&self.dir);
         made.with_context(|| format!("cannot create the directory {}", self.dir.display()))?;
-        for place in self.places() {
-            let written = std::fs::write(&place.config, self.config(&place));
-            written.with_context(|| format!("cannot write {}", place.config.display()))?;
-        }
-        Ok(())
-    }
-
-    fn config(&self, place: &Place) -> String {
-        let places = self.places();
-        let seeds: Vec<String> =
-            places.iter().filter(|other| *other != place).map(|p| p.internal.to_string()).collect();
-        let mut text = String::new();
-        let _ = write!(
-            text,
-            "# Generated by `coterie` for one node of a local {nodes}-node cluster.\n\
-             # To start only this node: coterie serve --config {config}\n\
-             \n\
-             [node]\n\
-             name = \"{name}\"\n\
-             data = {data}\n\
-             \n\
-             [cluster]\n\
-             name = \"local\"\n\
-             \n\
-             [listen]\n\
-             client = \"{client}\"\n\
-             internal = \"{internal}\"\n\
-             admin = \"{admin}\"\n\
-             \n\
-             [bootstrap]\n\
-             expect = {nodes}\n\
-             seeds = {seeds:?}\n\
-             \n\
-             [replication]\n\
-             # Applies when the cluster is bootstrapped. It cannot exceed the number of nodes.\n\
-             replicas = {replicas}\n\
-             \n\
-             [storage]\n\
-             durability = \"{durability}\"\n\
-             \n\
-             [runtime]\n\
-             # The nodes share this machine's CPUs.\n\
-             threads = {threads}\n",
-            nodes = self.nodes,
-            config = place.config.display(),
-            name = place.name,
-            data = toml_string(&place.data),
-            replicas = self.replicas(),
-            client = place.client,
-            internal = place.internal,
-            admin = place.admin,
-            durability = self.durability.as_str(),
-            threads = threads_of(self.nodes),
-        );
-        text
+        self.places().iter().try_for_each(Place::write)
     }
 }
 
@@ -248,24 +163,23 @@ pub(crate) fn threads_of(nodes: u16) -> usize {
     (processors / usize::from(nodes)).max(1)
 }
 
-/// A path as a TOML string. JSON's escapes are TOML's, for text.
-fn toml_string(path: &Path) -> String {
-    serde_json::Value::String(path.to_string_lossy().into_owned()).to_string()
+/// The path of this program: to be started again, even if it was replaced on disk meanwhile.
+///
+/// # Errors
+/// If the system does not tell.
+pub(crate) fn this_program() -> anyhow::Result<PathBuf> {
+    let running = Path::new("/proc/self/exe");
+    let path = std::env::current_exe().context("cannot find the path of this executable")?;
+    Ok(if path.exists() || !running.exists() { path } else { running.to_owned() })
 }
 
-fn busy_ports(place: &Place) -> Vec<String> {
-    let name = &place.name;
-    let mut busy = Vec::new();
-    let tcp = [(place.client, "clients"), (place.internal, "internal"), (place.admin, "admin")];
-    for (address, purpose) in tcp {
-        if TcpListener::bind(address).is_err() {
-            busy.push(format!("{} ({name}, {purpose})", address.port()));
-        }
-    }
-    if UdpSocket::bind(place.internal).is_err() {
-        busy.push(format!("{} (UDP; {name}, internal)", place.internal.port()));
-    }
-    busy
+/// Creates a directory under the system's temporary directory. Dropping the result removes it.
+///
+/// # Errors
+/// If it cannot be created.
+pub fn temporary_dir(purpose: &str) -> anyhow::Result<TempDir> {
+    TempDir::with_prefix(format!("coterie-{purpose}-{}-", std::process::id()))
+        .with_context(|| format!("cannot create a directory in {}", std::env::temp_dir().display()))
 }
 
 #[cfg(test)]
@@ -296,7 +210,7 @@ mod tests {
     fn the_configuration_that_is_written_is_the_one_that_is_read() {
         let plan = Plan::new(5, PathBuf::from("/tmp/a \"b\""), 7400, Durability::Buffered).unwrap();
         for place in plan.places() {
-            let settings = Settings::from_text(&plan.config(&place), "test").unwrap();
+            let settings = Settings::from_text(&place.config_text(), "test").unwrap();
             assert_eq!(settings.node.name.as_str(), place.name);
             assert_eq!(settings.node.data, place.data);
             assert_eq!(settings.listen.client, place.client);
@@ -311,13 +225,13 @@ mod tests {
 
     #[test]
     fn a_port_in_use_is_found_and_named_before_anything_starts() {
-        let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let taken = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = taken.local_addr().unwrap().port();
         let Ok(plan) = plan(1, port) else { return };
         let error = plan.check_ports().unwrap_err().to_string();
         assert!(error.contains(&format!("{port} (node-0, clients)")), "{error}");
         if let Ok(moved) = plan.on_free_ports() {
-            assert_ne!(moved.port, port);
+            assert_ne!(moved.first.port(), port);
         }
     }
 }

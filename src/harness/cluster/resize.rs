@@ -53,7 +53,7 @@ impl Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::cluster::Durability;
+    use crate::harness::cluster::plan::Durability;
 
     /// Checks `nodes` against a directory that was made with `made` nodes, of which `kept` still
     /// have their data.

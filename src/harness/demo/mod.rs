@@ -1,4 +1,4 @@
-//! `demo`: a cluster loses a node under load, and no acknowledged write.
+//! `coterie demo`: pauses and kills nodes under load, then checks every acknowledged write.
 //!
 //! ```text
 //!   start ─▶ load ─▶ mixed load ─────────────────────────────────▶ read back ─▶ verdict
@@ -8,140 +8,12 @@
 //!
 //! The [`plain`] workload runs next to the mixed load and has its own oracle.
 
-mod document;
-mod load;
-mod measure;
-mod plain;
-mod report;
-mod run;
+mod mixed;
+pub mod plain;
+pub mod report;
+pub mod run;
 mod story;
 mod text;
-mod verdict;
-mod verify;
+pub mod verdict;
+pub mod verify;
 mod watch;
-
-use std::time::Duration;
-
-use clap::Args;
-
-use super::cluster::{Cluster, Durability, Plan, TemporaryDir};
-use super::exit::{Coded, Exit};
-use super::term::Output;
-use super::{local, shutdown, term};
-
-/// Pause and kill nodes of a temporary cluster under load, and verify that no write is lost
-#[derive(Args, Debug)]
-#[command(after_help = "\
-The demo starts the nodes as child processes, with their data in a temporary directory, and takes
-about a minute. It pauses one node, then kills and restarts one, while two workloads run:
-
-  mixed load     reads, new keys, and overwrites with a causal context
-  plain writes   set, overwrite, set with TTL and delete without a context, in sequence on each
-                 key, through random nodes, and retried with the same request ID
-
-The exit code is 0 only if every key was read back, no acknowledged write was lost, no deleted key
-came back and no overwritten value was returned. A wrong result that involves an unchecked write
-(see `coterie set --help`) is outside the guarantee, and is counted as excused. The directory is
-removed after a successful run.
-
-Examples:
-  coterie demo
-  coterie demo --nodes 3 --seed 7
-  coterie demo --keep                 leave the cluster running afterwards")]
-pub struct DemoArgs {
-    /// Number of nodes
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(2..=15))]
-    nodes: u16,
-    /// Keep the cluster running until Ctrl-C, and keep its directory
-    #[arg(long)]
-    keep: bool,
-    /// Random seed; the same seed repeats the faulted nodes, keys, values and request order
-    #[arg(long, value_name = "N")]
-    seed: Option<u64>,
-    /// Duration of the mixed load, in seconds
-    #[arg(long, default_value_t = 25, value_parser = clap::value_parser!(u32).range(5..=3600))]
-    seconds: u32,
-    /// Number of records to load first
-    #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
-    records: u32,
-    /// Requests per second of the mixed load; 0 means unlimited
-    #[arg(long, default_value_t = 3_000)]
-    rate: u32,
-    /// Client port of node 0; if the ports are in use, a higher range is chosen
-    #[arg(long, default_value_t = 7400)]
-    port: u16,
-    /// How durable a write must be before it is acknowledged
-    #[arg(long, value_enum, default_value_t)]
-    durability: Durability,
-    /// Output format of the report; with json, progress goes to standard error
-    #[arg(short, long, value_enum, default_value_t)]
-    output: Output,
-}
-
-/// Runs the command.
-///
-/// # Errors
-/// If the cluster cannot be started, or something takes longer than it may.
-pub async fn demo(args: DemoArgs) -> anyhow::Result<Exit> {
-    let seed = args.seed.unwrap_or_else(|| u64::from(rand::random::<u16>()));
-    let mut dir = TemporaryDir::new("demo")?;
-    let plan = Plan::new(args.nodes, dir.path().to_owned(), args.port, args.durability)?;
-    let mut signals = shutdown::Signals::install()?;
-    let mut cluster = Cluster::start(plan.on_free_ports()?).await?;
-    let ran = tokio::select! {
-        ran = run::run(&mut cluster, &args, seed) => ran,
-        signal = signals.next() => {
-            Err(Coded::error(Exit::Error, format!("the demo was {signal} before it could verify \
-                 the writes")))
-        }
-    };
-    if !matches!(ran, Ok(Exit::Ok)) {
-        dir.keep();
-        term::note(format_args!("data and logs are kept in {}", dir.path().display()));
-        term::note(format_args!("to repeat this run: coterie demo --seed {seed}"));
-    }
-    if args.keep && ran.is_ok() {
-        dir.keep();
-        local::print_nodes(&cluster, args.output)?;
-        term::note("The cluster is still running. Press Ctrl-C to stop it; its directory is kept.");
-        signals.next().await;
-    }
-    cluster.stop().await;
-    ran
-}
-
-/// How the seconds of the mixed load are divided, in order.
-struct Schedule {
-    before: Duration,
-    paused: Duration,
-    /// The resumed node catches up, so that the two faults do not overlap.
-    resumed: Duration,
-    killed: Duration,
-    after: Duration,
-}
-
-impl Schedule {
-    fn of(seconds: u32) -> Self {
-        let all = Duration::from_secs(seconds.into());
-        let paused = all.mul_f64(0.15).min(plain::DEADLINE * 4);
-        let (resumed, killed) = (paused / 2, all.mul_f64(0.45));
-        let healthy = all.saturating_sub(paused + resumed + killed);
-        let before = healthy.mul_f64(0.45);
-        Self { before, paused, resumed, killed, after: healthy.saturating_sub(before) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_pause_exceeds_the_deadline_and_adds_no_time() {
-        for seconds in [5, 25, 3600] {
-            let Schedule { before, paused, resumed, killed, after } = Schedule::of(seconds);
-            assert!(paused > plain::DEADLINE);
-            let all = before + paused + resumed + killed + after;
-            assert_eq!(all, Duration::from_secs(seconds.into()));
-        }
-    }
-}

@@ -1,23 +1,21 @@
 //! The acts of the demo, in order.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::cell::{Cell, OnceCell};
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
+use futures_util::future::join_all;
 
-use super::document::Document;
-use super::load::{Load, Log};
-use super::measure::{PHASES, Phase};
-use super::plain;
-use super::report::{self, Outage, Outcome, Report};
+use super::mixed::{self, WRITERS, Writer};
+use super::report::{Outage, Report};
 use super::story::Story;
-use super::verdict::Fate;
+use super::verdict::{Fate, Histories};
 use super::watch::{Sight, counters, seen, sum};
-use super::{DemoArgs, Schedule, text, verify};
-use crate::cli::cluster::Cluster;
-use crate::cli::exit::{self, Exit};
-use crate::cli::term::{self, Output, Progress};
+use super::{plain, text, verify};
 use crate::client::{Client, Options};
+use crate::harness::cluster::{Cluster, Signal};
+use crate::harness::load::{Done, Load, Phases};
+use crate::term::{self, Output, Progress};
 
 /// Founding takes a second or two; a loaded machine may need longer.
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -26,19 +24,52 @@ const HANDOFF_WITHIN: Duration = Duration::from_secs(60);
 /// How often the bar moves.
 const TICK: Duration = Duration::from_millis(100);
 
-/// When the outage began and ended, and what it did.
-struct Act {
-    spans: [Duration; PHASES],
-    outage: Outage,
+/// The parameters of a run.
+#[derive(Clone, Copy)]
+pub struct Scenario {
+    /// The random seed.
+    pub seed: u64,
+    /// The duration of the mixed load.
+    pub seconds: u32,
+    /// The number of records to load first.
+    pub records: u32,
+    /// Requests per second of the mixed load; 0 is unlimited.
+    pub rate: u32,
+}
+
+/// How the seconds of the mixed load are divided, in order.
+struct Schedule {
+    before: Duration,
+    paused: Duration,
+    /// The resumed node catches up, so that the two faults do not overlap.
+    resumed: Duration,
+    killed: Duration,
+    after: Duration,
+}
+
+impl Schedule {
+    fn of(seconds: u32) -> Self {
+        let all = Duration::from_secs(seconds.into());
+        let paused = all.mul_f64(0.15).min(plain::DEADLINE * 4);
+        let (resumed, killed) = (paused / 2, all.mul_f64(0.45));
+        let healthy = all.saturating_sub(paused + resumed + killed);
+        let before = healthy.mul_f64(0.45);
+        Self { before, paused, resumed, killed, after: healthy.saturating_sub(before) }
+    }
 }
 
 /// Runs all acts on a cluster that has just been started.
 ///
 /// # Errors
 /// If something takes longer than it may, or a node ends that was not killed.
-pub async fn run(cluster: &mut Cluster, args: &DemoArgs, seed: u64) -> anyhow::Result<Exit> {
-    let story = Story::begin(args.output);
-    let nodes = cluster.len();
+pub async fn run(
+    cluster: &mut Cluster,
+    scenario: Scenario,
+    output: Output,
+) -> anyhow::Result<Report> {
+    let Scenario { seed, seconds, records, rate } = scenario;
+    let story = Story::begin(output);
+    let nodes = cluster.size();
     story.tell(format_args!(
         "starting {nodes} nodes as separate processes, with data on disk (seed {seed})"
     ));
@@ -46,61 +77,60 @@ pub async fn run(cluster: &mut Cluster, args: &DemoArgs, seed: u64) -> anyhow::R
     story.tell(format_args!("all {nodes} nodes are ready; any node can serve any request"));
 
     let client = Client::connect(cluster.addresses(), Options::default())?;
-    let mut load = Load::new(seed, &client);
-    load_records(&mut load, args, &story).await?;
-    let plain = plain::Workload::start(seed, &cluster.addresses())?;
-    let act = outage(cluster, &mut load, args, seed, &story).await?;
-    plain.stop();
-    let log = load.log();
+    let epoch = Instant::now();
+    let writer = |number| Writer::new(number, seed, client.clone(), rate, epoch);
+    let mut writers: Vec<Writer> = (0..WRITERS).map(writer).collect();
+    load_records(&mut writers, records, &story).await?;
 
     let addresses = cluster.addresses();
-    let verdict = verify::verify(&log.histories, &addresses, &story).await?;
+    let plain = plain::Workload::start(seed, &addresses)?;
+    let load = Load::closed(writers);
+    story.tell("mixed load: 50% reads, 25% new keys, 25% overwrites with a context");
+    story.tell("plain writes: set, overwrite, set with TTL and delete, without contexts");
+    let bar = story.bar("mixed load", Some(seconds.into()), "");
+    let acts = Acts { story: &story, bar: &bar, load: &load, epoch, began: Instant::now() };
+    let mut outage = acts.faults(cluster, seed, Schedule::of(seconds)).await?;
+    let (phases, writers) = load.stop().await;
+    story.bar_done();
+    if cluster.wait_without_hints(HANDOFF_WITHIN).await.is_err() {
+        // Not a loss: the hints are still held. The reads will show.
+        let held = sum(&counters(&cluster.status_client(), &addresses).await, |c| c.hints_held);
+        story.tell(format_args!("warning: {} still pending", term::count(held, "hint")));
+    }
+    outage.repaired =
+        sum(&counters(&cluster.status_client(), &addresses).await, |c| c.repairs_sent);
+    let plain = tokio::spawn(plain.finish());
+
+    let histories = mixed::histories(writers);
+    let verdict = verify::verify(&histories, &addresses, &story).await?;
     story.tell(format_args!(
         "read every key back through each of the {nodes} nodes ({})",
         term::count(verdict.reads, "read")
     ));
-    let alone = written_during(&log, &act.outage);
-    let alone_total = alone.len() as u64;
-    let victim = &addresses[act.outage.victim];
-    let alone_held = verify::held_alone(&log.histories, alone, victim, &story).await?;
-
-    let plain = plain.finish().await?;
-
-    let report = Report {
-        plain: &plain,
-        log: &log,
-        verdict: &verdict,
-        outage: &act.outage,
-        spans: &act.spans,
-        alone: (alone_held, alone_total),
-        plan: cluster.plan(),
-        rate: args.rate,
-        seed,
-    };
-    exit::told(match args.output {
-        Output::Text => report::print(&report, &addresses).await.map_err(Into::into),
-        Output::Json => term::json(&Document::of(&report)),
-    })?;
-    Ok(if report.outcome() == Outcome::NothingLost { Exit::Ok } else { Exit::Error })
+    let keys = written_during(&histories, &outage);
+    let total = keys.len() as u64;
+    let held = verify::held_alone(&histories, keys, &addresses[outage.victim], &story).await?;
+    let (phases, plain) = (phases.into_totals(), plain.await?);
+    Ok(Report { histories, phases, verdict, plain, outage, alone: (held, total), rate, seed })
 }
 
-async fn load_records(load: &mut Load, args: &DemoArgs, story: &Story) -> anyhow::Result<()> {
+async fn load_records(writers: &mut [Writer], records: u32, story: &Story) -> anyhow::Result<()> {
     let started = Instant::now();
-    let direction = load.direction.clone();
-    load.start_loading(args.records as usize);
-    let bar = story.bar("load records", Some(args.records.into()), "records");
-    let mut tick = tokio::time::interval(TICK);
-    let mut joined = std::pin::pin!(load.join());
-    loop {
-        tokio::select! {
-            joined = &mut joined => break joined?,
-            _ = tick.tick() => bar.set(direction.loaded.load(Relaxed)),
+    let bar = story.bar("load records", Some(records.into()), "records");
+    let (loaded, first_error) = (Cell::new(0), OnceCell::new());
+    let report = |done: Result<Done, String>| match done {
+        Ok(Done::Wrote(keys)) => {
+            loaded.set(loaded.get() + keys);
+            bar.set(loaded.get());
         }
-    }
+        Ok(Done::Read(_) | Done::Nothing) => {}
+        Err(error) => drop(first_error.set(error)),
+    };
+    join_all(writers.iter_mut().map(|writer| writer.preload(records as usize, report))).await;
     story.bar_done();
-    let loaded = direction.loaded.load(Relaxed);
+    let loaded = loaded.get();
     if loaded == 0 {
-        let why = direction.first_failure.get().map_or("unknown error", String::as_str);
+        let why = first_error.get().map_or("unknown error", String::as_str);
         bail!("no record could be loaded: {why}");
     }
     story.tell(format_args!(
@@ -111,75 +141,59 @@ async fn load_records(load: &mut Load, args: &DemoArgs, story: &Story) -> anyhow
     Ok(())
 }
 
-/// The mixed load with the death of a node in its middle.
-async fn outage(
-    cluster: &mut Cluster,
-    load: &mut Load,
-    args: &DemoArgs,
-    seed: u64,
-    story: &Story,
-) -> anyhow::Result<Act> {
-    let victim = text::below(&mut text::generator(seed, "victim"), cluster.len());
-    let paused = text::below(&mut text::generator(seed, "paused"), cluster.len());
-    let schedule = Schedule::of(args.seconds);
-    let direction = load.direction.clone();
-    direction.enter(Phase::Before);
-    load.start_mixed(args.rate);
-    story.tell("mixed load: 50% reads, 25% new keys, 25% overwrites with a context");
-    story.tell("plain writes: set, overwrite, set with TTL and delete, without contexts");
-    let bar = story.bar("mixed load", Some(args.seconds.into()), "");
-    let acts = Acts { story, bar: &bar, load: &*load, began: Instant::now() };
-
-    acts.pass(cluster, schedule.before).await?;
-    let spans_before = acts.began.elapsed();
-    direction.enter(Phase::During);
-    acts.pause(cluster, paused, schedule.paused).await?;
-    acts.pass(cluster, schedule.resumed).await?;
-    let outage = acts.kill(cluster, victim, schedule.killed).await?;
-    let mut outage = Outage { paused, paused_for: schedule.paused, ..outage };
-    let spans_during = acts.began.elapsed().saturating_sub(spans_before);
-
-    let returned = Instant::now();
-    acts.bring_back(cluster, &mut outage).await?;
-    direction.enter(Phase::After);
-    let entered = Instant::now();
-    acts.handoff(cluster, &mut outage).await?;
-    acts.pass(cluster, schedule.after.saturating_sub(returned.elapsed())).await?;
-    direction.stop();
-    load.join().await?;
-    story.bar_done();
-    let spans = [spans_before, spans_during + (entered - returned), entered.elapsed()];
-    let nodes = cluster.addresses();
-    wait_without_hints(&cluster.client(), &nodes, story).await?;
-    let end = counters(&cluster.client(), &nodes).await;
-    outage.repaired = sum(&end, |counters| counters.repairs_sent);
-    Ok(Act { spans, outage })
-}
-
 /// What the acts under load have in common.
 struct Acts<'a> {
     story: &'a Story,
     bar: &'a Progress,
-    load: &'a Load,
+    load: &'a Load<Writer, Phases>,
+    /// The time that write histories count from.
+    epoch: Instant,
     began: Instant,
 }
 
 impl Acts<'_> {
+    /// Runs the three phases: before, during and after the faults.
+    async fn faults(
+        &self,
+        cluster: &mut Cluster,
+        seed: u64,
+        schedule: Schedule,
+    ) -> anyhow::Result<Outage> {
+        let victim = text::below(&mut text::generator(seed, "victim"), cluster.size());
+        let paused = text::below(&mut text::generator(seed, "paused"), cluster.size());
+        self.load.recorder().begin();
+        self.pass(cluster, schedule.before).await?;
+
+        self.load.recorder().begin();
+        self.pause(cluster, paused, schedule.paused).await?;
+        self.pass(cluster, schedule.resumed).await?;
+        let outage = self.kill(cluster, victim, schedule.killed).await?;
+        let mut outage = Outage { paused, paused_for: schedule.paused, ..outage };
+        let returned = Instant::now();
+        self.bring_back(cluster, &mut outage).await?;
+
+        self.load.recorder().begin();
+        self.handoff(cluster, &mut outage).await?;
+        self.pass(cluster, schedule.after.saturating_sub(returned.elapsed())).await?;
+        self.load.recorder().end();
+        Ok(outage)
+    }
+
     /// Lets time pass, under load.
     async fn pass(&self, cluster: &mut Cluster, span: Duration) -> anyhow::Result<()> {
         let until = Instant::now() + span;
         while Instant::now() < until {
             tokio::time::sleep(TICK.min(until - Instant::now())).await;
             self.tick();
-            if let Some(death) = cluster.death() {
-                bail!("a node exited unexpectedly: {}", death.sentence());
+            if let Some(exit) = cluster.unexpected_exit() {
+                bail!("a node exited unexpectedly: {exit}");
             }
         }
         Ok(())
     }
 
     fn tick(&self) {
-        let requests = self.load.direction.requests.load(Relaxed);
+        let requests = self.load.recorder().requests();
         let message = format!("s, {}", term::count(requests, "request"));
         self.bar.show(self.began.elapsed().as_secs(), &message);
     }
@@ -190,13 +204,13 @@ impl Acts<'_> {
         node: usize,
         span: Duration,
     ) -> anyhow::Result<()> {
-        cluster.pause(node)?;
+        cluster.process(node).signal(Signal::STOP).context("cannot pause a node")?;
         let deadline = term::span(plain::DEADLINE);
         self.story.tell(format_args!(
             "node-{node} paused with SIGSTOP; plain writes retry on another node after {deadline}"
         ));
         self.pass(cluster, span).await?;
-        cluster.resume(node)?;
+        cluster.process(node).signal(Signal::CONT).context("cannot resume a node")?;
         self.story.tell(format_args!("node-{node} resumed after {}", term::span(span)));
         Ok(())
     }
@@ -211,12 +225,14 @@ impl Acts<'_> {
         let others: Vec<String> = cluster.addresses();
         let others = others.into_iter().enumerate().filter(|(node, _)| *node != victim);
         let others: Vec<String> = others.map(|(_, address)| address).collect();
-        let client = cluster.client();
+        let client = cluster.status_client();
         let start = counters(&client, &others).await;
 
         let killed = Instant::now();
-        let killed_ms = millis(self.load.began.elapsed());
-        cluster.kill(victim).await?;
+        let killed_ms = millis(self.epoch.elapsed());
+        // Blocking until it has exited would stall the load, which runs on this thread.
+        let mut process = cluster.take(victim);
+        process.signal(Signal::KILL).with_context(|| format!("cannot kill {name}"))?;
         self.story.tell(format_args!("{name} killed with SIGKILL"));
         let watching = tokio::spawn(watch(
             client.clone(),
@@ -236,7 +252,7 @@ impl Acts<'_> {
         let outage = Outage {
             victim,
             from_ms: killed_ms,
-            to_ms: millis(self.load.began.elapsed()),
+            to_ms: millis(self.epoch.elapsed()),
             noticed,
             dead,
             hints_written: grown(|counters| counters.hints_written),
@@ -257,7 +273,7 @@ impl Acts<'_> {
         self.story.tell(format_args!("node-{} restarted with its existing data", outage.victim));
         cluster.wait_ready(READY_WITHIN).await?;
         outage.back_after = started.elapsed();
-        outage.to_ms = millis(self.load.began.elapsed());
+        outage.to_ms = millis(self.epoch.elapsed());
         self.story.tell(format_args!(
             "node-{} is ready after {}",
             outage.victim,
@@ -270,7 +286,7 @@ impl Acts<'_> {
         let started = Instant::now();
         let nodes = cluster.addresses();
         loop {
-            let now = counters(&cluster.client(), &nodes).await;
+            let now = counters(&cluster.status_client(), &nodes).await;
             let held = sum(&now, |counters| counters.hints_held);
             let replayed = sum(&now, |counters| counters.hints_replayed);
             outage.hints_replayed = replayed.saturating_sub(outage.replayed_before);
@@ -331,32 +347,10 @@ async fn watch(
     (last[0], last[1])
 }
 
-/// Writes of the last seconds may have left hints, too.
-async fn wait_without_hints(
-    client: &Client,
-    nodes: &[String],
-    story: &Story,
-) -> anyhow::Result<()> {
-    let started = Instant::now();
-    loop {
-        let now = counters(client, nodes).await;
-        let held = sum(&now, |counters| counters.hints_held);
-        if held == 0 && now.iter().all(Option::is_some) {
-            return Ok(());
-        }
-        if started.elapsed() > HANDOFF_WITHIN {
-            // Not a loss: the hints are still held. The reads will show.
-            story.tell(format_args!("warning: {} still pending", term::count(held, "hint")));
-            return Ok(());
-        }
-        tokio::time::sleep(TICK).await;
-    }
-}
-
 /// The keys that were written while the victim was down.
-fn written_during(log: &Log, outage: &Outage) -> Vec<Vec<u8>> {
+fn written_during(histories: &Histories, outage: &Outage) -> Vec<Vec<u8>> {
     let mut keys = Vec::new();
-    for (key, history) in &log.histories {
+    for (key, history) in histories {
         let last = history.last_acknowledged().map(|at| &history.attempts()[at]);
         let during = last.is_some_and(|attempt| {
             attempt.fate == Fate::Acknowledged
@@ -371,4 +365,19 @@ fn written_during(log: &Log, outage: &Outage) -> Vec<Vec<u8>> {
 
 fn millis(span: Duration) -> u32 {
     u32::try_from(span.as_millis()).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pause_exceeds_the_deadline_and_adds_no_time() {
+        for seconds in [5, 25, 3600] {
+            let Schedule { before, paused, resumed, killed, after } = Schedule::of(seconds);
+            assert!(paused > plain::DEADLINE);
+            let all = before + paused + resumed + killed + after;
+            assert_eq!(all, Duration::from_secs(seconds.into()));
+        }
+    }
 }

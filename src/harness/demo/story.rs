@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use crate::cli::term::{self, Output, Progress};
+use crate::term::{self, Output, Progress};
 
 /// The clock of the demo, and the bar that lines must not tear. Cheap to clone.
 #[derive(Clone)]

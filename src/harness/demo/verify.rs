@@ -1,16 +1,14 @@
 //! Reading every acknowledged write back, from each node.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use futures_util::StreamExt as _;
 
-use super::load::WRITERS;
+use super::mixed::WRITERS;
 use super::story::Story;
 use super::verdict::{Checker, Histories, Verdict};
 use crate::client::{Client, Consistency, Options, ReadOptions};
+use crate::harness::load::concurrently;
 
 /// A read of one key from one node may take this long, retries included.
 const READ_WITHIN: Duration = Duration::from_secs(10);
@@ -19,13 +17,6 @@ const READ_WITHIN: Duration = Duration::from_secs(10);
 const LOCAL_TRIES: u32 = 5;
 /// The pause between these.
 const LOCAL_PAUSE: Duration = Duration::from_millis(200);
-
-/// What one node showed for one key: hashes of the values, or none if the read failed.
-struct Answer {
-    node: usize,
-    key: usize,
-    values: Option<Vec<u64>>,
-}
 
 /// Reads all keys from each of `addresses` and judges the answers.
 ///
@@ -36,51 +27,27 @@ pub async fn verify(
     addresses: &[String],
     story: &Story,
 ) -> anyhow::Result<Verdict> {
-    let keys: Arc<Vec<Vec<u8>>> = Arc::new(histories.keys().cloned().collect());
-    let (answers, mut told) = mpsc::channel(1024);
-    let mut readers = JoinSet::new();
-    for (node, address) in addresses.iter().enumerate() {
-        let client = bound_to(address, Consistency::Quorum)?;
-        let next = Arc::new(AtomicUsize::new(0));
-        for _ in 0..(WRITERS / addresses.len()).max(1) {
-            let (client, keys) = (client.clone(), keys.clone());
-            readers.spawn(read_all(node, client, keys, next.clone(), answers.clone()));
-        }
-    }
-    drop(answers);
-    let total = (keys.len() * addresses.len()) as u64;
+    let clients = addresses.iter().map(|address| bound_to(address, Consistency::Quorum));
+    let clients = clients.collect::<anyhow::Result<Vec<_>>>()?;
+    let reads = clients.iter().enumerate().map(|(node, client)| {
+        let read = move |key| async move { (node, key, read(client, key).await.ok()) };
+        concurrently(
+            (WRITERS / addresses.len()).max(1),
+            histories.keys().map(Vec::as_slice).map(read),
+        )
+    });
+    let mut answers = futures_util::stream::select_all(reads).enumerate();
+    let total = (histories.len() * addresses.len()) as u64;
     let bar = story.bar("verify through each node", Some(total), "reads");
     let mut checker = Checker::new(histories);
-    let mut done = 0;
-    while let Some(Answer { node, key, values }) = told.recv().await {
-        checker.answer(node, &keys[key], values.as_deref());
-        done += 1;
+    while let Some((done, (node, key, values))) = answers.next().await {
+        checker.answer(node, key, values.as_deref());
         if done % 64 == 0 {
-            bar.set(done);
+            bar.set(done as u64);
         }
     }
     story.bar_done();
-    while let Some(reader) = readers.join_next().await {
-        reader?;
-    }
     Ok(checker.finish())
-}
-
-async fn read_all(
-    node: usize,
-    client: Client,
-    keys: Arc<Vec<Vec<u8>>>,
-    next: Arc<AtomicUsize>,
-    answers: mpsc::Sender<Answer>,
-) {
-    loop {
-        let key = next.fetch_add(1, Relaxed);
-        let Some(bytes) = keys.get(key) else { return };
-        let values = read(&client, bytes).await.ok();
-        if answers.send(Answer { node, key, values }).await.is_err() {
-            return;
-        }
-    }
 }
 
 /// The hashes of all values that a node shows.
@@ -108,32 +75,14 @@ pub async fn held_alone(
 ) -> anyhow::Result<u64> {
     let client = bound_to(address, Consistency::One)?;
     let bar = story.bar("verify at ONE", Some(keys.len() as u64), "reads");
-    let (keys, next) = (Arc::new(keys), Arc::new(AtomicUsize::new(0)));
-    let histories: Arc<Histories> = {
-        let of_key = |key: &Vec<u8>| Some((key.clone(), histories.get(key)?.clone()));
-        Arc::new(keys.iter().filter_map(of_key).collect())
-    };
-    let held = Arc::new(AtomicU64::new(0));
-    let mut readers = JoinSet::new();
-    for _ in 0..WRITERS {
-        let (client, keys, next) = (client.clone(), keys.clone(), next.clone());
-        let (histories, held, bar) = (histories.clone(), held.clone(), bar.clone());
-        readers.spawn(async move {
-            loop {
-                let at = next.fetch_add(1, Relaxed);
-                let Some(key) = keys.get(at) else { return };
-                if is_held(&client, key, &histories).await {
-                    held.fetch_add(1, Relaxed);
-                }
-                bar.set(at as u64);
-            }
-        });
-    }
-    while let Some(reader) = readers.join_next().await {
-        reader?;
+    let reads = keys.iter().map(|key| is_held(&client, key, histories));
+    let (mut answers, mut held) = (concurrently(WRITERS, reads).enumerate(), 0);
+    while let Some((done, correct)) = answers.next().await {
+        held += u64::from(correct);
+        bar.set(done as u64);
     }
     story.bar_done();
-    Ok(held.load(Relaxed))
+    Ok(held)
 }
 
 async fn is_held(client: &Client, key: &[u8], histories: &Histories) -> bool {
@@ -193,8 +142,8 @@ fn bound_to(address: &str, consistency: Consistency) -> anyhow::Result<Client> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::demo::verdict::{Attempt, Fate, History};
-    use crate::cli::fake::FakeCluster;
+    use crate::harness::demo::verdict::{Attempt, Fate, History};
+    use crate::harness::fake::FakeCluster;
 
     #[tokio::test]
     async fn a_store_that_loses_a_key_is_caught_and_each_node_is_heard() {
@@ -210,7 +159,7 @@ mod tests {
             history.push(Attempt { value, fate: Fate::Acknowledged, dot, at_ms: 0 });
             histories.insert(key, history);
         }
-        let story = Story::begin(crate::cli::term::Output::Text);
+        let story = Story::begin(crate::term::Output::Text);
         let verdict = verify(&histories, &fake.addresses(), &story).await.unwrap();
         assert!(verdict.is_clean());
         assert_eq!(verdict.reads, 100);

@@ -66,7 +66,7 @@ async fn a_wrong_clock_hides_no_key_after_a_jump_or_a_restart() {
     assert_reads_are_right(&cluster).await;
     disks[WRONG].wall_clock(-SKEW_MS);
     assert_reads_are_right(&cluster).await;
-    let log = cluster.place(WRONG).said();
+    let log = cluster.place(WRONG).log_text();
     assert_eq!(log.matches("clock differs from a majority").count(), 1, "{log}");
 
     cluster.kill(WRONG);

@@ -22,7 +22,7 @@ async fn on_disks(durability: &str, mistake: Option<&str>) -> (Cluster, Vec<Disk
     let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
     cluster.set_threads(Threads::Mixed);
     let disks = disks_of(&mut cluster);
-    for node in 0..cluster.len() {
+    for node in 0..cluster.size() {
         let place = cluster.place_mut(node);
         place.more = format!("[storage]\ndurability = \"{durability}\"\n");
         place.environment.extend(mistake.map(|name| ("COTERIE_SEEDED_DEFECT", name.into())));

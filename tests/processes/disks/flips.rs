@@ -15,7 +15,7 @@ use coterie::client::{Client, Consistency, ReadOptions};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::cluster::{Cluster, LOOK_EVERY, Place, address, folder};
+use crate::cluster::{Cluster, LOOK_EVERY, address, folder, new_place};
 use crate::folders::assert_says;
 use crate::process::{copy_folder, coterie, files_of};
 
@@ -161,7 +161,7 @@ async fn decides(cluster: &mut Cluster) -> Option<String> {
     cluster.spawn(0);
     let began = std::time::Instant::now();
     loop {
-        let said = cluster.place(0).said();
+        let said = cluster.place(0).log_text();
         if let Some(status) = cluster.process(0).ended() {
             assert_eq!(status.code(), Some(1), "{said}");
             drop(cluster.take(0));
@@ -255,8 +255,8 @@ async fn a_damaged_file_of_any_kind_is_refused_or_left_to_the_other_homes_and_lo
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_configuration_is_refused_by_name_or_says_something_else_that_is_sound() {
     let dir = folder();
-    let place = Place::new(dir.path(), address(1), 0);
-    place.write();
+    let place = new_place(dir.path(), address(1), 0);
+    place.write().unwrap();
     let whole = std::fs::read(&place.config).unwrap();
     let config = place.config.to_str().unwrap();
     let mut rng = StdRng::seed_from_u64(2);

@@ -292,7 +292,7 @@ fn layer() -> &'static Path {
 /// A disk under each node of a cluster of which nothing runs yet.
 pub fn disks_of(cluster: &mut Cluster) -> Vec<Disk> {
     let mut disks = Vec::new();
-    for node in 0..cluster.len() {
+    for node in 0..cluster.size() {
         let disk = Disk::new(&cluster.place(node).data);
         cluster.place_mut(node).environment = disk.environment();
         disks.push(disk);

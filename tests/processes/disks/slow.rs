@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::power::{Cut, disks_of};
-use crate::cluster::{Cluster, http_get};
+use crate::cluster::{Cluster, http_get, refuses};
 use crate::folders::assert_says;
 use crate::load::{Load, once_more_elsewhere};
 use crate::turn;
@@ -29,7 +29,7 @@ async fn cluster() -> (Cluster, Vec<super::power::Disk>) {
 async fn stops(cluster: &mut Cluster, parts: &[&str]) {
     let mut process = cluster.take(1);
     let ended = process.end_within(STOPS_WITHIN).await;
-    let said = cluster.place(1).said();
+    let said = cluster.place(1).log_text();
     let status = ended.unwrap_or_else(|| panic!("node-1 goes on, and said:\n{said}"));
     assert_eq!(status.code(), Some(1), "{said}");
     assert!(!said.contains("panicked"), "{said}");
@@ -70,7 +70,7 @@ async fn a_node_whose_disk_fills_up_in_mid_write_stops_and_goes_on_once_there_is
     load.progress(80).await;
     // Still full: it does not start, says so, and spoils nothing.
     disks[1].room(Some(0));
-    let (code, said) = cluster.place(1).refuses().await;
+    let (code, said) = refuses(cluster.place(1)).await;
     assert_eq!(code, 1, "{said}");
     assert_says(&said, &["No space left on device"]);
     disks[1].room(None);
@@ -104,7 +104,7 @@ async fn below_the_least_free_space_a_node_refuses_values_and_serves_reads_and_d
     assert_says(&why, &["storage is rejecting writes: the disk is too full"]);
     client.delete("before").await.unwrap();
     assert!(client.get("before").await.unwrap().is_none());
-    assert_says(&cluster.place(0).said(), &["the disk is full", "directory="]);
+    assert_says(&cluster.place(0).log_text(), &["the disk is full", "directory="]);
     cluster.assert_running();
 }
 
@@ -118,8 +118,8 @@ async fn slow_syncs_slow_writes_down_and_fail_none() {
     load.progress(200).await;
     let slowed = Instant::now();
     let history = load.stop().await;
-    let writes = history.requests.iter().filter(|r| r.writes && (began..slowed).contains(&r.began));
-    let quickest = writes.map(|request| request.took).min().unwrap();
+    let writes = history.writes().filter(|(_, write)| (began..slowed).contains(&write.began));
+    let quickest = writes.map(|(_, write)| write.took).min().unwrap();
     assert!(quickest >= SLOW_SYNC, "acknowledged after {quickest:?}, before it was synced");
     history.assert_no_failure(began);
     cluster.wait_without_hints().await;

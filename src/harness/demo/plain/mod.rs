@@ -7,20 +7,20 @@
 
 mod oracle;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use rand::rngs::ChaCha8Rng;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 pub use self::oracle::Tally;
 use self::oracle::{Oracle, ReadTime, Reply, Write};
 use super::text;
 use crate::client::{Client, Consistency, Error, Options, ReadOptions, WriteOptions};
+use crate::harness::load::{Done, Load, Operation, Phases};
 
 /// How long the client waits for one attempt. The demo pauses a node for longer than this.
 pub const DEADLINE: Duration = Duration::from_millis(400);
@@ -43,8 +43,8 @@ const LAST_ATTEMPTS: usize = 8;
 
 /// The running workload.
 pub struct Workload {
-    writers: JoinSet<Tally>,
-    stop: Arc<AtomicBool>,
+    load: Load<Writer, Phases>,
+    stopping: CancellationToken,
 }
 
 struct Writer {
@@ -57,11 +57,13 @@ struct Writer {
     /// One client for each node. None of them retries.
     nodes: Vec<Client>,
     attempts: TaskTracker,
-    stop: Arc<AtomicBool>,
+    stopping: CancellationToken,
+    active: Vec<ActiveKey>,
     keys_used: usize,
     oracle: Oracle,
 }
 
+#[derive(Clone)]
 struct ActiveKey {
     key: Bytes,
     written: usize,
@@ -77,7 +79,7 @@ impl Workload {
         let options = Options { attempts: 1, pinned: true, ..Options::default() };
         let nodes = addresses.iter().map(|address| Client::connect([address], options.clone()));
         let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
-        let stop = Arc::new(AtomicBool::new(false));
+        let stopping = CancellationToken::new();
         let writers = (0..WRITERS).map(|number| Writer {
             seed,
             number,
@@ -85,51 +87,57 @@ impl Workload {
             routes: text::generator(seed, &format!("plain/{number}/routes")),
             nodes: nodes.clone(),
             attempts: TaskTracker::new(),
-            stop: stop.clone(),
+            stopping: stopping.clone(),
+            active: Vec::new(),
             keys_used: 0,
             oracle: Oracle::default(),
         });
-        let writers = writers.map(Writer::run).collect();
-        Ok(Self { writers, stop })
+        Ok(Self { load: Load::closed(writers), stopping })
     }
 
-    /// Stops writing. Each writer then waits for its TTLs and reads all its keys from all replicas.
-    pub fn stop(&self) {
-        self.stop.store(true, Relaxed);
-    }
-
-    /// Waits for the final reads that follow [`Workload::stop`].
-    ///
-    /// # Errors
-    /// If a writer panicked.
-    pub async fn finish(mut self) -> anyhow::Result<Tally> {
+    /// Stops writing, waits for the TTLs, and reads all keys from all replicas.
+    pub async fn finish(self) -> Tally {
+        self.stopping.cancel();
+        let (_, writers) = self.load.stop().await;
         let mut tally = Tally::default();
-        while let Some(writer) = self.writers.join_next().await {
-            tally.add(writer?);
+        for writer in join_all(writers.into_iter().map(Writer::finish)).await {
+            tally.add(writer);
         }
-        Ok(tally)
+        tally
+    }
+}
+
+impl Operation for Writer {
+    type Output = Done;
+
+    async fn request(&mut self) -> Result<Done, String> {
+        while self.active.len() < ACTIVE_KEYS {
+            let key = self.next_key();
+            self.active.push(key);
+        }
+        let at = text::below(&mut self.choices, ACTIVE_KEYS);
+        let ActiveKey { key, written, writes_max } = self.active[at].clone();
+        // Reads are the minority, because read repair hides a replica that missed a write.
+        if written > 0 && text::below(&mut self.choices, 4) == 0 {
+            self.read(&key).await;
+            return Ok(Done::Nothing);
+        }
+        let write = self.write(&key, written).await;
+        self.active[at].written += 1;
+        if written + 1 == writes_max || write.reply == Reply::Unknown {
+            self.active[at] = self.next_key();
+        }
+        self.oracle.wrote(&key, write);
+        Ok(Done::Nothing)
+    }
+
+    fn think_time(&mut self) -> Duration {
+        PACE
     }
 }
 
 impl Writer {
-    async fn run(mut self) -> Tally {
-        let mut active: Vec<ActiveKey> = (0..ACTIVE_KEYS).map(|_| self.next_key()).collect();
-        while !self.stop.load(Relaxed) {
-            sleep(PACE).await;
-            let current = &mut active[text::below(&mut self.choices, ACTIVE_KEYS)];
-            // Reads are the minority, because read repair hides a replica that missed a write.
-            if current.written > 0 && text::below(&mut self.choices, 4) == 0 {
-                self.read(&current.key).await;
-                continue;
-            }
-            let write = self.write(&current.key, current.written).await;
-            current.written += 1;
-            let retire = current.written == current.writes_max || write.reply == Reply::Unknown;
-            self.oracle.wrote(&current.key, write);
-            if retire {
-                *current = self.next_key();
-            }
-        }
+    async fn finish(mut self) -> Tally {
         self.attempts.close();
         self.attempts.wait().await;
         sleep(TTL + TTL_SLACK).await;
@@ -169,7 +177,7 @@ impl Writer {
                 Err(_) => {}
             }
             write.retried = true;
-            attempts_left -= usize::from(self.stop.load(Relaxed));
+            attempts_left -= usize::from(self.stopping.is_cancelled());
             let others = self.nodes.len() - 1;
             node = (node + 1 + text::below(&mut self.routes, others)) % self.nodes.len();
         }

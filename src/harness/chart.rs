@@ -1,4 +1,4 @@
-//! `--plot`: the rows as a picture, written by hand.
+//! The chart writer: benchmark rows as an SVG image.
 //!
 //! ```text
 //!   get · N=3 R=2 · 50   ████████████████ 31,000/s     ·──────·────·
@@ -11,8 +11,8 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::row::Row;
-use crate::cli::term;
+use super::bench::row::Row;
+use crate::term;
 
 /// Pixels of the picture's parts.
 const WIDTH: f64 = 960.0;
@@ -154,14 +154,13 @@ impl Decades {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::bench::load::Measured;
-    use crate::cli::bench::request::Workload;
-    use crate::cli::bench::row::Conditions;
-    use crate::cli::bench::tests::shape;
+    use crate::harness::bench::request::Workload;
+    use crate::harness::bench::row::Conditions;
+    use crate::harness::bench::target::tests::shape;
+    use crate::harness::load::Measured;
 
     fn row(millis: &[u64]) -> Row {
-        let mut measured = Measured { span: Duration::from_secs(1), ..Measured::default() };
-        millis.iter().for_each(|ms| measured.note(Duration::from_millis(*ms), Ok(1)));
+        let measured = Measured::example(0, millis);
         Row::of(Conditions::of_echo(3, None, Workload::Get, &shape()), &[measured])
     }
 

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::measure::{Measure, NAMES};
-use super::plain::Tally;
-use super::report::Report;
-use crate::cli::latency::Latencies;
+use crate::harness::cluster::Plan;
+use crate::harness::demo::plain::Tally;
+use crate::harness::demo::report::{PHASES, Report};
+use crate::harness::load::{Latencies, Measured};
 
 /// Times are in milliseconds, latencies in microseconds.
 #[derive(Debug, Serialize)]
@@ -76,19 +76,18 @@ struct LatencyDocument {
 impl Document {
     /// Everything that the text says.
     #[must_use]
-    pub fn of(report: &Report<'_>) -> Self {
-        let (verdict, outage) = (report.verdict, report.outage);
+    pub fn of(report: &Report, plan: &Plan) -> Self {
+        let (verdict, outage) = (&report.verdict, &report.outage);
         let millis = |span: Duration| span.as_secs_f64() * 1e3;
         let names = |keys: &std::collections::BTreeMap<Vec<u8>, Vec<usize>>| {
             keys.keys().map(|key| String::from_utf8_lossy(key).into_owned()).collect()
         };
-        let phases = NAMES.iter().zip(&report.log.measures).zip(report.spans);
         Self {
             verdict: report.outcome().name(),
             seed: report.seed,
-            nodes: report.plan.nodes,
-            replicas: report.plan.replicas(),
-            durability: report.plan.durability.as_str(),
+            nodes: plan.nodes,
+            replicas: plan.replicas(),
+            durability: plan.durability.as_str(),
             acknowledged: verdict.acknowledged,
             superseded: verdict.superseded,
             unknown: verdict.unknown,
@@ -113,7 +112,7 @@ impl Document {
                 written_meanwhile: report.alone.1,
                 right_by_itself: report.alone.0,
             },
-            phases: phases.map(|((name, measure), span)| phase(name, measure, *span)).collect(),
+            phases: PHASES.into_iter().zip(&report.phases).map(phase).collect(),
             pause: PauseDocument {
                 node: format!("node-{}", outage.paused),
                 duration_ms: millis(outage.paused_for),
@@ -123,14 +122,14 @@ impl Document {
     }
 }
 
-fn phase(name: &'static str, measure: &Measure, span: Duration) -> PhaseDocument {
+fn phase((name, measure): (&'static str, &Measured)) -> PhaseDocument {
     PhaseDocument {
         name,
-        seconds: span.as_secs_f64(),
-        requests_per_second: measure.done() as f64 / span.as_secs_f64().max(1e-3),
-        failed: measure.failed,
-        get: latency(&measure.gets),
-        set: latency(&measure.sets),
+        seconds: measure.span.as_secs_f64(),
+        requests_per_second: measure.rate(),
+        failed: measure.errors,
+        get: latency(&measure.reads),
+        set: latency(&measure.writes),
     }
 }
 

@@ -1,0 +1,390 @@
+//! `bench`: how fast it is, beside the ceiling that gRPC sets.
+
+mod difference;
+mod echo;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Args;
+use serde::Serialize;
+
+use super::args::{self, Consistency, Target as Addresses};
+use super::exit::{self, Coded, Exit};
+use crate::harness::bench::book::{SEQUENCE_BYTES, Verified};
+use crate::harness::bench::compare::{self, Comparison};
+use crate::harness::bench::pairs::{self, PAIRS_FOR_A_CLAIM};
+use crate::harness::bench::request::Workload;
+use crate::harness::bench::row::{self, Row};
+use crate::harness::bench::servers::Servers;
+use crate::harness::bench::side::{Own, Side, Who};
+use crate::harness::bench::suite;
+use crate::harness::bench::target::Shape;
+use crate::harness::chart;
+use crate::harness::cluster::Durability;
+use crate::harness::load::draw::Distribution;
+use crate::term::{self, Output};
+use difference::{Difference, rate};
+pub use echo::{EchoServeArgs, echo_serve};
+
+/// Measure throughput and latency
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "\
+By default the load is a closed loop, which measures throughput: each client sends its next request
+when the previous one completes. With --rate it is an open loop, which measures latency: requests
+start on a Poisson schedule, and latency counts from the scheduled time.
+
+On one machine, the nodes and the load generator share the CPUs. Compare only ratios from the same
+run, as --suite and --compare print them. Rows with a different N, R, W or durability give different
+guarantees.
+
+The benchmark leaves its keys in a cluster given by --addr. They all start with `bench-`.
+
+Examples:
+  coterie bench --addr 127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420
+  coterie bench --local 3 --workload get,set --durability buffered --clients 1,50,256
+  coterie bench --local 3 --workload mixed --rate 5000 --plot latency.svg
+  coterie bench --local 3 --workload mixed --verify
+  coterie bench --local 3 --workload get,set --batch 100
+  coterie bench --echo                bare gRPC echo servers, the upper bound
+  coterie bench --suite -o json       the standard workloads, with ratios to echo
+  coterie bench --local 3 --workload set --compare durability=buffered
+  coterie bench --local 3 --workload get --compare-with ./coterie-before")]
+pub struct BenchArgs {
+    /// Workloads to run
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "get,set,mixed,read-mostly")]
+    workload: Vec<Workload>,
+    /// Start a cluster of this many nodes in a temporary directory, and measure it
+    #[arg(long, value_name = "NODES", conflicts_with_all = ["echo", "suite"])]
+    local: Option<u16>,
+    /// Measure echo servers instead of a cluster
+    #[arg(long, conflicts_with = "suite")]
+    echo: bool,
+    /// Threads per echo server; the default is one per CPU
+    #[arg(
+        long,
+        value_name = "THREADS",
+        requires = "echo",
+        value_parser = clap::value_parser!(u16).range(1..=256),
+    )]
+    echo_threads: Option<u16>,
+    /// Compare three-node clusters with echo servers that have the same number of threads
+    #[arg(long)]
+    suite: bool,
+    /// Compare with a second configuration that differs in this setting; may be repeated. KEY is
+    /// workload, consistency, durability, distribution, clients, connections, value-bytes, batch,
+    /// rate, addr or program. Use echo or echo=THREADS to compare with echo servers
+    #[arg(long, value_name = "KEY=VALUE", conflicts_with_all = ["suite", "verify"])]
+    compare: Vec<Difference>,
+    /// Compare with another binary: short for --compare program=PATH
+    #[arg(long, value_name = "PATH", requires = "local", conflicts_with_all = ["suite", "verify"])]
+    compare_with: Option<PathBuf>,
+    /// Number of interleaved pairs of runs for --suite and --compare
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pairs: u32,
+    /// Durability of the cluster that --local starts
+    #[arg(long, value_enum, default_value_t)]
+    durability: Durability,
+    /// Consistency level: how many replicas must respond
+    #[arg(long, value_enum, default_value = "quorum")]
+    consistency: Consistency,
+    /// Concurrent requests; a list gives one row per number
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "50",
+        value_parser = clap::value_parser!(u32).range(1..=100_000),
+    )]
+    clients: Vec<u32>,
+    /// Use an open loop: start this many requests per second, without waiting for responses
+    #[arg(long, value_name = "PER_SECOND", value_parser = rate, conflicts_with_all = ["clients", "suite"])]
+    rate: Option<f64>,
+    /// Connections, spread over the nodes
+    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    connections: u32,
+    /// Number of distinct keys
+    #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..))]
+    keys: u32,
+    /// Key distribution
+    #[arg(long, value_enum, default_value_t)]
+    distribution: Distribution,
+    /// Key size in bytes
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(16..=4096))]
+    key_bytes: u32,
+    /// Value size in bytes
+    #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u32).range(0..=1_048_576))]
+    value_bytes: u32,
+    /// Keys per request (`BatchGet`, `BatchSet`); rates and CPU times are then reported per key
+    #[arg(
+        long,
+        value_name = "KEYS",
+        default_value_t = 1,
+        value_parser = clap::value_parser!(u32).range(1..=1000),
+        conflicts_with_all = ["suite", "verify"],
+    )]
+    batch: u32,
+    /// Check that every value read was written, and at the end that no acknowledged write is lost
+    #[arg(long, conflicts_with_all = ["echo", "suite"])]
+    verify: bool,
+    /// How long each workload is measured
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = args::duration)]
+    duration: Duration,
+    /// How long each workload runs before it is measured
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = args::duration)]
+    warm_up: Duration,
+    /// Number of load generator threads
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
+    threads: u16,
+    /// Client port of the first node, when the benchmark starts a cluster
+    #[arg(long, default_value_t = 7400)]
+    port: u16,
+    /// Write a chart of the results to this file
+    #[arg(long, value_name = "FILE.svg")]
+    plot: Option<PathBuf>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Output,
+    #[command(flatten)]
+    target: Addresses,
+}
+
+/// Everything that came of it, for programs.
+#[derive(Debug, Serialize)]
+struct Report {
+    rows: Vec<Row>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    comparison: Option<Comparison>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    verified: Option<Verified>,
+}
+
+/// Runs the command, on a runtime of as many threads as were asked for.
+///
+/// # Errors
+/// If servers cannot be reached or started, or standard output is closed.
+pub fn bench(args: BenchArgs) -> anyhow::Result<Exit> {
+    super::runtime::on_threads(args.threads, run(args))
+}
+
+async fn run(args: BenchArgs) -> anyhow::Result<Exit> {
+    let differences = args.differences();
+    args.check(&differences)?;
+    let report = if args.suite {
+        suite_of(&args).await?
+    } else if differences.is_empty() {
+        rows(&args).await?
+    } else {
+        compared(&args, &differences).await?
+    };
+    if let Some(path) = &args.plot {
+        let written = std::fs::write(path, chart::svg(&report.rows));
+        written.with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    exit::told(match args.output {
+        Output::Json => term::json(&report),
+        Output::Text => report.print(),
+    })?;
+    Ok(if report.is_sound() { Exit::Ok } else { Exit::Error })
+}
+
+async fn suite_of(args: &BenchArgs) -> anyhow::Result<Report> {
+    let shape = args.shape(args.clients[0]);
+    let takes = pairs::takes(&shape, suite::CASES, args.pairs);
+    term::note(format_args!("estimated run time: {}", term::span(takes)));
+    let rows = suite::suite(&shape, args.port, args.pairs).await?;
+    if (args.pairs as usize) < PAIRS_FOR_A_CLAIM {
+        term::note(format_args!(
+            "these ratios are only indicative: use at least {PAIRS_FOR_A_CLAIM} pairs"
+        ));
+    }
+    Ok(Report { rows, comparison: None, verified: None })
+}
+
+async fn compared(args: &BenchArgs, differences: &[Difference]) -> anyhow::Result<Report> {
+    let a = args.side(args.workload[0], args.clients[0])?;
+    let takes = pairs::takes(&a.shape, 2, args.pairs);
+    term::note(format_args!("estimated run time: {}", term::span(takes)));
+    let b = difference::but_for(&a, differences).map_err(anyhow::Error::msg)?;
+    let differences = differences.iter().map(ToString::to_string).collect();
+    let comparison = compare::compare([&a, &b], differences, args.pairs).await?;
+    let rows = comparison.rows.to_vec();
+    Ok(Report { rows, comparison: Some(comparison), verified: None })
+}
+
+async fn rows(args: &BenchArgs) -> anyhow::Result<Report> {
+    let shape = args.shape(args.clients[0]);
+    let servers = Servers::start(&args.who()?, &shape).await?;
+    let target = servers.target(&shape).await?;
+    let mut rows = Vec::new();
+    for &workload in &args.workload {
+        for &clients in &args.clients {
+            let side = args.side(workload, clients)?;
+            term::note(format_args!("measuring {} …", workload.name()));
+            let measured = target.drive(&side.shape, workload, side.consistency).await?;
+            rows.push(Row::of(servers.conditions(&side), &[measured]));
+        }
+    }
+    Ok(Report { rows, comparison: None, verified: target.read_back().await })
+}
+
+impl BenchArgs {
+    fn shape(&self, clients: u32) -> Shape {
+        Shape {
+            clients: clients as usize,
+            rate: self.rate,
+            connections: self.connections as usize,
+            keys: self.keys as usize,
+            distribution: self.distribution,
+            key_bytes: self.key_bytes as usize,
+            value_bytes: self.value_bytes as usize,
+            verify: self.verify,
+            batch: self.batch as usize,
+            warm_up: self.warm_up,
+            measure: self.duration,
+        }
+    }
+
+    fn side(&self, workload: Workload, clients: u32) -> anyhow::Result<Side> {
+        let (shape, consistency) = (self.shape(clients), self.consistency.into());
+        Ok(Side { who: self.who()?, shape, workload, consistency })
+    }
+
+    fn who(&self) -> anyhow::Result<Who> {
+        let Self { port, durability, .. } = *self;
+        Ok(match (self.echo, self.local) {
+            (true, _) => Who::Echo { threads: self.echo_threads },
+            (false, Some(nodes)) => Who::Own(Own { nodes, port, durability, program: None }),
+            (false, None) => Who::Given(self.target.addresses()?),
+        })
+    }
+
+    fn differences(&self) -> Vec<Difference> {
+        let program = self.compare_with.iter().cloned().map(Difference::Program);
+        self.compare.iter().cloned().chain(program).collect()
+    }
+
+    /// What the flags say one by one, but not together.
+    fn check(&self, differences: &[Difference]) -> anyhow::Result<()> {
+        let usage = |why: String| Err(Coded::error(Exit::Usage, why));
+        let (workloads, clients) = (self.workload.len(), self.clients.len());
+        if !differences.is_empty() && (workloads != 1 || clients != 1) {
+            return usage(
+                "a comparison needs exactly one --workload and one --clients value".into(),
+            );
+        }
+        let least = self.key_bytes as usize + SEQUENCE_BYTES;
+        if self.verify && (self.value_bytes as usize) < least {
+            let why = format!(
+                "--verify needs --value-bytes of at least {least}: each value contains its key"
+            );
+            return usage(why);
+        }
+        if self.duration.is_zero() {
+            return usage("--duration must be greater than 0".into());
+        }
+        Ok(())
+    }
+}
+
+impl Report {
+    fn is_sound(&self) -> bool {
+        let verified = self.verified.is_none_or(|verified| verified.holds());
+        verified && self.rows.iter().all(|row| row.errors == 0)
+    }
+
+    fn print(&self) -> anyhow::Result<()> {
+        if let Some(Row { conditions, .. }) = self.rows.first() {
+            let open = conditions.offered_per_second.is_some();
+            let batches = match conditions.batch {
+                1 => String::new(),
+                batch => format!(", batches of {batch} keys (rates count keys)"),
+            };
+            term::line(format_args!(
+                "{} keys of {} bytes ({}), values of {} bytes, {} connections, {}{batches}",
+                term::grouped(conditions.keys as u64),
+                conditions.key_bytes,
+                conditions.distribution,
+                term::grouped(conditions.value_bytes as u64),
+                conditions.connections,
+                if open { "open loop" } else { "closed loop" },
+            ))?;
+        }
+        term::line(row::render(&self.rows))?;
+        for row in &self.rows {
+            if let Some(error) = &row.first_error {
+                term::note(format_args!("{}: {error}", row.conditions.workload));
+            }
+        }
+        if let Some(comparison) = &self.comparison {
+            term::line(comparison.sentence())?;
+            comparison.doubts.iter().for_each(|doubt| term::note(format_args!("note: {doubt}")));
+        }
+        if let Some(verified) = &self.verified {
+            term::line(sentence(verified))?;
+        }
+        Ok(())
+    }
+}
+
+fn sentence(verified: &Verified) -> String {
+    let Verified { keys, acknowledged, lost, wrong, unread, unknown } = *verified;
+    let verdict = if verified.holds() { "verification passed" } else { "VERIFICATION FAILED" };
+    format!(
+        "{verdict}: checked {} to {}; {lost} lost, {wrong} wrong, {unread} unreadable; \
+         {} with an unknown outcome",
+        term::count(acknowledged, "acknowledged write"),
+        term::count(keys, "key"),
+        term::count(unknown, "write"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    #[derive(Parser, Debug)]
+    struct Line {
+        #[command(flatten)]
+        args: BenchArgs,
+    }
+
+    fn parse(flags: &[&str]) -> Result<BenchArgs, String> {
+        let line = Line::try_parse_from([&["bench"], flags].concat());
+        let args = line.map_err(|error| error.to_string())?.args;
+        args.check(&args.differences()).map_err(|error| error.to_string())?;
+        Ok(args)
+    }
+
+    #[test]
+    fn flags_that_contradict_each_other_are_refused() {
+        for flags in [
+            &["--compare", "clients=9"][..],
+            &["--compare", "clients=9", "--workload", "get,set"],
+            &["--compare", "clients=9", "--workload", "get", "--clients", "1,2"],
+            &["--compare-with", "/bin/true", "--workload", "get"],
+            &["--verify", "--value-bytes", "20"],
+            &["--verify", "--echo"],
+            &["--rate", "0"],
+            &["--rate", "100", "--clients", "5"],
+            &["--suite", "--local", "3"],
+            &["--duration", "0s"],
+        ] {
+            assert!(parse(flags).is_err(), "accepted {flags:?}");
+        }
+        let args = parse(&["--local", "3", "--workload", "get", "--compare-with", "x"]).unwrap();
+        assert_eq!(args.differences(), [Difference::Program("x".into())]);
+        assert_eq!(parse(&["--clients", "1,50"]).unwrap().clients, [1, 50]);
+        assert_eq!(parse(&["--rate", "1500"]).unwrap().shape(50).rate, Some(1500.0));
+    }
+
+    #[test]
+    fn a_report_with_a_loss_is_not_sound() {
+        let verified = Verified { lost: 1, ..Verified::default() };
+        let report = Report { rows: vec![], comparison: None, verified: Some(verified) };
+        assert!(!report.is_sound());
+        assert!(sentence(&verified).contains("1 lost"));
+        assert!(sentence(&Verified::default()).starts_with("verification passed"));
+    }
+}

@@ -1,0 +1,48 @@
+//! What a run measures: the servers, the load and the requests.
+
+use std::path::PathBuf;
+
+use super::request::Workload;
+use super::target::Shape;
+use crate::harness::cluster::Durability;
+use crate::proto::Consistency;
+
+/// Who is to be measured.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Who {
+    /// Echo servers.
+    Echo {
+        /// Of each; none: one for each processor.
+        threads: Option<u16>,
+    },
+    /// A cluster that is started for it, in a temporary folder.
+    Own(Own),
+    /// Nodes that run already.
+    Given(Vec<String>),
+}
+
+/// A cluster to be started.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Own {
+    /// How many nodes.
+    pub nodes: u16,
+    /// The client port of node 0, or the first free one from there on.
+    pub port: u16,
+    /// What an OK waits for.
+    pub durability: Durability,
+    /// The binary; none: this one.
+    pub program: Option<PathBuf>,
+}
+
+/// One way to measure.
+#[derive(Clone, Debug)]
+pub struct Side {
+    /// Who is measured.
+    pub who: Who,
+    /// How much load, over what.
+    pub shape: Shape,
+    /// Which requests.
+    pub workload: Workload,
+    /// R or W.
+    pub consistency: Consistency,
+}

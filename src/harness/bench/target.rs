@@ -1,0 +1,276 @@
+//! Drives the load generator against one set of servers, over a few shared connections.
+//!
+//! Requests use the generated gRPC client without retries.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use tonic::transport::{Channel, Endpoint};
+
+use super::book::{Book, Verified};
+use super::cpu;
+use super::request::{Data, Kv, Requests, Workload};
+use crate::harness::load::draw::{Choice, Distribution, Random};
+use crate::harness::load::{Load, Measured, Phases, concurrently};
+use crate::proto;
+
+/// Flow-control windows that never stall small values.
+const WINDOW_BYTES: u32 = 2 << 20;
+/// Clients that write the keys before anything is measured, at least.
+const PRELOAD_CLIENTS: usize = 64;
+/// Tries to read a key back before it counts as unread.
+const READ_BACK_TRIES: u32 = 5;
+/// Between two of them.
+const READ_BACK_PAUSE: Duration = Duration::from_millis(300);
+
+/// How much load, over what.
+#[derive(Clone, Copy, Debug)]
+pub struct Shape {
+    /// Requests under way at a time, in a closed loop.
+    pub clients: usize,
+    /// Requests a second that are begun whatever becomes of them: an open loop.
+    pub rate: Option<f64>,
+    /// Connections, spread over the nodes.
+    pub connections: usize,
+    /// Distinct keys.
+    pub keys: usize,
+    /// How they are chosen.
+    pub distribution: Distribution,
+    /// Bytes of every key.
+    pub key_bytes: usize,
+    /// Bytes of every value.
+    pub value_bytes: usize,
+    /// Whether what is read is held against what was written.
+    pub verify: bool,
+    /// Keys of one request.
+    pub batch: usize,
+    /// Before anything is measured.
+    pub warm_up: Duration,
+    /// What is measured.
+    pub measure: Duration,
+}
+
+/// Connections to the nodes, and the keys.
+pub struct Target {
+    channels: Vec<Channel>,
+    data: Arc<Data>,
+    processes: Vec<u32>,
+}
+
+/// Requests that are still not answered so long after the measurement count as failed.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+
+impl Target {
+    /// Connects to the nodes at `addresses`, whose processes are `processes` if they are ours.
+    ///
+    /// # Errors
+    /// If one cannot be connected to.
+    pub async fn connect(
+        addresses: &[String],
+        processes: Vec<u32>,
+        shape: &Shape,
+    ) -> anyhow::Result<Self> {
+        let mut channels = Vec::new();
+        for connection in 0..shape.connections.max(1) {
+            let address = &addresses[connection % addresses.len()];
+            let endpoint = Endpoint::from_shared(format!("http://{address}"))?
+                .connect_timeout(Duration::from_secs(3))
+                .tcp_nodelay(true)
+                .initial_stream_window_size(WINDOW_BYTES)
+                .initial_connection_window_size(WINDOW_BYTES);
+            let channel = endpoint.connect().await;
+            channels.push(channel.with_context(|| {
+                format!("cannot connect to {address}: is a node listening for clients there?")
+            })?);
+        }
+        let choice = Choice::new(shape.distribution, shape.keys);
+        let book = shape.verify.then(|| Book::new(shape.keys));
+        let data = Data::new(shape.keys, shape.key_bytes, shape.value_bytes, choice, book);
+        Ok(Self { channels, data: Arc::new(data), processes })
+    }
+
+    /// Writes every key once.
+    ///
+    /// # Errors
+    /// If a write fails.
+    pub async fn preload(&self, shape: &Shape) -> anyhow::Result<()> {
+        let clients = shape.clients.clamp(PRELOAD_CLIENTS, 4 * PRELOAD_CLIENTS);
+        let write = |at| async move {
+            self.data.set(&mut self.kv(at), at, proto::Consistency::Quorum).await
+        };
+        let writes = concurrently(clients, (0..self.data.len()).map(write));
+        writes.try_collect::<()>().await.context("cannot preload the keys")
+    }
+
+    /// Makes requests as the shape says, and measures them.
+    ///
+    /// # Errors
+    /// If not a single request succeeds.
+    pub async fn drive(
+        &self,
+        shape: &Shape,
+        workload: Workload,
+        consistency: proto::Consistency,
+    ) -> anyhow::Result<Measured> {
+        let (channels, data, batch) = (self.channels.clone(), self.data.clone(), shape.batch);
+        let mut number = 0;
+        let client = move || {
+            let kv = Kv::new(channels[number % channels.len()].clone());
+            let random = Random::new(number as u64);
+            number += 1;
+            Requests { kv, random, data: data.clone(), workload, consistency, batch }
+        };
+        let load: Load<_, Phases> = match shape.rate {
+            None => Load::closed(std::iter::repeat_with(client).take(shape.clients)),
+            Some(rate) => Load::open(rate, client)?,
+        };
+        tokio::time::sleep(shape.warm_up).await;
+        let cpu_before = cpu::of_all(&self.processes);
+        load.recorder().begin();
+        tokio::time::sleep(shape.measure).await;
+        load.recorder().end();
+        let cpu = cpu_before.zip(cpu::of_all(&self.processes));
+        let mut measured = load.stop_within(ANSWERED_WITHIN).await.into_totals().remove(0);
+        measured.cpu = cpu.map(|(from, to)| to.saturating_sub(from));
+        if measured.latencies().count() == 0 {
+            let why = measured.first_error.unwrap_or_else(|| "all requests timed out".to_owned());
+            anyhow::bail!("no benchmark request succeeded: {why}");
+        }
+        Ok(measured)
+    }
+
+    /// Reads back everything that was acknowledged; none if nothing is verified.
+    pub async fn read_back(&self) -> Option<Verified> {
+        let book = self.data.book.as_ref()?;
+        let mut verified = book.totals();
+        let mut reads = concurrently(PRELOAD_CLIENTS, book.written().map(|at| self.values(at)));
+        while let Some(read) = reads.next().await {
+            if let Some((at, key, shown)) = read {
+                book.judge(at, key, &shown, &mut verified);
+            } else {
+                verified.keys += 1;
+                verified.unread += 1;
+            }
+        }
+        Some(verified)
+    }
+
+    /// A key's index, name and values, or `None` if it cannot be read.
+    async fn values(&self, at: usize) -> Option<(usize, &Bytes, Vec<Bytes>)> {
+        for attempt in 1..=READ_BACK_TRIES {
+            if let Ok((key, shown)) = self.data.all_of(&mut self.kv(at), at).await {
+                return Some((at, key, shown));
+            }
+            if attempt < READ_BACK_TRIES {
+                tokio::time::sleep(READ_BACK_PAUSE).await;
+            }
+        }
+        None
+    }
+
+    fn kv(&self, client: usize) -> Kv {
+        Kv::new(self.channels[client % self.channels.len()].clone())
+    }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+    use crate::harness::fake::FakeCluster;
+
+    const QUORUM: proto::Consistency = proto::Consistency::Quorum;
+    const WORKLOADS: [Workload; 4] =
+        [Workload::Get, Workload::Set, Workload::Mixed, Workload::ReadMostly];
+
+    pub fn shape() -> Shape {
+        Shape {
+            clients: 8,
+            rate: None,
+            connections: 4,
+            keys: 100,
+            distribution: Distribution::Zipfian,
+            key_bytes: 16,
+            value_bytes: 40,
+            verify: false,
+            batch: 1,
+            warm_up: Duration::from_millis(20),
+            measure: Duration::from_millis(100),
+        }
+    }
+
+    async fn target(fake: &FakeCluster, shape: &Shape) -> Target {
+        let own = vec![std::process::id()];
+        Target::connect(&fake.addresses(), own, shape).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_closed_loop_measures_what_succeeds() {
+        let (fake, shape) = (FakeCluster::start(3).await, shape());
+        let target = target(&fake, &shape).await;
+        let get = target.drive(&shape, Workload::Get, QUORUM).await;
+        assert!(get.unwrap_err().to_string().contains("not found"));
+        target.preload(&shape).await.unwrap();
+        for workload in WORKLOADS {
+            let measured = target.drive(&shape, workload, proto::Consistency::One).await.unwrap();
+            assert_eq!(measured.errors, 0, "{:?}", measured.first_error);
+            assert!(measured.rate() > 100.0);
+        }
+        assert_eq!(target.read_back().await, None);
+    }
+
+    #[tokio::test]
+    async fn batches_are_counted_by_their_keys() {
+        let (fake, shape) = (FakeCluster::start(3).await, Shape { batch: 10, ..shape() });
+        let target = target(&fake, &shape).await;
+        target.preload(&shape).await.unwrap();
+        let measured = target.drive(&shape, Workload::Get, QUORUM).await.unwrap();
+        assert_eq!(measured.errors, 0, "{:?}", measured.first_error);
+        assert_eq!(measured.keys, 10 * measured.latencies().count());
+        let measured = target.drive(&shape, Workload::Set, QUORUM).await.unwrap();
+        assert_eq!(measured.errors, 0, "{:?}", measured.first_error);
+        // A key that was drawn twice is written once.
+        assert!(measured.keys < 10 * measured.latencies().count(), "{measured:?}");
+        fake.lose(b"bench-0000000000").unwrap();
+        let measured = target.drive(&shape, Workload::Get, QUORUM).await.unwrap();
+        assert!(measured.first_error.unwrap().contains("did not return every key"));
+    }
+
+    #[tokio::test]
+    async fn an_open_loop_begins_as_many_requests_as_it_was_told_to() {
+        let fake = FakeCluster::start(3).await;
+        let measure = Duration::from_millis(500);
+        let shape = Shape { rate: Some(400.0), measure, ..shape() };
+        let target = target(&fake, &shape).await;
+        target.preload(&shape).await.unwrap();
+        let measured = target.drive(&shape, Workload::Mixed, QUORUM).await.unwrap();
+        assert_eq!(measured.errors, 0, "{:?}", measured.first_error);
+        // 200 are expected, with a deviation of 14.
+        let count = measured.latencies().count();
+        assert!((130..=270).contains(&count), "{count}");
+    }
+
+    #[tokio::test]
+    async fn a_store_that_loses_or_changes_a_write_is_found_out() {
+        let (fake, shape) = (FakeCluster::start(3).await, Shape { verify: true, ..shape() });
+        let target = target(&fake, &shape).await;
+        target.preload(&shape).await.unwrap();
+        let measured = target.drive(&shape, Workload::Mixed, QUORUM).await.unwrap();
+        assert_eq!(measured.errors, 0, "{:?}", measured.first_error);
+        let sound = target.read_back().await.unwrap();
+        assert!(sound.holds() && sound.keys == 100 && sound.acknowledged > 100, "{sound:?}");
+
+        fake.lose(b"bench-0000000007").unwrap();
+        let after = target.read_back().await.unwrap();
+        assert_eq!((after.lost, after.wrong), (1, 0), "{after:?}");
+        let other = fake.value(b"bench-0000000001").unwrap();
+        fake.put(b"bench-0000000007", other);
+        let after = target.read_back().await.unwrap();
+        assert_eq!((after.lost, after.wrong), (0, 1), "{after:?}");
+        let measured = target.drive(&shape, Workload::Get, QUORUM).await.unwrap();
+        assert!(measured.errors > 0);
+        assert!(measured.first_error.unwrap().contains("another key"));
+    }
+}
