@@ -7,7 +7,7 @@
 //! ```
 
 use super::timers::Timer;
-use super::{Op, OpKey, Worker, hints, sync};
+use super::{Op, OpKey, Worker, anti_entropy, hinted_handoff};
 use crate::protocol::message::{CallId, DataMessage};
 use crate::protocol::step::{Effect, Reach};
 use crate::protocol::timers::TimerKey;
@@ -28,7 +28,7 @@ pub(super) struct Call {
     pub late: bool,
     pub timer: TimerKey,
     pub purpose: Purpose,
-    /// See [`super::change`].
+    /// See [`super::rebalance`].
     pub epoch: u64,
 }
 
@@ -41,8 +41,8 @@ pub(super) enum Purpose {
     Scan { op: OpKey },
     Rebuild { op: OpKey },
     Repair { key: Key },
-    Replay { delivery: hints::DeliveryId },
-    Sync { session: sync::SessionId },
+    Replay { delivery: hinted_handoff::DeliveryId },
+    Sync { session: anti_entropy::SessionId },
 }
 
 impl Worker {

@@ -24,11 +24,11 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::Worker;
-use super::collect::{Durable, LookId};
-use super::hints::{DeliveryId, HintChange};
+use super::anti_entropy::BatchId;
+use super::hinted_handoff::{DeliveryId, HintChange};
 use super::rebuild::mark_record_lost;
 use super::recent::Since;
-use super::sync::BatchId;
+use super::tombstone_gc::{Durable, LookId};
 use super::trees::TreeChange;
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{CallId, DataMessage, Refusal, WriteAnswer};

@@ -3,8 +3,8 @@
 //! A strict read does more: what it is about to show it first makes durable on a majority of
 //! homes in every live version, so that no later strict read can miss it.
 
-use super::gather::{Gather, Progress};
-use super::spread::{Reached, Spread};
+use super::quorum_read::{Gather, Progress};
+use super::replication::{Reached, Spread};
 use super::timers::Timer;
 use super::{Op, OpKey, Origin, Worker};
 use crate::protocol::expiry::ExpiryClock;

@@ -17,9 +17,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::anti_entropy::{PAGE_BYTES, duration, weight};
 use super::cells::{Waiter, stored_name};
 use super::replica::scan_effect;
-use super::sync::{PAGE_BYTES, duration, weight};
 use super::timers::Timer;
 use super::{RETRY_MS, Reading, Worker};
 use crate::protocol::step::{Change, Effect, Page, ReadFailed, Space};
@@ -40,7 +40,7 @@ pub(super) struct Leaving {
 struct Active {
     /// What the page counts as of the rate.
     weight: u64,
-    /// Of the change (see [`super::change`]): when this was begun.
+    /// Of the change (see [`super::rebalance`]): when this was begun.
     epoch: u64,
 }
 

@@ -16,8 +16,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::anti_entropy::Goal;
 use super::cells::Waiter;
-use super::sync::Goal;
 use super::timers::Timer;
 use super::{RETRY_MS, Worker};
 use crate::protocol::lost::{LOST_PREFIX, Mark, unmark};

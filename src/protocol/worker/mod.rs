@@ -1,17 +1,14 @@
 //! The data-path core of some lanes of one node: it coordinates reads and writes, keeps records
 //! and hints, and repairs what it finds divergent.
 //!
-//! ```text
-//!            ┌ put ── gather ┐                     ┌ replica  answers peers' reads and writes
-//!   client ──┤ get ── gather ├── spread ── peers ──┤ hints    replays what it keeps for others
-//!            │ pass          │                     │ repair   sends what a reader found missing
-//!            └ scan          ┘                     ├ rebuild  fetches records that this disk lost
-//!                                                  ├ lost     fetches partitions that it lost
-//!                                                  ├ sync     compares with other homes
-//!                                                  └ collect  removes dead records for good
-//!              start: what is read before it serves · route: whom to ask
-//!              change: this worker's part in a change of the ring · leaving: what it gives up · cells: the view of the store · trees: hashes of it · rescan: reads all of it
-//! ```
+//! | Topic | Modules |
+//! |---|---|
+//! | Client requests | `get`, `put`, `scan`, `forwarding`, `quorum_read`, `replication` |
+//! | Requests from peers | `replica` |
+//! | Repair | `hinted_handoff`, `read_repair`, `anti_entropy`, `trees`, `rescan`, `rebuild`, `lost` |
+//! | Tombstone GC | `tombstone_gc` |
+//! | Ring changes | `rebalance`, `leaving` |
+//! | Shared by these | `cells` (storage), `calls`, `peers`, `route`, `signals`, `start` |
 //!
 //! One file, one state machine; this one routes inputs to them. Nothing in here does I/O, reads
 //! a clock or draws from ambient randomness; no order escapes from a hash map.
@@ -23,36 +20,36 @@
 //! when someone is seen to know more of the actor than this node holds; and when the node gains the
 //! partition or gives it up.
 
+mod anti_entropy;
 mod calls;
 mod cells;
-mod change;
-mod collect;
 mod completeness;
-mod gather;
+mod forwarding;
 mod get;
 mod hashing;
-mod hints;
+mod hinted_handoff;
 pub mod inspect;
 mod leaving;
 mod lost;
 mod meta;
-mod pass;
 mod peers;
 mod put;
+mod quorum_read;
+mod read_repair;
+mod rebalance;
 mod rebuild;
 mod recent;
-mod repair;
 mod replica;
+mod replication;
 mod rescan;
 mod route;
 mod scan;
 mod signals;
-mod spread;
 mod start;
-mod sync;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod tombstone_gc;
 mod trees;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -144,17 +141,17 @@ pub struct Worker {
     timers: Timers<Timer>,
 
     peers: peers::Peers,
-    sessions: pass::Sessions,
-    hints: hints::Hints,
-    repairs: repair::Repairs,
+    sessions: forwarding::Sessions,
+    hints: hinted_handoff::Hints,
+    repairs: read_repair::Repairs,
     /// Records that are damaged here, until they are rebuilt.
     lost_records: BTreeSet<(Partition, Key)>,
     lost: lost::Lost,
     trees: trees::Trees,
     rescans: rescan::Rescans,
-    sync: sync::Sync,
-    collect: collect::Collect,
-    change: change::Change,
+    sync: anti_entropy::Sync,
+    collect: tombstone_gc::Collect,
+    change: rebalance::Change,
     leaving: leaving::Leaving,
 }
 
@@ -167,7 +164,7 @@ struct OpKey(u64);
 enum Op {
     Get(Box<get::GetOp>),
     Put(Box<put::PutOp>),
-    Pass(Box<pass::PassOp>),
+    Pass(Box<forwarding::PassOp>),
     Scan(Box<scan::ScanOp>),
     Rebuild(Box<rebuild::RebuildOp>),
 }
@@ -196,11 +193,11 @@ enum Reading {
     /// To work out a tree from the store.
     Rescan(Partition),
     /// As this node's own part of a comparison that it leads.
-    SyncOwn(sync::SessionId),
+    SyncOwn(anti_entropy::SessionId),
     /// As an answer to a peer that compares a range.
-    SyncPage(Box<sync::ServedPage>),
+    SyncPage(Box<anti_entropy::ServedPage>),
     /// As an answer to a peer that has lost its copy.
-    SyncKey(sync::ServedKey),
+    SyncKey(anti_entropy::ServedKey),
     /// To find dead records.
     Sweep,
     /// To see whether a hint of a partition is held.
@@ -208,7 +205,7 @@ enum Reading {
     /// To set the copy of a partition aside.
     Aside(Partition),
     /// To tell a late copy what a round has cut.
-    Past(collect::PastRead),
+    Past(tombstone_gc::PastRead),
     /// To drop what is left of a partition that was given up.
     Leaving(Partition),
 }
@@ -269,16 +266,16 @@ impl Worker {
             behind: BTreeSet::new(),
             timers: Timers::default(),
             peers: peers::Peers::default(),
-            sessions: pass::Sessions::default(),
-            hints: hints::Hints::default(),
-            repairs: repair::Repairs::default(),
+            sessions: forwarding::Sessions::default(),
+            hints: hinted_handoff::Hints::default(),
+            repairs: read_repair::Repairs::default(),
             lost_records: BTreeSet::new(),
             lost: lost::Lost::default(),
             trees: trees::Trees::default(),
             rescans: rescan::Rescans::default(),
-            sync: sync::Sync::default(),
-            collect: collect::Collect::default(),
-            change: change::Change::default(),
+            sync: anti_entropy::Sync::default(),
+            collect: tombstone_gc::Collect::default(),
+            change: rebalance::Change::default(),
             leaving: leaving::Leaving::default(),
             config,
         }
@@ -621,7 +618,9 @@ impl Worker {
         }
         match origin {
             Origin::Client(ticket) => out.push(Effect::Reply(ticket, outcome)),
-            Origin::Passed { from, call } => pass::answer_pass(from, call, partition, outcome, out),
+            Origin::Passed { from, call } => {
+                forwarding::answer_pass(from, call, partition, outcome, out)
+            }
         }
     }
 

@@ -28,7 +28,7 @@ use crate::types::{NodeId, NodeName, Partition};
 pub(super) struct Route {
     pub view: Arc<View>,
     pub partition: Partition,
-    /// Which of the views that this worker was given it is: see [`super::change`].
+    /// Which of the views that this worker was given it is: see [`super::rebalance`].
     pub epoch: u64,
     /// Each home that reads ask: its place among the members, and its disk if that is known.
     pub slots: Vec<(u16, Option<NodeId>)>,

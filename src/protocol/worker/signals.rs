@@ -1,7 +1,7 @@
 //! Work that one part of the worker leaves for another. The dispatcher runs it within the same step.
 
 use super::Worker;
-use super::sync::Goal;
+use super::anti_entropy::Goal;
 use crate::protocol::message::RoundMessage;
 use crate::protocol::step::Effect;
 use crate::types::{Key, NodeId, Now, Partition, RoundNumber};

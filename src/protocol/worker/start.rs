@@ -8,9 +8,9 @@
 
 use bytes::Bytes;
 
-use super::collect::ROUNDS_PREFIX;
 use super::rebuild::LOST_RECORD_PREFIX;
 use super::timers::Timer;
+use super::tombstone_gc::ROUNDS_PREFIX;
 use super::trees::DIRTY_PREFIX;
 use super::{RETRY_MS, Reading, Worker};
 use crate::protocol::lost::LOST_PREFIX;

@@ -4,7 +4,7 @@
 //! as were begun in the last ten seconds.
 
 use super::OpKey;
-use super::sync::{Goal, SessionId};
+use super::anti_entropy::{Goal, SessionId};
 use crate::protocol::message::CallId;
 use crate::types::{Key, NodeId, NodeName, Partition};
 

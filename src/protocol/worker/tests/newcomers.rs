@@ -10,7 +10,7 @@ use crate::protocol::meta::partition_key;
 use crate::protocol::record::{Content, Sibling};
 use crate::protocol::rounds::{Cut, CutId, Ghosts, PastCut, Rounds};
 use crate::protocol::tree::LeafSet;
-use crate::protocol::worker::collect::past_change;
+use crate::protocol::worker::tombstone_gc::past_change;
 use crate::types::Stamp;
 
 /// The round that has been opened, or closed, without whoever is new.

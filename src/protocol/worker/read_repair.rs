@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::cells::{CellId, Incoming, Task, Waiter};
-use super::gather::Gather;
+use super::quorum_read::Gather;
 use super::replica::write_message;
 use super::{Purpose, Worker};
 use crate::protocol::step::Effect;

@@ -19,7 +19,7 @@ use crate::protocol::worker::calls::Purpose;
 use crate::protocol::worker::cells::{
     CellId, Incoming, Task, Waiter, open_stored, put_hint_prefix,
 };
-use crate::protocol::worker::change::{TransferId, is_unmoved};
+use crate::protocol::worker::rebalance::{TransferId, is_unmoved};
 use crate::protocol::worker::replica::write_message;
 use crate::protocol::worker::timers::Timer;
 use crate::protocol::worker::{RETRY_MS, Reading, Worker};

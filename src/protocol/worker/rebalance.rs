@@ -40,8 +40,8 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use super::anti_entropy::Goal;
 use super::route::Route;
-use super::sync::Goal;
 use super::timers::Timer;
 use super::{Op, Purpose, Worker};
 use crate::protocol::defect::Defect;
