@@ -21,39 +21,61 @@
 //!
 //! Liveness never changes placement: nothing that foca says moves ownership.
 
+#[path = "control/admission/paxos.rs"]
 mod admission;
 mod anew;
+#[path = "control/admission/proposer.rs"]
 mod claim;
 mod clocks;
 #[cfg(test)]
 mod compat_tests;
 mod departed;
+#[path = "control/connections/discovery.rs"]
 mod discovery;
+#[path = "control/recovery/fencing.rs"]
 mod disowned;
+#[path = "control/membership/exchange.rs"]
 mod exchange;
+#[path = "control/bootstrap.rs"]
 mod founding;
+#[path = "control/failure_detection/detector.rs"]
 mod gossip;
+#[path = "control/recovery/marks.rs"]
 mod marks;
+#[path = "control/membership/commands.rs"]
 mod operator;
+#[path = "control/connections/peers.rs"]
 mod peers;
+#[path = "control/topology/planner.rs"]
 mod plan;
 mod proposals;
 mod rejection;
 mod report;
+#[path = "control/topology/mod.rs"]
 mod ring;
 mod settle;
+#[path = "control/recovery/starts.rs"]
 mod starts;
+#[path = "control/dispatch/mod.rs"]
 mod state;
+#[path = "control/membership/coordinator.rs"]
 mod steward;
+#[path = "control/dispatch/streams.rs"]
 mod streams;
+#[path = "control/failure_detection/swim.rs"]
 mod swim;
 #[cfg(test)]
 mod tests;
 mod upgrade;
+#[path = "control/topology/state.rs"]
 mod versions;
+#[path = "control/failure_detection/views.rs"]
 mod views;
+#[path = "control/admission/acceptor.rs"]
 mod voter;
+#[path = "control/topology/report.rs"]
 mod waiting;
+#[path = "control/wire/messages.rs"]
 mod wire;
 mod zones;
 

@@ -29,6 +29,7 @@
 
 mod handshake;
 mod report;
+#[path = "wire/features.rs"]
 mod wire;
 
 use std::collections::BTreeMap;

@@ -49,6 +49,7 @@
 //! acked or synced than is.
 
 mod chain;
+#[path = "ring.rs"]
 mod progress;
 mod trackers;
 
