@@ -1,456 +1,302 @@
-//! Founding: how a cluster comes to be, unanimously, by names from the configuration.
+//! Bootstrap: the initial members agree unanimously on the first placement.
 //!
-//! ```text
-//!  hearing     each founder hears every founder's descriptor {name, id, zone, weight}
-//!     │        version 1 follows: a pure function of the descriptors, N and Q
-//!  promising   it makes its promise durable, then tells it
-//!     │        until it holds the same promise, over the same disks, from all
-//!  founded     it makes the founding durable, then serves, and tells everybody
-//! ```
+//! 1. Each initial member collects every other's name, node ID, zone and weight.
+//! 2. It computes placement version 1, stores a *promise* for it, and then sends the promise.
+//! 3. With the same promise from all, it stores the bootstrap record, serves, and sends the record.
 //!
-//! *Why it is safe.* A promise names the version's hash and the disks. A node that has founded
-//! never promises again, and founding needs everybody's promise over the same disks: so no two
-//! nodes found over different disks, and a founder whose disk was emptied after anybody founded
-//! learns so instead of founding anew. Before that, it promises the same version again, and the
-//! others promise again over its new disk. (Not covered: two live disks that take turns under
-//! one name *while* founding; whoever then differs is refused and named.)
+//! *Safety.* A promise names the placement hash and the node IDs, and a bootstrapped node never
+//! promises again. So no two nodes bootstrap with different IDs, and a member whose disk is emptied
+//! afterwards learns of the cluster instead of creating another. Two live disks that alternate under
+//! one name during bootstrap are not covered: whichever differs in the end is refused.
 //!
-//! "Founded" is adopted from any member: the placement's hash and its members' disks come along.
-//! A founder that the placement does not name never adopts it: its configuration differs. One whose
-//! name is another disk there adopts it as a claimant of its place: see [`super::admission`].
+//! Any node adopts the record from any member, except an initial member that the record omits.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_128;
-
-use super::admission::{ADMISSIONS_MAX, Admission, NOBODY};
-use super::wire::{Descriptor, Founded, Promise};
-use crate::protocol::codec::{DecodeError, Reader};
+use super::cluster::Cluster;
+use super::connections::peers::Peers;
+use super::env::Env;
+use super::interface::Level;
+use super::persistence::Pending;
+use super::wire::encoding::put;
+use super::wire::messages::{Descriptor, Founded, Promise, Push};
 #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
 use crate::protocol::defect::Defect;
-use crate::protocol::placement::{Member, Placement};
+use crate::protocol::placement::Placement;
 use crate::protocol::quorum::majority;
-use crate::types::{ClusterId, NodeId, NodeName};
+use crate::types::{NodeId, NodeName};
 
-/// A cluster that this node knows to be founded.
-#[derive(Clone, Debug)]
-pub(super) struct Cluster {
-    pub(super) id: ClusterId,
-    /// The first version.
-    pub(super) first: Arc<Placement>,
-    /// The present disk of each name: that of the founding, or the one admitted last.
-    pub(super) ids: BTreeMap<NodeName, NodeId>,
-    /// Names that were removed, and have not entered again.
-    pub(super) removed: BTreeSet<NodeName>,
-    /// What is told and stored of the founding.
-    pub(super) record: Founded,
-    /// In order of number, from 1.
-    pub(super) admissions: Vec<Admission>,
-    /// Disks that were replaced or removed, and by which admission.
-    pub(super) fenced: BTreeMap<NodeId, Admission>,
+pub(crate) const PROMISE_KEY: &[u8] = b"control/promise";
+
+/// What to do about a bootstrap record from a peer.
+pub(crate) enum Adoption {
+    Ignore,
+    /// Store this cluster, and then call [`Bootstrap::finish`].
+    Store(Box<Cluster>),
+    /// The peer's cluster was bootstrapped with other node IDs, and with this one for our name.
+    Foreign(Option<NodeId>),
 }
 
-/// What a disk is to the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
-    /// The present disk of its name: it has a voice in admissions. Whether it is home to anything, a
-    /// placement version says.
-    Voter,
-    /// Its name is nobody.
-    Guest,
-    /// At present its name means this other disk, whose place it asks for.
-    Claimant(NodeId),
-    /// It was replaced or removed, for good.
-    Fenced(Admission),
-}
-
-impl Cluster {
-    /// Reads what was told or stored: a whole placement, and a disk for each member.
-    pub(super) fn read(record: Founded, cluster_name: &str) -> Option<Self> {
-        let placement = Placement::decode(&record.placement).ok()?;
-        let sorted = record.ids.is_sorted_by(|a, b| a.0 < b.0);
-        let names = record.ids.iter().map(|(name, _)| name);
-        let distinct = record.ids.iter().map(|(_, id)| id).collect::<BTreeSet<_>>().len();
-        let whole = names.eq(placement.members.iter().map(|member| &member.name));
-        if !sorted || !whole || distinct != record.ids.len() || placement.tag.number != 1 {
-            return None;
-        }
-        let id = placement.cluster_id(cluster_name);
-        let ids = record.ids.iter().cloned().collect();
-        let (admissions, fenced, removed) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
-        Some(Self { id, first: Arc::new(placement), ids, removed, record, admissions, fenced })
-    }
-
-    /// A hash of the cluster ID and the random node IDs of the initial members. It never changes,
-    /// and it differs between clusters that were bootstrapped from the same configuration.
-    pub(super) fn fingerprint(&self) -> u128 {
-        let ids = self.record.ids.iter().map(|(_, id)| id.0);
-        let bytes: Vec<u8> = ids.chain([self.id.0]).flat_map(u128::to_le_bytes).collect();
-        xxh3_128(&bytes)
-    }
-
-    /// The number of the next admission.
-    pub(super) fn next_number(&self) -> u64 {
-        self.admissions.len() as u64 + 1
-    }
-
-    /// Whether an admission can be the next one: of a disk that nobody has been yet, or of none, or of the
-    /// present one, in the place of the present one, or of none. Somebody stays.
-    pub(super) fn follows(&self, admission: &Admission) -> bool {
-        let fresh = !self.fenced.contains_key(&admission.id)
-            && !self.ids.values().any(|id| *id == admission.id);
-        let present = self.ids.get(&admission.name).copied().unwrap_or(NOBODY);
-        let somebody = !admission.removes() || self.ids.len() > 1;
-        let nothing = admission.removes() && admission.enters();
-        (fresh || admission.reaffirms())
-            && somebody
-            && !nothing
-            && admission.number == self.next_number()
-            && self.admissions.len() < ADMISSIONS_MAX
-            && present == admission.predecessor
-    }
-
-    /// Takes the next admission; false if it is not that.
-    pub(super) fn admit(&mut self, admission: Admission) -> bool {
-        let follows = self.follows(&admission);
-        if follows {
-            if admission.removes() {
-                self.ids.remove(&admission.name);
-                self.removed.insert(admission.name.clone());
-            } else {
-                self.ids.insert(admission.name.clone(), admission.id);
-                self.removed.remove(&admission.name);
-            }
-            if !admission.enters() && !admission.reaffirms() {
-                self.fenced.insert(admission.predecessor, admission.clone());
-            }
-            self.admissions.push(admission);
-        }
-        follows
-    }
-
-    /// What a disk of this name is to the cluster.
-    pub(super) fn standing(&self, name: &NodeName, id: NodeId) -> Standing {
-        if let Some(admission) = self.fenced.get(&id) {
-            return Standing::Fenced(admission.clone());
-        }
-        match self.ids.get(name) {
-            Some(present) if *present == id => Standing::Voter,
-            Some(present) => Standing::Claimant(*present),
-            None => Standing::Guest,
-        }
-    }
-
-    /// How many members are a majority.
-    pub(super) fn majority(&self) -> usize {
-        majority(self.ids.len())
-    }
-}
-
-/// What is to be made durable next.
-pub(super) enum Step {
-    Promise(Promise),
-    Found(Box<Cluster>),
-}
-
-/// Why "founded", as told, was not adopted.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum NotAdopted {
-    /// It breaks a rule of the format.
-    Unreadable,
-    /// It is what this node knows.
-    Known,
-    /// This node knows another cluster, or other disks.
-    Another,
-    /// It does not name this founder.
-    WithoutMe,
-}
-
-/// How far this node has come.
-enum Stage {
-    Hearing,
-    /// Until its promise, or the founding, is durable.
+#[derive(Default, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    Collecting,
+    /// A promise or the bootstrap record is being written.
     Writing,
-    Founded(Box<Cluster>),
+    Done,
 }
 
-/// See the module.
-pub(super) struct Founding {
-    me: Descriptor,
-    cluster_name: String,
-    /// Sorted.
-    founders: Vec<NodeName>,
-    replicas: u8,
-    partitions: u16,
-    heard: BTreeMap<NodeName, Descriptor>,
-    /// By name; this node's own is the durable one.
+#[derive(Default)]
+pub(crate) struct Bootstrap {
+    phase: Phase,
+    /// The initial members that have connected since startup, and this node.
+    descriptors: BTreeMap<NodeName, Descriptor>,
+    /// This node's own entry is durable.
     promises: BTreeMap<NodeName, Promise>,
-    stage: Stage,
-    /// Whether to make the mistake `FoundWithoutAll`.
-    without_all: bool,
+    /// The round of each conflicting promise that was logged.
+    logged_conflicts: BTreeMap<NodeName, u64>,
+    /// The cluster was bootstrapped without this initial member.
+    excluded: bool,
+    /// The seeded defect `FoundWithoutAll`.
+    majority_suffices: bool,
 }
 
-impl Founding {
-    pub(super) fn new(
-        me: Descriptor,
-        cluster_name: String,
-        founders: Vec<NodeName>,
-        replicas: u8,
-        partitions: u16,
-    ) -> Self {
-        let heard = BTreeMap::from([(me.name.clone(), me.clone())]);
-        let stage = Stage::Hearing;
-        let promises = BTreeMap::new();
-        let without_all = false;
-        Self {
-            me,
-            cluster_name,
-            founders,
-            replicas,
-            partitions,
-            heard,
-            promises,
-            stage,
-            without_all,
-        }
+impl Bootstrap {
+    pub(crate) fn new(env: &Env) -> Self {
+        let me = env.own_record().descriptor;
+        Self { descriptors: BTreeMap::from([(me.name.clone(), me)]), ..Self::default() }
     }
 
-    /// Makes a mistake from now on, if it is one of founding.
     #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-    pub(super) fn make(&mut self, defect: Defect) {
-        self.without_all = defect == Defect::FoundWithoutAll;
+    pub(crate) fn seed_defect(&mut self, defect: Defect) {
+        self.majority_suffices = defect == Defect::FoundWithoutAll;
     }
 
-    /// Takes back what this node had made durable. A promise that does not follow from the present
-    /// configuration counts its rounds, and is otherwise void.
-    pub(super) fn restore(&mut self, promise: Option<Promise>, cluster: Option<Cluster>) {
-        if let Some(cluster) = cluster {
-            self.stage = Stage::Founded(Box::new(cluster));
-        } else if let Some(mut promise) = promise {
-            let founders = &promise.founders;
-            if founders.is_empty() || self.version_one(founders).tag.hash != promise.hash {
-                promise.founders.clear();
-            }
-            self.promises.insert(promise.name.clone(), promise);
+    /// Restores this node's promise. If the configuration has changed, only its round counts.
+    pub(crate) fn restore(&mut self, env: &Env, mut promise: Promise) {
+        if promise.id != env.identity.id || promise.name != env.identity.name {
+            return;
         }
-    }
-
-    pub(super) fn cluster(&self) -> Option<&Cluster> {
-        match &self.stage {
-            Stage::Founded(cluster) => Some(cluster),
-            Stage::Hearing | Stage::Writing => None,
-        }
-    }
-
-    pub(super) fn is_founder(&self, name: &NodeName) -> bool {
-        self.founders.binary_search(name).is_ok()
-    }
-
-    /// A founder has said who it is, over a stream of its own.
-    pub(super) fn hear(&mut self, descriptor: Descriptor) {
-        if self.is_founder(&descriptor.name) && descriptor.name != self.me.name {
-            self.heard.insert(descriptor.name.clone(), descriptor);
-        }
-    }
-
-    /// A promise was told, by its founder or by somebody who heard it. Says whether it is news.
-    pub(super) fn promised(&mut self, promise: Promise) -> bool {
-        let named = promise.founders.iter().any(|d| d.name == promise.name && d.id == promise.id);
-        if promise.name == self.me.name || !self.is_founder(&promise.name) || !named {
-            return false;
-        }
-        let heard = self.heard.get(&promise.name);
-        let newer = match self.promises.get(&promise.name) {
-            Some(known) if known.id == promise.id => promise.round > known.round,
-            Some(_) => heard.is_some_and(|descriptor| descriptor.id == promise.id),
-            None => true,
-        };
-        if newer {
-            self.promises.insert(promise.name.clone(), promise);
-        }
-        newer
-    }
-
-    /// All promises known, in order of name.
-    pub(super) fn promises(&self) -> Vec<Promise> {
-        self.promises.values().cloned().collect()
-    }
-
-    /// What is to be made durable next, if anything is due. Without `may_found`, that is at most a
-    /// promise.
-    pub(super) fn advance(&mut self, may_found: bool) -> Option<Step> {
-        let ready = matches!(self.stage, Stage::Hearing) && self.is_founder(&self.me.name);
-        let founders = self.founders.len();
-        let needed = if self.without_all { majority(founders) } else { founders };
-        if !ready || self.founders.len() - self.unheard().len() < needed {
-            return None;
-        }
-        let founders: Vec<Descriptor> = self.heard.values().cloned().collect();
-        let mine = self.promises.get(&self.me.name).filter(|mine| mine.founders == founders);
-        let Some(mine) = mine else {
-            self.stage = Stage::Writing;
-            return Some(Step::Promise(self.promise(founders)));
-        };
-        let same = |name: &NodeName| {
-            let theirs = self.promises.get(name);
-            theirs.is_some_and(|p| p.hash == mine.hash && p.founders == mine.founders)
-        };
-        if !may_found || self.founders.iter().filter(|name| same(name)).count() < needed {
-            return None;
-        }
-        let record = Founded {
-            placement: self.version_one(&founders).encode().into(),
-            ids: founders.iter().map(|d| (d.name.clone(), d.id)).collect(),
-        };
-        let cluster = Cluster::read(record, &self.cluster_name)?;
-        self.stage = Stage::Writing;
-        Some(Step::Found(Box::new(cluster)))
-    }
-
-    /// The promise is durable: it may be told.
-    pub(super) fn promise_durable(&mut self, promise: Promise) {
-        if matches!(self.stage, Stage::Writing) {
-            self.stage = Stage::Hearing;
+        let members = &promise.founders;
+        if members.is_empty() || first_placement(env, members).tag.hash != promise.hash {
+            promise.founders.clear();
         }
         self.promises.insert(promise.name.clone(), promise);
     }
 
-    /// The founding is durable: it may be told, and the node serves.
-    pub(super) fn founding_durable(&mut self, cluster: Cluster) {
-        self.stage = Stage::Founded(Box::new(cluster));
+    /// The bootstrap record is durable.
+    pub(crate) fn finish(&mut self) {
+        self.phase = Phase::Done;
     }
 
-    /// The next admission is durable.
-    pub(super) fn admit(&mut self, admission: Admission) -> bool {
-        match &mut self.stage {
-            Stage::Founded(cluster) => cluster.admit(admission),
-            Stage::Hearing | Stage::Writing => false,
+    pub(crate) fn on_connected(&mut self, env: &Env, peer: &Descriptor) {
+        if env.is_initial_member(&peer.name) && peer.name != env.identity.name {
+            self.descriptors.insert(peer.name.clone(), peer.clone());
         }
     }
 
-    /// What this disk is to the cluster; none before the founding.
-    pub(super) fn standing(&self) -> Option<Standing> {
-        self.cluster().map(|cluster| cluster.standing(&self.me.name, self.me.id))
-    }
-
-    /// Somebody says that the cluster is founded.
-    ///
-    /// # Errors
-    /// [`NotAdopted`]; nothing changed.
-    pub(super) fn told(&mut self, record: Founded) -> Result<Step, NotAdopted> {
-        if let Some(known) = self.cluster() {
-            let same = known.record == record;
-            return Err(if same { NotAdopted::Known } else { NotAdopted::Another });
+    /// Takes a promise, which any peer may have relayed.
+    pub(crate) fn on_promise(&mut self, env: &Env, promise: Promise) {
+        let named = promise.founders.iter().any(|d| d.name == promise.name && d.id == promise.id);
+        if promise.name == env.identity.name || !env.is_initial_member(&promise.name) || !named {
+            return;
         }
-        let Some(cluster) = Cluster::read(record, &self.cluster_name) else {
-            return Err(NotAdopted::Unreadable);
+        let is_newer = match self.promises.get(&promise.name) {
+            Some(known) if known.id == promise.id => promise.round > known.round,
+            Some(_) => self.descriptors.get(&promise.name).is_some_and(|d| d.id == promise.id),
+            None => true,
         };
-        if !cluster.ids.contains_key(&self.me.name) && self.is_founder(&self.me.name) {
-            return Err(NotAdopted::WithoutMe);
+        if is_newer {
+            self.promises.insert(promise.name.clone(), promise);
         }
-        if matches!(self.stage, Stage::Writing) {
-            // Something is on its way to the disk: this will be told again.
-            return Err(NotAdopted::Known);
-        }
-        self.stage = Stage::Writing;
-        Ok(Step::Found(Box::new(cluster)))
     }
 
-    /// Founders that have not been heard since this start.
-    pub(super) fn unheard(&self) -> Vec<&NodeName> {
-        self.founders.iter().filter(|name| !self.heard.contains_key(*name)).collect()
+    /// The known promises in order of name, until the cluster is bootstrapped.
+    pub(crate) fn promises(&self) -> Vec<Promise> {
+        self.promises.values().filter(|_| self.phase != Phase::Done).cloned().collect()
     }
 
-    /// For what this node waits; none once it knows that the cluster is founded.
-    pub(super) fn waits_for(&self) -> Option<String> {
-        let list = |names: Vec<&NodeName>| {
-            let names: Vec<&str> = names.into_iter().map(NodeName::as_str).collect();
-            names.join(", ")
-        };
-        match &self.stage {
-            Stage::Founded(_) => return None,
-            Stage::Writing => return Some("writing the bootstrap state to disk".to_owned()),
-            Stage::Hearing => {}
-        }
-        if !self.is_founder(&self.me.name) {
-            let name = &self.cluster_name;
-            return Some(format!(
-                "waiting to reach a member of the cluster {name:?} through bootstrap.seeds"
-            ));
-        }
-        let unheard = self.unheard();
-        if !unheard.is_empty() {
-            return Some(format!("waiting for initial members {}", list(unheard)));
-        }
-        let mine = self.promises.get(&self.me.name);
-        let differs = |name: &&NodeName| {
-            let theirs = self.promises.get(*name);
-            !theirs.zip(mine).is_some_and(|(a, b)| a.hash == b.hash && a.founders == b.founders)
-        };
-        let waiting: Vec<&NodeName> = self.founders.iter().filter(differs).collect();
-        if waiting.is_empty() {
-            return Some("waiting for the initial members to agree on a feature level".to_owned());
-        }
-        Some(format!("waiting for initial members {} to propose the same placement", list(waiting)))
-    }
-
-    /// How a founder's promise differs from this node's, in words; none if it does not.
-    pub(super) fn difference(&self, name: &NodeName) -> Option<String> {
-        let mine = self.promises.get(&self.me.name)?;
-        let theirs = self.promises.get(name)?;
-        if theirs.hash == mine.hash && theirs.founders == mine.founders {
+    /// Writes a promise if one is due. Returns the cluster to store once all promises match, but
+    /// only if `may_finish`.
+    pub(crate) fn advance(&mut self, env: &mut Env, may_finish: bool) -> Option<Box<Cluster>> {
+        let (name, all) = (&env.identity.name, env.config.founders.len());
+        let needed = if self.majority_suffices { majority(all) } else { all };
+        let is_ready = self.phase == Phase::Collecting && env.is_initial_member(name);
+        if !is_ready || all - self.missing(env).len() < needed {
             return None;
         }
-        let a: BTreeSet<&Descriptor> = mine.founders.iter().collect();
-        let b: BTreeSet<&Descriptor> = theirs.founders.iter().collect();
-        let say = |d: &&Descriptor| {
-            format!("{} (id {}, zone {:?}, weight {})", d.name, d.id, d.zone, d.weight)
+        let founders: Vec<Descriptor> = self.descriptors.values().cloned().collect();
+        let mine = self.promises.get(name);
+        if mine.is_none_or(|mine| mine.founders != founders) {
+            let round = mine.map_or(0, |mine| mine.round) + 1;
+            let hash = first_placement(env, &founders).tag.hash;
+            let promise =
+                Promise { name: name.clone(), id: env.identity.id, round, hash, founders };
+            self.phase = Phase::Writing;
+            let change = put(PROMISE_KEY, |out| promise.encode(out));
+            env.persist(vec![change], Pending::Promise(promise));
+            return None;
+        }
+        if !may_finish || all - self.disagreeing(env).len() < needed {
+            return None;
+        }
+        let record = Founded {
+            placement: first_placement(env, &founders).encode().into(),
+            ids: founders.iter().map(|d| (d.name.clone(), d.id)).collect(),
         };
-        let only = |a: &BTreeSet<&Descriptor>, b: &BTreeSet<&Descriptor>| {
-            let lines: Vec<String> = a.difference(b).map(say).collect();
-            if lines.is_empty() { "the same initial members".to_owned() } else { lines.join(", ") }
-        };
-        Some(format!(
-            "bootstrap is blocked: {name} proposes a different placement ({:016x}) than this \
-             node ({:016x}): it has {}; this node has {}; if this persists, compare \
-             bootstrap.founders, zones, weights, replicas and partitions in the configurations",
-            theirs.hash,
-            mine.hash,
-            only(&b, &a),
-            only(&a, &b),
-        ))
+        let cluster = Cluster::read(record, &env.config.cluster_name)?;
+        self.phase = Phase::Writing;
+        Some(Box::new(cluster))
     }
 
-    fn promise(&self, founders: Vec<Descriptor>) -> Promise {
-        let round = self.promises.get(&self.me.name).map_or(0, |promise| promise.round) + 1;
-        let hash = self.version_one(&founders).tag.hash;
-        Promise { name: self.me.name.clone(), id: self.me.id, round, hash, founders }
+    pub(crate) fn on_promise_durable(&mut self, env: &mut Env, peers: &Peers, promise: Promise) {
+        if self.phase == Phase::Writing {
+            self.phase = Phase::Collecting;
+        }
+        peers.broadcast(env, &Push { promises: Some(vec![promise.clone()]), ..Push::default() });
+        self.promises.insert(promise.name.clone(), promise);
     }
 
-    fn version_one(&self, founders: &[Descriptor]) -> Placement {
-        let member = |d: &Descriptor| Member {
-            name: d.name.clone(),
-            zone: d.zone.clone(),
-            weight: d.weight.max(1),
-        };
-        let members = founders.iter().map(member).collect();
-        Placement::found(members, self.replicas, self.partitions)
+    /// Takes a bootstrap record from the peer `by`. `known` is this node's cluster.
+    pub(crate) fn on_record(
+        &mut self,
+        env: &mut Env,
+        known: Option<&Cluster>,
+        record: Founded,
+        by: &NodeName,
+    ) -> Adoption {
+        let me = &env.identity.name;
+        let my_id = record.ids.iter().find(|(name, _)| name == me).map(|(_, id)| *id);
+        if let Some(known) = known {
+            return if known.record == record {
+                Adoption::Ignore
+            } else {
+                Adoption::Foreign(my_id)
+            };
+        }
+        match Cluster::read(record, &env.config.cluster_name) {
+            None => env.refuse(by.as_str(), "cannot decode its bootstrap record"),
+            Some(_) if my_id.is_none() && env.is_initial_member(me) => {
+                if !std::mem::replace(&mut self.excluded, true) {
+                    env.log(Level::Warn, excluded_message(env));
+                }
+            }
+            // A later exchange brings the record again.
+            Some(_) if self.phase == Phase::Writing => {}
+            Some(cluster) => {
+                self.phase = Phase::Writing;
+                return Adoption::Store(Box::new(cluster));
+            }
+        }
+        Adoption::Ignore
+    }
+
+    /// The initial members that have not connected since startup.
+    pub(crate) fn missing<'a>(&self, env: &'a Env) -> Vec<&'a str> {
+        let names = env.config.founders.iter();
+        names.filter(|name| !self.descriptors.contains_key(*name)).map(NodeName::as_str).collect()
+    }
+
+    /// Why this node can never join, if the cluster was bootstrapped without it.
+    pub(crate) fn exclusion(&self, env: &Env) -> Option<String> {
+        (self.excluded && self.phase != Phase::Done).then(|| excluded_message(env))
+    }
+
+    pub(crate) fn not_ready(&self, env: &Env) -> Option<String> {
+        match self.phase {
+            Phase::Done => return None,
+            Phase::Writing => return Some("writing the bootstrap state to disk".to_owned()),
+            Phase::Collecting => {}
+        }
+        let (name, missing) = (&env.config.cluster_name, self.missing(env).join(", "));
+        let waiting = self.disagreeing(env).join(", ");
+        Some(if !env.is_initial_member(&env.identity.name) {
+            format!("waiting to reach a member of the cluster {name:?} through bootstrap.seeds")
+        } else if !missing.is_empty() {
+            format!("waiting for initial members {missing}")
+        } else if waiting.is_empty() {
+            "waiting for the initial members to agree on a feature level".to_owned()
+        } else {
+            format!("waiting for initial members {waiting} to propose the same placement")
+        })
+    }
+
+    /// Warns once about each promise that conflicts with this node's.
+    pub(crate) fn log_conflicts(&mut self, env: &mut Env) {
+        let mine = self.promises.get(&env.identity.name);
+        let Some(mine) = mine.filter(|_| self.phase != Phase::Done) else { return };
+        for (name, theirs) in self.promises.iter().filter(|(_, theirs)| !agree(mine, theirs)) {
+            if self.logged_conflicts.insert(name.clone(), theirs.round) != Some(theirs.round) {
+                env.log(Level::Warn, conflict_message(name, mine, theirs));
+            }
+        }
+    }
+
+    /// The initial members without a promise that matches this node's.
+    fn disagreeing<'a>(&self, env: &'a Env) -> Vec<&'a str> {
+        let mine = self.promises.get(&env.identity.name);
+        let agrees = |name| self.promises.get(name).zip(mine).is_some_and(|(a, b)| agree(a, b));
+        env.config.founders.iter().filter(|name| !agrees(*name)).map(NodeName::as_str).collect()
     }
 }
 
-/// Keys of the store.
-pub(super) const PROMISE_KEY: &[u8] = b"control/promise";
-pub(super) const FOUNDED_KEY: &[u8] = b"control/founded";
+fn agree(a: &Promise, b: &Promise) -> bool {
+    a.hash == b.hash && a.founders == b.founders
+}
 
-/// A stored or told value, whole.
-pub(super) fn whole<T>(
-    bytes: &Bytes,
-    decode: impl FnOnce(&mut Reader) -> Result<T, DecodeError>,
-) -> Option<T> {
-    let mut r = Reader::new(bytes.clone());
-    let value = decode(&mut r).ok()?;
-    r.end().ok()?;
-    Some(value)
+fn first_placement(env: &Env, members: &[Descriptor]) -> Placement {
+    let members = members.iter().map(Descriptor::to_member).collect();
+    Placement::found(members, env.config.replicas, env.config.partitions)
+}
+
+fn excluded_message(env: &Env) -> String {
+    format!(
+        "the cluster {:?} was bootstrapped without {}: compare bootstrap.founders in the \
+         configurations",
+        env.config.cluster_name, env.identity.name
+    )
+}
+
+fn conflict_message(name: &NodeName, mine: &Promise, theirs: &Promise) -> String {
+    let a: BTreeSet<&Descriptor> = mine.founders.iter().collect();
+    let b: BTreeSet<&Descriptor> = theirs.founders.iter().collect();
+    let say = |d: &&Descriptor| {
+        format!("{} (id {}, zone {:?}, weight {})", d.name, d.id, d.zone, d.weight)
+    };
+    let only = |a: &BTreeSet<&Descriptor>, b: &BTreeSet<&Descriptor>| {
+        let lines: Vec<String> = a.difference(b).map(say).collect();
+        if lines.is_empty() { "the same initial members".to_owned() } else { lines.join(", ") }
+    };
+    format!(
+        "bootstrap is blocked: {name} proposes a different placement ({:016x}) than this \
+         node ({:016x}): it has {}; this node has {}; if this persists, compare \
+         bootstrap.founders, zones, weights, replicas and partitions in the configurations",
+        theirs.hash,
+        mine.hash,
+        only(&b, &a),
+        only(&a, &b),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::control::tests::fixtures;
+
+    #[test]
+    fn bootstrap_needs_a_matching_promise_from_every_initial_member() {
+        let env = &mut fixtures::env();
+        let mut bootstrap = Bootstrap::new(env);
+        (2..=3).for_each(|n| bootstrap.on_connected(env, &fixtures::record(n).descriptor));
+        assert!(bootstrap.advance(env, true).is_none());
+        let Some(Pending::Promise(own)) = env.persistence.complete(1) else { panic!("no promise") };
+        bootstrap.on_promise_durable(env, &Peers::default(), own.clone());
+        for n in 2..=3 {
+            assert!(bootstrap.advance(env, true).is_none());
+            bootstrap
+                .on_promise(env, Promise { name: fixtures::name(n), id: NodeId(n), ..own.clone() });
+        }
+        assert!(bootstrap.advance(env, false).is_none());
+        assert_eq!(bootstrap.advance(env, true).unwrap().ids.len(), 3);
+    }
 }

@@ -16,14 +16,13 @@
 //! stepped together, and a delayed message makes its sender's clock look slow. Until then, the range
 //! from the slowest clock to the fastest applies.
 
-use std::sync::Arc;
-
-use super::state::Control;
-use super::wire::ControlMessage;
-use super::{ControlEffect, Level};
+use super::cluster::Cluster;
+use super::connections::peers::{PeerClock, Peers};
+use super::env::Env;
+use super::interface::Level;
 use crate::protocol::expiry::{ClockBase, ExpiryClock};
 use crate::protocol::quorum::majority;
-use crate::types::{Mono, Now, Wall};
+use crate::types::{Mono, Now};
 
 /// Readings vary with network delay. A smaller change than this does not justify a new view.
 const JITTER_MS: u64 = 100;
@@ -31,23 +30,6 @@ const JITTER_MS: u64 = 100;
 const BACKLOG_MS: u64 = 1_000;
 /// How often peers are asked for their clocks while a correction awaits confirmation.
 const PROBE_EVERY_MS: u64 = 500;
-
-/// A peer's wall clock, as read when a message of it came.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct PeerClock {
-    pub(super) wall: Wall,
-    pub(super) at: Mono,
-}
-
-impl PeerClock {
-    /// By how much the peer's clock is ahead of ours now, in milliseconds. Both clocks may have
-    /// been set since: ours is judged as it is now, the peer's is taken to have run on.
-    pub(super) fn ahead_ms(self, mono: Mono, wall: Wall) -> i64 {
-        let theirs = self.wall.0.saturating_add(mono.micros_since(self.at) / 1000);
-        let clamp = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
-        clamp(theirs).saturating_sub(clamp(wall.0))
-    }
-}
 
 /// The outcome of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +51,7 @@ struct Readings {
 }
 
 /// What this node has concluded about its clock.
-pub(super) struct Clocks {
+pub(crate) struct Clocks {
     skew_ms_max: u64,
     published: ExpiryClock,
     verdict: Verdict,
@@ -80,22 +62,66 @@ pub(super) struct Clocks {
 }
 
 impl Clocks {
-    pub(super) fn new(skew_ms_max: u64) -> Self {
+    pub(crate) fn new(skew_ms_max: u64) -> Self {
         let (published, verdict) = (ExpiryClock::Unverified, Verdict::Agrees);
         Self { skew_ms_max, published, verdict, contradicted: None, probe_due: None }
     }
 
-    pub(super) fn expiry_clock(&self) -> ExpiryClock {
+    pub(crate) fn expiry_clock(&self) -> ExpiryClock {
         self.published
     }
 
-    pub(super) fn is_suspect(&self) -> bool {
+    pub(crate) fn is_suspect(&self) -> bool {
         self.verdict == Verdict::Suspect
     }
 
     /// Whether clocks must be compared again although no new reading has arrived.
-    pub(super) fn is_due(&self, now: Now) -> bool {
+    pub(crate) fn is_due(&self, now: Now) -> bool {
         self.published.has_stepped(now) || self.probe_due.is_some_and(|due| due <= now.mono)
+    }
+
+    /// Compares the clocks and logs a changed verdict. Returns the expiry clock if it has changed.
+    pub(crate) fn update(
+        &mut self,
+        env: &mut Env,
+        peers: &Peers,
+        cluster: &Cluster,
+    ) -> Option<ExpiryClock> {
+        let (readings, before) = (Readings::collect(env, peers, cluster), self.verdict);
+        let clock = self.compare(env.now, &readings);
+        if self.verdict != before {
+            env.log(Level::Warn, self.describe(readings.skew_ms(env.now)));
+        }
+        if clock.is_within(JITTER_MS, self.published) {
+            return None;
+        }
+        self.published = clock;
+        Some(clock)
+    }
+
+    /// Returns whether to ask the peers for new readings now, and schedules the next probe.
+    pub(crate) fn take_probe(&mut self, now: Mono) -> bool {
+        let is_due = self.probe_due.is_some_and(|due| due <= now);
+        if is_due {
+            self.probe_due = Some(now.after_millis(PROBE_EVERY_MS));
+        }
+        is_due
+    }
+
+    fn describe(&self, skew_ms: i64) -> String {
+        match self.verdict {
+            Verdict::Agrees => "this node's clock agrees with the other members again".to_owned(),
+            Verdict::Suspect => format!(
+                "this node's clock differs from a majority of members by more than clock.max_skew \
+                 ({:+} s): it uses their time for expiry and forwards writes to other \
+                 coordinators; check its time synchronization",
+                skew_ms / 1000
+            ),
+            Verdict::Disputed => "the members' clocks differ by more than clock.max_skew, and no \
+                 majority is known to agree: values expire by the slowest clock; check time \
+                 synchronization on all nodes"
+                .to_owned(),
+        }
     }
 
     fn compare(&mut self, now: Now, readings: &Readings) -> ExpiryClock {
@@ -136,65 +162,17 @@ impl Clocks {
     }
 }
 
-impl Control {
-    /// Compares the clocks, and tells workers and the log what has changed.
-    pub(super) fn compare_clocks(&mut self) {
-        let Some(readings) = self.clock_readings() else { return };
-        let before = self.clocks.verdict;
-        let clock = self.clocks.compare(self.now, &readings);
-        if self.clocks.verdict != before {
-            self.log_clock(readings.skew_ms(self.now));
-        }
-        if !clock.is_within(JITTER_MS, self.clocks.published) {
-            self.clocks.published = clock;
-            if let Some(view) = &mut self.view {
-                *view = Arc::new(view.as_ref().clone().with_expiry_clock(clock));
-                self.effects.push(ControlEffect::View(Arc::clone(view)));
-            }
-        }
-        if self.clocks.probe_due.is_some_and(|due| due <= self.now.mono) {
-            self.clocks.probe_due = Some(self.now.mono.after_millis(PROBE_EVERY_MS));
-            // Every version answers a digest.
-            let digests = self.digests();
-            for peer in self.peers.live() {
-                self.say(peer, ControlMessage::Digest(digests));
-            }
-        }
-    }
-
-    /// How far this node's clock is from the nearest majority of members, in milliseconds.
-    pub(crate) fn clock_skew_ms(&self, now: Now) -> u64 {
-        self.clock_readings().map_or(0, |readings| readings.skew_ms(now).unsigned_abs())
-    }
-
-    fn clock_readings(&self) -> Option<Readings> {
-        let ids = &self.founding.cluster()?.ids;
-        Some(Readings {
-            peers: ids.values().filter_map(|id| self.peers.get(*id)?.clock).collect(),
-            members: ids.len(),
-            is_member: ids.values().any(|id| *id == self.identity.id),
-        })
-    }
-
-    fn log_clock(&mut self, skew_ms: i64) {
-        let sentence = match self.clocks.verdict {
-            Verdict::Agrees => "this node's clock agrees with the other members again".to_owned(),
-            Verdict::Suspect => format!(
-                "this node's clock differs from a majority of members by more than clock.max_skew \
-                 ({:+} s): it uses their time for expiry and forwards writes to other \
-                 coordinators; check its time synchronization",
-                skew_ms / 1000
-            ),
-            Verdict::Disputed => "the members' clocks differ by more than clock.max_skew, and no \
-                 majority is known to agree: values expire by the slowest clock; check time \
-                 synchronization on all nodes"
-                .to_owned(),
-        };
-        self.log(Level::Warn, sentence);
-    }
+/// How far this node's clock is from the nearest majority of members, in milliseconds.
+pub(crate) fn clock_skew_ms(env: &Env, peers: &Peers, cluster: &Cluster, now: Now) -> u64 {
+    Readings::collect(env, peers, cluster).skew_ms(now).unsigned_abs()
 }
 
 impl Readings {
+    fn collect(env: &Env, peers: &Peers, cluster: &Cluster) -> Self {
+        let peers = cluster.ids.values().filter_map(|id| peers.get(*id)?.clock).collect();
+        Self { peers, members: cluster.ids.len(), is_member: cluster.is_voter(env.identity.id) }
+    }
+
     /// The local clock's lead over the farthest clock in the majority that is nearest to it. Without
     /// readings of a majority, it is the lead over the farthest known clock.
     fn skew_ms(&self, now: Now) -> i64 {
@@ -219,6 +197,7 @@ fn majority_ahead_ms(ahead: impl Iterator<Item = i64>, members: usize, max: u64)
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::Wall;
 
     #[test]
     fn a_clock_is_suspect_if_an_agreeing_majority_is_far_from_it() {

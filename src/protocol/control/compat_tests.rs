@@ -4,9 +4,10 @@
 use bytes::Bytes;
 use foca::{Codec as _, PostcardCodec};
 
-use super::admission::{Admission, Ballot, Claim, Ruling, Verdict};
-use super::swim::{DatagramHeader, GossipId};
-use super::wire::{
+use super::failure_detection::swim::DatagramHeader;
+use super::wire::admission::{Admission, Ballot, Claim, Ruling, Verdict};
+use super::wire::gossip_id::GossipId;
+use super::wire::messages::{
     ControlMessage, Descriptor, Digests, Founded, Hello, Mark, MemberState, NodeView, PeerRecord,
     Promise, Push, Said, Sight, Trackers, ViewVersion,
 };

@@ -14,16 +14,16 @@ const LOG_EVERY_MS: u64 = 60_000;
 
 /// Why a hello was rejected. Travels as its code, a colon and a sentence: `later: …`, `removed/3: …`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Rejection {
-    pub(super) code: RejectionCode,
+pub(crate) struct Rejection {
+    pub(crate) code: RejectionCode,
     /// How many members the cluster has, as the one who rejects knows: the rejected disk may remember more.
-    pub(super) members: Option<usize>,
-    pub(super) sentence: String,
+    pub(crate) members: Option<usize>,
+    pub(crate) sentence: String,
 }
 
 /// What the rejected node is to make of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RejectionCode {
+pub(crate) enum RejectionCode {
     /// It spoke to itself.
     Itself,
     /// It is not of this cluster, or of no format that is understood.
@@ -54,7 +54,7 @@ impl RejectionCode {
         (Self::Removed, "removed"),
     ];
 
-    pub(super) fn with(self, sentence: impl Into<String>) -> Rejection {
+    pub(crate) fn with(self, sentence: impl Into<String>) -> Rejection {
         Rejection { code: self, members: None, sentence: sentence.into() }
     }
 }
@@ -72,7 +72,7 @@ impl fmt::Display for Rejection {
 
 impl Rejection {
     /// Reads what a peer gave as its reason; none if it is not one of ours.
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let (code, sentence) = text.split_once(": ")?;
         let (code, members) = match code.split_once('/') {
             Some((code, members)) => (code, Some(members.parse().ok()?)),
@@ -99,9 +99,9 @@ pub struct Stranger {
 
 /// All strangers.
 #[derive(Default)]
-pub(super) struct Strangers {
+pub(crate) struct Strangers {
     by_source: BTreeMap<String, Seen>,
-    pub(super) count: u64,
+    pub(crate) count: u64,
 }
 
 struct Seen {
@@ -113,7 +113,7 @@ struct Seen {
 
 impl Strangers {
     /// Counts a stranger. Says whether it should be named in the log.
-    pub(super) fn refused(&mut self, source: &str, why: &str, now: Mono) -> bool {
+    pub(crate) fn refused(&mut self, source: &str, why: &str, now: Mono) -> bool {
         self.count += 1;
         if let Some(seen) = self.by_source.get_mut(source) {
             why.clone_into(&mut seen.why);
@@ -141,7 +141,7 @@ impl Strangers {
         log
     }
 
-    pub(super) fn report(&self, now: Mono) -> Vec<Stranger> {
+    pub(crate) fn report(&self, now: Mono) -> Vec<Stranger> {
         let each = |(source, seen): (&String, &Seen)| Stranger {
             source: source.clone(),
             why: seen.why.clone(),

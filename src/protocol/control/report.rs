@@ -1,16 +1,18 @@
-//! What a person can look at: the body of the page on gossip, and the members.
+//! The gossip page and the member list, as operators see them.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::peers::Peer;
+use super::connections::peers::{Peer, Peers};
+use super::env::{Env, Traffic};
+use super::failure_detection::views::{Difference, Views};
 use super::rejection::Stranger;
-use super::state::Control;
-use super::views::Difference;
-use super::waiting::ChangeReport;
-use super::wire::{MemberState, PeerRecord, Trackers};
-use crate::types::{NodeId, Now};
+use super::topology::report::ChangeReport;
+use super::topology::state::Topology;
+use super::wire::admission::Admission;
+use super::wire::messages::{MemberState, PeerRecord, Trackers};
+use crate::types::{NodeId, NodeName, Now};
 
 /// Everything that gossip shows on one node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -113,33 +115,6 @@ pub struct TrackersReport {
     pub sync_ack: String,
 }
 
-/// What came and went since the start.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Traffic {
-    /// Gossip's datagrams that came.
-    pub datagrams_in: u64,
-    /// Their bytes.
-    pub datagram_bytes_in: u64,
-    /// Gossip's datagrams that went.
-    pub datagrams_out: u64,
-    /// Their bytes.
-    pub datagram_bytes_out: u64,
-    /// Datagrams of strangers, or damaged.
-    pub datagrams_refused: u64,
-    /// Datagrams of processes whose hello has not come yet.
-    pub datagrams_unmet: u64,
-    /// Control messages that came over streams.
-    pub messages_in: u64,
-    /// Control messages that went.
-    pub messages_out: u64,
-    /// Control messages that could not be used.
-    pub messages_refused: u64,
-    /// How often this node came back after having been declared dead.
-    pub rejoins: u64,
-    /// For how long, in all, this process was not run when it should have been.
-    pub stood_still_ms: u64,
-}
-
 /// What waits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Queued {
@@ -151,11 +126,16 @@ pub struct Queued {
     pub notes: usize,
 }
 
-impl Control {
-    /// The body of the page on gossip.
-    #[must_use]
-    pub fn gossip_report(&self, now: Now) -> GossipReport {
-        let placement = self.placement();
+/// Builds the parts of a [`GossipReport`] that describe other nodes.
+pub(crate) struct Roster<'a> {
+    pub(crate) env: &'a Env,
+    pub(crate) peers: &'a Peers,
+    pub(crate) topology: &'a Topology,
+    pub(crate) views: &'a Views,
+}
+
+impl Roster<'_> {
+    pub(crate) fn trackers(&self) -> Vec<TrackersReport> {
         let trackers = |t: Trackers| TrackersReport {
             name: t.name.to_string(),
             id: t.id.to_string(),
@@ -163,68 +143,51 @@ impl Control {
             sync: t.sync.to_string(),
             sync_ack: t.sync_ack.to_string(),
         };
-        let gone =
-            |id: NodeId| {
-                self.peers.get(id).and_then(|peer| peer.sight).is_none_or(|seen| {
-                    matches!(seen.state, MemberState::Down | MemberState::Unknown)
-                }) && id != self.identity.id
-            };
-        let mut differences = self.views.differences(now.mono, |id| self.name_of(id), gone);
-        differences.retain(|it| !it.id.parse().is_ok_and(|id| self.has_departed(id)));
-        GossipReport {
-            name: self.identity.name.to_string(),
-            id: self.identity.id.to_string(),
-            generation: self.identity.generation.0,
-            boot: self.identity.boot.to_string(),
-            cluster_name: self.config.cluster_name.clone(),
-            cluster_id: self.cluster().map(|id| id.to_string()).unwrap_or_default(),
-            placement_number: placement.map_or(0, |placement| placement.tag.number),
-            placement_hash: placement
-                .map(|placement| format!("{:016x}", placement.tag.hash))
-                .unwrap_or_default(),
-            founding: self.not_ready().unwrap_or_else(|| "founded".to_owned()),
-            members: self.members(now),
-            differences,
-            change: self.change_report(now),
-            trackers: self.trackers().into_iter().map(trackers).collect(),
-            admissions: self.admissions(),
-            traffic: self.traffic,
-            queued: Queued {
-                gossip_updates: self.swim.backlog(),
-                timers: self.timers_armed(),
-                notes: self.marks.waiting(),
-            },
-            strangers: self.strangers.report(now.mono),
-            strangers_refused: self.strangers.count,
-            confirmed: self.conditions.confirmed,
-            clock_suspect: self.conditions.clock_suspect,
-        }
+        self.topology.trackers().into_iter().map(trackers).collect()
     }
 
-    /// Every node that is known, this one included, in order of name; founders that were never
-    /// heard of, too. Nodes that have departed are left out.
-    #[must_use]
-    pub fn members(&self, now: Now) -> Vec<MemberReport> {
+    pub(crate) fn differences(&self, now: Now) -> Vec<Difference> {
+        let is_up =
+            |peer: &Peer| matches!(peer.gossip_state(), MemberState::Alive | MemberState::Suspect);
+        let gone = |id| !self.peers.get(id).is_some_and(is_up) && id != self.env.identity.id;
+        let mut differences = self.views.differences(now.mono, |id| self.name_of(id), gone);
+        differences.retain(|it| !it.id.parse().is_ok_and(|id| self.has_departed(id)));
+        differences
+    }
+
+    /// Whether another node is fenced, or stopped without ever becoming a member. The latter happens
+    /// when a supervisor restarts a decommissioned node just before it is scaled down.
+    fn has_departed(&self, id: NodeId) -> bool {
+        let Some(cluster) = self.topology.cluster() else { return false };
+        let is_running =
+            |peer: &Peer| peer.is_connected() || peer.gossip_state() == MemberState::Alive;
+        let is_present = cluster.is_voter(id) || self.peers.get(id).is_some_and(is_running);
+        id != self.env.identity.id && (cluster.fenced.contains_key(&id) || !is_present)
+    }
+
+    pub(crate) fn members(&self, now: Now) -> Vec<MemberReport> {
         let present = self.peers.iter().filter(|(id, _)| !self.has_departed(*id));
         let mut members: Vec<MemberReport> =
             present.map(|(id, peer)| self.member(id, peer, now)).collect();
-        let mut me = self.describe(&self.my_record());
+        let mut me = self.describe(&self.env.own_record());
         me.state = MemberState::Alive;
-        me.since_ms = now.mono.micros_since(self.began) / 1000;
-        me.incarnation = self.views.incarnation_of(self.identity.id);
+        me.since_ms = now.mono.micros_since(self.env.started_at) / 1000;
+        me.incarnation = self.views.incarnation_of(self.env.identity.id);
         (me.reachable, me.me, me.clock_ahead_ms) = (true, true, Some(0));
         members.push(me);
-        let expected: Vec<_> = match self.founding.cluster() {
+        let expected: Vec<_> = match self.topology.cluster() {
             Some(cluster) => cluster.ids.iter().map(|(n, id)| (n.clone(), Some(*id))).collect(),
-            None => self.config.founders.iter().map(|name| (name.clone(), None)).collect(),
+            None => self.env.config.founders.iter().map(|name| (name.clone(), None)).collect(),
         };
         for (name, id) in expected {
             if !members.iter().any(|member| member.name == name.as_str()) {
-                members.push(MemberReport { home: self.is_named(&name), ..unheard(&name, id) });
+                members.push(MemberReport {
+                    home: self.topology.is_in_ring(&name),
+                    ..unheard(&name, id)
+                });
             }
         }
-        if let Some((ring, disks)) = self.ring_and_disks() {
-            let read = &ring.chain.live()[ring.reads(disks)];
+        if let Some(read) = self.topology.read_version() {
             let names: BTreeSet<&str> = read.members.iter().map(|it| it.name.as_str()).collect();
             for member in &mut members {
                 member.relay = !names.contains(member.name.as_str());
@@ -234,9 +197,9 @@ impl Control {
         members
     }
 
-    fn admissions(&self) -> Vec<String> {
-        let all = self.founding.cluster().map(|cluster| cluster.admissions.as_slice());
-        let say = |a: &super::admission::Admission| {
+    pub(crate) fn admissions(&self) -> Vec<String> {
+        let all = self.topology.cluster().map(|cluster| cluster.admissions.as_slice());
+        let say = |a: &Admission| {
             if a.reaffirms() {
                 return format!("{}: {} is {}, as before", a.number, a.name, a.id);
             }
@@ -267,39 +230,30 @@ impl Control {
 
     fn describe(&self, record: &PeerRecord) -> MemberReport {
         let descriptor = &record.descriptor;
-        let cluster = self.founding.cluster();
+        let cluster = self.topology.cluster();
         let present = cluster.is_some_and(|c| c.ids.get(&descriptor.name) == Some(&descriptor.id));
         MemberReport {
-            name: descriptor.name.to_string(),
-            id: descriptor.id.to_string(),
             internal_address: record.internal.to_string(),
             client_address: record.client.clone(),
             admin_address: record.admin.clone(),
             zone: descriptor.zone.clone(),
             weight: descriptor.weight,
             generation: record.generation.0,
-            state: MemberState::Unknown,
-            since_ms: 0,
-            incarnation: 0,
-            reachable: false,
-            streams: 0,
-            clock_ahead_ms: None,
-            home: present && self.is_named(&descriptor.name),
-            relay: false,
-            me: false,
+            home: present && self.topology.is_in_ring(&descriptor.name),
+            ..unheard(&descriptor.name, Some(descriptor.id))
         }
     }
 
     fn name_of(&self, id: NodeId) -> String {
-        if id == self.identity.id {
-            return self.identity.name.to_string();
+        if id == self.env.identity.id {
+            return self.env.identity.name.to_string();
         }
         let peer = self.peers.get(id);
         peer.map_or_else(|| id.to_string(), |peer| peer.record.descriptor.name.to_string())
     }
 }
 
-fn unheard(name: &crate::types::NodeName, id: Option<NodeId>) -> MemberReport {
+fn unheard(name: &NodeName, id: Option<NodeId>) -> MemberReport {
     MemberReport {
         name: name.to_string(),
         id: id.map(|id| id.to_string()).unwrap_or_default(),

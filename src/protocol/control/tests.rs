@@ -3,6 +3,7 @@
 mod builds;
 mod crowd;
 mod disks;
+pub(super) mod fixtures;
 mod identity;
 mod net;
 mod orders;

@@ -27,30 +27,32 @@
 //! The first release logs a warning for every unknown message. So a node first sends [`PROBE`],
 //! which that release ignores, and announces only to peers that understand it.
 
-mod handshake;
-mod report;
-#[path = "wire/features.rs"]
-mod wire;
-
 use std::collections::BTreeMap;
 
-pub use self::report::FeatureReport;
-pub(super) use self::wire::{Announcement, Requirement, Steps};
-use super::founding::whole;
-use super::peers::Peer;
-use super::settle::put;
-use super::state::{Control, ControlError, Pending};
-use super::wire::ControlMessage;
-use super::{Level, rejection::RejectionCode};
+use super::cluster::Cluster;
+use super::connections::peers::{PEERS_MAX, Peer, PeerFeatures, Peers};
+use super::env::Env;
+use super::interface::{ControlError, Level};
+use super::persistence::Pending;
+use super::rejection::{Rejection, RejectionCode};
+use super::wire::encoding::{put, whole};
+use super::wire::features::{Announcement, LevelRejection, Requirement, Steps};
+use super::wire::messages::{ControlMessage, Hello};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message;
 use crate::protocol::step::{Change, Space};
 use crate::types::{Boot, Mono, NodeId, NodeName};
 
 /// Where a node stores its [`Steps`]. The key is absent until the node prepares a level.
-pub(super) const FEATURE_KEY: &[u8] = b"control/feature";
+pub(crate) const FEATURE_KEY: &[u8] = b"control/feature";
 /// Asks a peer for its announcement. It travels as the answer to a challenge that nobody made.
-pub(super) const PROBE: Boot = Boot(u64::from_le_bytes(*b"features"));
+pub(crate) const PROBE: Boot = Boot(u64::from_le_bytes(*b"features"));
+
+/// Every joining node is rejected once, and then commits. Only a process that is still rejected
+/// after this long is worth a warning.
+const COMMIT_MICROS: u64 = 3_000_000;
+/// A version conflict counts for this long. Nodes dial each other at least once a second.
+const CONFLICT_MICROS: u64 = 10_000_000;
 
 /// The feature level that the data directory must be marked with before `changes` are stored.
 pub(crate) fn level_to_store(changes: &[Change]) -> Option<FeatureLevel> {
@@ -59,12 +61,26 @@ pub(crate) fn level_to_store(changes: &[Change]) -> Option<FeatureLevel> {
     whole(value, Steps::decode).map(|steps| steps.prepared)
 }
 
+/// One node's view of the cluster feature level.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FeatureReport {
+    /// The level whose formats this node writes.
+    pub level: u16,
+    /// The highest level that this build supports.
+    pub supported: u16,
+    /// A build must support this level to open the node's data directory.
+    pub required: u16,
+    /// Why `level` is below `supported`, one reason for each node that holds it back.
+    pub blockers: Vec<String>,
+}
+
 /// This node's part in raising the feature level.
-pub(super) struct Upgrade {
+pub(crate) struct Upgrade {
     /// The highest level that this build can read and write.
-    pub(super) supported: FeatureLevel,
+    supported: FeatureLevel,
     /// The format version of this build's message envelopes.
-    pub(super) envelope: u8,
+    envelope: u8,
     /// `upgrade.max_feature_level`.
     limit: Option<FeatureLevel>,
     durable: Steps,
@@ -74,16 +90,6 @@ pub(super) struct Upgrade {
     conflict: Option<(String, Mono)>,
     /// When each process was first rejected for its feature level.
     rejected: BTreeMap<Boot, Mono>,
-}
-
-/// What the running process of a peer has said about feature levels.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct PeerFeatures {
-    /// It has sent a probe or an announcement, so it understands announcements.
-    listens: bool,
-    announced: Option<Announcement>,
-    /// It knew no cluster when it announced.
-    is_bootstrapping: bool,
 }
 
 impl Default for Upgrade {
@@ -102,7 +108,7 @@ impl Default for Upgrade {
 
 impl Upgrade {
     /// Restores the steps that this disk has taken.
-    pub(super) fn restore(&mut self, steps: Steps) -> Result<(), ControlError> {
+    pub(crate) fn restore(&mut self, steps: Steps) -> Result<(), ControlError> {
         if steps.prepared > self.supported {
             return Err(ControlError::Config(format!(
                 "the data directory is at feature level {}, but this build supports only levels up \
@@ -115,7 +121,7 @@ impl Upgrade {
     }
 
     /// The level whose formats the workers may write.
-    pub(super) fn level(&self) -> FeatureLevel {
+    pub(crate) fn level(&self) -> FeatureLevel {
         self.durable.active
     }
 
@@ -123,72 +129,70 @@ impl Upgrade {
         self.limit.map_or(self.supported, |limit| limit.min(self.supported))
     }
 
-    fn announcement(&self) -> Announcement {
-        Announcement { supported: self.supported, offered: self.offered(), steps: self.durable }
+    pub(crate) fn set_limit(&mut self, limit: FeatureLevel) {
+        self.limit = Some(limit);
     }
-}
 
-impl Control {
-    /// Stops this node from agreeing to a level above `limit`. Call it before the first step.
-    /// The node still follows a cluster that is already above the limit.
-    pub(crate) fn limit_feature_level(&mut self, limit: FeatureLevel) {
-        self.upgrade.limit = Some(limit);
+    /// Pretends to be another build.
+    #[cfg(test)]
+    pub(crate) fn imitate(&mut self, supported: FeatureLevel, envelope: u8) {
+        (self.supported, self.envelope) = (supported, envelope);
     }
 
     /// Starts the exchange of announcements on a new stream.
-    pub(super) fn greet_features(&mut self, peer: NodeId) {
-        if self.upgrade.durable.committed > FeatureLevel::BASE {
-            self.announce_features(peer);
+    pub(crate) fn on_connected(&self, env: &mut Env, peers: &mut Peers, id: NodeId) {
+        if self.durable.committed > FeatureLevel::BASE {
+            self.announce(env, peers, id);
         } else {
-            self.say(peer, ControlMessage::Alive(PROBE));
+            peers.send(env, id, ControlMessage::Alive(PROBE));
         }
     }
 
     /// Asks a peer again while the level can still rise, in case an announcement was lost.
-    pub(super) fn probe_features(&mut self, peer: NodeId) {
-        if self.upgrade.level() < self.upgrade.supported {
-            self.say(peer, ControlMessage::Alive(PROBE));
+    pub(crate) fn probe(&self, env: &mut Env, peers: &Peers, id: NodeId) {
+        if self.level() < self.supported {
+            peers.send(env, id, ControlMessage::Alive(PROBE));
         }
     }
 
     /// Sends this node's announcement to a peer that understands it, now and after every step.
-    pub(super) fn announce_features(&mut self, to: NodeId) {
-        let Some(peer) = self.peers.get_mut(to) else { return };
-        peer.features.listens = true;
-        self.say(to, ControlMessage::Features(self.upgrade.announcement()));
+    pub(crate) fn announce(&self, env: &mut Env, peers: &mut Peers, to: NodeId) {
+        peers.set_features(to, PeerFeatures { listens: true, ..features_of(peers, to) });
+        let (supported, offered, steps) = (self.supported, self.offered(), self.durable);
+        peers.send(env, to, ControlMessage::Features(Announcement { supported, offered, steps }));
     }
 
-    pub(super) fn features_announced(
+    pub(crate) fn on_announcement(
         &mut self,
+        env: &mut Env,
+        peers: &mut Peers,
+        cluster: Option<&Cluster>,
         from: NodeId,
         announcement: Announcement,
         is_bootstrapping: bool,
     ) {
-        let Some(peer) = self.peers.get_mut(from) else { return };
-        let PeerFeatures { listens, announced, .. } = peer.features;
+        let PeerFeatures { listens, announced, .. } = features_of(peers, from);
         // Two streams can reorder messages, and steps are never taken back.
         let steps = announcement.steps.join(announced.map_or(Steps::NONE, |known| known.steps));
         let announced = Some(Announcement { steps, ..announcement });
-        peer.features = PeerFeatures { listens, announced, is_bootstrapping };
+        peers.set_features(from, PeerFeatures { listens, announced, is_bootstrapping });
         if !listens {
-            self.announce_features(from);
+            self.announce(env, peers, from);
         }
-        if self.speaks_for_cluster(from) && steps.active <= self.upgrade.supported {
-            self.take_steps(Steps::activated(steps.active));
+        if speaks_for(cluster, from) && steps.active <= self.supported {
+            self.take_steps(env, Steps::activated(steps.active));
         }
     }
 
     /// Takes the next step if every member has taken the previous one.
-    pub(super) fn raise_feature_level(&mut self) {
-        if self.upgrade.requested.active == self.upgrade.supported {
+    pub(crate) fn advance(&mut self, env: &mut Env, peers: &Peers, cluster: Option<&Cluster>) {
+        let is_bootstrapping = cluster.is_none();
+        let is_outsider = is_bootstrapping && !env.is_initial_member(&env.identity.name);
+        if self.requested.active == self.supported || is_outsider {
             return;
         }
-        let is_bootstrapping = self.founding.cluster().is_none();
-        if is_bootstrapping && !self.founding.is_founder(&self.identity.name) {
-            return;
-        }
-        let (mut offered, mut slowest) = (self.upgrade.offered(), self.upgrade.durable);
-        for (_, peer) in self.other_members() {
+        let (mut offered, mut slowest) = (self.offered(), self.durable);
+        for (_, peer) in other_members(env, peers, cluster) {
             let Some(features) = peer.map(|peer| peer.features) else { return };
             let Some(theirs) = features.announced else { return };
             // An empty disk in an existing cluster does not know all the members yet.
@@ -199,32 +203,37 @@ impl Control {
         }
         let committed = if is_bootstrapping { offered } else { offered.min(slowest.prepared) };
         let next = Steps { prepared: offered, committed, active: FeatureLevel::BASE };
-        self.take_steps(next.join(Steps::activated(slowest.committed)));
+        self.take_steps(env, next.join(Steps::activated(slowest.committed)));
     }
 
     /// Whether the initial members must activate a level before they create the cluster.
-    pub(super) fn bootstrap_awaits_level(&self) -> bool {
-        let level = self.upgrade.level();
+    pub(crate) fn delays_bootstrap(&self, env: &Env, peers: &Peers) -> bool {
+        let level = self.level();
         let can_rise = |peer: &Peer| match peer.features.announced {
             Some(theirs) => theirs.offered > level,
             // A newer build answers the probe before it answers anything else.
             None => !peer.recalled,
         };
-        self.founding.cluster().is_none()
-            && self.upgrade.offered() > level
-            && self.founding.unheard().is_empty()
-            && self.other_members().all(|(_, peer)| peer.is_none_or(can_rise))
+        self.offered() > level
+            && other_members(env, peers, None).all(|(_, peer)| peer.is_none_or(can_rise))
     }
 
-    /// The steps are durable, and the directory format was raised before them.
-    pub(super) fn steps_durable(&mut self, steps: Steps) {
-        let before = std::mem::replace(&mut self.upgrade.durable, steps);
+    /// The steps are durable, and the directory format was raised before them. Returns whether the
+    /// active level has risen.
+    pub(crate) fn on_durable(
+        &mut self,
+        env: &mut Env,
+        peers: &mut Peers,
+        cluster: Option<&Cluster>,
+        steps: Steps,
+    ) -> bool {
+        let before = std::mem::replace(&mut self.durable, steps);
         if steps.committed > before.committed {
-            self.disconnect_unprepared();
+            disconnect_unprepared(env, peers, cluster, steps.committed);
         }
-        for id in self.peers.live() {
-            if self.peers.get(id).is_some_and(|peer| peer.features.listens) {
-                self.announce_features(id);
+        for id in peers.connected() {
+            if features_of(peers, id).listens {
+                self.announce(env, peers, id);
             }
         }
         if steps.active > before.active {
@@ -233,70 +242,223 @@ impl Control {
                  run in this cluster",
                 steps.active
             );
-            self.log(Level::Info, line);
-            self.warn_of_ignored_limit();
-            self.refresh_view();
+            env.log(Level::Info, line);
+            self.warn_of_ignored_limit(env);
         }
+        steps.active > before.active
     }
 
     /// Tells the operator if `upgrade.max_feature_level` comes too late.
-    pub(super) fn warn_of_ignored_limit(&mut self) {
-        let level = self.upgrade.level();
-        if let Some(limit) = self.upgrade.limit.filter(|limit| *limit < level) {
+    pub(crate) fn warn_of_ignored_limit(&self, env: &mut Env) {
+        let level = self.level();
+        if let Some(limit) = self.limit.filter(|limit| *limit < level) {
             let line = format!(
                 "upgrade.max_feature_level = {limit} has no effect: the cluster is already at \
                  feature level {level}, and the level never falls"
             );
-            self.log(Level::Warn, line);
+            env.log(Level::Warn, line);
         }
     }
 
-    fn take_steps(&mut self, steps: Steps) {
-        let steps = steps.join(self.upgrade.requested);
-        if steps != self.upgrade.requested {
-            self.upgrade.requested = steps;
-            let mut value = Vec::new();
-            steps.encode(&mut value);
-            self.write(vec![put(FEATURE_KEY, value)], Pending::Features(steps));
+    fn take_steps(&mut self, env: &mut Env, steps: Steps) {
+        let steps = steps.join(self.requested);
+        if steps != self.requested {
+            self.requested = steps;
+            env.persist(vec![put(FEATURE_KEY, |out| steps.encode(out))], Pending::Features(steps));
         }
     }
 
-    /// Closes the streams that a committed node must not keep. Their peers connect again, and then
-    /// commit or are refused.
-    fn disconnect_unprepared(&mut self) {
-        let level = self.upgrade.durable.committed;
-        let is_bootstrapping = self.founding.cluster().is_none();
-        let members = self.other_members().filter_map(|(_, peer)| peer);
-        let members: Vec<NodeId> = members.map(|peer| peer.record.descriptor.id).collect();
-        for id in self.peers.live() {
-            let features = self.peers.get(id).map(|peer| peer.features).unwrap_or_default();
-            let steps = features.announced.map_or(Steps::NONE, |theirs| theirs.steps);
-            let is_next = steps.prepared >= level || is_bootstrapping && features.is_bootstrapping;
-            if steps.committed < level && !(is_next && members.contains(&id)) {
-                let why = format!("reconnect at feature level {level}");
-                self.part(id, &RejectionCode::Later.with(why));
+    /// What this node requires of its peers; nothing until it has committed to a level.
+    pub(crate) fn requirement(&self) -> Option<Requirement> {
+        let (level, envelope) = (self.durable.committed, self.envelope);
+        (level > FeatureLevel::BASE).then_some(Requirement { level, envelope })
+    }
+
+    /// Checks that the sender of a hello requires the same as this node.
+    pub(crate) fn check_hello(
+        &mut self,
+        env: &mut Env,
+        cluster: Option<&Cluster>,
+        hello: &Hello,
+    ) -> Result<(), Rejection> {
+        let mine = self.requirement();
+        if hello.requirement == mine {
+            return Ok(());
+        }
+        if let Some(theirs) =
+            hello.requirement.filter(|_| speaks_for(cluster, hello.record.descriptor.id))
+        {
+            self.meet_requirement(env, theirs);
+        }
+        let Some(requirement) = mine else {
+            return Err(RejectionCode::Later.with("this node is not at that feature level"));
+        };
+        Err(RejectionCode::Stranger
+            .with(LevelRejection { by: env.identity.id, requirement }.to_string()))
+    }
+
+    /// Whether a rejection only tells a newly seen process which level to commit to.
+    pub(crate) fn is_first_notice(&mut self, env: &Env, hello: &Hello, why: &Rejection) -> bool {
+        if LevelRejection::parse(&why.sentence).is_none() {
+            return false;
+        }
+        let (now, rejected) = (env.now.mono, &mut self.rejected);
+        if rejected.len() >= PEERS_MAX {
+            rejected.clear();
+        }
+        now.micros_since(*rejected.entry(hello.record.boot).or_insert(now)) < COMMIT_MICROS
+    }
+
+    /// Handles a peer's rejection if it states a requirement, and returns whether it did. Only a
+    /// peer that this node has dialled is believed.
+    pub(crate) fn on_rejection(
+        &mut self,
+        env: &mut Env,
+        cluster: Option<&Cluster>,
+        text: &str,
+        was_dialled: bool,
+    ) -> bool {
+        let Some(LevelRejection { by, requirement }) = LevelRejection::parse(text) else {
+            return false;
+        };
+        if was_dialled && speaks_for(cluster, by) {
+            self.meet_requirement(env, requirement);
+        }
+        !was_dialled || speaks_for(cluster, by)
+    }
+
+    /// Why this build cannot work with a member that it met recently.
+    pub(crate) fn conflict(&self, env: &Env) -> Option<String> {
+        let (why, seen) = self.conflict.as_ref()?;
+        env.is_within(*seen, CONFLICT_MICROS).then(|| why.clone())
+    }
+
+    /// Commits to the level that a member requires, or records why this build cannot.
+    fn meet_requirement(&mut self, env: &mut Env, Requirement { level, envelope }: Requirement) {
+        let why = if level > self.supported {
+            format!(
+                "incompatible build: the cluster is at feature level {level}, but this build \
+                 supports only levels up to {}; upgrade this node",
+                self.supported
+            )
+        } else if envelope != self.envelope {
+            format!(
+                "incompatible build: a member uses message format {envelope}, but this build uses \
+                 format {}; run compatible builds on all nodes",
+                self.envelope
+            )
+        } else {
+            let active = FeatureLevel::BASE;
+            return self.take_steps(env, Steps { prepared: level, committed: level, active });
+        };
+        let now = env.now.mono;
+        let last = self.conflict.replace((why.clone(), now));
+        if last.is_none_or(|(_, seen)| now.micros_since(seen) >= CONFLICT_MICROS) {
+            env.log(Level::Warn, why);
+        }
+    }
+
+    pub(crate) fn report(
+        &self,
+        env: &Env,
+        peers: &Peers,
+        cluster: Option<&Cluster>,
+    ) -> FeatureReport {
+        let can_rise = self.level() < self.supported;
+        FeatureReport {
+            level: self.level().0,
+            supported: self.supported.0,
+            required: self.requested.prepared.0,
+            blockers: if can_rise { self.blockers(env, peers, cluster) } else { Vec::new() },
+        }
+    }
+
+    fn blockers(&self, env: &Env, peers: &Peers, cluster: Option<&Cluster>) -> Vec<String> {
+        let level = self.level();
+        let blocker = |supported: FeatureLevel, offered: FeatureLevel| {
+            if supported <= level {
+                return Some(format!("runs a build that supports only level {supported}"));
             }
+            (offered <= level).then(|| format!("has upgrade.max_feature_level = {offered}"))
+        };
+        let own = (&env.identity.name, blocker(self.supported, self.offered()));
+        let others = other_members(env, peers, cluster).map(|(name, peer)| {
+            let why = match peer.map(|peer| peer.features.announced) {
+                None => Some("is not connected".to_owned()),
+                Some(None) => blocker(FeatureLevel::BASE, FeatureLevel::BASE),
+                Some(Some(theirs)) => blocker(theirs.supported, theirs.offered),
+            };
+            (name, why)
+        });
+        let all = others.chain([own]).filter_map(|(name, why)| Some(format!("{name} {}", why?)));
+        let mut all: Vec<String> = all.collect();
+        all.sort();
+        all
+    }
+}
+
+fn features_of(peers: &Peers, id: NodeId) -> PeerFeatures {
+    peers.get(id).map(|peer| peer.features).unwrap_or_default()
+}
+
+/// Closes the streams that a committed node must not keep. Their peers connect again, and then
+/// commit or are refused.
+fn disconnect_unprepared(
+    env: &mut Env,
+    peers: &mut Peers,
+    cluster: Option<&Cluster>,
+    level: FeatureLevel,
+) {
+    let members = other_members(env, peers, cluster).filter_map(|(_, peer)| peer);
+    let members: Vec<NodeId> = members.map(|peer| peer.record.descriptor.id).collect();
+    for id in peers.connected() {
+        let features = features_of(peers, id);
+        let steps = features.announced.map_or(Steps::NONE, |theirs| theirs.steps);
+        let is_next = steps.prepared >= level || cluster.is_none() && features.is_bootstrapping;
+        if steps.committed < level && !(is_next && members.contains(&id)) {
+            let why = format!("reconnect at feature level {level}");
+            peers.disconnect(env, id, &RejectionCode::Later.with(why));
         }
     }
+}
 
-    /// Every member but this node, with its process if that is connected. Before the bootstrap,
-    /// these are the initial members.
-    fn other_members(&self) -> impl Iterator<Item = (&NodeName, Option<&Peer>)> {
-        let cluster = self.founding.cluster();
-        let members = cluster.into_iter().flat_map(|cluster| &cluster.ids);
-        let members = members
-            .filter(|(_, id)| **id != self.identity.id)
-            .map(|(name, id)| (name, self.peers.get(*id).filter(|peer| peer.is_live())));
-        let founders = if cluster.is_some() { &[][..] } else { &self.config.founders[..] };
-        let founders = founders.iter().filter(|name| **name != self.identity.name).map(|name| {
-            (name, self.peers.named(name).map(|(_, peer)| peer).find(|peer| peer.is_live()))
-        });
-        members.chain(founders)
-    }
+/// Every member but this node, with its process if that is connected. Before the bootstrap,
+/// these are the initial members.
+fn other_members<'a>(
+    env: &'a Env,
+    peers: &'a Peers,
+    cluster: Option<&'a Cluster>,
+) -> impl Iterator<Item = (&'a NodeName, Option<&'a Peer>)> {
+    let members = cluster.into_iter().flat_map(|cluster| &cluster.ids);
+    let members = members
+        .filter(|(_, id)| **id != env.identity.id)
+        .map(|(name, id)| (name, peers.get(*id).filter(|peer| peer.is_connected())));
+    let initial = if cluster.is_some() { &[][..] } else { &env.config.founders[..] };
+    let initial = initial.iter().filter(|name| **name != env.identity.name).map(|name| {
+        (name, peers.named(name).map(|(_, peer)| peer).find(|peer| peer.is_connected()))
+    });
+    members.chain(initial)
+}
 
-    /// Whether this node takes a peer's word for the cluster's level. A stray node from another
-    /// cluster of the same name must not end this cluster's rollback window.
-    fn speaks_for_cluster(&self, id: NodeId) -> bool {
-        self.founding.cluster().is_none_or(|cluster| cluster.ids.values().any(|it| *it == id))
+/// Whether this node takes a peer's word for the cluster's level. A stray node from another
+/// cluster of the same name must not end this cluster's rollback window.
+fn speaks_for(cluster: Option<&Cluster>, id: NodeId) -> bool {
+    cluster.is_none_or(|cluster| cluster.is_voter(id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::control::tests::fixtures;
+
+    #[test]
+    fn only_a_member_can_make_this_node_commit_to_a_level() {
+        let (env, cluster) = (&mut fixtures::env(), fixtures::cluster());
+        let requirement = Requirement { level: FeatureLevel::NEWEST, envelope: message::FORMAT };
+        for (by, commits) in [(NodeId(9), false), (NodeId(2), true)] {
+            let text = LevelRejection { by, requirement }.to_string();
+            Upgrade::default().on_rejection(env, Some(&cluster), &text, true);
+            assert_eq!(env.persistence.complete(1).is_some(), commits);
+        }
     }
 }

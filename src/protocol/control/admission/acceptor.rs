@@ -1,127 +1,138 @@
-//! What a member says to those who ask for the place of a name: see [`super::admission`] for why it is safe.
+//! The Paxos acceptor, with the vetoes that protect running nodes.
+//!
+//! Invariant: a promise or vote is sent only after it is durable.
 
-use super::admission::{Claim, Ruling, VOTE_KEY, Verdict};
-use super::claim::STOP_ONE;
-use super::founding::Standing;
-use super::peers::{Life, Peer};
-use super::rejection::{Rejection, RejectionCode};
-use super::settle::put;
-use super::state::{Control, Pending};
-use super::wire::{ControlMessage, PeerRecord, Push};
-use crate::types::{Mono, NodeId};
+use super::paxos::{VOTE_KEY, Vote};
+use crate::protocol::control::connections::peers::Peers;
+use crate::protocol::control::env::Env;
+use crate::protocol::control::persistence::Pending;
+use crate::protocol::control::topology::state::Topology;
+use crate::protocol::control::wire::admission::{Admission, Claim, Ruling, Verdict};
+use crate::protocol::control::wire::encoding::put;
+use crate::protocol::control::wire::messages::Push;
+use crate::types::{NodeId, NodeName};
 
-/// A disk that was not heard for this long may be replaced. Longer than a restart's stream is away for
-/// a process that was only started again, and than the challenge of a silent one.
-const HUSH_MICROS: u64 = 3_000_000;
+#[derive(Default)]
+pub(crate) struct Acceptor {
+    vote: Vote,
+    /// A possibly chosen removal that a replacement node is waiting behind.
+    blocking_removal: Option<Admission>,
+}
 
-impl Control {
-    /// A disk asks for a place, or a member asks on behalf of a name.
-    pub(super) fn claimed(&mut self, from: NodeId, claim: &Claim) {
-        let Some(cluster) = self.founding.cluster() else { return };
-        let number = cluster.next_number();
-        if claim.admission.number < number {
-            let (founded, admissions) = (cluster.record.clone(), cluster.admissions.clone());
-            let push =
-                Push { founded: Some(founded), admissions: Some(admissions), ..Push::default() };
-            return self.say(from, ControlMessage::Push(Box::new(push)));
-        }
-        if claim.admission.number > number {
-            let digests = self.digests();
-            self.say(from, ControlMessage::Digest(digests));
-            // It asks again at its next turn, rather than when it takes its messages for lost.
-            let (number, ballot) = (claim.admission.number, claim.ballot);
-            return self.rule(from, Box::new(Verdict { number, ballot, ruling: Ruling::NotYet }));
-        }
-        if !cluster.follows(&claim.admission) {
-            let name = claim.admission.name.to_string();
-            return self.refuse(&name, "its request does not match the membership history");
-        }
-        // Who has no place asks for a removal only because it is bound to.
-        if claim.admission.removes() && !cluster.ids.values().any(|member| *member == from) {
-            self.claims.in_the_way = Some(claim.admission.clone());
-        }
-        let ruling = self.ruling(from, claim);
-        let verdict = Box::new(Verdict { number, ballot: claim.ballot, ruling });
-        if !verdict.ruling.is_vote() {
-            return self.rule(from, verdict);
-        }
-        let mut value = Vec::new();
-        self.claims.vote.encode(&mut value);
-        self.write(vec![put(VOTE_KEY, value)], Pending::Verdict(from, verdict));
+impl Acceptor {
+    pub(crate) fn new(vote: Vote) -> Self {
+        Self { vote, blocking_removal: None }
     }
 
-    /// What this node says to a claim to the next admission, which follows from the ones before.
-    pub(super) fn ruling(&mut self, from: NodeId, claim: &Claim) -> Ruling {
+    /// Returns the verdict if it can be sent at once. A vote follows as [`Pending::Verdict`].
+    pub(super) fn on_claim(
+        &mut self,
+        env: &mut Env,
+        peers: &Peers,
+        topology: &Topology,
+        from: NodeId,
+        claim: &Claim,
+    ) -> Option<Verdict> {
+        let (cluster, admission) = (topology.cluster()?, &claim.admission);
+        let verdict = |ruling| Verdict { number: admission.number, ballot: claim.ballot, ruling };
+        if admission.number < cluster.next_number() {
+            peers.push(env, from, cluster.to_push());
+            return None;
+        }
+        if admission.number > cluster.next_number() {
+            // This lets the proposer retry at its next turn, instead of after a timeout.
+            return Some(verdict(Ruling::NotYet));
+        }
+        if !cluster.follows(admission) {
+            env.refuse(
+                admission.name.as_str(),
+                "its request does not match the membership history",
+            );
+            return None;
+        }
+        // A non-member proposes a removal only because Paxos binds it to that value.
+        if admission.removes() && !cluster.is_voter(from) {
+            self.blocking_removal = Some(admission.clone());
+        }
+        let veto = self.veto(env, peers, topology, from, claim);
+        let verdict = verdict(veto.unwrap_or_else(|| self.vote.judge(admission.number, claim)));
+        if !verdict.ruling.is_vote() {
+            return Some(verdict);
+        }
+        let change = put(VOTE_KEY, |out| self.vote.encode(out));
+        env.persist(vec![change], Pending::Verdict(from, Box::new(verdict)));
+        None
+    }
+
+    fn veto(
+        &self,
+        env: &mut Env,
+        peers: &Peers,
+        topology: &Topology,
+        from: NodeId,
+        claim: &Claim,
+    ) -> Option<Ruling> {
         let Claim { admission, newest, ordered, .. } = claim;
-        // A disk that takes its name's place must know of which partitions it is home: nothing of them is here.
-        if admission.id == from && newest.lacks(self.newest()) {
-            let placements = self.placements();
-            self.say(from, ControlMessage::Push(Box::new(Push { placements, ..Push::default() })));
-            return Ruling::NotYet;
+        // A replacement must know which partitions it has to rebuild.
+        if admission.id == from && newest.lacks(topology.newest_tag()) {
+            peers.push(env, from, Push { placements: topology.tags(), ..Push::default() });
+            return Some(Ruling::NotYet);
         }
-        if self.founding.standing() != Some(Standing::Voter) || !self.conditions.confirmed {
-            return Ruling::NotYet;
-        }
-        let is_ring_member = self.is_named(&admission.name);
-        // A name enters only once no live version means another disk by it.
-        if admission.enters() && is_ring_member {
-            return Ruling::NotYet;
+        let is_in_ring = topology.is_in_ring(&admission.name);
+        // A name can enter only when no live version still refers to its previous node ID.
+        if !topology.is_voter() || !env.conditions().confirmed || (admission.enters() && is_in_ring)
+        {
+            return Some(Ruling::NotYet);
         }
         let departs = admission.removes() && from == admission.predecessor;
         let displaces = !admission.enters() && !admission.reaffirms() && !departs;
-        let has_to_go = *ordered && self.is_in_the_way(&admission.name);
-        if displaces && self.hears(admission.predecessor) && !has_to_go {
-            return Ruling::Lives(admission.predecessor);
+        let must_go = *ordered && self.is_blocked_by(topology, &admission.name);
+        if displaces && peers.may_be_running(env, admission.predecessor) && !must_go {
+            return Some(Ruling::Lives(admission.predecessor));
         }
-        // A member is removed by itself, or by order.
-        if admission.removes() && is_ring_member && !departs && !ordered {
-            return Ruling::IsMember;
-        }
-        self.claims.vote.judge(admission.number, claim)
+        (admission.removes() && is_in_ring && !departs && !ordered).then_some(Ruling::IsMember)
     }
 
-    /// Whether a disk was heard lately. One that has a stream and does not answer when it is asked
-    /// whether it lives is not: its machine is gone.
-    pub(super) fn hears(&self, id: NodeId) -> bool {
-        let lately =
-            |at: Option<Mono>| at.is_some_and(|at| self.now.mono.micros_since(at) < HUSH_MICROS);
-        if lately(Some(self.began)) || id == self.identity.id {
-            return true;
-        }
-        let Some(peer) = self.peers.get(id) else { return false };
-        let asked = peer.challenge.filter(|challenge| !challenge.answered);
-        let silent = asked.is_some_and(|challenge| !lately(Some(challenge.since)));
-        (peer.is_live() && !silent) || lately(peer.streamless) || lately(peer.datagram)
+    /// Whether a replacement node is waiting for the removal of this member to be decided.
+    pub(crate) fn is_blocked_by(&self, topology: &Topology, name: &NodeName) -> bool {
+        let open = self.blocking_removal.as_ref().zip(topology.cluster());
+        open.is_some_and(|(removal, cluster)| {
+            removal.name == *name && removal.number == cluster.next_number()
+        })
     }
 
-    /// Whether a disk may speak here as a claimant of a name that is the disk `present`.
-    pub(super) fn judge_claimant(
-        &mut self,
-        record: &PeerRecord,
-        present: NodeId,
-    ) -> Result<(), Rejection> {
-        let (name, id) = (&record.descriptor.name, record.descriptor.id);
-        let taken = format!(
-            "{name} is running in this cluster with node ID {present}, but this node has ID \
-             {id}: {STOP_ONE}"
-        );
-        if present == self.identity.id {
-            return Err(RejectionCode::NameLives.with(taken));
+    /// A name whose undecided removal this node voted for, and the position of the first version
+    /// that adds it. This node must not acknowledge that version yet.
+    pub(crate) fn held_version(&self, topology: &Topology) -> Option<(&NodeName, usize)> {
+        let (_, voted) = self.vote.accepted.as_ref()?;
+        if voted.number != topology.cluster()?.next_number() || !voted.removes() {
+            return None;
         }
-        if !self.hears(present) {
-            return Ok(());
-        }
-        let live = self.peers.get(present).is_some_and(Peer::is_live);
-        if live && self.challenge(present, record.boot) == Life::Proven {
-            // The next time it is asked anew.
-            if let Some(peer) = self.peers.get_mut(present) {
-                peer.challenge = None;
-            }
-            return Err(RejectionCode::NameLives.with(taken));
-        }
-        let sentence = format!(
-            "node ID {present} of {name} may still be running; checking whether it is alive"
-        );
-        Err(RejectionCode::Later.with(sentence))
+        Some((&voted.name, topology.unacknowledged_join(&voted.name)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::control::tests::fixtures;
+    use crate::protocol::control::wire::admission::Ballot;
+
+    #[test]
+    fn a_ring_member_is_removed_only_if_it_is_down_and_an_admin_asks() {
+        let (env, topology) = (&mut fixtures::env(), fixtures::topology());
+        env.now.mono = env.now.mono.after_millis(60_000);
+        let mut ruling = |peers: Peers, ordered| {
+            let (ballot, admission) = (Ballot::default(), fixtures::removal(3));
+            let claim =
+                Claim { ballot, admission, accept: false, newest: topology.newest_tag(), ordered };
+            Acceptor::default()
+                .on_claim(env, &peers, &topology, NodeId(2), &claim)
+                .map(|it| it.ruling)
+        };
+        assert_eq!(ruling(fixtures::peers(), true), Some(Ruling::Lives(NodeId(3))));
+        assert_eq!(ruling(Peers::default(), false), Some(Ruling::IsMember));
+        assert_eq!(ruling(Peers::default(), true), None, "a promise waits for the disk");
+        assert!(matches!(env.persistence.complete(1), Some(Pending::Verdict(NodeId(2), _))));
     }
 }

@@ -1,215 +1,295 @@
-//! Asking for the place of a name, and judging who asks: see [`super::admission`] for why it is safe.
+//! The Paxos proposer and learner. It asks to replace this node's predecessor, or proposes joins and
+//! removals for others. It owns the local acceptor, which it calls without messages.
 //!
-//! A disk whose name is another disk in its cluster is a *claimant*: an emptied disk, or one that found
-//! that it had forgotten something and goes on as another (*anew*). Either way its partitions were
-//! marked as lost before, in the same batch that names its id.
+//! Invariant: at most one round and one write of admissions are in progress.
 
 use std::collections::BTreeMap;
 
-use super::Level;
-use super::admission::admission_key;
-use super::admission::{Admission, Ballot, Bid, Claim, Progress, Ruling, Verdict, Vote};
-use super::anew::Anew;
-use super::founding::Standing;
-use super::state::{Control, Pending, Timer};
-use super::wire::{ControlMessage, Push};
-use crate::protocol::message::PlacementTag;
-use crate::protocol::step::{Change, Space};
+use super::acceptor::Acceptor;
+use super::handshake::STOP_ONE;
+use super::paxos::{ADMISSION_PREFIX, Bid, Progress};
+use crate::protocol::control::cluster::{Cluster, Standing};
+use crate::protocol::control::connections::peers::Peers;
+use crate::protocol::control::env::{Env, Timer};
+use crate::protocol::control::interface::{ControlEffect, Level};
+use crate::protocol::control::persistence::Pending;
+use crate::protocol::control::topology::state::Topology;
+use crate::protocol::control::wire::admission::{
+    Admission, Ballot, Claim, NOBODY, Ruling, Verdict,
+};
+use crate::protocol::control::wire::encoding::put;
+use crate::protocol::control::wire::messages::ControlMessage;
 use crate::types::{Mono, NodeId, NodeName};
 
-/// A claimant asks about this often, in milliseconds: an attempt takes a few round trips.
-const CLAIM_EVERY_MS: u64 = 700;
-/// And up to this much later, so that rivals do not outbid each other for ever.
-const CLAIM_SPREAD_MS: u64 = 800;
-/// A claimant ends if it is told for longer than this that the disk in its place lives: what that one
-/// said before it died may be under way for a while.
-const TAKEN_MICROS: u64 = 6_000_000;
-/// A bid may take this long: disks that are slow to sync answer it twice. After that, messages of it
-/// were lost.
-const BID_MICROS: u64 = 8_000_000;
-/// A claimant begins this long after it has learnt that it is one, and stands back for as long after a
-/// member has put it off: by then, every member that can be asked has said whether it hears the other.
-const PUT_OFF_MICROS: u64 = 1_500_000;
-/// What a member said of a claim is shown for so long.
-const SAID_MICROS: u64 = 10_000_000;
+/// The interval between attempts. A random part of the spread keeps proposers from duelling.
+const PROPOSE_EVERY_MS: u64 = 700;
+const PROPOSE_SPREAD_MS: u64 = 800;
+/// A replacement stops if its predecessor is reported alive for this long. Shorter reports may be
+/// caused by messages that were still in flight.
+const NAME_TAKEN_MICROS: u64 = 6_000_000;
+/// A round that takes longer has lost messages. It allows for two syncs on a slow disk.
+const ROUND_MICROS: u64 = 8_000_000;
+/// How long a replacement waits for all reachable members to check on its predecessor.
+const DEFER_MICROS: u64 = 1_500_000;
+/// How long a member's objection counts.
+const OBJECTION_MICROS: u64 = 10_000_000;
 
-/// This member's vote, and this disk's own claim.
 #[derive(Default)]
-pub(super) struct Claims {
-    /// What is told of it is durable by then.
-    pub(super) vote: Vote,
-    /// An admission is on its way to the disk.
-    admitting: bool,
-    pub(super) anew: Option<Anew>,
-    /// By name, what this node has proposed: the disk that it is to be, and that it is.
-    pub(super) proposals: BTreeMap<NodeName, (NodeId, NodeId)>,
-    /// The number that was last said to hold up a version, since this disk had voted in it.
-    pub(super) settles: Option<u64>,
-    /// This node has left the ring, and gives up its place.
-    pub(super) departs: bool,
-    /// Markers and the next id are on their way to the disk.
-    pub(super) forgetting: bool,
-    pub(super) bid: Option<Bid>,
-    /// When the bid began.
-    begun: Option<Mono>,
-    /// Another's admission that members would not vote for, and when they said so.
+pub(crate) struct Admissions {
+    acceptor: Acceptor,
+    /// The proposed node ID and the predecessor of each name.
+    proposals: BTreeMap<NodeName, (NodeId, NodeId)>,
+    /// The member that an admin command on this node is removing, and its `accept_loss`.
+    forced_removal: Option<(NodeName, bool)>,
+    round: Option<Bid>,
+    round_started: Option<Mono>,
+    highest_round: u64,
+    next_attempt: Option<Mono>,
+    /// Another proposer's value that a member vetoed, and when.
     vetoed: Option<(Admission, Mono)>,
-    /// A removal that may have been decided, as a disk has found that asks for its place: that waits behind it.
-    pub(super) in_the_way: Option<Admission>,
-    /// The highest round that was heard of.
-    round: u64,
-    /// When to bid next.
-    pub(super) next: Option<Mono>,
-    /// When it was told first, and last, that the disk in the place lives.
-    taken: Option<(Mono, Mono)>,
-    /// When a member last put it off.
-    put_off: Option<Mono>,
-    /// Why a member does not agree, and when it said so.
-    said: Option<(String, Mono)>,
+    objection: Option<(String, Mono)>,
+    /// The first and last reports that this node's predecessor is running.
+    name_taken: Option<(Mono, Mono)>,
+    deferred_at: Option<Mono>,
+    /// The instance that was last logged as delaying a placement version.
+    logged_delay: Option<u64>,
+    writing: bool,
 }
 
-impl Control {
-    /// If this disk is not that of its name, it asks to be; if it was replaced, it ends.
-    pub(super) fn begin_claiming(&mut self) {
-        match self.founding.standing() {
-            // Only a disk that began anew, its markers durable, may ask for a place: a guest, whose name
-            // another disk was given meanwhile, has none.
-            Some(Standing::Claimant(present)) if self.claims.anew.is_none() => {
-                let name = &self.identity.name;
-                let why = format!("{name} joined with node ID {present} before this node did");
-                self.forget(why);
-            }
-            Some(Standing::Claimant(present)) => {
-                let (name, me) = (&self.identity.name, self.identity.id);
-                let sentence = format!(
-                    "the cluster knows {name} as node ID {present}, but this data directory (ID \
+impl Admissions {
+    pub(crate) fn new(acceptor: Acceptor) -> Self {
+        Self { acceptor, ..Self::default() }
+    }
+
+    pub(crate) fn acceptor(&self) -> &Acceptor {
+        &self.acceptor
+    }
+
+    /// Starts to replace this node's predecessor, if it has one.
+    pub(crate) fn claim_own_name(&mut self, env: &mut Env, topology: &Topology) {
+        let Some(Standing::Claimant(present)) = topology.standing() else { return };
+        let (name, me) = (&env.identity.name, env.identity.id);
+        let line = format!(
+            "the cluster knows {name} as node ID {present}, but this data directory (ID \
                      {me}) is empty or has lost data: it will replace the old ID and be rebuilt \
                      from the other replicas"
-                );
-                self.log(Level::Warn, sentence);
-                self.claims.put_off = Some(self.now.mono);
-                self.claim_at_once();
-            }
-            Some(Standing::Fenced(admission)) => self.cast_out(&admission),
-            Some(Standing::Guest) if self.is_outlived() => {
-                let name = &self.identity.name;
-                let sentence = format!(
-                    "{name} was removed from the cluster before this node, which had lost data, \
-                     could replace it: the node quarantines its data and joins as a new member"
-                );
-                self.set_aside(sentence);
-            }
-            Some(Standing::Voter | Standing::Guest) | None => {}
+        );
+        env.log(Level::Warn, line);
+        self.defer(env.now.mono);
+        self.restart_round(env);
+    }
+
+    /// Proposes a name's first node ID, or its removal.
+    pub(crate) fn propose(
+        &mut self,
+        env: &mut Env,
+        name: NodeName,
+        id: NodeId,
+        predecessor: NodeId,
+    ) {
+        if self.proposals.insert(name, (id, predecessor)).is_none() && self.proposals.len() == 1 {
+            self.restart_round(env);
         }
     }
 
-    pub(super) fn claim_at_once(&mut self) {
-        self.claims.bid = None;
-        self.claims.next = Some(self.now.mono);
-        self.arm(0, Timer::Claim);
+    pub(crate) fn has_proposals(&self) -> bool {
+        !self.proposals.is_empty()
     }
 
-    /// Makes a bid for the place of this node's name, or for what it has proposed.
-    pub(super) fn claim(&mut self) {
-        if self.claims.next.is_none_or(|next| self.now.mono < next) {
+    pub(crate) fn withdraw(&mut self, name: &NodeName) {
+        if self.proposals.remove(name).is_some() {
+            self.round = None;
+        }
+    }
+
+    pub(crate) fn set_forced_removal(&mut self, removal: Option<(NodeName, bool)>) {
+        self.forced_removal = removal;
+    }
+
+    /// Asks again at once, because an admin command may overcome an earlier veto.
+    pub(crate) fn retry_vetoed(&mut self, env: &mut Env) {
+        self.vetoed = None;
+        self.restart_round(env);
+    }
+
+    /// Starts on the next proposal, if there is one.
+    pub(crate) fn resume(&mut self, env: &mut Env, topology: &Topology) {
+        if self.next_value(env, topology).is_some() {
+            self.restart_round(env);
+        }
+    }
+
+    fn restart_round(&mut self, env: &mut Env) {
+        (self.round, self.next_attempt) = (None, Some(env.now.mono));
+        env.arm(0, Timer::Propose);
+    }
+
+    fn is_forced(&self, name: &NodeName) -> bool {
+        self.forced_removal.as_ref().is_some_and(|(forced, _)| forced == name)
+    }
+
+    /// The no-op that decides an instance which delays a version. A forced removal decides it too.
+    fn reaffirmation(&self, topology: &Topology) -> Option<Admission> {
+        let ((name, _), cluster) = (self.acceptor.held_version(topology)?, topology.cluster()?);
+        let (number, id) = (cluster.next_number(), *cluster.ids.get(name)?);
+        (!self.is_forced(name)).then(|| Admission {
+            number,
+            name: name.clone(),
+            id,
+            predecessor: id,
+        })
+    }
+
+    /// Gets a decision if this node's vote delays a placement version.
+    pub(crate) fn resolve_held_version(&mut self, env: &mut Env, topology: &Topology) {
+        let Some(Admission { number, name, .. }) = self.reaffirmation(topology) else { return };
+        if self.next_attempt.is_none() {
+            self.restart_round(env);
+        }
+        if self.logged_delay.replace(number) != Some(number) {
+            let line = format!(
+                "{name} is about to become a member, but this node had voted to remove it \
+                 (membership change {number}): it acknowledges the new placement once that vote \
+                 is decided. If this persists, start the nodes that are down; or stop {name}, \
+                 run `coterie remove {name} --force`, and let it join again"
+            );
+            env.log(Level::Warn, line);
+        }
+    }
+
+    /// Drops obsolete proposals, and returns what to propose next.
+    fn next_value(&mut self, env: &Env, topology: &Topology) -> Option<Admission> {
+        // An idle name may have joined the ring since. Then only an admin command removes it.
+        let (before, forced) = (self.proposals.len(), self.forced_removal.as_ref());
+        self.proposals.retain(|name, (id, _)| {
+            let is_forced = forced.is_some_and(|(forced, accept_loss)| {
+                forced == name && topology.check_earlier_removals(name, *accept_loss).is_ok()
+            });
+            *id != NOBODY || *name == env.identity.name || !topology.is_in_ring(name) || is_forced
+        });
+        if self.proposals.len() < before {
+            self.round = None;
+        }
+        let cluster = topology.cluster()?;
+        let number = cluster.next_number();
+        let admission = |name: &NodeName, (id, predecessor)| Admission {
+            number,
+            name: name.clone(),
+            id,
+            predecessor,
+        };
+        match topology.standing()? {
+            Standing::Claimant(present) => {
+                Some(admission(&env.identity.name, (env.identity.id, present)))
+            }
+            Standing::Voter => self.reaffirmation(topology).or_else(|| {
+                self.proposals.retain(|name, ids| cluster.follows(&admission(name, *ids)));
+                self.proposals.iter().next().map(|(name, ids)| admission(name, *ids))
+            }),
+            Standing::Guest | Standing::Fenced(_) => None,
+        }
+    }
+
+    pub(crate) fn on_timer(&mut self, env: &mut Env, peers: &Peers, topology: &Topology) {
+        if self.next_attempt.take_if(|next| *next <= env.now.mono).is_none() {
             return;
         }
-        self.claims.next = None;
-        let Some(own) = self.wanted() else {
-            self.claims.bid = None;
+        let Some(value) = self.next_value(env, topology) else {
+            self.round = None;
             return;
         };
-        let claims_own = own.id == self.identity.id;
-        let next = self.jitter(CLAIM_EVERY_MS, CLAIM_SPREAD_MS);
-        self.claims.next = Some(self.now.mono.after_micros(next));
-        self.arm(next, Timer::Claim);
-        let begun = self.claims.begun.filter(|_| self.claims.bid.is_some());
-        let under_way = begun.is_some_and(|at| self.now.mono.micros_since(at) < BID_MICROS);
-        if (claims_own && self.stands_back()) || under_way {
+        self.next_attempt =
+            Some(env.arm_jittered(PROPOSE_EVERY_MS, PROPOSE_SPREAD_MS, Timer::Propose));
+        let within = |at: Option<Mono>, micros| at.is_some_and(|at| env.is_within(at, micros));
+        // One member that may still hear the predecessor outweighs all that do not.
+        let must_wait = within(self.name_taken.map(|(_, last)| last), OBJECTION_MICROS)
+            || within(self.deferred_at, DEFER_MICROS);
+        let is_running = self.round.is_some() && within(self.round_started, ROUND_MICROS);
+        if (value.id == env.identity.id && must_wait) || is_running {
             return;
         }
-        self.claims.begun = Some(self.now.mono);
-        self.claims.round += 1;
-        let ballot = Ballot { round: self.claims.round, boot: self.identity.boot.0 };
-        let vetoed = self.claims.vetoed.as_ref();
-        let vetoed = vetoed.filter(|(_, at)| self.now.mono.micros_since(*at) < SAID_MICROS);
-        let vetoed = vetoed.map(|(admission, _)| admission.clone());
-        self.claims.bid = Some(Bid::new(ballot, own.clone(), vetoed));
-        self.ask_members(ballot, own, false);
+        self.round_started = Some(env.now.mono);
+        self.highest_round += 1;
+        let ballot = Ballot { round: self.highest_round, boot: env.identity.boot.0 };
+        self.round =
+            Some(Bid::new(ballot, value.clone(), recent(env, self.vetoed.as_ref()).cloned()));
+        self.request(env, peers, topology, &self.claim(topology, ballot, value, false));
     }
 
-    /// Whether a member that could be asked may still hear the disk in the place: nobody else's word
-    /// makes up for that.
-    fn stands_back(&self) -> bool {
-        let within = |at: Option<Mono>, micros: u64| {
-            at.is_some_and(|at| self.now.mono.micros_since(at) < micros)
-        };
-        let taken = self.claims.taken.map(|(_, last)| last);
-        within(taken, SAID_MICROS) || within(self.claims.put_off, PUT_OFF_MICROS)
+    fn claim(
+        &self,
+        topology: &Topology,
+        ballot: Ballot,
+        admission: Admission,
+        accept: bool,
+    ) -> Claim {
+        let ordered = admission.removes() && self.is_forced(&admission.name);
+        Claim { ballot, admission, accept, newest: topology.newest_tag(), ordered }
     }
 
-    /// The newest live version; before the founding, none.
-    pub(super) fn newest(&self) -> PlacementTag {
-        self.placement().map(|version| version.tag).unwrap_or_default()
-    }
-
-    fn ask_members(&mut self, ballot: Ballot, admission: Admission, accept: bool) {
-        let ordered = admission.removes() && self.to_remove() == Some(&admission.name);
-        let claim = Claim { ballot, admission, accept, newest: self.newest(), ordered };
-        let (me, members) = (self.identity.id, self.member_ids());
-        if members.contains(&me) {
-            self.claimed(me, &claim);
-            // What this member itself will not vote for is put to no vote.
-            if self.claims.bid.is_none() {
-                return;
-            }
+    /// Sends a claim to all acceptors, unless the local one ends the round.
+    fn request(&mut self, env: &mut Env, peers: &Peers, topology: &Topology, claim: &Claim) {
+        let Some(cluster) = topology.cluster() else { return };
+        if cluster.is_voter(env.identity.id) {
+            self.on_claim(env, peers, topology, env.identity.id, claim);
         }
-        for id in members.into_iter().filter(|id| *id != me) {
-            self.say(id, ControlMessage::Claim(Box::new(claim.clone())));
+        for id in cluster.ids.values().filter(|_| self.round.is_some()) {
+            peers.send(env, *id, ControlMessage::Claim(Box::new(claim.clone())));
         }
     }
 
-    /// Tells a proposer, which may be this node, how its claim was judged.
-    pub(super) fn rule(&mut self, to: NodeId, verdict: Box<Verdict>) {
-        if to == self.identity.id {
-            return self.judged(to, *verdict);
+    pub(crate) fn on_claim(
+        &mut self,
+        env: &mut Env,
+        peers: &Peers,
+        topology: &Topology,
+        from: NodeId,
+        claim: &Claim,
+    ) {
+        if let Some(verdict) = self.acceptor.on_claim(env, peers, topology, from, claim) {
+            self.reply(env, peers, topology, from, verdict);
         }
-        self.say(to, ControlMessage::Verdict(verdict));
     }
 
-    pub(super) fn member_ids(&self) -> Vec<NodeId> {
-        self.founding.cluster().map(|c| c.ids.values().copied().collect()).unwrap_or_default()
+    /// Delivers the local acceptor's verdict to a proposer, which may be this node.
+    pub(crate) fn reply(
+        &mut self,
+        env: &mut Env,
+        peers: &Peers,
+        topology: &Topology,
+        to: NodeId,
+        verdict: Verdict,
+    ) {
+        if to == env.identity.id {
+            return self.on_verdict(env, peers, topology, to, verdict);
+        }
+        peers.send(env, to, ControlMessage::Verdict(Box::new(verdict)));
     }
 
-    /// What a member last said against a claim, if that was lately.
-    pub(super) fn said_against(&self) -> Option<String> {
-        let (said, at) = self.claims.said.as_ref()?;
-        (self.now.mono.micros_since(*at) < SAID_MICROS).then(|| said.clone())
-    }
-
-    /// A member has judged this disk's claim.
-    pub(super) fn judged(&mut self, from: NodeId, verdict: Verdict) {
-        let Some(cluster) = self.founding.cluster() else { return };
-        let Some(by) = cluster.ids.iter().find(|(_, id)| **id == from).map(|(name, _)| name) else {
-            return;
-        };
-        let Some(bid) = &mut self.claims.bid else { return };
+    pub(crate) fn on_verdict(
+        &mut self,
+        env: &mut Env,
+        peers: &Peers,
+        topology: &Topology,
+        from: NodeId,
+        verdict: Verdict,
+    ) {
+        let (Some(cluster), Some(bid)) = (topology.cluster(), &mut self.round) else { return };
+        let Some((by, _)) = cluster.ids.iter().find(|(_, id)| **id == from) else { return };
         let Verdict { number, ballot, ruling } = verdict;
         if (number, ballot) != (bid.number(), bid.ballot) {
             return;
         }
-        let members = cluster.ids.len();
         let progress = match ruling {
             Ruling::Promised(Some((_, voted))) if !cluster.follows(&voted) => return,
-            Ruling::Promised(before) => bid.promised(from, before, members),
-            Ruling::Accepted => bid.accepted(from, members),
+            Ruling::Promised(before) => bid.promised(from, before, cluster.ids.len()),
+            Ruling::Accepted => bid.accepted(from, cluster.ids.len()),
             Ruling::Outbid(higher) => {
-                self.claims.round = self.claims.round.max(higher.round);
-                self.claims.bid = None;
-                Progress::Waiting
+                (self.highest_round, self.round) = (self.highest_round.max(higher.round), None);
+                return;
             }
             Ruling::Lives(id) => {
-                let claims_own = bid.own().id == self.identity.id;
+                let claims_own = bid.own().id == env.identity.id;
                 let heard = format!(
                     "{by} heard from node ID {id} in the last few seconds, so that node may \
                      still be running"
@@ -225,7 +305,7 @@ impl Control {
                     None if claims_own => format!("{heard}: {STOP_ONE}"),
                     None => heard,
                 };
-                self.vetoed(said)
+                return self.on_veto(env, said);
             }
             Ruling::IsMember => {
                 let name = &bid.anothers().unwrap_or(bid.own()).name;
@@ -233,208 +313,132 @@ impl Control {
                     "{by} refuses to remove {name}, which is a member: if it is permanently \
                      down, run `coterie remove {name} --force`"
                 );
-                self.vetoed(said)
+                return self.on_veto(env, said);
             }
             Ruling::NotYet => {
                 let sentence = format!(
                     "{by} cannot vote yet: a majority must first confirm its data, and this node \
                      must learn the current ring"
                 );
-                self.claims.said = Some((sentence, self.now.mono));
-                // The others may suffice; if not, it is asked again at the next turn.
-                self.claims.begun = None;
-                Progress::Waiting
+                // The other members may suffice. If not, the next attempt starts a new round.
+                (self.objection, self.round_started) = (Some((sentence, env.now.mono)), None);
+                return;
             }
         };
         match progress {
             Progress::Waiting => {}
-            Progress::Ask(admission) => {
-                self.ask_members(ballot, admission, true);
+            Progress::Ask(value) => {
+                self.request(env, peers, topology, &self.claim(topology, ballot, value, true))
             }
-            Progress::Chosen(admission) => {
-                self.claims.bid = None;
-                self.admit_durably(vec![admission]);
+            Progress::Chosen(value) => {
+                self.round = None;
+                self.store(env, vec![value]);
             }
         }
     }
 
-    /// A member will not vote for what is asked for, and nobody else's word makes up for it: this node stands back
-    /// until its next turn.
-    fn vetoed(&mut self, said: String) -> Progress {
-        if let Some(bid) = self.claims.bid.take()
-            && let Some(anothers) = bid.anothers()
-        {
-            self.claims.vetoed = Some((anothers.clone(), self.now.mono));
+    /// One veto ends the round, however many members agree.
+    fn on_veto(&mut self, env: &mut Env, why: String) {
+        if let Some(value) = self.round.take().as_ref().and_then(Bid::anothers) {
+            self.vetoed = Some((value.clone(), env.now.mono));
         }
-        if self.claims.said.as_ref().is_none_or(|(last, _)| *last != said) {
-            self.log(Level::Warn, said.clone());
+        if self.objection.as_ref().is_none_or(|(last, _)| *last != why) {
+            env.log(Level::Warn, why.clone());
         }
-        self.claims.said = Some((said, self.now.mono));
-        Progress::Waiting
+        self.objection = Some((why, env.now.mono));
     }
 
-    /// The member whose removal may have been decided before anybody learnt so: nothing else can be, until an operator orders
-    /// it, or all members have answered.
-    #[must_use]
-    pub fn removal_to_order(&self) -> Option<&NodeName> {
-        let (vetoed, at) = self.claims.vetoed.as_ref()?;
-        let is_news = self.now.mono.micros_since(*at) < SAID_MICROS;
-        let is_open = vetoed.number >= self.founding.cluster()?.next_number();
-        (is_news && is_open && vetoed.removes() && self.is_named(&vetoed.name))
-            .then_some(&vetoed.name)
+    pub(crate) fn objection(&self, env: &Env) -> Option<&String> {
+        recent(env, self.objection.as_ref())
     }
 
-    /// Whether a lost disk cannot be replaced before the removal of this member is decided. Its own vote may be needed for that, so
-    /// that an operator may order it though it lives.
-    #[must_use]
-    pub fn is_in_the_way(&self, name: &NodeName) -> bool {
-        let open = self.claims.in_the_way.as_ref().zip(self.founding.cluster());
-        open.is_some_and(|(removal, cluster)| {
-            removal.name == *name && removal.number == cluster.next_number()
-        })
+    /// The ring member whose possibly chosen removal blocks this proposer.
+    pub(crate) fn stuck_removal(&self, env: &Env, topology: &Topology) -> Option<&NodeName> {
+        let vetoed = recent(env, self.vetoed.as_ref())?;
+        let is_open = vetoed.number >= topology.cluster()?.next_number();
+        (is_open && vetoed.removes() && topology.is_in_ring(&vetoed.name)).then_some(&vetoed.name)
     }
 
-    /// An operator orders what members would not vote for before: they are asked again, at once.
-    pub(super) fn ask_anew(&mut self) {
-        self.claims.vetoed = None;
-        self.claim_at_once();
-    }
-
-    /// Somebody tells which admissions there were.
-    pub(super) fn told_admissions(&mut self, told: Vec<Admission>, by: &NodeName) {
-        let Some(mut cluster) = self.founding.cluster().cloned() else { return };
-        let mut fresh = Vec::new();
-        for admission in told {
+    /// Learns the admissions in a peer's log that this node lacks.
+    pub(crate) fn on_log(
+        &mut self,
+        env: &mut Env,
+        cluster: &Cluster,
+        log: Vec<Admission>,
+        by: &NodeName,
+    ) {
+        let (mut cluster, mut fresh) = (cluster.clone(), Vec::new());
+        for admission in log {
             let at = usize::try_from(admission.number.saturating_sub(1)).unwrap_or(usize::MAX);
             if cluster.admissions.get(at) == Some(&admission) {
                 continue;
             }
             if !cluster.admit(admission.clone()) {
-                return self.refuse(by.as_str(), "its membership history differs from this node's");
+                return env.refuse(by.as_str(), "its membership history differs from this node's");
             }
             fresh.push(admission);
         }
         if !fresh.is_empty() {
-            self.admit_durably(fresh);
+            self.store(env, fresh);
         }
     }
 
-    /// What is told while another is on its way to the disk will be told again.
-    fn admit_durably(&mut self, admissions: Vec<Admission>) {
-        if std::mem::replace(&mut self.claims.admitting, true) {
-            return;
-        }
-        let change = |admission: &Admission| {
-            let mut value = Vec::new();
-            admission.encode(&mut value);
-            let key = admission_key(admission.number);
-            Change { space: Space::Meta, key, value: Some(value.into()) }
-        };
-        let changes = admissions.iter().map(change).collect();
-        self.write(changes, Pending::Admitted(admissions));
-    }
-
-    /// Admissions are durable: the replaced disks are fenced from now on.
-    pub(super) fn admitted(&mut self, admissions: Vec<Admission>) {
-        self.claims.admitting = false;
-        for admission in admissions {
-            if !self.founding.admit(admission.clone()) {
-                continue;
-            }
-            let name = &admission.name;
-            // A copy of what it held is gone with a member.
-            let is_loss = admission.removes() && self.is_named(name);
-            let level = if is_loss { Level::Warn } else { Level::Info };
-            self.log(level, self.told_of(&admission));
-            if admission.reaffirms() {
-                continue;
-            }
-            if let Some(ring) = &mut self.ring {
-                ring.heard.forget(name);
-            }
-            self.note_record(name.clone());
-        }
-        // A replaced disk that still lives hears of it, too, before the others part with it.
-        let known = self.founding.cluster().map(|cluster| cluster.admissions.clone());
-        self.tell_all(|| Push { admissions: known.clone(), ..Push::default() });
-        let ends = match self.founding.standing() {
-            Some(Standing::Fenced(_)) => true,
-            Some(Standing::Claimant(_)) => self.claims.anew.is_none(),
-            Some(Standing::Guest) => self.is_outlived(),
-            Some(Standing::Voter) | None => false,
-        };
-        if ends {
-            return self.begin_claiming();
-        }
-        if self.wanted().is_some() {
-            self.claim_at_once();
-        }
-        self.refresh_view();
-    }
-
-    /// What is logged of an admission that has become durable.
-    fn told_of(&self, admission: &Admission) -> String {
-        let Admission { number, name, id, predecessor } = admission;
-        if admission.removes() {
-            format!(
-                "{name} was removed (membership change {number}); its node ID {predecessor} is \
-                 fenced"
-            )
-        } else if admission.enters() {
-            format!("{name} was admitted with node ID {id} (membership change {number})")
-        } else if admission.reaffirms() {
-            format!("{name} keeps node ID {id} (membership change {number})")
-        } else if *id == self.identity.id {
-            format!(
-                "this node is now {name} (membership change {number}); the old ID {predecessor} \
-                 is fenced; it accepts writes, and serves reads of each partition once that is \
-                 rebuilt"
-            )
-        } else {
-            format!("{name} now has node ID {id}; the old ID {predecessor} is fenced")
+    /// Skips the write if another is in progress: a later exchange brings the admissions again.
+    fn store(&mut self, env: &mut Env, admissions: Vec<Admission>) {
+        if !std::mem::replace(&mut self.writing, true) {
+            let key = |number: u64| [ADMISSION_PREFIX, &number.to_be_bytes()].concat();
+            let changes =
+                admissions.iter().map(|it| put(key(it.number), |out| it.encode(out))).collect();
+            env.persist(changes, Pending::Admissions(admissions));
         }
     }
 
-    /// A node that we called will say more later.
-    pub(super) fn put_off(&mut self) {
-        self.claims.put_off = Some(self.now.mono);
+    pub(crate) fn on_durable(&mut self) {
+        self.writing = false;
     }
 
-    /// A node that we called says that the disk in the place that we ask for lives.
-    pub(super) fn place_is_taken(&mut self, sentence: String) {
-        let now = self.now.mono;
-        let fresh = self.claims.taken.filter(|(_, last)| now.micros_since(*last) < SAID_MICROS);
-        let since = fresh.map_or(now, |(first, _)| first);
-        self.claims.taken = Some((since, now));
-        if self.now.mono.micros_since(since) >= TAKEN_MICROS {
-            return self.stop(sentence);
-        }
-        self.claims.said = Some((sentence, self.now.mono));
+    /// A member is still checking whether this node's predecessor is alive.
+    pub(crate) fn defer(&mut self, now: Mono) {
+        self.deferred_at = Some(now);
     }
 
-    /// For what a claimant waits, and what would end it; none if this disk is that of its name.
-    pub(super) fn claim_waits_for(&self) -> Option<String> {
-        if self.claims.forgetting {
-            return Some("the node has lost data and is restarting with a new node ID".to_owned());
+    /// A member reports that this node's predecessor is running.
+    pub(crate) fn on_name_taken(&mut self, env: &mut Env, why: String) {
+        let now = env.now.mono;
+        let ongoing = self.name_taken.filter(|(_, last)| env.is_within(*last, OBJECTION_MICROS));
+        let since = ongoing.map_or(now, |(first, _)| first);
+        self.name_taken = Some((since, now));
+        if !env.is_within(since, NAME_TAKEN_MICROS) {
+            return env.stop(ControlEffect::Stop(why));
         }
-        let fresh = |at: Mono| self.now.mono.micros_since(at) < SAID_MICROS;
-        let said = self.claims.said.as_ref().filter(|(_, at)| fresh(*at)).map(|(said, _)| said);
-        let Some(cluster) = self.founding.cluster() else { return said.cloned() };
-        let Standing::Claimant(present) = self.founding.standing()? else { return None };
-        let agreed = self.claims.bid.as_ref().map_or(0, Bid::agreed);
+        self.objection = Some((why, now));
+    }
+
+    /// What a replacement node is waiting for.
+    pub(crate) fn not_ready(
+        &self,
+        env: &Env,
+        peers: &Peers,
+        topology: &Topology,
+    ) -> Option<String> {
+        let said = self.objection(env);
+        let Some(cluster) = topology.cluster() else { return said.cloned() };
+        let Standing::Claimant(present) = topology.standing()? else { return None };
+        let agreed = self.round.as_ref().map_or(0, Bid::agreed);
         let majority = cluster.majority();
         let mut sentence = format!(
             "waiting to replace {} (node ID {present}): {agreed} of {majority} required members \
              have agreed",
-            self.identity.name
+            env.identity.name
         );
         if let Some(said) = said {
             sentence = format!("{sentence}; {said}");
         }
-        let absent = |id: NodeId| self.peers.get(id).is_none_or(|peer| !peer.is_live());
-        let others = cluster.ids.iter().filter(|(name, _)| **name != self.identity.name);
-        let absent: Vec<&str> =
-            others.filter(|(_, id)| absent(**id)).map(|(name, _)| name.as_str()).collect();
+        let others = cluster.ids.iter().filter(|(name, _)| **name != env.identity.name);
+        let absent: Vec<&str> = others
+            .filter(|(_, id)| !peers.is_connected(**id))
+            .map(|(name, _)| name.as_str())
+            .collect();
         if cluster.ids.len() - 1 - absent.len() < majority {
             let names = absent.join(", ");
             sentence = format!(
@@ -448,5 +452,23 @@ impl Control {
     }
 }
 
-pub(super) const STOP_ONE: &str =
-    "two nodes have the same name; stop the one that should not run, or give it another node.name";
+fn recent<'a, T>(env: &Env, entry: Option<&'a (T, Mono)>) -> Option<&'a T> {
+    entry.filter(|(_, at)| env.is_within(*at, OBJECTION_MICROS)).map(|(value, _)| value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::control::tests::fixtures;
+
+    #[test]
+    fn the_removal_of_a_ring_member_is_dropped_unless_an_admin_forces_it() {
+        let (env, topology, name) = (&mut fixtures::env(), fixtures::topology(), fixtures::name(3));
+        let mut admissions = Admissions::default();
+        admissions.set_forced_removal(Some((name.clone(), false)));
+        admissions.propose(env, name, NOBODY, NodeId(3));
+        assert_eq!(admissions.next_value(env, &topology), Some(fixtures::removal(3)));
+        admissions.set_forced_removal(None);
+        assert_eq!(admissions.next_value(env, &topology), None);
+    }
+}

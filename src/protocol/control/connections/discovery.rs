@@ -1,4 +1,4 @@
-//! Whether a node may use the peer addresses that are stored in its data directory.
+//! Peer discovery: decides which addresses to dial, and stores peers' addresses for the next start.
 //!
 //! A copy of a data directory has the node ID of the original and the addresses of its peers. If it
 //! dialled them, it could take the original's place. So a node uses the stored addresses only if
@@ -13,20 +13,24 @@
 //! addresses, because one DNS name can mean different nodes in different environments. A copy that
 //! still advertises the original's address stops, because the other copies would dial that address.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::Level;
-use super::rejection::{Rejection, RejectionCode};
-use super::settle::put;
-use super::state::{Control, PEER_PREFIX};
-use super::wire::{Hello, PeerRecord, put_u64};
+use super::peers::Peers;
 use crate::protocol::codec::{DecodeError, Reader, Write};
-use crate::protocol::step::{Change, Space};
+use crate::protocol::control::cluster::Cluster;
+use crate::protocol::control::env::Env;
+use crate::protocol::control::interface::{ControlEffect, Level};
+use crate::protocol::control::rejection::{Rejection, RejectionCode};
+use crate::protocol::control::wire::encoding::{delete, put, put_u64};
+use crate::protocol::control::wire::gossip_id::GossipId;
+use crate::protocol::control::wire::messages::{Hello, PeerRecord, encode_record};
+use crate::protocol::placement::MEMBERS_MAX;
+use crate::protocol::step::Change;
 use crate::types::{NodeId, NodeName};
 
 /// Where a node stores its [`Location`]. Older releases ignore the key.
-pub(super) const LOCATION_KEY: &[u8] = b"control/location";
+pub(crate) const LOCATION_KEY: &[u8] = b"control/location";
 /// A starting node normally meets its peers through its seeds within this time. Until then, refusing
 /// a peer that dialled first is not worth a warning.
 const QUIET_MICROS: u64 = 10_000_000;
@@ -54,30 +58,37 @@ pub(crate) struct Site {
 
 /// Where a node ran when it stored its peers' addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Location {
+pub(crate) struct Location {
     address: SocketAddr,
     site: Site,
 }
 
+/// The prefix of the stored peer records. The node's name follows.
+pub(crate) const PEER_PREFIX: &[u8] = b"control/peer/";
+
 impl Location {
-    fn encode(self) -> Vec<u8> {
-        let mut out = Vec::new();
+    fn encode(self, out: &mut Vec<u8>) {
         out.bytes(self.address.to_string().as_bytes());
-        put_u64(&mut out, self.site.seeds);
-        put_u64(&mut out, self.site.directory);
-        out
+        put_u64(out, self.site.seeds);
+        put_u64(out, self.site.directory);
     }
 
-    pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         let address = r.text()?.parse().map_err(|_| DecodeError::Malformed("address"))?;
         Ok(Self { address, site: Site { seeds: r.u64()?, directory: r.u64()? } })
     }
 }
 
-/// The stored peer addresses, and what decides whether they are used.
 #[derive(Default)]
-pub(super) struct Discovery {
-    seeds: SeedKind,
+pub(crate) struct Discovery {
+    seed_kind: SeedKind,
+    seeds: Vec<SocketAddr>,
+    /// Seed addresses that lead to a node which advertises another address.
+    aliases: BTreeMap<SocketAddr, NodeId>,
+    /// The addresses that the driver was last told to dial.
+    targets: BTreeSet<SocketAddr>,
+    /// Names whose records are still to be stored.
+    unsaved: BTreeSet<NodeName>,
     site: Site,
     recorded: Option<Location>,
     /// This process started at another address than the recorded one, or none was recorded.
@@ -91,172 +102,256 @@ pub(super) struct Discovery {
 }
 
 impl Discovery {
-    /// Takes what is stored.
-    pub(super) fn restore(
+    pub(crate) fn restore(
         &mut self,
+        env: &Env,
         recorded: Option<Location>,
         records: Vec<PeerRecord>,
-        own: SocketAddr,
     ) {
         self.recorded = recorded;
-        if records.is_empty() {
-            return;
+        if records.iter().any(|record| record.internal == env.config.internal) {
+            self.former_peers = records.iter().map(|it| (it.descriptor.id, it.internal)).collect();
         }
-        if records.iter().any(|record| record.internal == own) {
-            let peer = |record: &PeerRecord| (record.descriptor.id, record.internal);
-            self.former_peers = records.iter().map(peer).collect();
-        }
-        self.may_have_moved = true;
-        self.undecided = Some(records);
+        self.may_have_moved = !records.is_empty();
+        self.undecided = self.may_have_moved.then_some(records);
     }
 
-    /// Returns the stored records if the node runs where it ran before.
-    pub(super) fn take_if_unmoved(&mut self, own: SocketAddr) -> Vec<PeerRecord> {
+    pub(crate) fn describe_start(&mut self, seed_kind: SeedKind, site: Site) {
+        (self.seed_kind, self.site) = (seed_kind, site);
+    }
+
+    /// Uses the stored records if the node runs where it ran before.
+    pub(crate) fn start(&mut self, env: &Env, peers: &mut Peers) {
+        peers.mark_addresses_changed();
         let Site { seeds, directory } = self.site;
-        let is_unmoved = self.recorded.is_some_and(|Location { address, site }| {
-            address == own && (site.seeds == seeds || site.directory == directory)
-        });
-        if !is_unmoved {
-            return Vec::new();
+        if self.recorded.is_some_and(|Location { address, site }| {
+            address == env.config.internal && (site.seeds == seeds || site.directory == directory)
+        }) {
+            self.may_have_moved = false;
+            self.use_stored_addresses(peers);
         }
-        self.may_have_moved = false;
-        self.former_peers.clear();
-        self.undecided.take().unwrap_or_default()
     }
 
-    pub(super) fn may_have_moved(&self) -> bool {
+    pub(crate) fn may_have_moved(&self) -> bool {
         self.may_have_moved
     }
 
-    /// Whether the node has seeds, resolved or not.
-    pub(super) fn has_seeds(&self) -> bool {
-        self.seeds != SeedKind::None
+    /// Whether the node has seeds, and this address is not among them.
+    pub(crate) fn is_unlisted(&self, address: SocketAddr) -> bool {
+        self.seed_kind != SeedKind::None && !self.seeds.contains(&address)
     }
 
-    /// Takes the resolved seeds. Returns the stored records if they can be used after all.
-    fn resolved(&mut self, seeds: &[SocketAddr], own: SocketAddr) -> Option<Vec<PeerRecord>> {
-        if !seeds.is_empty() && !self.has_seeds() {
-            self.seeds = SeedKind::Hosts;
+    /// Takes the resolved seeds. Returns whether they made the stored records usable.
+    pub(crate) fn on_seeds(
+        &mut self,
+        env: &mut Env,
+        peers: &mut Peers,
+        seeds: Vec<SocketAddr>,
+    ) -> bool {
+        peers.mark_addresses_changed();
+        self.aliases.retain(|address, _| seeds.contains(address));
+        self.seeds = seeds.into_iter().take(MEMBERS_MAX).collect();
+        if !self.seeds.is_empty() && self.seed_kind == SeedKind::None {
+            self.seed_kind = SeedKind::Hosts;
         }
-        let records = self.undecided.as_ref()?;
-        let is_usable = if self.has_seeds() {
-            let is_stored = |seed: &SocketAddr| {
-                records.iter().any(|record| record.internal == *seed)
-                    || self.recorded.is_some_and(|location| location.address == *seed)
-            };
-            let mut others = seeds.iter().filter(|seed| **seed != own).peekable();
-            if self.seeds == SeedKind::Dns {
-                others.peek().is_some() && others.all(is_stored)
-            } else {
-                others.any(is_stored)
-            }
-        } else {
-            self.recorded.is_none()
+        let Some(records) = &self.undecided else { return false };
+        let is_stored = |seed: &SocketAddr| {
+            records.iter().any(|record| record.internal == *seed)
+                || self.recorded.is_some_and(|location| location.address == *seed)
         };
-        if !is_usable {
-            return None;
+        let mut others = self.seeds.iter().filter(|seed| **seed != env.config.internal).peekable();
+        let is_usable = match self.seed_kind {
+            SeedKind::None => self.recorded.is_none(),
+            SeedKind::Hosts => others.any(is_stored),
+            SeedKind::Dns => others.peek().is_some() && others.all(is_stored),
+        };
+        if is_usable {
+            self.use_stored_addresses(peers);
+        } else if !self.seeds.is_empty() || self.seed_kind == SeedKind::None {
+            self.drop_stored_addresses(env);
         }
+        is_usable
+    }
+
+    fn use_stored_addresses(&mut self, peers: &mut Peers) {
         self.former_peers.clear();
-        self.undecided.take()
-    }
-
-    /// Drops the stored records if they are not in use. Returns whether there were any.
-    fn drop_undecided(&mut self) -> bool {
-        let Some(records) = self.undecided.take() else { return false };
-        self.obsolete = records.into_iter().map(|record| record.descriptor.name).collect();
-        true
-    }
-
-    /// Adds the deletion of dropped records, and the location of a member, to a batch of notes. One
-    /// batch must hold both, or the next start would use the dropped records.
-    pub(super) fn add_notes(&mut self, own: SocketAddr, is_member: bool, notes: &mut Vec<Change>) {
-        if self.undecided.is_some() || notes.is_empty() {
-            return;
-        }
-        for name in std::mem::take(&mut self.obsolete) {
-            let key = [PEER_PREFIX, name.as_str().as_bytes()].concat();
-            if !notes.iter().any(|note| note.key == key) {
-                notes.push(Change { space: Space::Meta, key: key.into(), value: None });
-            }
-        }
-        let location = Location { address: own, site: self.site };
-        if is_member && self.recorded.replace(location) != Some(location) {
-            notes.push(put(LOCATION_KEY, location.encode()));
-        }
-    }
-}
-
-impl Control {
-    /// Describes the configured seeds and the data directory. Call it before the first step.
-    pub(crate) fn describe_start(&mut self, seeds: SeedKind, site: Site) {
-        (self.discovery.seeds, self.discovery.site) = (seeds, site);
-    }
-
-    /// Decides on the stored addresses once the seeds are known.
-    pub(super) fn seeds_resolved(&mut self) {
-        if let Some(records) = self.discovery.resolved(&self.seeds, self.config.internal) {
-            for record in records {
-                self.peers.hearsay(record);
-            }
-            self.refresh_view();
-        } else if !self.seeds.is_empty() || !self.discovery.has_seeds() {
-            self.drop_stored_addresses();
+        for record in self.undecided.take().into_iter().flatten() {
+            peers.learn(record);
         }
     }
 
     /// Drops the stored addresses unless they are in use.
-    pub(super) fn drop_stored_addresses(&mut self) {
-        if !self.discovery.drop_undecided() {
-            return;
-        }
-        let own = self.config.internal;
-        if self.discovery.recorded.is_some_and(|location| location.address == own) {
-            return self.stop(format!(
+    pub(crate) fn drop_stored_addresses(&mut self, env: &mut Env) {
+        let Some(records) = self.undecided.take() else { return };
+        self.obsolete = records.into_iter().map(|record| record.descriptor.name).collect();
+        let own = env.config.internal;
+        if self.recorded.is_some_and(|location| location.address == own) {
+            return env.stop(ControlEffect::Stop(format!(
                 "this data directory looks like a copy, but it still advertises the original's \
                  address {own}: give a copy its own advertise.internal; if this is the original, \
                  add a running member to bootstrap.seeds"
-            ));
+            )));
         }
         // After a known move this is routine. An older release may have run with stale seeds.
-        let level = if self.discovery.recorded.is_some() { Level::Info } else { Level::Warn };
+        let level = if self.recorded.is_some() { Level::Info } else { Level::Warn };
         let line = "this data directory may have been moved or copied, so its stored peer \
                     addresses are not used; the node finds its peers through bootstrap.seeds";
-        self.log(level, line.to_owned());
+        env.log(level, line.to_owned());
     }
 
-    /// Judges a peer that dialled this node. It may be looking for the previous owner of this
+    /// Notes which node answered at an address that this node dialled.
+    pub(crate) fn on_answer(&mut self, address: SocketAddr, record: &PeerRecord) {
+        if self.seeds.contains(&address) && address != record.internal {
+            self.aliases.insert(address, record.descriptor.id);
+        }
+    }
+
+    pub(crate) fn on_dialled_self(&mut self, env: &Env, peers: &mut Peers, address: SocketAddr) {
+        self.aliases.insert(address, env.identity.id);
+        peers.mark_addresses_changed();
+    }
+
+    /// Checks a peer that dialled this node. It may be looking for the previous owner of this
     /// address, so in two cases the seeds must lead to it first.
-    pub(super) fn judge_caller(&self, hello: &Hello) -> Result<(), Rejection> {
+    pub(crate) fn check_caller(
+        &self,
+        env: &Env,
+        peers: &Peers,
+        hello: &Hello,
+    ) -> Result<(), Rejection> {
         let (id, address) = (hello.record.descriptor.id, hello.record.internal);
-        let is_known = self.peers.get(id).is_some_and(|peer| peer.record.internal == address);
-        if is_known || self.seeds.contains(&address) || hello.record.boot == self.identity.boot {
+        let is_known = peers.get(id).is_some_and(|peer| peer.record.internal == address);
+        if is_known || self.seeds.contains(&address) || hello.record.boot == env.identity.boot {
             return Ok(());
         }
-        let former = &self.discovery.former_peers;
+        let former = &self.former_peers;
         let is_original =
-            former.contains(&(id, address)) || (id == self.identity.id && !former.is_empty());
+            former.contains(&(id, address)) || (id == env.identity.id && !former.is_empty());
         let would_recruit =
-            self.cluster().is_none() && hello.cluster.is_some() && self.seeds_name_others();
+            env.cluster_id.is_none() && hello.cluster.is_some() && self.seeds_name_others(env);
         if !is_original && !would_recruit {
             return Ok(());
         }
-        let is_starting = self.now.mono.micros_since(self.began) < QUIET_MICROS;
+        let is_starting = env.is_within(env.started_at, QUIET_MICROS);
         let code = if is_starting { RejectionCode::Later } else { RejectionCode::Stranger };
         Err(code.with(format!(
             "the bootstrap.seeds of {} at {} do not lead to {address}; if both nodes belong to one \
              cluster, add a running member to those seeds",
-            self.identity.name, self.config.internal
+            env.identity.name, env.config.internal
         )))
     }
 
-    fn seeds_name_others(&self) -> bool {
+    fn seeds_name_others(&self, env: &Env) -> bool {
         let is_other = |seed: &SocketAddr| {
-            *seed != self.config.internal && self.aliases.get(seed) != Some(&self.identity.id)
+            *seed != env.config.internal && self.aliases.get(seed) != Some(&env.identity.id)
         };
-        match self.discovery.seeds {
+        match self.seed_kind {
             SeedKind::None => false,
             SeedKind::Hosts => self.seeds.is_empty() || self.seeds.iter().any(is_other),
             SeedKind::Dns => true,
+        }
+    }
+
+    /// Tells the driver to dial all known nodes, dead or alive, and the seeds that lead to none yet.
+    pub(crate) fn publish_targets(
+        &mut self,
+        env: &mut Env,
+        peers: &Peers,
+        cluster: Option<&Cluster>,
+        gossiped: impl Iterator<Item = GossipId>,
+    ) {
+        let known = peers.iter().map(|(_, peer)| peer.record.internal);
+        let unmet = gossiped.filter(|who| {
+            peers.get(who.id).is_none() && cluster.is_none_or(|it| !it.fenced.contains_key(&who.id))
+        });
+        let is_known = |id: &NodeId| *id == env.identity.id || peers.get(*id).is_some();
+        let seeds = self.seeds.iter().filter(|seed| !self.aliases.get(*seed).is_some_and(is_known));
+        let mut targets: BTreeSet<_> =
+            known.chain(unmet.map(|who| who.addr)).chain(seeds.copied()).collect();
+        targets.remove(&env.config.internal);
+        if targets != self.targets {
+            self.targets.clone_from(&targets);
+            env.emit(ControlEffect::Connect(targets));
+        }
+    }
+
+    /// Takes a record that a peer has relayed. Returns whether it was valid and new.
+    pub(crate) fn on_record(
+        &mut self,
+        env: &Env,
+        peers: &mut Peers,
+        cluster: Option<&Cluster>,
+        record: PeerRecord,
+    ) -> bool {
+        let (name, id) = (record.descriptor.name.clone(), record.descriptor.id);
+        let is_own = id == env.identity.id || name == env.identity.name;
+        let fits =
+            cluster.is_none_or(|it| it.is_current(&name, id) && it.other_name(id, &name).is_none());
+        let is_new = !is_own && fits && peers.learn(record);
+        if is_new {
+            self.save_later(name);
+        }
+        is_new
+    }
+
+    /// Queues the record of a name for the next batch of notes.
+    pub(crate) fn save_later(&mut self, name: NodeName) {
+        if self.unsaved.len() < MEMBERS_MAX {
+            self.unsaved.insert(name);
+        }
+    }
+
+    pub(crate) fn has_notes(&self) -> bool {
+        !self.unsaved.is_empty()
+    }
+
+    /// Adds the queued records to a batch of notes.
+    pub(crate) fn add_notes(
+        &mut self,
+        env: &Env,
+        peers: &Peers,
+        cluster: Option<&Cluster>,
+        notes: &mut Vec<Change>,
+    ) {
+        let key = |name: &NodeName| [PEER_PREFIX, name.as_str().as_bytes()].concat();
+        for name in std::mem::take(&mut self.unsaved) {
+            let is_current = |id| cluster.is_none_or(|cluster| cluster.is_current(&name, id));
+            if let Some((_, peer)) = peers.named(&name).find(|(id, _)| is_current(*id)) {
+                notes.push(put(key(&name), |out| encode_record(&peer.record, out)));
+            } else if cluster.is_some_and(|cluster| cluster.removed.contains(&name)) {
+                notes.push(delete(key(&name)));
+            }
+        }
+        if self.undecided.is_some() || notes.is_empty() {
+            return;
+        }
+        // One batch must hold the deletions and the location, or the next start would use the
+        // dropped records.
+        for key in std::mem::take(&mut self.obsolete).iter().map(key) {
+            if !notes.iter().any(|note| note.key == key) {
+                notes.push(delete(key));
+            }
+        }
+        let location = Location { address: env.config.internal, site: self.site };
+        if cluster.is_some() && self.recorded.replace(location) != Some(location) {
+            notes.push(put(LOCATION_KEY, |out| location.encode(out)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::control::tests::fixtures;
+
+    #[test]
+    fn stored_addresses_are_used_only_if_a_seed_leads_to_one() {
+        for (seed, is_used) in [(2, true), (9, false)] {
+            let (env, mut peers) = (&mut fixtures::env(), Peers::default());
+            let mut discovery = Discovery::default();
+            discovery.restore(env, None, vec![fixtures::record(2)]);
+            discovery.on_seeds(env, &mut peers, vec![fixtures::record(seed).internal]);
+            assert_eq!(peers.get(NodeId(2)).is_some(), is_used);
         }
     }
 }

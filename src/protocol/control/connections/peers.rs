@@ -1,78 +1,110 @@
-//! What is known of every other node, and which streams are whose.
+//! The table of peers and their streams. All control messages are sent and received through it.
+//!
+//! Invariant: all streams of a peer belong to one process, which its boot identifies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use super::ConnId;
-use super::clocks::PeerClock;
-use super::upgrade::PeerFeatures;
-use super::wire::{MemberState, PeerRecord};
+use bytes::Bytes;
+
+use crate::protocol::control::env::Env;
+use crate::protocol::control::interface::{ConnId, ControlEffect};
+use crate::protocol::control::rejection::{Rejection, RejectionCode};
+use crate::protocol::control::wire::features::Announcement;
+use crate::protocol::control::wire::messages::{
+    ControlMessage, Descriptor, Hello, MemberState, PeerRecord, Push, Said,
+};
+use crate::protocol::placement::MEMBERS_MAX;
 use crate::protocol::step::Reach;
-use crate::types::{Boot, CommitNumber, Mono, NodeId, NodeName};
+use crate::types::{Boot, ClusterId, CommitNumber, Mono, NodeId, NodeName, Wall};
 
-/// Nodes kept: bounds what peers can make us keep. Ten times what the ring is made for.
-pub(super) const PEERS_MAX: usize = 1024;
-/// Streams of one peer: one each way, and as many that are just being replaced.
+/// Bounds the memory that peers can make this node use. It is ten times the largest intended ring.
+pub(crate) const PEERS_MAX: usize = 1024;
+/// Streams of one peer: one each way, and two more while they are being replaced.
 const CONNS_MAX: usize = 4;
+/// A node that has been silent for this long may be replaced. A restart and a challenge take less.
+const SILENCE_MICROS: u64 = 3_000_000;
+/// A node whose last datagram is this recent is alive, even without a stream.
+const DATAGRAM_FRESH_MICROS: u64 = 1_500_000;
+/// How long a connected peer that gossip has declared dead may take to answer over its stream.
+const PROBE_MICROS: u64 = 3_000_000;
 
-/// What is known of one node.
+/// What is known about one node. Only [`Peers`] changes it.
 #[allow(clippy::struct_excessive_bools, reason = "independent facts of one node")]
-pub(super) struct Peer {
-    pub(super) record: PeerRecord,
-    /// Accepted streams that have not ended; the newest is the greatest.
-    pub(super) conns: BTreeSet<ConnId>,
-    /// Workers have found it silent.
-    pub(super) silent: bool,
-    /// Gossip has declared it dead while nothing was heard of it over a stream.
-    pub(super) gone: bool,
-    /// What workers were last told.
-    pub(super) told_reach: Reach,
-    /// When its present process last said anything over a stream.
-    pub(super) heard: Option<Mono>,
-    /// When a datagram of it last came.
-    pub(super) datagram: Option<Mono>,
-    pub(super) clock: Option<PeerClock>,
-    /// It has judged our memory of it: see [`super::marks`].
-    pub(super) recalled: bool,
+pub(crate) struct Peer {
+    pub(crate) record: PeerRecord,
+    /// Accepted streams. The newest has the greatest ID.
+    pub(crate) conns: BTreeSet<ConnId>,
+    pub(crate) clock: Option<PeerClock>,
+    pub(crate) sight: Option<GossipState>,
+    pub(crate) features: PeerFeatures,
+    /// It has checked our mark of its commits for a rollback.
+    pub(crate) recalled: bool,
     /// The highest commit that it announced.
-    pub(super) announced: CommitNumber,
-    pub(super) challenge: Option<Challenge>,
-    /// Its last stream ended then.
-    pub(super) streamless: Option<Mono>,
-    /// Gossip was told of our suspicion since then: once, as the others judge, too.
-    pub(super) accused: bool,
-    pub(super) sight: Option<Seen>,
-    pub(super) features: PeerFeatures,
+    pub(crate) announced: CommitNumber,
+    challenge: Option<Challenge>,
+    /// The workers' calls to it time out.
+    silent: bool,
+    /// Gossip has declared it dead, and it has not answered over its stream.
+    presumed_dead: bool,
+    /// This node has reported it as a suspect since its last stream ended.
+    suspected: bool,
+    published_reach: Reach,
+    pub(crate) last_message: Option<Mono>,
+    last_datagram: Option<Mono>,
+    disconnected_at: Option<Mono>,
 }
 
-/// A peer is asked whether it lives, since another process says that it is the same, or wants its place.
+/// A liveness check of a peer, caused by another process that claims its node ID or name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Challenge {
-    pub(super) since: Mono,
-    /// The other process. What the peer answered because of an earlier one says nothing of now: it may have died, and
-    /// this one may be its next start.
-    pub(super) by: Boot,
-    /// Nothing else that is heard proves that it lives: what a dead process said may be under way for long.
-    pub(super) answered: bool,
+pub(crate) struct Challenge {
+    pub(crate) since: Mono,
+    /// The other process. An answer to an earlier challenge is stale: the peer may have restarted.
+    pub(crate) by: Boot,
+    /// Only an answer proves liveness, because a dead process's messages may still be in flight.
+    pub(crate) answered: bool,
 }
 
-/// What is known of a peer that is asked whether it lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Life {
-    /// It has answered.
+pub(crate) enum Liveness {
     Proven,
-    /// It has not, and was asked then.
     AskedSince(Mono),
 }
 
-/// What gossip says of a node.
+/// A peer's state in gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Seen {
-    pub(super) state: MemberState,
-    pub(super) incarnation: u16,
-    pub(super) epoch: u64,
-    /// Since when it is in this state.
-    pub(super) since: Mono,
+pub(crate) struct GossipState {
+    pub(crate) state: MemberState,
+    pub(crate) incarnation: u16,
+    pub(crate) epoch: u64,
+    pub(crate) since: Mono,
+}
+
+/// What the running process of a peer has said about feature levels.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PeerFeatures {
+    /// It has sent a probe or an announcement, so it understands announcements.
+    pub(crate) listens: bool,
+    pub(crate) announced: Option<Announcement>,
+    /// It knew no cluster when it announced.
+    pub(crate) is_bootstrapping: bool,
+}
+
+/// A peer's wall clock, as read when a message of it came.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PeerClock {
+    pub(crate) wall: Wall,
+    pub(crate) at: Mono,
+}
+
+impl PeerClock {
+    /// By how much the peer's clock is ahead of ours now, in milliseconds. Both clocks may have
+    /// been set since: ours is judged as it is now, the peer's is taken to have run on.
+    pub(crate) fn ahead_ms(self, mono: Mono, wall: Wall) -> i64 {
+        let theirs = self.wall.0.saturating_add(mono.micros_since(self.at) / 1000);
+        let clamp = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
+        clamp(theirs).saturating_sub(clamp(wall.0))
+    }
 }
 
 impl Peer {
@@ -80,30 +112,41 @@ impl Peer {
         Self {
             record,
             conns: BTreeSet::new(),
-            silent: false,
-            gone: false,
-            told_reach: Reach::Away,
-            heard: None,
-            datagram: None,
             clock: None,
+            sight: None,
+            features: PeerFeatures::default(),
             recalled: false,
             announced: CommitNumber(0),
             challenge: None,
-            streamless: None,
-            accused: false,
-            sight: None,
-            features: PeerFeatures::default(),
+            silent: false,
+            presumed_dead: false,
+            suspected: false,
+            published_reach: Reach::Away,
+            last_message: None,
+            last_datagram: None,
+            disconnected_at: None,
         }
     }
 
-    /// Whether it has an accepted stream.
-    pub(super) fn is_live(&self) -> bool {
+    pub(crate) fn is_connected(&self) -> bool {
         !self.conns.is_empty()
     }
 
-    /// Whether this node can reach it now.
-    pub(super) fn reach(&self) -> Reach {
-        if !self.is_live() || self.gone {
+    pub(crate) fn is_reachable(&self) -> bool {
+        self.reach().answers()
+    }
+
+    pub(crate) fn gossip_state(&self) -> MemberState {
+        self.sight.map_or(MemberState::Unknown, |seen| seen.state)
+    }
+
+    /// Whether this node's own suspicion of the peer still stands.
+    pub(crate) fn is_suspected(&self) -> bool {
+        !self.is_connected() && self.suspected
+    }
+
+    fn reach(&self) -> Reach {
+        if !self.is_connected() || self.presumed_dead {
             Reach::Away
         } else if self.silent {
             Reach::Silent
@@ -112,151 +155,358 @@ impl Peer {
         }
     }
 
-    pub(super) fn is_reachable(&self) -> bool {
-        self.reach().answers()
-    }
-
-    /// Whether its present process has said anything since an instant, over a stream.
-    pub(super) fn heard_since(&self, instant: Mono) -> bool {
-        self.heard.is_some_and(|heard| heard > instant)
+    fn on_restart(&mut self) {
+        (self.recalled, self.announced) = (false, CommitNumber(0));
+        self.features = PeerFeatures::default();
     }
 }
 
-/// All nodes but this one.
+/// All nodes except this one. Iteration is in order of node ID.
 #[derive(Default)]
-pub(super) struct Peers {
+pub(crate) struct Peers {
     map: BTreeMap<NodeId, Peer>,
     owners: BTreeMap<ConnId, NodeId>,
+    /// The addresses of the streams that this node opened.
+    dialled: BTreeMap<ConnId, SocketAddr>,
+    /// The failure detector's states must be read again.
+    liveness_changed: bool,
+    /// The addresses to dial must be computed again.
+    addresses_changed: bool,
 }
 
 impl Peers {
-    pub(super) fn get(&self, id: NodeId) -> Option<&Peer> {
+    pub(crate) fn get(&self, id: NodeId) -> Option<&Peer> {
         self.map.get(&id)
     }
 
-    pub(super) fn get_mut(&mut self, id: NodeId) -> Option<&mut Peer> {
-        self.map.get_mut(&id)
-    }
-
-    /// In order of id.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
         self.map.iter().map(|(&id, peer)| (id, peer))
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (NodeId, &mut Peer)> {
-        self.map.iter_mut().map(|(&id, peer)| (id, peer))
-    }
-
-    /// Nodes of this name: one, save while a disk is being changed before the founding.
-    pub(super) fn named(&self, name: &NodeName) -> impl Iterator<Item = (NodeId, &Peer)> {
+    /// The nodes with this name. There is at most one, except while a disk is being replaced.
+    pub(crate) fn named(&self, name: &NodeName) -> impl Iterator<Item = (NodeId, &Peer)> {
         self.iter().filter(move |(_, peer)| peer.record.descriptor.name == *name)
     }
 
-    /// Nodes with an accepted stream, in order of id.
-    pub(super) fn live(&self) -> Vec<NodeId> {
-        self.iter().filter(|(_, peer)| peer.is_live()).map(|(id, _)| id).collect()
+    pub(crate) fn at(&self, address: SocketAddr) -> Vec<NodeId> {
+        self.iter().filter(|(_, peer)| peer.record.internal == address).map(|(id, _)| id).collect()
     }
 
-    pub(super) fn process(&self, id: NodeId) -> Option<Boot> {
+    pub(crate) fn connected(&self) -> Vec<NodeId> {
+        self.iter().filter(|(_, peer)| peer.is_connected()).map(|(id, _)| id).collect()
+    }
+
+    pub(crate) fn is_connected(&self, id: NodeId) -> bool {
+        self.get(id).is_some_and(Peer::is_connected)
+    }
+
+    pub(crate) fn is_reachable(&self, id: NodeId) -> bool {
+        self.get(id).is_some_and(Peer::is_reachable)
+    }
+
+    pub(crate) fn process(&self, id: NodeId) -> Option<Boot> {
         self.get(id).map(|peer| peer.record.boot)
     }
 
-    /// Forgets a disk that was replaced.
-    pub(super) fn remove(&mut self, id: NodeId) {
-        if let Some(peer) = self.map.remove(&id) {
-            for conn in peer.conns {
-                self.owners.remove(&conn);
-            }
+    /// Whether a node was heard from recently, or this one has only just started. A stream does not
+    /// count if a challenge went unanswered: the peer's machine is gone.
+    pub(crate) fn may_be_running(&self, env: &Env, id: NodeId) -> bool {
+        let recent = |at: Option<Mono>| at.is_some_and(|at| env.is_within(at, SILENCE_MICROS));
+        if recent(Some(env.started_at)) || id == env.identity.id {
+            return true;
         }
+        let Some(peer) = self.get(id) else { return false };
+        let silent = peer.challenge.is_some_and(|it| !it.answered && !recent(Some(it.since)));
+        (peer.is_connected() && !silent)
+            || recent(peer.disconnected_at)
+            || recent(peer.last_datagram)
     }
 
-    /// Takes a node's own word, over a stream: false if there is no room for one more.
-    pub(super) fn accept(&mut self, conn: ConnId, record: PeerRecord, now: Mono) -> bool {
-        let id = record.descriptor.id;
-        if !self.make_room(id) {
-            return false;
+    pub(crate) fn mark_liveness_changed(&mut self) {
+        self.liveness_changed = true;
+    }
+
+    pub(crate) fn mark_addresses_changed(&mut self) {
+        self.addresses_changed = true;
+    }
+
+    pub(crate) fn take_liveness_changed(&mut self) -> bool {
+        std::mem::take(&mut self.liveness_changed)
+    }
+
+    pub(crate) fn take_addresses_changed(&mut self) -> bool {
+        std::mem::take(&mut self.addresses_changed)
+    }
+
+    pub(crate) fn has_changes(&self) -> bool {
+        self.liveness_changed || self.addresses_changed
+    }
+
+    pub(crate) fn on_dialled(&mut self, conn: ConnId, address: SocketAddr) {
+        if self.dialled.len() >= MEMBERS_MAX {
+            self.dialled.pop_first();
         }
-        let stale: Vec<NodeId> = self
-            .named(&record.descriptor.name)
-            .filter(|(other, peer)| *other != id && !peer.is_live())
-            .map(|(other, _)| other)
-            .collect();
-        for stale in stale {
-            self.map.remove(&stale);
+        self.dialled.insert(conn, address);
+    }
+
+    pub(crate) fn dialled(&self, conn: ConnId) -> Option<SocketAddr> {
+        self.dialled.get(&conn).copied()
+    }
+
+    pub(crate) fn take_dialled(&mut self, conn: ConnId) -> Option<SocketAddr> {
+        self.dialled.remove(&conn)
+    }
+
+    /// Adds a stream whose hello has passed all checks. Fails if the table is full.
+    pub(crate) fn accept(
+        &mut self,
+        conn: ConnId,
+        hello: &Hello,
+        now: Mono,
+    ) -> Result<(), Rejection> {
+        let record = &hello.record;
+        let Descriptor { id, name, .. } = &record.descriptor;
+        if !self.make_room(*id) {
+            return Err(RejectionCode::Later.with("too many nodes are known"));
         }
-        let peer = self.map.entry(id).or_insert_with(|| Peer::new(record.clone()));
+        self.map.retain(|other, peer| {
+            other == id || peer.record.descriptor.name != *name || peer.is_connected()
+        });
+        let peer = self.map.entry(*id).or_insert_with(|| Peer::new(record.clone()));
         if peer.record.boot != record.boot {
             for conn in std::mem::take(&mut peer.conns) {
                 self.owners.remove(&conn);
             }
-            peer.recalled = false;
-            peer.announced = CommitNumber(0);
-            peer.features = PeerFeatures::default();
+            peer.on_restart();
         }
-        peer.record = record;
+        peer.record = record.clone();
         if peer.conns.len() >= CONNS_MAX
             && let Some(oldest) = peer.conns.pop_first()
         {
             self.owners.remove(&oldest);
         }
         peer.conns.insert(conn);
-        peer.heard = Some(now);
-        (peer.silent, peer.gone, peer.accused) = (false, false, false);
-        (peer.challenge, peer.streamless) = (None, None);
-        self.owners.insert(conn, id);
-        true
+        (peer.last_message, peer.clock) =
+            (Some(now), Some(PeerClock { wall: hello.wall, at: now }));
+        (peer.silent, peer.presumed_dead, peer.suspected) = (false, false, false);
+        (peer.challenge, peer.disconnected_at) = (None, None);
+        self.owners.insert(conn, *id);
+        self.liveness_changed = true;
+        Ok(())
     }
 
-    /// Takes somebody's word of a node. Says whether it is news.
-    pub(super) fn hearsay(&mut self, record: PeerRecord) -> bool {
-        let id = record.descriptor.id;
-        if let Some(peer) = self.map.get_mut(&id) {
-            let newer = record.generation > peer.record.generation && !peer.is_live();
-            if newer && record.descriptor.name == peer.record.descriptor.name {
-                peer.record = record;
-                peer.recalled = false;
-                peer.announced = CommitNumber(0);
-                peer.features = PeerFeatures::default();
-                return true;
+    pub(crate) fn reject(&mut self, env: &mut Env, conn: ConnId, rejection: &Rejection) {
+        self.dialled.remove(&conn);
+        env.emit(ControlEffect::Reject(conn, rejection.to_string()));
+    }
+
+    /// Takes a record from a third party or from disk. Returns whether it was new.
+    pub(crate) fn learn(&mut self, record: PeerRecord) -> bool {
+        let Descriptor { id, name, .. } = &record.descriptor;
+        if let Some(peer) = self.map.get_mut(id) {
+            let is_newer = record.generation > peer.record.generation && !peer.is_connected();
+            if !is_newer || *name != peer.record.descriptor.name {
+                return false;
             }
+            peer.record = record;
+            peer.on_restart();
+        } else if self.named(name).next().is_some() || self.map.len() >= PEERS_MAX {
+            // Only the node itself can report a new ID for a known name.
             return false;
+        } else {
+            self.map.insert(*id, Peer::new(record));
         }
-        // A name that we know with another disk is left to that node's own word.
-        if self.named(&record.descriptor.name).next().is_some() || self.map.len() >= PEERS_MAX {
-            return false;
-        }
-        self.map.insert(id, Peer::new(record));
+        self.addresses_changed = true;
         true
     }
 
-    /// A stream has ended. Says whose it was, if it was accepted.
-    pub(super) fn broken(&mut self, conn: ConnId, now: Mono) -> Option<NodeId> {
-        let id = self.owners.remove(&conn)?;
-        let peer = self.map.get_mut(&id)?;
+    pub(crate) fn on_broken(&mut self, conn: ConnId, now: Mono) {
+        self.dialled.remove(&conn);
+        let Some(peer) = self.owners.remove(&conn).and_then(|id| self.map.get_mut(&id)) else {
+            return;
+        };
         peer.conns.remove(&conn);
-        if !peer.is_live() {
-            peer.streamless = Some(now);
-            peer.challenge = None;
+        if !peer.is_connected() {
+            (peer.disconnected_at, peer.challenge) = (Some(now), None);
         }
-        Some(id)
+        self.liveness_changed = true;
     }
 
-    /// Nodes that are reached at this address.
-    pub(super) fn at(&self, address: SocketAddr) -> Vec<NodeId> {
-        self.iter().filter(|(_, peer)| peer.record.internal == address).map(|(id, _)| id).collect()
+    /// Closes all streams of a peer.
+    pub(crate) fn disconnect(&mut self, env: &mut Env, id: NodeId, rejection: &Rejection) {
+        for conn in self.get(id).map(|peer| peer.conns.clone()).unwrap_or_default() {
+            self.on_broken(conn, env.now.mono);
+            self.reject(env, conn, rejection);
+        }
     }
 
-    /// Makes room for a node by forgetting one that is dead and has never been a member's disk
-    /// as far as gossip goes.
+    /// Disconnects a peer and forgets it.
+    pub(crate) fn evict(&mut self, env: &mut Env, id: NodeId, rejection: &Rejection) {
+        self.disconnect(env, id, rejection);
+        self.map.remove(&id);
+        self.addresses_changed = true;
+    }
+
+    /// Sends a message if the peer is connected.
+    pub(crate) fn send(&self, env: &mut Env, to: NodeId, message: ControlMessage) {
+        if self.is_connected(to) {
+            env.traffic.messages_out += 1;
+            let (boot, cluster, wall) = (env.identity.boot, env.cluster_id, env.now.wall);
+            env.emit(ControlEffect::Send(to, Said { boot, cluster, wall, message }.encode()));
+        }
+    }
+
+    pub(crate) fn push(&self, env: &mut Env, to: NodeId, push: Push) {
+        self.send(env, to, ControlMessage::Push(Box::new(push)));
+    }
+
+    pub(crate) fn broadcast(&self, env: &mut Env, push: &Push) {
+        for id in self.connected() {
+            self.push(env, id, push.clone());
+        }
+    }
+
+    /// Decodes a message, and checks that it is from the peer's current process in this cluster.
+    pub(crate) fn receive(&mut self, env: &mut Env, from: NodeId, bytes: Bytes) -> Option<Said> {
+        let peer = self.map.get_mut(&from)?;
+        let name = peer.record.descriptor.name.as_str();
+        let said = Said::decode(bytes).map_err(|error| {
+            env.refuse(name, &format!("cannot decode its control message: {error}"));
+        });
+        let Some(said) = said.ok().filter(|said| said.boot == peer.record.boot) else {
+            env.traffic.messages_refused += 1;
+            return None;
+        };
+        if let Err(rejection) = check_cluster_id(env, said.cluster) {
+            env.refuse(name, &rejection.sentence);
+            self.disconnect(env, from, &rejection);
+            return None;
+        }
+        env.traffic.messages_in += 1;
+        let at = env.now.mono;
+        (peer.last_message, peer.clock) = (Some(at), Some(PeerClock { wall: said.wall, at }));
+        peer.presumed_dead = false;
+        Some(said)
+    }
+
+    /// Checks that a peer is alive on behalf of the process `by`. Sends a challenge if none is open.
+    pub(crate) fn challenge(&mut self, env: &mut Env, id: NodeId, by: Boot) -> Liveness {
+        let now = env.now.mono;
+        match self.get(id).and_then(|peer| peer.challenge) {
+            Some(challenge) if !challenge.answered => Liveness::AskedSince(challenge.since),
+            Some(challenge) if challenge.by == by => Liveness::Proven,
+            Some(_) | None => {
+                self.set_challenge(id, Some(Challenge { since: now, by, answered: false }));
+                self.send(env, id, ControlMessage::Challenge(by));
+                Liveness::AskedSince(now)
+            }
+        }
+    }
+
+    pub(crate) fn set_challenge(&mut self, id: NodeId, challenge: Option<Challenge>) {
+        self.map.entry(id).and_modify(|peer| peer.challenge = challenge);
+    }
+
+    pub(crate) fn on_challenge_answered(&mut self, from: NodeId, by: Boot) {
+        if let Some(challenge) = self.map.get_mut(&from).and_then(|peer| peer.challenge.as_mut()) {
+            challenge.answered |= challenge.by == by;
+        }
+    }
+
+    pub(crate) fn set_silent(&mut self, id: NodeId, silent: bool) {
+        self.map.entry(id).and_modify(|peer| peer.silent = silent);
+    }
+
+    pub(crate) fn set_features(&mut self, id: NodeId, features: PeerFeatures) {
+        self.map.entry(id).and_modify(|peer| peer.features = features);
+    }
+
+    /// Records a peer's commit number, and whether it has now checked our mark of it.
+    pub(crate) fn on_commit(
+        &mut self,
+        id: NodeId,
+        number: CommitNumber,
+        recalled: bool,
+    ) -> Option<&Peer> {
+        let peer = self.map.get_mut(&id)?;
+        peer.announced = peer.announced.max(number);
+        peer.recalled |= recalled;
+        Some(peer)
+    }
+
+    pub(crate) fn on_datagram(&mut self, from: NodeId, now: Mono) {
+        self.map.entry(from).and_modify(|peer| peer.last_datagram = Some(now));
+    }
+
+    /// Returns whether a failed dial makes the peer a suspect. It does so once per disconnection.
+    pub(crate) fn suspect(&mut self, env: &Env, id: NodeId) -> bool {
+        let Some(peer) = self.map.get_mut(&id) else { return false };
+        let gossips = peer.last_datagram.is_some_and(|at| env.is_within(at, DATAGRAM_FRESH_MICROS));
+        let was_lost = !peer.is_connected() && peer.disconnected_at.is_some() && !gossips;
+        let is_new = was_lost && !peer.suspected && peer.gossip_state() == MemberState::Alive;
+        peer.suspected |= is_new;
+        is_new
+    }
+
+    /// Records a peer's gossip state. Challenges the peer if it is declared dead but has a stream.
+    pub(crate) fn observe(&mut self, env: &mut Env, id: NodeId, seen: GossipState) {
+        let Some(peer) = self.map.get_mut(&id) else { return };
+        let since = peer.sight.filter(|old| old.state == seen.state).unwrap_or(seen).since;
+        peer.sight = Some(GossipState { since, ..seen });
+        let has_spoken = peer.last_message.is_some_and(|at| at > since);
+        if seen.state == MemberState::Alive {
+            peer.presumed_dead = false;
+        } else if seen.state == MemberState::Down && peer.is_connected() && !has_spoken {
+            peer.presumed_dead = !env.is_within(since, PROBE_MICROS);
+            self.send(env, id, ControlMessage::Challenge(env.identity.boot));
+        }
+    }
+
+    /// Tells the workers whose reachability has changed.
+    pub(crate) fn publish_reachability(&mut self, env: &mut Env) {
+        for (&id, peer) in &mut self.map {
+            let reach = peer.reach();
+            let before = std::mem::replace(&mut peer.published_reach, reach);
+            if reach != before {
+                env.emit(ControlEffect::Reachability(id, reach));
+                self.liveness_changed |= reach.answers() != before.answers();
+            }
+        }
+    }
+
+    /// If the table is full, forgets a disconnected node that gossip does not consider alive.
     fn make_room(&mut self, id: NodeId) -> bool {
         if self.map.contains_key(&id) || self.map.len() < PEERS_MAX {
             return true;
         }
-        let dead = |peer: &Peer| {
-            let down = peer.sight.is_none_or(|seen| seen.state == MemberState::Down);
-            !peer.is_live() && down
-        };
-        let victim = self.iter().find(|(_, peer)| dead(peer)).map(|(id, _)| id);
+        let is_down = |peer: &Peer| peer.sight.is_none_or(|seen| seen.state == MemberState::Down);
+        let victim =
+            self.iter().find(|(_, peer)| !peer.is_connected() && is_down(peer)).map(|(id, _)| id);
         victim.is_some_and(|victim| self.map.remove(&victim).is_some())
+    }
+}
+
+/// Rejects a peer whose cluster ID differs from this node's.
+pub(crate) fn check_cluster_id(env: &Env, theirs: Option<ClusterId>) -> Result<(), Rejection> {
+    let Some((theirs, ours)) = theirs.zip(env.cluster_id).filter(|(a, b)| a != b) else {
+        return Ok(());
+    };
+    Err(RejectionCode::Stranger.with(format!("its cluster ID is {theirs}, but this one is {ours}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::control::tests::fixtures;
+
+    #[test]
+    fn only_an_answer_to_the_open_challenge_proves_liveness() {
+        let (env, mut peers, id) = (&mut fixtures::env(), fixtures::peers(), NodeId(2));
+        let asked = peers.challenge(env, id, Boot(8));
+        peers.on_challenge_answered(id, Boot(7));
+        assert_eq!(peers.challenge(env, id, Boot(8)), asked);
+        peers.on_challenge_answered(id, Boot(8));
+        assert_eq!(peers.challenge(env, id, Boot(8)), Liveness::Proven);
+        assert_eq!(peers.challenge(env, id, Boot(9)), asked);
     }
 }

@@ -1,441 +1,238 @@
-//! Streams: whose they are, who is turned away, and what is said first.
-//!
-//! Two live processes with one id (a copied data folder) are told apart by their boot. A process
-//! that claims an id whose other process has a live stream is asked to come back, while the other
-//! is challenged over its stream: if it answers, the newcomer is told to stop; if it says nothing
-//! (its machine lost power, and its stream has not broken yet), the newcomer takes its place.
-//!
-//! A rejection can make a node stop, so not everybody's counts: only that of a node which this one
-//! has called, and a member of a founded cluster parts with its place only when a majority of the
-//! members says that its disk is not the one they know. Otherwise one node brought from another
-//! cluster, or anybody who can reach the port, could stop all.
+//! Dispatches hellos, rejections and control messages.
 
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use rand::RngExt;
 
-use super::clocks::PeerClock;
-use super::disowned::turn_away;
-use super::peers::{Challenge, Life};
-use super::rejection::{Rejection, RejectionCode};
-use super::state::Control;
-use super::swim::GossipId;
-use super::upgrade::PROBE;
-use super::wire::{ControlMessage, Hello, Mark, MemberState, PeerRecord, Push, Said};
-use super::{ConnId, ControlEffect, Level};
-use crate::types::{Boot, ClusterId, CommitNumber, NodeId, NodeName};
-
-/// A challenged process that says nothing for this long is dead.
-const CHALLENGE_MICROS: u64 = 2_000_000;
+use super::Control;
+use crate::protocol::control::admission::handshake::{
+    check_cluster, check_identity, evict_fenced, read_hello, reject_foreign,
+};
+use crate::protocol::control::bootstrap::Adoption;
+use crate::protocol::control::env::Timer;
+use crate::protocol::control::interface::{ConnId, ControlEffect};
+use crate::protocol::control::membership::changes::ChangeContext;
+use crate::protocol::control::membership::exchange::{
+    EXCHANGE_EVERY_MS, EXCHANGE_SPREAD_MS, Sections,
+};
+use crate::protocol::control::recovery::fencing::{Rejecter, concerns_other_predecessor};
+use crate::protocol::control::rejection::{Rejection, RejectionCode};
+use crate::protocol::control::upgrade::PROBE;
+use crate::protocol::control::wire::messages::{ControlMessage, Hello, Push};
+use crate::types::{CommitNumber, NodeId, NodeName};
 
 impl Control {
-    pub(super) fn judge_hello(&mut self, conn: ConnId, from: SocketAddr, bytes: Bytes) {
-        self.contacts_changed = true;
-        let dialled = self.dialled.get(&conn).copied();
-        let hello = match Hello::decode(bytes) {
-            Ok(hello) => hello,
-            Err(error) => {
-                let why = format!("cannot decode its hello: {error}");
-                // Whoever calls does so from another port each time.
-                let source = dialled.map_or_else(
-                    || format!("a peer at {}", from.ip()),
-                    |address| address.to_string(),
-                );
-                self.refuse(&source, &why);
-                self.dialled.remove(&conn);
-                let rejection = RejectionCode::Stranger.with(why);
-                return self.effects.push(ControlEffect::Reject(conn, rejection.to_string()));
-            }
+    pub(super) fn on_hello(&mut self, conn: ConnId, from: SocketAddr, bytes: Bytes) {
+        self.peers.mark_addresses_changed();
+        let Some(hello) = read_hello(&mut self.env, &mut self.peers, conn, from, bytes) else {
+            return;
         };
-        if let Some(address) = dialled
-            && self.seeds.contains(&address)
-            && address != hello.record.internal
-        {
-            self.aliases.insert(address, hello.record.descriptor.id);
+        let Err(rejection) = self.accept(conn, &hello) else {
+            return self.on_connected(conn, &hello);
+        };
+        let is_expected = matches!(rejection.code, RejectionCode::Itself | RejectionCode::Later)
+            || (rejection.code == RejectionCode::Stranger
+                && self.upgrade.is_first_notice(&self.env, &hello, &rejection));
+        if !is_expected {
+            let source = format!("{} at {}", hello.record.descriptor.name, hello.record.internal);
+            self.env.refuse(&source, &rejection.sentence);
         }
-        let verdict = self.judge_sender(&hello, dialled.is_some()).and_then(|()| {
-            let record = hello.record.clone();
-            let room = self.peers.accept(conn, record, self.now.mono);
-            if room { Ok(()) } else { Err(RejectionCode::Later.with("too many nodes are known")) }
-        });
-        match verdict {
-            Ok(()) => self.welcome(conn, hello),
-            Err(rejection) => {
-                self.dialled.remove(&conn);
-                let descriptor = &hello.record.descriptor;
-                let source = format!("{} at {}", descriptor.name, hello.record.internal);
-                match rejection.code {
-                    RejectionCode::Itself | RejectionCode::Later => {}
-                    RejectionCode::Stranger if self.is_first_notice(&hello, &rejection) => {}
-                    RejectionCode::Stranger
-                    | RejectionCode::DuplicateId
-                    | RejectionCode::OtherDisk
-                    | RejectionCode::NameLives
-                    | RejectionCode::Fenced
-                    | RejectionCode::Removed => self.refuse(&source, &rejection.sentence),
-                }
-                self.effects.push(ControlEffect::Reject(conn, rejection.to_string()));
-            }
-        }
+        self.peers.reject(&mut self.env, conn, &rejection);
     }
 
-    /// Whether a node that says this of itself belongs here.
-    fn judge_sender(&mut self, hello: &Hello, was_dialled: bool) -> Result<(), Rejection> {
-        let record = &hello.record;
-        let descriptor = &record.descriptor;
-        if hello.cluster_name != self.config.cluster_name {
-            let (theirs, ours) = (&hello.cluster_name, &self.config.cluster_name);
-            let sentence = format!("its cluster is {theirs:?}, but this one is {ours:?}");
-            return Err(RejectionCode::Stranger.with(sentence));
+    fn accept(&mut self, conn: ConnId, hello: &Hello) -> Result<(), Rejection> {
+        let Self { env, peers, topology, .. } = self;
+        let dialled = peers.dialled(conn);
+        if let Some(address) = dialled {
+            self.discovery.on_answer(address, &hello.record);
         }
-        if let (Some(theirs), Some(ours)) = (hello.cluster, self.cluster())
-            && theirs != ours
-        {
-            let sentence = format!("its cluster ID is {theirs}, but this one is {ours}");
-            return Err(RejectionCode::Stranger.with(sentence));
+        check_cluster(env, hello)?;
+        if dialled.is_none() {
+            self.discovery.check_caller(env, peers, hello)?;
         }
-        if !was_dialled {
-            self.judge_caller(hello)?;
-        }
-        if descriptor.id == self.identity.id {
-            return Err(self.judge_namesake(record));
-        }
-        self.judge_disk(record)?;
-        self.judge_process(record)?;
-        self.judge_versions(hello)
+        check_identity(env, peers, topology.cluster(), &hello.record)?;
+        self.upgrade.check_hello(env, topology.cluster(), hello)?;
+        peers.accept(conn, hello, env.now.mono)
     }
 
-    /// Somebody with our own id: ourselves, or a process on a copy of our data folder. A process
-    /// that a majority of members has confirmed goes on; counts of starts do not tell a copy from
-    /// its original, which may have been started again since. Before the founding there is no
-    /// such majority: the one that started later, by its own count, stops.
-    fn judge_namesake(&mut self, record: &PeerRecord) -> Rejection {
-        if record.boot == self.identity.boot {
-            return RejectionCode::Itself.with("the node connected to itself");
-        }
-        let id = record.descriptor.id;
-        let sentence = duplicate(&record.descriptor.name, id);
-        if self.conditions.confirmed {
-            return RejectionCode::DuplicateId.with(sentence);
-        }
-        if self.founding.cluster().is_some() {
-            return RejectionCode::Later.with(sentence);
-        }
-        let mine = (self.identity.generation, self.identity.boot);
-        if mine > (record.generation, record.boot) {
-            self.stop(sentence.clone());
-            return RejectionCode::Later.with(sentence);
-        }
-        RejectionCode::DuplicateId.with(sentence)
-    }
-
-    /// Whether the name and the disk belong together.
-    fn judge_disk(&mut self, record: &PeerRecord) -> Result<(), Rejection> {
-        let (name, id) = (&record.descriptor.name, record.descriptor.id);
-        if let Some(cluster) = self.founding.cluster() {
-            if let Some(admission) = cluster.fenced.get(&id) {
-                return Err(turn_away(cluster, admission));
-            }
-            if let Some((other, _)) = cluster.ids.iter().find(|(n, i)| **i == id && *n != name) {
-                return Err(RejectionCode::OtherDisk.with(format!(
-                    "node ID {id} belongs to {other} in this cluster, not to {name}: check \
-                     node.name and the data directory"
-                )));
-            }
-            match cluster.ids.get(name).copied() {
-                Some(present) if present == id => return Ok(()),
-                // Several may ask for one place: the admission decides.
-                Some(present) if *name != self.identity.name || present == self.identity.id => {
-                    return self.judge_claimant(record, present);
-                }
-                Some(_) | None => {}
-            }
-        }
-        let mut rivals = self.peers.named(name);
-        if *name == self.identity.name || rivals.any(|(other, peer)| other != id && peer.is_live())
-        {
-            return Err(RejectionCode::Stranger.with(format!(
-                "another running node is named {name}: names must be unique, so check node.name"
-            )));
-        }
-        Ok(())
-    }
-
-    /// Whether another process with this id lives.
-    fn judge_process(&mut self, record: &PeerRecord) -> Result<(), Rejection> {
-        let id = record.descriptor.id;
-        let now = self.now.mono;
-        let Some(peer) = self.peers.get(id) else { return Ok(()) };
-        if !peer.is_live() || peer.record.boot == record.boot {
-            return Ok(());
-        }
-        match self.challenge(id, record.boot) {
-            Life::Proven => {
-                Err(RejectionCode::DuplicateId.with(duplicate(&record.descriptor.name, id)))
-            }
-            Life::AskedSince(since) if now.micros_since(since) >= CHALLENGE_MICROS => Ok(()),
-            Life::AskedSince(_) => {
-                let sentence =
-                    "another process with this node ID is connected; checking whether it is alive";
-                Err(RejectionCode::Later.with(sentence))
-            }
-        }
-    }
-
-    /// Whether a peer lives, which is asked because of another process, unless it was before.
-    pub(super) fn challenge(&mut self, id: NodeId, by: Boot) -> Life {
-        let now = self.now.mono;
-        let Some(peer) = self.peers.get_mut(id) else { return Life::AskedSince(now) };
-        match peer.challenge {
-            Some(challenge) if !challenge.answered => Life::AskedSince(challenge.since),
-            Some(challenge) if challenge.by == by => Life::Proven,
-            Some(_) | None => {
-                peer.challenge = Some(Challenge { since: now, by, answered: false });
-                self.say(id, ControlMessage::Challenge(by));
-                Life::AskedSince(now)
-            }
-        }
-    }
-
-    fn welcome(&mut self, conn: ConnId, hello: Hello) {
-        self.drop_stored_addresses();
-        let record = hello.record;
-        self.disowned_by.remove(&record.internal);
-        let id = record.descriptor.id;
-        self.effects.push(ControlEffect::Accept(conn, id));
-        if let Some(peer) = self.peers.get_mut(id) {
-            peer.clock = Some(PeerClock { wall: hello.wall, at: self.now.mono });
-        }
-        self.founding.hear(record.descriptor.clone());
-        self.note_record(record.descriptor.name.clone());
-        self.greet_features(id);
-        self.say(id, ControlMessage::Remember(self.marks.of(id)));
-        self.greet(id, hello.cluster);
-        let gossip = GossipId { id, epoch: hello.epoch, boot: record.boot, addr: record.internal };
-        self.swim.tell(gossip, 0, MemberState::Alive);
-        self.swim.announce(gossip);
-        self.sights_changed = true;
+    fn on_connected(&mut self, conn: ConnId, hello: &Hello) {
+        let Self { env, peers, .. } = self;
+        let (record, id) = (&hello.record, hello.record.descriptor.id);
+        self.discovery.drop_stored_addresses(env);
+        self.discovery.save_later(record.descriptor.name.clone());
+        self.fencing.on_connected(record.internal);
+        env.emit(ControlEffect::Accept(conn, id));
+        self.bootstrap.on_connected(env, &record.descriptor);
+        self.upgrade.on_connected(env, peers, id);
+        self.rollback.send_mark(env, peers, id);
+        let greeting = self.sections().greeting(id, hello.cluster);
+        self.peers.push(&mut self.env, id, greeting);
+        self.detector.on_connected(record, hello.epoch);
         self.refresh_view();
     }
 
-    /// What a newly met peer should not have to wait for.
-    fn greet(&mut self, id: NodeId, theirs: Option<ClusterId>) {
-        let mut push = Push::default();
-        match self.founding.cluster() {
-            // A claimant may know of less, or of another founding: that is to be found out at once.
-            Some(cluster) if theirs.is_some() && cluster.ids.values().any(|m| *m == id) => {
-                push.placements = self.placements();
-            }
-            Some(cluster) => {
-                push.placements = self.placements();
-                push.founded = Some(cluster.record.clone());
-                push.admissions = Some(cluster.admissions.clone());
-            }
-            None => push.promises = Some(self.founding.promises()),
-        }
-        self.say(id, ControlMessage::Push(Box::new(push)));
-    }
-
-    /// A peer rejected our hello.
-    pub(super) fn rejected(&mut self, conn: ConnId, reason: &str) {
-        let address = self.dialled.remove(&conn);
+    pub(super) fn on_rejected(&mut self, conn: ConnId, reason: &str) {
+        let Self { env, peers, topology, .. } = self;
+        let address = peers.take_dialled(conn);
         let by = address.map_or("a peer".to_owned(), |address| address.to_string());
         let Some(rejection) = Rejection::parse(reason) else {
-            return self.refuse(&by, "it rejected this node for an unknown reason");
+            return env.refuse(&by, "it rejected this node for an unknown reason");
         };
-        if self.rejected_for_version(&rejection.sentence, address.is_some()) {
+        if self.upgrade.on_rejection(
+            env,
+            topology.cluster(),
+            &rejection.sentence,
+            address.is_some(),
+        ) {
             return;
         }
-        match rejection.code {
-            RejectionCode::Itself => {
-                if let Some(address) = address {
-                    self.aliases.insert(address, self.identity.id);
-                    self.contacts_changed = true;
-                }
+        match (rejection.code, address) {
+            (RejectionCode::Itself, Some(address)) => {
+                self.discovery.on_dialled_self(env, peers, address)
             }
-            RejectionCode::Later if self.concerns_other_predecessor(&rejection) => {}
-            RejectionCode::Later => self.put_off(),
-            RejectionCode::Stranger => {
-                let why = format!("it rejected this node: {}", rejection.sentence);
-                self.refuse(&by, &why);
+            (RejectionCode::Itself, None) => {}
+            (RejectionCode::Later, _) if concerns_other_predecessor(topology, &rejection) => {}
+            (RejectionCode::Later, _) => self.admissions.defer(env.now.mono),
+            (RejectionCode::Stranger, _) => {
+                env.refuse(&by, &format!("it rejected this node: {}", rejection.sentence))
             }
-            RejectionCode::DuplicateId
-            | RejectionCode::OtherDisk
-            | RejectionCode::NameLives
-            | RejectionCode::Fenced
-            | RejectionCode::Removed => match address {
-                None => self.refuse(&by, "it connected only to reject this node"),
-                Some(address) => {
-                    self.broken(conn);
-                    self.turned_away(address, rejection);
-                }
-            },
+            (_, None) => env.refuse(&by, "it connected only to reject this node"),
+            (_, Some(address)) => {
+                peers.on_broken(conn, env.now.mono);
+                self.on_identity_rejected(address, rejection);
+            }
         }
     }
 
-    pub(super) fn message(&mut self, from: NodeId, bytes: Bytes) {
-        let Some(peer) = self.peers.get(from) else { return };
-        let name = peer.record.descriptor.name.clone();
-        let said = match Said::decode(bytes) {
-            Ok(said) => said,
-            Err(error) => {
-                self.traffic.messages_refused += 1;
-                return self
-                    .refuse(name.as_str(), &format!("cannot decode its control message: {error}"));
-            }
-        };
-        if self.peers.process(from) != Some(said.boot) {
-            self.traffic.messages_refused += 1;
-            return;
+    fn on_identity_rejected(&mut self, by: SocketAddr, rejection: Rejection) {
+        let Self { env, peers, topology, .. } = self;
+        let by = Rejecter::assess(by, peers, topology, &self.discovery, self.rollback.marks());
+        if let Some(why) = self.fencing.on_rejection(env, topology, by, rejection) {
+            self.admissions.on_name_taken(env, why);
         }
-        if let (Some(theirs), Some(ours)) = (said.cluster, self.cluster())
-            && theirs != ours
-        {
-            let why = format!("its cluster ID is {theirs}, but this one is {ours}");
-            self.refuse(name.as_str(), &why);
-            return self.part(from, &RejectionCode::Stranger.with(why));
-        }
-        self.traffic.messages_in += 1;
-        let at = self.now.mono;
-        if let Some(peer) = self.peers.get_mut(from) {
-            peer.heard = Some(at);
-            peer.clock = Some(PeerClock { wall: said.wall, at });
-            peer.gone = false;
-        }
+    }
+
+    pub(super) fn on_message(&mut self, from: NodeId, bytes: Bytes) {
+        let Self { env, peers, topology, .. } = self;
+        let Some(said) = peers.receive(env, from, bytes) else { return };
         match said.message {
-            ControlMessage::Remember(mark) => self.remembered(from, mark),
-            ControlMessage::Recalled => self.recalled(from),
-            ControlMessage::Challenge(by) => self.say(from, ControlMessage::Alive(by)),
-            ControlMessage::Alive(PROBE) => self.announce_features(from),
-            ControlMessage::Alive(by) => {
-                let asked = self.peers.get_mut(from).and_then(|peer| peer.challenge.as_mut());
-                if let Some(challenge) = asked.filter(|challenge| challenge.by == by) {
-                    challenge.answered = true;
+            ControlMessage::Remember(mark) => {
+                if let Some(evidence) = self.rollback.on_mark(env, peers, from, mark) {
+                    self.fencing.restart_with_new_id(env, topology, &evidence);
                 }
             }
-            ControlMessage::Digest(digests) => self.digest(from, digests),
-            ControlMessage::Push(push) => self.push(from, *push),
-            ControlMessage::Claim(claim) => self.claimed(from, &claim),
-            ControlMessage::Verdict(verdict) => self.judged(from, *verdict),
+            ControlMessage::Recalled => self.rollback.on_commit(peers, from, CommitNumber(0), true),
+            ControlMessage::Challenge(by) => peers.send(env, from, ControlMessage::Alive(by)),
+            ControlMessage::Alive(PROBE) => self.upgrade.announce(env, peers, from),
+            ControlMessage::Alive(by) => peers.on_challenge_answered(from, by),
+            ControlMessage::Digest(theirs) => {
+                self.detector.on_digests(from, theirs, env.now.mono);
+                let answer = self.sections().answer_digests(theirs);
+                self.peers.push(&mut self.env, from, answer);
+            }
+            ControlMessage::Push(push) => self.on_push(from, *push),
+            ControlMessage::Claim(claim) => {
+                // If the proposer's log is ahead, an exchange fetches the missing admissions.
+                if topology.cluster().is_some_and(|it| claim.admission.number > it.next_number()) {
+                    self.send_digests(&[from]);
+                }
+                self.admissions.on_claim(&mut self.env, &self.peers, &self.topology, from, &claim);
+            }
+            ControlMessage::Verdict(verdict) => {
+                self.admissions.on_verdict(env, peers, topology, from, *verdict)
+            }
             ControlMessage::Features(announcement) => {
-                self.features_announced(from, announcement, said.cluster.is_none());
+                let (cluster, is_new) = (topology.cluster(), said.cluster.is_none());
+                self.upgrade.on_announcement(env, peers, cluster, from, announcement, is_new);
             }
         }
     }
 
-    /// A peer tells what it knows of our commits.
-    fn remembered(&mut self, from: NodeId, mark: Mark) {
-        let boot = self.identity.boot;
-        if let Some((generation, recovered)) = self.starts.forgotten(mark, boot) {
-            let name = self.peers.get(from).map(|peer| peer.record.descriptor.name.to_string());
-            let sentence = format!(
-                "{} has seen commit {} of this node's generation {}, but this data directory \
-                 ended at commit {} when generation {} began: it has lost acknowledged writes \
-                 (it is an old copy, or the disk ignored fsync)",
-                name.unwrap_or_default(),
-                mark.number.0,
-                mark.generation.0,
-                recovered.0,
-                generation.0,
-            );
-            return self.forget(sentence);
+    /// Runs the periodic work, and starts an exchange with a random peer.
+    pub(super) fn on_exchange_timer(&mut self) {
+        let Self { env, peers, topology, admissions, planner, .. } = self;
+        env.arm_jittered(EXCHANGE_EVERY_MS, EXCHANGE_SPREAD_MS, Timer::Exchange);
+        // SWIM does not report every change.
+        peers.mark_liveness_changed();
+        peers.mark_addresses_changed();
+        if let Some(cluster) = topology.cluster() {
+            evict_fenced(env, peers, cluster);
         }
-        self.marks.answered(from, mark, boot);
-        self.say(from, ControlMessage::Recalled);
-    }
-
-    /// A peer has judged what we know of it: from now on its announcements count.
-    fn recalled(&mut self, from: NodeId) {
-        let Some(peer) = self.peers.get_mut(from) else { return };
-        peer.recalled = true;
-        let announced = peer.announced;
-        self.synced(from, announced);
-    }
-
-    pub(super) fn synced(&mut self, from: NodeId, number: CommitNumber) {
-        let Some(peer) = self.peers.get_mut(from) else { return };
-        peer.announced = peer.announced.max(number);
-        if peer.recalled {
-            self.marks.synced(from, peer.record.generation, peer.record.boot, peer.announced);
+        self.rollback.resend_marks(env, peers);
+        let cx = &mut ChangeContext { env, peers, topology, admissions, planner };
+        self.coordinator.tick(cx, self.commands.is_running());
+        admissions.resolve_held_version(env, topology);
+        let connected = peers.connected();
+        if !connected.is_empty() {
+            let chosen = connected[env.rng.random_range(0..connected.len())];
+            self.send_digests(&[chosen]);
+            self.upgrade.probe(&mut self.env, &self.peers, chosen);
         }
     }
 
-    /// Tells peers again what we know of them, until they have judged it.
-    pub(super) fn remind(&mut self) {
-        for id in self.peers.live() {
-            if self.peers.get(id).is_some_and(|peer| !peer.recalled) {
-                self.say(id, ControlMessage::Remember(self.marks.of(id)));
+    pub(super) fn send_digests(&mut self, to: &[NodeId]) {
+        let digests = self.sections().digests();
+        for id in to {
+            self.peers.send(&mut self.env, *id, ControlMessage::Digest(digests));
+        }
+    }
+
+    /// Hands each section of a peer's state to its owner, and replies with what the peer lacks.
+    fn on_push(&mut self, from: NodeId, mut push: Push) {
+        let Some(peer) = self.peers.get(from) else { return };
+        let (name, address) = (peer.record.descriptor.name.clone(), peer.record.internal);
+        if let Some(record) = push.founded.take() {
+            match self.bootstrap.on_record(&mut self.env, self.topology.cluster(), record, &name) {
+                Adoption::Ignore => {}
+                Adoption::Store(cluster) => self.store_cluster(cluster),
+                Adoption::Foreign(my_id) => {
+                    return self.on_foreign_peer(from, &name, address, my_id);
+                }
             }
         }
-    }
-
-    pub(super) fn broken(&mut self, conn: ConnId) {
-        self.dialled.remove(&conn);
-        if self.peers.broken(conn, self.now.mono).is_some() {
-            self.sights_changed = true;
+        for record in push.records.take().into_iter().flatten() {
+            if self.discovery.on_record(&self.env, &mut self.peers, self.topology.cluster(), record)
+            {
+                self.refresh_view();
+            }
+        }
+        let Self { env, peers, topology, .. } = self;
+        for promise in push.promises.take().into_iter().flatten() {
+            self.bootstrap.on_promise(env, promise);
+        }
+        self.detector.on_views(peers, std::mem::take(&mut push.views), env.now.mono);
+        if let Some(theirs) = push.digests {
+            self.detector.on_digests(from, theirs, env.now.mono);
+        }
+        if let Some((log, cluster)) = push.admissions.take().zip(topology.cluster()) {
+            self.admissions.on_log(env, cluster, log, &name);
+        }
+        let ring = topology.on_push(env, &push, &name);
+        if let Some(answer) = self.sections().answer_push(&push, ring) {
+            self.peers.push(&mut self.env, from, answer);
         }
     }
 
-    /// Sends a control message to a peer, if it has a stream.
-    pub(super) fn say(&mut self, to: NodeId, message: ControlMessage) {
-        if self.peers.get(to).is_none_or(|peer| !peer.is_live()) {
-            return;
-        }
-        self.traffic.messages_out += 1;
-        let said = Said {
-            boot: self.identity.boot,
-            cluster: self.cluster(),
-            wall: self.now.wall,
-            message,
-        };
-        self.effects.push(ControlEffect::Send(to, said.encode()));
-    }
-
-    /// Sends news of ours to everybody.
-    pub(super) fn tell_all(&mut self, push: impl Fn() -> Push) {
-        for id in self.peers.live() {
-            self.say(id, ControlMessage::Push(Box::new(push())));
-        }
-    }
-
-    /// Closes all streams of a peer.
-    pub(super) fn part(&mut self, id: NodeId, rejection: &Rejection) {
-        let conns = self.peers.get(id).map(|peer| peer.conns.clone()).unwrap_or_default();
-        for conn in conns {
-            self.broken(conn);
-            self.effects.push(ControlEffect::Reject(conn, rejection.to_string()));
-        }
-    }
-
-    /// Removes a disconnected peer of another cluster from the member list.
-    pub(super) fn forget_foreign_peer(&mut self, id: NodeId) {
-        self.peers.remove(id);
-        self.contacts_changed = true;
+    /// A peer's cluster was bootstrapped with other node IDs. Each side rejects the other, and a
+    /// majority decides which is the stranger.
+    fn on_foreign_peer(
+        &mut self,
+        id: NodeId,
+        name: &NodeName,
+        address: SocketAddr,
+        my_id: Option<NodeId>,
+    ) {
+        self.env.refuse(name.as_str(), "its cluster was bootstrapped with other node IDs");
+        let known = self.topology.cluster().and_then(|cluster| cluster.ids.get(name).copied());
+        self.peers.evict(&mut self.env, id, &reject_foreign(name, known));
         self.refresh_view();
+        self.on_identity_rejected(address, reject_foreign(&self.env.identity.name, my_id));
     }
 
-    /// The cluster has just been founded: part with those who are not as it says.
-    pub(super) fn part_with_strangers(&mut self) {
-        for id in self.peers.live() {
-            let Some(peer) = self.peers.get(id) else { continue };
-            let record = peer.record.clone();
-            let Some(cluster) = self.founding.cluster() else { return };
-            let name = &record.descriptor.name;
-            if cluster.ids.iter().any(|(n, i)| *i == id && n != name) {
-                let sentence = format!(
-                    "the node ID of {name} belongs to another member of the bootstrapped \
-                         cluster"
-                );
-                self.log(Level::Warn, format!("disconnecting {name}: {sentence}"));
-                self.part(id, &RejectionCode::OtherDisk.with(sentence));
-            }
-        }
+    fn sections(&self) -> Sections<'_> {
+        let (own_record, promises) = (self.env.own_record(), self.bootstrap.promises());
+        let Self { peers, topology, detector, .. } = self;
+        Sections { own_record, promises, peers, topology, views: detector.views() }
     }
-}
-
-fn duplicate(name: &NodeName, id: NodeId) -> String {
-    format!(
-        "another running process has the node ID {id} of {name}: a data directory was copied; \
-         stop one of them, and start the other with its own directory"
-    )
 }

@@ -1,226 +1,269 @@
-//! Gossip: datagrams in and out, announcing, rejoining, and what a broken stream tells foca.
+//! Drives SWIM: datagrams, announcements, and rejoining after this node was declared dead.
 //!
-//! A stream that broke and cannot be opened again is as good as a lost ping: such a node is made
-//! a suspect at once, and condemned if it has not spoken up within the suspicion time. So a
-//! killed process is known to be dead in a bounded time, however long the random order of probes
-//! takes to come to it. A node whose streams alone are cut off refutes the suspicion over gossip.
+//! A broken stream that cannot be reopened counts as a lost ping. The peer becomes a suspect at
+//! once, so a killed process is detected in bounded time whatever the order of probes. A peer that
+//! has lost only its streams refutes the suspicion over gossip.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rand::RngExt;
 
-use super::ControlEffect;
-use super::peers::Seen;
-use super::state::{Control, Timer};
-use super::swim::{DatagramHeader, GossipId, Sighting, Swim, Wish};
-use super::wire::{ControlMessage, MemberState, Sight};
-use crate::types::NodeId;
+use super::swim::{DatagramHeader, Sighting, Swim, Wish};
+use super::views::Views;
+use crate::protocol::control::connections::peers::{GossipState, Peer, Peers};
+use crate::protocol::control::env::{Env, Timer};
+use crate::protocol::control::interface::ControlEffect;
+use crate::protocol::control::wire::gossip_id::{GossipId, SwimTimer};
+use crate::protocol::control::wire::messages::{Digests, MemberState, NodeView, PeerRecord, Sight};
+use crate::types::{Mono, NodeId};
 
-/// A node announces itself about this often, in milliseconds, for ever.
-pub(super) const ANNOUNCE_EVERY_MS: u64 = 4500;
-/// And up to this much later.
-pub(super) const ANNOUNCE_SPREAD_MS: u64 = 1000;
-/// To so many nodes that gossip holds for dead or does not know, and to so many others.
-pub(super) const ANNOUNCE_TO: usize = 3;
-/// A node that was declared dead comes back after this, doubling up to [`REJOIN_MAX_MS`].
+/// A node announces itself after this interval, plus a random part of the spread.
+pub(crate) const ANNOUNCE_EVERY_MS: u64 = 4500;
+pub(crate) const ANNOUNCE_SPREAD_MS: u64 = 1000;
+/// An announcement goes to this many dead or unknown nodes, and to as many live ones.
+pub(crate) const ANNOUNCE_TO: usize = 3;
+/// The delay before a rejoin. It doubles up to [`REJOIN_MAX_MS`].
 const REJOIN_MS: u64 = 200;
 const REJOIN_MAX_MS: u64 = 6400;
-/// Rejoins further apart than this have nothing to do with each other.
-const REJOIN_CALM_MICROS: u64 = 30_000_000;
-/// A rejoining node announces itself to so many.
+/// The backoff is reset after this long without a rejoin.
+const REJOIN_RESET_MICROS: u64 = 30_000_000;
 const REJOIN_ANNOUNCE_TO: usize = 8;
-/// A node of which a datagram came this lately lives, whatever its streams do.
-const DATAGRAM_FRESH_MICROS: u64 = 1_500_000;
-/// A node that gossip holds for dead, but that has a stream, is asked over it. It is taken for
-/// gone if it says nothing for this long.
-const ASK_MICROS: u64 = 3_000_000;
 
-impl Control {
-    pub(super) fn datagram(&mut self, from: SocketAddr, bytes: Bytes) {
-        self.traffic.datagrams_in += 1;
-        self.traffic.datagram_bytes_in += bytes.len() as u64;
-        let (header, payload) = match DatagramHeader::unwrap(bytes) {
-            Ok(parts) => parts,
-            Err(error) => {
-                self.traffic.datagrams_refused += 1;
-                return self
-                    .refuse(&from.to_string(), &format!("cannot decode its datagram: {error}"));
+pub(crate) struct FailureDetector {
+    swim: Swim,
+    views: Views,
+    rejoin_scheduled: bool,
+    rejoin_attempts: u32,
+    last_rejoin: Option<Mono>,
+}
+
+impl FailureDetector {
+    pub(crate) fn new(env: &mut Env) -> Self {
+        let me = GossipId::of_start(&env.identity, env.config.internal);
+        let swim = Swim::new(me, env.rng.random());
+        let views = Views::new(me.id, env.identity.generation);
+        Self { swim, views, rejoin_scheduled: false, rejoin_attempts: 0, last_rejoin: None }
+    }
+
+    pub(crate) fn swim(&self) -> &Swim {
+        &self.swim
+    }
+
+    pub(crate) fn views(&self) -> &Views {
+        &self.views
+    }
+
+    pub(crate) fn on_views(&mut self, peers: &Peers, views: Vec<NodeView>, now: Mono) {
+        for view in views {
+            let is_known = peers.get(view.version.observer).is_some();
+            self.views.hear(view, is_known, now);
+        }
+    }
+
+    /// If the digests match, the stored view of the peer is current.
+    pub(crate) fn on_digests(&mut self, from: NodeId, theirs: Digests, now: Mono) {
+        if self.views.digest() == theirs.views {
+            self.views.confirm(from, now);
+        }
+    }
+
+    pub(crate) fn set_cluster_size(&mut self, nodes: usize) {
+        self.swim.tune(u32::try_from(nodes).unwrap_or(u32::MAX));
+    }
+
+    pub(crate) fn on_timer(&mut self, timer: SwimTimer) {
+        self.swim.timer(timer);
+    }
+
+    pub(crate) fn leave(&mut self) {
+        self.swim.leave();
+    }
+
+    pub(crate) fn on_connected(&mut self, record: &PeerRecord, epoch: u64) {
+        let who = gossip_id(record, epoch);
+        self.swim.tell(who, 0, MemberState::Alive);
+        self.swim.announce(who);
+    }
+
+    pub(crate) fn on_datagram(
+        &mut self,
+        env: &mut Env,
+        peers: &mut Peers,
+        from: SocketAddr,
+        bytes: Bytes,
+    ) {
+        env.traffic.datagrams_in += 1;
+        env.traffic.datagram_bytes_in += bytes.len() as u64;
+        match open_datagram(env, bytes) {
+            Err(why) => {
+                env.traffic.datagrams_refused += 1;
+                env.refuse(&from.to_string(), &why);
             }
-        };
-        let mine = self.datagram_header();
-        let other_cluster =
-            header.cluster != 0 && mine.cluster != 0 && header.cluster != mine.cluster;
-        if header.cluster_name != mine.cluster_name || other_cluster {
-            self.traffic.datagrams_refused += 1;
-            let why =
-                "its datagrams belong to another cluster (different cluster.name or cluster ID)";
-            return self.refuse(&from.to_string(), why);
+            // Some node must have accepted the process's hello. This keeps copies of a disk out.
+            Ok((header, _)) if peers.process(header.from) != Some(header.boot) => {
+                env.traffic.datagrams_unmet += 1;
+            }
+            Ok((header, payload)) => {
+                peers.on_datagram(header.from, env.now.mono);
+                self.swim.datagram(&payload);
+            }
         }
-        // Only of processes whose hello was judged, by us or by those who told us of it: a
-        // process on a copied data folder must not get a word in.
-        if self.peers.process(header.from) != Some(header.boot) {
-            self.traffic.datagrams_unmet += 1;
-            return;
-        }
-        let now = self.now.mono;
-        if let Some(peer) = self.peers.get_mut(header.from) {
-            peer.datagram = Some(now);
-        }
-        self.swim.datagram(&payload);
     }
 
-    fn datagram_header(&self) -> DatagramHeader {
-        let (id, boot) = (self.identity.id, self.identity.boot);
-        DatagramHeader::new(&self.config.cluster_name, self.cluster(), id, boot)
-    }
-
-    /// Carries out what foca wants.
-    pub(super) fn carry_out_gossip(&mut self) {
-        let wishes = self.swim.wishes();
-        if wishes.is_empty() {
-            return;
-        }
-        let header = self.datagram_header();
-        for wish in wishes {
+    /// Turns the output of SWIM into effects and timers.
+    pub(crate) fn flush(&mut self, env: &mut Env, peers: &mut Peers) {
+        for wish in self.swim.wishes() {
             match wish {
                 Wish::Send(to, payload) => {
-                    let datagram = header.wrap(&payload);
-                    self.traffic.datagrams_out += 1;
-                    self.traffic.datagram_bytes_out += datagram.len() as u64;
-                    self.effects.push(ControlEffect::SendDatagram(to.addr, datagram));
+                    let datagram = own_header(env).wrap(&payload);
+                    env.traffic.datagrams_out += 1;
+                    env.traffic.datagram_bytes_out += datagram.len() as u64;
+                    env.emit(ControlEffect::SendDatagram(to.addr, datagram));
                 }
-                Wish::Schedule(after, timer) => {
-                    let micros = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
-                    self.arm(micros, Timer::Swim(timer));
+                Wish::Schedule(after, timer) => env.arm(micros(after), Timer::Swim(timer)),
+                Wish::Changed => {
+                    peers.mark_liveness_changed();
+                    peers.mark_addresses_changed();
                 }
-                Wish::Changed => (self.sights_changed, self.contacts_changed) = (true, true),
-                Wish::Dead => self.declared_dead(),
+                Wish::Dead => self.schedule_rejoin(env),
             }
         }
     }
 
-    /// Looks for members, the dead and the unknown first.
-    pub(super) fn announce(&mut self) {
-        let next = self.jitter(ANNOUNCE_EVERY_MS, ANNOUNCE_SPREAD_MS);
-        self.arm(next, Timer::Announce);
-        let active = |seen: &Seen| matches!(seen.state, MemberState::Alive | MemberState::Suspect);
-        let (living, missing): (Vec<_>, Vec<_>) = self.known().into_iter().partition(|who| {
-            self.peers.get(who.id).and_then(|p| p.sight).is_some_and(|s| active(&s))
-        });
-        for group in [missing, living] {
-            self.announce_to(group, ANNOUNCE_TO);
-        }
+    /// Announces this node to a few peers, the dead and unknown ones first.
+    pub(crate) fn announce(&mut self, env: &mut Env, peers: &Peers) {
+        env.arm_jittered(ANNOUNCE_EVERY_MS, ANNOUNCE_SPREAD_MS, Timer::Announce);
+        let is_up =
+            |peer: &Peer| matches!(peer.gossip_state(), MemberState::Alive | MemberState::Suspect);
+        self.announce_to(env, peers, |peer| !is_up(peer), ANNOUNCE_TO);
+        self.announce_to(env, peers, is_up, ANNOUNCE_TO);
     }
 
-    fn announce_to(&mut self, mut group: Vec<GossipId>, count: usize) {
+    fn announce_to(
+        &mut self,
+        env: &mut Env,
+        peers: &Peers,
+        is_eligible: impl Fn(&Peer) -> bool,
+        count: usize,
+    ) {
+        let mut group: Vec<&Peer> =
+            peers.iter().map(|(_, peer)| peer).filter(|peer| is_eligible(peer)).collect();
         for _ in 0..count.min(group.len()) {
-            let chosen = self.rng.random_range(0..group.len());
-            self.swim.announce(group.swap_remove(chosen));
+            let peer = group.swap_remove(env.rng.random_range(0..group.len()));
+            // An announcement reaches a node even if the epoch is wrong.
+            self.swim.announce(gossip_id(&peer.record, peer.sight.map_or(0, |seen| seen.epoch)));
         }
     }
 
-    /// How to address every known node. An announcement reaches a node whatever its epoch.
-    fn known(&self) -> Vec<GossipId> {
-        let each = |(id, peer): (NodeId, &super::peers::Peer)| GossipId {
-            id,
-            epoch: peer.sight.map_or(0, |seen| seen.epoch),
-            boot: peer.record.boot,
-            addr: peer.record.internal,
-        };
-        self.peers.iter().map(each).collect()
-    }
-
-    fn declared_dead(&mut self) {
-        if self.rejoin_armed || self.conditions.draining {
+    fn schedule_rejoin(&mut self, env: &mut Env) {
+        if self.rejoin_scheduled || env.conditions().draining {
             return;
         }
-        let now = self.now.mono;
-        if self.rejoined.is_some_and(|at| now.micros_since(at) > REJOIN_CALM_MICROS) {
-            self.rejoins = 0;
+        if self.last_rejoin.is_some_and(|at| env.now.mono.micros_since(at) > REJOIN_RESET_MICROS) {
+            self.rejoin_attempts = 0;
         }
-        self.rejoin_armed = true;
-        let wait = REJOIN_MAX_MS.min(REJOIN_MS << self.rejoins.min(16));
-        self.rejoins += 1;
-        let wait = self.jitter(wait, wait / 2);
-        self.arm(wait, Timer::Rejoin);
+        let wait = REJOIN_MAX_MS.min(REJOIN_MS << self.rejoin_attempts.min(16));
+        self.rejoin_scheduled = true;
+        self.rejoin_attempts += 1;
+        env.arm_jittered(wait, wait / 2, Timer::Rejoin);
     }
 
-    pub(super) fn rejoin(&mut self) {
-        self.rejoin_armed = false;
-        self.rejoined = Some(self.now.mono);
-        self.traffic.rejoins += 1;
-        self.swim.rejoin(self.views.epoch_of(self.identity.id));
-        let known = self.known();
-        self.announce_to(known, REJOIN_ANNOUNCE_TO);
+    pub(crate) fn rejoin(&mut self, env: &mut Env, peers: &Peers) {
+        (self.rejoin_scheduled, self.last_rejoin) = (false, Some(env.now.mono));
+        env.traffic.rejoins += 1;
+        self.swim.rejoin(self.views.epoch_of(env.identity.id));
+        self.announce_to(env, peers, |_| true, REJOIN_ANNOUNCE_TO);
     }
 
-    /// An address refused, or did not answer.
-    pub(super) fn dial_failed(&mut self, address: SocketAddr) {
-        let now = self.now.mono;
-        for id in self.peers.at(address) {
-            let Some(peer) = self.peers.get_mut(id) else { continue };
-            let spoke =
-                peer.datagram.is_some_and(|at| now.micros_since(at) < DATAGRAM_FRESH_MICROS);
-            let alive = peer.sight.is_some_and(|seen| seen.state == MemberState::Alive);
-            if peer.is_live() || peer.streamless.is_none() || peer.accused || spoke || !alive {
-                continue;
+    pub(crate) fn on_dial_failed(&mut self, env: &mut Env, peers: &mut Peers, address: SocketAddr) {
+        for id in peers.at(address) {
+            if peers.suspect(env, id)
+                && let Some(Sighting { who, incarnation, .. }) = self.find(id)
+            {
+                self.swim.tell(who, incarnation, MemberState::Suspect);
+                env.arm(micros(self.swim.suspicion()), Timer::SuspicionEnds(who, incarnation));
+                peers.mark_liveness_changed();
             }
-            peer.accused = true;
-            let Some(sighting) = find(&self.swim, id) else { continue };
-            self.swim.tell(sighting.who, sighting.incarnation, MemberState::Suspect);
-            let suspicion = u64::try_from(self.swim.suspicion().as_micros()).unwrap_or(u64::MAX);
-            self.arm(suspicion, Timer::Condemn(sighting.who, sighting.incarnation));
-            self.sights_changed = true;
         }
     }
 
-    /// A suspect that has not spoken up, nor opened a stream, is dead.
-    pub(super) fn condemn(&mut self, who: GossipId, incarnation: u16) {
-        let Some(sighting) = find(&self.swim, who.id) else { return };
-        let silent = self.peers.get(who.id).is_some_and(|peer| !peer.is_live() && peer.accused);
-        let same = sighting.who == who && sighting.incarnation == incarnation;
-        if silent && same && sighting.state == MemberState::Suspect {
+    /// Declares a suspect dead unless it has refuted the suspicion or reconnected.
+    pub(crate) fn on_suspicion_end(&mut self, peers: &mut Peers, who: GossipId, incarnation: u16) {
+        let unrefuted = Sighting { who, incarnation, state: MemberState::Suspect };
+        if self.find(who.id) == Some(unrefuted) && peers.get(who.id).is_some_and(Peer::is_suspected)
+        {
             self.swim.tell(who, incarnation, MemberState::Down);
-            self.sights_changed = true;
+            peers.mark_liveness_changed();
         }
     }
 
-    /// Takes over what gossip says of everybody now. Its notifications leave things out (a
-    /// suspicion, a new identity), so that the whole list is compared, and now and then anyway.
-    pub(super) fn look_around(&mut self) {
-        let now = self.now.mono;
-        let sightings = self.swim.members();
-        let mut ask = Vec::new();
-        for Sighting { who, state, incarnation } in &sightings {
-            let Some(peer) = self.peers.get_mut(who.id) else { continue };
-            let before = peer.sight;
-            let since = before.filter(|seen| seen.state == *state).map_or(now, |seen| seen.since);
-            peer.sight =
-                Some(Seen { state: *state, incarnation: *incarnation, epoch: who.epoch, since });
-            match state {
-                MemberState::Down if peer.is_live() && !peer.heard_since(since) => {
-                    peer.gone = now.micros_since(since) >= ASK_MICROS;
-                    ask.push(who.id);
-                }
-                MemberState::Alive => peer.gone = false,
-                MemberState::Down | MemberState::Suspect | MemberState::Unknown => {}
-            }
+    /// Copies all gossip states to the peers, if any may have changed. The notifications of SWIM
+    /// are not enough, because they omit suspicions and new identities.
+    pub(crate) fn update_peers(&mut self, env: &mut Env, peers: &mut Peers) {
+        if !peers.take_liveness_changed() {
+            return;
         }
-        for id in ask {
-            self.say(id, ControlMessage::Challenge(self.identity.boot));
-        }
-        let entry = |Sighting { who, state, incarnation }: Sighting| Sight {
-            id: who.id,
-            state,
-            incarnation,
-            epoch: who.epoch,
-            reachable: self.peers.get(who.id).is_some_and(super::peers::Peer::is_reachable),
+        let observe = |Sighting { who: GossipId { id, epoch, .. }, state, incarnation }| {
+            peers.observe(env, id, GossipState { state, incarnation, epoch, since: env.now.mono });
+            Sight { id, state, incarnation, epoch, reachable: peers.is_reachable(id) }
         };
-        self.views.see(sightings.into_iter().map(entry).collect());
+        self.views.see(self.swim.members().into_iter().map(observe).collect());
+    }
+
+    fn find(&self, id: NodeId) -> Option<Sighting> {
+        self.swim.members().into_iter().find(|sighting| sighting.who.id == id)
     }
 }
 
-fn find(swim: &Swim, id: NodeId) -> Option<Sighting> {
-    swim.members().into_iter().find(|sighting| sighting.who.id == id)
+fn gossip_id(record: &PeerRecord, epoch: u64) -> GossipId {
+    GossipId { id: record.descriptor.id, epoch, boot: record.boot, addr: record.internal }
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+fn own_header(env: &Env) -> DatagramHeader {
+    DatagramHeader::new(
+        &env.config.cluster_name,
+        env.cluster_id,
+        env.identity.id,
+        env.identity.boot,
+    )
+}
+
+/// Splits a datagram of this cluster into its header and payload, or says why it is refused.
+fn open_datagram(env: &Env, bytes: Bytes) -> Result<(DatagramHeader, Bytes), String> {
+    let (header, payload) = DatagramHeader::unwrap(bytes)
+        .map_err(|error| format!("cannot decode its datagram: {error}"))?;
+    let mine = own_header(env);
+    let other_id = header.cluster != 0 && mine.cluster != 0 && header.cluster != mine.cluster;
+    if header.cluster_name != mine.cluster_name || other_id {
+        let why = "its datagrams belong to another cluster (different cluster.name or cluster ID)";
+        return Err(why.to_owned());
+    }
+    Ok((header, payload))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::control::interface::ConnId;
+    use crate::protocol::control::tests::fixtures;
+
+    #[test]
+    fn a_failed_dial_makes_a_peer_suspect_only_after_its_stream_broke() {
+        let (env, peers, peer) =
+            (&mut fixtures::env(), &mut fixtures::peers(), fixtures::record(2));
+        let mut detector = FailureDetector::new(env);
+        detector.on_connected(&peer, 1);
+        for expected in [MemberState::Alive, MemberState::Suspect] {
+            detector.update_peers(env, peers);
+            detector.on_dial_failed(env, peers, peer.internal);
+            assert_eq!(detector.find(NodeId(2)).unwrap().state, expected);
+            peers.on_broken(ConnId(2), env.now.mono);
+        }
+    }
 }

@@ -15,7 +15,6 @@
 //! *Liveness only.* Nothing here says who owns what.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::num::{NonZeroU8, NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 
@@ -26,12 +25,11 @@ use foca::{
 };
 use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;
-use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Identity;
-use super::wire::MemberState;
 use crate::protocol::codec::{DecodeError, Reader};
+use crate::protocol::control::wire::gossip_id::{GossipId, SwimTimer};
+use crate::protocol::control::wire::messages::MemberState;
 use crate::types::{Boot, ClusterId, NodeId};
 
 /// First bytes of a datagram: what does not begin so is not one of ours.
@@ -41,7 +39,7 @@ const FORMAT: u8 = 1;
 /// Bytes before foca's own.
 const HEADER_BYTES: usize = 4 + 1 + 8 + 16 + 16 + 8 + 8;
 /// Below the MTU of common networks, so that datagrams are not fragmented.
-pub(super) const DATAGRAM_BYTES_MAX: usize = 1400;
+pub(crate) const DATAGRAM_BYTES_MAX: usize = 1400;
 /// A member is told of a change at least so often; foca's own figure is 2 for three nodes.
 const TRANSMISSIONS_MIN: u8 = 5;
 /// Changes are gossiped this often while there are any: a death reaches all within a second.
@@ -51,42 +49,6 @@ const GOSSIP_PERIOD: Duration = Duration::from_millis(500);
 const SUSPICION: Duration = Duration::from_secs(3);
 /// Ids that gossip may name, ever: bounds what a peer can make us keep.
 const IDS_MAX: usize = 4096;
-/// Bits of an epoch below the generation: rejoins within one start.
-const REJOIN_BITS: u32 = 16;
-
-/// How foca knows a node. Equal ids are one node; the greater of two wins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct GossipId {
-    pub(super) id: NodeId,
-    pub(super) epoch: u64,
-    pub(super) boot: Boot,
-    pub(super) addr: SocketAddr,
-}
-
-impl GossipId {
-    /// The first of a start.
-    pub(super) fn of_start(identity: &Identity, addr: SocketAddr) -> Self {
-        let epoch = identity.generation.0 << REJOIN_BITS;
-        Self { id: identity.id, epoch, boot: identity.boot, addr }
-    }
-}
-
-impl foca::Identity for GossipId {
-    type Addr = NodeId;
-
-    /// Never: see the module on rejoining.
-    fn renew(&self) -> Option<Self> {
-        None
-    }
-
-    fn addr(&self) -> NodeId {
-        self.id
-    }
-
-    fn win_addr_conflict(&self, adversary: &Self) -> bool {
-        (self.epoch, self.boot, self.addr) > (adversary.epoch, adversary.boot, adversary.addr)
-    }
-}
 
 /// Postcard, refusing to learn of ever more ids.
 struct BoundedCodec {
@@ -104,7 +66,7 @@ enum CodecError {
 
 /// The error type of [`PostcardCodec`], whose crate is not ours to name.
 mod foca_postcard {
-    pub(super) type Error = <foca::PostcardCodec as foca::Codec<super::GossipId>>::Error;
+    pub(crate) type Error = <foca::PostcardCodec as foca::Codec<super::GossipId>>::Error;
 }
 
 impl BoundedCodec {
@@ -159,14 +121,14 @@ fn told_dead(payload: &[u8]) -> Option<GossipId> {
 
 /// A member as foca sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Sighting {
-    pub(super) who: GossipId,
-    pub(super) state: MemberState,
-    pub(super) incarnation: u16,
+pub(crate) struct Sighting {
+    pub(crate) who: GossipId,
+    pub(crate) state: MemberState,
+    pub(crate) incarnation: u16,
 }
 
 /// What foca wants done.
-pub(super) enum Wish {
+pub(crate) enum Wish {
     Send(GossipId, Bytes),
     Schedule(Duration, SwimTimer),
     /// Members have changed: look at [`Swim::members`].
@@ -175,10 +137,8 @@ pub(super) enum Wish {
     Dead,
 }
 
-pub(super) type SwimTimer = foca::Timer<GossipId>;
-
 /// foca and its surroundings.
-pub(super) struct Swim {
+pub(crate) struct Swim {
     foca: Foca<GossipId, BoundedCodec, ChaCha8Rng, NoCustomBroadcast>,
     runtime: AccumulatingRuntime<GossipId>,
     members_tuned_for: u32,
@@ -186,11 +146,11 @@ pub(super) struct Swim {
     /// Who said, in the datagram that is being handled, that this node is dead.
     told_dead_by: Option<GossipId>,
     /// Messages that foca could not use.
-    pub(super) refused: u64,
+    pub(crate) refused: u64,
 }
 
 impl Swim {
-    pub(super) fn new(me: GossipId, seed: u64) -> Self {
+    pub(crate) fn new(me: GossipId, seed: u64) -> Self {
         let codec = BoundedCodec { ids: BTreeSet::from([me.id]) };
         let rng = ChaCha8Rng::seed_from_u64(seed);
         Self {
@@ -203,7 +163,7 @@ impl Swim {
         }
     }
 
-    pub(super) fn me(&self) -> GossipId {
+    pub(crate) fn me(&self) -> GossipId {
         *self.foca.identity()
     }
 
@@ -212,20 +172,20 @@ impl Swim {
     /// foca answers whatever a member says that it holds for dead by telling it so, that very
     /// message included: two nodes that hold each other for dead would tell each other without
     /// end. So such a message is not answered by another; the next probe or announcement is.
-    pub(super) fn datagram(&mut self, payload: &[u8]) {
+    pub(crate) fn datagram(&mut self, payload: &[u8]) {
         self.told_dead_by = told_dead(payload);
         let result = self.foca.handle_data(payload, &mut self.runtime);
         self.refused += u64::from(result.is_err());
     }
 
-    pub(super) fn timer(&mut self, timer: SwimTimer) {
+    pub(crate) fn timer(&mut self, timer: SwimTimer) {
         let result = self.foca.handle_timer(timer, &mut self.runtime);
         // An incomplete probe cycle (timers were late) is mended by foca itself.
         self.refused += u64::from(result.is_err());
     }
 
     /// Asks a node for its members. Its epoch need not be known.
-    pub(super) fn announce(&mut self, to: GossipId) {
+    pub(crate) fn announce(&mut self, to: GossipId) {
         if !self.left && to.id != self.me().id {
             let result = self.foca.announce(to, &mut self.runtime);
             self.refused += u64::from(result.is_err());
@@ -233,7 +193,7 @@ impl Swim {
     }
 
     /// Tells foca what became known by other means, such as a stream.
-    pub(super) fn tell(&mut self, who: GossipId, incarnation: u16, state: MemberState) {
+    pub(crate) fn tell(&mut self, who: GossipId, incarnation: u16, state: MemberState) {
         let state = match state {
             MemberState::Alive => State::Alive,
             MemberState::Suspect => State::Suspect,
@@ -250,13 +210,13 @@ impl Swim {
 
     /// Knows these members from the beginning, and does not gossip of them.
     #[cfg(test)]
-    pub(super) fn know(&mut self, members: impl Iterator<Item = GossipId>) {
+    pub(crate) fn know(&mut self, members: impl Iterator<Item = GossipId>) {
         let alive = members.map(|who| Member::new(who, 0, State::Alive));
         self.foca.apply_many(alive, false, &mut self.runtime).unwrap();
     }
 
     /// Comes back under an epoch above `heard` and the present one.
-    pub(super) fn rejoin(&mut self, heard: u64) {
+    pub(crate) fn rejoin(&mut self, heard: u64) {
         if self.left {
             return;
         }
@@ -269,7 +229,7 @@ impl Swim {
     }
 
     /// Says goodbye: the others need not find out.
-    pub(super) fn leave(&mut self) {
+    pub(crate) fn leave(&mut self) {
         if !self.left {
             self.left = true;
             let result = self.foca.leave_cluster(&mut self.runtime);
@@ -278,7 +238,7 @@ impl Swim {
     }
 
     /// All members but this node, in order of id.
-    pub(super) fn members(&self) -> Vec<Sighting> {
+    pub(crate) fn members(&self) -> Vec<Sighting> {
         let each = |member: &Member<GossipId>| Sighting {
             who: *member.id(),
             state: match member.state() {
@@ -296,30 +256,30 @@ impl Swim {
     }
 
     /// All of whom gossip knows but this node, alive or not, in no order.
-    pub(super) fn known(&self) -> impl Iterator<Item = GossipId> {
+    pub(crate) fn known(&self) -> impl Iterator<Item = GossipId> {
         let me = self.me().id;
         self.foca.iter_membership_state().map(|member| *member.id()).filter(move |who| who.id != me)
     }
 
     /// Fits suspicion and repetition to the number of members.
-    pub(super) fn tune(&mut self, members: u32) {
+    pub(crate) fn tune(&mut self, members: u32) {
         if members != self.members_tuned_for && self.foca.set_config(tuning(members)).is_ok() {
             self.members_tuned_for = members;
         }
     }
 
     /// How long a suspect has to speak up.
-    pub(super) fn suspicion(&self) -> Duration {
+    pub(crate) fn suspicion(&self) -> Duration {
         tuning(self.members_tuned_for).suspect_to_down_after
     }
 
     /// Changes not yet told often enough.
-    pub(super) fn backlog(&self) -> usize {
+    pub(crate) fn backlog(&self) -> usize {
         self.foca.updates_backlog()
     }
 
     /// What foca wants done after any of the above.
-    pub(super) fn wishes(&mut self) -> Vec<Wish> {
+    pub(crate) fn wishes(&mut self) -> Vec<Wish> {
         let mut wishes = Vec::new();
         let told_dead_by = self.told_dead_by.take();
         while let Some((to, payload)) = self.runtime.to_send() {
@@ -368,22 +328,22 @@ fn tuning(members: u32) -> Config {
 
 /// What every datagram says of its sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct DatagramHeader {
+pub(crate) struct DatagramHeader {
     /// The hash of `cluster.name`.
-    pub(super) cluster_name: u64,
+    pub(crate) cluster_name: u64,
     /// 0 before the founding.
-    pub(super) cluster: u128,
-    pub(super) from: NodeId,
-    pub(super) boot: Boot,
+    pub(crate) cluster: u128,
+    pub(crate) from: NodeId,
+    pub(crate) boot: Boot,
 }
 
 impl DatagramHeader {
-    pub(super) fn new(name: &str, cluster: Option<ClusterId>, from: NodeId, boot: Boot) -> Self {
+    pub(crate) fn new(name: &str, cluster: Option<ClusterId>, from: NodeId, boot: Boot) -> Self {
         let cluster = cluster.map_or(0, |cluster| cluster.0);
         Self { cluster_name: xxh3_64(name.as_bytes()), cluster, from, boot }
     }
 
-    pub(super) fn wrap(&self, payload: &[u8]) -> Bytes {
+    pub(crate) fn wrap(&self, payload: &[u8]) -> Bytes {
         let mut out = Vec::with_capacity(HEADER_BYTES + payload.len());
         out.extend_from_slice(&MAGIC);
         out.push(FORMAT);
@@ -397,7 +357,7 @@ impl DatagramHeader {
     }
 
     /// The header and foca's part, whose checksum holds.
-    pub(super) fn unwrap(datagram: Bytes) -> Result<(Self, Bytes), DecodeError> {
+    pub(crate) fn unwrap(datagram: Bytes) -> Result<(Self, Bytes), DecodeError> {
         if datagram.len() > DATAGRAM_BYTES_MAX {
             return Err(DecodeError::Malformed("datagram"));
         }
@@ -427,6 +387,7 @@ impl DatagramHeader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::net::SocketAddr;
 
     fn who(id: u128, epoch: u64) -> GossipId {
         let addr = SocketAddr::from(([127, 0, 0, 1], 7401));

@@ -7,22 +7,24 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::wire::{MemberState, NodeView, Sight, ViewVersion, encode_version, section_hash};
+use crate::protocol::control::wire::messages::{
+    MemberState, NodeView, Sight, ViewVersion, encode_version, section_hash,
+};
 use crate::types::{Generation, Mono, NodeId};
 
 /// Views of others kept, and members of one view: bounds what peers can make us keep.
 const VIEWS_MAX: usize = 1024;
 
 /// This node's view and the last heard view of every other.
-pub(super) struct Views {
+pub(crate) struct Views {
     mine: NodeView,
     others: BTreeMap<NodeId, HeardView>,
 }
 
-pub(super) struct HeardView {
-    pub(super) view: NodeView,
+pub(crate) struct HeardView {
+    pub(crate) view: NodeView,
     /// When it was last known to be its observer's present view.
-    pub(super) heard: Mono,
+    pub(crate) heard: Mono,
 }
 
 /// Members on which two nodes' views differ.
@@ -52,13 +54,13 @@ pub struct Says {
 }
 
 impl Views {
-    pub(super) fn new(observer: NodeId, generation: Generation) -> Self {
+    pub(crate) fn new(observer: NodeId, generation: Generation) -> Self {
         let version = ViewVersion { observer, generation, count: 0 };
         Self { mine: NodeView { version, entries: Vec::new() }, others: BTreeMap::new() }
     }
 
     /// What this node sees now.
-    pub(super) fn see(&mut self, entries: Vec<Sight>) {
+    pub(crate) fn see(&mut self, entries: Vec<Sight>) {
         if self.mine.entries != entries {
             self.mine.entries = entries;
             self.mine.version.count += 1;
@@ -66,7 +68,7 @@ impl Views {
     }
 
     /// Another node's view came; `known` says whether we know of that node.
-    pub(super) fn hear(&mut self, view: NodeView, known: bool, now: Mono) {
+    pub(crate) fn hear(&mut self, view: NodeView, known: bool, now: Mono) {
         let observer = view.version.observer;
         let held = self.others.get(&observer);
         let newer = held.is_none_or(|held| is_newer(view.version, held.view.version));
@@ -77,18 +79,18 @@ impl Views {
     }
 
     /// The view of this node that we hold is its present one.
-    pub(super) fn confirm(&mut self, observer: NodeId, now: Mono) {
+    pub(crate) fn confirm(&mut self, observer: NodeId, now: Mono) {
         if let Some(held) = self.others.get_mut(&observer) {
             held.heard = now;
         }
     }
 
-    pub(super) fn digest(&self) -> u64 {
+    pub(crate) fn digest(&self) -> u64 {
         section_hash(&self.versions(), encode_version)
     }
 
     /// In order of observer.
-    pub(super) fn versions(&self) -> Vec<ViewVersion> {
+    pub(crate) fn versions(&self) -> Vec<ViewVersion> {
         let mut versions: Vec<_> = self.others.values().map(|held| held.view.version).collect();
         versions.push(self.mine.version);
         versions.sort_by_key(|version| version.observer);
@@ -96,7 +98,7 @@ impl Views {
     }
 
     /// Views that are newer here than by `versions`.
-    pub(super) fn newer_than(&self, versions: &[ViewVersion]) -> Vec<NodeView> {
+    pub(crate) fn newer_than(&self, versions: &[ViewVersion]) -> Vec<NodeView> {
         let all = self.others.values().map(|held| &held.view).chain([&self.mine]);
         let newer = |view: &&NodeView| {
             let theirs = versions.iter().find(|v| v.observer == view.version.observer);
@@ -106,7 +108,7 @@ impl Views {
     }
 
     /// Whether `versions` names a view that is newer than ours, or that we lack.
-    pub(super) fn lacks(&self, versions: &[ViewVersion]) -> bool {
+    pub(crate) fn lacks(&self, versions: &[ViewVersion]) -> bool {
         let mine = self.versions();
         versions.iter().any(|&theirs| {
             let held = mine.iter().find(|v| v.observer == theirs.observer);
@@ -115,19 +117,19 @@ impl Views {
     }
 
     /// The highest epoch that anybody saw of `id`.
-    pub(super) fn epoch_of(&self, id: NodeId) -> u64 {
+    pub(crate) fn epoch_of(&self, id: NodeId) -> u64 {
         let entries = self.others.values().flat_map(|held| &held.view.entries);
         entries.filter(|sight| sight.id == id).map(|sight| sight.epoch).max().unwrap_or(0)
     }
 
     /// The highest incarnation that anybody saw of `id`.
-    pub(super) fn incarnation_of(&self, id: NodeId) -> u16 {
+    pub(crate) fn incarnation_of(&self, id: NodeId) -> u16 {
         let entries = self.others.values().flat_map(|held| &held.view.entries);
         entries.filter(|sight| sight.id == id).map(|sight| sight.incarnation).max().unwrap_or(0)
     }
 
     /// Every member on which two nodes differ. A node that is itself `gone` has no say.
-    pub(super) fn differences(
+    pub(crate) fn differences(
         &self,
         now: Mono,
         name: impl Fn(NodeId) -> String,

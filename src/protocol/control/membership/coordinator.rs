@@ -1,163 +1,133 @@
-//! The steward: the live member with the lowest name. It makes members of the nodes that appear, makes
-//! the version without a member that was removed, and clears away names that came to nothing.
+//! The membership coordinator: the reachable member with the lowest name. It adds new nodes to the
+//! ring, drops removed members from it, and removes dead nodes that are not in it.
 //!
-//! Nothing rests on there being one: whoever takes itself for the steward only proposes.
+//! Safety does not depend on there being only one, because a coordinator only proposes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use xxhash_rust::xxh3::xxh3_64;
+use super::changes::ChangeContext;
+use crate::protocol::control::cluster::Cluster;
+use crate::protocol::control::connections::peers::Peers;
+use crate::protocol::control::env::Env;
+use crate::protocol::control::interface::Level;
+use crate::protocol::control::topology::report::check_zone;
+use crate::protocol::control::topology::state::is_too_soon_to_rejoin;
+use crate::protocol::control::wire::admission::NOBODY;
+use crate::protocol::control::wire::messages::Descriptor;
+use crate::protocol::placement::{Change, Placement};
+use crate::protocol::step::Conditions;
+use crate::types::{Mono, NodeId};
 
-use super::Level;
-use super::admission::NOBODY;
-use super::founding::Standing;
-use super::peers::Peer;
-use super::state::Control;
-use crate::protocol::placement::{Change, LIVE_MAX, Member, Placement};
-use crate::types::{Mono, NodeId, NodeName};
-
-/// A node whose name has left, or was removed, joins again once it has been there for so many times
-/// `membership.settle`: a supervisor may start it again just before it is told not to.
-pub(super) const RETURN_SETTLES: u64 = 6;
-
-/// Since when the same nodes have been there.
 #[derive(Default)]
-pub(super) struct Stillness {
-    there: u64,
-    since: Option<Mono>,
+pub(crate) struct Coordinator {
+    /// The connected peers, and since when they have been the same.
+    stable: Option<(Vec<NodeId>, Mono)>,
+    /// Since when each node with a removed name has been reachable again.
+    returned: BTreeMap<NodeId, Mono>,
+    /// The warnings about unknown zones that have been logged and still apply.
+    zone_warnings: BTreeSet<String>,
 }
 
-impl Control {
-    /// Does what the steward has to do, if this node takes itself for that.
-    pub(super) fn steward(&mut self) {
-        let still = self.is_still();
-        let Some(newest) = self.placement().cloned() else { return };
-        if self.works.planning || self.works.order.is_some() || !self.is_steward(&newest) {
+impl Coordinator {
+    /// Does the coordinator's work if this node is the coordinator and runs no admin command.
+    pub(crate) fn tick(&mut self, cx: &mut ChangeContext<'_>, runs_command: bool) {
+        let is_settled = self.is_settled(cx.env, cx.peers);
+        let Some((cluster, newest)) = cx.topology.cluster().zip(cx.topology.newest()) else {
             return;
-        }
-        if self.leave_out_removed(&newest) || !still {
-            return;
-        }
-        if !self.is_changing() && self.works.plan.is_none() {
-            self.clear_away();
-            self.note_returned();
-            if self.config.auto_join {
-                self.admit_guests(&newest);
-            }
-        }
-    }
-
-    /// Whether the same nodes have been there for as long as `membership.settle` asks.
-    fn is_still(&mut self) -> bool {
-        let there: Vec<u8> = self.peers.live().iter().flat_map(|id| id.0.to_le_bytes()).collect();
-        let (there, now) = (xxh3_64(&there), self.now.mono);
-        let stillness = &mut self.works.stillness;
-        if stillness.since.is_none() || stillness.there != there {
-            *stillness = Stillness { there, since: Some(now) };
-        }
-        let settle = self.config.settle_ms.saturating_mul(1000);
-        stillness.since.is_some_and(|since| now.micros_since(since) >= settle)
-    }
-
-    fn is_steward(&self, newest: &Placement) -> bool {
-        let may = self.conditions.confirmed
-            && !self.conditions.draining
-            && self.founding.standing() == Some(Standing::Voter);
-        let first = newest.members.iter().find(|member| self.is_there(&member.name));
-        may && first.is_some_and(|member| member.name == self.identity.name)
-    }
-
-    /// Makes the version without members who were removed; says whether that is what is to be done next.
-    pub(super) fn leave_out_removed(&mut self, newest: &Placement) -> bool {
-        let (Some(cluster), Some(ring)) = (self.founding.cluster(), &self.ring) else {
-            return false;
         };
-        let members = newest.members.iter().map(|member| &member.name);
-        let removed: Vec<NodeName> =
-            members.filter(|name| cluster.removed.contains(*name)).cloned().collect();
-        if removed.is_empty() {
-            return false;
+        let first = newest.members.iter().find(|it| cx.topology.is_reachable(cx.peers, &it.name));
+        let Conditions { confirmed, draining, .. } = cx.env.conditions();
+        let is_coordinator = confirmed
+            && !draining
+            && cx.topology.is_voter()
+            && first.is_some_and(|member| member.name == cx.env.identity.name);
+        if !is_coordinator || runs_command || cx.planner.is_writing() {
+            return;
         }
-        ring.chain.live().len() == LIVE_MAX || self.make_removal(newest, removed)
-    }
-
-    /// Names that have a voice in admissions and no part in the ring, and are silent, are removed: a node
-    /// that died before it became a member, or after it had left.
-    fn clear_away(&mut self) {
-        let Some(cluster) = self.founding.cluster() else { return };
-        let idle = |(name, _): &(&NodeName, &NodeId)| !self.is_named(name);
-        let idle: Vec<_> =
-            cluster.ids.iter().filter(idle).map(|(name, id)| (name.clone(), *id)).collect();
-        for (name, id) in idle {
-            if self.hears(id) {
-                self.take_back(&name);
+        let is_dropping = cx.planner.drop_removed(cx.env, cx.topology);
+        if is_dropping || !is_settled || cx.topology.is_changing() || cx.planner.has_plan() {
+            return;
+        }
+        // Remove the voters that died before they joined the ring, or after they left it.
+        for (name, &id) in cluster.ids.iter().filter(|(name, _)| !cx.topology.is_in_ring(name)) {
+            if cx.peers.may_be_running(cx.env, id) {
+                cx.admissions.withdraw(name);
             } else {
-                self.propose(name, NOBODY, id);
+                cx.admissions.propose(cx.env, name.clone(), NOBODY, id);
             }
         }
+        let returned = cx.peers.iter().filter(|(_, peer)| {
+            peer.is_reachable() && cluster.removed.contains(&peer.record.descriptor.name)
+        });
+        let since = |id| self.returned.get(&id).copied().unwrap_or(cx.env.now.mono);
+        self.returned = returned.map(|(id, _)| (id, since(id))).collect();
+        if cx.env.config.auto_join {
+            self.add_new_nodes(cx, cluster, newest);
+        }
     }
 
-    /// Notes which nodes are there again whose names were removed.
-    fn note_returned(&mut self) {
-        let Some(cluster) = self.founding.cluster() else { return };
-        let there = self.peers.iter().filter(|(_, peer)| peer.is_reachable());
-        let there =
-            there.filter(|(_, peer)| cluster.removed.contains(&peer.record.descriptor.name));
-        let (now, before) = (self.now.mono, &self.works.returned);
-        let returned = there.map(|(id, _)| (id, before.get(&id).copied().unwrap_or(now))).collect();
-        self.works.returned = returned;
+    /// Whether no peer has connected or disconnected for `membership.settle`.
+    fn is_settled(&mut self, env: &Env, peers: &Peers) -> bool {
+        let connected = peers.connected();
+        self.stable.take_if(|(before, _)| *before != connected);
+        let (_, since) = self.stable.get_or_insert((connected, env.now.mono));
+        !env.is_within(*since, env.config.settle_ms.saturating_mul(1000))
     }
 
-    /// Whether a node is there again only since a short while.
-    fn returned_lately(&self, id: NodeId) -> bool {
-        let wait = self.config.settle_ms.saturating_mul(1000 * RETURN_SETTLES);
-        self.works.returned.get(&id).is_some_and(|at| self.now.mono.micros_since(*at) < wait)
-    }
-
-    /// Makes members of the nodes that are there and are none: first each gets its name, then one version
-    /// names them all. Those in a zone that no member is in wait for an operator.
-    fn admit_guests(&mut self, newest: &Placement) {
-        let Some(cluster) = self.founding.cluster() else { return };
-        let (mut guests, mut joins, mut kept_out) = (Vec::new(), Vec::new(), BTreeSet::new());
-        for (id, peer) in self.peers.iter().filter(|(_, peer)| peer.is_reachable()) {
-            let name = &peer.record.descriptor.name;
-            let left = self.has_left(name, id);
-            if newest.member(name).is_some() || cluster.fenced.contains_key(&id) || left {
+    /// Admits each new node, and then adds them all in one placement version.
+    fn add_new_nodes(&mut self, cx: &mut ChangeContext<'_>, cluster: &Cluster, newest: &Placement) {
+        let (mut guests, mut joins, mut warnings) = (Vec::new(), Vec::new(), BTreeSet::new());
+        for (id, peer) in cx.peers.iter().filter(|(_, peer)| peer.is_reachable()) {
+            let Descriptor { name, zone, .. } = &peer.record.descriptor;
+            let has_left = cx.topology.has_left(cx.env, name, id);
+            if newest.member(name).is_some() || cluster.fenced.contains_key(&id) || has_left {
                 continue;
             }
-            if let Some(why) = self.zone_waits_for(newest, name, &peer.record.descriptor.zone) {
-                kept_out.insert(format!("{name} will not join automatically: {why}"));
+            if let Some(why) = check_zone(cx.topology, name, zone) {
+                warnings.insert(format!("{name} will not join automatically: {why}"));
                 continue;
             }
             match cluster.ids.get(name) {
-                None if self.returned_lately(id) => {}
+                None if self
+                    .returned
+                    .get(&id)
+                    .is_some_and(|at| is_too_soon_to_rejoin(cx.env, *at)) => {}
                 None => guests.push((name.clone(), id)),
-                Some(present) if *present == id => joins.push(as_member(peer)),
+                Some(present) if *present == id => joins.push(peer.record.descriptor.to_member()),
                 Some(_) => {}
             }
         }
-        let told = std::mem::take(&mut self.works.kept_out);
-        for sentence in kept_out.difference(&told) {
-            self.log(Level::Warn, sentence.clone());
+        for warning in warnings.difference(&self.zone_warnings) {
+            cx.env.log(Level::Warn, warning.clone());
         }
-        self.works.kept_out = kept_out;
-        if !guests.is_empty() {
-            return guests.into_iter().for_each(|(name, id)| self.propose(name, id, NOBODY));
+        self.zone_warnings = warnings;
+        for (name, id) in guests {
+            cx.admissions.propose(cx.env, name, id, NOBODY);
         }
         if !joins.is_empty()
-            && !self.proposes()
-            && let Err(refused) = self.make_version(Change { joins, ..Change::default() }, None)
+            && !cx.admissions.has_proposals()
+            && let Err(refused) =
+                cx.planner.apply(cx.env, cx.topology, Change { joins, ..Change::default() }, None)
         {
-            self.log(Level::Warn, format!("new nodes cannot join: {refused}"));
+            cx.env.log(Level::Warn, format!("new nodes cannot join: {refused}"));
         }
     }
 }
 
-/// A node as the member that it says it would be.
-pub(super) fn as_member(peer: &Peer) -> Member {
-    let descriptor = &peer.record.descriptor;
-    Member {
-        name: descriptor.name.clone(),
-        zone: descriptor.zone.clone(),
-        weight: descriptor.weight.max(1),
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::control::interface::ConnId;
+    use crate::protocol::control::tests::fixtures;
+
+    #[test]
+    fn a_disconnection_restarts_the_settle_time() {
+        let (env, mut peers, mut coordinator) =
+            (&mut fixtures::env(), fixtures::peers(), Coordinator::default());
+        assert!(!coordinator.is_settled(env, &peers));
+        env.now.mono = env.now.mono.after_millis(env.config.settle_ms);
+        assert!(coordinator.is_settled(env, &peers));
+        peers.on_broken(ConnId(2), env.now.mono);
+        assert!(!coordinator.is_settled(env, &peers));
     }
 }

@@ -1,201 +1,335 @@
-//! Disks that have no place any more: who turns them away, and when one believes it.
+//! Fencing: decides when this node must give up its node ID, and what it does then.
 //!
-//! A disk that was replaced stops. One that was removed waits until a majority of those who are left know of it; then its
-//! contents are set aside, and its node joins anew.
+//! - A node that has lost data stores lost-partition markers and a new ID in one batch. It restarts,
+//!   adopts the ID, and only then asks to replace the old one. So a crash at any point is safe.
+//! - A replaced node stops. A removed node quarantines its data and joins as a new member.
+//!
+//! Invariant: a member gives up its ID only if a majority rejects it, on streams that it dialled.
+//! Otherwise one node from another cluster, or anyone who can reach the port, could stop every node.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use rand::RngExt;
 
-use super::admission::Admission;
-use super::founding::{Cluster, Standing};
-use super::rejection::{Rejection, RejectionCode};
-use super::settle::put;
-use super::state::{Control, Pending};
-use super::wire::MemberState;
-use super::{ControlEffect, Level};
+use super::marks::Marks;
+use crate::protocol::codec::{DecodeError, Reader};
+use crate::protocol::control::cluster::{Cluster, FOUNDED_KEY, Standing, why_fenced};
+use crate::protocol::control::connections::discovery::Discovery;
+use crate::protocol::control::connections::peers::Peers;
+use crate::protocol::control::env::Env;
+use crate::protocol::control::interface::{ControlEffect, Identity, Level};
+use crate::protocol::control::persistence::Pending;
+use crate::protocol::control::rejection::{Rejection, RejectionCode};
+use crate::protocol::control::topology::state::Topology;
+use crate::protocol::control::wire::encoding::{put, put_u64, whole};
+use crate::protocol::control::wire::messages::MemberState;
+use crate::protocol::lost;
 use crate::protocol::quorum::majority;
-use crate::types::{Mono, NodeId};
+use crate::protocol::step::Change;
+use crate::types::{Mono, NodeId, Partition, Wall};
 
-/// Where a disk that was removed says so, for its node's next start.
+/// Where a [`Replacement`] is stored.
+pub(crate) const ANEW_KEY: &[u8] = b"control/anew";
+/// Where a removed node stores its ID, for its next start.
 const REMOVED_KEY: &[u8] = b"control/removed";
+/// Peers repeat a rejection about once a second. Old ones expire, because addresses are reused.
+const REJECTION_MICROS: u64 = 5_000_000;
 
-/// Who takes this disk for no member says so every second or so, as long as it does. What was said from an address before is forgotten
-/// after this: another node may have it by now.
-const DISOWNED_MICROS: u64 = 5_000_000;
-
-/// Somebody takes this disk for no member.
-pub(super) struct Disowned {
-    at: Mono,
-    /// How many members there are, if that was said.
-    members: Option<usize>,
+/// The new identity of a disk that is empty or has lost data.
+pub(crate) struct Replacement {
+    id: NodeId,
+    /// The name's previous node ID, as far as was known.
+    before: NodeId,
+    since: Wall,
+    /// The disk may still hold data from its previous ID.
+    has_past: bool,
 }
 
-/// Whether the disk of a folder was removed from its cluster: its contents are to be set aside.
+impl Replacement {
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        let (id, before) = (NodeId(r.u128()?), NodeId(r.u128()?));
+        Ok(Self { id, before, since: Wall(r.u64()?), has_past: r.bool()? })
+    }
+
+    /// What must be durable, in one batch, before the new ID is used.
+    fn to_stored(&self, partitions: u16) -> Vec<Change> {
+        let entry = put(ANEW_KEY, |out| {
+            out.extend_from_slice(&self.id.0.to_le_bytes());
+            out.extend_from_slice(&self.before.0.to_le_bytes());
+            put_u64(out, self.since.0);
+            out.push(self.has_past.into());
+        });
+        lost::mark_all(partitions).chain([entry]).collect()
+    }
+}
+
+/// The batch of changes that gives the disk `before` the node ID `id` and marks all its data as
+/// lost. `durable` holds its control entries, and `has_past` says whether it holds any data.
+/// `partitions` applies if it knows no cluster.
+#[must_use]
+pub fn forget(
+    durable: &[(Bytes, Bytes)],
+    has_past: bool,
+    before: NodeId,
+    id: NodeId,
+    partitions: u16,
+    since: Wall,
+) -> Vec<Change> {
+    let stored = durable.iter().find(|(key, _)| key == FOUNDED_KEY);
+    let stored = stored.and_then(|(_, value)| Cluster::decode_stored(value));
+    let cluster = stored.and_then(|(name, record)| Cluster::read(record, &name));
+    let partitions = cluster.map_or(partitions, |cluster| cluster.first.partitions);
+    Replacement { id, before, since, has_past }.to_stored(partitions)
+}
+
+/// The new node ID that a data directory must adopt, if it has stored one.
+#[must_use]
+pub fn goes_on_as(durable: &[(Bytes, Bytes)]) -> Option<NodeId> {
+    let (_, value) = durable.iter().find(|(key, _)| key == ANEW_KEY)?;
+    whole(value, Replacement::decode).map(|replacement| replacement.id)
+}
+
+/// Whether this node ID was removed from its cluster, so that its data must be quarantined.
 #[must_use]
 pub fn was_removed(durable: &[(Bytes, Bytes)], id: NodeId) -> bool {
     let said = durable.iter().find(|(key, _)| key == REMOVED_KEY);
     said.is_some_and(|(_, value)| value[..] == id.0.to_le_bytes())
 }
 
-/// What is told to a disk that was replaced or removed.
-pub(super) fn why_fenced(admission: &Admission) -> String {
-    let Admission { number, name, id, predecessor } = admission;
-    if admission.removes() {
-        return format!(
-            "node ID {predecessor} of {name} was removed from the cluster (membership change \
-             {number}) and is permanently fenced: the node quarantines its data and joins as a \
-             new member"
-        );
-    }
-    format!(
-        "node ID {predecessor} of {name} was replaced by {id} (membership change {number}) and \
-         is permanently fenced: move its data directory away, and start {name} with the \
-         directory of {id} or an empty one"
-    )
+/// What is known about the source of a rejection.
+#[derive(Clone, Copy)]
+pub(crate) struct Rejecter {
+    address: SocketAddr,
+    is_unlisted: bool,
+    /// This node has moved, and the source is a live member that has never accepted it. A copy can
+    /// be confirmed behind a partition, after which no majority rejects it; this makes it yield.
+    suggests_copy: bool,
+    /// This node reaches a majority of members.
+    is_outvoted: bool,
 }
 
-/// How a disk that was replaced or removed is turned away.
-pub(super) fn turn_away(cluster: &Cluster, admission: &Admission) -> Rejection {
-    let code = if admission.removes() { RejectionCode::Removed } else { RejectionCode::Fenced };
-    Rejection { members: Some(cluster.ids.len()), ..code.with(why_fenced(admission)) }
-}
-
-impl Control {
-    /// Parts with replaced disks, which were told.
-    pub(super) fn part_with_fenced(&mut self) {
-        let Some(cluster) = self.founding.cluster() else { return };
-        let known = |(id, admission): (&NodeId, &Admission)| {
-            self.peers.get(*id).map(|_| (*id, turn_away(cluster, admission)))
+impl Rejecter {
+    pub(crate) fn assess(
+        address: SocketAddr,
+        peers: &Peers,
+        topology: &Topology,
+        discovery: &Discovery,
+        marks: &Marks,
+    ) -> Self {
+        let has_never_accepted = |id: NodeId| {
+            peers.get(id).is_some_and(|peer| peer.gossip_state() == MemberState::Alive)
+                && topology.cluster().is_some_and(|cluster| cluster.is_voter(id))
+                && !marks.has_answered(id)
         };
-        let gone: Vec<_> = cluster.fenced.iter().filter_map(known).collect();
-        for (id, rejection) in gone {
-            self.part(id, &rejection);
-            self.peers.remove(id);
-            self.contacts_changed = true;
-        }
+        let suggests_copy =
+            discovery.may_have_moved() && peers.at(address).into_iter().any(has_never_accepted);
+        let (is_unlisted, is_outvoted) =
+            (discovery.is_unlisted(address), topology.reaches_majority(peers));
+        Self { address, is_unlisted, suggests_copy, is_outvoted }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Fencing {
+    replacement: Option<Replacement>,
+    /// The write that precedes a restart with a new ID is in progress.
+    restarting: bool,
+    /// This node has left the ring and has asked to be removed.
+    leaving: bool,
+    /// When each address last rejected this node ID, and the member count that it reported.
+    rejections: BTreeMap<SocketAddr, (Mono, Option<usize>)>,
+}
+
+impl Fencing {
+    pub(crate) fn restore(&mut self, env: &Env, replacement: Replacement) {
+        self.replacement = (replacement.id == env.identity.id).then_some(replacement);
     }
 
-    /// A node that we called wants us to stop.
-    pub(super) fn turned_away(&mut self, by: SocketAddr, rejection: Rejection) {
-        if self.doubts(by, &rejection) {
-            let why = format!(
-                "it rejected this node, but may belong to another cluster or to a copy of this \
-                 one: {}",
-                rejection.sentence
-            );
-            return self.refuse(&by.to_string(), &why);
+    /// When this disk got its node ID, and the ID that it replaces.
+    pub(crate) fn replaces(&self) -> Option<(Wall, NodeId)> {
+        self.replacement.as_ref().map(|it| (it.since, it.before))
+    }
+
+    pub(crate) fn has_old_data(&self) -> bool {
+        self.replacement.as_ref().is_some_and(|it| it.has_past)
+    }
+
+    pub(crate) fn is_restarting(&self) -> bool {
+        self.restarting
+    }
+
+    /// Starts to leave the cluster. Returns false if it has already started.
+    pub(crate) fn leave(&mut self, env: &mut Env) -> bool {
+        let is_new = !std::mem::replace(&mut self.leaving, true);
+        if is_new {
+            env.drain();
         }
-        let has_place = self.founding.standing() == Some(Standing::Voter);
-        match rejection.code {
-            RejectionCode::DuplicateId if !self.is_established(by) => {
-                self.stop(rejection.sentence);
+        is_new
+    }
+
+    /// What must be stored together with the bootstrap record of `cluster`.
+    pub(crate) fn on_bootstrap(&mut self, env: &Env, cluster: &Cluster) -> Vec<Change> {
+        let (id, partitions) = (env.identity.id, cluster.first.partitions);
+        if let Standing::Claimant(before) = cluster.standing(&env.identity.name, id) {
+            let (since, has_past) = (env.now.wall, self.has_old_data());
+            self.replacement = Some(Replacement { id, before, since, has_past });
+        }
+        let Some(replacement) = &self.replacement else { return Vec::new() };
+        // Earlier markers followed the configuration, and the ring may have fewer partitions.
+        let excess = (partitions..env.config.partitions).map(|p| lost::unmark(Partition(p)));
+        replacement.to_stored(partitions).into_iter().chain(excess).collect()
+    }
+
+    /// Acts on a membership log that leaves this node ID no future. Returns whether it does.
+    pub(crate) fn enforce(&mut self, env: &mut Env, topology: &Topology) -> bool {
+        let name = &env.identity.name;
+        let was_removed = topology.cluster().is_some_and(|cluster| cluster.removed.contains(name));
+        match topology.standing() {
+            // Only a disk with durable markers may replace a member. A former guest has none.
+            Some(Standing::Claimant(present)) if self.replacement.is_none() => {
+                let why = format!("{name} joined with node ID {present} before this node did");
+                self.restart_with_new_id(env, topology, &why);
             }
-            // A member parts with its place only when a majority says so.
-            RejectionCode::NameLives if !has_place => self.place_is_taken(rejection.sentence),
-            _ => self.disowned(by, rejection),
+            Some(Standing::Fenced(admission)) if !admission.removes() => {
+                env.stop(ControlEffect::Stop(why_fenced(&admission)));
+            }
+            // It stays until a majority knows of the removal, because it may be the only one to know.
+            Some(Standing::Fenced(admission)) => {
+                if self.is_rejected_by_majority(env, topology) {
+                    self.quarantine(env, why_fenced(&admission));
+                }
+            }
+            Some(Standing::Guest) if was_removed && self.has_old_data() => {
+                let why = format!(
+                    "{name} was removed from the cluster before this node, which had lost data, \
+                     could replace it: the node quarantines its data and joins as a new member"
+                );
+                self.quarantine(env, why);
+            }
+            Some(Standing::Voter | Standing::Guest | Standing::Claimant(_)) | None => return false,
         }
+        true
     }
 
-    /// Whether to ignore a rejection, because the address may have passed to a node of a twin
-    /// cluster or of a restored copy.
-    fn doubts(&self, by: SocketAddr, rejection: &Rejection) -> bool {
-        let is_confirmed = self.conditions.confirmed;
-        let is_unlisted = self.discovery.has_seeds() && !self.seeds.contains(&by);
-        match (rejection.code, self.founding.standing()) {
-            (RejectionCode::DuplicateId, _) => self.is_established(by) && self.reaches_majority(),
+    pub(crate) fn restart_with_new_id(&mut self, env: &mut Env, topology: &Topology, why: &str) {
+        self.restarting = true;
+        let (id, before) = (NodeId(env.rng.random()), env.identity.id);
+        let partitions = topology.newest().map_or(env.config.partitions, |it| it.partitions);
+        let replacement = Replacement { id, before, since: env.now.wall, has_past: true };
+        let why =
+            format!("{why}; it gets the new node ID {id} and is rebuilt from the other replicas");
+        env.log(Level::Warn, why.clone());
+        env.persist(replacement.to_stored(partitions), Pending::Restart(why));
+    }
+
+    pub(crate) fn on_connected(&mut self, address: SocketAddr) {
+        self.rejections.remove(&address);
+    }
+
+    /// Handles a rejection that asks this node to stop. Returns its text if it only means that the
+    /// node which this one wants to replace is running.
+    pub(crate) fn on_rejection(
+        &mut self,
+        env: &mut Env,
+        topology: &Topology,
+        by: Rejecter,
+        rejection: Rejection,
+    ) -> Option<String> {
+        let (standing, is_confirmed) = (topology.standing(), env.conditions().confirmed);
+        let is_voter = standing == Some(Standing::Voter);
+        let is_established = is_confirmed && !by.suggests_copy;
+        // The address may have passed to a node of a twin cluster or of a restored copy.
+        let is_doubtful = match (rejection.code, standing) {
+            (RejectionCode::DuplicateId, _) => is_established && by.is_outvoted,
             (RejectionCode::NameLives, Some(Standing::Claimant(_))) => {
-                self.concerns_other_predecessor(rejection)
+                concerns_other_predecessor(topology, &rejection)
             }
-            (RejectionCode::NameLives | RejectionCode::OtherDisk, Some(standing)) => {
-                is_unlisted || (is_confirmed && standing == Standing::Voter)
+            (RejectionCode::NameLives | RejectionCode::OtherDisk, Some(_)) => {
+                by.is_unlisted || (is_confirmed && is_voter)
             }
             _ => false,
-        }
-    }
-
-    /// Whether this process holds its node ID against one peer's claim that it is a duplicate.
-    ///
-    /// A confirmed process does, with one exception. A copy that starts behind a partition can be
-    /// confirmed there, and afterwards neither process is rejected by a majority. The copy yields:
-    /// it has moved, and it is rejected by a live member that has never accepted it.
-    fn is_established(&self, by: SocketAddr) -> bool {
-        let has_never_accepted = |id: NodeId| {
-            let sight = self.peers.get(id).and_then(|peer| peer.sight);
-            sight.is_some_and(|seen| seen.state == MemberState::Alive)
-                && self.member_ids().contains(&id)
-                && !self.marks.has_answered(id)
         };
-        let is_copy = self.discovery.may_have_moved()
-            && self.peers.at(by).into_iter().any(has_never_accepted);
-        self.conditions.confirmed && !is_copy
+        let (Rejection { code, members, sentence }, source) = (rejection, by.address.to_string());
+        if is_doubtful {
+            let why = format!(
+                "it rejected this node, but may belong to another cluster or to a copy of this \
+                 one: {sentence}"
+            );
+            env.refuse(&source, &why);
+        } else if code == RejectionCode::DuplicateId && !is_established {
+            env.stop(ControlEffect::Stop(sentence));
+        } else if code == RejectionCode::NameLives && !is_voter {
+            return Some(sentence);
+        } else {
+            self.rejections.insert(by.address, (env.now.mono, members));
+            if !self.is_rejected_by_majority(env, topology) {
+                let why = format!(
+                    "it does not recognize this node, but a majority of members has not said so: \
+                     {sentence}"
+                );
+                env.refuse(&source, &why);
+            } else if code == RejectionCode::Removed {
+                self.quarantine(env, sentence);
+            } else {
+                env.stop(ControlEffect::Stop(sentence));
+            }
+        }
+        None
     }
 
-    /// Whether a rejection is about a running node other than the one that this node wants to
-    /// replace. A twin cluster has its own node of this name.
-    pub(super) fn concerns_other_predecessor(&self, rejection: &Rejection) -> bool {
-        let Some(Standing::Claimant(present)) = self.founding.standing() else { return false };
-        let is_about_predecessor = rejection.code == RejectionCode::NameLives
-            || rejection.sentence.contains("may still be running");
-        is_about_predecessor && !rejection.sentence.contains(&present.to_string())
+    /// Uses the member counts that the rejections report, because this node's may be out of date.
+    fn is_rejected_by_majority(&self, env: &Env, topology: &Topology) -> bool {
+        let recent =
+            self.rejections.values().filter(|(at, _)| env.is_within(*at, REJECTION_MICROS));
+        let counts: Vec<Option<usize>> = recent.map(|(_, members)| *members).collect();
+        let Some(known) = topology.cluster().map(|cluster| cluster.ids.len()) else {
+            return !counts.is_empty();
+        };
+        let members = counts.iter().map(|count| count.unwrap_or(known)).max().unwrap_or(known);
+        // One peer is enough only if this node's own log agrees.
+        let is_fenced = matches!(topology.standing(), Some(Standing::Fenced(_)));
+        counts.len() >= majority(members).max(if is_fenced { 1 } else { 2 })
     }
 
-    /// The node at an address says that the cluster knows another disk under our name, or none.
-    pub(super) fn disowned(&mut self, by: SocketAddr, rejection: Rejection) {
-        let Rejection { code, members, sentence } = rejection;
-        self.disowned_by.insert(by, Disowned { at: self.now.mono, members });
-        if self.is_disowned() {
-            return match code {
-                RejectionCode::Removed => self.set_aside(sentence),
-                _ => self.stop(sentence),
-            };
-        }
-        let why = format!(
-            "it does not recognize this node, but a majority of members has not said so: \
-                 {sentence}"
-        );
-        self.refuse(&by.to_string(), &why);
-    }
-
-    /// Whether a majority has said so: of the members that there are by now, which may be fewer than this disk
-    /// remembers.
-    pub(super) fn is_disowned(&self) -> bool {
-        let is_news = |said: &&Disowned| self.now.mono.micros_since(said.at) < DISOWNED_MICROS;
-        let said: Vec<&Disowned> = self.disowned_by.values().filter(is_news).collect();
-        let Some(cluster) = self.founding.cluster() else { return !said.is_empty() };
-        let known = cluster.ids.len();
-        let members = said.iter().map(|said| said.members.unwrap_or(known)).max().unwrap_or(known);
-        let fenced = matches!(self.founding.standing(), Some(Standing::Fenced(_)));
-        // Two, at least, where this node knows nothing of it itself.
-        let enough = if fenced { majority(members) } else { majority(members).max(2) };
-        said.len() >= enough
-    }
-
-    /// This disk has no place any more: it was replaced, or removed. A removed one waits until a majority of
-    /// those who are left know of it: nobody else may, and without one of those who agreed they could
-    /// agree on nothing more.
-    pub(super) fn cast_out(&mut self, admission: &Admission) {
-        if !admission.removes() {
-            return self.stop(why_fenced(admission));
-        }
-        if self.is_disowned() {
-            self.set_aside(why_fenced(admission));
+    fn quarantine(&mut self, env: &mut Env, why: String) {
+        let Identity { name, id, .. } = &env.identity;
+        if self.leaving {
+            let line = format!("{name} has left the cluster and handed off all its data");
+            env.stop(ControlEffect::Decommissioned(line));
+        } else if !std::mem::replace(&mut self.restarting, true) {
+            let change = put(REMOVED_KEY, |out| out.extend_from_slice(&id.0.to_le_bytes()));
+            env.log(Level::Warn, why.clone());
+            env.persist(vec![change], Pending::Restart(why));
         }
     }
+}
 
-    /// This disk was removed, and a majority knows: its contents count no more.
-    pub(super) fn set_aside(&mut self, sentence: String) {
-        if self.claims.departs {
-            let name = &self.identity.name;
-            let sentence = format!("{name} has left the cluster and handed off all its data");
-            self.stopped = true;
-            return self.effects.push(ControlEffect::Decommissioned(sentence));
+/// Whether a rejection is about a running node other than the one that this node wants to
+/// replace. A twin cluster has its own node of this name.
+pub(crate) fn concerns_other_predecessor(topology: &Topology, rejection: &Rejection) -> bool {
+    let Some(Standing::Claimant(present)) = topology.standing() else { return false };
+    let is_about_predecessor = rejection.code == RejectionCode::NameLives
+        || rejection.sentence.contains("may still be running");
+    is_about_predecessor && !rejection.sentence.contains(&present.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::control::tests::fixtures;
+
+    #[test]
+    fn a_member_stops_only_when_a_majority_rejects_it() {
+        let (env, topology, mut fencing) =
+            (&mut fixtures::env(), fixtures::topology(), Fencing::default());
+        for (peer, stops) in [(2, false), (2, false), (3, true)] {
+            let address = fixtures::record(peer).internal;
+            let by =
+                Rejecter { address, is_unlisted: false, suggests_copy: false, is_outvoted: false };
+            fencing.on_rejection(env, &topology, by, RejectionCode::Fenced.with("replaced"));
+            assert_eq!(env.is_stopped(), stops);
         }
-        if std::mem::replace(&mut self.claims.forgetting, true) {
-            return;
-        }
-        self.log(Level::Warn, sentence.clone());
-        let id = self.identity.id.0.to_le_bytes().to_vec();
-        self.write(vec![put(REMOVED_KEY, id)], Pending::Forgotten(sentence));
     }
 }

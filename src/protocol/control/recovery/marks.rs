@@ -7,42 +7,39 @@
 //!
 //! [`super::starts`] tells when that is so.
 //!
-//! A process's announcements count only once it has confirmed, by *recalled*, that it judged
-//! the mark of its predecessor: so a forgetful one cannot overwrite the evidence.
-//!
 //! *Confirmed* is a process once a majority of the members vouches that its disk has forgotten nothing. A member that is new to
 //! the disk does not: it may have come after what was forgotten. Whom a disk knows is what its last confirmed process has
 //! noted, for one that was not confirmed may have been told of such members.
 //!
 //! *Idle clusters.* Keeping a mark is itself a commit. If it moved the number that is announced,
-//! two idle nodes would keep each other awake for ever. Hence [`super::ControlEffect::Note`]: a
+//! two idle nodes would keep each other awake for ever. Hence `ControlEffect::Note`: a
 //! commit that holds only notes does not move the announced number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::founding::whole;
-use super::wire::Mark;
 use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::protocol::control::wire::encoding::{put, whole};
+use crate::protocol::control::wire::messages::Mark;
 use crate::protocol::step::{Change, Space};
 use crate::types::{Boot, CommitNumber, Generation, NodeId};
 
 /// Where marks are stored: this and the id.
-pub(super) const MARK_PREFIX: &[u8] = b"control/mark/";
+pub(crate) const MARK_PREFIX: &[u8] = b"control/mark/";
 /// Ids whose marks are kept: bounds what peers can make us keep.
 const MARKS_MAX: usize = 4096;
 
 /// Where it is stored what a disk knew when it was confirmed last.
-pub(super) const CONFIRMED_KEY: &[u8] = b"control/confirmed";
+pub(crate) const CONFIRMED_KEY: &[u8] = b"control/confirmed";
 
 /// What a disk knew when it was confirmed last.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Confirmed {
+pub(crate) struct Confirmed {
     /// Of the process that was.
-    pub(super) generation: Generation,
+    pub(crate) generation: Generation,
     /// The members' disks, by their names.
-    pub(super) members: Vec<NodeId>,
+    pub(crate) members: Vec<NodeId>,
 }
 
 impl Confirmed {
@@ -54,7 +51,7 @@ impl Confirmed {
         out.into()
     }
 
-    pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         let generation = Generation(r.varint()?);
         let count = r.count(16)?;
         let members = (0..count).map(|_| r.u128().map(NodeId)).collect::<Result<_, _>>()?;
@@ -64,7 +61,7 @@ impl Confirmed {
 
 /// Marks of all peers, and which peers have answered this process.
 #[derive(Default)]
-pub(super) struct Marks {
+pub(crate) struct Marks {
     of: BTreeMap<NodeId, Mark>,
     dirty: BTreeSet<NodeId>,
     /// None: this disk was never confirmed, and has nothing to forget.
@@ -97,18 +94,18 @@ impl Poll {
 
 impl Marks {
     /// Takes back a stored mark.
-    pub(super) fn restore(&mut self, key: &[u8], value: &Bytes) -> Option<()> {
+    pub(crate) fn restore(&mut self, key: &[u8], value: &Bytes) -> Option<()> {
         let id: [u8; 16] = key.strip_prefix(MARK_PREFIX)?.try_into().ok()?;
         self.of.insert(NodeId(u128::from_be_bytes(id)), whole(value, Mark::decode)?);
         Some(())
     }
 
-    pub(super) fn of(&self, id: NodeId) -> Mark {
+    pub(crate) fn of(&self, id: NodeId) -> Mark {
         self.of.get(&id).copied().unwrap_or_default()
     }
 
     /// A process of a peer has synced this commit. Says whether there is something to keep.
-    pub(super) fn synced(
+    pub(crate) fn synced(
         &mut self,
         id: NodeId,
         generation: Generation,
@@ -126,28 +123,27 @@ impl Marks {
     }
 
     /// The marks to be kept since the last time.
-    pub(super) fn flush(&mut self) -> Vec<Change> {
+    pub(crate) fn flush(&mut self) -> Vec<Change> {
         let change = |id: NodeId| {
-            let mut value = Vec::new();
-            self.of.get(&id).copied().unwrap_or_default().encode(&mut value);
-            let key = [MARK_PREFIX, &id.0.to_be_bytes()].concat();
-            Change { space: Space::Meta, key: key.into(), value: Some(value.into()) }
+            put([MARK_PREFIX, &id.0.to_be_bytes()].concat(), |out| {
+                self.of.get(&id).copied().unwrap_or_default().encode(out)
+            })
         };
         std::mem::take(&mut self.dirty).into_iter().map(change).collect()
     }
 
-    pub(super) fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.dirty.len()
     }
 
     /// What was noted, now or before the start.
-    pub(super) fn was_confirmed(&mut self, confirmed: Confirmed) {
+    pub(crate) fn was_confirmed(&mut self, confirmed: Confirmed) {
         self.known = confirmed.members.iter().copied().collect();
         self.confirmed = Some(confirmed);
     }
 
     /// Whether a peer has accepted this process and told what it remembers of it.
-    pub(super) fn has_answered(&self, id: NodeId) -> bool {
+    pub(crate) fn has_answered(&self, id: NodeId) -> bool {
         self.answered.contains(&id)
     }
 
@@ -157,7 +153,7 @@ impl Marks {
 
     /// A peer has told what it remembers of this node, and it is no amnesia. That speaks for this disk if the peer
     /// remembers a process that was confirmed, or if the disk knew the peer then.
-    pub(super) fn answered(&mut self, id: NodeId, mark: Mark, boot: Boot) {
+    pub(crate) fn answered(&mut self, id: NodeId, mark: Mark, boot: Boot) {
         if self.answered.len() >= MARKS_MAX {
             return;
         }
@@ -171,7 +167,7 @@ impl Marks {
 
     /// Whether this node has forgotten nothing, as far as anyone can tell: a majority of the members vouches for it, or of
     /// those that the disk knows; or all have answered.
-    pub(super) fn confirm(&self, me: NodeId, members: impl Iterator<Item = NodeId>) -> bool {
+    pub(crate) fn confirm(&self, me: NodeId, members: impl Iterator<Item = NodeId>) -> bool {
         let (mut all, mut known) = (Poll::default(), Poll::default());
         let mut silent = 0;
         for id in members {
@@ -186,7 +182,7 @@ impl Marks {
     }
 
     /// What is to be noted of the members while this process is confirmed, if that is news.
-    pub(super) fn note_confirmed(
+    pub(crate) fn note_confirmed(
         &mut self,
         generation: Generation,
         members: impl Iterator<Item = NodeId> + Clone,

@@ -15,15 +15,15 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use super::Identity;
-use super::settle::put;
-use super::wire::{Mark, put_u64};
 use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::protocol::control::interface::Identity;
+use crate::protocol::control::wire::encoding::{put, put_u64};
+use crate::protocol::control::wire::messages::Mark;
 use crate::protocol::step::Change;
 use crate::types::{Boot, CommitNumber, Generation, NodeId};
 
 /// Where the last starts are stored.
-pub(super) const STARTS_KEY: &[u8] = b"control/starts";
+pub(crate) const STARTS_KEY: &[u8] = b"control/starts";
 /// Starts that are kept.
 const STARTS_MAX: usize = 64;
 
@@ -36,31 +36,31 @@ struct Start {
 
 /// The last starts on a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Starts {
+pub(crate) struct Starts {
     of: NodeId,
     by_generation: BTreeMap<Generation, Start>,
 }
 
 impl Starts {
     /// Of a disk on which nothing was started yet.
-    pub(super) fn new(of: NodeId) -> Self {
+    pub(crate) fn new(of: NodeId) -> Self {
         Self { of, by_generation: BTreeMap::new() }
     }
 
     /// These, if the disk is still the one that noted them.
-    pub(super) fn still_of(self, id: NodeId) -> Self {
+    pub(crate) fn still_of(self, id: NodeId) -> Self {
         if self.of == id { self } else { Self::new(id) }
     }
 
     /// This process has started: what is to be noted before anything else is committed.
-    pub(super) fn begin(&mut self, me: &Identity) -> Change {
+    pub(crate) fn begin(&mut self, me: &Identity) -> Change {
         let start = Start { boot: me.boot.0, recovered: me.recovered };
         self.by_generation.insert(me.generation, start);
         while self.by_generation.len() > STARTS_MAX {
             let Some(least) = self.least_telling() else { break };
             self.by_generation.remove(&least);
         }
-        put(STARTS_KEY, self.encode())
+        put(STARTS_KEY, |out| self.encode(out))
     }
 
     /// Of the older half, the start without which least is missed: what it would have judged is judged by the next one, which
@@ -75,7 +75,7 @@ impl Starts {
 
     /// What this disk had left of the commits that a peer remembers, and the generation in which that was found: if it was
     /// less.
-    pub(super) fn forgotten(&self, mark: Mark, me: Boot) -> Option<(Generation, CommitNumber)> {
+    pub(crate) fn forgotten(&self, mark: Mark, me: Boot) -> Option<(Generation, CommitNumber)> {
         // What this very process announced is no evidence against it.
         if mark.number == CommitNumber(0) || mark.boot == me.0 {
             return None;
@@ -90,18 +90,17 @@ impl Starts {
         unknown.or(less).map(|(generation, start)| (*generation, start.recovered))
     }
 
-    fn encode(&self) -> Vec<u8> {
-        let mut out = self.of.0.to_le_bytes().to_vec();
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.of.0.to_le_bytes());
         out.varint(self.by_generation.len() as u64);
         for (generation, start) in &self.by_generation {
-            put_u64(&mut out, generation.0);
-            put_u64(&mut out, start.boot);
-            put_u64(&mut out, start.recovered.0);
+            put_u64(out, generation.0);
+            put_u64(out, start.boot);
+            put_u64(out, start.recovered.0);
         }
-        out
     }
 
-    pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         let of = NodeId(r.u128()?);
         let count = r.count(24)?;
         let entry = |_| {

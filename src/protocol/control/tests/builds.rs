@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 
-use crate::protocol::control::upgrade::{FEATURE_KEY, PROBE, Steps};
-use crate::protocol::control::wire::{ControlMessage, Hello, Said};
-use crate::protocol::control::{Control, ControlError, founding::whole};
+use crate::protocol::control::upgrade::{FEATURE_KEY, PROBE};
+use crate::protocol::control::wire::features::Steps;
+use crate::protocol::control::wire::messages::{ControlMessage, Hello, Said};
+use crate::protocol::control::{Control, ControlError, wire::encoding::whole};
 use crate::protocol::feature::FeatureLevel;
+use crate::protocol::message::FORMAT;
 
 /// The binary and the `[upgrade]` settings that a node starts with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,11 +33,11 @@ impl Build {
     pub fn start(self, mut control: Control, is_raised: bool) -> Result<Control, ControlError> {
         match self {
             Self::First if is_raised => return Err(ControlError::Config("newer format".into())),
-            Self::First => control.upgrade.supported = FeatureLevel::BASE,
+            Self::First => control.upgrade.imitate(FeatureLevel::BASE, FORMAT),
             Self::Current => {}
             Self::Held => control.limit_feature_level(FeatureLevel::BASE),
-            Self::Next => control.upgrade.supported = FeatureLevel(FeatureLevel::NEWEST.0 + 1),
-            Self::OtherEnvelope => control.upgrade.envelope += 1,
+            Self::Next => control.upgrade.imitate(FeatureLevel(FeatureLevel::NEWEST.0 + 1), FORMAT),
+            Self::OtherEnvelope => control.upgrade.imitate(FeatureLevel::NEWEST, FORMAT + 1),
         }
         Ok(control)
     }

@@ -3,7 +3,7 @@
 use super::net::{World, address, name};
 use super::ring::{add, settles};
 use super::{FOUNDING_MS, founded};
-use crate::protocol::control::admission::{ADMISSION_PREFIX, VOTE_KEY};
+use crate::protocol::control::admission::paxos::{ADMISSION_PREFIX, VOTE_KEY};
 use crate::protocol::control::forget;
 use crate::protocol::lost::LOST_PREFIX;
 use crate::types::{NodeId, Wall};

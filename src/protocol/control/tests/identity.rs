@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::founded;
 use super::net::{Index, World, address, name};
-use crate::protocol::control::discovery::LOCATION_KEY;
+use crate::protocol::control::connections::discovery::LOCATION_KEY;
 use crate::protocol::control::{ConnId, ControlInput};
 
 const ORIGINALS: Range<Index> = 0..3;
@@ -59,8 +59,12 @@ fn assert_cluster(world: &World, nodes: Range<Index>) {
         assert!(node.conditions.confirmed, "node {at}: {:?}", node.log);
         let control = node.control.as_ref().unwrap();
         assert_eq!(control.not_ready(), None, "node {at}");
-        let mut connected: Vec<_> =
-            control.peers.live().into_iter().filter_map(|id| control.peers.process(id)).collect();
+        let mut connected: Vec<_> = control
+            .peers
+            .connected()
+            .into_iter()
+            .filter_map(|id| control.peers.process(id))
+            .collect();
         let others = nodes.clone().filter(|other| *other != at);
         let mut expected: Vec<_> = others.map(|other| world.nodes[other].boot).collect();
         connected.sort();

@@ -12,8 +12,8 @@ use rand::{RngExt, SeedableRng};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::builds::{Build, stored_steps};
-use crate::protocol::control::founding::whole;
-use crate::protocol::control::wire::decode_trackers;
+use crate::protocol::control::wire::encoding::whole;
+use crate::protocol::control::wire::messages::decode_trackers;
 use crate::protocol::control::*;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::PlacementTag;

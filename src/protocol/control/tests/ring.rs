@@ -8,7 +8,8 @@ use bytes::Bytes;
 
 use super::net::{Hold, Index, World, address, name};
 use super::{FOUNDING_MS, founded};
-use crate::protocol::control::admission::{Admission, Ballot, NOBODY, VOTE_KEY, Vote};
+use crate::protocol::control::admission::paxos::{VOTE_KEY, Vote};
+use crate::protocol::control::wire::admission::{Admission, Ballot, NOBODY};
 use crate::protocol::control::*;
 use crate::protocol::defect::Defect;
 use crate::protocol::message::PlacementTag;
@@ -492,7 +493,7 @@ fn a_node_that_does_not_know_that_it_has_left_joins_again() {
     let id = world.nodes[d].id;
     for node in &mut world.nodes[..3] {
         let control = node.control.as_mut().unwrap();
-        control.works.leavers.insert(id, control.now.mono);
+        control.topology.assume_left(id, control.env.now.mono);
     }
     settles(&mut world, &[0, 1, 2, d]);
 }
@@ -633,7 +634,7 @@ fn a_member_that_a_steward_took_for_idle_while_it_was_cut_off_is_not_cleared_awa
     let d = add(&mut world, "node-3");
     assert!(comes_to_say(&mut world, 0, "node-3 was admitted"));
     (1..4).for_each(|other| world.cut(0, other));
-    let proposes = |w: &World| w.nodes[0].control.as_ref().unwrap().proposes();
+    let proposes = |w: &World| w.nodes[0].control.as_ref().unwrap().admissions.has_proposals();
     assert!(world.run_until(CHANGE_MS, proposes).is_some(), "node-0 hears nothing of node-3");
     let named = |w: &World| newest(w, 1).number == 2;
     assert!(world.run_until(CHANGE_MS, named).is_some(), "the others make it a member");

@@ -5,12 +5,12 @@ use proptest::prelude::*;
 
 use super::founded;
 use super::net::address;
-use crate::protocol::control::admission::*;
-use crate::protocol::control::founding::whole;
-use crate::protocol::control::plan::Plan;
-use crate::protocol::control::swim::DatagramHeader;
-use crate::protocol::control::upgrade::{Announcement, Requirement, Steps};
-use crate::protocol::control::wire::*;
+use crate::protocol::control::failure_detection::swim::DatagramHeader;
+use crate::protocol::control::topology::planner::Plan;
+use crate::protocol::control::wire::admission::*;
+use crate::protocol::control::wire::encoding::whole;
+use crate::protocol::control::wire::features::{Announcement, Requirement, Steps};
+use crate::protocol::control::wire::messages::*;
 use crate::protocol::control::{ConnId, ControlInput, MemberState};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::PlacementTag;

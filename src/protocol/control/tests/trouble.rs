@@ -2,7 +2,7 @@
 
 use super::net::{World, address, name};
 use super::{FOUNDING_MS, founded};
-use crate::protocol::control::peers::Challenge;
+use crate::protocol::control::connections::peers::Challenge;
 use crate::protocol::control::{ConnId, ControlError, ControlInput, MemberState};
 use crate::types::{Boot, NodeId};
 
@@ -40,17 +40,17 @@ fn what_a_process_answered_before_it_died_does_not_make_its_next_start_a_copy() 
         world.power_off(1);
         for other in [0, 2] {
             let control = world.nodes[other].control.as_mut().unwrap();
-            let peer = control.peers.get_mut(id).filter(|peer| peer.is_live()).unwrap();
-            let since = peer.heard.unwrap();
-            peer.challenge = Some(Challenge { since, by: Boot(7), answered: true });
+            let peer = control.peers.get(id).filter(|peer| peer.is_connected()).unwrap();
+            let since = peer.last_message.unwrap();
+            control.peers.set_challenge(id, Some(Challenge { since, by: Boot(7), answered: true }));
         }
         world.start(1);
         world.run_ms(8_000);
         assert_eq!(world.nodes[1].stopped, None);
         for other in [0, 2] {
             let control = world.nodes[other].control.as_ref().unwrap();
-            let boot = world.nodes[1].control.as_ref().unwrap().identity.boot;
-            let peer = control.peers.get(id).filter(|peer| peer.is_live()).unwrap();
+            let boot = world.nodes[1].control.as_ref().unwrap().env.identity.boot;
+            let peer = control.peers.get(id).filter(|peer| peer.is_connected()).unwrap();
             assert_eq!(peer.record.boot, boot, "it has its place in the others' eyes again");
         }
     }

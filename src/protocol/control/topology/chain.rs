@@ -12,16 +12,16 @@ const RIVALS_MAX: usize = 32;
 
 /// What was heard that makes one rival stay, whatever its hash.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in super::super) struct Evidence {
+pub(super) struct Evidence {
     /// Versions that somebody reads from.
-    pub(in super::super) sync_acked: BTreeSet<PlacementTag>,
+    pub(super) sync_acked: BTreeSet<PlacementTag>,
     /// Versions whose homes have merged what somebody held.
-    pub(in super::super) synced: BTreeSet<PlacementTag>,
+    pub(super) synced: BTreeSet<PlacementTag>,
 }
 
 /// Why a version was not taken. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) enum NotTaken {
+pub(super) enum NotTaken {
     /// It is held, or older than what is live.
     Known,
     /// Its parent is not held; this is its tag.
@@ -34,7 +34,7 @@ pub(in super::super) enum NotTaken {
 
 /// What a version would be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) enum Taken {
+pub(super) enum Taken {
     /// A successor of a version that is held.
     Successor,
     /// The oldest live one: all before it have retired.
@@ -43,7 +43,7 @@ pub(in super::super) enum Taken {
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub(in super::super) struct Chain {
+pub(super) struct Chain {
     /// Held versions by tag: the oldest live one, and its descendants.
     held: BTreeMap<PlacementTag, Arc<Placement>>,
     /// Oldest first, never empty.
@@ -54,50 +54,50 @@ pub(in super::super) struct Chain {
 
 impl Chain {
     /// The chain of one version.
-    pub(in super::super) fn new(oldest: Arc<Placement>) -> Self {
+    pub(super) fn new(oldest: Arc<Placement>) -> Self {
         let held = BTreeMap::from([(oldest.tag, Arc::clone(&oldest))]);
         Self { held, live: vec![oldest], told_oldest: None }
     }
 
     /// Oldest first, never empty.
-    pub(in super::super) fn live(&self) -> &[Arc<Placement>] {
+    pub(super) fn live(&self) -> &[Arc<Placement>] {
         &self.live
     }
 
-    pub(in super::super) fn oldest(&self) -> &Arc<Placement> {
+    pub(super) fn oldest(&self) -> &Arc<Placement> {
         &self.live[0]
     }
 
-    pub(in super::super) fn newest(&self) -> &Arc<Placement> {
+    pub(super) fn newest(&self) -> &Arc<Placement> {
         &self.live[self.live.len() - 1]
     }
 
-    pub(in super::super) fn tags(&self) -> Vec<PlacementTag> {
+    pub(super) fn tags(&self) -> Vec<PlacementTag> {
         self.live.iter().map(|version| version.tag).collect()
     }
 
-    pub(in super::super) fn get(&self, tag: PlacementTag) -> Option<&Arc<Placement>> {
+    pub(super) fn get(&self, tag: PlacementTag) -> Option<&Arc<Placement>> {
         self.held.get(&tag)
     }
 
     /// Whether there is anything to choose from.
-    pub(in super::super) fn has_successors(&self) -> bool {
+    pub(super) fn has_successors(&self) -> bool {
         self.held.len() > 1
     }
 
     /// Everything held that is not live: rivals that lost, and their successors.
-    pub(in super::super) fn lost(&self) -> impl Iterator<Item = &Arc<Placement>> {
+    pub(super) fn lost(&self) -> impl Iterator<Item = &Arc<Placement>> {
         self.held.values().filter(|version| self.place(version.tag).is_none())
     }
 
     /// Where a version stands in the chain.
-    pub(in super::super) fn place(&self, tag: PlacementTag) -> Option<usize> {
+    pub(super) fn place(&self, tag: PlacementTag) -> Option<usize> {
         self.live.iter().position(|version| version.tag == tag)
     }
 
     /// How far a tracker has come on the chain: the place of the version that it names, or, if that is a
     /// rival that lost, of its nearest ancestor. None for a version that is not held.
-    pub(in super::super) fn reached(&self, tag: PlacementTag) -> Option<usize> {
+    pub(super) fn reached(&self, tag: PlacementTag) -> Option<usize> {
         let mut tag = tag;
         loop {
             if let Some(place) = self.place(tag) {
@@ -113,7 +113,7 @@ impl Chain {
     }
 
     /// Whether a version can be taken, and as what.
-    pub(in super::super) fn judge(&self, version: &Placement) -> Result<Taken, NotTaken> {
+    pub(super) fn judge(&self, version: &Placement) -> Result<Taken, NotTaken> {
         let tag = version.tag;
         if self.held.contains_key(&tag) || tag.number <= self.oldest().tag.number {
             return Err(NotTaken::Known);
@@ -134,7 +134,7 @@ impl Chain {
     }
 
     /// Takes a version, which is durable.
-    pub(in super::super) fn take(&mut self, version: Arc<Placement>) {
+    pub(super) fn take(&mut self, version: Arc<Placement>) {
         match self.judge(&version) {
             Ok(Taken::Successor) => drop(self.held.insert(version.tag, version)),
             Ok(Taken::Oldest) => *self = Self::new(version),
@@ -144,21 +144,21 @@ impl Chain {
 
     /// A member says that this is its oldest live version: so all before it have retired, and it has no
     /// rivals.
-    pub(in super::super) fn hear_oldest(&mut self, tag: PlacementTag) {
+    pub(super) fn hear_oldest(&mut self, tag: PlacementTag) {
         if tag.number > self.oldest().tag.number {
             self.told_oldest = Some(tag);
         }
     }
 
     /// The held version that a member said is its oldest, if that is ahead of this node's.
-    pub(in super::super) fn told_oldest(&self) -> Option<PlacementTag> {
+    pub(super) fn told_oldest(&self) -> Option<PlacementTag> {
         let ahead = |tag: &PlacementTag| tag.number > self.oldest().tag.number;
         self.told_oldest.filter(ahead).filter(|tag| self.held.contains_key(tag))
     }
 
     /// Everything before a held version has retired, which is durable. What does not descend from it is
     /// let go.
-    pub(in super::super) fn retire_before(&mut self, oldest: PlacementTag) {
+    pub(super) fn retire_before(&mut self, oldest: PlacementTag) {
         let Some(version) = self.held.get(&oldest).cloned() else { return };
         self.gone_before(oldest).iter().for_each(|tag| drop(self.held.remove(tag)));
         let rest = self.live.iter().skip_while(|live| live.tag != oldest);
@@ -167,12 +167,12 @@ impl Chain {
     }
 
     /// What [`Self::retire_before`] lets go.
-    pub(in super::super) fn gone_before(&self, oldest: PlacementTag) -> Vec<PlacementTag> {
+    pub(super) fn gone_before(&self, oldest: PlacementTag) -> Vec<PlacementTag> {
         self.held.keys().copied().filter(|tag| !self.descends(*tag, oldest)).collect()
     }
 
     /// Everything that is held.
-    pub(in super::super) fn all_held(&self) -> Vec<PlacementTag> {
+    pub(super) fn all_held(&self) -> Vec<PlacementTag> {
         self.held.keys().copied().collect()
     }
 
@@ -188,7 +188,7 @@ impl Chain {
     }
 
     /// Chooses among rivals anew; says whether the chain has changed.
-    pub(in super::super) fn choose(&mut self, evidence: &Evidence) -> bool {
+    pub(super) fn choose(&mut self, evidence: &Evidence) -> bool {
         let mut live = vec![Arc::clone(self.oldest())];
         while let Some(next) = self.winner(live[live.len() - 1].tag, evidence) {
             live.push(next);

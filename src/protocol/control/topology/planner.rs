@@ -1,80 +1,42 @@
-//! Making a placement version: the plan is durable with it, and made anew if a rival stays instead.
+//! Creates placement versions, and plans a change again if a concurrent version wins.
+//!
+//! Invariant: a plan is stored in one batch with its version, and deleted once its change is over.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::Bytes;
-
-use super::ring::Mistakes;
-use super::settle::put;
-use super::state::{Control, Pending};
-use super::steward::Stillness;
-use super::versions::keep_version;
-use super::waiting::Behind;
-use super::wire::{
-    Push, decode_list, decode_name, decode_option, decode_tag, encode_list, encode_option,
-    encode_tag, short_text,
-};
-use super::{Agreed, ControlEffect, Level, OrderId, operator::Ordered};
+use super::report::GaveWay;
+use super::state::{Topology, put_version};
 use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::protocol::control::command::Agreed;
+use crate::protocol::control::connections::peers::Peers;
+use crate::protocol::control::env::Env;
+use crate::protocol::control::interface::{ControlEffect, Level, OrderId};
+use crate::protocol::control::persistence::Pending;
+use crate::protocol::control::wire::encoding::{
+    decode_list, decode_name, decode_option, decode_tag, delete, encode_list, encode_option,
+    encode_tag, put, short_text,
+};
+use crate::protocol::control::wire::messages::Push;
 use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{Change, Member, Placement, PlanRefused, ZONE_BYTES_MAX};
-use crate::protocol::step::{self, Space};
-use crate::types::{Mono, NodeId, NodeName};
+use crate::protocol::placement::{
+    Change, LIVE_MAX, Member, Placement, PlanRefused, ZONE_BYTES_MAX,
+};
+use crate::types::NodeName;
 
 /// Where the plan of the last version that this node has made is stored.
-pub(super) const PLAN_KEY: &[u8] = b"control/plan";
+pub(crate) const PLAN_KEY: &[u8] = b"control/plan";
 
-/// What a version was made for.
+/// A version that this node created, and the change that it carries out.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Plan {
-    /// The version.
-    pub(super) tag: PlacementTag,
-    pub(super) change: Change,
-    /// The version that it was first made as, which whoever ordered it was told; not kept over a restart.
-    pub(super) told: PlacementTag,
-}
-
-/// What became of a change whose version gave way to a rival. (One whose version stays needs no telling: all see it.)
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct GaveWay {
-    /// The version that it was first made as.
-    pub(super) told: PlacementTag,
-    pub(super) fate: Fate,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
-    /// It was made anew, on the rival.
-    MadeAnew,
-    Done,
-    /// It cannot be done any more.
-    GivenUp(PlanRefused),
-}
-
-/// What this node does about the ring as steward or for an operator.
-#[derive(Default)]
-pub(super) struct Works {
-    pub(super) plan: Option<Plan>,
-    /// The last change that gave way to another.
-    pub(super) gave_way: Option<GaveWay>,
-    /// A version of this node's making is on its way to the disk.
-    pub(super) planning: bool,
-    pub(super) order: Option<Ordered>,
-    pub(super) stillness: Stillness,
-    /// Disks that were members of a version that has retired, and are of none that is live: they leave, though
-    /// nobody may have heard them say so yet.
-    pub(super) leavers: BTreeMap<NodeId, Mono>,
-    /// Nodes whose names were removed, and that are there again: since when, without a break.
-    pub(super) returned: BTreeMap<NodeId, Mono>,
-    /// What was last said of nodes that do not join by themselves.
-    pub(super) kept_out: BTreeSet<String>,
-    pub(super) behind: Behind,
-    pub(super) mistakes: Mistakes,
+pub(crate) struct Plan {
+    pub(crate) tag: PlacementTag,
+    pub(crate) change: Change,
+    /// The change's first version, which the admin was told. It is not stored.
+    pub(crate) told: PlacementTag,
 }
 
 impl Plan {
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         encode_tag(self.tag, out);
         let Change { joins, leaves, reweighed, rezoned, replicas } = &self.change;
         encode_list(joins, out, |member, out| {
@@ -94,7 +56,7 @@ impl Plan {
         encode_option(replicas.as_ref(), out, |replicas, out| out.push(*replicas));
     }
 
-    pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         let zone = |r: &mut Reader| short_text(r, ZONE_BYTES_MAX);
         let tag = decode_tag(r)?;
         let change = Change {
@@ -121,26 +83,59 @@ impl Plan {
     }
 }
 
-impl Control {
-    /// Makes the successor of the newest version by a change, and remembers what for.
-    pub(super) fn make_version(
+#[derive(Default)]
+pub(crate) struct Planner {
+    plan: Option<Plan>,
+    /// The outcome of the last change that lost to a concurrent one.
+    superseded: Option<GaveWay>,
+    writing: bool,
+}
+
+impl Planner {
+    pub(crate) fn restore(&mut self, plan: Plan) {
+        self.plan = Some(plan);
+    }
+
+    pub(crate) fn is_writing(&self) -> bool {
+        self.writing
+    }
+
+    pub(crate) fn has_plan(&self) -> bool {
+        self.plan.is_some()
+    }
+
+    pub(crate) fn superseded(&self) -> Option<GaveWay> {
+        self.superseded.clone()
+    }
+
+    /// Creates the successor of the newest version. The command is answered once it is durable.
+    pub(crate) fn apply(
         &mut self,
+        env: &mut Env,
+        topology: &Topology,
         change: Change,
-        order: Option<OrderId>,
+        command: Option<OrderId>,
     ) -> Result<(), PlanRefused> {
-        let Some(newest) = self.placement() else { return Err(PlanRefused::NothingChanges) };
-        let version = Arc::new(newest.next(&change)?);
-        let plan = Plan { tag: version.tag, change, told: version.tag };
-        let mut value = Vec::new();
-        plan.encode(&mut value);
-        self.works.plan = Some(plan);
-        self.write_version(version, vec![put(PLAN_KEY, value)], order);
+        let version = topology.newest().ok_or(PlanRefused::NothingChanges)?.next(&change)?;
+        let plan = self.plan.insert(Plan { tag: version.tag, change, told: version.tag });
+        let changes = vec![put(PLAN_KEY, |out| plan.encode(out)), put_version(&version)];
+        self.writing = true;
+        env.persist(changes, Pending::Planned(Arc::new(version), command));
         Ok(())
     }
 
-    /// Makes the successor of the newest version without members who were removed. What for is in the
-    /// log of admissions. False if there is no such version.
-    pub(super) fn make_removal(&mut self, newest: &Placement, removed: Vec<NodeName>) -> bool {
+    /// Creates a version without the removed members. It needs no plan, because the membership log
+    /// records them. Returns whether this takes precedence over other changes.
+    pub(crate) fn drop_removed(&mut self, env: &mut Env, topology: &Topology) -> bool {
+        let Some((cluster, newest)) = topology.cluster().zip(topology.newest()) else {
+            return false;
+        };
+        let names = newest.members.iter().map(|member| &member.name);
+        let removed: Vec<_> =
+            names.filter(|name| cluster.removed.contains(*name)).cloned().collect();
+        if removed.is_empty() || topology.live().len() == LIVE_MAX {
+            return !removed.is_empty();
+        }
         let Ok(version) = newest.without(removed) else { return false };
         if version.replicas < newest.replicas {
             // Another change was agreed to at the same time.
@@ -149,100 +144,95 @@ impl Control {
                 "too few members remain for N = {wanted}: each partition has {replicas} replicas \
                  until more nodes join"
             );
-            self.log(Level::Warn, sentence);
+            env.log(Level::Warn, sentence);
         }
-        self.write_version(Arc::new(version), Vec::new(), None);
+        self.writing = true;
+        env.persist(vec![put_version(&version)], Pending::Planned(Arc::new(version), None));
         true
     }
 
-    fn write_version(
+    pub(crate) fn on_durable(
         &mut self,
+        env: &mut Env,
+        peers: &Peers,
+        topology: &mut Topology,
         version: Arc<Placement>,
-        mut changes: Vec<step::Change>,
-        order: Option<OrderId>,
+        command: Option<OrderId>,
     ) {
-        self.works.planning = true;
-        changes.push(keep_version(&version));
-        self.write(changes, Pending::Planned(version, order));
-    }
-
-    /// A version of this node's making is durable: all hear of it.
-    pub(super) fn planned(&mut self, version: Arc<Placement>, order: Option<OrderId>) {
-        self.works.planning = false;
-        let tag = version.tag;
-        let Some(ring) = &mut self.ring else { return };
-        ring.chain.take(Arc::clone(&version));
-        let evidence = ring.evidence();
-        ring.chain.choose(&evidence);
+        self.writing = false;
+        let (tag, tables) = (version.tag, vec![version.encode().into()]);
         let sentence = format!(
             "created placement version {} ({:016x}): {} members",
             tag.number,
             tag.hash,
             version.members.len()
         );
-        self.log(Level::Info, sentence);
-        let (placements, table) = (self.placements(), Bytes::from(version.encode()));
-        self.tell_all(|| Push {
-            placements: placements.clone(),
-            tables: vec![table.clone()],
-            ..Push::default()
-        });
-        if let Some(order) = order {
-            let agreed = Agreed { placement: Some(tag) };
-            self.effects.push(ControlEffect::Answer(order, Ok(agreed)));
+        env.log(Level::Info, sentence);
+        topology.add_own_version(version);
+        peers.broadcast(env, &Push { placements: topology.tags(), tables, ..Push::default() });
+        if let Some(id) = command {
+            env.emit(ControlEffect::Answer(id, Ok(Agreed { placement: Some(tag) })));
         }
     }
 
-    /// Looks after the plan of the last version that this node made: it is done once the version is the
-    /// oldest live one, and made anew once a rival is that.
-    pub(super) fn mind_plan(&mut self) {
-        let (Some(plan), Some(ring)) = (&self.works.plan, &self.ring) else { return };
-        let chain = &ring.chain;
-        let place = chain.place(plan.tag);
-        if self.works.planning || place.is_some_and(|place| place > 0) {
+    /// Ends the plan once its version is the oldest, or plans again once another version is.
+    pub(crate) fn advance(&mut self, env: &mut Env, topology: &Topology) {
+        let Some((plan, newest)) = self.plan.as_ref().zip(topology.newest()) else { return };
+        let is_done = topology.live()[0].tag == plan.tag;
+        if self.writing || (!is_done && topology.is_changing()) {
             return;
         }
-        let told = plan.told;
-        if place == Some(0) {
-            let gave_way = self.works.gave_way.as_mut().filter(|gave_way| gave_way.told == told);
-            gave_way.into_iter().for_each(|gave_way| gave_way.fate = Fate::Done);
-            return self.end_plan();
+        let (number, told, version) = (plan.tag.number, plan.told, plan.told.to_string());
+        if is_done {
+            if let Some(outcome) = self.superseded.as_mut().filter(|it| it.version == version) {
+                (outcome.over, outcome.given_up) = (true, None);
+            }
+            return self.finish(env);
         }
-        if chain.live().len() > 1 {
-            return;
+        let result = self.apply(env, topology, plan.left(newest), None);
+        let over = result.is_err();
+        let given_up =
+            result.err().filter(|it| *it != PlanRefused::NothingChanges).map(|it| it.to_string());
+        if let Some(refused) = &given_up {
+            let line = format!(
+                "the change of placement version {number} can no longer be applied: {refused}"
+            );
+            env.log(Level::Warn, line);
         }
-        let (number, change) = (plan.tag.number, plan.left(chain.newest()));
-        let made = self.make_version(change, None);
-        let fate = match &made {
-            Ok(()) => Fate::MadeAnew,
-            Err(PlanRefused::NothingChanges) => Fate::Done,
-            Err(refused) => Fate::GivenUp(refused.clone()),
-        };
-        self.works.gave_way = Some(GaveWay { told, fate });
-        match made {
-            Ok(()) => {
-                self.works.plan.iter_mut().for_each(|plan| plan.told = told);
-                let sentence = format!(
-                    "placement version {number} conflicted with a concurrent change, which takes \
+        self.superseded = Some(GaveWay { version, over, given_up });
+        if over {
+            return self.finish(env);
+        }
+        self.plan.iter_mut().for_each(|plan| plan.told = told);
+        let line = format!(
+            "placement version {number} conflicted with a concurrent change, which takes \
                      precedence: planning its change again"
-                );
-                self.log(Level::Info, sentence);
-            }
-            Err(PlanRefused::NothingChanges) => self.end_plan(),
-            Err(refused) => {
-                let sentence = format!(
-                    "the change of placement version {number} can no longer be applied: {refused}"
-                );
-                self.log(Level::Warn, sentence);
-                self.end_plan();
-            }
-        }
+        );
+        env.log(Level::Info, line);
     }
 
-    fn end_plan(&mut self) {
-        self.works.plan = None;
-        let gone =
-            step::Change { space: Space::Meta, key: Bytes::from_static(PLAN_KEY), value: None };
-        self.write(vec![gone], Pending::PlanDone);
+    fn finish(&mut self, env: &mut Env) {
+        self.plan = None;
+        env.persist(vec![delete(PLAN_KEY)], Pending::Nothing);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::control::tests::fixtures;
+
+    #[test]
+    fn a_version_becomes_live_only_once_it_is_durable() {
+        let (env, mut topology, mut planner) =
+            (&mut fixtures::env(), fixtures::topology(), Planner::default());
+        let change = Change { reweighed: vec![(fixtures::name(2), 2)], ..Change::default() };
+        planner.apply(env, &topology, change, None).unwrap();
+        assert!(planner.is_writing() && !topology.is_changing());
+        let Some(Pending::Planned(version, _)) = env.persistence.complete(1) else {
+            panic!("no version")
+        };
+        planner.on_durable(env, &Peers::default(), &mut topology, version, None);
+        assert!(!planner.is_writing() && topology.is_changing());
     }
 }

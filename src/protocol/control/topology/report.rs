@@ -1,18 +1,18 @@
-//! Who holds a change of the ring up, since when, and what ends that.
+//! The progress of a ring change, as operators see it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::plan::Fate;
 use super::ring::Stage;
-use super::state::Control;
+use super::state::Topology;
+use crate::protocol::control::connections::peers::Peers;
+use crate::protocol::control::env::Env;
 use crate::protocol::message::PlacementTag;
+use crate::protocol::placement::Member;
 use crate::protocol::progress::Waiting;
+use crate::protocol::spelling::distance;
 use crate::types::{Mono, NodeName, Now};
-
-/// Since when each member has held up which version at which stage.
-pub(super) type Behind = BTreeMap<NodeName, (PlacementTag, Stage, Mono)>;
 
 /// A change of the ring that is under way. Versions are `number:hash`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,132 +69,112 @@ pub struct Waits {
     pub remedy: String,
 }
 
-impl Control {
-    /// The ring's live versions, and whom a change waits for.
-    #[must_use]
-    pub fn change_report(&self, now: Now) -> ChangeReport {
-        let Some((ring, disks)) = self.ring_and_disks() else { return ChangeReport::default() };
-        let live = ring.chain.live();
-        let waits = self.works.behind.iter().map(|(name, (tag, stage, since))| {
-            let reachable = self.is_there(name);
-            Waits {
-                name: name.to_string(),
-                stage: in_words(*stage).to_owned(),
-                version: tag.to_string(),
-                since_ms: now.mono.micros_since(*since) / 1000,
-                reachable,
-                remedy: remedy(name, *stage, reachable),
-            }
-        });
-        let members: BTreeSet<&NodeName> =
-            live.iter().flat_map(|version| &version.members).map(|member| &member.name).collect();
-        let reached = |stage| {
-            let newest = |name: &&&NodeName| ring.reached(name, stage, disks) >= live.len() - 1;
-            members.iter().filter(newest).count()
-        };
-        ChangeReport {
-            live: ring.chain.tags().into_iter().map(|tag| tag.to_string()).collect(),
-            reads: live[ring.reads(disks)].tag.to_string(),
-            all_acked: live[ring.all_acked(disks)].tag.to_string(),
-            replicas: live.iter().map(|version| version.replicas).min().unwrap_or_default(),
-            members: members.len(),
-            acked: reached(Stage::Ack),
-            synced: reached(Stage::Sync),
-            reading: reached(Stage::SyncAck),
-            waits: waits.collect(),
-            left: ring.progress.waiting,
-            gave_way: self.works.gave_way.as_ref().map(|gave_way| GaveWay {
-                version: gave_way.told.to_string(),
-                over: gave_way.fate != Fate::MadeAnew,
-                given_up: match &gave_way.fate {
-                    Fate::GivenUp(refused) => Some(refused.to_string()),
-                    Fate::MadeAnew | Fate::Done => None,
-                },
-            }),
+pub(crate) fn change_report(
+    peers: &Peers,
+    topology: &Topology,
+    gave_way: Option<GaveWay>,
+    now: Now,
+) -> ChangeReport {
+    let Some((ring, disks)) = topology.ring() else { return ChangeReport::default() };
+    let live = ring.chain.live();
+    let waits = topology.stragglers().iter().map(|(name, (tag, stage, since))| {
+        let reachable = topology.is_reachable(peers, name);
+        Waits {
+            name: name.to_string(),
+            stage: in_words(*stage).to_owned(),
+            version: tag.to_string(),
+            since_ms: now.mono.micros_since(*since) / 1000,
+            reachable,
+            remedy: remedy(name, *stage, reachable),
         }
+    });
+    let members: BTreeSet<&NodeName> =
+        live.iter().flat_map(|version| &version.members).map(|member| &member.name).collect();
+    let reached = |stage| {
+        let newest = |name: &&&NodeName| ring.reached(name, stage, disks) >= live.len() - 1;
+        members.iter().filter(newest).count()
+    };
+    ChangeReport {
+        live: ring.chain.tags().into_iter().map(|tag| tag.to_string()).collect(),
+        reads: live[ring.reads(disks)].tag.to_string(),
+        all_acked: live[ring.all_acked(disks)].tag.to_string(),
+        replicas: live.iter().map(|version| version.replicas).min().unwrap_or_default(),
+        members: members.len(),
+        acked: reached(Stage::Ack),
+        synced: reached(Stage::Sync),
+        reading: reached(Stage::SyncAck),
+        waits: waits.collect(),
+        left: ring.progress.waiting,
+        gave_way,
     }
+}
 
-    /// Notes who holds up the next step.
-    pub(super) fn note_behind(&mut self) {
-        // Asked after every input, and nearly always so.
-        if !self.is_changing() {
-            return self.works.behind.clear();
+/// The members that a change waits for, as the end of a sentence.
+pub(crate) fn describe_stragglers(peers: &Peers, topology: &Topology) -> String {
+    let wait = |(name, (_, stage, _)): (&NodeName, &(PlacementTag, Stage, Mono))| {
+        let stage = *stage;
+        format!("; waiting for {name}: {}", remedy(name, stage, topology.is_reachable(peers, name)))
+    };
+    topology.stragglers().iter().map(wait).take(3).collect()
+}
+
+/// Why this node does not serve as a ring member, if it does not.
+pub(crate) fn why_not_in_ring(env: &Env, peers: &Peers, topology: &Topology) -> Option<String> {
+    let (ring, disks) = topology.ring()?;
+    let (me, live) = (&env.identity.name, ring.chain.live());
+    let named = live.iter().position(|version| version.member(me).is_some());
+    let Some(place) = named else {
+        if ring.own.left {
+            return Some(format!("{me} has left the ring and is handing off its remaining data"));
         }
-        let mut behind = Behind::new();
-        if let Some((ring, disks)) = self.ring_and_disks() {
-            let live = ring.chain.live();
-            let newest = live.len() - 1;
-            // A stage begins for all when the one before it is over for all.
-            let stage = if ring.all_acked(disks) < newest {
-                Stage::Ack
-            } else if ring.reads(disks) < newest {
-                Stage::Sync
+        let how = check_zone(topology, me, &env.config.zone);
+        let how = how.unwrap_or_else(|| {
+            if env.config.auto_join {
+                "it joins once no node has connected or disconnected for membership.settle"
             } else {
-                Stage::SyncAck
-            };
-            let members = live.iter().flat_map(|version| &version.members);
-            for member in members {
-                if ring.reached(&member.name, stage, disks) < newest {
-                    let (tag, now) = (live[newest].tag, self.now.mono);
-                    let known = self.works.behind.get(&member.name);
-                    let known = known.filter(|(t, s, _)| (*t, *s) == (tag, stage));
-                    let since = known.map_or(now, |(_, _, since)| *since);
-                    behind.insert(member.name.clone(), (tag, stage, since));
-                }
+                "membership.auto_join is off, so add it with `coterie apply --join`"
             }
-        }
-        self.works.behind = behind;
-    }
-
-    /// Whom a change waits for, as the end of a sentence.
-    pub(super) fn waits_in_words(&self) -> String {
-        let wait = |(name, (_, stage, _)): (&NodeName, &(PlacementTag, Stage, Mono))| {
-            let stage = *stage;
-            format!("; waiting for {name}: {}", remedy(name, stage, self.is_there(name)))
-        };
-        self.works.behind.iter().map(wait).take(3).collect()
-    }
-
-    /// Why this node has no part in the ring yet, or any more; none if it is a member that all know.
-    pub(super) fn membership_waits_for(&self) -> Option<String> {
-        let (ring, disks) = self.ring_and_disks()?;
-        let (me, live) = (&self.identity.name, ring.chain.live());
-        let named = live.iter().position(|version| version.member(me).is_some());
-        let Some(place) = named else {
-            if ring.own.left {
-                return Some(format!(
-                    "{me} has left the ring and is handing off its remaining data"
-                ));
-            }
-            let how = self.zone_waits_for(ring.chain.newest(), me, &self.config.zone);
-            let how = how.unwrap_or_else(|| {
-                if self.config.auto_join {
-                    "it joins once no node has connected or disconnected for membership.settle"
-                } else {
-                    "membership.auto_join is off, so add it with `coterie apply --join`"
-                }
-                .to_owned()
-            });
-            return Some(format!("{me} is not a member yet: {how}"));
-        };
-        let disk = self.founding.cluster().and_then(|cluster| cluster.ids.get(me));
-        if disk != Some(&self.identity.id) {
-            return Some(format!(
-                "{me} was removed under another node ID: it joins as a new member after the ring \
+            .to_owned()
+        });
+        return Some(format!("{me} is not a member yet: {how}"));
+    };
+    let disk = topology.cluster().and_then(|cluster| cluster.ids.get(me));
+    if disk != Some(&env.identity.id) {
+        return Some(format!(
+            "{me} was removed under another node ID: it joins as a new member after the ring \
                  change"
-            ));
-        }
-        let synced = ring.chain.reached(ring.own.sync).unwrap_or(0);
-        if place <= ring.all_acked(disks).max(synced) {
-            return None;
-        }
-        let number = live[place].tag.number;
-        let waits = self.waits_in_words();
-        Some(format!(
-            "{me} is joining with placement version {number}, which not all members have \
-             acknowledged yet{waits}"
-        ))
+        ));
     }
+    let synced = ring.chain.reached(ring.own.sync).unwrap_or(0);
+    if place <= ring.all_acked(disks).max(synced) {
+        return None;
+    }
+    let number = live[place].tag.number;
+    let waits = describe_stragglers(peers, topology);
+    Some(format!(
+        "{me} is joining with placement version {number}, which not all members have \
+             acknowledged yet{waits}"
+    ))
+}
+
+/// Why a node's zone keeps it from joining automatically. A misspelt zone would count as a separate
+/// failure domain, so an operator must confirm a new one. An initial member may return to its own.
+pub(crate) fn check_zone(topology: &Topology, name: &NodeName, zone: &str) -> Option<String> {
+    let newest = topology.newest()?;
+    let zones: BTreeSet<&str> = newest.members.iter().map(|m| m.zone.as_str()).collect();
+    if zone.is_empty() || zones.contains("") || zones.contains(zone) {
+        return None;
+    }
+    let is_its_own = |member: &Member| member.name == *name && member.zone == zone;
+    if topology.cluster()?.first.members.iter().any(is_its_own) {
+        return None;
+    }
+    let nearest = zones.into_iter().min_by_key(|known| distance(zone, known))?;
+    Some(format!(
+        "no member is in its zone {zone:?}, and the closest match is {nearest:?}: correct \
+             node.zone and restart it; or, if the zone is new, run `coterie apply --join {name} \
+             --new-zone {zone}`"
+    ))
 }
 
 fn in_words(stage: Stage) -> &'static str {

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::super::wire::Trackers;
-use super::{Chain, Evidence, Heard};
+use super::chain::{Chain, Evidence};
+use super::trackers::Heard;
+use crate::protocol::control::wire::messages::Trackers;
 #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
 use crate::protocol::defect::Defect;
 use crate::protocol::message::PlacementTag;
@@ -14,14 +15,14 @@ use crate::types::{NodeId, NodeName};
 
 /// Which of a member's trackers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) enum Stage {
+pub(super) enum Stage {
     Ack,
     Sync,
     SyncAck,
 }
 
 impl Stage {
-    pub(in super::super) fn of(self, trackers: &Trackers) -> PlacementTag {
+    pub(super) fn of(self, trackers: &Trackers) -> PlacementTag {
         match self {
             Self::Ack => trackers.ack,
             Self::Sync => trackers.sync,
@@ -32,32 +33,32 @@ impl Stage {
 
 /// Which disk each name is, by the log of admissions.
 #[derive(Clone, Copy)]
-pub(in super::super) struct Disks<'a> {
-    pub(in super::super) ids: &'a BTreeMap<NodeName, NodeId>,
-    pub(in super::super) removed: &'a BTreeSet<NodeName>,
+pub(super) struct Disks<'a> {
+    pub(super) ids: &'a BTreeMap<NodeName, NodeId>,
+    pub(super) removed: &'a BTreeSet<NodeName>,
 }
 
 /// Versions and trackers, as one node knows them. See the module above.
 #[derive(Clone, Debug)]
-pub(in super::super) struct Ring {
-    pub(in super::super) chain: Chain,
-    pub(in super::super) heard: Heard,
+pub(super) struct Ring {
+    pub(super) chain: Chain,
+    pub(super) heard: Heard,
     /// This disk's trackers, durable; default before the first.
-    pub(in super::super) own: Trackers,
+    pub(super) own: Trackers,
     /// What this node's workers last said.
-    pub(in super::super) progress: Progress,
+    pub(super) progress: Progress,
     /// Trackers, a version or a retirement are on their way to the disk.
-    pub(in super::super) writing: bool,
+    pub(super) writing: bool,
     /// The version that it was last decided to read from for good: it is durable soon, if not yet.
-    pub(in super::super) pledged: PlacementTag,
+    pub(super) pledged: PlacementTag,
     /// Versions that were heard and are on their way to the disk.
-    pub(in super::super) incoming: BTreeSet<PlacementTag>,
-    pub(in super::super) mistakes: Mistakes,
+    pub(super) incoming: BTreeSet<PlacementTag>,
+    pub(super) mistakes: Mistakes,
 }
 
 /// Mistakes that are made on purpose: see [`crate::protocol::defect`].
 #[derive(Clone, Copy, Debug, Default)]
-pub(in super::super) struct Mistakes {
+pub(super) struct Mistakes {
     /// A version retires once the next one is synced.
     retire_early: bool,
     /// Trackers count by number, whatever the hash.
@@ -66,7 +67,7 @@ pub(in super::super) struct Mistakes {
 
 #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
 impl Mistakes {
-    pub(in super::super) fn make(&mut self, defect: Defect) {
+    pub(super) fn make(&mut self, defect: Defect) {
         self.retire_early |= defect == Defect::RetireEarly;
         self.bare_numbers |= defect == Defect::BareTrackers;
     }
@@ -74,7 +75,7 @@ impl Mistakes {
 
 impl Ring {
     /// The ring of a founded cluster, as a disk knows it that has published nothing.
-    pub(in super::super) fn new(oldest: Arc<Placement>, name: NodeName, id: NodeId) -> Self {
+    pub(super) fn new(oldest: Arc<Placement>, name: NodeName, id: NodeId) -> Self {
         let none = PlacementTag::default();
         let own =
             Trackers { name, id, count: 0, ack: none, sync: none, sync_ack: none, left: false };
@@ -91,7 +92,7 @@ impl Ring {
     }
 
     /// What speaks for one rival or another.
-    pub(in super::super) fn evidence(&self) -> Evidence {
+    pub(super) fn evidence(&self) -> Evidence {
         let mut evidence = Evidence::default();
         for trackers in self.heard.all().chain([&self.own]) {
             evidence.sync_acked.insert(trackers.sync_ack);
@@ -101,7 +102,7 @@ impl Ring {
     }
 
     /// What a name's disk has published; none if that was not heard.
-    pub(in super::super) fn trackers_of(&self, name: &NodeName, id: NodeId) -> Option<&Trackers> {
+    pub(super) fn trackers_of(&self, name: &NodeName, id: NodeId) -> Option<&Trackers> {
         if (name, id) == (&self.own.name, self.own.id) {
             return Some(&self.own);
         }
@@ -109,12 +110,7 @@ impl Ring {
     }
 
     /// How far a member has come: a place in the chain, and beyond its end if the name was removed.
-    pub(in super::super) fn reached(
-        &self,
-        name: &NodeName,
-        stage: Stage,
-        disks: Disks<'_>,
-    ) -> usize {
+    pub(super) fn reached(&self, name: &NodeName, stage: Stage, disks: Disks<'_>) -> usize {
         match disks.ids.get(name) {
             None if disks.removed.contains(name) => usize::MAX,
             None => 0,
@@ -147,12 +143,12 @@ impl Ring {
     }
 
     /// The place of the newest version that every member has acked.
-    pub(in super::super) fn all_acked(&self, disks: Disks<'_>) -> usize {
+    pub(super) fn all_acked(&self, disks: Disks<'_>) -> usize {
         self.all_reached(self.chain.live(), Stage::Ack, disks)
     }
 
     /// The place of the version that reads ask.
-    pub(in super::super) fn reads(&self, disks: Disks<'_>) -> usize {
+    pub(super) fn reads(&self, disks: Disks<'_>) -> usize {
         if self.chain.live().len() == 1 {
             return 0;
         }
@@ -162,7 +158,7 @@ impl Ring {
     }
 
     /// The version that is the oldest from now on, if the oldest has retired.
-    pub(in super::super) fn retires(&self, disks: Disks<'_>) -> Option<PlacementTag> {
+    pub(super) fn retires(&self, disks: Disks<'_>) -> Option<PlacementTag> {
         if let Some(told) = self.chain.told_oldest() {
             return Some(told);
         }
@@ -175,11 +171,7 @@ impl Ring {
     /// This node's trackers once everything before `oldest` has retired, if it has left the ring with that: whoever
     /// leaves has said before that it reads from the next version. One whose name was removed, and that is about
     /// to join anew, has not left.
-    pub(in super::super) fn leaves(
-        &self,
-        oldest: PlacementTag,
-        disks: Disks<'_>,
-    ) -> Option<Trackers> {
+    pub(super) fn leaves(&self, oldest: PlacementTag, disks: Disks<'_>) -> Option<Trackers> {
         let live = self.chain.live();
         let names_me = |v: &Arc<Placement>| v.member(&self.own.name).is_some();
         let left = self.chain.place(oldest).is_some_and(|at| !live[at..].iter().any(names_me));
@@ -191,13 +183,13 @@ impl Ring {
     }
 
     /// The place of the newest version that this node has said to have acknowledged.
-    pub(in super::super) fn acked(&self) -> usize {
+    pub(super) fn acked(&self) -> usize {
         self.place_of(self.own.ack)
     }
 
     /// This node's trackers as they are to be published next, if they have changed; at most the version in
     /// the place `acks` is acknowledged.
-    pub(in super::super) fn advance(&self, disks: Disks<'_>, acks: usize) -> Option<Trackers> {
+    pub(super) fn advance(&self, disks: Disks<'_>, acks: usize) -> Option<Trackers> {
         let live = self.chain.live();
         let names_me = |v: &Arc<Placement>| v.member(&self.own.name).is_some();
         // Where there was one version only, nobody asks how far anybody is.

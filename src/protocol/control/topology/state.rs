@@ -1,34 +1,45 @@
-//! Placement versions and trackers on their way: told, asked for, made durable, acted on. See
-//! [`super::ring`] for what they mean.
+//! The cluster as this node knows it: the membership log, the placement versions and the trackers.
+//!
+//! Invariant: the log, the versions and this node's trackers change only after they are durable.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64;
 
-use super::founding::Cluster;
-use super::ring::{Chain, Disks, NotTaken, Ring, Taken};
-use super::settle::put;
-use super::state::{Control, Pending};
-use super::steward::RETURN_SETTLES;
-use super::wire::{Push, Trackers, decode_tag, decode_trackers, encode_tag, encode_trackers};
-use super::{Level, founding::whole};
+use super::chain::{NotTaken, Taken};
+use super::ring::{Disks, Mistakes, Ring, Stage};
+use crate::protocol::control::cluster::{Cluster, Standing};
+use crate::protocol::control::command::Refusal;
+use crate::protocol::control::connections::peers::Peers;
+use crate::protocol::control::env::Env;
+use crate::protocol::control::interface::Level;
+use crate::protocol::control::persistence::Pending;
+use crate::protocol::control::wire::admission::Admission;
+use crate::protocol::control::wire::encoding::{decode_tag, delete, encode_tag, put, whole};
+use crate::protocol::control::wire::messages::{Push, Trackers, decode_trackers, encode_trackers};
+#[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
+use crate::protocol::defect::Defect;
 use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{LIVE_MAX, Placement, Version};
-use crate::protocol::step::{Change, Space};
+use crate::protocol::placement::{LIVE_MAX, Placement};
+use crate::protocol::progress::{Progress, Waiting};
+use crate::protocol::step::Change;
 use crate::types::{Mono, NodeId, NodeName};
 
 /// Where versions but the first are stored: this, the number and the hash, big-endian.
-pub(super) const VERSION_PREFIX: &[u8] = b"control/placement/";
+pub(crate) const VERSION_PREFIX: &[u8] = b"control/placement/";
 /// Where the tag of the oldest live version is stored, once the first has retired.
-pub(super) const OLDEST_KEY: &[u8] = b"control/oldest";
+pub(crate) const OLDEST_KEY: &[u8] = b"control/oldest";
 /// Where this disk's trackers are stored.
-pub(super) const TRACKERS_KEY: &[u8] = b"control/trackers";
+pub(crate) const TRACKERS_KEY: &[u8] = b"control/trackers";
+
+/// A node that left or was removed rejoins only after this many times `membership.settle`. A
+/// supervisor may restart it just before it is scaled down.
+const REJOIN_SETTLES: u64 = 6;
 
 /// What is stored of the ring.
 #[derive(Default)]
-pub(super) struct StoredRing {
+pub(crate) struct StoredRing {
     versions: Vec<Placement>,
     oldest: Option<PlacementTag>,
     trackers: Option<Trackers>,
@@ -36,7 +47,7 @@ pub(super) struct StoredRing {
 
 impl StoredRing {
     /// Takes back an entry; false if it is none of these, none if it is damaged.
-    pub(super) fn read(&mut self, key: &[u8], value: &Bytes) -> Option<bool> {
+    pub(crate) fn read(&mut self, key: &[u8], value: &Bytes) -> Option<bool> {
         if key.starts_with(VERSION_PREFIX) {
             self.versions.push(Placement::decode(value).ok()?);
         } else if key == OLDEST_KEY {
@@ -51,7 +62,7 @@ impl StoredRing {
 
     /// The ring of a cluster as this disk knows it; none if its oldest version is missing. Versions that
     /// do not descend from that one were let go.
-    pub(super) fn ring(self, cluster: &Cluster, name: &NodeName, id: NodeId) -> Option<Ring> {
+    fn ring(self, cluster: &Cluster, name: &NodeName, id: NodeId) -> Option<Ring> {
         let Self { mut versions, oldest, trackers } = self;
         versions.sort_by_key(|version| version.tag);
         let first = cluster.first.tag;
@@ -79,199 +90,229 @@ fn version_key(tag: PlacementTag) -> Bytes {
     [VERSION_PREFIX, &tag.number.to_be_bytes(), &tag.hash.to_be_bytes()].concat().into()
 }
 
-fn put_oldest(tag: PlacementTag) -> Change {
-    let mut value = Vec::new();
-    encode_tag(tag, &mut value);
-    put(OLDEST_KEY, value)
+#[derive(Default)]
+pub(crate) struct Topology {
+    /// None until the cluster is bootstrapped.
+    state: Option<(Cluster, Ring)>,
+    /// Node IDs that were only in retired versions, and since when. They may not have said so yet.
+    leavers: BTreeMap<NodeId, Mono>,
+    /// The members that the current ring change waits for: at which version and stage, since when.
+    stragglers: BTreeMap<NodeName, (PlacementTag, Stage, Mono)>,
+    defects: Mistakes,
 }
 
-fn put_trackers(own: &Trackers) -> Change {
-    let mut value = Vec::new();
-    encode_trackers(own, &mut value);
-    put(TRACKERS_KEY, value)
-}
-
-fn forget_version(tag: PlacementTag) -> Change {
-    Change { space: Space::Meta, key: version_key(tag), value: None }
-}
-
-/// What is made durable of a version.
-pub(super) fn keep_version(version: &Placement) -> Change {
-    let (key, value) = (version_key(version.tag), Some(version.encode().into()));
-    Change { space: Space::Meta, key, value }
-}
-
-impl Control {
-    /// The newest live version.
-    pub(super) fn placement(&self) -> Option<&Arc<Placement>> {
-        self.ring.as_ref().map(|ring| ring.chain.newest())
+impl Topology {
+    /// Installs a durable cluster. Returns none if its oldest version is missing from `stored`.
+    pub(crate) fn install(
+        &mut self,
+        env: &mut Env,
+        cluster: Cluster,
+        stored: StoredRing,
+    ) -> Option<()> {
+        let mut ring = stored.ring(&cluster, &env.identity.name, env.identity.id)?;
+        ring.mistakes = self.defects;
+        env.cluster_id = Some(cluster.id);
+        self.state = Some((cluster, ring));
+        Some(())
     }
 
-    /// Versions and trackers, and which disk each name is.
-    pub(super) fn ring_and_disks(&self) -> Option<(&Ring, Disks<'_>)> {
-        let cluster = self.founding.cluster()?;
-        let disks = Disks { ids: &cluster.ids, removed: &cluster.removed };
-        self.ring.as_ref().map(|ring| (ring, disks))
+    #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
+    pub(crate) fn seed_defect(&mut self, defect: Defect) {
+        self.defects.make(defect);
+        self.state.iter_mut().for_each(|(_, ring)| ring.mistakes.make(defect));
     }
 
-    /// Whether more than one version is live.
-    pub(super) fn is_changing(&self) -> bool {
-        self.ring.as_ref().is_some_and(|ring| ring.chain.live().len() > 1)
+    #[cfg(test)]
+    pub(crate) fn assume_left(&mut self, id: NodeId, now: Mono) {
+        self.leavers.insert(id, now);
     }
 
-    /// Whether a live version names a member so.
-    pub(super) fn is_named(&self, name: &NodeName) -> bool {
-        let live = self.ring.as_ref().map(|ring| ring.chain.live());
-        live.is_some_and(|live| live.iter().any(|version| version.member(name).is_some()))
+    pub(crate) fn cluster(&self) -> Option<&Cluster> {
+        self.state.as_ref().map(|(cluster, _)| cluster)
     }
 
-    /// The present disks of the members of all live versions.
-    fn named_disks(&self) -> BTreeSet<NodeId> {
-        let Some((ring, disks)) = self.ring_and_disks() else { return BTreeSet::new() };
-        let members = ring.chain.live().iter().flat_map(|version| &version.members);
-        members.filter_map(|member| disks.ids.get(&member.name).copied()).collect()
+    pub(super) fn ring(&self) -> Option<(&Ring, Disks<'_>)> {
+        self.state.as_ref().map(|(cluster, ring)| (ring, disks_of(cluster)))
     }
 
-    /// Whether a disk has left the ring: it said so, or a version that named it has retired, and it is about to. One that
-    /// does not say so for long does not know of that version: it became a member while the version without it was made, by
-    /// somebody who took it for removed, and is to join again.
-    pub(super) fn has_left(&self, name: &NodeName, id: NodeId) -> bool {
-        let heard = self.ring.as_ref().and_then(|ring| ring.heard.of(name, id));
-        let wait = self.config.settle_ms.saturating_mul(1000 * RETURN_SETTLES);
-        let lately = |at: &Mono| self.now.mono.micros_since(*at) < wait;
-        heard.is_some_and(|trackers| trackers.left)
-            || self.works.leavers.get(&id).is_some_and(lately)
+    pub(super) fn stragglers(&self) -> &BTreeMap<NodeName, (PlacementTag, Stage, Mono)> {
+        &self.stragglers
     }
 
-    pub(super) fn placements(&self) -> Vec<PlacementTag> {
-        self.ring.as_ref().map(|ring| ring.chain.tags()).unwrap_or_default()
+    /// This node's role in the cluster.
+    pub(crate) fn standing(&self) -> Option<Standing> {
+        self.state.as_ref().map(|(cluster, ring)| cluster.standing(&ring.own.name, ring.own.id))
     }
 
-    pub(super) fn placements_digest(&self) -> u64 {
-        let mut out = Vec::new();
-        self.placements().into_iter().for_each(|tag| encode_tag(tag, &mut out));
-        xxh3_64(&out)
+    pub(crate) fn is_voter(&self) -> bool {
+        self.standing() == Some(Standing::Voter)
     }
 
-    /// What this node and others have published, in order of name.
-    pub(super) fn trackers(&self) -> Vec<Trackers> {
-        let Some(ring) = &self.ring else { return Vec::new() };
+    /// The live versions, oldest first.
+    pub(crate) fn live(&self) -> &[Arc<Placement>] {
+        self.state.as_ref().map_or(&[], |(_, ring)| ring.chain.live())
+    }
+
+    pub(crate) fn tags(&self) -> Vec<PlacementTag> {
+        self.live().iter().map(|version| version.tag).collect()
+    }
+
+    pub(crate) fn newest(&self) -> Option<&Arc<Placement>> {
+        self.live().last()
+    }
+
+    pub(crate) fn newest_tag(&self) -> PlacementTag {
+        self.newest().map(|version| version.tag).unwrap_or_default()
+    }
+
+    pub(crate) fn read_version(&self) -> Option<&Arc<Placement>> {
+        self.ring().map(|(ring, disks)| &ring.chain.live()[ring.reads(disks)])
+    }
+
+    pub(crate) fn is_changing(&self) -> bool {
+        self.live().len() > 1
+    }
+
+    /// Whether any live version has this member.
+    pub(crate) fn is_in_ring(&self, name: &NodeName) -> bool {
+        self.live().iter().any(|version| version.member(name).is_some())
+    }
+
+    /// The position of the first version with this member, unless this node has acknowledged it.
+    pub(crate) fn unacknowledged_join(&self, name: &NodeName) -> Option<usize> {
+        let first = self.live().iter().position(|version| version.member(name).is_some())?;
+        (first > self.ring()?.0.acked()).then_some(first)
+    }
+
+    /// Whether the current node of a name is reachable or is this node.
+    pub(crate) fn is_reachable(&self, peers: &Peers, name: &NodeName) -> bool {
+        let Some((cluster, ring)) = &self.state else { return false };
+        cluster.ids.get(name).is_some_and(|&id| id == ring.own.id || peers.is_reachable(id))
+    }
+
+    pub(crate) fn reaches_majority(&self, peers: &Peers) -> bool {
+        self.cluster().is_some_and(|cluster| {
+            1 + cluster.ids.values().filter(|id| peers.is_reachable(**id)).count()
+                >= cluster.majority()
+        })
+    }
+
+    /// Whether a node has said that it left the ring, or is about to. One that stays silent for long
+    /// joined while a concurrent change dropped it, and may join again.
+    pub(crate) fn has_left(&self, env: &Env, name: &NodeName, id: NodeId) -> bool {
+        self.ring().and_then(|(ring, _)| ring.heard.of(name, id)).is_some_and(|it| it.left)
+            || self.leavers.get(&id).is_some_and(|at| is_too_soon_to_rejoin(env, *at))
+    }
+
+    /// Whether this node has left the ring and has nothing more to hand off.
+    pub(crate) fn has_handed_off(&self) -> bool {
+        self.ring().is_some_and(|(Ring { own, progress, .. }, _)| {
+            own.left && !self.is_in_ring(&own.name) && progress.waiting == Waiting::default()
+        })
+    }
+
+    /// Returns the removed members that are still in the ring. `name` may hold the only copy of
+    /// their data, so removing it as well needs `accept_loss`.
+    pub(crate) fn check_earlier_removals(
+        &self,
+        name: &NodeName,
+        accept_loss: bool,
+    ) -> Result<Vec<NodeName>, Refusal> {
+        let removed = self.cluster().into_iter().flat_map(|cluster| &cluster.removed);
+        let earlier: Vec<NodeName> = removed.filter(|it| self.is_in_ring(it)).cloned().collect();
+        if earlier.is_empty() || accept_loss || earlier.contains(name) {
+            return Ok(earlier);
+        }
+        Err(Refusal::NotRepaired { name: name.clone(), earlier })
+    }
+
+    /// Appends a durable admission. Returns whether it changed the node ID of its name.
+    pub(crate) fn admit(&mut self, env: &mut Env, admission: &Admission) -> bool {
+        // Removing a ring member loses a replica of its data.
+        let is_loss = admission.removes() && self.is_in_ring(&admission.name);
+        let Some((cluster, ring)) = &mut self.state else { return false };
+        if !cluster.admit(admission.clone()) {
+            return false;
+        }
+        env.log(
+            if is_loss { Level::Warn } else { Level::Info },
+            describe(admission, env.identity.id),
+        );
+        if !admission.reaffirms() {
+            ring.heard.forget(&admission.name);
+        }
+        !admission.reaffirms()
+    }
+
+    pub(crate) fn on_progress(&mut self, progress: Progress) {
+        if let Some((_, ring)) = &mut self.state {
+            ring.progress = progress;
+        }
+    }
+
+    /// All published trackers, in order of name.
+    pub(crate) fn trackers(&self) -> Vec<Trackers> {
+        let Some((_, ring)) = &self.state else { return Vec::new() };
         let own = Some(&ring.own).filter(|own| own.count > 0);
         let mut all: Vec<Trackers> = ring.heard.all().chain(own).cloned().collect();
         all.sort_by(|a, b| a.name.cmp(&b.name));
         all
     }
 
-    /// Takes trackers of the present disk of another name. Those that name a version that is not held
-    /// here say that one is missing.
-    pub(super) fn hear_trackers(&mut self, theirs: &Trackers) {
-        let Some(cluster) = self.founding.cluster() else { return };
-        let present = cluster.ids.get(&theirs.name) == Some(&theirs.id);
-        if present
-            && theirs.name != self.identity.name
-            && let Some(ring) = &mut self.ring
-        {
-            ring.heard.hear(theirs);
+    /// Takes the versions and trackers in a peer's message. Returns the ring's part of the reply.
+    pub(crate) fn on_push(&mut self, env: &mut Env, push: &Push, by: &NodeName) -> Push {
+        let Some((cluster, ring)) = &mut self.state else { return Push::default() };
+        // A version can be taken as the oldest only if this is known first.
+        if let Some(&oldest) = push.placements.first() {
+            ring.chain.hear_oldest(oldest);
         }
-    }
-
-    /// A peer names its live versions: all before the first have retired.
-    pub(super) fn hear_oldest(&mut self, theirs: &[PlacementTag]) {
-        if let (Some(ring), Some(&first)) = (&mut self.ring, theirs.first()) {
-            ring.chain.hear_oldest(first);
-        }
-    }
-
-    /// What is to be said to a peer of the versions that it has named.
-    pub(super) fn told_placements(&self, theirs: &[PlacementTag]) -> Push {
-        let (Some(ring), Some(&first)) = (&self.ring, theirs.first()) else {
-            return Push::default();
-        };
-        let chain = &ring.chain;
-        let oldest = chain.oldest().tag.number;
-        let lacking = |tag: &&PlacementTag| {
-            let here = chain.get(**tag).is_some() || ring.incoming.contains(*tag);
-            tag.number > oldest && !here
-        };
-        let wanted = theirs.iter().filter(lacking).take(LIVE_MAX).copied().collect();
-        let lacked = |version: &&Arc<Placement>| {
-            version.tag.number > first.number && !theirs.contains(&version.tag)
-        };
-        let tables: Vec<Bytes> =
-            chain.live().iter().filter(lacked).map(|version| version.encode().into()).collect();
-        // Whoever is to take a version as its oldest must hear that it is ours.
-        let placements = if tables.is_empty() { Vec::new() } else { chain.tags() };
-        Push { placements, wanted, tables, ..Push::default() }
-    }
-
-    /// The versions that a peer wants, as far as they are held.
-    pub(super) fn tables(&self, wanted: &[PlacementTag]) -> Vec<Bytes> {
-        let Some(ring) = &self.ring else { return Vec::new() };
-        let held = wanted.iter().filter_map(|tag| ring.chain.get(*tag));
-        held.map(|version| version.encode().into()).collect()
-    }
-
-    /// Somebody sends versions whole, each after its parent. Says which are wanted first.
-    pub(super) fn hear_tables(&mut self, tables: &[Bytes], by: &NodeName) -> Vec<PlacementTag> {
-        let Some(mut chain) = self.ring.as_ref().map(|ring| ring.chain.clone()) else {
-            return Vec::new();
-        };
-        let (mut changes, mut taken, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
-        for table in tables {
-            let Ok(version) = Placement::decode(table).map(Arc::new) else {
-                self.refuse(by.as_str(), "it sent a placement version that cannot be decoded");
-                continue;
-            };
-            let incoming = |ring: &Ring| ring.incoming.contains(&version.tag);
-            match chain.judge(&version) {
-                Ok(_) if self.ring.as_ref().is_some_and(incoming) => chain.take(version),
-                Ok(as_what) => {
-                    changes.push(keep_version(&version));
-                    if as_what == Taken::Oldest {
-                        changes.push(put_oldest(version.tag));
-                        changes.extend(forgotten(&chain, None));
-                    }
-                    chain.take(Arc::clone(&version));
-                    taken.push(version);
-                }
-                Err(NotTaken::Orphan(parent)) => wanted.push(parent),
-                Err(NotTaken::Misshapen) => {
-                    self.refuse(by.as_str(), "it sent a placement version of another ring");
-                }
-                // More can be taken once the oldest has retired: it is told again.
-                Err(NotTaken::Known | NotTaken::TooMany) => {}
+        let mut reply =
+            Push { wanted: store_versions(env, ring, &push.tables, by), ..Push::default() };
+        for theirs in push.trackers.iter().flatten() {
+            if cluster.ids.get(&theirs.name) == Some(&theirs.id) && theirs.name != ring.own.name {
+                ring.heard.hear(theirs);
             }
         }
-        if !taken.is_empty() {
-            let tags = taken.iter().map(|version| version.tag);
-            self.ring.iter_mut().for_each(|ring| ring.incoming.extend(tags.clone()));
-            self.write(changes, Pending::Versions(taken));
+        let (chain, theirs) = (&ring.chain, &push.placements);
+        let is_missing = |tag: &&PlacementTag| {
+            tag.number > chain.oldest().tag.number
+                && chain.get(**tag).is_none()
+                && !ring.incoming.contains(*tag)
+        };
+        reply.wanted.extend(theirs.iter().filter(is_missing));
+        reply.wanted.truncate(LIVE_MAX);
+        let is_news = |tag: PlacementTag| {
+            theirs.first().is_some_and(|first| tag.number > first.number) && !theirs.contains(&tag)
+        };
+        let news: Vec<_> = chain.live().iter().filter(|version| is_news(version.tag)).collect();
+        if !news.is_empty() {
+            // The peer may have to take one of them as its oldest version.
+            reply.placements = chain.tags();
         }
-        wanted
+        let tables = push.wanted.iter().filter_map(|tag| chain.get(*tag)).chain(news);
+        reply.tables = tables.take(LIVE_MAX).map(|version| version.encode().into()).collect();
+        reply
     }
 
-    /// Versions are durable: workers hear of them.
-    pub(super) fn versions_durable(&mut self, versions: Vec<Arc<Placement>>) {
-        let Some(ring) = &mut self.ring else { return };
+    pub(crate) fn on_versions_durable(&mut self, versions: Vec<Arc<Placement>>) {
+        let Some((_, ring)) = &mut self.state else { return };
         for version in versions {
             ring.incoming.remove(&version.tag);
             ring.chain.take(version);
         }
     }
 
-    /// What follows from versions and trackers as they are now.
-    pub(super) fn turn_ring(&mut self) {
-        self.choose_versions();
-        self.write_ring();
-        self.note_behind();
-        if self.view_is_behind() {
-            self.refresh_view();
-        }
+    /// Adds a durable version that this node created.
+    pub(super) fn add_own_version(&mut self, version: Arc<Placement>) {
+        let Some((_, ring)) = &mut self.state else { return };
+        ring.chain.take(version);
+        ring.chain.choose(&ring.evidence());
     }
 
-    /// The chain of live versions, by what has been published of them.
-    fn choose_versions(&mut self) {
-        let Some(ring) = self.ring.as_mut().filter(|ring| ring.chain.has_successors()) else {
+    /// Chooses among competing versions by the published trackers.
+    pub(crate) fn choose_versions(&mut self, env: &mut Env) {
+        let Some((_, ring)) = self.state.as_mut().filter(|(_, ring)| ring.chain.has_successors())
+        else {
             return;
         };
         let (before, evidence) = (ring.chain.newest().tag, ring.evidence());
@@ -281,90 +322,178 @@ impl Control {
                 "placement version {after} follows {before}; {lost} competing versions were \
                      discarded"
             );
-            self.log(Level::Info, sentence);
+            env.log(Level::Info, sentence);
         }
     }
 
-    /// One thing at a time: that the oldest version has retired, or how far this node has come.
-    fn write_ring(&mut self) {
-        let Some((ring, disks)) = self.ring_and_disks() else { return };
-        if ring.writing {
-            return;
-        }
-        let mut pledged = None;
-        let (changes, then) = if let Some(oldest) = ring.retires(disks) {
-            let mut changes = vec![put_oldest(oldest)];
-            changes.extend(forgotten(&ring.chain, Some(oldest)));
-            let own = ring.leaves(oldest, disks);
-            if let Some(own) = &own {
-                changes.push(put_trackers(own));
-            }
-            (changes, Pending::Retired(oldest, own))
-        } else if let Some(next) = ring.advance(disks, self.acks_at_most()) {
-            pledged = Some(next.sync_ack);
-            (vec![put_trackers(&next)], Pending::Trackers(next))
-        } else {
+    /// Writes a retirement or this node's new trackers, one at a time. It acknowledges no version
+    /// beyond the position `ack_limit`.
+    pub(crate) fn advance(&mut self, env: &mut Env, ack_limit: usize) {
+        let Some((cluster, ring)) = self.state.as_mut().filter(|(_, ring)| !ring.writing) else {
             return;
         };
-        if let Some(ring) = &mut self.ring {
+        let disks = disks_of(cluster);
+        if let Some(oldest) = ring.retires(disks) {
+            let own = ring.leaves(oldest, disks);
+            let changes = retire(oldest, ring.chain.gone_before(oldest))
+                .chain(own.iter().map(put_trackers))
+                .collect();
             ring.writing = true;
-            ring.pledged = pledged.unwrap_or(ring.pledged);
+            env.persist(changes, Pending::Retired(oldest, own));
+        } else if let Some(next) = ring.advance(disks, ack_limit) {
+            (ring.writing, ring.pledged) = (true, next.sync_ack);
+            env.persist(vec![put_trackers(&next)], Pending::Trackers(next));
         }
-        self.write(changes, then);
     }
 
-    /// This node's trackers are durable: they may be told.
-    pub(super) fn trackers_durable(&mut self, own: Trackers) {
-        let Some(ring) = &mut self.ring else { return };
-        ring.writing = false;
-        ring.own = own.clone();
-        self.tell_all(|| Push { trackers: Some(vec![own.clone()]), ..Push::default() });
+    /// Records which members the current ring change waits for.
+    pub(crate) fn track_stragglers(&mut self, now: Mono) {
+        let before = std::mem::take(&mut self.stragglers);
+        let Some((cluster, ring)) =
+            self.state.as_ref().filter(|(_, ring)| ring.chain.live().len() > 1)
+        else {
+            return;
+        };
+        let (disks, live) = (disks_of(cluster), ring.chain.live());
+        let newest = live.len() - 1;
+        // A stage begins for all when the one before it is over for all.
+        let stage = if ring.all_acked(disks) < newest {
+            Stage::Ack
+        } else if ring.reads(disks) < newest {
+            Stage::Sync
+        } else {
+            Stage::SyncAck
+        };
+        let tag = live[newest].tag;
+        for name in live.iter().flat_map(|version| &version.members).map(|member| &member.name) {
+            if ring.reached(name, stage, disks) < newest {
+                let known = before.get(name).filter(|(t, s, _)| (*t, *s) == (tag, stage));
+                self.stragglers.insert(name.clone(), known.copied().unwrap_or((tag, stage, now)));
+            }
+        }
     }
 
-    /// It is durable that everything before this version has retired.
-    pub(super) fn retired(&mut self, oldest: PlacementTag, own: Option<Trackers>) {
-        if let Some(own) = own {
-            self.trackers_durable(own);
-        }
-        let before = self.named_disks();
-        let Some(ring) = &mut self.ring else { return };
+    pub(crate) fn on_trackers_durable(&mut self, env: &mut Env, peers: &Peers, own: Trackers) {
+        let Some((_, ring)) = &mut self.state else { return };
+        (ring.writing, ring.own) = (false, own.clone());
+        peers.broadcast(env, &Push { trackers: Some(vec![own]), ..Push::default() });
+    }
+
+    /// The retirement of all versions before `oldest` is durable.
+    pub(crate) fn on_retired(&mut self, env: &mut Env, oldest: PlacementTag) {
+        let Some((cluster, ring)) = &mut self.state else { return };
+        let ids = |ring: &Ring| -> BTreeSet<NodeId> {
+            let members = ring.chain.live().iter().flat_map(|version| &version.members);
+            members.filter_map(|member| cluster.ids.get(&member.name).copied()).collect()
+        };
+        let before = ids(ring);
         ring.writing = false;
         ring.chain.retire_before(oldest);
-        let after = self.named_disks();
-        let Some((ring, disks)) = self.ring_and_disks() else { return };
-        // Those who have parted with their names by now need not be remembered.
-        let known = self.works.leavers.iter().map(|(id, at)| (*id, *at));
-        let known = known.filter(|(id, _)| disks.ids.values().any(|present| present == id));
-        let leave = before.difference(&after).map(|id| (*id, self.now.mono));
-        let leavers = leave.chain(known).collect();
+        self.leavers.retain(|id, _| cluster.is_voter(*id));
+        for id in before.difference(&ids(ring)) {
+            self.leavers.entry(*id).or_insert(env.now.mono);
+        }
         let members = ring.chain.oldest().members.len();
         let sentence = format!(
             "placement version {} ({:016x}) is now the oldest in use: {members} members",
             oldest.number, oldest.hash
         );
-        self.works.leavers = leavers;
-        self.log(Level::Info, sentence);
-    }
-
-    /// Whether workers were told other live versions than there are, or another feature level.
-    pub(super) fn view_is_behind(&self) -> bool {
-        let (Some(view), Some((ring, disks))) = (&self.view, self.ring_and_disks()) else {
-            return false;
-        };
-        let live = ring.chain.live();
-        let tag = |place: usize| live[place].tag;
-        !view.live().iter().map(Version::tag).eq(live.iter().map(|version| version.tag))
-            || view.reads().tag() != tag(ring.reads(disks))
-            || view.all_acked != Some(tag(ring.all_acked(disks)))
-            || view.feature_level() != self.upgrade.level()
+        env.log(Level::Info, sentence);
     }
 }
 
-/// The stored versions that are let go with everything before `oldest`, or all of them.
-fn forgotten(chain: &Chain, oldest: Option<PlacementTag>) -> impl Iterator<Item = Change> {
-    let gone = match oldest {
-        Some(oldest) => chain.gone_before(oldest),
-        None => chain.all_held(),
-    };
-    gone.into_iter().map(forget_version)
+pub(crate) fn is_too_soon_to_rejoin(env: &Env, since: Mono) -> bool {
+    env.is_within(since, env.config.settle_ms.saturating_mul(1000 * REJOIN_SETTLES))
+}
+
+fn disks_of(cluster: &Cluster) -> Disks<'_> {
+    Disks { ids: &cluster.ids, removed: &cluster.removed }
+}
+
+/// Writes the new versions among `tables`, which lists parents first. Returns missing parents.
+fn store_versions(
+    env: &mut Env,
+    ring: &mut Ring,
+    tables: &[Bytes],
+    by: &NodeName,
+) -> Vec<PlacementTag> {
+    let mut chain = ring.chain.clone();
+    let (mut changes, mut taken, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
+    for table in tables {
+        let Ok(version) = Placement::decode(table).map(Arc::new) else {
+            env.refuse(by.as_str(), "it sent a placement version that cannot be decoded");
+            continue;
+        };
+        match chain.judge(&version) {
+            Ok(_) if ring.incoming.contains(&version.tag) => chain.take(version),
+            Ok(as_what) => {
+                changes.push(put_version(&version));
+                if as_what == Taken::Oldest {
+                    changes.extend(retire(version.tag, chain.all_held()));
+                }
+                chain.take(Arc::clone(&version));
+                taken.push(version);
+            }
+            Err(NotTaken::Orphan(parent)) => wanted.push(parent),
+            Err(NotTaken::Misshapen) => {
+                env.refuse(by.as_str(), "it sent a placement version of another ring");
+            }
+            // A later exchange brings it again, when the oldest version has retired.
+            Err(NotTaken::Known | NotTaken::TooMany) => {}
+        }
+    }
+    if !taken.is_empty() {
+        ring.incoming.extend(taken.iter().map(|version| version.tag));
+        env.persist(changes, Pending::Versions(taken));
+    }
+    wanted
+}
+
+pub(super) fn put_version(version: &Placement) -> Change {
+    put(version_key(version.tag), |out| *out = version.encode())
+}
+
+fn put_trackers(own: &Trackers) -> Change {
+    put(TRACKERS_KEY, |out| encode_trackers(own, out))
+}
+
+/// The changes that make `oldest` the oldest version and delete the versions `gone`.
+fn retire(oldest: PlacementTag, gone: Vec<PlacementTag>) -> impl Iterator<Item = Change> {
+    let deletions = gone.into_iter().map(|tag| delete(version_key(tag)));
+    std::iter::once(put(OLDEST_KEY, |out| encode_tag(oldest, out))).chain(deletions)
+}
+
+fn describe(admission: &Admission, me: NodeId) -> String {
+    let Admission { number, name, id, predecessor } = admission;
+    if admission.removes() {
+        format!(
+            "{name} was removed (membership change {number}); its node ID {predecessor} is \
+                 fenced"
+        )
+    } else if admission.enters() {
+        format!("{name} was admitted with node ID {id} (membership change {number})")
+    } else if admission.reaffirms() {
+        format!("{name} keeps node ID {id} (membership change {number})")
+    } else if *id == me {
+        format!(
+            "this node is now {name} (membership change {number}); the old ID {predecessor} \
+                 is fenced; it accepts writes, and serves reads of each partition once that is \
+                 rebuilt"
+        )
+    } else {
+        format!("{name} now has node ID {id}; the old ID {predecessor} is fenced")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::protocol::control::tests::fixtures;
+
+    #[test]
+    fn a_second_removal_needs_consent_while_the_first_is_unfinished() {
+        let (mut topology, second) = (fixtures::topology(), fixtures::name(2));
+        assert!(topology.admit(&mut fixtures::env(), &fixtures::removal(3)));
+        assert!(topology.check_earlier_removals(&second, false).is_err());
+        assert_eq!(topology.check_earlier_removals(&second, true), Ok(vec![fixtures::name(3)]));
+    }
 }

@@ -35,25 +35,25 @@ pub(crate) struct Requirement {
 /// A [`Requirement`] as the text of a rejection. The first release logs it; newer builds parse it.
 /// The text up to the first colon is therefore part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct LevelRejection {
-    pub(super) by: NodeId,
-    pub(super) requirement: Requirement,
+pub(crate) struct LevelRejection {
+    pub(crate) by: NodeId,
+    pub(crate) requirement: Requirement,
 }
 
 impl Steps {
-    pub(super) const NONE: Self = Self::activated(FeatureLevel::BASE);
+    pub(crate) const NONE: Self = Self::activated(FeatureLevel::BASE);
 
-    pub(super) const fn activated(level: FeatureLevel) -> Self {
+    pub(crate) const fn activated(level: FeatureLevel) -> Self {
         Self { prepared: level, committed: level, active: level }
     }
 
     /// The steps that either has taken.
-    pub(super) fn join(self, other: Self) -> Self {
+    pub(crate) fn join(self, other: Self) -> Self {
         self.combine(other, Ord::max)
     }
 
     /// The steps that both have taken.
-    pub(super) fn meet(self, other: Self) -> Self {
+    pub(crate) fn meet(self, other: Self) -> Self {
         self.combine(other, Ord::min)
     }
 
@@ -105,7 +105,7 @@ impl Requirement {
 }
 
 impl LevelRejection {
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let (head, _) = text.strip_prefix("node ")?.split_once(':')?;
         let (by, rest) = head.split_once(" requires feature level ")?;
         let (level, envelope) = rest.split_once(" and message format ")?;

@@ -27,69 +27,79 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::admission::{ADMISSIONS_MAX, Admission, Claim, Verdict};
-use super::upgrade::{Announcement, Requirement};
+use super::encoding::{
+    decode_list, decode_long_list, decode_name, decode_option, decode_tag, encode_list,
+    encode_option, encode_tag, put_u64, short_text,
+};
+use super::features::{Announcement, Requirement};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{LIVE_MAX, MEMBERS_MAX, ZONE_BYTES_MAX};
+use crate::protocol::placement::{LIVE_MAX, Member, ZONE_BYTES_MAX};
 use crate::types::{
     Boot, ClusterId, CommitNumber, Generation, NAME_BYTES_MAX, NodeId, NodeName, Wall,
 };
 
 /// The version of the hello and of control messages.
-pub(super) const FORMAT: u8 = 3;
+pub(crate) const FORMAT: u8 = 3;
 /// The version of a hello that ends with a [`Requirement`]. The first release refuses it.
 const REQUIRING_FORMAT: u8 = 4;
 /// First bytes of a hello: what does not begin so is not one of ours.
 const HELLO_MAGIC: [u8; 4] = *b"coth";
 /// Longest `host:port`: a DNS name and a port.
-pub(super) const ADDRESS_BYTES_MAX: usize = 262;
+pub(crate) const ADDRESS_BYTES_MAX: usize = 262;
 /// Longest cluster name.
-pub(super) const CLUSTER_NAME_BYTES_MAX: usize = NAME_BYTES_MAX;
+pub(crate) const CLUSTER_NAME_BYTES_MAX: usize = NAME_BYTES_MAX;
 
 /// What a node says of itself, and others pass on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct PeerRecord {
-    pub(super) descriptor: Descriptor,
-    pub(super) generation: Generation,
-    pub(super) boot: Boot,
-    pub(super) internal: SocketAddr,
-    pub(super) client: String,
-    pub(super) admin: String,
+pub(crate) struct PeerRecord {
+    pub(crate) descriptor: Descriptor,
+    pub(crate) generation: Generation,
+    pub(crate) boot: Boot,
+    pub(crate) internal: SocketAddr,
+    pub(crate) client: String,
+    pub(crate) admin: String,
 }
 
 /// What founding needs to know of a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Descriptor {
-    pub(super) name: NodeName,
-    pub(super) id: NodeId,
-    pub(super) zone: String,
-    pub(super) weight: u32,
+pub(crate) struct Descriptor {
+    pub(crate) name: NodeName,
+    pub(crate) id: NodeId,
+    pub(crate) zone: String,
+    pub(crate) weight: u32,
+}
+
+impl Descriptor {
+    pub(crate) fn to_member(&self) -> Member {
+        Member { name: self.name.clone(), zone: self.zone.clone(), weight: self.weight.max(1) }
+    }
 }
 
 /// The first frame of a stream, in both directions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Hello {
-    pub(super) cluster_name: String,
-    pub(super) cluster: Option<ClusterId>,
-    pub(super) record: PeerRecord,
+pub(crate) struct Hello {
+    pub(crate) cluster_name: String,
+    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) record: PeerRecord,
     /// Orders the sender's gossip identities.
-    pub(super) epoch: u64,
-    pub(super) wall: Wall,
+    pub(crate) epoch: u64,
+    pub(crate) wall: Wall,
     /// Present once the sender has committed to a feature level.
-    pub(super) requirement: Option<Requirement>,
+    pub(crate) requirement: Option<Requirement>,
 }
 
 /// A control message and what each says of its sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Said {
-    pub(super) boot: Boot,
-    pub(super) cluster: Option<ClusterId>,
-    pub(super) wall: Wall,
-    pub(super) message: ControlMessage,
+pub(crate) struct Said {
+    pub(crate) boot: Boot,
+    pub(crate) cluster: Option<ClusterId>,
+    pub(crate) wall: Wall,
+    pub(crate) message: ControlMessage,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum ControlMessage {
+pub(crate) enum ControlMessage {
     /// What the sender durably knows of the receiver's commits.
     Remember(Mark),
     /// The receiver's memory of the sender's commits holds: nothing was forgotten.
@@ -113,65 +123,65 @@ pub(super) enum ControlMessage {
 
 /// The highest commit that a node was heard to have synced, and by which of its processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub(super) struct Mark {
-    pub(super) generation: Generation,
-    pub(super) boot: u64,
-    pub(super) number: CommitNumber,
+pub(crate) struct Mark {
+    pub(crate) generation: Generation,
+    pub(crate) boot: u64,
+    pub(crate) number: CommitNumber,
 }
 
 /// A hash of each section of what nodes exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub(super) struct Digests {
-    pub(super) records: u64,
-    pub(super) founded: u64,
-    pub(super) promises: u64,
-    pub(super) trackers: u64,
-    pub(super) views: u64,
-    pub(super) placements: u64,
+pub(crate) struct Digests {
+    pub(crate) records: u64,
+    pub(crate) founded: u64,
+    pub(crate) promises: u64,
+    pub(crate) trackers: u64,
+    pub(crate) views: u64,
+    pub(crate) placements: u64,
 }
 
 /// Sections that differ, or are new.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub(super) struct Push {
+pub(crate) struct Push {
     /// If set, an answer is wanted with what differs from these.
-    pub(super) digests: Option<Digests>,
-    pub(super) records: Option<Vec<PeerRecord>>,
-    pub(super) founded: Option<Founded>,
+    pub(crate) digests: Option<Digests>,
+    pub(crate) records: Option<Vec<PeerRecord>>,
+    pub(crate) founded: Option<Founded>,
     /// All of them, in order of number.
-    pub(super) admissions: Option<Vec<Admission>>,
-    pub(super) promises: Option<Vec<Promise>>,
-    pub(super) trackers: Option<Vec<Trackers>>,
-    pub(super) views: Vec<NodeView>,
+    pub(crate) admissions: Option<Vec<Admission>>,
+    pub(crate) promises: Option<Vec<Promise>>,
+    pub(crate) trackers: Option<Vec<Trackers>>,
+    pub(crate) views: Vec<NodeView>,
     /// If set, views newer than these are wanted.
-    pub(super) versions: Option<Vec<ViewVersion>>,
+    pub(crate) versions: Option<Vec<ViewVersion>>,
     /// The sender's live placement versions, oldest first: all before the first have retired.
-    pub(super) placements: Vec<PlacementTag>,
+    pub(crate) placements: Vec<PlacementTag>,
     /// Placement versions that are wanted whole.
-    pub(super) wanted: Vec<PlacementTag>,
+    pub(crate) wanted: Vec<PlacementTag>,
     /// Placement versions, whole, each after its parent.
-    pub(super) tables: Vec<Bytes>,
+    pub(crate) tables: Vec<Bytes>,
 }
 
 /// A founder's promise to found the cluster so and not otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Promise {
-    pub(super) name: NodeName,
-    pub(super) id: NodeId,
+pub(crate) struct Promise {
+    pub(crate) name: NodeName,
+    pub(crate) id: NodeId,
     /// Counts the promises of one disk: a later one replaces an earlier one.
-    pub(super) round: u64,
+    pub(crate) round: u64,
     /// The hash of the first placement version.
-    pub(super) hash: u64,
+    pub(crate) hash: u64,
     /// Sorted by name.
-    pub(super) founders: Vec<Descriptor>,
+    pub(crate) founders: Vec<Descriptor>,
 }
 
 /// What every member learns of the founding.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Founded {
+pub(crate) struct Founded {
     /// The encoding of the first placement version.
-    pub(super) placement: Bytes,
+    pub(crate) placement: Bytes,
     /// The disk of each member at the founding, sorted by name.
-    pub(super) ids: Vec<(NodeName, NodeId)>,
+    pub(crate) ids: Vec<(NodeName, NodeId)>,
 }
 
 /// How far a name has come with the placement versions; each is named by number and hash.
@@ -195,27 +205,27 @@ pub struct Trackers {
 
 /// How one node sees the members: for the page that shows where views differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct NodeView {
-    pub(super) version: ViewVersion,
+pub(crate) struct NodeView {
+    pub(crate) version: ViewVersion,
     /// Sorted by id.
-    pub(super) entries: Vec<Sight>,
+    pub(crate) entries: Vec<Sight>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ViewVersion {
-    pub(super) observer: NodeId,
-    pub(super) generation: Generation,
-    pub(super) count: u64,
+pub(crate) struct ViewVersion {
+    pub(crate) observer: NodeId,
+    pub(crate) generation: Generation,
+    pub(crate) count: u64,
 }
 
 /// How a node sees one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Sight {
-    pub(super) id: NodeId,
-    pub(super) state: MemberState,
-    pub(super) incarnation: u16,
-    pub(super) epoch: u64,
-    pub(super) reachable: bool,
+pub(crate) struct Sight {
+    pub(crate) id: NodeId,
+    pub(crate) state: MemberState,
+    pub(crate) incarnation: u16,
+    pub(crate) epoch: u64,
+    pub(crate) reachable: bool,
 }
 
 /// What gossip says of a member.
@@ -235,7 +245,7 @@ pub enum MemberState {
 }
 
 impl Hello {
-    pub(super) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = HELLO_MAGIC.to_vec();
         out.push(if self.requirement.is_some() { REQUIRING_FORMAT } else { FORMAT });
         out.bytes(self.cluster_name.as_bytes());
@@ -249,7 +259,7 @@ impl Hello {
         out.into()
     }
 
-    pub(super) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(bytes);
         for byte in HELLO_MAGIC {
             if r.u8()? != byte {
@@ -275,7 +285,7 @@ impl Hello {
 }
 
 impl Said {
-    pub(super) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(128);
         out.push(FORMAT);
         put_u64(&mut out, self.boot.0);
@@ -319,7 +329,7 @@ impl Said {
         out.into()
     }
 
-    pub(super) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut r = Reader::new(bytes);
         check_format(&mut r)?;
         let boot = Boot(r.u64()?);
@@ -343,20 +353,20 @@ impl Said {
 }
 
 impl Mark {
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_u64(out, self.generation.0);
         put_u64(out, self.boot);
         put_u64(out, self.number.0);
     }
 
-    pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         let generation = Generation(r.u64()?);
         Ok(Self { generation, boot: r.u64()?, number: CommitNumber(r.u64()?) })
     }
 }
 
 impl Promise {
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.bytes(self.name.as_str().as_bytes());
         out.extend_from_slice(&self.id.0.to_le_bytes());
         put_u64(out, self.round);
@@ -364,7 +374,7 @@ impl Promise {
         encode_list(&self.founders, out, encode_descriptor);
     }
 
-    pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         Ok(Self {
             name: decode_name(r)?,
             id: NodeId(r.u128()?),
@@ -376,7 +386,7 @@ impl Promise {
 }
 
 impl Founded {
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.bytes(&self.placement);
         encode_list(&self.ids, out, |(name, id), out| {
             out.bytes(name.as_str().as_bytes());
@@ -384,7 +394,7 @@ impl Founded {
         });
     }
 
-    pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         let placement = r.bytes()?;
         let ids = decode_list(r, 18, |r| Ok((decode_name(r)?, NodeId(r.u128()?))))?;
         Ok(Self { placement, ids })
@@ -392,7 +402,7 @@ impl Founded {
 }
 
 /// The hash of a section: of its encoding, in canonical order.
-pub(super) fn section_hash<T>(items: &[T], encode: impl Fn(&T, &mut Vec<u8>)) -> u64 {
+pub(crate) fn section_hash<T>(items: &[T], encode: impl Fn(&T, &mut Vec<u8>)) -> u64 {
     let mut out = Vec::with_capacity(64 * items.len());
     encode_list(items, &mut out, encode);
     xxh3_64(&out)
@@ -405,10 +415,6 @@ fn check_format(r: &mut Reader) -> Result<(), DecodeError> {
     }
 }
 
-pub(super) fn put_u64(out: &mut Vec<u8>, value: u64) {
-    out.extend_from_slice(&value.to_le_bytes());
-}
-
 fn encode_cluster(cluster: Option<ClusterId>, out: &mut Vec<u8>) {
     encode_option(cluster.as_ref(), out, |cluster, out| {
         out.extend_from_slice(&cluster.0.to_le_bytes());
@@ -417,62 +423,6 @@ fn encode_cluster(cluster: Option<ClusterId>, out: &mut Vec<u8>) {
 
 fn decode_cluster(r: &mut Reader) -> Result<Option<ClusterId>, DecodeError> {
     decode_option(r, |r| r.u128().map(ClusterId))
-}
-
-pub(super) fn encode_list<T>(items: &[T], out: &mut Vec<u8>, encode: impl Fn(&T, &mut Vec<u8>)) {
-    out.varint(items.len() as u64);
-    for item in items {
-        encode(item, out);
-    }
-}
-
-pub(super) fn decode_list<T>(
-    r: &mut Reader,
-    each: usize,
-    decode: impl Fn(&mut Reader) -> Result<T, DecodeError>,
-) -> Result<Vec<T>, DecodeError> {
-    decode_long_list(r, each, MEMBERS_MAX, decode)
-}
-
-fn decode_long_list<T>(
-    r: &mut Reader,
-    each: usize,
-    max: usize,
-    decode: impl Fn(&mut Reader) -> Result<T, DecodeError>,
-) -> Result<Vec<T>, DecodeError> {
-    let count = r.count(each)?;
-    if count > max {
-        return Err(DecodeError::Malformed("list"));
-    }
-    (0..count).map(|_| decode(r)).collect()
-}
-
-pub(super) fn encode_option<T>(
-    item: Option<&T>,
-    out: &mut Vec<u8>,
-    encode: impl Fn(&T, &mut Vec<u8>),
-) {
-    out.bool(item.is_some());
-    if let Some(item) = item {
-        encode(item, out);
-    }
-}
-
-pub(super) fn decode_option<T>(
-    r: &mut Reader,
-    decode: impl Fn(&mut Reader) -> Result<T, DecodeError>,
-) -> Result<Option<T>, DecodeError> {
-    if r.bool()? { decode(r).map(Some) } else { Ok(None) }
-}
-
-pub(super) fn short_text(r: &mut Reader, max: usize) -> Result<String, DecodeError> {
-    let text = r.text()?;
-    let printable = !text.chars().any(char::is_control);
-    if text.len() <= max && printable { Ok(text) } else { Err(DecodeError::Malformed("text")) }
-}
-
-pub(super) fn decode_name(r: &mut Reader) -> Result<NodeName, DecodeError> {
-    NodeName::new(&r.text()?).map_err(|_| DecodeError::Malformed("name"))
 }
 
 fn encode_descriptor(descriptor: &Descriptor, out: &mut Vec<u8>) {
@@ -491,7 +441,7 @@ fn decode_descriptor(r: &mut Reader) -> Result<Descriptor, DecodeError> {
     })
 }
 
-pub(super) fn encode_record(record: &PeerRecord, out: &mut Vec<u8>) {
+pub(crate) fn encode_record(record: &PeerRecord, out: &mut Vec<u8>) {
     encode_descriptor(&record.descriptor, out);
     put_u64(out, record.generation.0);
     put_u64(out, record.boot.0);
@@ -510,7 +460,7 @@ pub(super) fn encode_record(record: &PeerRecord, out: &mut Vec<u8>) {
     out.bytes(record.admin.as_bytes());
 }
 
-pub(super) fn decode_record(r: &mut Reader) -> Result<PeerRecord, DecodeError> {
+pub(crate) fn decode_record(r: &mut Reader) -> Result<PeerRecord, DecodeError> {
     let descriptor = decode_descriptor(r)?;
     let generation = Generation(r.u64()?);
     let boot = Boot(r.u64()?);
@@ -543,16 +493,7 @@ fn decode_digests(r: &mut Reader) -> Result<Digests, DecodeError> {
     })
 }
 
-pub(super) fn encode_tag(tag: PlacementTag, out: &mut Vec<u8>) {
-    out.extend_from_slice(&tag.number.to_le_bytes());
-    put_u64(out, tag.hash);
-}
-
-pub(super) fn decode_tag(r: &mut Reader) -> Result<PlacementTag, DecodeError> {
-    Ok(PlacementTag { number: r.u32()?, hash: r.u64()? })
-}
-
-pub(super) fn encode_trackers(trackers: &Trackers, out: &mut Vec<u8>) {
+pub(crate) fn encode_trackers(trackers: &Trackers, out: &mut Vec<u8>) {
     out.bytes(trackers.name.as_str().as_bytes());
     out.extend_from_slice(&trackers.id.0.to_le_bytes());
     put_u64(out, trackers.count);
@@ -562,7 +503,7 @@ pub(super) fn encode_trackers(trackers: &Trackers, out: &mut Vec<u8>) {
     out.bool(trackers.left);
 }
 
-pub(super) fn decode_trackers(r: &mut Reader) -> Result<Trackers, DecodeError> {
+pub(crate) fn decode_trackers(r: &mut Reader) -> Result<Trackers, DecodeError> {
     Ok(Trackers {
         name: decode_name(r)?,
         id: NodeId(r.u128()?),
@@ -574,7 +515,7 @@ pub(super) fn decode_trackers(r: &mut Reader) -> Result<Trackers, DecodeError> {
     })
 }
 
-pub(super) fn encode_version(version: &ViewVersion, out: &mut Vec<u8>) {
+pub(crate) fn encode_version(version: &ViewVersion, out: &mut Vec<u8>) {
     out.extend_from_slice(&version.observer.0.to_le_bytes());
     put_u64(out, version.generation.0);
     out.varint(version.count);

@@ -1,0 +1,193 @@
+//! The membership log: the initial members, and every admission since.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::interface::{ControlError, Identity};
+use super::wire::admission::{ADMISSIONS_MAX, Admission, NOBODY};
+use super::wire::encoding::{put, whole};
+use super::wire::messages::{Founded, Push};
+use crate::protocol::codec::Write;
+use crate::protocol::placement::Placement;
+use crate::protocol::quorum::majority;
+use crate::protocol::step::Change;
+use crate::types::{ClusterId, NodeId, NodeName};
+
+/// Where the cluster's name and bootstrap record are stored.
+pub(crate) const FOUNDED_KEY: &[u8] = b"control/founded";
+
+/// A bootstrapped cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct Cluster {
+    pub(crate) id: ClusterId,
+    /// The first placement version.
+    pub(crate) first: Arc<Placement>,
+    /// The current node ID of each name.
+    pub(crate) ids: BTreeMap<NodeName, NodeId>,
+    /// Names that were removed and have not joined again.
+    pub(crate) removed: BTreeSet<NodeName>,
+    pub(crate) record: Founded,
+    /// In order of number, from 1.
+    pub(crate) admissions: Vec<Admission>,
+    /// Node IDs that were replaced or removed, and by which admission.
+    pub(crate) fenced: BTreeMap<NodeId, Admission>,
+}
+
+/// A node ID's role in the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// It is the current ID of its name and votes on admissions. It need not hold data.
+    Voter,
+    /// Its name has no node ID.
+    Guest,
+    /// Its name has this other ID, which it wants to replace.
+    Claimant(NodeId),
+    /// It was permanently replaced or removed.
+    Fenced(Admission),
+}
+
+impl Cluster {
+    /// Validates a bootstrap record: it needs a placement, and a distinct node ID for each member.
+    pub(crate) fn read(record: Founded, cluster_name: &str) -> Option<Self> {
+        let placement = Placement::decode(&record.placement).ok()?;
+        let sorted = record.ids.is_sorted_by(|a, b| a.0 < b.0);
+        let names = record.ids.iter().map(|(name, _)| name);
+        let distinct = record.ids.iter().map(|(_, id)| id).collect::<BTreeSet<_>>().len();
+        let whole = names.eq(placement.members.iter().map(|member| &member.name));
+        if !sorted || !whole || distinct != record.ids.len() || placement.tag.number != 1 {
+            return None;
+        }
+        let id = placement.cluster_id(cluster_name);
+        let ids = record.ids.iter().cloned().collect();
+        let (admissions, fenced, removed) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+        Some(Self { id, first: Arc::new(placement), ids, removed, record, admissions, fenced })
+    }
+
+    pub(crate) fn to_stored(&self, cluster_name: &str) -> Change {
+        put(FOUNDED_KEY, |out| {
+            out.bytes(cluster_name.as_bytes());
+            self.record.encode(out);
+        })
+    }
+
+    /// Decodes the cluster name and the record that [`Self::to_stored`] wrote.
+    pub(crate) fn decode_stored(value: &Bytes) -> Option<(String, Founded)> {
+        whole(value, |r| Ok((r.text()?, Founded::decode(r)?)))
+    }
+
+    /// The message that carries the whole log.
+    pub(crate) fn to_push(&self) -> Push {
+        let (founded, admissions) = (Some(self.record.clone()), Some(self.admissions.clone()));
+        Push { founded, admissions, ..Push::default() }
+    }
+
+    /// Checks that a data directory was not replaced and does not belong to another name.
+    pub(crate) fn check_owner(
+        &self,
+        Identity { name, id, .. }: &Identity,
+    ) -> Result<(), ControlError> {
+        if let Some(admission) = self.fenced.get(id).filter(|admission| !admission.removes()) {
+            return Err(ControlError::Fenced(why_fenced(admission)));
+        }
+        let Some(other) = self.other_name(*id, name) else { return Ok(()) };
+        Err(ControlError::OtherNode { name: name.clone(), why: format!("it belongs to {other}") })
+    }
+
+    /// Whether a node ID is not fenced, and its name has no other ID.
+    pub(crate) fn is_current(&self, name: &NodeName, id: NodeId) -> bool {
+        self.ids.get(name).is_none_or(|it| *it == id) && !self.fenced.contains_key(&id)
+    }
+
+    pub(crate) fn is_voter(&self, id: NodeId) -> bool {
+        self.ids.values().any(|voter| *voter == id)
+    }
+
+    /// The name that has this node ID, if it is not `name`.
+    pub(crate) fn other_name(&self, id: NodeId, name: &NodeName) -> Option<&NodeName> {
+        self.ids.iter().find(|(other, it)| **it == id && *other != name).map(|(other, _)| other)
+    }
+
+    /// A hash of the cluster ID and the random node IDs of the initial members. It never changes,
+    /// and it differs between clusters that were bootstrapped from the same configuration.
+    pub(crate) fn fingerprint(&self) -> u128 {
+        let ids = self.record.ids.iter().map(|(_, id)| id.0);
+        let bytes: Vec<u8> = ids.chain([self.id.0]).flat_map(u128::to_le_bytes).collect();
+        xxh3_128(&bytes)
+    }
+
+    /// The number of the next admission.
+    pub(crate) fn next_number(&self) -> u64 {
+        self.admissions.len() as u64 + 1
+    }
+
+    /// Whether an admission can be appended. It must name the current ID as its predecessor, reuse
+    /// no ID, and leave at least one member.
+    pub(crate) fn follows(&self, admission: &Admission) -> bool {
+        let fresh = !self.fenced.contains_key(&admission.id) && !self.is_voter(admission.id);
+        let present = self.ids.get(&admission.name).copied().unwrap_or(NOBODY);
+        let somebody = !admission.removes() || self.ids.len() > 1;
+        let nothing = admission.removes() && admission.enters();
+        (fresh || admission.reaffirms())
+            && somebody
+            && !nothing
+            && admission.number == self.next_number()
+            && self.admissions.len() < ADMISSIONS_MAX
+            && present == admission.predecessor
+    }
+
+    /// Takes the next admission; false if it is not that.
+    pub(crate) fn admit(&mut self, admission: Admission) -> bool {
+        let follows = self.follows(&admission);
+        if follows {
+            if admission.removes() {
+                self.ids.remove(&admission.name);
+                self.removed.insert(admission.name.clone());
+            } else {
+                self.ids.insert(admission.name.clone(), admission.id);
+                self.removed.remove(&admission.name);
+            }
+            if !admission.enters() && !admission.reaffirms() {
+                self.fenced.insert(admission.predecessor, admission.clone());
+            }
+            self.admissions.push(admission);
+        }
+        follows
+    }
+
+    /// The role of a node with this name and ID.
+    pub(crate) fn standing(&self, name: &NodeName, id: NodeId) -> Standing {
+        if let Some(admission) = self.fenced.get(&id) {
+            return Standing::Fenced(admission.clone());
+        }
+        match self.ids.get(name) {
+            Some(present) if *present == id => Standing::Voter,
+            Some(present) => Standing::Claimant(*present),
+            None => Standing::Guest,
+        }
+    }
+
+    /// How many members are a majority.
+    pub(crate) fn majority(&self) -> usize {
+        majority(self.ids.len())
+    }
+}
+
+/// The explanation for a node that was replaced or removed.
+pub(crate) fn why_fenced(admission: &Admission) -> String {
+    let Admission { number, name, id, predecessor } = admission;
+    if admission.removes() {
+        return format!(
+            "node ID {predecessor} of {name} was removed from the cluster (membership change \
+             {number}) and is permanently fenced: the node quarantines its data and joins as a \
+             new member"
+        );
+    }
+    format!(
+        "node ID {predecessor} of {name} was replaced by {id} (membership change {number}) and \
+         is permanently fenced: move its data directory away, and start {name} with the \
+         directory of {id} or an empty one"
+    )
+}

@@ -1,0 +1,135 @@
+//! Dispatches durable writes, bootstrap, admin commands and ring changes.
+
+use super::Control;
+use crate::protocol::control::admission::handshake::disconnect_misnamed;
+use crate::protocol::control::cluster::Cluster;
+use crate::protocol::control::command::{Order, Refusal};
+use crate::protocol::control::interface::{ControlEffect, Level, OrderId};
+use crate::protocol::control::membership::changes::ChangeContext;
+use crate::protocol::control::persistence::Pending;
+use crate::protocol::control::topology::state::StoredRing;
+use crate::protocol::control::wire::admission::{Admission, NOBODY};
+use crate::protocol::control::wire::messages::Push;
+
+impl Control {
+    pub(super) fn on_durable(&mut self, write: Pending) {
+        let Self { env, peers, topology, .. } = self;
+        match write {
+            Pending::Promise(promise) => self.bootstrap.on_promise_durable(env, peers, promise),
+            Pending::Bootstrap(cluster) => self.on_bootstrapped(*cluster),
+            Pending::Verdict(to, verdict) => {
+                self.admissions.reply(env, peers, topology, to, *verdict)
+            }
+            Pending::Admissions(admissions) => self.on_admitted(admissions),
+            Pending::Versions(versions) => topology.on_versions_durable(versions),
+            Pending::Trackers(own) => topology.on_trackers_durable(env, peers, own),
+            Pending::Retired(oldest, own) => {
+                if let Some(own) = own {
+                    topology.on_trackers_durable(env, peers, own);
+                }
+                topology.on_retired(env, oldest);
+            }
+            Pending::Planned(version, command) => {
+                self.planner.on_durable(env, peers, topology, version, command)
+            }
+            Pending::Features(steps) => {
+                if self.upgrade.on_durable(env, peers, topology.cluster(), steps) {
+                    self.refresh_view();
+                }
+            }
+            Pending::Restart(why) => env.stop(ControlEffect::ComeBack(why)),
+            Pending::Nothing => {}
+        }
+    }
+
+    pub(super) fn advance_bootstrap(&mut self) {
+        let Self { env, peers, bootstrap, .. } = self;
+        if env.cluster_id.is_some() {
+            return;
+        }
+        let must_wait =
+            bootstrap.missing(env).is_empty() && self.upgrade.delays_bootstrap(env, peers);
+        if let Some(cluster) = bootstrap.advance(env, !must_wait) {
+            self.store_cluster(cluster);
+        }
+        self.bootstrap.log_conflicts(&mut self.env);
+    }
+
+    pub(super) fn store_cluster(&mut self, cluster: Box<Cluster>) {
+        let mut changes = vec![cluster.to_stored(&self.env.config.cluster_name)];
+        changes.extend(self.fencing.on_bootstrap(&self.env, &cluster));
+        self.env.persist(changes, Pending::Bootstrap(cluster));
+    }
+
+    fn on_bootstrapped(&mut self, cluster: Cluster) {
+        let line = format!(
+            "the cluster {:?} is bootstrapped: id {}, {} members, {} replicas, {} partitions",
+            self.env.config.cluster_name,
+            cluster.id,
+            cluster.first.members.len(),
+            cluster.first.replicas,
+            cluster.first.partitions
+        );
+        self.env.log(Level::Info, line);
+        self.bootstrap.finish();
+        self.topology.install(&mut self.env, cluster.clone(), StoredRing::default());
+        self.check_standing();
+        self.refresh_view();
+        self.peers.broadcast(
+            &mut self.env,
+            &Push { founded: Some(cluster.record.clone()), ..Push::default() },
+        );
+        disconnect_misnamed(&mut self.env, &mut self.peers, &cluster);
+    }
+
+    pub(super) fn check_standing(&mut self) {
+        if !self.fencing.enforce(&mut self.env, &self.topology) {
+            self.admissions.claim_own_name(&mut self.env, &self.topology);
+        }
+    }
+
+    fn on_admitted(&mut self, admitted: Vec<Admission>) {
+        let Self { env, peers, topology, .. } = self;
+        self.admissions.on_durable();
+        for admission in admitted {
+            if topology.admit(env, &admission) {
+                self.discovery.save_later(admission.name);
+            }
+        }
+        // A fenced node that is still connected gets the log too, before it is evicted.
+        let admissions = topology.cluster().map(|cluster| cluster.admissions.clone());
+        peers.broadcast(env, &Push { admissions, ..Push::default() });
+        if !self.fencing.enforce(env, topology) {
+            self.admissions.resume(env, topology);
+            self.refresh_view();
+        }
+    }
+
+    pub(super) fn on_command(&mut self, id: OrderId, command: Order) {
+        if let Some(why) = self.not_ready() {
+            return self.env.emit(ControlEffect::Answer(id, Err(Refusal::NotReady(why))));
+        }
+        let Self { env, peers, topology, admissions, planner, .. } = self;
+        self.commands.start(
+            &mut ChangeContext { env, peers, topology, admissions, planner },
+            id,
+            command,
+        );
+    }
+
+    pub(super) fn advance_ring(&mut self) {
+        self.topology.choose_versions(&mut self.env);
+        let held = self.admissions.acceptor().held_version(&self.topology);
+        self.topology.advance(&mut self.env, held.map_or(usize::MAX, |(_, position)| position - 1));
+        self.topology.track_stragglers(self.env.now.mono);
+        if self.view.is_stale(&self.topology, self.upgrade.level()) {
+            self.refresh_view();
+        }
+        let Self { env, peers, topology, admissions, planner, .. } = self;
+        planner.advance(env, topology);
+        self.commands.advance(&mut ChangeContext { env, peers, topology, admissions, planner });
+        if topology.has_handed_off() && topology.is_voter() && self.fencing.leave(env) {
+            admissions.propose(env, env.identity.name.clone(), NOBODY, env.identity.id);
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! What drivers and operators can ask the control core.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Control;
+use crate::protocol::control::clocks::clock_skew_ms;
+use crate::protocol::control::report::{GossipReport, MemberReport, Queued, Roster};
+use crate::protocol::control::topology::report::{ChangeReport, change_report, why_not_in_ring};
+use crate::protocol::control::upgrade::FeatureReport;
+use crate::protocol::control::wire::messages::Hello;
+use crate::protocol::placement::View;
+use crate::protocol::step::Conditions;
+use crate::types::{ClusterId, Mono, NodeId, NodeName, Now, Wall};
+
+impl Control {
+    /// When to step with [`ControlInput::Tick`] at the latest.
+    #[must_use]
+    pub fn next_timer(&self) -> Option<Mono> {
+        self.env.timers().next()
+    }
+
+    /// The first frame of a stream, in either direction; to be made anew for each.
+    #[must_use]
+    pub fn hello(&self, now: Now) -> Bytes {
+        let hello = Hello {
+            cluster_name: self.env.config.cluster_name.clone(),
+            cluster: self.cluster(),
+            record: self.env.own_record(),
+            epoch: self.detector.swim().me().epoch,
+            wall: now.wall,
+            requirement: self.upgrade.requirement(),
+        };
+        hello.encode()
+    }
+
+    /// The cluster, once it is known to be founded.
+    #[must_use]
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.env.cluster_id
+    }
+
+    /// What workers were last told of the cluster; none before the founding.
+    #[must_use]
+    pub fn view(&self) -> Option<&Arc<View>> {
+        self.view.current()
+    }
+
+    /// The conditions that workers were last told.
+    #[must_use]
+    pub fn conditions(&self) -> Conditions {
+        self.env.conditions()
+    }
+
+    /// Why this node cannot serve yet, or any more; none if it holds a placement and goes on.
+    #[must_use]
+    pub fn not_ready(&self) -> Option<String> {
+        if self.env.conditions().draining {
+            return Some("the node is shutting down".to_owned());
+        }
+        let Self { env, peers, topology, .. } = self;
+        let restarting = "the node has lost data and is restarting with a new node ID";
+        self.bootstrap
+            .exclusion(env)
+            // A node that reaches a majority is not the one with the wrong build.
+            .or_else(|| self.upgrade.conflict(env).filter(|_| !topology.reaches_majority(peers)))
+            .or_else(|| self.fencing.is_restarting().then(|| restarting.to_owned()))
+            .or_else(|| self.admissions.not_ready(env, peers, topology))
+            .or_else(|| self.bootstrap.not_ready(env))
+            .or_else(|| why_not_in_ring(env, peers, topology))
+    }
+
+    /// Whether this node is ready and reaches a majority of members. It is ready much earlier if all
+    /// nodes restart at new addresses.
+    pub fn is_settled(&self) -> bool {
+        self.not_ready().is_none() && self.topology.reaches_majority(&self.peers)
+    }
+
+    /// When this disk got a new node ID, and the ID that it replaces.
+    #[must_use]
+    pub fn began_anew(&self) -> Option<(Wall, NodeId)> {
+        self.fencing.replaces()
+    }
+
+    /// The member whose removal may have been chosen. Nothing else can be decided until an operator
+    /// forces the removal or all members answer.
+    #[must_use]
+    pub fn removal_to_order(&self) -> Option<&NodeName> {
+        self.admissions.stuck_removal(&self.env, &self.topology)
+    }
+
+    /// Whether a lost disk cannot be replaced until the removal of this member is decided. The
+    /// member's own vote may be needed, so an operator may remove it while it is running.
+    #[must_use]
+    pub fn is_in_the_way(&self, name: &NodeName) -> bool {
+        self.admissions.acceptor().is_blocked_by(&self.topology, name)
+    }
+
+    pub(crate) fn clock_skew_ms(&self, now: Now) -> u64 {
+        self.topology.cluster().map_or(0, |it| clock_skew_ms(&self.env, &self.peers, it, now))
+    }
+
+    /// The cluster feature level, and why it has not risen.
+    #[must_use]
+    pub fn feature_report(&self) -> FeatureReport {
+        self.upgrade.report(&self.env, &self.peers, self.topology.cluster())
+    }
+
+    /// The ring's live versions, and whom a change waits for.
+    #[must_use]
+    pub fn change_report(&self, now: Now) -> ChangeReport {
+        change_report(&self.peers, &self.topology, self.planner.superseded(), now)
+    }
+
+    /// Every node that is known, this one included, in order of name; founders that were never
+    /// heard of, too. Nodes that have departed are left out.
+    #[must_use]
+    pub fn members(&self, now: Now) -> Vec<MemberReport> {
+        self.roster().members(now)
+    }
+
+    /// The body of the page on gossip.
+    #[must_use]
+    pub fn gossip_report(&self, now: Now) -> GossipReport {
+        let (placement, roster) = (self.topology.newest(), self.roster());
+        GossipReport {
+            name: self.env.identity.name.to_string(),
+            id: self.env.identity.id.to_string(),
+            generation: self.env.identity.generation.0,
+            boot: self.env.identity.boot.to_string(),
+            cluster_name: self.env.config.cluster_name.clone(),
+            cluster_id: self.cluster().map(|id| id.to_string()).unwrap_or_default(),
+            placement_number: placement.map_or(0, |placement| placement.tag.number),
+            placement_hash: placement
+                .map(|placement| format!("{:016x}", placement.tag.hash))
+                .unwrap_or_default(),
+            founding: self.not_ready().unwrap_or_else(|| "founded".to_owned()),
+            members: self.members(now),
+            differences: roster.differences(now),
+            change: self.change_report(now),
+            trackers: roster.trackers(),
+            admissions: roster.admissions(),
+            traffic: self.env.traffic,
+            queued: Queued {
+                gossip_updates: self.detector.swim().backlog(),
+                timers: self.env.timers().count(),
+                notes: self.rollback.marks().waiting(),
+            },
+            strangers: self.env.strangers.report(now.mono),
+            strangers_refused: self.env.strangers.count,
+            confirmed: self.env.conditions().confirmed,
+            clock_suspect: self.env.conditions().clock_suspect,
+        }
+    }
+
+    fn roster(&self) -> Roster<'_> {
+        let Self { env, peers, topology, detector, .. } = self;
+        Roster { env, peers, topology, views: detector.views() }
+    }
+}

@@ -1,0 +1,149 @@
+//! Builds the components from the configuration and the stored entries.
+
+use bytes::Bytes;
+
+use super::Control;
+use crate::protocol::control::admission::acceptor::Acceptor;
+use crate::protocol::control::admission::paxos::{ADMISSION_PREFIX, VOTE_KEY, Vote};
+use crate::protocol::control::admission::proposer::Admissions;
+use crate::protocol::control::bootstrap::{Bootstrap, PROMISE_KEY};
+use crate::protocol::control::clocks::Clocks;
+use crate::protocol::control::cluster::{Cluster, FOUNDED_KEY};
+use crate::protocol::control::connections::discovery::{
+    Discovery, LOCATION_KEY, Location, PEER_PREFIX, SeedKind, Site,
+};
+use crate::protocol::control::connections::peers::Peers;
+use crate::protocol::control::env::Env;
+use crate::protocol::control::failure_detection::detector::FailureDetector;
+use crate::protocol::control::interface::{ControlConfig, ControlError, Identity, check_config};
+use crate::protocol::control::membership::commands::Commands;
+use crate::protocol::control::membership::coordinator::Coordinator;
+use crate::protocol::control::recovery::fencing::{ANEW_KEY, Fencing, Replacement};
+use crate::protocol::control::recovery::marks::{CONFIRMED_KEY, Confirmed, MARK_PREFIX, Marks};
+use crate::protocol::control::recovery::rollback::RollbackDetector;
+use crate::protocol::control::recovery::starts::{STARTS_KEY, Starts};
+use crate::protocol::control::topology::planner::{PLAN_KEY, Plan, Planner};
+use crate::protocol::control::topology::state::{StoredRing, Topology};
+use crate::protocol::control::topology::view::ViewPublisher;
+use crate::protocol::control::upgrade::{FEATURE_KEY, Upgrade};
+use crate::protocol::control::wire::admission::Admission;
+use crate::protocol::control::wire::encoding::whole;
+use crate::protocol::control::wire::features::Steps;
+use crate::protocol::control::wire::messages::{Promise, decode_record};
+use crate::protocol::feature::FeatureLevel;
+use crate::types::Now;
+
+impl Control {
+    /// A core that knows what it had made durable: the entries of [`Meta`](crate::protocol::step::Space::Meta) whose keys
+    /// begin with `control/`.
+    ///
+    /// # Errors
+    /// [`ControlError`]: a configuration or a data folder that cannot be used.
+    pub fn new(
+        config: ControlConfig,
+        identity: Identity,
+        durable: Vec<(Bytes, Bytes)>,
+        seed: u64,
+        now: Now,
+    ) -> Result<Self, ControlError> {
+        let mut config = config;
+        config.founders.sort();
+        config.founders.dedup();
+        check_config(&config)?;
+        let mut env = Env::new(config, identity, seed, now);
+        let mut control = Self {
+            peers: Peers::default(),
+            topology: Topology::default(),
+            upgrade: Upgrade::default(),
+            discovery: Discovery::default(),
+            detector: FailureDetector::new(&mut env),
+            clocks: Clocks::new(env.config.skew_ms_max),
+            bootstrap: Bootstrap::new(&env),
+            admissions: Admissions::default(),
+            rollback: RollbackDetector::new(Marks::default(), Starts::new(env.identity.id)),
+            fencing: Fencing::default(),
+            planner: Planner::default(),
+            coordinator: Coordinator::default(),
+            commands: Commands::default(),
+            view: ViewPublisher::default(),
+            env,
+        };
+        control.restore(durable)?;
+        Ok(control)
+    }
+
+    /// Describes the configured seeds and the data directory. Call it before the first step.
+    pub(crate) fn describe_start(&mut self, seeds: SeedKind, site: Site) {
+        self.discovery.describe_start(seeds, site);
+    }
+
+    /// Stops this node from agreeing to a level above `limit`. Call it before the first step.
+    /// The node still follows a cluster that is already above the limit.
+    pub(crate) fn limit_feature_level(&mut self, limit: FeatureLevel) {
+        self.upgrade.set_limit(limit);
+    }
+
+    /// Makes a mistake from now on: the checkers' own test.
+    #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
+    pub fn make(&mut self, defect: crate::protocol::defect::Defect) {
+        self.bootstrap.seed_defect(defect);
+        self.topology.seed_defect(defect);
+    }
+
+    fn restore(&mut self, durable: Vec<(Bytes, Bytes)>) -> Result<(), ControlError> {
+        let env = &mut self.env;
+        let (mut cluster, mut admissions, mut ring) = (None, Vec::new(), StoredRing::default());
+        let (mut location, mut records) = (None, Vec::new());
+        let (mut marks, mut starts) = (Marks::default(), Starts::new(env.identity.id));
+        for (key, value) in durable {
+            let damaged = || ControlError::Damaged(String::from_utf8_lossy(&key).into_owned());
+            if key == PROMISE_KEY {
+                self.bootstrap.restore(env, whole(&value, Promise::decode).ok_or_else(damaged)?);
+            } else if key == FOUNDED_KEY {
+                let (name, record) = Cluster::decode_stored(&value).ok_or_else(damaged)?;
+                if name != env.config.cluster_name {
+                    return Err(ControlError::OtherCluster(env.config.cluster_name.clone()));
+                }
+                cluster = Some(Cluster::read(record, &name).ok_or_else(damaged)?);
+            } else if key.starts_with(ADMISSION_PREFIX) {
+                admissions.push(whole(&value, Admission::decode).ok_or_else(damaged)?);
+            } else if key == VOTE_KEY {
+                let vote = whole(&value, Vote::decode).ok_or_else(damaged)?;
+                self.admissions = Admissions::new(Acceptor::new(vote));
+            } else if key == ANEW_KEY {
+                self.fencing.restore(env, whole(&value, Replacement::decode).ok_or_else(damaged)?);
+            } else if key == CONFIRMED_KEY {
+                marks.was_confirmed(whole(&value, Confirmed::decode).ok_or_else(damaged)?);
+            } else if key == STARTS_KEY {
+                starts = whole(&value, Starts::decode).ok_or_else(damaged)?;
+            } else if key == FEATURE_KEY {
+                self.upgrade.restore(whole(&value, Steps::decode).ok_or_else(damaged)?)?;
+            } else if key == LOCATION_KEY {
+                location = Some(whole(&value, Location::decode).ok_or_else(damaged)?);
+            } else if key == PLAN_KEY {
+                self.planner.restore(whole(&value, Plan::decode).ok_or_else(damaged)?);
+            } else if ring.read(&key, &value).ok_or_else(damaged)? {
+            } else if key.starts_with(MARK_PREFIX) {
+                marks.restore(&key, &value).ok_or_else(damaged)?;
+            } else if key.starts_with(PEER_PREFIX) {
+                let record = whole(&value, decode_record).ok_or_else(damaged)?;
+                if record.descriptor.id != env.identity.id {
+                    records.push(record);
+                }
+            }
+        }
+        self.discovery.restore(env, location, records);
+        self.rollback = RollbackDetector::new(marks, starts.still_of(env.identity.id));
+        let Some(mut cluster) = cluster else { return Ok(()) };
+        for admission in admissions {
+            let number = admission.number;
+            if !cluster.admit(admission) {
+                return Err(ControlError::Damaged(format!("control/admission/{number}")));
+            }
+        }
+        cluster.check_owner(&env.identity)?;
+        self.bootstrap.finish();
+        let missing = || ControlError::Damaged("control/oldest".to_owned());
+        self.topology.install(env, cluster, ring).ok_or_else(missing)
+    }
+}

@@ -1,0 +1,5 @@
+//! Failure detection with SWIM gossip. It decides reachability only, never who owns data.
+
+pub(super) mod detector;
+pub(super) mod swim;
+pub(super) mod views;

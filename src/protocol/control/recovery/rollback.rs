@@ -1,0 +1,122 @@
+//! Rollback detection: compares what peers remember of this node's commits ([`super::marks`]) with
+//! what its disk recovered at each start ([`super::starts`]).
+//!
+//! Invariant: a peer's announcements count only after it has checked our mark of it, so a
+//! rolled-back process cannot overwrite the evidence against it.
+
+use super::marks::Marks;
+use super::starts::Starts;
+use crate::protocol::control::cluster::Cluster;
+use crate::protocol::control::connections::peers::Peers;
+use crate::protocol::control::env::Env;
+use crate::protocol::control::interface::ControlEffect;
+use crate::protocol::control::persistence::Pending;
+use crate::protocol::control::wire::messages::{ControlMessage, Mark};
+use crate::protocol::step::Change;
+use crate::types::{CommitNumber, NodeId};
+
+pub(crate) struct RollbackDetector {
+    marks: Marks,
+    starts: Starts,
+}
+
+impl RollbackDetector {
+    pub(crate) fn new(marks: Marks, starts: Starts) -> Self {
+        Self { marks, starts }
+    }
+
+    pub(crate) fn marks(&self) -> &Marks {
+        &self.marks
+    }
+
+    pub(crate) fn take_notes(&mut self) -> Vec<Change> {
+        self.marks.flush()
+    }
+
+    pub(crate) fn start(&mut self, env: &mut Env) {
+        let change = self.starts.begin(&env.identity);
+        // A node that knows no cluster has nothing to lose.
+        if env.cluster_id.is_some() {
+            env.persist(vec![change], Pending::Nothing);
+        }
+    }
+
+    pub(crate) fn send_mark(&self, env: &mut Env, peers: &Peers, to: NodeId) {
+        peers.send(env, to, ControlMessage::Remember(self.marks.of(to)));
+    }
+
+    /// Sends marks again to the peers that have not checked theirs.
+    pub(crate) fn resend_marks(&self, env: &mut Env, peers: &Peers) {
+        for (id, _) in peers.iter().filter(|(_, peer)| !peer.recalled) {
+            self.send_mark(env, peers, id);
+        }
+    }
+
+    /// Checks a peer's mark of this node. Returns the evidence if the disk has lost commits.
+    pub(crate) fn on_mark(
+        &mut self,
+        env: &mut Env,
+        peers: &Peers,
+        from: NodeId,
+        mark: Mark,
+    ) -> Option<String> {
+        let Some((generation, recovered)) = self.starts.forgotten(mark, env.identity.boot) else {
+            self.marks.answered(from, mark, env.identity.boot);
+            peers.send(env, from, ControlMessage::Recalled);
+            return None;
+        };
+        let name = peers.get(from).map(|peer| peer.record.descriptor.name.to_string());
+        Some(format!(
+            "{} has seen commit {} of this node's generation {}, but this data directory \
+                 ended at commit {} when generation {} began: it has lost acknowledged writes \
+                 (it is an old copy, or the disk ignored fsync)",
+            name.unwrap_or_default(),
+            mark.number.0,
+            mark.generation.0,
+            recovered.0,
+            generation.0,
+        ))
+    }
+
+    /// Takes a peer's commit number. `recalled` says that it has just checked our mark of it.
+    pub(crate) fn on_commit(
+        &mut self,
+        peers: &mut Peers,
+        from: NodeId,
+        number: CommitNumber,
+        recalled: bool,
+    ) {
+        if let Some(peer) = peers.on_commit(from, number, recalled).filter(|peer| peer.recalled) {
+            self.marks.synced(from, peer.record.generation, peer.record.boot, peer.announced);
+        }
+    }
+
+    /// Returns whether enough members have vouched for this disk, and notes the members if so.
+    pub(crate) fn confirm(&mut self, env: &mut Env, cluster: &Cluster) -> bool {
+        let members = cluster.ids.values().copied();
+        let confirmed =
+            env.conditions().confirmed || self.marks.confirm(env.identity.id, members.clone());
+        if confirmed
+            && let Some(change) = self.marks.note_confirmed(env.identity.generation, members)
+        {
+            env.emit(ControlEffect::Note(vec![change]));
+        }
+        confirmed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::control::tests::fixtures;
+
+    #[test]
+    fn a_peers_commits_count_only_after_it_has_checked_its_mark() {
+        let (peers, id) = (&mut fixtures::peers(), NodeId(2));
+        let mut detector = RollbackDetector::new(Marks::default(), Starts::new(NodeId(1)));
+        detector.on_commit(peers, id, CommitNumber(5), false);
+        assert_eq!(detector.marks().of(id).number, CommitNumber(0));
+        detector.on_commit(peers, id, CommitNumber(0), true);
+        assert_eq!(detector.marks().of(id).number, CommitNumber(5));
+    }
+}

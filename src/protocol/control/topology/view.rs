@@ -1,0 +1,122 @@
+//! Publishes the workers' [`View`] of the cluster.
+//!
+//! Invariant: workers get no view while this node ID is fenced or is waiting to replace another.
+
+use std::sync::Arc;
+
+use super::state::Topology;
+use crate::protocol::control::cluster::Standing;
+use crate::protocol::control::connections::peers::Peers;
+use crate::protocol::control::env::Env;
+use crate::protocol::control::interface::ControlEffect;
+use crate::protocol::expiry::ExpiryClock;
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::placement::{Version, View};
+
+/// The parts of a view that describe this node.
+#[derive(Clone, Copy)]
+pub(crate) struct LocalState {
+    pub(crate) is_replacement: bool,
+    pub(crate) has_old_data: bool,
+    pub(crate) clock: ExpiryClock,
+    pub(crate) level: FeatureLevel,
+}
+
+#[derive(Default)]
+pub(crate) struct ViewPublisher {
+    view: Option<Arc<View>>,
+}
+
+impl ViewPublisher {
+    pub(crate) fn current(&self) -> Option<&Arc<View>> {
+        self.view.as_ref()
+    }
+
+    /// Whether the published view has outdated versions or an outdated feature level.
+    pub(crate) fn is_stale(&self, topology: &Topology, level: FeatureLevel) -> bool {
+        let Some((view, (ring, disks))) = self.view.as_ref().zip(topology.ring()) else {
+            return false;
+        };
+        let live = ring.chain.live();
+        let tag = |place: usize| live[place].tag;
+        !view.live().iter().map(Version::tag).eq(live.iter().map(|version| version.tag))
+            || view.reads().tag() != tag(ring.reads(disks))
+            || view.all_acked != Some(tag(ring.all_acked(disks)))
+            || view.feature_level() != level
+    }
+
+    pub(crate) fn set_clock(&mut self, env: &mut Env, clock: ExpiryClock) {
+        if let Some(view) = self.view.as_deref().cloned() {
+            self.publish(env, view.with_expiry_clock(clock));
+        }
+    }
+
+    /// Publishes a new view if anything has changed. Returns its number of nodes if so.
+    pub(crate) fn refresh(
+        &mut self,
+        env: &mut Env,
+        peers: &Peers,
+        topology: &Topology,
+        local: LocalState,
+    ) -> Option<usize> {
+        let (cluster, (ring, disks), me) = (topology.cluster()?, topology.ring()?, &env.identity);
+        if !matches!(topology.standing()?, Standing::Voter | Standing::Guest) {
+            return None;
+        }
+        let mut ids = cluster.ids.clone();
+        let known = peers.iter().map(|(id, peer)| (&peer.record.descriptor.name, id));
+        for (name, id) in known.chain([(&me.name, me.id)]) {
+            // A ring member's name maps only to an admitted node ID.
+            if !topology.is_in_ring(name) && !cluster.fenced.contains_key(&id) {
+                ids.entry(name.clone()).or_insert(id);
+            }
+        }
+        let (live, nodes) = (ring.chain.live(), ids.len());
+        let (reads, acked) = (live[ring.reads(disks)].tag, Some(live[ring.all_acked(disks)].tag));
+        let is_current = |view: &View| {
+            view.fenced.len() == cluster.fenced.len() && !self.is_stale(topology, local.level)
+        };
+        let view = match self.view.as_deref() {
+            Some(view) if view.ids == ids && is_current(view) => return None,
+            Some(view) if view.ids == ids => view.with_live(live, reads, acked),
+            Some(view) => view.with_ids(ids).with_live(live, reads, acked),
+            None => {
+                View::new(me.id, me.name.clone(), me.boot, cluster.id, Arc::clone(&live[0]), ids)
+                    .with_live(live, reads, acked)
+            }
+        };
+        let view = view
+            .fencing(cluster.fenced.keys().copied())
+            .removing(cluster.removed.iter().cloned())
+            .replacing(local.is_replacement)
+            .with_past(local.has_old_data)
+            .with_fingerprint(cluster.fingerprint())
+            .with_expiry_clock(local.clock)
+            .at_feature_level(local.level);
+        self.publish(env, view);
+        Some(nodes)
+    }
+
+    fn publish(&mut self, env: &mut Env, view: View) {
+        env.emit(ControlEffect::View(Arc::clone(self.view.insert(Arc::new(view)))));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::control::tests::fixtures;
+
+    #[test]
+    fn a_view_is_published_only_when_it_changes() {
+        let (env, peers, mut topology) =
+            (&mut fixtures::env(), fixtures::peers(), fixtures::topology());
+        let (clock, level) = (ExpiryClock::Unverified, FeatureLevel::BASE);
+        let local = LocalState { is_replacement: false, has_old_data: false, clock, level };
+        let mut publisher = ViewPublisher::default();
+        assert_eq!(publisher.refresh(env, &peers, &topology, local), Some(3));
+        assert_eq!(publisher.refresh(env, &peers, &topology, local), None);
+        topology.admit(env, &fixtures::removal(3));
+        assert_eq!(publisher.refresh(env, &peers, &topology, local), Some(2));
+    }
+}

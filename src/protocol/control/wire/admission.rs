@@ -1,0 +1,191 @@
+//! Entries of the membership log, and the Paxos messages that decide them.
+
+use super::encoding::{decode_name, decode_option, decode_tag, encode_option, encode_tag, put_u64};
+use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::protocol::message::PlacementTag;
+use crate::types::{NodeId, NodeName};
+
+/// Admissions of one cluster, joins, replacements and removals together: one a day for eleven years. Past it
+/// no name gets another disk. Bounds what is told.
+pub(crate) const ADMISSIONS_MAX: usize = 4096;
+
+/// The disk of a name that has none.
+pub(crate) const NOBODY: NodeId = NodeId(0);
+
+/// From this number on, a name is another disk; or, where that is said again, the same.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Admission {
+    /// From 1.
+    pub(crate) number: u64,
+    pub(crate) name: NodeName,
+    /// The disk that the name is from now on, or [`NOBODY`].
+    pub(crate) id: NodeId,
+    /// The disk that it was, or [`NOBODY`]; it is fenced, unless it is the same.
+    pub(crate) predecessor: NodeId,
+}
+
+impl Admission {
+    /// Whether the name is nobody from now on.
+    pub(crate) fn removes(&self) -> bool {
+        self.id == NOBODY
+    }
+
+    /// Whether the name was nobody before.
+    pub(crate) fn enters(&self) -> bool {
+        self.predecessor == NOBODY
+    }
+
+    /// Whether it says again what disk the name is: it decides its number, and changes nothing.
+    pub(crate) fn reaffirms(&self) -> bool {
+        self.id == self.predecessor
+    }
+}
+
+/// Orders proposals; never used twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(crate) struct Ballot {
+    pub(crate) round: u64,
+    /// Of the process that proposes.
+    pub(crate) boot: u64,
+}
+
+/// What a proposer asks of a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Claim {
+    pub(crate) ballot: Ballot,
+    pub(crate) admission: Admission,
+    /// Whether a vote is asked for, after a majority has promised to hear nothing older.
+    pub(crate) accept: bool,
+    /// The newest placement version that the proposer knows.
+    pub(crate) newest: PlacementTag,
+    /// Whether an operator has ordered the proposer, lately, to give the name up; whoever proposed that first.
+    pub(crate) ordered: bool,
+}
+
+/// A member's answer to a claim.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Verdict {
+    pub(crate) number: u64,
+    pub(crate) ballot: Ballot,
+    pub(crate) ruling: Ruling,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Ruling {
+    /// It hears nothing older from now on; and what it voted for before.
+    Promised(Option<(Ballot, Admission)>),
+    /// It has voted for the admission.
+    Accepted,
+    /// It has promised to hear nothing older than this.
+    Outbid(Ballot),
+    /// It has heard this disk, whose place is claimed, only lately.
+    Lives(NodeId),
+    /// The name that is to be removed is a member, and no operator has ordered it.
+    IsMember,
+    /// It cannot vote yet: nobody has confirmed that it forgot nothing, or it lacks the admission before.
+    NotYet,
+}
+
+impl Ruling {
+    /// Whether it binds whoever has given it, and must be durable before it is told.
+    pub(crate) fn is_vote(&self) -> bool {
+        match self {
+            Self::Promised(_) | Self::Accepted => true,
+            Self::Outbid(_) | Self::Lives(_) | Self::IsMember | Self::NotYet => false,
+        }
+    }
+}
+
+impl Admission {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        put_u64(out, self.number);
+        out.bytes(self.name.as_str().as_bytes());
+        out.extend_from_slice(&self.id.0.to_le_bytes());
+        out.extend_from_slice(&self.predecessor.0.to_le_bytes());
+    }
+
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Self {
+            number: r.u64()?,
+            name: decode_name(r)?,
+            id: NodeId(r.u128()?),
+            predecessor: NodeId(r.u128()?),
+        })
+    }
+}
+
+impl Ballot {
+    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+        put_u64(out, self.round);
+        put_u64(out, self.boot);
+    }
+
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Self { round: r.u64()?, boot: r.u64()? })
+    }
+}
+
+pub(crate) fn encode_voted(voted: Option<&(Ballot, Admission)>, out: &mut Vec<u8>) {
+    encode_option(voted, out, |(ballot, admission), out| {
+        ballot.encode(out);
+        admission.encode(out);
+    });
+}
+
+pub(crate) fn decode_voted(r: &mut Reader) -> Result<Option<(Ballot, Admission)>, DecodeError> {
+    decode_option(r, |r| Ok((Ballot::decode(r)?, Admission::decode(r)?)))
+}
+
+impl Claim {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        self.ballot.encode(out);
+        self.admission.encode(out);
+        out.bool(self.accept);
+        encode_tag(self.newest, out);
+        out.bool(self.ordered);
+    }
+
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        let (ballot, admission) = (Ballot::decode(r)?, Admission::decode(r)?);
+        let (accept, newest) = (r.bool()?, decode_tag(r)?);
+        Ok(Self { ballot, admission, accept, newest, ordered: r.bool()? })
+    }
+}
+
+impl Verdict {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        put_u64(out, self.number);
+        self.ballot.encode(out);
+        match &self.ruling {
+            Ruling::Promised(voted) => {
+                out.push(1);
+                encode_voted(voted.as_ref(), out);
+            }
+            Ruling::Accepted => out.push(2),
+            Ruling::Outbid(ballot) => {
+                out.push(3);
+                ballot.encode(out);
+            }
+            Ruling::Lives(id) => {
+                out.push(4);
+                out.extend_from_slice(&id.0.to_le_bytes());
+            }
+            Ruling::NotYet => out.push(5),
+            Ruling::IsMember => out.push(6),
+        }
+    }
+
+    pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        let (number, ballot) = (r.u64()?, Ballot::decode(r)?);
+        let ruling = match r.u8()? {
+            1 => Ruling::Promised(decode_voted(r)?),
+            2 => Ruling::Accepted,
+            3 => Ruling::Outbid(Ballot::decode(r)?),
+            4 => Ruling::Lives(NodeId(r.u128()?)),
+            5 => Ruling::NotYet,
+            6 => Ruling::IsMember,
+            _ => return Err(DecodeError::Malformed("ruling")),
+        };
+        Ok(Self { number, ballot, ruling })
+    }
+}
