@@ -1,4 +1,4 @@
-//! What clients notice when three nodes become six and three again, at the default throttle.
+//! What clients notice when three nodes become six and three again, at the default transfer rate.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
