@@ -149,6 +149,29 @@ fn the_core_is_pure() {
 }
 
 #[test]
+fn control_only_composes_and_its_components_do_not_name_it() {
+    let (mut fields, mut methods, mut wrong) = (0, 0, vec![]);
+    for (path, text) in sources("src/protocol/control") {
+        let is_in = |folder| path.components().any(|part| part.as_os_str() == folder);
+        let code = without_comments(&text);
+        if is_in("dispatch") {
+            let body = code.split("pub struct Control {\n").nth(1).unwrap_or("}");
+            fields += body.lines().take_while(|line| *line != "}").count();
+            let is_method = |line: &&str| line.starts_with("    ") && line.contains("fn ");
+            methods += code.lines().filter(is_method).count();
+        } else if !is_in("tests") && !is_in("tests.rs") {
+            // `Message::Control` is a variant of another type.
+            let code = code.replace("Message::Control", "");
+            if code.split(|c: char| !c.is_alphanumeric()).any(|word| word == "Control") {
+                wrong.push(path);
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "these components name Control: {wrong:?}");
+    assert!((1..=15).contains(&fields) && methods <= 100, "{fields} fields, {methods} methods");
+}
+
+#[test]
 fn the_chaos_harness_knows_what_clients_know() {
     let mut wrong = vec![];
     for (path, text) in sources("chaos/src") {
