@@ -2,7 +2,8 @@
 //!
 //! Record new hashes only in a commit that changes behaviour on purpose: see docs/testing.md.
 
-use super::{RunOptions, Story, run};
+use super::run;
+use super::{RunOptions, Story};
 
 const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/trace-hashes.txt");
 const RUNS: [(Option<Story>, u64); 3] =

@@ -3,7 +3,8 @@
 
 use std::sync::Mutex;
 
-use super::{Check, RunOptions, Story, run};
+use super::run;
+use super::{Check, RunOptions, Story};
 use crate::protocol::defect::Defect;
 
 /// Seeds that a mistake may survive.

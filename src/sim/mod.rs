@@ -23,6 +23,9 @@
 //!
 //! A rule of the protocol that can be told as a story is a [`Scenario`]; see its tests.
 //!
+//! Imports point one way: `model` ← `observer` ← `world` ← `faults`, `workload` ← `checks`, `story`
+//! ← `report` ← `run`, `scenarios`.
+//!
 //! What this cannot see: the storage engine, the transports and the kernel. Real processes under
 //! test cover those.
 
@@ -43,11 +46,13 @@ mod world;
 
 pub use self::model::tally::{FaultCounts, FaultKind};
 pub use self::model::trace::TraceMode;
-pub use self::observer::{Check, Violation};
+pub use self::observer::violation::{Check, Violation};
+pub use self::report::shrunk::{Limits, Shrunk, Size};
 pub use self::report::summary::{FAILURES_MAX, Report, RunStats, Summary};
-pub use self::run::runner::{RunOptions, examine, run, run_many};
-pub(crate) use self::run::runner::{examine_judged, run_many_judged};
-pub use self::run::shrink::{Limits, Shrunk, Size};
+pub use self::run::batch::{examine, run_many};
+pub(crate) use self::run::batch::{examine_judged, run_many_judged};
+pub use self::run::draw::RunOptions;
+pub use self::run::runner::run;
 pub use self::scenarios::script::{Begun, KeptDisk, Scenario};
 pub use self::story::Story;
 pub(crate) use self::workload::sequential::Judged;

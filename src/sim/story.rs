@@ -7,13 +7,13 @@ use std::str::FromStr;
 use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 
-use super::faults::plan::{Cast, Fault, Moves, Plan, Span};
-use super::model::clock::Time;
+use super::faults::inject::Fault;
+use super::faults::plan::{Cast, Moves, Plan, Span};
+use super::model::clock::{PACE, SECOND, Time};
+use super::model::ring::Move;
 use super::workload::mixed::Workload;
-use super::world::ring::Move;
 use super::world::state::WorldConfig;
 
-const SECOND: Time = 1_000_000;
 /// How long clients and changes are at work, in the nodes' time.
 const LENGTH: Time = 60 * SECOND;
 
@@ -52,7 +52,7 @@ impl Story {
         let drawn = WorldConfig { control: true, ..drawn };
         match self {
             Self::Riak1754 => {
-                let (nodes, founders, replicas, pace) = (7, 5, 3, super::run::runner::PACE);
+                let (nodes, founders, replicas, pace) = (7, 5, 3, PACE);
                 WorldConfig { nodes, founders, replicas, pace, auto_join: true, ..drawn }
             }
             Self::RingChanges => {
@@ -108,66 +108,5 @@ impl FromStr for Story {
         let known = Self::ALL.map(Self::name).join(", ");
         let story = Self::ALL.into_iter().find(|story| story.name() == text);
         story.ok_or_else(|| format!("unknown story; the stories are: {known}"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::sim::{FaultKind, RunOptions, run, run_many};
-
-    /// Few enough for a test that runs with every change.
-    const SEEDS: u64 = 12;
-
-    #[test]
-    fn two_nodes_join_and_leave_under_forty_clients_and_no_addition_is_lost() {
-        let options = RunOptions { story: Some(Story::Riak1754), ..RunOptions::default() };
-        let summary = run_many(0, SEEDS, 2, &options, &|_, _| {});
-        assert!(summary.failures.is_empty(), "{summary}");
-        let faults = &summary.stats.faults;
-        let (joins, leaves) = (faults.of(FaultKind::Join), faults.of(FaultKind::Leave));
-        assert!(joins >= 2 * SEEDS && leaves >= 2 * SEEDS, "{joins} joins, {leaves} leaves");
-        assert!(summary.stats.acknowledged > 300 * SEEDS, "{summary}");
-    }
-
-    /// A node that had left came back empty, and read the first version; another had not heard yet that it had left.
-    #[test]
-    fn a_new_disk_is_not_held_to_what_its_predecessor_has_read() {
-        assert_ring_seed_passes(12_156);
-    }
-
-    /// Each exchange that had waited for it was begun all the same, and timed out four times.
-    #[test]
-    fn a_rebuilding_does_not_wait_for_a_home_that_has_left() {
-        assert_ring_seed_passes(17_248);
-    }
-
-    /// The world's operator drew a node that waited to join, each time, and was refused.
-    #[test]
-    fn a_removal_that_is_waited_for_is_ordered_from_a_member() {
-        assert_ring_seed_passes(888);
-    }
-
-    /// A last read met homes that had collected a record and one that had not yet, and repaired some of them.
-    #[test]
-    fn a_dead_record_that_a_read_brings_back_is_left_to_comparisons() {
-        assert_ring_seed_passes(16_063);
-    }
-
-    #[test]
-    fn rings_change_under_all_other_faults_and_nothing_is_lost() {
-        let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };
-        let summary = run_many(0, 4 * SEEDS, 2, &options, &|_, _| {});
-        assert!(summary.failures.is_empty(), "{summary}");
-        for kind in [FaultKind::Join, FaultKind::Leave, FaultKind::Midway] {
-            assert!(summary.stats.faults.of(kind) >= SEEDS / 2, "too few of {kind:?}: {summary}");
-        }
-    }
-
-    #[track_caller]
-    fn assert_ring_seed_passes(seed: u64) {
-        let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };
-        let report = run(seed, &options);
-        assert!(report.violations.is_empty(), "{report}");
     }
 }

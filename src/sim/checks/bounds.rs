@@ -2,7 +2,7 @@
 
 use crate::protocol::step::{Space, Stats};
 use crate::protocol::worker::Worker;
-use crate::sim::observer::Check;
+use crate::sim::observer::violation::Check;
 use crate::sim::world::state::World;
 
 /// The most that a node may have.

@@ -1,6 +1,6 @@
 //! Checks of the client history and the disks, run between events and at the end.
 
-pub(super) mod bounds;
-pub(super) mod reads;
-pub(super) mod register;
-pub(super) mod verdict;
+mod bounds;
+mod reads;
+mod register;
+mod verdict;

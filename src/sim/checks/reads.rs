@@ -11,9 +11,9 @@ use crate::protocol::op::{Action, Op, ReadOutcome};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::VersionVector;
 use crate::sim::model::describe;
+use crate::sim::model::history::{End, OpRecord};
 use crate::sim::model::trace::clock_face;
 use crate::sim::observer::Observer;
-use crate::sim::world::clients::{End, OpRecord};
 use crate::types::Dot;
 
 /// How many of `n` homes take part in an op.

@@ -19,9 +19,9 @@
 
 use crate::sim::model::clock::Time;
 use crate::sim::model::describe;
+use crate::sim::model::history::{End, OpRecord};
 use crate::sim::model::trace::clock_face;
-use crate::sim::observer::Check;
-use crate::sim::world::clients::{End, OpRecord};
+use crate::sim::observer::violation::Check;
 use crate::types::Dot;
 
 /// A strict op that ended well: what it showed, or was given.

@@ -10,9 +10,12 @@ use crate::protocol::record::{Record, Sibling};
 use crate::protocol::step::Space;
 use crate::sim::model::clock::Time;
 use crate::sim::model::describe;
-use crate::sim::observer::{Check, Place, held_at};
+use crate::sim::model::history::{End, OpRecord};
+use crate::sim::model::node::held_at;
+use crate::sim::model::place::Place;
+use crate::sim::observer::collected::revived;
+use crate::sim::observer::violation::Check;
 use crate::sim::workload::mixed::{Class, added, value_to_elements};
-use crate::sim::world::clients::{End, OpRecord};
 use crate::sim::world::state::World;
 use crate::types::{Dot, Key, NodeName};
 
@@ -110,6 +113,34 @@ impl World {
                 );
                 found.add(Check::P, what);
             }
+        }
+    }
+
+    /// C7, at the end.
+    fn judge_collected(&mut self) {
+        let mut found = Vec::new();
+        for (since, key, gone) in &self.observer.collected.records {
+            for (home, held) in self.copies(key).homes {
+                if let Some(sibling) = revived(&held, gone) {
+                    let dot = describe::dot(sibling.dot);
+                    found.push(format!("{home} holds {dot} of {} again", describe::key(key)));
+                }
+            }
+            for op in self.history.ops.iter().filter(|op| op.key() == key && op.invoked > *since) {
+                let Some(End::Read(read)) = &op.end else { continue };
+                let superseded = |dot: Dot| {
+                    let held = gone.siblings().iter().any(|sibling| sibling.dot == dot);
+                    gone.seen().covers(dot) && !held
+                };
+                if let Some(shown) = read.visible.iter().find(|shown| superseded(shown.dot)) {
+                    let dot = describe::dot(shown.dot);
+                    found.push(format!("a read of {} returned {dot} again", describe::key(key)));
+                }
+            }
+        }
+        for what in found {
+            let what = format!("{what}, which a collected record had superseded");
+            self.observer.violate(Check::C7, self.time, what);
         }
     }
 

@@ -1,3 +1,4 @@
 //! Fault plans and their injection.
 
+pub(super) mod inject;
 pub(super) mod plan;

@@ -15,6 +15,9 @@ use crate::types::{Mono, Now, Wall};
 /// The wall clock at the beginning of the world, in milliseconds since 1970.
 pub(crate) const WALL_AT_START: u64 = 1_760_000_000_000;
 const MILLION: u64 = 1_000_000;
+pub(crate) const SECOND: Time = 1_000_000;
+/// Most nodes live at this pace; one seed in a hundred has the production constants.
+pub(crate) const PACE: u64 = 20;
 
 /// Microseconds since the world began.
 pub(crate) type Time = u64;

@@ -2,13 +2,14 @@
 
 use std::fmt::Write as _;
 
+use super::node::SimNode;
+use super::place::Place;
 use crate::protocol::message::{
     DataMessage, Message, PassAnswer, ReadAnswer, ScanAnswer, SyncAnswer, SyncAsk, WriteAnswer,
 };
 use crate::protocol::op::{Action, Failure, Op, Outcome, Put};
 use crate::protocol::record::{Content, Record, Sealed, VersionVector};
 use crate::protocol::step::{Change, CommitId, Event};
-use crate::sim::world::process::SimNode;
 use crate::types::{Dot, Key, Partition};
 
 /// A key as text.
@@ -232,7 +233,7 @@ pub(crate) fn commit(id: CommitId, changes: &[Change]) -> String {
 }
 
 fn change(change: &Change) -> String {
-    let Some(place) = crate::sim::observer::Place::of(change.space, &change.key) else {
+    let Some(place) = Place::of(change.space, &change.key) else {
         return format!("{:?} {}", change.space, text(&change.key));
     };
     let hint = hint_for(place.hint_for.as_ref());

@@ -19,9 +19,9 @@ use bytes::Bytes;
 use rand::{Rng, RngExt};
 
 use super::clock::Time;
+use super::place::Place;
 use super::tally::{FaultCounts, FaultKind};
 use crate::protocol::step::{Change, CommitId, Page, Space};
-use crate::sim::observer::Place;
 use crate::types::{CommitNumber, Partition, Stamp};
 
 /// Commits in one group at most, as a real committer bounds its batches.

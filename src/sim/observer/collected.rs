@@ -8,18 +8,9 @@
 
 use std::collections::BTreeMap;
 
-use super::held_at;
-use super::{Check, Observer, Place};
-use crate::protocol::meta::partition_key;
 use crate::protocol::record::{Content, Record, Sibling};
-use crate::protocol::rounds::Rounds;
-use crate::protocol::step::Space;
 use crate::sim::model::clock::Time;
-use crate::sim::model::describe;
-use crate::sim::world::clients::End;
-use crate::sim::world::process::SimNode;
-use crate::sim::world::state::World;
-use crate::types::{Dot, Key, Partition};
+use crate::types::{Dot, Key};
 
 /// What has been collected.
 #[derive(Debug, Default)]
@@ -29,7 +20,7 @@ pub(crate) struct Collected {
     /// Of each key, everything that was collected anywhere. Every home held it when the round was opened.
     by_key: BTreeMap<Key, Record>,
     /// Each one, and since when.
-    records: Vec<(Time, Key, Record)>,
+    pub(crate) records: Vec<(Time, Key, Record)>,
 }
 
 impl Collected {
@@ -88,7 +79,7 @@ impl Collected {
                 .all(|s| after.is_some_and(|it| has(it, s.dot)) || is_gone(s))
     }
 
-    fn note(&mut self, time: Time, node: usize, key: &Key, record: &Record) {
+    pub(super) fn note(&mut self, time: Time, node: usize, key: &Key, record: &Record) {
         let gone = self.by_node.entry((node, key.clone())).or_default();
         *gone = gone.merge(record);
         let gone = self.by_key.entry(key.clone()).or_default();
@@ -97,106 +88,15 @@ impl Collected {
     }
 }
 
-/// Where the rounds of a partition are, as a disk has it.
-fn rounds_of(node: &SimNode, partition: Partition) -> Rounds {
-    let stored = node.disk.read(Space::Meta, &partition_key(b"rounds/", partition));
-    stored.and_then(|stored| Rounds::decode(stored).ok()).unwrap_or_default()
-}
-
 /// Whether a sibling may be collected without being written over.
-fn is_mortal(sibling: &Sibling) -> bool {
+pub(super) fn is_mortal(sibling: &Sibling) -> bool {
     matches!(sibling.content, Content::Tombstone) || sibling.expiry.is_some()
 }
 
 /// The first value in `held` that `gone` had superseded.
-fn revived<'a>(held: &'a Record, gone: &Record) -> Option<&'a Sibling> {
+pub(crate) fn revived<'a>(held: &'a Record, gone: &Record) -> Option<&'a Sibling> {
     let superseded = |dot: Dot| {
         gone.seen().covers(dot) && !gone.siblings().iter().any(|sibling| sibling.dot == dot)
     };
     held.siblings().iter().find(|s| matches!(s.content, Content::Value(_)) && superseded(s.dot))
-}
-
-impl Observer {
-    /// A home's own record has left its disk, or holds less than before: whether a round has collected it, because it was dead,
-    /// or what it had seen of actors none of whose writes is left.
-    pub(crate) fn is_collected(
-        &mut self,
-        time: Time,
-        nodes: &[SimNode],
-        node: usize,
-        place: &Place,
-        before: &Record,
-        after: Option<&Record>,
-    ) -> bool {
-        let is_right = match after {
-            None => before.siblings().iter().all(is_mortal),
-            Some(after) => *after == before.without_bygone(),
-        };
-        if place.hint_for.is_some() || !is_right {
-            return false;
-        }
-        let less = |after: &Record| Record::only_seen(before.seen().beyond(after.seen()));
-        let gone = after.map_or_else(|| before.clone(), less);
-        let record = &gone;
-        // What an old snapshot brings back nobody else can know of: its process finds out, and nothing
-        // that it holds counts until it has been merged from the other homes.
-        // Nor does what one holds that was set back, has found out, and has not drained the round: it is late, and drops it before anyone
-        // uses it. (Seed 23215: the round closed with what it had drained before.)
-        let closed = rounds_of(&nodes[node], place.partition).closed;
-        let is_late = |other: &SimNode| rounds_of(other, place.partition).drained < closed;
-        let is_trusted = |at: usize, other: &SimNode| {
-            !(other.is_set_back || self.is_gone(at) || self.is_lost(at) && is_late(other))
-        };
-        let trusted = nodes.iter().enumerate().filter(|(at, other)| is_trusted(*at, other));
-        let trusted: Vec<(usize, &SimNode)> = trusted.collect();
-        for (at, other) in trusted {
-            for owner in nodes {
-                let hint_for = (owner.name != other.name).then(|| owner.name.clone());
-                let there = Place { hint_for, ..place.clone() };
-                let Some(held) = held_at(other, &there) else { continue };
-                if let Some(sibling) = revived(&held, record) {
-                    let what = format!(
-                        "node-{node} collects {} of {} while node-{at} still holds {}{}",
-                        describe::record(record),
-                        describe::key(&place.key),
-                        describe::dot(sibling.dot),
-                        if there.hint_for.is_some() { " as a hint" } else { "" }
-                    );
-                    self.violate(Check::C7, time, what);
-                }
-            }
-        }
-        self.collected.note(time, node, &place.key, record);
-        true
-    }
-}
-
-impl World {
-    /// C7, at the end.
-    pub(crate) fn judge_collected(&mut self) {
-        let mut found = Vec::new();
-        for (since, key, gone) in &self.observer.collected.records {
-            for (home, held) in self.copies(key).homes {
-                if let Some(sibling) = revived(&held, gone) {
-                    let dot = describe::dot(sibling.dot);
-                    found.push(format!("{home} holds {dot} of {} again", describe::key(key)));
-                }
-            }
-            for op in self.history.ops.iter().filter(|op| op.key() == key && op.invoked > *since) {
-                let Some(End::Read(read)) = &op.end else { continue };
-                let superseded = |dot: Dot| {
-                    let held = gone.siblings().iter().any(|sibling| sibling.dot == dot);
-                    gone.seen().covers(dot) && !held
-                };
-                if let Some(shown) = read.visible.iter().find(|shown| superseded(shown.dot)) {
-                    let dot = describe::dot(shown.dot);
-                    found.push(format!("a read of {} returned {dot} again", describe::key(key)));
-                }
-            }
-        }
-        for what in found {
-            let what = format!("{what}, which a collected record had superseded");
-            self.observer.violate(Check::C7, self.time, what);
-        }
-    }
 }

@@ -16,96 +16,31 @@
 //!   never taken for another request.
 
 pub(super) mod collected;
+pub(super) mod violation;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use self::collected::Collected;
+use self::collected::{Collected, is_mortal, revived};
+use self::violation::{Check, Violation};
 use super::model::clock::Time;
 use super::model::describe;
 use super::model::disk::Applied;
-use super::model::trace::clock_face;
-use super::world::process::SimNode;
+use super::model::node::{SimNode, held_at};
+use super::model::place::Place;
+use crate::protocol::meta::partition_key;
 use crate::protocol::op::{Action, Op, Receipt};
 use crate::protocol::placement::Placement;
 use crate::protocol::quorum::{Consistency, Tally};
-use crate::protocol::record::{Record, Sealed, VersionVector};
+use crate::protocol::record::{Record, VersionVector};
+use crate::protocol::rounds::Rounds;
 use crate::protocol::step::{Change, Space, Ticket};
 use crate::types::{Dot, Key, NodeName, Partition, RequestId, Stamp};
 
 /// Violations kept at most, of each check: the first ones say what happened.
 const KEPT_EACH: usize = 3;
-
-/// What is checked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Check {
-    /// Acknowledged means durable on W distinct nodes in W distinct slots.
-    Z,
-    /// Set of unique keys: nothing acknowledged is lost, nothing appears that was not attempted.
-    C1,
-    /// Causal read-modify-write: the union of the siblings has every acknowledged addition.
-    C2,
-    /// Dots: one content each; acknowledged and not superseded means present.
-    C3,
-    /// Strict register: strict requests on a key are linearizable.
-    C4,
-    /// Last writer wins: all replicas equal, the highest dot is shown.
-    C5,
-    /// Convergence in bounded time.
-    C6,
-    /// What was collected stays gone.
-    C7,
-    /// Sessions: a client's strict requests see what its earlier ones have shown or acknowledged.
-    C8,
-    /// Bounds: hints and ops under way stay within their limits, and come to nothing.
-    C9,
-    /// Reads: none shows what it knows to be superseded, or misses what R + W > N promises.
-    R,
-    /// Scans: in order, nothing that nobody wrote, and what R + W > N promises.
-    S,
-    /// What is durable of a record only grows.
-    D1,
-    /// A hint is removed only when its target holds it.
-    D2,
-    /// Clocks in commits never go back.
-    D3,
-    /// What a worker remembers of its disk is what the disk holds.
-    D4,
-    /// One attempt of a request makes one write at most.
-    P,
-    /// Messages and answers make sense.
-    M,
-    /// The core panicked, or does not come to rest.
-    Panic,
-}
-
-/// Something that must not happen has happened.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
-    /// What was checked.
-    pub check: Check,
-    /// When, in microseconds since the world began.
-    pub time: u64,
-    /// What happened, in words.
-    pub what: String,
-}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} at {}: {}", self.check, clock_face(self.time).trim_start(), self.what)
-    }
-}
-
-/// Where a record is stored, from its key in the store.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
-    pub(crate) hint_for: Option<NodeName>,
-    pub(crate) partition: Partition,
-    pub(crate) key: Key,
-}
 
 /// Sees everything.
 pub(crate) struct Observer {
@@ -143,33 +78,6 @@ pub(crate) struct Observer {
     lost: BTreeSet<usize>,
     violations: Vec<Violation>,
     pub(crate) collected: Collected,
-}
-
-impl Place {
-    /// Reads a key of the store; none if it is not one of a record.
-    pub(crate) fn of(space: Space, stored: &Bytes) -> Option<Self> {
-        let (hint_for, rest) = match space {
-            Space::Meta => return None,
-            Space::Records => (None, stored.clone()),
-            Space::Hints => {
-                let end = 1 + usize::from(*stored.first()?);
-                let name = std::str::from_utf8(stored.get(1..end)?).ok()?;
-                (Some(NodeName::new(name).ok()?), stored.slice(end..))
-            }
-        };
-        let partition = Partition(u16::from_be_bytes([*rest.first()?, *rest.get(1)?]));
-        Some(Self { hint_for, partition, key: Key::new(rest.slice(2..)).ok()? })
-    }
-
-    /// The same key, as a home's own record.
-    fn own(&self) -> Self {
-        Self { hint_for: None, ..self.clone() }
-    }
-
-    /// The record in a stored value, if it is sound.
-    pub(crate) fn open(&self, stored: &Bytes) -> Option<Record> {
-        Sealed::from_stored(stored.clone()).ok()?.open(self.partition, &self.key).ok()
-    }
 }
 
 impl Observer {
@@ -555,6 +463,59 @@ impl Observer {
         true
     }
 
+    /// A home's own record has left its disk, or holds less than before: whether a round has collected it, because it was dead,
+    /// or what it had seen of actors none of whose writes is left.
+    fn is_collected(
+        &mut self,
+        time: Time,
+        nodes: &[SimNode],
+        node: usize,
+        place: &Place,
+        before: &Record,
+        after: Option<&Record>,
+    ) -> bool {
+        let is_right = match after {
+            None => before.siblings().iter().all(is_mortal),
+            Some(after) => *after == before.without_bygone(),
+        };
+        if place.hint_for.is_some() || !is_right {
+            return false;
+        }
+        let less = |after: &Record| Record::only_seen(before.seen().beyond(after.seen()));
+        let gone = after.map_or_else(|| before.clone(), less);
+        let record = &gone;
+        // What an old snapshot brings back nobody else can know of: its process finds out, and nothing
+        // that it holds counts until it has been merged from the other homes.
+        // Nor does what one holds that was set back, has found out, and has not drained the round: it is late, and drops it before anyone
+        // uses it. (Seed 23215: the round closed with what it had drained before.)
+        let closed = rounds_of(&nodes[node], place.partition).closed;
+        let is_late = |other: &SimNode| rounds_of(other, place.partition).drained < closed;
+        let is_trusted = |at: usize, other: &SimNode| {
+            !(other.is_set_back || self.is_gone(at) || self.is_lost(at) && is_late(other))
+        };
+        let trusted = nodes.iter().enumerate().filter(|(at, other)| is_trusted(*at, other));
+        let trusted: Vec<(usize, &SimNode)> = trusted.collect();
+        for (at, other) in trusted {
+            for owner in nodes {
+                let hint_for = (owner.name != other.name).then(|| owner.name.clone());
+                let there = Place { hint_for, ..place.clone() };
+                let Some(held) = held_at(other, &there) else { continue };
+                if let Some(sibling) = revived(&held, record) {
+                    let what = format!(
+                        "node-{node} collects {} of {} while node-{at} still holds {}{}",
+                        describe::record(record),
+                        describe::key(&place.key),
+                        describe::dot(sibling.dot),
+                        if there.hint_for.is_some() { " as a hint" } else { "" }
+                    );
+                    self.violate(Check::C7, time, what);
+                }
+            }
+        }
+        self.collected.note(time, node, &place.key, record);
+        true
+    }
+
     fn note_held(&mut self, nodes: &[SimNode], node: usize, place: &Place, record: &Record) {
         let owner = place.hint_for.as_ref().unwrap_or(&nodes[node].name);
         let of_key = self.held.entry(place.key.clone()).or_default();
@@ -676,18 +637,8 @@ fn home_names(version: &Placement, partition: Partition) -> impl Iterator<Item =
     version.homes(partition).iter().map(|&home| &version.members[usize::from(home)].name)
 }
 
-/// What a node durably holds at a place: its own record, or a hint.
-pub(crate) fn held_at(node: &SimNode, place: &Place) -> Option<Record> {
-    let mut stored = Vec::with_capacity(80);
-    let space = match &place.hint_for {
-        None => Space::Records,
-        Some(target) => {
-            stored.push(u8::try_from(target.as_str().len()).ok()?);
-            stored.extend_from_slice(target.as_str().as_bytes());
-            Space::Hints
-        }
-    };
-    stored.extend_from_slice(&place.partition.0.to_be_bytes());
-    stored.extend_from_slice(place.key.bytes());
-    place.open(&node.disk.read(space, &stored)?)
+/// Where the rounds of a partition are, as a disk has it.
+fn rounds_of(node: &SimNode, partition: Partition) -> Rounds {
+    let stored = node.disk.read(Space::Meta, &partition_key(b"rounds/", partition));
+    stored.and_then(|stored| Rounds::decode(stored).ok()).unwrap_or_default()
 }

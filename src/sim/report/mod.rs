@@ -1,3 +1,4 @@
 //! Results of runs, and their text.
 
+pub(super) mod shrunk;
 pub(super) mod summary;

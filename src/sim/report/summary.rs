@@ -3,14 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::sim::model::clock::Time;
+use super::shrunk::{Shrunk, Size};
+use crate::sim::model::clock::SECOND;
 use crate::sim::model::tally::FaultCounts;
-use crate::sim::observer::{Check, Violation};
-use crate::sim::run::shrink::{Shrunk, Size};
+use crate::sim::observer::violation::{Check, Violation};
 use crate::sim::story::Story;
 use crate::sim::world::state::Counts;
-
-const SECOND: Time = 1_000_000;
 
 /// What a run came to.
 #[derive(Clone, Debug)]

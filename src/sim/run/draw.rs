@@ -3,11 +3,13 @@
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
-use super::runner::{PACE, ROUND, RunOptions, SCRUB_IDLE, SECOND};
 use crate::protocol::defect::Defect;
 use crate::protocol::step::Tuning;
 use crate::sim::faults::plan::Kind;
-use crate::sim::model::clock::Time;
+use crate::sim::model::clock::{PACE, SECOND, Time};
+use crate::sim::model::trace::TraceMode;
+use crate::sim::report::shrunk::Limits;
+use crate::sim::story::Story;
 use crate::sim::world::state::WorldConfig;
 
 /// From one round of collection to the next; none in half of the worlds.
@@ -21,6 +23,25 @@ const NEWCOMERS: &[Kind] = &[Kind::Kill, Kind::Cut, Kind::Wipe, Kind::Restore, K
 const DAMAGE: &[Kind] = &[Kind::Pause, Kind::Cut, Kind::Damage];
 /// Hints that arrive late, while dead records go.
 const LATE_HINTS: &[Kind] = &[Kind::Kill, Kind::Cut, Kind::Network];
+/// From one round of comparisons to the next: a tenth of the usual.
+pub(crate) const ROUND: Time = 60 * SECOND;
+/// From one scrub to the next; and where nothing is damaged behind anybody's back, so that none has anything to find.
+pub(crate) const SCRUB: Time = 60 * SECOND;
+pub(crate) const SCRUB_IDLE: Time = 600 * SECOND;
+
+/// How to run a seed.
+#[derive(Clone, Debug, Default)]
+pub struct RunOptions {
+    /// Whether lines are wanted.
+    pub trace: TraceMode,
+    /// What is left out of what the seed says.
+    pub limits: Limits,
+    /// What is told rather than drawn.
+    pub story: Option<Story>,
+    /// The mistake that the cores are to make.
+    #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
+    pub defect: Option<Defect>,
+}
 
 impl RunOptions {
     #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]

@@ -1,4 +1,4 @@
-//! One seed, one run; many seeds on many threads.
+//! One seed, one run.
 //!
 //! ```text
 //!   start ── safety: clients and faults ── heal ── hints drain ── homes agree ── ALL read of every key ── judge
@@ -10,33 +10,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Instant;
 
 use rand::RngExt;
 use rand::seq::SliceRandom;
 
-use super::draw::{draw_length, draw_world};
-use super::shrink;
-use super::shrink::{Limits, Size};
-#[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-use crate::protocol::defect::Defect;
+use super::draw::{ROUND, RunOptions, SCRUB, draw_length, draw_world};
 use crate::protocol::op::Op;
 use crate::protocol::quorum::Consistency;
-use crate::sim::faults::plan::{Cast, Fault, Kind, Moves, Plan, Span};
-use crate::sim::model::clock::{NodeClock, Time};
-use crate::sim::model::trace::TraceMode;
-use crate::sim::observer::Check;
-use crate::sim::report::summary::{FAILURES_MAX, Report, RunStats, Summary};
+use crate::sim::faults::inject::Fault;
+use crate::sim::faults::plan::{Cast, Kind, Moves, Plan, Span};
+use crate::sim::model::clock::{NodeClock, SECOND, Time};
+use crate::sim::model::event::Event;
+use crate::sim::model::history::End;
+use crate::sim::observer::violation::Check;
+use crate::sim::report::shrunk::Size;
+use crate::sim::report::summary::{Report, RunStats};
 use crate::sim::story::Story;
 use crate::sim::workload::mixed::{TURNS, Workload};
 use crate::sim::workload::sequential::{Judged, SEQUENTIAL, Sequential};
-use crate::sim::world::clients::End;
-use crate::sim::world::state::{Event, Notice, World};
+use crate::sim::world::state::{Notice, World};
 use crate::types::Key;
 
-pub(crate) const SECOND: Time = 1_000_000;
 /// Clients and faults begin when the cluster has had this long to come up.
 const WARM_UP: Time = 8 * SECOND;
 /// After the last message that was under way at the healing has arrived, coordinators wait for
@@ -47,11 +41,6 @@ const DRAIN_MAX: Time = 90 * SECOND;
 /// Homes must agree this long after the hints are gone, by what they do of their own accord: two
 /// rounds of comparisons, and the scrub that finds what was damaged behind their backs.
 const AGREE_MAX: Time = 210 * SECOND;
-/// From one round of comparisons to the next: a tenth of the usual.
-pub(crate) const ROUND: Time = 60 * SECOND;
-/// From one scrub to the next; and where nothing is damaged behind anybody's back, so that none has anything to find.
-const SCRUB: Time = 60 * SECOND;
-pub(crate) const SCRUB_IDLE: Time = 600 * SECOND;
 /// In one seed of so many it is seen that the round after that finds nothing to do: homes that exchange what they have
 /// agreed on would do so in most worlds, and the wait takes a tenth of a run.
 const IDLE_ROUND_EVERY: u64 = 9;
@@ -67,8 +56,6 @@ const IN_FLIGHT_FEW: usize = 8;
 const COMMIT_BYTES_FEW: usize = 1 << 10;
 /// Bytes of hints that a worker keeps there: as many.
 const HINT_BYTES_FEW: u64 = 1 << 10;
-/// Most nodes live at this pace; one seed in a hundred has the production constants.
-pub(crate) const PACE: u64 = 20;
 /// A run has at most so many events: a core that never rests is a finding, not a hang.
 const EVENTS_MAX: u64 = 3_000_000;
 /// ALL reads that are under way at a time at the end.
@@ -76,27 +63,13 @@ const FINAL_READS: usize = 8;
 /// The client's number of those reads: no client of the workload.
 const JUDGE: usize = usize::MAX;
 
-/// How to run a seed.
-#[derive(Clone, Debug, Default)]
-pub struct RunOptions {
-    /// Whether lines are wanted.
-    pub trace: TraceMode,
-    /// What is left out of what the seed says.
-    pub limits: Limits,
-    /// What is told rather than drawn.
-    pub story: Option<Story>,
-    /// The mistake that the cores are to make.
-    #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-    pub defect: Option<Defect>,
-}
-
 /// Runs one seed to its verdict.
 #[must_use]
 pub fn run(seed: u64, options: &RunOptions) -> Report {
     run_judged(seed, options).0
 }
 
-fn run_judged(seed: u64, options: &RunOptions) -> (Report, Judged) {
+pub(super) fn run_judged(seed: u64, options: &RunOptions) -> (Report, Judged) {
     let made = catch_unwind(AssertUnwindSafe(|| Runner::new(seed, options)));
     let Ok(mut runner) = made else {
         return (Report::of_panic(seed, options.story), Judged::default());
@@ -111,77 +84,6 @@ fn run_judged(seed: u64, options: &RunOptions) -> (Report, Judged) {
     }
     let judged = runner.judged;
     (runner.report(), judged)
-}
-
-/// Runs one seed to its verdict; if it fails, looks for a smaller run that fails in the same way.
-#[must_use]
-pub fn examine(seed: u64, options: &RunOptions) -> Report {
-    examine_judged(seed, options).0
-}
-
-/// Like [`examine`], with the counts of the sequential clients' oracle.
-pub(crate) fn examine_judged(seed: u64, options: &RunOptions) -> (Report, Judged) {
-    let (mut report, judged) = run_judged(seed, options);
-    if !report.violations.is_empty() {
-        report.shrunk = shrink::shrink(&report, options).map(Box::new);
-    }
-    (report, judged)
-}
-
-/// Runs `count` seeds from `first` on, on so many threads. `progress` is told of each how
-/// many seeds are done by now, and which have failed. Stops after [`FAILURES_MAX`] failures.
-pub fn run_many(
-    first: u64,
-    count: u64,
-    threads: usize,
-    options: &RunOptions,
-    progress: &(dyn Fn(u64, &[u64]) + Sync),
-) -> Summary {
-    run_many_judged(first, count, threads, options, progress, &|_| ()).0
-}
-
-/// Like [`run_many`], with the counts of the sequential clients' oracle. `each` sees every report.
-pub(crate) fn run_many_judged(
-    first: u64,
-    count: u64,
-    threads: usize,
-    options: &RunOptions,
-    progress: &(dyn Fn(u64, &[u64]) + Sync),
-    each: &(dyn Fn(&Report) + Sync),
-) -> (Summary, Judged) {
-    let begun = Instant::now();
-    let (next, done) = (AtomicU64::new(first), AtomicU64::new(0));
-    let stop = AtomicBool::new(false);
-    let found = Mutex::new((RunStats::default(), Vec::new(), Judged::default()));
-    std::thread::scope(|scope| {
-        for _ in 0..threads.max(1) {
-            scope.spawn(|| {
-                while !stop.load(Ordering::Relaxed) {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= first.saturating_add(count) {
-                        break;
-                    }
-                    let (report, judged) = examine_judged(seed, options);
-                    each(&report);
-                    let Ok(mut found) = found.lock() else { break };
-                    found.0.add(&report.stats);
-                    found.2.add(&judged);
-                    if !report.violations.is_empty() {
-                        found.1.push(report);
-                    }
-                    let failed: Vec<u64> = found.1.iter().map(|report| report.seed).collect();
-                    if failed.len() >= FAILURES_MAX {
-                        stop.store(true, Ordering::Relaxed);
-                    }
-                    drop(found);
-                    progress(done.fetch_add(1, Ordering::Relaxed) + 1, &failed);
-                }
-            });
-        }
-    });
-    let (stats, mut failures, judged) = found.into_inner().unwrap_or_default();
-    failures.sort_by_key(|report| report.seed);
-    (Summary { seeds: done.into_inner(), stats, elapsed: begun.elapsed(), failures }, judged)
 }
 
 struct Runner {
@@ -530,75 +432,5 @@ impl Runner {
             lines: self.world.trace.take_lines(),
             shrunk: None,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::sim::FaultKind;
-
-    #[test]
-    fn one_seed_gives_one_trace() {
-        for seed in 0..5 {
-            let (first, second) =
-                (run(seed, &RunOptions::default()), run(seed, &RunOptions::default()));
-            assert_eq!(first.trace_hash, second.trace_hash, "seed {seed}");
-            assert_eq!(first.stats, second.stats, "seed {seed}");
-        }
-    }
-
-    /// The removal of a dead member had been ordered, and two had voted for it; then its node came back with an empty disk, and
-    /// could not have its place, for a third vote may have been lost with the old one. It said what to do, to nobody.
-    #[test]
-    fn an_operator_who_does_as_he_is_told_ends_what_waits_for_him() {
-        let report = run(20_917, &RunOptions::default());
-        assert!(report.violations.is_empty(), "{report}");
-    }
-
-    /// Three had voted for the removal of a dead member, and the disk of a fourth was lost with its vote; then the member came
-    /// back. Nobody votes against one that lives, and nothing else could be voted for: the lost disk was never replaced.
-    #[test]
-    fn a_removal_that_may_have_been_decided_ends_though_its_node_has_come_back() {
-        let report = run(8_813, &RunOptions::default());
-        assert!(report.violations.is_empty(), "{report}");
-    }
-
-    /// A write with a context, on a node that is not a replica, read twice. A late answer to the
-    /// first read was taken for one to the second.
-    #[test]
-    fn a_write_reads_its_replicas_only_once() {
-        let report = run(214, &RunOptions::default());
-        assert!(report.violations.is_empty(), "{report}");
-    }
-
-    /// An isolated node took the first attempt of a write, and then a late attempt of an older one.
-    /// The two requests listed each other, and the older one won by its timestamp.
-    #[test]
-    fn a_late_attempt_on_an_isolated_node_undoes_no_checked_write() {
-        for seed in [1_006_602, 1_009_381, 1_014_221, 1_016_937, 1_017_301] {
-            let report = run(seed, &RunOptions::default());
-            assert!(report.violations.is_empty(), "{report}");
-        }
-    }
-
-    #[test]
-    fn a_few_seeds_lose_nothing() {
-        let summary = run_many(1, 50, 2, &RunOptions::default(), &|_, _| {});
-        assert!(summary.failures.is_empty(), "{summary}");
-    }
-
-    /// Enough seeds for every kind of fault to take effect. `coterie sim` runs the rest.
-    const SEEDS: u64 = 300;
-
-    #[test]
-    #[ignore = "soak: 300 simulation runs"]
-    fn seeds_lose_nothing_and_every_kind_of_fault_takes_effect() {
-        let summary = run_many(1, SEEDS, 2, &RunOptions::default(), &|_, _| {});
-        assert!(summary.failures.is_empty(), "{summary}");
-        let faults = &summary.stats.faults;
-        let idle = FaultKind::ALL.into_iter().filter(|kind| faults.of(*kind) == 0);
-        let idle: Vec<FaultKind> = idle.collect();
-        assert!(idle.is_empty(), "{idle:?} took no effect in {SEEDS} seeds: {summary}");
     }
 }

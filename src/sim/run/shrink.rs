@@ -6,14 +6,14 @@
 //! with fewer ops, for as long as a check that failed first still fails. Nothing is random, and
 //! the number of runs and of their events is bounded: the same failure shrinks in the same way.
 
-use std::fmt;
 use std::ops::Range;
 
-use super::runner::{RunOptions, run};
+use super::draw::RunOptions;
+use super::runner::run;
 use crate::sim::model::trace::TraceMode;
-use crate::sim::observer::{Check, Violation};
+use crate::sim::observer::violation::Check;
+use crate::sim::report::shrunk::{Limits, Shrunk};
 use crate::sim::report::summary::Report;
-use crate::sim::story::Story;
 
 /// Runs that a search may take: a seed takes some dozens of milliseconds.
 const RUNS_MAX: u32 = 100;
@@ -21,47 +21,6 @@ const RUNS_MAX: u32 = 100;
 const EVENTS_MAX: u64 = 20_000_000;
 /// Fewer nodes than this have no majority to lose.
 const NODES_MIN: usize = 3;
-
-/// What is left out of what a seed says.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Limits {
-    /// So many nodes at most.
-    pub nodes: Option<usize>,
-    /// Only these of what clients want, by number; the others are left undone.
-    pub ops: Option<Range<usize>>,
-    /// Only these faults of the plan, by their place in it.
-    pub faults: Option<Vec<usize>>,
-}
-
-/// How large a run is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Size {
-    /// Nodes.
-    pub nodes: usize,
-    /// Ops that clients asked for.
-    pub ops: usize,
-    /// How often clients wanted something: one op, or a read and a write over it.
-    pub wanted: usize,
-    /// Faults in the plan.
-    pub faults: usize,
-}
-
-/// A smaller run that fails in the same way.
-#[derive(Clone, Debug)]
-pub struct Shrunk {
-    /// The seed.
-    pub seed: u64,
-    /// What was told rather than drawn.
-    pub story: Option<Story>,
-    /// What was left out.
-    pub limits: Limits,
-    /// How large it is.
-    pub size: Size,
-    /// What it violates.
-    pub violations: Vec<Violation>,
-    /// Runs that it took to find it.
-    pub runs: u32,
-}
 
 struct Search<'a> {
     options: &'a RunOptions,
@@ -170,38 +129,6 @@ impl Search<'_> {
 
     fn fails_with_ops(&mut self, ops: Range<usize>) -> bool {
         self.fails(Limits { ops: Some(ops), ..self.best.limits.clone() })
-    }
-}
-
-impl fmt::Display for Shrunk {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, limits, size, .. } = self;
-        let Size { nodes, ops, faults, .. } = size;
-        writeln!(
-            f,
-            "shrunk in {} runs to {nodes} nodes, {ops} ops and {faults} faults:",
-            self.runs
-        )?;
-        for violation in &self.violations {
-            writeln!(f, "  {violation}")?;
-        }
-        let story = Story::flag(self.story);
-        write!(f, "to reproduce the shrunk run: coterie sim{story} --seed {seed}")?;
-        if let Some(nodes) = limits.nodes {
-            write!(f, " --nodes {nodes}")?;
-        }
-        if let Some(Range { start, end }) = &limits.ops {
-            write!(f, " --ops {start}..{end}")?;
-        }
-        if let Some(faults) = &limits.faults {
-            let list: Vec<String> = faults.iter().map(ToString::to_string).collect();
-            write!(
-                f,
-                " --faults {}",
-                if list.is_empty() { "none".into() } else { list.join(",") }
-            )?;
-        }
-        write!(f, " --trace")
     }
 }
 

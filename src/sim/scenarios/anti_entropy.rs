@@ -3,12 +3,10 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use bytes::Bytes;
-
+use super::support::values;
 use crate::protocol::message::{DataMessage, SyncAsk};
 use crate::protocol::op::{Action, Op, Outcome, Put};
 use crate::protocol::quorum::Consistency;
-use crate::protocol::record::{Record, Sibling};
 use crate::protocol::step::Tuning;
 use crate::sim::{Scenario, Tap};
 use crate::types::Key;
@@ -23,11 +21,6 @@ fn tuning() -> Tuning {
         scrub_interval: 2 * ROUND * 1_000,
         ..Tuning::default()
     }
-}
-
-fn values(record: Option<&Record>) -> Vec<Bytes> {
-    let siblings = record.map(Record::siblings).unwrap_or_default();
-    siblings.iter().filter_map(Sibling::value).cloned().collect()
 }
 
 #[test]

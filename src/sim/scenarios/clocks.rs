@@ -1,20 +1,16 @@
 //! A wrong wall clock neither hides a live value nor shortens a TTL. These scenarios run the real
 //! control core, which compares the clocks.
 
+use super::support::key;
 use crate::protocol::op::{Action, Op, Outcome, Put, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::step::Tuning;
 use crate::sim::Scenario;
-use crate::types::Key;
 
 const HOUR_MS: u64 = 3_600_000;
 const SKEW_MS: i64 = 7_200_000;
 /// Long enough for every node to read the other clocks and confirm a correction.
 const NOTICE_MS: u64 = 5_000;
-
-fn key(name: &str) -> Key {
-    Key::new(name.to_owned()).unwrap()
-}
 
 fn try_set(s: &mut Scenario, via: usize, name: &str, ttl_ms: u64, level: Consistency) -> Outcome {
     let put = Put { value: Some("v".into()), ttl_ms: Some(ttl_ms), context: None, request: None };

@@ -1,19 +1,12 @@
 //! More rules that were each found by a loss, as stories: see `docs/losses.md` for the whole list.
 
+use super::support::{key, set};
 use crate::protocol::message::DataMessage;
 use crate::protocol::op::{Action, Op, Outcome, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::step::Tuning;
 use crate::sim::{Scenario, Tap};
-use crate::types::{Key, RequestId};
-
-fn key(name: &str) -> Key {
-    Key::new(name.to_owned()).unwrap()
-}
-
-fn set(name: &str, value: &str, consistency: Consistency) -> Op {
-    Op::set(key(name), value.to_owned().into(), consistency)
-}
+use crate::types::RequestId;
 
 /// No copy in memory hides what happens on disk.
 fn without_copies(nodes: usize) -> Scenario {

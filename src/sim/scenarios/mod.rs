@@ -16,4 +16,8 @@ mod losses;
 mod replication;
 pub(super) mod script;
 #[cfg(test)]
+mod seeds;
+#[cfg(test)]
+mod support;
+#[cfg(test)]
 mod writes;

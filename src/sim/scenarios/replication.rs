@@ -3,32 +3,18 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use bytes::Bytes;
-
+use super::support::{key, set, values};
 use crate::protocol::message::{DataMessage, WriteAnswer};
 use crate::protocol::op::{Action, Op, Outcome, Put};
 use crate::protocol::quorum::Consistency;
-use crate::protocol::record::{Record, Sibling, VersionVector};
+use crate::protocol::record::VersionVector;
 use crate::protocol::step::Tuning;
 use crate::sim::{Scenario, Tap};
-use crate::types::{Key, RequestId};
-
-fn key(name: &str) -> Key {
-    Key::new(name.to_owned()).unwrap()
-}
-
-fn set(name: &str, value: &str, consistency: Consistency) -> Op {
-    Op::set(key(name), value.to_owned().into(), consistency)
-}
+use crate::types::RequestId;
 
 fn strict(mut op: Op) -> Op {
     op.strict = true;
     op
-}
-
-fn values(record: Option<&Record>) -> Vec<Bytes> {
-    let siblings = record.map(Record::siblings).unwrap_or_default();
-    siblings.iter().filter_map(Sibling::value).cloned().collect()
 }
 
 fn is_stored_reply(message: &DataMessage) -> bool {

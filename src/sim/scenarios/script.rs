@@ -19,13 +19,17 @@ use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;
 use crate::protocol::rounds::Rounds;
 use crate::protocol::step::{Space, Tuning};
-use crate::sim::faults::plan::Fault;
+use crate::sim::faults::inject::Fault;
 use crate::sim::model::clock::Time;
+use crate::sim::model::disk::Spaces;
+use crate::sim::model::event::Event;
+use crate::sim::model::history::End;
+use crate::sim::model::node::held_at;
+use crate::sim::model::place::Place;
 use crate::sim::model::tally::FaultKind;
 use crate::sim::model::trace::TraceMode;
-use crate::sim::observer::{Place, Violation, held_at};
-use crate::sim::world::clients::End;
-use crate::sim::world::state::{Event, Notice, Tap, World, WorldConfig};
+use crate::sim::observer::violation::Violation;
+use crate::sim::world::state::{Notice, Tap, World, WorldConfig};
 use crate::types::{Dot, Key, NodeId};
 
 /// A cluster has come up after this long.
@@ -45,7 +49,7 @@ pub struct Scenario {
 
 /// What a disk held at some time.
 #[derive(Clone, Debug)]
-pub struct KeptDisk(crate::sim::model::disk::Spaces);
+pub struct KeptDisk(Spaces);
 
 /// An op that a script has begun.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

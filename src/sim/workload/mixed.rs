@@ -24,8 +24,9 @@ use crate::protocol::op::{Action, Op, Put, ReadOutcome};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::VersionVector;
 use crate::sim::model::clock::Time;
-use crate::sim::world::clients::End;
-use crate::sim::world::state::{Event, World};
+use crate::sim::model::event::Event;
+use crate::sim::model::history::End;
+use crate::sim::world::state::World;
 use crate::types::{Key, RequestId};
 
 /// A plan of a client's turn is told from a plan of a fault by this.

@@ -17,9 +17,10 @@ use crate::protocol::quorum::Consistency;
 use crate::protocol::record::REPLACES_MAX;
 use crate::sim::model::clock::Time;
 use crate::sim::model::describe;
-use crate::sim::observer::Check;
-use crate::sim::world::clients::End;
-use crate::sim::world::state::{Event, World};
+use crate::sim::model::event::Event;
+use crate::sim::model::history::End;
+use crate::sim::observer::violation::Check;
+use crate::sim::world::state::World;
 use crate::types::{Key, RequestId};
 
 /// Added to a client's index, this is its number in the history and names its turn in the agenda.

@@ -10,20 +10,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rand::RngExt;
-use rand::rngs::ChaCha8Rng;
 
-use super::process::{Member, News};
-use super::state::{Event, World, WorldConfig};
-use crate::protocol::control::{
-    ConnId, Control, ControlConfig, ControlEffect, ControlInput, Identity,
-};
-use crate::protocol::placement::{Member as Named, Placement, View};
+use super::state::World;
+use crate::protocol::control::{Control, ControlConfig, ControlEffect, ControlInput, Identity};
+use crate::protocol::placement::View;
 use crate::protocol::step::{Conditions, Input, Reach, Space};
+use crate::sim::model::brain::{Brain, Mind, Oracle};
 use crate::sim::model::clock::Time;
 use crate::sim::model::disk::Source;
+use crate::sim::model::event::{Event, News};
 use crate::sim::model::network::Fate;
-use crate::sim::observer::Check;
-use crate::types::{Boot, CommitNumber, Generation, Mono, NodeId, Stamp};
+use crate::sim::model::node::SimNode;
+use crate::sim::observer::violation::Check;
+use crate::types::{Boot, Generation, NodeId, Stamp};
 
 /// The name of every simulated cluster.
 const CLUSTER: &str = "sim";
@@ -31,88 +30,6 @@ const CLUSTER: &str = "sim";
 const LOOK: Time = 500_000;
 /// A peer that has been out of reach for so many looks counts as unreachable.
 const LOOKS_MAX: u32 = 6;
-
-/// What tells the workers of one process.
-pub(crate) enum Brain {
-    Oracle(Oracle),
-    Mind(Box<Mind>),
-}
-
-/// The real control core, and what its driver keeps for it.
-pub(crate) struct Mind {
-    pub(crate) control: Control,
-    pub(crate) connect: BTreeSet<SocketAddr>,
-    /// The newest accepted stream of each peer.
-    pub(crate) streams: BTreeMap<NodeId, ConnId>,
-    /// The highest commit that each peer has said to have synced.
-    pub(crate) synced: BTreeMap<NodeId, CommitNumber>,
-}
-
-/// What a process believes of its peers.
-#[derive(Debug)]
-pub(crate) struct Oracle {
-    /// Told to the workers, by node.
-    reach: Vec<Reach>,
-    /// Looks in a row that contradicted it.
-    missed: Vec<u32>,
-    conditions: Conditions,
-}
-
-impl Brain {
-    pub(crate) fn oracle(nodes: usize) -> Self {
-        let conditions = Conditions::default();
-        Self::Oracle(Oracle { reach: vec![Reach::Away; nodes], missed: vec![0; nodes], conditions })
-    }
-
-    pub(crate) fn mind(&self) -> Option<&Mind> {
-        match self {
-            Self::Mind(mind) => Some(mind),
-            Self::Oracle(_) => None,
-        }
-    }
-
-    pub(crate) fn mind_mut(&mut self) -> Option<&mut Mind> {
-        match self {
-            Self::Mind(mind) => Some(mind),
-            Self::Oracle(_) => None,
-        }
-    }
-
-    fn oracle_mut(&mut self) -> Option<&mut Oracle> {
-        match self {
-            Self::Oracle(oracle) => Some(oracle),
-            Self::Mind(_) => None,
-        }
-    }
-
-    /// What the workers were last told.
-    pub(crate) fn conditions(&self) -> Conditions {
-        match self {
-            Self::Mind(mind) => mind.control.conditions(),
-            Self::Oracle(oracle) => oracle.conditions,
-        }
-    }
-
-    /// When the control core wants to be stepped.
-    pub(crate) fn next_timer(&self) -> Option<Mono> {
-        self.mind().and_then(|mind| mind.control.next_timer())
-    }
-}
-
-/// A placement for the world, as its founders would make it; some worlds have zones or weights.
-pub(crate) fn placement(
-    config: &WorldConfig,
-    members: &[Member],
-    rng: &mut ChaCha8Rng,
-) -> Arc<Placement> {
-    let (zones, weights) = (rng.random_ratio(1, 3), rng.random_ratio(1, 4));
-    let named = members.iter().enumerate().map(|(at, member)| Named {
-        name: member.name.clone(),
-        zone: if zones { format!("zone-{}", at % 3) } else { String::new() },
-        weight: if weights { rng.random_range(1..=3) } else { 1 },
-    });
-    Arc::new(Placement::found(named.collect(), config.replicas, config.partitions))
-}
 
 impl World {
     /// A process has started: it learns of the cluster.
@@ -359,8 +276,7 @@ impl World {
         let met = 1 + oracle.reach.iter().filter(|reach| reach.answers()).count();
         let own = self.nodes[at].clock.wall_offset_ms();
         let limit = self.config.tuning.skew_ms_max;
-        let far =
-            |other: &&super::process::SimNode| other.clock.wall_offset_ms().abs_diff(own) > limit;
+        let far = |other: &&SimNode| other.clock.wall_offset_ms().abs_diff(own) > limit;
         Conditions {
             confirmed: oracle.conditions.confirmed || met >= majority,
             clock_suspect: self.nodes.iter().filter(far).count() >= majority,

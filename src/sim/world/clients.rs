@@ -1,98 +1,22 @@
-//! What clients asked for and what they were told, in the order of the world's clock.
+//! Delivery of client requests and replies.
 //!
 //! A client behaves as the real one: it sends its request to any node; on a failure whose retry
 //! is safe, or on silence, it sends the same request, with the same request id, to another. An op
 //! is acknowledged only if an acknowledgement reached the client while it waited.
 
-use super::scans::ScanRecord;
-use super::state::{Event, Notice, World};
-use crate::protocol::op::{Action, Failure, Op, Outcome, Put, ReadOutcome, Reason, Receipt};
+use super::state::{Notice, World};
+use crate::protocol::op::{Action, Failure, Op, Outcome, Put, Reason};
 use crate::protocol::step::{Input, Ticket};
 use crate::sim::model::clock::Time;
+use crate::sim::model::describe;
+use crate::sim::model::event::Event;
+use crate::sim::model::history::{Attempt, End, OpRecord};
 use crate::sim::model::tally::FaultKind;
-use crate::types::Key;
 
 /// How far a client is from a node, in microseconds.
 const WAY: Time = 150;
 /// A client waits so much longer than the deadline that it gave to the node.
 const GRACE: Time = 300_000;
-
-/// One thing that a client wants, with all its attempts.
-#[derive(Debug)]
-pub(crate) struct OpRecord {
-    pub(crate) client: usize,
-    pub(crate) op: Op,
-    pub(crate) invoked: Time,
-    pub(crate) ended: Option<Time>,
-    pub(crate) end: Option<End>,
-    /// Whether an attempt may have been applied, as far as the client knows.
-    pub(crate) maybe: bool,
-    /// Whether the acknowledgement said that the write was unchecked.
-    pub(crate) unchecked: bool,
-    /// Nodes still to be tried, the next one last.
-    pub(crate) untried: Vec<usize>,
-    pub(crate) timeout: Time,
-    last_failure: Option<Failure>,
-}
-
-/// How an op ended for its client.
-#[derive(Debug)]
-pub(crate) enum End {
-    Written(Receipt),
-    Read(ReadOutcome),
-    /// All attempts failed: with what the last answer said, if there was one.
-    Failed(Option<Failure>),
-}
-
-/// One sending of an op to a node.
-#[derive(Debug)]
-pub(crate) struct Attempt {
-    pub(crate) op: usize,
-    pub(crate) node: usize,
-    /// The process that has it; none while it is on its way.
-    pub(crate) boot: Option<u64>,
-    pub(crate) open: bool,
-    unchecked: bool,
-}
-
-/// Everything that clients did.
-#[derive(Debug, Default)]
-pub(crate) struct History {
-    pub(crate) ops: Vec<OpRecord>,
-    pub(crate) attempts: Vec<Attempt>,
-    pub(crate) scans: Vec<ScanRecord>,
-}
-
-impl OpRecord {
-    pub(crate) fn key(&self) -> &Key {
-        &self.op.key
-    }
-
-    /// An op that has ended, for the checkers' own tests.
-    #[cfg(test)]
-    pub(crate) fn of_the_past(client: usize, op: Op, (from, to): (Time, Time), end: End) -> Self {
-        Self {
-            client,
-            op,
-            invoked: from,
-            ended: Some(to),
-            end: Some(end),
-            maybe: false,
-            unchecked: false,
-            untried: Vec::new(),
-            timeout: 0,
-            last_failure: None,
-        }
-    }
-
-    /// The receipt, if it is an acknowledged write.
-    pub(crate) fn receipt(&self) -> Option<&Receipt> {
-        match &self.end {
-            Some(End::Written(receipt)) => Some(receipt),
-            _ => None,
-        }
-    }
-}
 
 impl World {
     /// A client sends `op` to the last of `nodes`, and after failures to those before it.
@@ -165,7 +89,7 @@ impl World {
         };
         self.trace.event(self.time, node, b'c', record.op.key.bytes());
         let (client, op) = (record.client, &record.op);
-        let line = || format!("← client-{client} {}", crate::sim::model::describe::op(op));
+        let line = || format!("← client-{client} {}", describe::op(op));
         self.trace.say(self.time, Some(node), line);
         let worker = record.op.partition(self.config.partitions).worker(self.config.workers);
         self.feed(node, worker, input);
@@ -188,12 +112,8 @@ impl World {
         };
         let record = &self.history.ops[open.op];
         let line = || {
-            let said = crate::sim::model::describe::outcome(&outcome);
-            format!(
-                "→ client-{} {said} {}",
-                record.client,
-                crate::sim::model::describe::key(record.key())
-            )
+            let said = describe::outcome(&outcome);
+            format!("→ client-{} {said} {}", record.client, describe::key(record.key()))
         };
         self.trace.say(self.time, Some(node), line);
         if let Outcome::Written(receipt) = &mut outcome {

@@ -6,25 +6,18 @@
 use bytes::Bytes;
 use rand::RngExt;
 
-use super::state::{Event, World};
+use super::state::World;
 use crate::protocol::control::{goes_on_as, was_removed};
 use crate::protocol::lost::{LOST_PREFIX, Mark};
 use crate::protocol::step::Space;
-use crate::sim::model::disk::Disk;
+use crate::sim::model::event::Event;
+use crate::sim::model::node::{SimNode, Snapshot};
 use crate::sim::model::tally::FaultKind;
-use crate::sim::observer::Check;
+use crate::sim::observer::violation::Check;
 use crate::types::NodeId;
 
 /// A process that found that its disk has forgotten something starts again after this.
 const AGAIN: u64 = 50_000;
-
-/// What a disk, and what is beside it, held at some time.
-#[derive(Clone, Debug)]
-pub(crate) struct Snapshot {
-    disk: Disk,
-    id: NodeId,
-    generation: u64,
-}
 
 impl World {
     /// The node is killed and its disk is emptied: the next process has another id.
@@ -122,7 +115,7 @@ impl World {
 
     /// How many partitions of all members wait for their rebuilding.
     pub(crate) fn partitions_lost(&self) -> usize {
-        let lost = |node: &super::process::SimNode| {
+        let lost = |node: &SimNode| {
             let marks = node.disk.scan(Space::Meta, LOST_PREFIX, b"", usize::MAX).entries;
             marks.iter().filter(|(_, mark)| Mark::is_loss(mark)).count()
         };

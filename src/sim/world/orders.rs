@@ -6,23 +6,14 @@
 
 use rand::RngExt;
 
-use super::process::SimNode;
-use super::ring::Move;
 use super::state::World;
 use crate::protocol::control::{ControlInput, Order, OrderId, Refusal};
 use crate::protocol::progress::{Progress, Waiting};
 use crate::protocol::step::Space;
-use crate::sim::observer::{Check, Place, held_at};
-
-/// What has been ordered, and who was struck by it.
-#[derive(Debug, Default)]
-pub(crate) struct Orders {
-    given: Vec<Move>,
-    /// Who was not removed by the last order, for it lives.
-    lives: Option<usize>,
-    /// Who was stopped to be removed.
-    stopped: Option<usize>,
-}
+use crate::sim::model::node::{SimNode, held_at};
+use crate::sim::model::place::Place;
+use crate::sim::model::ring::Move;
+use crate::sim::observer::violation::Check;
 
 impl World {
     /// Somebody orders a change from some node that runs.

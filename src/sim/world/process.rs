@@ -5,145 +5,29 @@
 //! It decides nothing.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use rand::RngExt;
-use rand::rngs::ChaCha8Rng;
 
-use super::brain::Brain;
-use super::disks::Snapshot;
-use super::reports::Reports;
-use super::state::{Asked, Event, World};
+use super::state::World;
 use crate::protocol;
 use crate::protocol::control::ControlInput;
 use crate::protocol::message::{Envelope, Message};
-use crate::protocol::placement::View;
 use crate::protocol::progress::Progresses;
-use crate::protocol::step::{
-    Change, CommitId, Conditions, Effect, Input, Page, Reach, ReadFailed, Space, Stats, Token,
-};
+use crate::protocol::step::{Change, CommitId, Effect, Input, Page, ReadFailed, Space, Token};
 use crate::protocol::worker::{Worker, WorkerConfig};
-use crate::sim::model::clock::{NodeClock, Time};
+use crate::sim::model::brain::Brain;
+use crate::sim::model::clock::Time;
 use crate::sim::model::describe;
-use crate::sim::model::disk::{Applied, Disk, Progress, Source};
+use crate::sim::model::disk::{Applied, Progress, Source};
+use crate::sim::model::event::{Asked, Event};
+use crate::sim::model::node::{Process, Reports, Todo};
 use crate::sim::model::tally::FaultKind;
 use crate::sim::model::trace::Lane;
-use crate::types::{Boot, NodeId, NodeName, Stamp, TraceContext};
+use crate::types::{Boot, NodeId, Stamp, TraceContext};
 
 /// A core that asks for a timer that is due at once is stepped again this much later.
 const TIMER_STEP: Time = 1;
-
-/// A node's place in the world.
-#[derive(Clone, Debug)]
-pub(crate) struct Member {
-    pub(crate) name: NodeName,
-    pub(crate) id: NodeId,
-    pub(crate) address: SocketAddr,
-}
-
-/// A node, running or not.
-pub(crate) struct SimNode {
-    pub(crate) name: NodeName,
-    pub(crate) id: NodeId,
-    /// Where gossip and streams reach it.
-    pub(crate) address: SocketAddr,
-    pub(crate) clock: NodeClock,
-    pub(crate) disk: Disk,
-    /// Counts the committers that this disk has had: steps of an earlier one are void.
-    pub(crate) disk_life: u64,
-    pub(crate) process: Option<Process>,
-    pub(crate) paused: bool,
-    /// What arrived while it was paused.
-    pub(crate) held: VecDeque<Event>,
-    /// How often it was started.
-    pub(crate) starts: u64,
-    /// How often its present disk was.
-    pub(crate) generation: u64,
-    pub(crate) snapshot: Option<Snapshot>,
-    /// An old snapshot was put back, and its process has not found out yet.
-    pub(crate) is_set_back: bool,
-}
-
-/// A running process.
-pub(crate) struct Process {
-    /// Which start of the node this is.
-    pub(crate) number: u64,
-    pub(crate) boot: Boot,
-    pub(crate) workers: Vec<Worker>,
-    pub(crate) brain: Brain,
-    pub(crate) view: Option<Arc<View>>,
-    /// The clock that was found on disk.
-    recovered: Stamp,
-    armed: Option<Time>,
-    todo: VecDeque<Todo>,
-    /// How far its workers have come in a change of the ring.
-    pub(crate) progress: Progresses,
-    pub(crate) reports: Reports,
-}
-
-enum Todo {
-    Worker(usize, Input),
-    Control(ControlInput),
-    Reachable(NodeId, bool),
-}
-
-/// What a process hears of the cluster.
-#[derive(Clone, Debug)]
-pub(crate) enum News {
-    View,
-    Conditions(Conditions),
-    Reachability(NodeId, Reach),
-    /// Time to look around.
-    Look,
-}
-
-impl Member {
-    /// Members with random ids.
-    pub(crate) fn make(count: usize, rng: &mut ChaCha8Rng) -> Vec<Self> {
-        let names = (0..count).filter_map(|at| NodeName::new(&format!("node-{at}")).ok());
-        let member = |(name, last): (NodeName, u8)| {
-            let address = SocketAddr::from(([10, 0, 0, last], 7401));
-            Self { name, id: NodeId(rng.random()), address }
-        };
-        names.zip(1..).map(member).collect()
-    }
-}
-
-impl SimNode {
-    pub(crate) fn new(member: Member, pace: u64) -> Self {
-        Self {
-            name: member.name,
-            id: member.id,
-            address: member.address,
-            clock: NodeClock::new(0, pace),
-            disk: Disk::new(),
-            disk_life: 0,
-            process: None,
-            paused: false,
-            held: VecDeque::new(),
-            starts: 0,
-            generation: 0,
-            snapshot: None,
-            is_set_back: false,
-        }
-    }
-
-    /// Whether it runs and is not stopped.
-    pub(crate) fn is_live(&self) -> bool {
-        self.process.is_some() && !self.paused
-    }
-
-    /// What its workers have done since they started.
-    pub(crate) fn stats(&self) -> Stats {
-        let mut sum = Stats::default();
-        for worker in self.process.iter().flat_map(|process| &process.workers) {
-            sum.add(&worker.stats());
-        }
-        sum
-    }
-}
 
 impl World {
     /// Starts a process on a node.

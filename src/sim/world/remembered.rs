@@ -16,7 +16,8 @@ use crate::protocol::step::Space;
 use crate::protocol::tree::Tree;
 use crate::sim::model::describe;
 use crate::sim::model::disk::Applied;
-use crate::sim::observer::{Check, Place};
+use crate::sim::model::place::Place;
+use crate::sim::observer::violation::Check;
 use crate::types::{Key, Partition};
 
 impl World {

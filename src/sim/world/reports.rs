@@ -8,40 +8,17 @@
 //! A committer goes on with its next batch while its report of the last one waits for a busy worker. So what a
 //! read returns may be newer than all that was reported. Reports come in order, one group at a time.
 
-use std::collections::{BTreeMap, VecDeque};
-
 use bytes::Bytes;
 
-use super::state::{Event, World};
+use super::state::World;
 use crate::protocol::step::Space;
 use crate::sim::model::describe;
-use crate::sim::model::disk::{Applied, Pending, Source};
+use crate::sim::model::disk::{Applied, Pending};
+use crate::sim::model::event::Event;
+use crate::sim::model::node::Reports;
+use crate::sim::model::place::Place;
 use crate::sim::model::tally::FaultKind;
-use crate::sim::observer::{Check, Place};
-
-/// What a process has not been told of its disk.
-#[derive(Debug, Default)]
-pub(crate) struct Reports {
-    waiting: VecDeque<Vec<(Source, bool)>>,
-    /// What has changed on disk since all was told.
-    applied: Vec<Applied>,
-    /// What reads have returned since then.
-    shown: BTreeMap<Bytes, Bytes>,
-}
-
-impl Reports {
-    /// Whether the process knows of all that is durable.
-    pub(crate) fn are_told(&self) -> bool {
-        self.waiting.is_empty()
-    }
-
-    /// A read of a record has returned this.
-    pub(crate) fn shown(&mut self, stored_key: &Bytes, stored: &Bytes) {
-        if !self.are_told() {
-            self.shown.insert(stored_key.clone(), stored.clone());
-        }
-    }
-}
+use crate::sim::observer::violation::Check;
 
 impl World {
     /// A group of commits is durable: its process hears of it now, or a little later.

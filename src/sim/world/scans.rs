@@ -12,15 +12,17 @@
 use bytes::Bytes;
 use rand::RngExt;
 
-use super::clients::OpRecord;
-use super::state::{Event, World};
+use super::state::World;
 use crate::protocol::op::{Action, Failure, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
 use crate::protocol::step::{Input, MergedPage, Ticket};
 use crate::sim::model::clock::Time;
 use crate::sim::model::describe;
-use crate::sim::observer::Check;
+use crate::sim::model::event::Event;
+use crate::sim::model::history::{OpRecord, ScanRecord};
+use crate::sim::model::trace::clock_face;
+use crate::sim::observer::violation::Check;
 use crate::types::{Key, Partition};
 
 /// How far the client is from a node, in microseconds.
@@ -29,18 +31,6 @@ const WAY: Time = 150;
 const TIMEOUT: Time = 1_000_000;
 /// Bytes of a page, so that partitions have one or several.
 const PAGE_BYTES: [u32; 3] = [1, 300, 1 << 20];
-
-/// One page that was asked for.
-#[derive(Debug)]
-pub(crate) struct ScanRecord {
-    pub(crate) node: usize,
-    partition: Partition,
-    after: Bytes,
-    bytes_max: u32,
-    consistency: Consistency,
-    invoked: Time,
-    answered: bool,
-}
 
 impl World {
     /// The client asks some node for the first page of a partition.
@@ -172,7 +162,7 @@ impl World {
             "a scan at {:?}, started at {}, returned {} as {} and missed {}, which was \
              acknowledged by {:?}",
             scan.consistency,
-            crate::sim::model::trace::clock_face(scan.invoked).trim_start(),
+            clock_face(scan.invoked).trim_start(),
             describe::key(op.key()),
             record.map_or("absent".into(), describe::record),
             describe::dot(receipt.dot),

@@ -14,86 +14,29 @@
 //! mechanism only; what is asked of it and what is done to it comes from above ([`crate::sim::run()`]
 //! for seeds, [`crate::sim::scenarios::script`] for scripts), which [`World::next`] tells what happened.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
-use super::clients::History;
-use super::orders::Orders;
-use super::process::{Member, News, SimNode};
-use super::ring::Ring;
-use super::streams::{Frame, Streams};
-use super::views::Views;
-use crate::protocol::control::{ConnId, ControlEffect};
-use crate::protocol::message::{DataMessage, Envelope, Message};
-use crate::protocol::op::Outcome;
-use crate::protocol::step::{Effect, Page, ReadFailed, Space, Token, Tuning};
+use crate::protocol::control::ControlEffect;
+use crate::protocol::message::{DataMessage, Envelope, Message, PlacementTag};
+use crate::protocol::placement::{Member as Named, Placement};
+use crate::protocol::step::{Effect, Tuning};
 use crate::sim::model::agenda::Agenda;
 use crate::sim::model::clock::Time;
+use crate::sim::model::event::{Event, Frame};
+use crate::sim::model::history::History;
 use crate::sim::model::network::{Fate, Network, Weather};
+use crate::sim::model::node::{Member, SimNode};
+use crate::sim::model::ring::{Move, Ring};
 use crate::sim::model::tally::{FaultCounts, FaultKind};
 use crate::sim::model::trace::{Trace, TraceMode};
 use crate::sim::observer::Observer;
 use crate::types::{NodeId, NodeName};
-
-/// Something that is going to happen.
-#[derive(Debug)]
-pub(crate) enum Event {
-    /// A timer of a process may be due.
-    Wake { node: usize, boot: u64 },
-    /// A message arrives that a process of a node has sent.
-    Envelope { to: usize, from: usize, process: u64, bytes: Bytes },
-    /// The committer goes on.
-    Disk { node: usize, life: u64 },
-    /// A process hears of the next group of commits that is durable.
-    Reported { node: usize, boot: u64 },
-    /// A read is answered; none: with what is stored when it is.
-    ReadDone { at: Asked, space: Space, key: Bytes, answer: Option<ReadAnswer> },
-    /// A scan is answered.
-    Scanned { at: Asked, page: Result<Page, ReadFailed> },
-    /// A client's request arrives at its node.
-    Request { attempt: usize },
-    /// An answer arrives at the client; none: the connection broke.
-    Answer { attempt: usize, outcome: Option<Outcome> },
-    /// A client's patience ends.
-    Patience { attempt: usize },
-    /// A client tries again at another node.
-    Retry { op: usize },
-    /// A page that a client wants is asked for at its node.
-    Page { scan: usize },
-    /// A process hears of the cluster.
-    News { node: usize, boot: u64, news: News },
-    /// A datagram arrives.
-    Datagram { to: usize, source: SocketAddr, bytes: Bytes },
-    /// A frame of a stream arrives.
-    Frame { to: ConnId, frame: Frame },
-    /// A process dials.
-    Dial { node: usize, boot: u64 },
-    /// A process learns that a stream has ended.
-    Broken { node: usize, boot: u64, conn: ConnId },
-    /// Streams are looked after.
-    Streams,
-    /// An operator looks after the ring.
-    Operator,
-    /// A process starts again by itself.
-    Start { node: usize },
-    /// For those above: something that they planned.
-    Planned(usize),
-}
-
-type ReadAnswer = Result<Option<Bytes>, ReadFailed>;
-
-/// Which worker of which process asked, and its name for the question.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Asked {
-    pub(crate) node: usize,
-    pub(crate) boot: u64,
-    pub(crate) worker: usize,
-    pub(crate) token: Token,
-}
 
 /// What those above are told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,7 +110,7 @@ pub struct Counts {
 /// Everything that there is.
 pub(crate) struct World {
     pub(crate) time: Time,
-    agenda: Agenda<Event>,
+    pub(super) agenda: Agenda<Event>,
     pub(crate) rng: ChaCha8Rng,
     pub(crate) config: WorldConfig,
     pub(crate) nodes: Vec<SimNode>,
@@ -190,12 +133,71 @@ pub(crate) struct World {
     pub(crate) scratch: (Vec<Effect>, Vec<ControlEffect>),
 }
 
+/// One end of a stream.
+#[derive(Clone, Debug)]
+pub(super) struct End {
+    pub(super) node: usize,
+    pub(super) process: u64,
+    pub(super) accepted: Option<NodeId>,
+    /// Frames for this end that wait for the link.
+    pub(super) waiting: VecDeque<Frame>,
+    /// When the last frame for this end arrives: none overtakes it.
+    pub(super) last: Time,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Stream {
+    pub(super) ends: [End; 2],
+    pub(super) address: SocketAddr,
+    pub(super) stalled: Option<Time>,
+    pub(super) patience: Time,
+}
+
+/// All streams of the world.
+#[derive(Debug, Default)]
+pub(crate) struct Streams {
+    pub(super) open: BTreeMap<u64, Stream>,
+    pub(super) count: u64,
+}
+
+/// What has been ordered, and who was struck by it.
+#[derive(Debug, Default)]
+pub(crate) struct Orders {
+    pub(super) given: Vec<Move>,
+    /// Who was not removed by the last order, for it lives.
+    pub(super) lives: Option<usize>,
+    /// Who was stopped to be removed.
+    pub(super) stopped: Option<usize>,
+}
+
+/// What nodes have shown of the ring.
+#[derive(Debug, Default)]
+pub(crate) struct Views {
+    pub(super) furthest: Option<Furthest>,
+    /// Which versions each node has ever taken for live.
+    pub(super) taken: BTreeSet<(usize, PlacementTag)>,
+    /// By number, the version that somebody reads, or has read.
+    pub(super) read: BTreeMap<u32, PlacementTag>,
+}
+
+/// What who has come furthest has ever seen.
+#[derive(Debug)]
+pub(super) struct Furthest {
+    pub(super) far: Far,
+    pub(super) live: Vec<Arc<Placement>>,
+    /// Whose disks know it.
+    pub(super) nodes: BTreeSet<usize>,
+}
+
+/// How far a view is: what is the oldest live version, what is read, and the newest.
+pub(super) type Far = (PlacementTag, PlacementTag, PlacementTag);
+
 impl World {
     /// A world of nodes that have never been started.
     pub(crate) fn new(config: WorldConfig) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(config.seed);
         let members = Member::make(config.nodes, &mut rng);
-        let placement = super::brain::placement(&config, &members[..config.founders], &mut rng);
+        let placement = placement(&config, &members[..config.founders], &mut rng);
         let nodes: Vec<SimNode> =
             members.iter().map(|m| SimNode::new(m.clone(), config.pace)).collect();
         Self {
@@ -244,53 +246,6 @@ impl World {
     /// Something happens after so long.
     pub(crate) fn schedule(&mut self, after: Time, event: Event) {
         self.agenda.add(self.time + after, event);
-    }
-
-    /// The next event happens; none if nothing ever will, or not before `until`.
-    pub(crate) fn next(&mut self, until: Time) -> Option<Notice> {
-        let Some((at, event)) = self.agenda.next(until) else {
-            self.time = self.time.max(until);
-            return None;
-        };
-        self.time = at;
-        self.counts.events += 1;
-        Some(self.dispatch(event))
-    }
-
-    /// Handles an event, or holds it while its node is stopped.
-    pub(crate) fn dispatch(&mut self, event: Event) -> Notice {
-        if let Some(node) = self.node_of(&event) {
-            let holder = &mut self.nodes[node];
-            if holder.paused && holder.process.is_some() {
-                holder.held.push_back(event);
-                return Notice::None;
-            }
-        }
-        match event {
-            Event::Wake { node, boot } => self.wake(node, boot),
-            Event::Envelope { to, from, process, bytes } => {
-                self.receive(to, (from, process), bytes);
-            }
-            Event::Disk { node, life } => self.disk_step(node, life),
-            Event::Reported { node, boot } => self.reported(node, boot),
-            Event::ReadDone { at, space, key, answer } => self.read_done(at, space, &key, answer),
-            Event::Scanned { at, page } => self.scanned(at, page),
-            Event::News { node, boot, news } => self.news(node, boot, news),
-            Event::Request { attempt } => self.request_arrives(attempt),
-            Event::Answer { attempt, outcome } => return self.answer_arrives(attempt, outcome),
-            Event::Patience { attempt } => return self.patience_ends(attempt),
-            Event::Retry { op } => self.try_again(op),
-            Event::Page { scan } => self.page_is_asked_for(scan),
-            Event::Datagram { to, source, bytes } => self.datagram(to, source, bytes),
-            Event::Frame { to, frame } => self.frame(to, frame),
-            Event::Dial { node, boot } => self.dial(node, boot),
-            Event::Broken { node, boot, conn } => self.broken(node, boot, conn),
-            Event::Streams => self.look_after_streams(),
-            Event::Operator => self.operate(),
-            Event::Start { node } => self.start(node),
-            Event::Planned(what) => return Notice::Planned(what),
-        }
-        Notice::None
     }
 
     /// Sends what a node says to another through the network.
@@ -354,28 +309,15 @@ impl World {
     pub(crate) fn take_held(&mut self, node: usize) -> VecDeque<Event> {
         std::mem::take(&mut self.nodes[node].held)
     }
+}
 
-    /// The node whose process has to handle an event.
-    fn node_of(&self, event: &Event) -> Option<usize> {
-        match event {
-            Event::Wake { node, .. }
-            | Event::Disk { node, .. }
-            | Event::Reported { node, .. }
-            | Event::News { node, .. }
-            | Event::Dial { node, .. }
-            | Event::Broken { node, .. } => Some(*node),
-            Event::Envelope { to, .. } | Event::Datagram { to, .. } => Some(*to),
-            Event::Frame { to, .. } => self.end_node(*to),
-            Event::ReadDone { at, .. } | Event::Scanned { at, .. } => Some(at.node),
-            Event::Request { attempt } => Some(self.history.attempts[*attempt].node),
-            Event::Page { scan } => Some(self.history.scans[*scan].node),
-            Event::Answer { .. }
-            | Event::Patience { .. }
-            | Event::Retry { .. }
-            | Event::Streams
-            | Event::Operator
-            | Event::Start { .. }
-            | Event::Planned(_) => None,
-        }
-    }
+/// A placement for the world, as its founders would make it; some worlds have zones or weights.
+fn placement(config: &WorldConfig, members: &[Member], rng: &mut ChaCha8Rng) -> Arc<Placement> {
+    let (zones, weights) = (rng.random_ratio(1, 3), rng.random_ratio(1, 4));
+    let named = members.iter().enumerate().map(|(at, member)| Named {
+        name: member.name.clone(),
+        zone: if zones { format!("zone-{}", at % 3) } else { String::new() },
+        weight: if weights { rng.random_range(1..=3) } else { 1 },
+    });
+    Arc::new(Placement::found(named.collect(), config.replicas, config.partitions))
 }

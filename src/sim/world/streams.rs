@@ -10,16 +10,17 @@
 //! A worker's messages need an accepted stream, too, but take their chance with the network: the
 //! contract allows them to be lost, doubled and reordered, and so they are.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 use rand::RngExt;
 
-use super::state::{Event, World};
+use super::state::{End, Stream, World};
 use crate::protocol::control::{ConnId, ControlInput};
 use crate::protocol::message::{Envelope, Message};
 use crate::sim::model::clock::Time;
+use crate::sim::model::event::{Event, Frame};
 use crate::sim::model::tally::FaultKind;
 use crate::types::{CommitNumber, NodeId};
 
@@ -32,42 +33,6 @@ const LOOK: Time = 250_000;
 const STALL: std::ops::RangeInclusive<Time> = 1_000_000..=6_000_000;
 /// A lost segment is sent again after about this long.
 const RESEND: Time = 200_000;
-
-/// What travels in a stream.
-#[derive(Clone, Debug)]
-pub(crate) enum Frame {
-    Hello(Bytes),
-    /// An envelope.
-    Said(Bytes),
-    Rejected(String),
-}
-
-/// One end of a stream.
-#[derive(Clone, Debug)]
-struct End {
-    node: usize,
-    process: u64,
-    accepted: Option<NodeId>,
-    /// Frames for this end that wait for the link.
-    waiting: VecDeque<Frame>,
-    /// When the last frame for this end arrives: none overtakes it.
-    last: Time,
-}
-
-#[derive(Clone, Debug)]
-struct Stream {
-    ends: [End; 2],
-    address: SocketAddr,
-    stalled: Option<Time>,
-    patience: Time,
-}
-
-/// All streams of the world.
-#[derive(Debug, Default)]
-pub(crate) struct Streams {
-    open: BTreeMap<u64, Stream>,
-    count: u64,
-}
 
 fn conn(stream: u64, end: usize) -> ConnId {
     ConnId(stream * 2 + end as u64)

@@ -7,8 +7,9 @@
 
 use std::net::SocketAddr;
 
-use super::process::{Member, SimNode};
 use super::state::World;
+use crate::sim::model::disk::Disk;
+use crate::sim::model::node::{Member, SimNode};
 use crate::sim::model::tally::FaultKind;
 
 impl World {
@@ -54,7 +55,7 @@ impl World {
         let place = self.config.nodes;
         if self.nodes.get(place).is_some_and(|twin| twin.process.is_some()) {
             self.remove_process(place);
-            self.nodes[place].disk = crate::sim::model::disk::Disk::new();
+            self.nodes[place].disk = Disk::new();
         }
     }
 }

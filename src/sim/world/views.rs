@@ -1,35 +1,13 @@
 //! What the control cores tell their workers of the ring, held against what must be true of it everywhere.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::state::World;
+use super::state::{Far, Furthest, World};
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Placement, View};
 use crate::sim::model::tally::FaultKind;
-use crate::sim::observer::Check;
-
-/// What nodes have shown of the ring.
-#[derive(Debug, Default)]
-pub(crate) struct Views {
-    furthest: Option<Furthest>,
-    /// Which versions each node has ever taken for live.
-    taken: BTreeSet<(usize, PlacementTag)>,
-    /// By number, the version that somebody reads, or has read.
-    read: BTreeMap<u32, PlacementTag>,
-}
-
-/// What who has come furthest has ever seen.
-#[derive(Debug)]
-struct Furthest {
-    far: Far,
-    live: Vec<Arc<Placement>>,
-    /// Whose disks know it.
-    nodes: BTreeSet<usize>,
-}
-
-/// How far a view is: what is the oldest live version, what is read, and the newest.
-type Far = (PlacementTag, PlacementTag, PlacementTag);
+use crate::sim::observer::violation::Check;
 
 fn far(view: &View) -> Far {
     (view.oldest().tag(), view.reads().tag(), view.newest().tag())

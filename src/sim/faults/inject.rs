@@ -1,0 +1,185 @@
+//! The faults, and what each does to the simulated cluster.
+
+use bytes::Bytes;
+use rand::RngExt;
+
+use crate::protocol::step::Space;
+use crate::sim::model::clock::{SECOND, Time};
+use crate::sim::model::describe;
+use crate::sim::model::disk::DiskWeather;
+use crate::sim::model::event::Event;
+use crate::sim::model::network::Weather;
+use crate::sim::model::place::Place;
+use crate::sim::model::ring::Move;
+use crate::sim::model::tally::FaultKind;
+use crate::sim::world::state::World;
+
+/// After the healing an operator looks so often after the ring, so far apart in the nodes' time.
+const OPERATOR_LOOKS: Time = 10;
+const OPERATOR_REST: Time = 10 * SECOND;
+
+/// One thing that is done.
+#[derive(Clone, Debug)]
+pub(crate) enum Fault {
+    Kill(usize),
+    PowerLoss(usize),
+    PowerLossOfAll,
+    Start(usize),
+    Pause(usize),
+    Resume(usize),
+    Cut(Shape, Vec<(usize, usize)>),
+    Mend,
+    Network(Weather),
+    Disk(usize, DiskWeather),
+    Full(usize, bool),
+    WallClock(usize, i64, FaultKind),
+    Flip(usize),
+    Misdirect(usize),
+    /// A disk is replaced by one with nothing on it.
+    Wipe(usize),
+    Snapshot(usize),
+    /// The last snapshot of a disk is put back.
+    Restore(usize),
+    /// A process is started on a copy of a live node's folder.
+    Twin(usize),
+    /// So many requests reach a node at once.
+    Overload(usize, usize),
+    /// The ring is to change.
+    Ring(Move),
+}
+
+/// The shape of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shape {
+    /// Two sides that do not hear each other.
+    Symmetric,
+    /// One side hears the other, and not the other way round.
+    OneWay,
+    /// One node alone.
+    Single,
+    /// Two sides that only one node connects.
+    Bridge,
+    /// Any links.
+    Ragged,
+}
+
+impl Shape {
+    /// What a message that such a partition drops counts as.
+    fn kind(self) -> FaultKind {
+        match self {
+            Self::Symmetric => FaultKind::CutSymmetric,
+            Self::OneWay => FaultKind::CutOneWay,
+            Self::Single => FaultKind::CutSingle,
+            Self::Bridge => FaultKind::CutBridge,
+            Self::Ragged => FaultKind::CutRagged,
+        }
+    }
+}
+
+impl World {
+    /// Something is done to the world.
+    pub(crate) fn inflict(&mut self, fault: &Fault) {
+        self.trace.event(self.time, 0, b'!', format!("{fault:?}").as_bytes());
+        match fault {
+            Fault::Kill(node) => self.kill(*node),
+            Fault::PowerLoss(node) => self.lose_power(*node),
+            Fault::PowerLossOfAll => {
+                self.trace.say(self.time, None, || "the power fails everywhere".into());
+                (0..self.config.nodes).for_each(|node| self.lose_power(node));
+            }
+            Fault::Start(node) => self.start(*node),
+            Fault::Pause(node) => self.pause(*node),
+            Fault::Resume(node) => self.resume(*node),
+            Fault::Cut(shape, links) => {
+                self.trace.say(self.time, None, || format!("{shape:?} partition: cut {links:?}"));
+                self.network.mend();
+                self.network.shape = Some(shape.kind());
+                links.iter().for_each(|&(from, to)| self.network.set_cut(from, to, true));
+            }
+            Fault::Mend => {
+                self.trace.say(self.time, None, || "all links are restored".into());
+                self.network.mend();
+            }
+            Fault::Network(weather) => {
+                self.trace.say(self.time, None, || format!("{weather:?}"));
+                self.network.weather = weather.clone();
+            }
+            Fault::Disk(node, weather) => {
+                self.trace.say(self.time, Some(*node), || format!("{weather:?}"));
+                self.nodes[*node].disk.weather = weather.clone();
+            }
+            Fault::Full(node, full) => {
+                self.trace.say(self.time, Some(*node), || format!("disk full: {full}"));
+                self.nodes[*node].disk.full = *full;
+            }
+            Fault::WallClock(node, offset, kind) => {
+                self.trace.say(self.time, Some(*node), || format!("wall clock off by {offset} ms"));
+                self.nodes[*node].clock.set_wall_offset(*offset, Some(*kind));
+            }
+            Fault::Flip(node) => self.flip(*node),
+            Fault::Misdirect(node) => self.misdirect(*node),
+            Fault::Twin(node) => self.start_twin(*node),
+            // The clients' part of it is the workload's.
+            Fault::Overload(node, count) => {
+                self.trace.say(self.time, Some(*node), || format!("{count} requests at once"));
+            }
+            Fault::Wipe(node) => self.wipe(*node),
+            Fault::Snapshot(node) => self.snapshot(*node),
+            Fault::Restore(node) => _ = self.restore(*node),
+            Fault::Ring(what) => self.move_ring(*what),
+        }
+    }
+
+    /// Flips a bit of some record or hint of a node: often of what it has just written.
+    fn flip(&mut self, node: usize) {
+        let nth = self.rng.random_range(0..1 << 16);
+        let (hint, latest) = (self.rng.random_ratio(1, 4), self.rng.random_ratio(1, 2));
+        let space = if hint { Space::Hints } else { Space::Records };
+        let disk = &mut self.nodes[node].disk;
+        let newest = disk.latest().filter(|_| latest && !hint);
+        let Some(key) = newest.or_else(|| disk.nth(space, nth)) else { return };
+        disk.flip_bit(space, &key, &mut self.rng);
+        self.say_damaged(node, space, &key, "a bit flips");
+        if !hint {
+            self.observer.damage(node, key);
+        }
+    }
+
+    /// A record of a node is written to the place of another.
+    fn misdirect(&mut self, node: usize) {
+        if let Some(key) = self.nodes[node].disk.misdirect(&mut self.rng) {
+            self.say_damaged(node, Space::Records, &key, "another record is written");
+            self.observer.damage(node, key);
+        }
+    }
+
+    fn say_damaged(&mut self, node: usize, space: Space, key: &Bytes, how: &str) {
+        let name = Place::of(space, key).map(|place| describe::key(&place.key));
+        let line = || format!("{how} in the place of {} on disk", name.unwrap_or_default());
+        self.trace.say(self.time, Some(node), line);
+    }
+
+    /// Everything is well again: all nodes run, all links are open, disks and clocks are good.
+    pub(crate) fn heal(&mut self) {
+        self.trace.say(self.time, None, || "all faults are healed".into());
+        self.network.mend();
+        self.network.weather = Weather::calm();
+        self.end_twin();
+        for node in 0..self.config.nodes {
+            self.nodes[node].disk.weather = DiskWeather::calm();
+            self.nodes[node].disk.full = false;
+            self.nodes[node].clock.set_wall_offset(0, None);
+            if self.nodes[node].disk.unstall() {
+                let life = self.nodes[node].disk_life;
+                self.schedule(0, Event::Disk { node, life });
+            }
+            self.resume(node);
+            self.start(node);
+        }
+        // Some things wait for an operator, and say so.
+        let looks = if self.config.control { OPERATOR_LOOKS } else { 0 };
+        for look in 1..=looks {
+            self.schedule(look * self.paced(OPERATOR_REST), Event::Operator);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! What clients requested and what they were told.
+
+use bytes::Bytes;
+
+use super::clock::Time;
+use crate::protocol::op::{Failure, Op, ReadOutcome, Receipt};
+use crate::protocol::quorum::Consistency;
+use crate::types::{Key, Partition};
+
+/// One thing that a client wants, with all its attempts.
+#[derive(Debug)]
+pub(crate) struct OpRecord {
+    pub(crate) client: usize,
+    pub(crate) op: Op,
+    pub(crate) invoked: Time,
+    pub(crate) ended: Option<Time>,
+    pub(crate) end: Option<End>,
+    /// Whether an attempt may have been applied, as far as the client knows.
+    pub(crate) maybe: bool,
+    /// Whether the acknowledgement said that the write was unchecked.
+    pub(crate) unchecked: bool,
+    /// Nodes still to be tried, the next one last.
+    pub(crate) untried: Vec<usize>,
+    pub(crate) timeout: Time,
+    pub(crate) last_failure: Option<Failure>,
+}
+
+/// How an op ended for its client.
+#[derive(Debug)]
+pub(crate) enum End {
+    Written(Receipt),
+    Read(ReadOutcome),
+    /// All attempts failed: with what the last answer said, if there was one.
+    Failed(Option<Failure>),
+}
+
+/// One sending of an op to a node.
+#[derive(Debug)]
+pub(crate) struct Attempt {
+    pub(crate) op: usize,
+    pub(crate) node: usize,
+    /// The process that has it; none while it is on its way.
+    pub(crate) boot: Option<u64>,
+    pub(crate) open: bool,
+    pub(crate) unchecked: bool,
+}
+
+/// One page that was asked for.
+#[derive(Debug)]
+pub(crate) struct ScanRecord {
+    pub(crate) node: usize,
+    pub(crate) partition: Partition,
+    pub(crate) after: Bytes,
+    pub(crate) bytes_max: u32,
+    pub(crate) consistency: Consistency,
+    pub(crate) invoked: Time,
+    pub(crate) answered: bool,
+}
+
+/// Everything that clients did.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    pub(crate) ops: Vec<OpRecord>,
+    pub(crate) attempts: Vec<Attempt>,
+    pub(crate) scans: Vec<ScanRecord>,
+}
+
+impl OpRecord {
+    pub(crate) fn key(&self) -> &Key {
+        &self.op.key
+    }
+
+    /// An op that has ended, for the checkers' own tests.
+    #[cfg(test)]
+    pub(crate) fn of_the_past(client: usize, op: Op, (from, to): (Time, Time), end: End) -> Self {
+        Self {
+            client,
+            op,
+            invoked: from,
+            ended: Some(to),
+            end: Some(end),
+            maybe: false,
+            unchecked: false,
+            untried: Vec::new(),
+            timeout: 0,
+            last_failure: None,
+        }
+    }
+
+    /// The receipt, if it is an acknowledged write.
+    pub(crate) fn receipt(&self) -> Option<&Receipt> {
+        match &self.end {
+            Some(End::Written(receipt)) => Some(receipt),
+            _ => None,
+        }
+    }
+}
