@@ -159,6 +159,14 @@ impl World {
         self.trace.say(self.time, Some(node), line);
     }
 
+    /// Lets a stalled fsync return.
+    pub(crate) fn unstall_disk(&mut self, node: usize) {
+        if self.nodes[node].disk.unstall() {
+            let life = self.nodes[node].disk_life;
+            self.schedule(0, Event::Disk { node, life });
+        }
+    }
+
     /// Everything is well again: all nodes run, all links are open, disks and clocks are good.
     pub(crate) fn heal(&mut self) {
         self.trace.say(self.time, None, || "all faults are healed".into());
@@ -169,10 +177,7 @@ impl World {
             self.nodes[node].disk.weather = DiskWeather::calm();
             self.nodes[node].disk.full = false;
             self.nodes[node].clock.set_wall_offset(0, None);
-            if self.nodes[node].disk.unstall() {
-                let life = self.nodes[node].disk_life;
-                self.schedule(0, Event::Disk { node, life });
-            }
+            self.unstall_disk(node);
             self.resume(node);
             self.start(node);
         }

@@ -155,16 +155,6 @@ impl Reports {
 
 /// What a node durably holds at a place: its own record, or a hint.
 pub(crate) fn held_at(node: &SimNode, place: &Place) -> Option<Record> {
-    let mut stored = Vec::with_capacity(80);
-    let space = match &place.hint_for {
-        None => Space::Records,
-        Some(target) => {
-            stored.push(u8::try_from(target.as_str().len()).ok()?);
-            stored.extend_from_slice(target.as_str().as_bytes());
-            Space::Hints
-        }
-    };
-    stored.extend_from_slice(&place.partition.0.to_be_bytes());
-    stored.extend_from_slice(place.key.bytes());
-    place.open(&node.disk.read(space, &stored)?)
+    let space = if place.hint_for.is_some() { Space::Hints } else { Space::Records };
+    place.open(&node.disk.read(space, &place.stored_key())?)
 }

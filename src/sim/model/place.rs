@@ -30,6 +30,18 @@ impl Place {
         Some(Self { hint_for, partition, key: Key::new(rest.slice(2..)).ok()? })
     }
 
+    /// The inverse of [`Place::of`].
+    pub(crate) fn stored_key(&self) -> Bytes {
+        let mut stored = Vec::with_capacity(80);
+        if let Some(target) = &self.hint_for {
+            stored.push(u8::try_from(target.as_str().len()).expect("node names are short"));
+            stored.extend_from_slice(target.as_str().as_bytes());
+        }
+        stored.extend_from_slice(&self.partition.0.to_be_bytes());
+        stored.extend_from_slice(self.key.bytes());
+        stored.into()
+    }
+
     /// The same key, as a home's own record.
     pub(crate) fn own(&self) -> Self {
         Self { hint_for: None, ..self.clone() }

@@ -13,6 +13,17 @@ fn without_copies(nodes: usize) -> Scenario {
     Scenario::with_tuning(nodes, Tuning { recent_bytes_max: 0, ..Tuning::default() })
 }
 
+/// Node 2 is down, and node 3 holds a hint of the key for it.
+fn with_hint() -> (Scenario, String) {
+    let mut s = Scenario::new(4);
+    let k = s.key_of(&[0, 1, 2]);
+    s.kill(2);
+    s.run(100);
+    s.put(0, &k, "v").unwrap();
+    assert!(s.wait(2_000, |s| !s.hint_holders(2, &k).is_empty()), "no hint was kept");
+    (s, k)
+}
+
 #[test]
 fn a_merge_that_shows_more_of_an_actor_than_its_node_holds_ends_the_tenure() {
     let mut s = without_copies(3);
@@ -29,12 +40,7 @@ fn a_merge_that_shows_more_of_an_actor_than_its_node_holds_ends_the_tenure() {
 
 #[test]
 fn a_hint_that_its_target_refuses_is_kept_and_tried_again() {
-    let mut s = Scenario::new(4);
-    let k = s.key_of(&[0, 1, 2]);
-    s.kill(2);
-    s.run(100);
-    s.put(0, &k, "v").unwrap();
-    assert!(s.wait(2_000, |s| !s.hint_holders(2, &k).is_empty()), "no hint was kept");
+    let (mut s, k) = with_hint();
     s.fill_disk(2, true);
     s.start(2);
     s.run(20_000);
@@ -47,12 +53,7 @@ fn a_hint_that_its_target_refuses_is_kept_and_tried_again() {
 
 #[test]
 fn a_hint_whose_replays_are_lost_for_a_minute_is_tried_again() {
-    let mut s = Scenario::new(4);
-    let k = s.key_of(&[0, 1, 2]);
-    s.kill(2);
-    s.run(100);
-    s.put(0, &k, "v").unwrap();
-    assert!(s.wait(2_000, |s| !s.hint_holders(2, &k).is_empty()), "no hint was kept");
+    let (mut s, k) = with_hint();
     s.tap(|_, to, message| {
         let replay = to == 2 && matches!(message, DataMessage::Write(_));
         if replay { Tap::Drop } else { Tap::Pass }

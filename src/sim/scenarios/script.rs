@@ -200,10 +200,7 @@ impl Scenario {
 
     /// Fsyncs come back again.
     pub fn resume_disk(&mut self, node: usize) {
-        if self.world.nodes[node].disk.unstall() {
-            let life = self.world.nodes[node].disk_life;
-            self.world.schedule(0, Event::Disk { node, life });
-        }
+        self.world.unstall_disk(node);
     }
 
     /// Commits of a node are refused, or no longer.
@@ -214,9 +211,7 @@ impl Scenario {
     /// Flips a bit of what a node has stored of a key. False if it has nothing.
     pub fn damage(&mut self, node: usize, key: &str) -> bool {
         let place = self.place(key);
-        let mut stored = place.partition.0.to_be_bytes().to_vec();
-        stored.extend_from_slice(place.key.bytes());
-        let stored = bytes::Bytes::from(stored);
+        let stored = place.stored_key();
         let disk = &mut self.world.nodes[node].disk;
         let found = disk.read(Space::Records, &stored).is_some();
         if found {
@@ -269,9 +264,7 @@ impl Scenario {
     /// What a node has stored of a key is gone, behind its back. False if it had nothing.
     pub fn forget(&mut self, node: usize, key: &str) -> bool {
         let place = self.place(key);
-        let mut stored = place.partition.0.to_be_bytes().to_vec();
-        stored.extend_from_slice(place.key.bytes());
-        let stored = bytes::Bytes::from(stored);
+        let stored = place.stored_key();
         let found = self.world.nodes[node].disk.forget(&stored);
         self.world.observer.vanished(node, place.partition, stored);
         found

@@ -16,24 +16,21 @@ fn one_seed_gives_one_trace() {
 /// could not have its place, for a third vote may have been lost with the old one. It said what to do, to nobody.
 #[test]
 fn an_operator_who_does_as_he_is_told_ends_what_waits_for_him() {
-    let report = run(20_917, &RunOptions::default());
-    assert!(report.violations.is_empty(), "{report}");
+    assert_passes(None, 20_917);
 }
 
 /// Three had voted for the removal of a dead member, and the disk of a fourth was lost with its vote; then the member came
 /// back. Nobody votes against one that lives, and nothing else could be voted for: the lost disk was never replaced.
 #[test]
 fn a_removal_that_may_have_been_decided_ends_though_its_node_has_come_back() {
-    let report = run(8_813, &RunOptions::default());
-    assert!(report.violations.is_empty(), "{report}");
+    assert_passes(None, 8_813);
 }
 
 /// A write with a context, on a node that is not a replica, read twice. A late answer to the
 /// first read was taken for one to the second.
 #[test]
 fn a_write_reads_its_replicas_only_once() {
-    let report = run(214, &RunOptions::default());
-    assert!(report.violations.is_empty(), "{report}");
+    assert_passes(None, 214);
 }
 
 /// An isolated node took the first attempt of a write, and then a late attempt of an older one.
@@ -41,8 +38,7 @@ fn a_write_reads_its_replicas_only_once() {
 #[test]
 fn a_late_attempt_on_an_isolated_node_undoes_no_checked_write() {
     for seed in [1_006_602, 1_009_381, 1_014_221, 1_016_937, 1_017_301] {
-        let report = run(seed, &RunOptions::default());
-        assert!(report.violations.is_empty(), "{report}");
+        assert_passes(None, seed);
     }
 }
 
@@ -83,25 +79,25 @@ fn two_nodes_join_and_leave_under_forty_clients_and_no_addition_is_lost() {
 /// A node that had left came back empty, and read the first version; another had not heard yet that it had left.
 #[test]
 fn a_new_disk_is_not_held_to_what_its_predecessor_has_read() {
-    assert_ring_seed_passes(12_156);
+    assert_passes(Some(Story::RingChanges), 12_156);
 }
 
 /// Each exchange that had waited for it was begun all the same, and timed out four times.
 #[test]
 fn a_rebuilding_does_not_wait_for_a_home_that_has_left() {
-    assert_ring_seed_passes(17_248);
+    assert_passes(Some(Story::RingChanges), 17_248);
 }
 
 /// The world's operator drew a node that waited to join, each time, and was refused.
 #[test]
 fn a_removal_that_is_waited_for_is_ordered_from_a_member() {
-    assert_ring_seed_passes(888);
+    assert_passes(Some(Story::RingChanges), 888);
 }
 
 /// A last read met homes that had collected a record and one that had not yet, and repaired some of them.
 #[test]
 fn a_dead_record_that_a_read_brings_back_is_left_to_comparisons() {
-    assert_ring_seed_passes(16_063);
+    assert_passes(Some(Story::RingChanges), 16_063);
 }
 
 #[test]
@@ -115,8 +111,7 @@ fn rings_change_under_all_other_faults_and_nothing_is_lost() {
 }
 
 #[track_caller]
-fn assert_ring_seed_passes(seed: u64) {
-    let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };
-    let report = run(seed, &options);
+fn assert_passes(story: Option<Story>, seed: u64) {
+    let report = run(seed, &RunOptions { story, ..RunOptions::default() });
     assert!(report.violations.is_empty(), "{report}");
 }

@@ -23,12 +23,7 @@ impl World {
     /// The node is killed and its disk is emptied: the next process has another id.
     pub(crate) fn wipe(&mut self, at: usize) {
         self.kill(at);
-        let id = NodeId(self.rng.random());
-        self.trace
-            .say(self.time, Some(at), || format!("its disk is wiped; its new node ID is {id}"));
-        self.nodes[at].disk = self.nodes[at].disk.emptied();
-        self.nodes[at].generation = 0;
-        self.rename_disk(at, id);
+        self.empty_disk(at, "its disk is wiped");
         self.observer.disk_lost(at);
         self.view_lost(at);
     }
@@ -81,19 +76,18 @@ impl World {
     pub(crate) fn take_up_disk(&mut self, at: usize) {
         let durable = self.meta_of(at);
         if was_removed(&durable, self.nodes[at].id) {
-            return self.set_aside(at);
+            // What a removed disk holds no longer counts.
+            return self.empty_disk(at, "its data is quarantined");
         }
         if let Some(id) = goes_on_as(&durable).filter(|id| *id != self.nodes[at].id) {
             self.rename_disk(at, id);
         }
     }
 
-    /// The disk was removed from the cluster: what it holds counts no more, and the node begins anew.
-    fn set_aside(&mut self, at: usize) {
+    /// The node starts over with an empty disk and a new node ID.
+    fn empty_disk(&mut self, at: usize, why: &str) {
         let id = NodeId(self.rng.random());
-        self.trace.say(self.time, Some(at), || {
-            format!("its data is quarantined; its new node ID is {id}")
-        });
+        self.trace.say(self.time, Some(at), || format!("{why}; its new node ID is {id}"));
         self.nodes[at].disk = self.nodes[at].disk.emptied();
         self.nodes[at].generation = 0;
         self.rename_disk(at, id);
