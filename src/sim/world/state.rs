@@ -10,9 +10,9 @@
 //! ```
 //!
 //! Nothing here is random but by the world's one generator, and nothing is iterated whose order
-//! is not fixed: the same seed gives the same events, which [`crate::sim::model::trace`] hashes. The world is
-//! mechanism only; what is asked of it and what is done to it comes from above ([`crate::sim::run()`]
-//! for seeds, [`crate::sim::scenarios::script`] for scripts), which [`World::next`] tells what happened.
+//! is not fixed: the same seed gives the same events, which the [`Trace`] hashes. The world is
+//! mechanism only; what is asked of it and what is done to it comes from above (`run` for seeds,
+//! `scenarios` for scripts), which [`World::next`] tells what happened.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
