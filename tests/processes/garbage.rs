@@ -243,7 +243,7 @@ async fn a_node_under_garbage_on_every_port_stays_up_and_serves() {
     let tcp = [node.client, node.internal, node.admin];
     let mut attackers = Vec::new();
     let mut add = |at, seed: u64, kind| {
-        attackers.push(Attacker { at, rng: StdRng::seed_from_u64(seed), kind })
+        attackers.push(Attacker { at, rng: StdRng::seed_from_u64(seed), kind });
     };
     for (seed, at) in (1..).zip(tcp) {
         add(at, seed, Garbage::Stream(strange));

@@ -619,7 +619,7 @@ impl Worker {
         match origin {
             Origin::Client(ticket) => out.push(Effect::Reply(ticket, outcome)),
             Origin::Passed { from, call } => {
-                forwarding::answer_pass(from, call, partition, outcome, out)
+                forwarding::answer_pass(from, call, partition, outcome, out);
             }
         }
     }

@@ -48,7 +48,7 @@ impl Worker {
                 Signal::Orphaned(partition) => self.leave_partition(now, partition),
                 Signal::SessionWanted => self.sync_more(now, out),
                 Signal::Synced(Goal::Rebuild(partition), node) => {
-                    self.lost_merged(partition, node, out)
+                    self.lost_merged(partition, node, out);
                 }
                 Signal::Synced(Goal::Transfer(partition), node) => self.brought(partition, node),
                 Signal::Synced(Goal::Compare(_), _) => {}

@@ -328,7 +328,7 @@ impl Admissions {
         match progress {
             Progress::Waiting => {}
             Progress::Ask(value) => {
-                self.request(env, peers, topology, &self.claim(topology, ballot, value, true))
+                self.request(env, peers, topology, &self.claim(topology, ballot, value, true));
             }
             Progress::Chosen(value) => {
                 self.round = None;

@@ -18,7 +18,7 @@ impl Control {
             Pending::Promise(promise) => self.bootstrap.on_promise_durable(env, peers, promise),
             Pending::Bootstrap(cluster) => self.on_bootstrapped(*cluster),
             Pending::Verdict(to, verdict) => {
-                self.admissions.reply(env, peers, topology, to, *verdict)
+                self.admissions.reply(env, peers, topology, to, *verdict);
             }
             Pending::Admissions(admissions) => self.on_admitted(admissions),
             Pending::Versions(versions) => topology.on_versions_durable(versions),
@@ -30,7 +30,7 @@ impl Control {
                 topology.on_retired(env, oldest);
             }
             Pending::Planned(version, command) => {
-                self.planner.on_durable(env, peers, topology, version, command)
+                self.planner.on_durable(env, peers, topology, version, command);
             }
             Pending::Features(steps) => {
                 if self.upgrade.on_durable(env, peers, topology.cluster(), steps) {

@@ -89,7 +89,7 @@ impl Control {
                 Timer::Announce => detector.announce(env, peers),
                 Timer::Rejoin => detector.rejoin(env, peers),
                 Timer::SuspicionEnds(who, incarnation) => {
-                    detector.on_suspicion_end(peers, who, incarnation)
+                    detector.on_suspicion_end(peers, who, incarnation);
                 }
                 Timer::Propose => self.admissions.on_timer(env, peers, topology),
                 Timer::Exchange => self.on_exchange_timer(),
@@ -114,7 +114,7 @@ impl Control {
             ControlInput::Rejected(conn, reason) => self.on_rejected(conn, &reason),
             ControlInput::Message(from, bytes) => self.on_message(from, bytes),
             ControlInput::Synced(from, number) => {
-                self.rollback.on_commit(peers, from, number, false)
+                self.rollback.on_commit(peers, from, number, false);
             }
             ControlInput::Broken(conn) => peers.on_broken(conn, env.now.mono),
             ControlInput::DialFailed(address) => detector.on_dial_failed(env, peers, address),

@@ -89,13 +89,13 @@ impl Control {
         }
         match (rejection.code, address) {
             (RejectionCode::Itself, Some(address)) => {
-                self.discovery.on_dialled_self(env, peers, address)
+                self.discovery.on_dialled_self(env, peers, address);
             }
             (RejectionCode::Itself, None) => {}
             (RejectionCode::Later, _) if concerns_other_predecessor(topology, &rejection) => {}
             (RejectionCode::Later, _) => self.admissions.defer(env.now.mono),
             (RejectionCode::Stranger, _) => {
-                env.refuse(&by, &format!("it rejected this node: {}", rejection.sentence))
+                env.refuse(&by, &format!("it rejected this node: {}", rejection.sentence));
             }
             (_, None) => env.refuse(&by, "it connected only to reject this node"),
             (_, Some(address)) => {
@@ -140,7 +140,7 @@ impl Control {
                 self.admissions.on_claim(&mut self.env, &self.peers, &self.topology, from, &claim);
             }
             ControlMessage::Verdict(verdict) => {
-                self.admissions.on_verdict(env, peers, topology, from, *verdict)
+                self.admissions.on_verdict(env, peers, topology, from, *verdict);
             }
             ControlMessage::Features(announcement) => {
                 let (cluster, is_new) = (topology.cluster(), said.cluster.is_none());

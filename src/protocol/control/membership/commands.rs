@@ -79,7 +79,7 @@ impl Commands {
         if let Some(refusal) = refusal {
             match task {
                 Task::Change(change, _) => {
-                    change.joins.iter().for_each(|it| cx.admissions.withdraw(&it.name))
+                    change.joins.iter().for_each(|it| cx.admissions.withdraw(&it.name));
                 }
                 Task::Remove { name, .. } => cx.admissions.withdraw(name),
             }

@@ -126,7 +126,7 @@ impl Marks {
     pub(crate) fn flush(&mut self) -> Vec<Change> {
         let change = |id: NodeId| {
             put([MARK_PREFIX, &id.0.to_be_bytes()].concat(), |out| {
-                self.of.get(&id).copied().unwrap_or_default().encode(out)
+                self.of.get(&id).copied().unwrap_or_default().encode(out);
             })
         };
         std::mem::take(&mut self.dirty).into_iter().map(change).collect()
