@@ -69,7 +69,11 @@ impl Cores for RealCores {
         if let Some(limit) = settings.upgrade.max_feature_level {
             control.limit_feature_level(FeatureLevel(limit));
         }
-        let directory = std::fs::metadata(&settings.node.data)?.ino();
+        // A volume snapshot keeps inode numbers, so the path and the listener count as well.
+        let path = settings.node.data.canonicalize()?;
+        let inode = std::fs::metadata(&path)?.ino();
+        let place = format!("{inode} {} {}", path.display(), settings.listen.internal);
+        let directory = xxhash_rust::xxh3::xxh3_64(place.as_bytes());
         let listed: Vec<String> = settings.bootstrap.seeds.iter().map(Seed::to_string).collect();
         let seeds = xxhash_rust::xxh3::xxh3_64(listed.join(",").as_bytes());
         control.describe_start(seed_kind(&settings.bootstrap.seeds), Site { seeds, directory });

@@ -52,7 +52,7 @@ pub(crate) enum SeedKind {
 pub(crate) struct Site {
     /// A hash of `bootstrap.seeds`.
     pub seeds: u64,
-    /// The file ID of the data directory.
+    /// A hash of the inode number and path of the data directory, and of `listen.internal`.
     pub directory: u64,
 }
 
