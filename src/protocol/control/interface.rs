@@ -132,7 +132,7 @@ pub enum ControlEffect {
     /// The node must stop: going on could lose data. The sentence says why and what to do.
     Stop(String),
     /// The node must stop, and start again from its folder at once: it has forgotten something, and
-    /// goes on as another disk, whose id is durable (see [`goes_on_as`]). The sentence says why.
+    /// goes on as another disk, whose id is durable (see `goes_on_as`). The sentence says why.
     ComeBack(String),
     /// This node has left the ring for good: its process ends, and has done what it was told to.
     Decommissioned(String),

@@ -10,7 +10,7 @@
 //! | `s…` | strict reads and writes | C8 |
 //! | `p…` | written in sequence by one client: see [`super::sequential`] | C5 |
 //!
-//! In some worlds one more client scans the partitions of these keys: see [`crate::sim::world::scans`].
+//! In some worlds one more client scans the partitions of these keys: see `world/scans.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

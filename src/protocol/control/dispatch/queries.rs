@@ -15,7 +15,7 @@ use crate::protocol::step::Conditions;
 use crate::types::{ClusterId, Mono, NodeId, NodeName, Now, Wall};
 
 impl Control {
-    /// When to step with [`ControlInput::Tick`] at the latest.
+    /// When to step with `ControlInput::Tick` at the latest.
     #[must_use]
     pub fn next_timer(&self) -> Option<Mono> {
         self.env.timers().next()
