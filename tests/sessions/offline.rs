@@ -6,7 +6,7 @@ use crate::session::Session;
 #[tokio::test]
 async fn a_cluster_that_is_not_there_is_named() {
     let folder = folder();
-    let mut session = Session::new(folder.path(), format!("{}:7400", address(1)));
+    let mut session = Session::new(folder.path(), address(1).to_string());
     for line in [
         "coterie get key",
         "coterie set key value --request-id 00000000000000000000000000000001",
