@@ -1,40 +1,17 @@
 //! What is stored, looked at from outside: for people, and without changing anything.
 //!
-//! A worker's view may be ahead of the store (see `cells`); what is told here is what the store holds,
+//! A worker's view may be ahead of the store (see `services::storage`); what is told here is what the store holds,
 //! which a power cut leaves, unless durability is buffered. Damage is told, too, and starts no rebuilding: that is left to whoever reads the
 //! key.
 
 use bytes::Bytes;
 
-use super::Worker;
-use super::cells::{CellId, open_stored, stored_name};
-use super::rebuild::lost_record_marker;
+use super::services::{RecordId, lost_record_marker, stored_name};
 use crate::protocol::lost::{Mark, lost_marker};
 use crate::protocol::placement::View;
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::step::Space;
-use crate::protocol::tree::Tree;
 use crate::types::{Key, NodeName, Partition};
-
-impl Worker {
-    /// Whether this node goes on under its actor over a partition of which it is no home: for the simulator, which sees that none does.
-    #[must_use]
-    pub fn has_tenure_elsewhere(&self, partition: Partition) -> bool {
-        self.tenures.contains_key(&partition) && !self.is_home(partition)
-    }
-
-    /// The copy that stands for a read of a key's record, if one is kept.
-    #[must_use]
-    pub fn remembered(&self, key: &Key) -> Option<Bytes> {
-        self.recent.get(key)
-    }
-
-    /// The hash tree of what is stored of a partition, if it is known.
-    #[must_use]
-    pub fn tree(&self, partition: Partition) -> Option<&Tree> {
-        self.trees.known(partition)
-    }
-}
 
 /// What is stored in one place.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,14 +58,14 @@ pub fn inspect<E>(
     mut get: impl FnMut(Space, &[u8]) -> Result<Option<Bytes>, E>,
 ) -> Result<Inspection, E> {
     let partition = key.partition(view.partitions());
-    let mut copy = |cell: &CellId| {
+    let mut copy = |cell: &RecordId| {
         let stored = get(cell.space(), &cell.store_key())?;
         Ok(stored.map_or(StoredCopy::Absent, |stored| open(cell, stored)))
     };
-    let own = copy(&CellId::own(partition, key))?;
+    let own = copy(&RecordId::own(partition, key))?;
     let mut hints = Vec::new();
     for member in view.members() {
-        let hint = copy(&CellId::hint(member, partition, key))?;
+        let hint = copy(&RecordId::hint(member, partition, key))?;
         if hint != StoredCopy::Absent {
             hints.push((member.clone(), hint));
         }
@@ -102,7 +79,7 @@ pub fn inspect<E>(
 /// Reads an entry of [`Space::Hints`]; none if its key is no hint's.
 #[must_use]
 pub fn read_hint(key: &Bytes, stored: Bytes) -> Option<StoredHint> {
-    let cell = CellId::from_hint_key(key)?;
+    let cell = RecordId::from_hint_key(key)?;
     let copy = open(&cell, stored);
     Some(StoredHint { target: cell.hint_for?, copy })
 }
@@ -112,15 +89,15 @@ pub(crate) fn is_newer_entry(space: Space, key: &[u8], stored: &Bytes) -> bool {
     let key = Bytes::copy_from_slice(key);
     let cell = match (space, key.first_chunk()) {
         (Space::Records, Some(&partition)) => stored_name(&key)
-            .map(|name| CellId::own(Partition(u16::from_be_bytes(partition)), &name)),
-        (Space::Hints, _) => CellId::from_hint_key(&key),
+            .map(|name| RecordId::own(Partition(u16::from_be_bytes(partition)), &name)),
+        (Space::Hints, _) => RecordId::from_hint_key(&key),
         (Space::Records | Space::Meta, _) => None,
     };
     cell.is_some_and(|cell| cell.holds_newer_format(stored))
 }
 
-fn open(cell: &CellId, stored: Bytes) -> StoredCopy {
-    match (Sealed::from_stored(stored.clone()), open_stored(cell, stored)) {
+fn open(cell: &RecordId, stored: Bytes) -> StoredCopy {
+    match (Sealed::from_stored(stored.clone()), cell.open(stored)) {
         (Ok(sealed), Ok(record)) => StoredCopy::Whole(sealed, record),
         _ => StoredCopy::Damaged,
     }

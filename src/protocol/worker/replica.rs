@@ -1,325 +1,291 @@
-//! Answering peers: what this node holds, and keeping what it is sent.
+//! The replica role: serves the reads, writes and scans that coordinators on other nodes send.
+//!
+//! A write is acknowledged only after it is durable. Reads and writes may also address a hint that
+//! this node stores for another replica.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
-use super::cells::{CellId, Incoming, PeerWaiter, Task, Waiter, open_stored, stored_name};
-use super::recent::Since;
-use super::{Reading, Worker};
+use super::continuation::{Incoming, PeerWaiter, Reading, ReplicaRead, ReplicaScan, Task, Waiter};
+use super::services::{Context, Env, RecordId, Sender, page_as_stored};
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{
-    CallId, DataMessage, Known, PartialRecord, PlacementTag, ReadAnswer, ReadRequest, Refusal,
-    ScanAnswer, ScanRequest, WriteAnswer, WriteRequest,
+    DataMessage, Known, PartialRecord, PlacementTag, ReadAnswer, ReadRequest, Refusal, ScanAnswer,
+    ScanRequest, WriteAnswer, WriteRequest,
 };
 use crate::protocol::record::{Record, Sealed};
-use crate::protocol::step::{Effect, Page, ReadFailed, Space};
-use crate::types::{Key, NodeId, NodeName, Now, Partition, RoundNumber, TraceContext};
+use crate::protocol::step::{Event, Page, ReadFailed};
+use crate::types::{NodeId, NodeName, Partition};
 
-/// The most that a page may weigh, whatever the asker wants.
-const PAGE_BYTES_MAX: usize = 4 << 20;
+/// The most peers that are reported for sending hints for a non-member. No cluster has as many.
+const MISLED_BY_MAX: usize = 256;
 
-/// Who sent a message, and under which placement.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Sender {
-    pub from: NodeId,
-    pub placement: PlacementTag,
-    /// Whether members have confirmed, since its start, that it has forgotten nothing.
-    pub confirmed: bool,
-    pub trace: Option<TraceContext>,
+/// Serves requests from peers.
+#[derive(Debug, Default)]
+pub struct Replica {
+    /// Peers that have sent a hint for a node that is not a member. Each is reported once.
+    misled_by: BTreeSet<NodeId>,
 }
 
-/// A peer's read whose answer waits for the store.
-#[derive(Debug)]
-pub(super) struct ReplicaRead {
-    sender: Sender,
-    call: CallId,
-    pub id: CellId,
-    known: Option<Known>,
-    since: Since,
-    /// When it was asked for: what is answered may have been read any time after that.
-    round: RoundNumber,
-}
-
-/// A peer's scan whose answer waits for the store.
-#[derive(Debug)]
-pub(super) struct ReplicaScan {
-    sender: Sender,
-    call: CallId,
-    partition: Partition,
-    round: RoundNumber,
-}
-
-impl Worker {
-    /// Whether this node is home to a partition.
-    pub(super) fn is_home(&self, partition: Partition) -> bool {
-        let view = self.view.as_ref();
-        view.is_some_and(|view| partition.0 < view.partitions() && view.is_home(partition))
-    }
-
-    /// Whether a peer speaks of a key's own partition.
-    pub(super) fn lies_in(&self, partition: Partition, key: &Key) -> bool {
-        self.view.as_ref().is_some_and(|view| key.partition(view.partitions()) == partition)
-    }
-
-    pub(super) fn serve_read(
-        &mut self,
-        sender: Sender,
-        partition: Partition,
-        read: ReadRequest,
-        out: &mut Vec<Effect>,
-    ) {
+impl Replica {
+    /// Serves a read from the record cache, or starts reading the store.
+    pub fn on_read(sender: Sender, partition: Partition, read: ReadRequest, cx: &mut Context) {
         let ReadRequest { call, key, hint_for, known } = read;
-        let retired = self.reads_retired(sender.placement);
-        let refusal = if retired || !self.lies_in(partition, &key) {
+        let is_hint = hint_for.is_some();
+        let refusal = if is_retired(sender.placement, &cx.env)
+            || !cx.env.key_belongs_to(partition, &key)
+            || !(is_hint || cx.env.is_replica(partition))
+        {
             Some(ReadAnswer::NotMine)
-        } else if hint_for.is_some() {
-            None
-        } else if !self.is_home(partition) {
-            Some(ReadAnswer::NotMine)
-        } else if self.is_rebuilding(partition, &key) {
-            Some(ReadAnswer::Rebuilding)
         } else {
-            None
+            (!is_hint && cx.is_rebuilding(partition, &key)).then_some(ReadAnswer::Rebuilding)
         };
-        let round = self.round_read(partition, hint_for.is_some());
+        let round = cx.gc.read_round(partition, is_hint);
         if let Some(answer) = refusal {
-            let answer = DataMessage::ReadReply(call, round, answer);
-            return send_answer(sender, partition, answer, out);
+            return reply(sender, partition, DataMessage::ReadReply(call, round, answer), cx);
         }
-        let id = CellId { hint_for, partition, key };
-        let since = self.recent.since();
-        let recent = if id.hint_for.is_none() { self.recent.get(&id.key) } else { None };
-        let (space, key) = (id.space(), id.store_key());
-        let read = ReplicaRead { sender, call, id, known, since, round };
-        if recent.is_some() {
-            return self.answer_read(read, Ok(recent), out);
+        let version = cx.store.cache.version();
+        let cached = if is_hint { None } else { cx.store.cache.get(&key) };
+        let id = RecordId { hint_for, partition, key };
+        let read = ReplicaRead { sender, call, id, known, version, round };
+        if cached.is_some() {
+            return answer_read(read, Ok(cached), cx);
         }
-        let token = self.next_token();
-        self.reads.insert(token, Reading::Replica(read));
-        out.push(Effect::Read { token, space, key });
+        cx.store.read(read.id.space(), read.id.store_key(), Reading::Replica(read), &mut cx.env);
     }
 
-    /// What a peer asked for has been read from the store.
-    pub(super) fn replica_read(
-        &mut self,
+    /// Answers a read for which the store has returned.
+    pub fn on_record_read(
         read: ReplicaRead,
         result: Result<Option<Bytes>, ReadFailed>,
-        out: &mut Vec<Effect>,
+        cx: &mut Context,
     ) {
-        self.keep_read(&read.id, &result, read.since);
-        self.answer_read(read, result, out);
+        cx.store.cache_read(&read.id, &result, read.version, &cx.env);
+        answer_read(read, result, cx);
     }
 
-    /// What a peer asked for is known.
-    fn answer_read(
+    /// Merges a record into the local copy or into a hint. `acked` is the newest placement version
+    /// that this worker has acknowledged.
+    pub fn on_write(
         &mut self,
-        read: ReplicaRead,
-        result: Result<Option<Bytes>, ReadFailed>,
-        out: &mut Vec<Effect>,
-    ) {
-        let ReplicaRead { sender, call, id, known, round, .. } = read;
-        let round = round.min(self.round_read(id.partition, id.hint_for.is_some()));
-        let answer = match result {
-            Err(ReadFailed) => ReadAnswer::Rebuilding,
-            Ok(None) if id.hint_for.is_some() => ReadAnswer::NoHint,
-            Ok(None) => ReadAnswer::Absent,
-            Ok(Some(stored)) => match open_stored(&id, stored.clone()) {
-                Ok(record) => self.conditional(&id, &stored, &record, known),
-                Err(()) => {
-                    self.record_lost(&id, out);
-                    ReadAnswer::Rebuilding
-                }
-            },
-        };
-        send_answer(sender, id.partition, DataMessage::ReadReply(call, round, answer), out);
-    }
-
-    /// "Equal", or the whole record, in which only values are left out that the asker has.
-    fn conditional(
-        &self,
-        id: &CellId,
-        stored: &Bytes,
-        record: &Record,
-        known: Option<Known>,
-    ) -> ReadAnswer {
-        let Ok(sealed) = Sealed::from_stored(stored.clone()) else { return ReadAnswer::Rebuilding };
-        match known {
-            Some(known) if known.hash == sealed.hash() => ReadAnswer::Equal,
-            Some(known) if self.has(Defect::AnswerOnlyMissing) => {
-                ReadAnswer::Partial(only_missing(id, record, &known))
-            }
-            // A partial record cannot carry write history.
-            Some(known) if !record.has_history() => {
-                ReadAnswer::Partial(PartialRecord::of(record, sealed.crc(), &known.dots))
-            }
-            Some(_) | None => ReadAnswer::Record(sealed),
-        }
-    }
-
-    pub(super) fn serve_write(
-        &mut self,
-        now: Now,
         sender: Sender,
         partition: Partition,
         write: WriteRequest,
-        out: &mut Vec<Effect>,
+        acked: Option<PlacementTag>,
+        cx: &mut Context,
     ) {
-        let WriteRequest { call, key, record: sealed, hint_for, round, from_hint } = write;
-        let refuse = |refusal, out: &mut Vec<Effect>| {
+        let call = write.call;
+        let refuse = |refusal, cx: &mut Context| {
             let answer = DataMessage::WriteReply(call, WriteAnswer::Refused(refusal));
-            send_answer(sender, partition, answer, out);
+            reply(sender, partition, answer, cx);
         };
-        let Some(view) = self.view.clone() else { return refuse(Refusal::NotMine, out) };
-        if self.ignores_acked(sender.placement) {
-            return refuse(Refusal::PlacementOld, out);
+        if cx.env.view().is_none() {
+            return refuse(Refusal::NotMine, cx);
         }
-        // As late as if it had been queued: a home that answers at once that it has not kept a record would be
-        // replaced by a hint, which readers that ask the homes do not see.
-        if self.is_disk_behind() {
+        // A sender that does not know an acknowledged version has not addressed all replicas.
+        if acked.is_none_or(|acked| sender.placement.lacks(acked)) {
+            return refuse(Refusal::PlacementOld, cx);
+        }
+        // Stay silent, as if the write were queued. After a prompt refusal the coordinator would
+        // count a hint instead, which reads of the replicas do not see.
+        if cx.store.is_backlogged(&cx.env) {
             return;
         }
-        // Whoever is no member takes part in no round: what it sends might outlive one.
-        if view.name_of(sender.from).is_none_or(|name| view.versions_of(name).is_empty()) {
-            return refuse(Refusal::NotMine, out);
-        }
-        let home = self.is_home(partition);
-        let known_target = hint_for.as_ref().is_none_or(|name| !view.versions_of(name).is_empty());
-        if let Some(target) = hint_for.as_ref().filter(|_| !known_target) {
-            self.hint_unknown(sender.from, target, out);
-            return refuse(Refusal::NotMine, out);
-        }
-        // Whoever leaves keeps no more hints: it would have to be rid of them first.
-        let leaves = view.newest().my_member().is_none();
-        let no_keeper = if hint_for.is_some() { leaves } else { !home };
-        if !self.lies_in(partition, &key) || no_keeper {
-            return refuse(Refusal::NotMine, out);
-        }
-        if !self.takes(partition, &key, hint_for.is_some(), round) {
-            self.ask_sender(sender.from, partition, out);
-            self.tell_if_behind(sender.from, partition, round, out);
-            return refuse(Refusal::RoundOver, out);
-        }
-        let Ok(record) = sealed.open(partition, &key) else {
-            self.record_refused(sender.from, "a write", out);
-            return refuse(Refusal::Store, out);
+        let record = match self.check_write(sender.from, partition, &write, cx) {
+            Ok(record) => record,
+            Err(refusal) => return refuse(refusal, cx),
         };
-        let far = self.clock.is_far(now.wall, record.seen().highest());
-        if far && self.has(Defect::RefuseFarStamps) {
-            return refuse(Refusal::Store, out);
-        }
-        if hint_for.is_some() && home {
-            // What a home hears of a key belongs to its own copy first.
-            let own = CellId::own(partition, &key);
+        let WriteRequest { key, record: sealed, hint_for, round, from_hint, .. } = write;
+        if hint_for.is_some() && cx.env.is_replica(partition) {
+            // A replica merges a hint for another replica into its own copy first.
             let incoming = Incoming { round, ..Incoming::from(record.clone()) };
-            self.with_cell(own, Task::Merge(incoming, Waiter::None));
+            cx.store.submit(RecordId::own(partition, &key), Task::Merge(incoming, Waiter::None));
         }
-        let hash = sealed.hash();
-        let peer = PeerWaiter { to: sender.from, call, trace: sender.trace, hash };
-        let syncs_first = from_hint && self.config.tuning.is_buffered;
-        let waiter = if syncs_first { Waiter::HintHolder(peer) } else { Waiter::Peer(peer) };
-        let id = CellId { hint_for, partition, key };
+        let peer = PeerWaiter { to: sender.from, call, trace: sender.trace, hash: sealed.hash() };
+        let needs_fsync = from_hint && cx.env.config.tuning.is_buffered;
+        let waiter = if needs_fsync { Waiter::HintHolder(peer) } else { Waiter::Peer(peer) };
         let incoming = Incoming { record: Arc::new(record), sealed: Some(sealed), round };
-        self.with_cell(id, Task::Merge(incoming, waiter));
+        cx.store.submit(RecordId { hint_for, partition, key }, Task::Merge(incoming, waiter));
     }
 
-    pub(super) fn serve_scan(
-        &mut self,
-        sender: Sender,
-        partition: Partition,
-        scan: ScanRequest,
-        out: &mut Vec<Effect>,
-    ) {
+    /// Starts reading a page of a partition for a peer.
+    pub fn on_scan(sender: Sender, partition: Partition, scan: ScanRequest, cx: &mut Context) {
         let ScanRequest { call, after, bytes_max } = scan;
-        let retired = self.reads_retired(sender.placement);
-        if retired || !self.is_home(partition) || self.is_any_rebuilding(partition) {
-            let answer = DataMessage::ScanReply(call, ScanAnswer::NotMine);
-            return send_answer(sender, partition, answer, out);
+        if is_retired(sender.placement, &cx.env)
+            || !cx.env.is_replica(partition)
+            || cx.is_any_rebuilding(partition)
+        {
+            return reply(sender, partition, DataMessage::ScanReply(call, ScanAnswer::NotMine), cx);
         }
-        let token = self.next_token();
-        let round = self.round_read(partition, false);
-        let scan = ReplicaScan { sender, call, partition, round };
-        self.reads.insert(token, Reading::ScanPeer(scan));
-        out.push(scan_effect(token, partition, &after, bytes_max));
+        let round = cx.gc.read_round(partition, false);
+        let reading = Reading::ReplicaScan(ReplicaScan { sender, call, partition, round });
+        cx.store.scan_records(partition, &after, bytes_max, reading, &mut cx.env);
     }
 
-    /// The page that a peer asked for has been read. Records travel as they are stored, verified
-    /// and not decoded: the asker opens them.
-    pub(super) fn answer_scan(
-        &mut self,
-        scan: &ReplicaScan,
-        result: Result<Page, ReadFailed>,
-        out: &mut Vec<Effect>,
-    ) {
+    /// Answers a scan. Records are verified and sent as stored; the peer decodes them.
+    pub fn on_page_read(scan: &ReplicaScan, result: Result<Page, ReadFailed>, cx: &mut Context) {
+        let &ReplicaScan { sender, call, partition, round } = scan;
+        let round = round.min(cx.gc.read_round(partition, false));
         let page = result.ok().and_then(page_as_stored);
-        let round = scan.round.min(self.round_read(scan.partition, false));
         let answer = page.map_or(ScanAnswer::NotMine, |(entries, done)| {
-            let damaged =
-                |(key, sealed): &&(Key, Sealed)| sealed.verify(scan.partition, key).is_err();
-            match entries.iter().find(damaged) {
+            match entries.iter().find(|(key, sealed)| sealed.verify(partition, key).is_err()) {
                 None => ScanAnswer::Page { entries, done, round },
-                Some((key, _)) => {
-                    self.record_lost(&CellId::own(scan.partition, key), out);
+                Some((corrupt, _)) => {
+                    cx.record_lost(&RecordId::own(partition, corrupt));
                     ScanAnswer::NotMine
                 }
             }
         });
-        let message = DataMessage::ScanReply(scan.call, answer);
-        send_answer(scan.sender, scan.partition, message, out);
+        reply(sender, partition, DataMessage::ScanReply(call, answer), cx);
+    }
+
+    /// Decodes the record of a write, if this node may store it.
+    fn check_write(
+        &mut self,
+        from: NodeId,
+        partition: Partition,
+        write: &WriteRequest,
+        cx: &mut Context,
+    ) -> Result<Record, Refusal> {
+        let WriteRequest { key, record, hint_for, round, .. } = write;
+        let view = cx.env.view().ok_or(Refusal::NotMine)?;
+        let is_member = |name: &NodeName| !view.versions_of(name).is_empty();
+        // A non-member takes no part in tombstone GC, so its writes could outlive a round.
+        let name = view.name_of(from).filter(|name| is_member(name)).ok_or(Refusal::NotMine)?;
+        if let Some(target) = hint_for.as_ref().filter(|target| !is_member(target)) {
+            self.report_unknown_target(from, name.clone(), target, &mut cx.env);
+            return Err(Refusal::NotMine);
+        }
+        let may_store = match hint_for {
+            // A leaving node accepts no more hints: it must hand all of them off before it goes.
+            Some(_) => view.newest().my_member().is_some(),
+            None => cx.env.is_replica(partition),
+        };
+        if !may_store || !cx.env.key_belongs_to(partition, key) {
+            return Err(Refusal::NotMine);
+        }
+        if !cx.accepts(partition, key, hint_for.is_some(), *round) {
+            cx.ask_sender_for_gc_state(from, partition);
+            cx.notify_if_behind(from, partition, *round);
+            return Err(Refusal::RoundOver);
+        }
+        let Ok(record) = record.open(partition, key) else {
+            cx.rpc.peers.reject_record(from, "a write", &mut cx.env);
+            return Err(Refusal::Store);
+        };
+        let is_far = cx.env.clock.is_far(cx.env.now.wall, record.seen().highest());
+        if is_far && cx.env.has(Defect::RefuseFarStamps) {
+            return Err(Refusal::Store);
+        }
+        Ok(record)
+    }
+
+    fn report_unknown_target(
+        &mut self,
+        from: NodeId,
+        name: NodeName,
+        target: &NodeName,
+        env: &mut Env,
+    ) {
+        env.stats.hints_unknown += 1;
+        if self.misled_by.len() < MISLED_BY_MAX && self.misled_by.insert(from) {
+            env.event(Event::HintUnknown { from, name: Some(name), target: target.clone() });
+        }
     }
 }
 
-/// Keys and records of a page of the store, and whether it is the last; none if what is there
-/// cannot be a record.
-pub(super) fn page_as_stored(page: Page) -> Option<(Vec<(Key, Sealed)>, bool)> {
-    let entry = |(stored_key, stored): (Bytes, Bytes)| {
-        let key = stored_name(&stored_key)?;
-        Some((key, Sealed::from_stored(stored).ok()?))
+/// Whether a peer reads from a placement version that this node has retired.
+fn is_retired(theirs: PlacementTag, env: &Env) -> bool {
+    env.view().is_none_or(|view| theirs.number < view.oldest().tag().number)
+}
+
+fn reply(sender: Sender, partition: Partition, message: DataMessage, cx: &mut Context) {
+    cx.env.send(sender.from, partition, sender.trace, message);
+}
+
+fn answer_read(read: ReplicaRead, result: Result<Option<Bytes>, ReadFailed>, cx: &mut Context) {
+    let ReplicaRead { sender, call, id, known, round, .. } = read;
+    let round = round.min(cx.gc.read_round(id.partition, id.hint_for.is_some()));
+    let answer = match result {
+        Err(ReadFailed) => ReadAnswer::Rebuilding,
+        Ok(None) if id.hint_for.is_some() => ReadAnswer::NoHint,
+        Ok(None) => ReadAnswer::Absent,
+        Ok(Some(stored)) => conditional_answer(&id, stored, known, &cx.env).unwrap_or_else(|| {
+            cx.record_lost(&id);
+            ReadAnswer::Rebuilding
+        }),
     };
-    Some((page.entries.into_iter().map(entry).collect::<Option<_>>()?, page.done))
+    reply(sender, id.partition, DataMessage::ReadReply(call, round, answer), cx);
 }
 
-/// Has a peer merge a record: into its own copy, or into the hint that it keeps for `hint_for`.
-pub(super) fn write_message(
-    key: Key,
-    record: Sealed,
-    hint_for: Option<NodeName>,
-    round: RoundNumber,
-    from_hint: bool,
-) -> impl FnOnce(CallId) -> DataMessage {
-    move |call| DataMessage::Write(WriteRequest { call, key, record, hint_for, round, from_hint })
+/// `Equal`, or every sibling without the values that the peer has. `None` if the record is corrupt.
+fn conditional_answer(
+    id: &RecordId,
+    stored: Bytes,
+    known: Option<Known>,
+    env: &Env,
+) -> Option<ReadAnswer> {
+    let sealed = Sealed::from_stored(stored).ok()?;
+    let record = sealed.open(id.partition, &id.key).ok()?;
+    Some(match known {
+        Some(known) if known.hash == sealed.hash() => ReadAnswer::Equal,
+        Some(known) if env.has(Defect::AnswerOnlyMissing) => {
+            ReadAnswer::Partial(only_missing(id, &record, &known))
+        }
+        // A partial record cannot carry write history.
+        Some(known) if !record.has_history() => {
+            ReadAnswer::Partial(PartialRecord::of(&record, sealed.crc(), &known.dots))
+        }
+        Some(_) | None => ReadAnswer::Record(sealed),
+    })
 }
 
-/// The scan of a page of a partition's records.
-pub(super) fn scan_effect(
-    token: crate::protocol::step::Token,
-    partition: Partition,
-    after: &Bytes,
-    bytes_max: u32,
-) -> Effect {
-    let prefix = Bytes::copy_from_slice(&partition.0.to_be_bytes());
-    let mut behind = BytesMut::new();
-    if !after.is_empty() {
-        behind.put_slice(&prefix);
-        behind.put_slice(after);
+/// A seeded defect: omits whole siblings instead of only their values.
+fn only_missing(id: &RecordId, record: &Record, known: &Known) -> PartialRecord {
+    let missing = record.siblings().iter().filter(|s| !known.dots.contains(&s.dot)).cloned();
+    let rest = Record::from_parts(record.seen().clone(), missing.collect()).unwrap_or_default();
+    PartialRecord::of(&rest, rest.seal(id.partition, &id.key).crc(), &[])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::message::CallId;
+    use crate::protocol::step::Effect;
+    use crate::protocol::worker::services::testing::node_id;
+    use crate::types::{Key, RoundNumber};
+
+    /// Sends a write from node 1, which knows the current placement version. This node has
+    /// acknowledged a version that is `acked_ahead` newer.
+    fn write(acked_ahead: u32, cx: &mut Context) {
+        let placement = cx.env.view().unwrap().newest().tag();
+        let acked = PlacementTag { number: placement.number + acked_ahead, ..placement };
+        let sender = Sender { from: node_id(1), placement, confirmed: true, trace: None };
+        let key = Key::new("k").unwrap();
+        let (partition, round) = (key.partition(64), RoundNumber::default());
+        let (call, record) = (CallId(1), Record::default().seal(partition, &key));
+        let write = WriteRequest { call, key, record, hint_for: None, round, from_hint: false };
+        Replica::default().on_write(sender, partition, write, Some(acked), cx);
     }
-    let bytes_max = (bytes_max as usize).min(PAGE_BYTES_MAX);
-    Effect::Scan { token, space: Space::Records, prefix, after: behind.freeze(), bytes_max }
-}
 
-pub(super) fn send_answer(
-    sender: Sender,
-    partition: Partition,
-    message: DataMessage,
-    out: &mut Vec<Effect>,
-) {
-    out.push(Effect::Send { to: sender.from, trace: sender.trace, partition, message });
-}
+    #[test]
+    fn a_write_is_not_answered_before_it_is_merged() {
+        let mut cx = Context::for_test(3);
+        write(0, &mut cx);
+        assert!(cx.env.take_effects().is_empty());
+        assert!(matches!(cx.store.next_task(), Some((_, Task::Merge(_, Waiter::Peer(_))))));
+    }
 
-/// The seeded defect: an answer from which whole siblings are missing.
-fn only_missing(id: &CellId, record: &Record, known: &Known) -> PartialRecord {
-    let lacking = record.siblings().iter().filter(|s| !known.dots.contains(&s.dot)).cloned();
-    let lone = Record::from_parts(record.seen().clone(), lacking.collect()).unwrap_or_default();
-    let crc = lone.seal(id.partition, &id.key).crc();
-    PartialRecord::of(&lone, crc, &[])
+    #[test]
+    fn a_write_that_ignores_an_acknowledged_version_is_refused() {
+        let mut cx = Context::for_test(3);
+        write(1, &mut cx);
+        let refusal =
+            DataMessage::WriteReply(CallId(1), WriteAnswer::Refused(Refusal::PlacementOld));
+        let effects = cx.env.take_effects();
+        assert!(matches!(&effects[..], [Effect::Send { message, .. }] if *message == refusal));
+        assert!(cx.store.next_task().is_none());
+    }
 }

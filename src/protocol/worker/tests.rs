@@ -2,6 +2,7 @@
 //! of every kind are the simulator's part.
 
 mod formats;
+mod gc;
 mod hints;
 mod lost;
 mod newcomers;
@@ -20,15 +21,25 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::continuation::*;
+use super::services::testing::{node_id as id, node_name as name};
+use super::services::*;
 use super::*;
-use crate::protocol::message::{DataMessage, Pass, PlacementTag, Session};
-use crate::protocol::op::{Action, Op as ClientOp, Put, Receipt};
-use crate::protocol::placement::{Member, Placement};
+use crate::protocol::defect::Defect;
+use crate::protocol::message::{CallId, DataMessage, Pass, PlacementTag, Session};
+use crate::protocol::op::{Action, Failure, Op as ClientOp, Outcome, Put, Reason, Receipt};
+use crate::protocol::placement::{Member, Placement, View};
 use crate::protocol::progress::Progress;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sealed, VersionVector};
-use crate::protocol::step::{Change, Event, MergedPage, Reach, Space};
-use crate::types::{ClusterId, Dot, RequestId, RoundNumber, Wall};
+use crate::protocol::step::{
+    Change, CommitId, Conditions, Effect, Event, Input, MergedPage, Page, Reach, ReadFailed, Space,
+    Stats, Ticket, Token, Tuning,
+};
+use crate::types::{
+    Actor, Boot, ClusterId, Dot, Key, Mono, NodeId, NodeName, Now, Partition, RequestId,
+    RoundNumber, Stamp, Wall,
+};
 
 const SECOND: u64 = 1_000_000;
 
@@ -76,14 +87,6 @@ struct Cluster {
     progress: Vec<Progress>,
     /// Who has found whom silent, or answering again.
     found: Vec<(usize, NodeId, bool)>,
-}
-
-fn id(node: usize) -> NodeId {
-    NodeId(node as u128 + 1)
-}
-
-fn name(node: usize) -> NodeName {
-    NodeName::new(&format!("node-{node}")).unwrap()
 }
 
 impl Cluster {
@@ -160,7 +163,7 @@ impl Cluster {
     /// Tells a node of the live placement versions.
     fn show(&mut self, node: usize) {
         let ids = (0..self.nodes.len()).map(|n| (name(n), id(n))).collect();
-        let boot = self.workers[node].config.boot;
+        let boot = self.workers[node].cx.env.config.boot;
         let (live, reads, acked) = &self.live;
         let view = View::new(id(node), name(node), boot, ClusterId(1), live[0].clone(), ids);
         let view = view.with_live(live, live[*reads].tag, Some(live[*acked].tag));
@@ -202,10 +205,12 @@ impl Cluster {
 
     /// A node finds out in mid-run that it has lost a partition.
     fn partition_lost(&mut self, node: usize, partition: Partition) {
-        let mut out = vec![];
-        self.workers[node].partition_lost(partition, &mut out);
-        self.workers[node].settle(self.now, &mut out);
-        self.carry_out_all(node, out);
+        let worker = &mut self.workers[node];
+        worker.cx.env.now = self.now;
+        worker.cx.partition_lost(partition);
+        worker.settle();
+        let effects = worker.cx.env.take_effects();
+        self.carry_out_all(node, effects);
     }
 
     fn carry_out(&mut self, node: usize, effect: Effect) -> Vec<Input> {
@@ -297,7 +302,7 @@ impl Cluster {
         while let Some((from, to, partition, message)) = self.messages.pop_front() {
             let node = usize::try_from(to.0).unwrap() - 1;
             if !self.nodes[node].down && !self.nodes[from].down {
-                let known = self.workers[from].view.as_ref();
+                let known = self.workers[from].cx.env.view();
                 let placement = known.map(|view| view.newest().tag()).unwrap_or_default();
                 let from = id(from);
                 self.says(node, from, placement, partition, message);
@@ -375,7 +380,7 @@ impl Cluster {
     }
 
     fn damage(&mut self, node: usize, key: &Key) {
-        let place = (Space::Records, CellId::own(key.partition(64), key).store_key());
+        let place = (Space::Records, RecordId::own(key.partition(64), key).store_key());
         let mut bytes = self.nodes[node].disk[&place].to_vec();
         *bytes.last_mut().unwrap() ^= 1;
         self.nodes[node].disk.insert(place, bytes.into());
@@ -413,8 +418,8 @@ impl Cluster {
     /// Nobody who runs waits for the end of a write that it has passed.
     fn assert_nothing_passed(&self) {
         let running = self.workers.iter().zip(&self.nodes).filter(|(_, node)| !node.down);
-        let calls = running.flat_map(|(worker, _)| worker.calls.values());
-        let mut passed = calls.filter(|call| matches!(call.purpose, Purpose::Pass { .. }));
+        let calls = running.flat_map(|(worker, _)| worker.cx.rpc.calls());
+        let mut passed = calls.filter(|call| matches!(call.purpose, Purpose::Forward { .. }));
         assert!(passed.next().is_none(), "never answered, never forgotten");
     }
 
@@ -422,9 +427,10 @@ impl Cluster {
     fn assert_over(&mut self) {
         self.pass(11 * SECOND);
         for worker in &self.workers {
-            assert!(worker.ops.is_empty() && worker.behind.is_empty(), "{:?}", worker.ops);
-            let writes = |call: &&Call| matches!(call.purpose, Purpose::Spread { .. });
-            assert_eq!(worker.calls.values().filter(writes).count(), 0);
+            assert_eq!(worker.stats().in_flight, 0, "{:?}", worker.coordinator);
+            assert!((0..64).all(|p| !worker.rebuild.records.is_fetching(Partition(p))));
+            let writes = |call: &&Call| matches!(call.purpose, Purpose::Replicate { .. });
+            assert_eq!(worker.cx.rpc.calls().filter(writes).count(), 0);
         }
     }
 
@@ -441,7 +447,7 @@ impl Cluster {
 
     fn stored(&self, node: usize, key: &Key) -> Option<Record> {
         let partition = key.partition(64);
-        let cell = CellId::own(partition, key);
+        let cell = RecordId::own(partition, key);
         let stored = self.nodes[node].disk.get(&(Space::Records, cell.store_key()))?;
         Some(Sealed::from_stored(stored.clone()).unwrap().open(partition, key).unwrap())
     }

@@ -1,103 +1,98 @@
-//! Many records merged together: someone waits until all of them are durable.
+//! Merges the records of one page, and reports when all of them are durable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::SessionId;
+use super::page::Received;
 use crate::protocol::message::{CallId, DataMessage, SyncAnswer};
-use crate::protocol::record::{Record, Sealed};
-use crate::protocol::step::Effect;
-use crate::protocol::worker::Worker;
-use crate::protocol::worker::cells::{CellId, Incoming, Task, Waiter};
-use crate::types::{Key, NodeId, Now, Partition, RoundNumber};
+use crate::protocol::worker::continuation::{BatchId, Incoming, RecordId, SessionId, Task, Waiter};
+use crate::protocol::worker::services::Context;
+use crate::types::{NodeId, Partition, RoundNumber};
 
-/// Names a batch within the worker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::protocol::worker) struct BatchId(u64);
-
-/// The batches under way: at most one a session, and one for each push that is being served.
+/// The batches in progress: at most one for each session, and one for each push being served.
 #[derive(Debug, Default)]
-pub(super) struct Batches {
-    open: BTreeMap<BatchId, Batch>,
-    last: u64,
+pub struct Batches {
+    open: BTreeMap<BatchId, Progress>,
+    last_id: u64,
 }
 
+/// Records from a peer, all of one partition and GC round.
 #[derive(Debug)]
-struct Batch {
-    /// Records that are not durable yet.
-    left: usize,
-    failed: bool,
-    then: Then,
+pub struct Batch {
+    pub partition: Partition,
+    pub round: RoundNumber,
+    pub records: Vec<Received>,
 }
 
-/// A record that another home has sent, verified.
-#[derive(Debug)]
-pub(super) struct Received {
-    pub key: Key,
-    pub record: Record,
-    /// As it came: what is stored, unless the own copy adds to it.
-    pub sealed: Sealed,
-}
-
-/// Who waits.
+/// Who waits for a batch.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Then {
+pub enum Owner {
     Session(SessionId),
     Peer { to: NodeId, call: CallId, partition: Partition },
+}
+
+#[derive(Debug)]
+struct Progress {
+    /// Records that are not durable yet.
+    pending: usize,
+    failed: bool,
+    owner: Owner,
 }
 
 impl Batches {
     pub fn len(&self) -> usize {
         self.open.len()
     }
-}
 
-impl Worker {
-    /// Merges records of a round into this node's own copies, then tells `then`.
-    pub(super) fn merge_all(
+    /// Merges a batch into the local copies. An empty one ends at once, as in [`Self::on_merged`].
+    pub fn merge(
         &mut self,
-        now: Now,
-        partition: Partition,
-        round: RoundNumber,
-        records: Vec<Received>,
-        then: Then,
-        out: &mut Vec<Effect>,
-    ) {
-        self.sync.batches.last += 1;
-        let id = BatchId(self.sync.batches.last);
-        // One more than there are: it must not end before all have begun.
-        let batch = Batch { left: records.len() + 1, failed: false, then };
-        self.sync.batches.open.insert(id, batch);
+        batch: Batch,
+        owner: Owner,
+        cx: &mut Context,
+    ) -> Option<(SessionId, bool)> {
+        let Batch { partition, round, records } = batch;
+        if records.is_empty() {
+            return owner.notify(true, cx);
+        }
+        self.last_id += 1;
+        let id = BatchId(self.last_id);
+        self.open.insert(id, Progress { pending: records.len(), failed: false, owner });
         for Received { key, record, sealed } in records {
             let incoming = Incoming { record: Arc::new(record), sealed: Some(sealed), round };
             let task = Task::Merge(incoming, Waiter::Batch(id));
-            self.with_cell(CellId::own(partition, &key), task);
+            cx.store.submit(RecordId::own(partition, &key), task);
         }
-        self.batch_told(now, id, true, out);
+        None
     }
 
-    /// One record of a batch is durable, or could not be kept.
-    pub(in crate::protocol::worker) fn batch_told(
+    /// Counts one record. After the last, it answers the peer that waits, or returns the session
+    /// that waits and whether the whole batch is durable.
+    pub fn on_merged(
         &mut self,
-        now: Now,
         id: BatchId,
         durable: bool,
-        out: &mut Vec<Effect>,
-    ) {
-        let Some(batch) = self.sync.batches.open.get_mut(&id) else { return };
-        batch.left -= 1;
-        batch.failed |= !durable;
-        if batch.left > 0 {
-            return;
+        cx: &mut Context,
+    ) -> Option<(SessionId, bool)> {
+        let progress = self.open.get_mut(&id)?;
+        progress.pending -= 1;
+        progress.failed |= !durable;
+        if progress.pending > 0 {
+            return None;
         }
-        let (failed, then) = (batch.failed, batch.then);
-        self.sync.batches.open.remove(&id);
-        match then {
-            Then::Session(session) => self.session_merged(now, session, !failed, out),
-            Then::Peer { to, call, partition } => {
-                let answer = if failed { SyncAnswer::NotNow } else { SyncAnswer::Stored };
-                let message = DataMessage::SyncReply(call, answer);
-                out.push(Effect::Send { to, trace: None, partition, message });
+        let Progress { failed, owner, .. } = self.open.remove(&id)?;
+        owner.notify(!failed, cx)
+    }
+}
+
+impl Owner {
+    fn notify(self, durable: bool, cx: &mut Context) -> Option<(SessionId, bool)> {
+        match self {
+            Self::Session(session) => Some((session, durable)),
+            Self::Peer { to, call, partition } => {
+                let answer = if durable { SyncAnswer::Stored } else { SyncAnswer::NotNow };
+                cx.env.send(to, partition, None, DataMessage::SyncReply(call, answer));
+                None
             }
         }
     }

@@ -1,282 +1,308 @@
-//! Anti-entropy: two homes compare what they hold, and exchange what differs.
+//! Anti-entropy (Dynamo, section 4.7): two replicas compare Merkle trees and exchange what differs.
 //!
 //! ```text
-//!   round, peer is back ─┐                          ┌ session  leads a comparison, page by page
-//!   lost partition ──────┴─▶ queue ─▶ ≤ 16 at once ─┤ serve    answers another's questions
-//!                                                   └ batch    waits until a page is durable
+//!   interval, peer is back ─┐                                 ┌ session  leads an exchange
+//!   rebuild, transfer ──────┴─▶ schedule ─▶ at most 16 at once ┤ serve    answers the leader
+//!                                                             └ batch    makes a page durable
 //! ```
 //!
-//! Of two homes the one whose name comes first leads. A *comparison* is about the partitions of a
-//! lane that both are home to, for a lane is what one worker owns on either side, however many
-//! workers there are. It costs two small messages if nothing differs. The same exchange
-//! rebuilds a lost partition; there, whoever has lost it leads. And it fills a new home, as a *transfer*
-//! that each old home leads; comparisons leave such a copy alone until it is read.
+//! One protocol serves three goals:
 //!
-//! Whoever leads keeps the state of it and the [`pace`].
+//! - A *comparison* covers the partitions of one lane that both nodes replicate, because a lane
+//!   belongs to one worker on each side, whatever the number of workers. The node with the lower
+//!   name leads. It costs two small messages if nothing differs.
+//! - A *rebuild* refills a lost partition. The node that lost it leads.
+//! - A *transfer* fills a new replica. Each old replica leads one. Comparisons skip the new copy
+//!   until it serves reads.
+//!
+//! The leader keeps all the state of an exchange, and applies the rate limit.
 
 mod batch;
-mod pace;
+mod overlap;
+mod page;
 mod queue;
+mod rate_limit;
+mod rescan;
+mod schedule;
 mod serve;
 mod session;
+mod trees;
+mod walk;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-pub(super) use self::batch::BatchId;
-pub(super) use self::pace::{duration, weight};
-pub(super) use self::serve::{PAGE_BYTES, ServedKey, ServedPage};
-use self::session::Session;
-use super::Worker;
-use super::timers::Timer;
-use crate::protocol::placement::{LIVE_MAX, Version, View};
-use crate::protocol::step::Effect;
-use crate::protocol::worker::signals::Signal;
-use crate::types::{LANES, NodeId, Now, Partition};
+use bytes::Bytes;
 
-/// Sessions that one worker leads at a time: each may hold a page of each side in memory.
+use self::batch::{Batches, Owner};
+pub use self::page::PAGE_BYTES;
+use self::rate_limit::RateLimit;
+pub use self::rate_limit::{duration, weight};
+#[cfg(test)]
+pub use self::rescan::RescanReason;
+use self::schedule::Schedule;
+use self::serve::{Responder, SERVED_MAX};
+use self::session::{End, Session, Step};
+pub use self::trees::{DIRTY_PREFIX, MerkleTrees};
+use super::continuation::{
+    BatchId, Goal, Purpose, Reading, Sender, ServedKey, ServedPage, SessionId, Signal, Timer,
+};
+use super::services::Context;
+use crate::protocol::message::{CallId, DataMessage, SyncAnswer, SyncAsk};
+use crate::protocol::step::{Event, Page, ReadFailed};
+use crate::types::{NodeId, Partition};
+
+/// Sessions that one worker leads at a time. Each may hold a page from each side in memory.
 const SESSIONS_MAX: usize = 16;
-/// A peer that has come back is left alone for this part of the time between two rounds, in which
-/// hints are replayed to it: for half a minute of ten. What failed is tried again after it, too.
-const SOON_PART: u64 = 20;
+/// The timeout of one request, in microseconds: enough to read or commit a page on a slow disk.
+const CALL_TIMEOUT: u64 = 5_000_000;
 
-/// What a session is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Goal {
-    /// That two homes hold the same of a lane.
-    Compare(u16),
-    /// That a lost partition has all that the other home holds.
-    Rebuild(Partition),
-    /// That a home of a new placement version has all that this node holds of a partition.
-    Transfer(Partition),
-}
-
-/// Names a session within the worker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct SessionId(u64);
-
-/// All exchanges of a worker.
+/// The exchanges that one worker leads or serves.
 #[derive(Debug, Default)]
-pub(super) struct Sync {
-    queue: queue::Queue,
-    /// What has failed, and is tried again in a while.
-    again: BTreeSet<(Goal, NodeId)>,
-    /// Comparisons that have left partitions to transfers, and are made again after the next view.
-    deferred: BTreeSet<(Goal, NodeId)>,
-    /// Peers that are compared with in a while.
-    soon: BTreeSet<NodeId>,
-    /// Those among them that lack what no hint is kept of: this node leads, whoever has the lower name.
-    owed: BTreeSet<NodeId>,
+pub struct AntiEntropy {
+    schedule: Schedule,
+    limit: RateLimit,
     sessions: BTreeMap<SessionId, Session>,
     last_session: u64,
-    pace: pace::Pace,
-    batches: batch::Batches,
-    /// Pages that are being read for others.
-    serving: usize,
+    batches: Batches,
+    responder: Responder,
 }
 
-impl Sync {
-    fn next_to_begin(&mut self) -> Option<(Goal, NodeId)> {
-        if self.sessions.len() >= SESSIONS_MAX {
-            return None;
-        }
-        self.queue.begin(|goal| self.sessions.values().any(|session| session.goal() == goal))
+impl AntiEntropy {
+    /// Starts periodic comparisons, at a random offset so that nodes do not run them together.
+    pub fn start(cx: &mut Context) {
+        let offset = cx.env.random() % cx.env.config.tuning.sync_interval.max(1);
+        cx.env.arm(cx.env.now.mono.after_micros(offset), Timer::Compare);
     }
-}
 
-impl Worker {
-    /// The queues of exchanges: what is in each, how many, and how many may be.
-    #[must_use]
+    /// The name, length and bound of each queue.
     pub fn queues(&self) -> [(&'static str, usize, usize); 3] {
-        let Sync { queue, sessions, serving, .. } = &self.sync;
-        let astray = queue.wanted().abs_diff(queue.waiting() + sessions.len());
+        let (queue, sessions) = (&self.schedule.queue, self.sessions.len());
+        let untracked = queue.wanted().abs_diff(queue.waiting() + sessions);
         [
-            ("sessions", sessions.len(), SESSIONS_MAX),
-            ("exchanges that are forgotten or there twice", astray, 0),
-            ("pages being read for others", *serving, serve::SERVED_MAX),
+            ("sessions", sessions, SESSIONS_MAX),
+            ("exchanges that are forgotten or there twice", untracked, 0),
+            ("pages being read for others", self.responder.pages_in_flight(), SERVED_MAX),
         ]
     }
 
-    /// The worker serves: rounds begin, at different times on different nodes.
-    pub(super) fn begin_comparing(&mut self, now: Now) {
-        let first = self.random() % self.config.tuning.sync_interval.max(1);
-        self.arm(now.mono.after_micros(first), Timer::Compare);
+    /// The number of transfers that wait for a session.
+    pub fn transfers_waiting(&self) -> usize {
+        self.schedule.queue.transfers_waiting()
     }
 
-    /// The time for a round has come.
-    pub(super) fn compare_due(&mut self, now: Now) {
-        self.arm(now.mono.after_micros(self.config.tuning.sync_interval), Timer::Compare);
-        let Some(view) = self.view.clone() else { return };
-        let others: Vec<NodeId> = view.ids.values().copied().collect();
-        others.into_iter().for_each(|node| self.compare_with(node, false));
+    /// Requests a session, which starts as soon as there is room.
+    pub fn request(&mut self, goal: Goal, node: NodeId, cx: &mut Context) {
+        self.schedule.request(goal, node, cx);
     }
 
-    /// A peer has come back, or what it lacks was not kept for it: it is compared with soon.
-    pub(super) fn compare_soon(&mut self, now: Now, node: NodeId) {
-        if !self.sync.soon.insert(node) {
-            return;
+    /// Schedules a comparison with a peer that has come back.
+    pub fn compare_soon(&mut self, node: NodeId, cx: &mut Context) {
+        self.schedule.compare_soon(node, cx);
+    }
+
+    /// A peer lacks a write for which no hint could be kept.
+    pub fn on_hint_dropped(&mut self, node: NodeId, cx: &mut Context) {
+        self.schedule.owe_comparison(node, cx);
+    }
+
+    /// The view has changed, so transfers may have started or ended.
+    pub fn on_view(&mut self, cx: &mut Context) {
+        self.schedule.retry_deferred(cx);
+    }
+
+    pub fn on_compare_timer(&mut self, cx: &mut Context) {
+        self.schedule.on_interval(cx);
+    }
+
+    /// `has_hints` tells whether this node still holds hints for the peer.
+    pub fn on_peer_timer(&mut self, node: NodeId, has_hints: bool, cx: &mut Context) {
+        self.schedule.on_peer_timer(node, has_hints, cx);
+    }
+
+    pub fn on_retry_timer(&mut self, goal: Goal, node: NodeId, cx: &mut Context) {
+        self.schedule.on_retry_timer(goal, node, cx);
+    }
+
+    /// Stops fetching a partition that is rebuilt, lost again, or no longer replicated here.
+    pub fn cancel_rebuild(&mut self, partition: Partition) {
+        // Usually its last session has just ended. Do not search the thousands of others.
+        if self.schedule.queue.wants(Goal::Rebuild(partition)) {
+            self.cancel(|goal| goal == Goal::Rebuild(partition));
         }
-        self.arm(now.mono.after_micros(self.soon()), Timer::CompareWith(node));
     }
 
-    /// A peer lacks what no hint could be kept of.
-    pub(super) fn compare_for_a_hint(&mut self, now: Now, node: NodeId) {
-        self.sync.owed.insert(node);
-        self.compare_soon(now, node);
+    pub fn cancel_transfers(&mut self) {
+        self.cancel(|goal| matches!(goal, Goal::Transfer(_)));
     }
 
-    fn soon(&self) -> u64 {
-        self.config.tuning.sync_interval / SOON_PART
+    pub fn cancel_transfer(&mut self, partition: Partition) {
+        self.cancel(|goal| goal == Goal::Transfer(partition));
     }
 
-    /// Compares with a peer that has come back, once the hints that wait for it here are gone.
-    pub(super) fn compare_back(&mut self, now: Now, node: NodeId) {
-        self.sync.soon.remove(&node);
-        if self.peers.reachable(node) && self.keeps_hints_for(node) {
-            return self.compare_soon(now, node);
-        }
-        let is_owed = self.peers.reachable(node) && self.sync.owed.remove(&node);
-        self.compare_with(node, is_owed);
-    }
-
-    /// Compares every lane that is shared with a node, if it is for this one to lead.
-    fn compare_with(&mut self, node: NodeId, is_owed: bool) {
-        let Some(view) = self.view.clone() else { return };
-        let leads = is_owed || view.name_of(node).is_some_and(|name| view.name < *name);
-        if !leads || !self.peers.reachable(node) {
-            return;
-        }
-        let shared = Shared::with(&view, node);
-        for lane in 0..LANES {
-            if self.is_mine(Partition(lane)) && shared.of(lane).next().is_some() {
-                self.sync_with(Goal::Compare(lane), node);
+    /// Starts waiting exchanges while there is room.
+    pub fn start_sessions(&mut self, trees: &MerkleTrees, cx: &mut Context) {
+        while self.sessions.len() < SESSIONS_MAX
+            && let Some((goal, node)) =
+                self.schedule.queue.begin(|goal| self.sessions.values().any(|it| it.goal() == goal))
+        {
+            if !schedule::may_answer(node, cx) {
+                // Thousands of exchanges may wait for this peer, and each would hold a session
+                // until it timed out. Their owners request them again.
+                self.schedule.queue.ended(goal, node);
+            } else if let Some(session) = Session::new(goal, node, cx) {
+                self.last_session += 1;
+                let id = SessionId(self.last_session);
+                let session = self.sessions.entry(id).or_insert(session);
+                let step = session.start(trees, &mut self.limit, cx);
+                self.run(id, step, cx);
             }
         }
     }
 
-    /// Tries again in a while.
-    fn sync_later(&mut self, now: Now, goal: Goal, node: NodeId) {
-        if self.sync.again.insert((goal, node)) {
-            self.arm(now.mono.after_micros(self.soon()), Timer::SyncAgain(goal, node));
+    pub fn on_session_timer(&mut self, id: SessionId, cx: &mut Context) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
+        let step = session.on_timer(cx);
+        self.run(id, step, cx);
+    }
+
+    pub fn on_reply(
+        &mut self,
+        id: SessionId,
+        answer: SyncAnswer,
+        trees: &mut MerkleTrees,
+        cx: &mut Context,
+    ) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
+        let step = session.on_reply(answer, trees, &mut self.schedule, &mut self.limit, cx);
+        self.run(id, step, cx);
+    }
+
+    pub fn on_call_failed(&mut self, id: SessionId, cx: &mut Context) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
+        let step = session.on_call_failed(&mut self.limit, cx);
+        self.run(id, step, cx);
+    }
+
+    /// The local side of a session's page has been read.
+    pub fn on_local_page(
+        &mut self,
+        id: SessionId,
+        result: Result<Page, ReadFailed>,
+        cx: &mut Context,
+    ) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
+        let step = session.on_local_page(result, cx);
+        self.run(id, step, cx);
+    }
+
+    /// One record of a batch is durable, or could not be stored.
+    pub fn on_merged(&mut self, batch: BatchId, durable: bool, cx: &mut Context) {
+        if let Some((id, durable)) = self.batches.on_merged(batch, durable, cx) {
+            self.on_batch_done(id, durable, cx);
         }
     }
 
-    /// What has failed is tried again, if it is still to be done.
-    pub(super) fn sync_again(&mut self, goal: Goal, node: NodeId) {
-        if self.sync.again.remove(&(goal, node)) {
-            self.sync_with(goal, node);
-        }
+    /// Serves a request from a peer that leads a session or rebuilds a record.
+    pub fn on_request(
+        &mut self,
+        sender: Sender,
+        partition: Partition,
+        call: CallId,
+        ask: SyncAsk,
+        trees: &mut MerkleTrees,
+        cx: &mut Context,
+    ) {
+        let request = serve::Request { sender, partition, call };
+        self.responder.on_request(request, ask, trees, &mut self.batches, cx);
     }
 
-    /// Begins a session, now or once there is room.
-    pub(super) fn sync_with(&mut self, goal: Goal, node: NodeId) {
-        if self.may_answer(node) && self.sync.queue.push(goal, node) {
-            self.signals.push_back(Signal::SessionWanted);
-        }
+    pub fn on_served_page(
+        &mut self,
+        asked: &ServedPage,
+        result: Result<Page, ReadFailed>,
+        cx: &mut Context,
+    ) {
+        self.responder.on_page_read(asked, result, cx);
     }
 
-    /// Of a disk that was fenced nobody tells any more whether it can be reached.
-    fn may_answer(&self, node: NodeId) -> bool {
-        self.peers.reachable(node) && !self.is_no_peer(node)
+    pub fn on_served_key(
+        asked: ServedKey,
+        result: Result<Option<Bytes>, ReadFailed>,
+        cx: &mut Context,
+    ) {
+        serve::on_key_read(asked, result, cx);
     }
 
-    /// Transfers that there was no room for yet.
-    pub(super) fn transfers_waiting(&self) -> usize {
-        self.sync.queue.transfers_waiting()
-    }
-
-    /// What fetches a lost partition stops: it is rebuilt, or lost again, or no longer this node's.
-    pub(super) fn abandon_rebuilds(&mut self, partition: Partition) {
-        // Mostly its last exchange has just ended, and thousands of others wait.
-        if self.sync.queue.wants(Goal::Rebuild(partition)) {
-            self.abandon(|goal| goal == Goal::Rebuild(partition));
-        }
-    }
-
-    /// A view was taken: transfers may have begun, or ended.
-    pub(super) fn sync_viewed(&mut self, now: Now) {
-        for (goal, node) in std::mem::take(&mut self.sync.deferred) {
-            self.sync_later(now, goal, node);
-        }
-    }
-
-    /// What is held here goes to another version, or to none any more.
-    pub(super) fn abandon_transfers(&mut self) {
-        self.abandon(|goal| matches!(goal, Goal::Transfer(_)));
-    }
-
-    /// What was brought of a partition has to be brought anew.
-    pub(super) fn abandon_transfer(&mut self, partition: Partition) {
-        self.abandon(|goal| goal == Goal::Transfer(partition));
-    }
-
-    fn abandon(&mut self, which: impl Fn(Goal) -> bool) {
-        let (sessions, pace) = (&mut self.sync.sessions, &mut self.sync.pace);
-        sessions.retain(|_, session| {
-            let goes = which(session.goal());
-            if goes {
-                session.give_back(pace);
+    /// Carries out a session's next step.
+    fn run(&mut self, id: SessionId, step: Step, cx: &mut Context) {
+        match step {
+            Step::Wait => {}
+            Step::Pause(until) => cx.env.arm(until, Timer::Sync(id)),
+            Step::Read(partition, after) => {
+                let reading = Reading::SyncLocal(id);
+                cx.store.scan_records(partition, &after, PAGE_BYTES, reading, &mut cx.env);
             }
-            !goes
-        });
-        self.sync.queue.abandon(&which);
-        self.sync.again.retain(|(goal, _)| !which(*goal));
-    }
-
-    /// Begins what waits, as far as there is room.
-    pub(super) fn sync_more(&mut self, now: Now, out: &mut Vec<Effect>) {
-        while let Some((goal, node)) = self.sync.next_to_begin() {
-            if self.may_answer(node) {
-                self.session_start(now, goal, node, out);
-            } else {
-                // Thousands may wait for it, and each would hold a session until its time is up. They are asked for again.
-                self.sync.queue.ended(goal, node);
+            Step::Ask(partition, ask) => self.ask(id, partition, ask, cx),
+            Step::Exchange { push, fetched } => {
+                if let Some(push) = push {
+                    self.ask(id, fetched.partition, push, cx);
+                }
+                if let Some((id, durable)) = self.batches.merge(fetched, Owner::Session(id), cx) {
+                    self.on_batch_done(id, durable, cx);
+                }
             }
+            Step::End(end) => self.finish(id, end, cx),
         }
     }
-}
 
-/// The partitions that this node and another are both home to.
-struct Shared<'a> {
-    view: &'a View,
-    /// Which member the other is in each live version.
-    other: [Option<u16>; LIVE_MAX],
-}
+    fn ask(&self, id: SessionId, partition: Partition, ask: SyncAsk, cx: &mut Context) {
+        let (peer, purpose) = (self.sessions[&id].peer(), Purpose::Sync { session: id });
+        let message = |call| DataMessage::Sync(call, ask);
+        cx.rpc.call_within(peer, CALL_TIMEOUT, purpose, partition, None, message, &mut cx.env);
+    }
 
-impl<'a> Shared<'a> {
-    fn with(view: &'a View, node: NodeId) -> Self {
-        let mut other = [None; LIVE_MAX];
-        if let Some(name) = view.name_of(node) {
-            let members = view.live().iter().map(|version| version.placement.member(name));
-            other.iter_mut().zip(members).for_each(|(other, member)| *other = member);
+    fn on_batch_done(&mut self, id: SessionId, durable: bool, cx: &mut Context) {
+        let Some(session) = self.sessions.get_mut(&id) else { return };
+        let step = session.on_stored(durable, &mut self.limit, cx);
+        self.run(id, step, cx);
+    }
+
+    fn finish(&mut self, id: SessionId, end: End, cx: &mut Context) {
+        let Some(session) = self.sessions.remove(&id) else { return };
+        let (goal, peer) = (session.goal(), session.peer());
+        session.release(&mut self.limit);
+        self.schedule.queue.ended(goal, peer);
+        match end {
+            End::Equal | End::Repaired => {
+                cx.env.stats.syncs += 1;
+                cx.env.stats.syncs_equal += u64::from(end == End::Equal);
+            }
+            End::NotReady | End::Stopped(_) => {
+                cx.env.stats.syncs_failed += 1;
+                if let End::Stopped(why) = end {
+                    cx.rpc.peers.warn_once(peer, why, Event::SyncStopped, &mut cx.env);
+                }
+                // Transfers and rebuilds have their own, faster retries.
+                if matches!(goal, Goal::Compare(_)) {
+                    self.schedule.retry_later(goal, peer, cx);
+                }
+            }
+            End::Rejected(why) => page::reject(peer, why, cx),
         }
-        Self { view, other }
+        if session.exchanged() > 0 {
+            cx.env.event(Event::Mended(peer, session.exchanged()));
+        }
+        if end == End::Repaired {
+            cx.env.signal(Signal::Synced(goal, peer));
+        }
+        cx.env.signal(Signal::SessionWanted);
     }
 
-    /// Whether they share a partition only by a version that transfers go to, and that is not read yet.
-    fn is_being_filled(&self, partition: Partition) -> bool {
-        let live = self.view.live();
-        let acked = live.iter().position(|version| Some(version.tag()) == self.view.all_acked);
-        acked.is_some_and(|acked| self.by(&live[..=acked], partition))
-            && !self.by(&live[..=self.view.reads_place()], partition)
+    fn cancel(&mut self, matches: impl Fn(Goal) -> bool) {
+        for session in self.sessions.values().filter(|session| matches(session.goal())) {
+            session.release(&mut self.limit);
+        }
+        self.sessions.retain(|_, session| !matches(session.goal()));
+        self.schedule.cancel(matches);
     }
-
-    /// Whether each of the two is a home of a partition in one of the oldest live versions.
-    fn by(&self, oldest: &[Version], partition: Partition) -> bool {
-        let is_other_home = |(version, other): (&Version, Option<u16>)| {
-            other.is_some_and(|other| version.homes(partition).contains(&other))
-        };
-        oldest.iter().any(|version| version.is_home(partition))
-            && oldest.iter().zip(self.other).any(is_other_home)
-    }
-
-    /// Those of a lane, in order.
-    fn of(&self, lane: u16) -> impl Iterator<Item = Partition> {
-        let both = |partition: &Partition| self.by(self.view.live(), *partition);
-        (lane..self.view.partitions()).step_by(LANES.into()).map(Partition).filter(both)
-    }
-}
-
-/// The partitions of a lane that this node and another are both home to, in order.
-fn shared(view: &View, lane: u16, node: NodeId) -> Vec<Partition> {
-    Shared::with(view, node).of(lane).collect()
 }

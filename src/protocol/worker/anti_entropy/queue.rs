@@ -1,38 +1,38 @@
-//! Exchanges that wait for a session, and which of them begins next.
+//! The exchanges that wait for a session, and the order in which they start.
 //!
-//! Rebuildings come before all else: until one is over there is a copy less. A lost partition is merged
-//! from every other home, but from one at a time: the second is then compared with what the first has brought, and
-//! sends only the rest. Asked together, each would send all. However a session ends, the next home has its turn.
+//! Rebuilds come first, because the cluster is a copy short until they end. A lost partition is
+//! merged from one replica at a time, so that the second sends only what the first did not. However
+//! a session ends, the next replica gets its turn.
 //!
-//! Lost partitions have their turns in a sweep, upwards and round again. So what fails again and again keeps
-//! nothing else waiting, and an empty disk is filled in the order of its keys, which the store rewrites least.
-//! Of other exchanges the first to come is the first to begin.
+//! Lost partitions are taken in a cyclic, ascending sweep. One that keeps failing therefore blocks
+//! no other, and an empty disk is filled in key order, which minimises compaction. All other
+//! exchanges start in arrival order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
-use super::Goal;
+use crate::protocol::worker::continuation::Goal;
 use crate::types::{NodeId, Partition};
 
-/// What is to be done, and with whom.
+/// A goal and a peer.
 type Exchange = (Goal, NodeId);
 
-/// Bounded: each exchange is there once, waiting or under way.
+/// Holds each exchange at most once, waiting or running, which bounds its size.
 #[derive(Debug, Default)]
-pub(super) struct Queue {
-    /// Lost partitions that wait for the sweep, each with its homes in the order in which to ask them.
+pub struct Queue {
+    /// Lost partitions that wait for the sweep, each with its replicas in the order to ask them.
     lost: BTreeMap<Partition, Vec<NodeId>>,
-    /// Where the sweep was last.
+    /// The last partition that the sweep took.
     swept: Option<Partition>,
-    /// Rebuildings that the sweep has come to.
+    /// Rebuilds that the sweep has reached.
     rebuilds: VecDeque<Exchange>,
     others: VecDeque<Exchange>,
-    /// Those that wait, and those that have begun and not ended.
+    /// Every exchange that is waiting or running.
     wanted: BTreeSet<Exchange>,
 }
 
 impl Queue {
-    /// Adds an exchange; false if it waits already, or is under way.
+    /// Adds an exchange. Returns false if it is already waiting or running.
     pub fn push(&mut self, goal: Goal, node: NodeId) -> bool {
         let is_new = self.wanted.insert((goal, node));
         if is_new {
@@ -44,44 +44,44 @@ impl Queue {
         is_new
     }
 
-    /// The exchange that is to begin, beside the goals that are under way.
-    pub fn begin(&mut self, is_under_way: impl Fn(Goal) -> bool) -> Option<Exchange> {
+    /// Takes the next exchange to start. Skips a rebuild whose goal already has a session.
+    pub fn begin(&mut self, is_running: impl Fn(Goal) -> bool) -> Option<Exchange> {
         loop {
-            if let Some(at) = self.rebuilds.iter().position(|(goal, _)| !is_under_way(*goal)) {
+            if let Some(at) = self.rebuilds.iter().position(|(goal, _)| !is_running(*goal)) {
                 return self.rebuilds.remove(at);
             }
-            let Some((partition, homes)) = self.sweep_on() else { return self.others.pop_front() };
-            self.rebuilds.extend(homes.into_iter().map(|home| (Goal::Rebuild(partition), home)));
+            let Some((partition, nodes)) = self.sweep() else { return self.others.pop_front() };
+            self.rebuilds.extend(nodes.into_iter().map(|node| (Goal::Rebuild(partition), node)));
         }
     }
 
-    fn sweep_on(&mut self) -> Option<(Partition, Vec<NodeId>)> {
+    fn sweep(&mut self) -> Option<(Partition, Vec<NodeId>)> {
         let ahead = (self.swept.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let (&next, _) = self.lost.range(ahead).chain(&self.lost).next()?;
         self.swept = Some(next);
         self.lost.remove_entry(&next)
     }
 
-    /// An exchange has ended, and may be asked for again.
+    /// Allows an exchange that has ended to be requested again.
     pub fn ended(&mut self, goal: Goal, node: NodeId) {
         self.wanted.remove(&(goal, node));
     }
 
-    /// Forgets some goals, whether they wait or are under way.
-    pub fn abandon(&mut self, which: impl Fn(Goal) -> bool) {
-        let stays = |(goal, _): &Exchange| !which(*goal);
-        self.lost.retain(|partition, _| !which(Goal::Rebuild(*partition)));
+    /// Removes the matching goals, whether they are waiting or running.
+    pub fn cancel(&mut self, matches: impl Fn(Goal) -> bool) {
+        let stays = |(goal, _): &Exchange| !matches(*goal);
+        self.lost.retain(|partition, _| !matches(Goal::Rebuild(*partition)));
         self.rebuilds.retain(stays);
         self.others.retain(stays);
         self.wanted.retain(stays);
     }
 
-    /// Whether an exchange with this goal waits or is under way.
+    /// Whether an exchange with this goal is waiting or running.
     pub fn wants(&self, goal: Goal) -> bool {
         self.wanted.range((goal, NodeId(0))..=(goal, NodeId(u128::MAX))).next().is_some()
     }
 
-    /// How many distinct exchanges wait or are under way.
+    /// The number of distinct exchanges that are waiting or running.
     pub fn wanted(&self) -> usize {
         self.wanted.len()
     }
@@ -105,7 +105,7 @@ mod tests {
     const B: NodeId = NodeId(2);
 
     #[test]
-    fn rebuildings_begin_first_and_from_one_home_at_a_time() {
+    fn rebuilds_start_first_and_from_one_replica_at_a_time() {
         let mut queue = Queue::default();
         for (goal, node) in [(Goal::Compare(0), A), (FIRST, A), (FIRST, B), (SECOND, B)] {
             assert!(queue.push(goal, node));
@@ -129,16 +129,16 @@ mod tests {
     }
 
     #[test]
-    fn a_home_that_fails_is_asked_again_behind_the_others() {
+    fn a_replica_that_fails_is_asked_again_after_the_others() {
         let mut queue = Queue::default();
         assert!(queue.push(FIRST, A) && queue.push(FIRST, B));
         assert_eq!(queue.begin(|_| false), Some((FIRST, A)));
-        assert!(!queue.push(FIRST, A), "it is under way");
+        assert!(!queue.push(FIRST, A), "it is running");
         queue.ended(FIRST, A);
         assert!(queue.push(FIRST, A));
         assert_eq!(queue.begin(|_| false), Some((FIRST, B)));
         assert!(queue.wants(FIRST) && !queue.wants(SECOND));
-        queue.abandon(|goal| goal == FIRST);
+        queue.cancel(|goal| goal == FIRST);
         assert_eq!((queue.wanted(), queue.waiting()), (0, 0));
     }
 }

@@ -8,12 +8,12 @@ use crate::protocol::message::PassAnswer;
 const FORMAT_AT: usize = 4;
 
 fn set_level(cluster: &mut Cluster, node: usize, level: FeatureLevel) {
-    let view = View::clone(cluster.workers[node].view.as_ref().unwrap());
+    let view = View::clone(cluster.workers[node].cx.env.view().unwrap());
     cluster.input(node, Input::View(Arc::new(view.at_feature_level(level))));
 }
 
 fn place(key: &Key) -> (Space, Bytes) {
-    (Space::Records, CellId::own(key.partition(64), key).store_key())
+    (Space::Records, RecordId::own(key.partition(64), key).store_key())
 }
 
 /// An intact record of `key` in a format of the future.
@@ -61,7 +61,7 @@ fn a_record_in_a_newer_format_is_neither_dropped_nor_counted_as_damage() {
     let (mut cluster, key) = (Cluster::new(3, 3), Key::new("k").unwrap());
     cluster.set(0, &key, "v");
     cluster.nodes[0].disk.insert(place(&key), newer_record(&key));
-    let hint = (Space::Hints, CellId::hint(&name(1), key.partition(64), &key).store_key());
+    let hint = (Space::Hints, RecordId::hint(&name(1), key.partition(64), &key).store_key());
     cluster.nodes[0].disk.insert(hint.clone(), newer_record(&key));
     cluster.restart(0);
     for via in [0, 1] {

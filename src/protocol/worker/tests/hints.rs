@@ -230,7 +230,7 @@ fn a_hint_outlives_a_round_that_its_holder_has_missed() {
     assert_eq!(cluster.hints(3), 1, "no hint was kept");
     cluster.tell(3, partition, 4, 4);
     cluster.pass(5 * SECOND);
-    assert_eq!((cluster.hints(3), cluster.workers[3].collect.closed(partition).0), (1, 4));
+    assert_eq!((cluster.hints(3), cluster.workers[3].cx.gc.closed(partition).0), (1, 4));
 }
 
 #[test]
@@ -272,7 +272,10 @@ fn hints_do_not_count_when_many_late_answers_at_once_make_a_home_silent() {
         cluster.start(homes[0], put(&key, value, None, None));
     }
     cluster.pass(600_000);
-    assert!(!cluster.workers[homes[0]].peers.reachable(id(homes[1])), "four answers are late");
+    assert!(
+        !cluster.workers[homes[0]].cx.rpc.peers.is_reachable(id(homes[1])),
+        "four answers are late"
+    );
     assert!(cluster.replies.is_empty(), "{:?}", cluster.replies);
     homes[1..].iter().for_each(|&home| cluster.release(home));
     assert_eq!(cluster.replies.len(), 4, "late answers count");
@@ -359,11 +362,15 @@ fn a_page_that_comes_late_is_not_taken_for_one_of_the_next_replay() {
     _ = cluster.nodes[0].late_scans.insert(vec![]);
     cluster.restart(2);
     cluster.pass(2 * SECOND);
-    let is_replay = |read: &(&Token, &Reading)| matches!(read.1, Reading::Replay(_));
-    let token = *cluster.workers[0].reads.iter().find(is_replay).expect("a replay has begun").0;
+    let hint = RecordId::hint(&name(2), key("k").partition(64), &key("k")).store_key();
+    let token = cluster.nodes[0].late_scans.iter().flatten().find_map(|answer| match answer {
+        Input::Scanned(token, Ok(page)) if page.entries.first()?.0 == hint => Some(*token),
+        _ => None,
+    });
+    let token = token.expect("a replay has begun");
     // Another disk takes the target's place: its replay begins anew, and its first page is late, too.
-    let now = cluster.now;
-    cluster.workers[0].replay_anew(now, &name(2));
+    let worker = &mut cluster.workers[0];
+    worker.hints.on_target_replaced(&name(2), &mut worker.cx);
     cluster.pass(2 * SECOND);
     let foreign = Page { entries: vec![], done: true };
     cluster.input(0, Input::Scanned(token, Ok(foreign)));

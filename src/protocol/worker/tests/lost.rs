@@ -114,7 +114,7 @@ fn an_acknowledged_write_is_missed(defect: Option<Defect>) -> bool {
     cluster.plant(1, &k, "acknowledged");
     cluster.lose(0, k.partition(64));
     let mut cluster = cluster.comparing();
-    cluster.workers[0].config.defect = defect;
+    cluster.workers[0].cx.env.config.defect = defect;
     cluster.kill(1);
     match cluster.run(2, ClientOp::get(k, Consistency::Quorum)) {
         Outcome::Read(read) => read.visible.is_empty(),
@@ -168,7 +168,7 @@ fn two_damaged_copies_of_a_key_do_not_wait_for_each_other() {
     cluster.get(1, &k, Consistency::One);
     cluster.pass(5 * SECOND);
     for node in 0..2 {
-        assert!(cluster.workers[node].lost_records.is_empty(), "node {node} waits for ever");
+        assert!(cluster.workers[node].cx.losses.records().is_empty(), "node {node} waits for ever");
         assert_eq!(cluster.stored(node, &k), cluster.stored(2, &k));
     }
 }
@@ -203,8 +203,7 @@ fn a_partition_is_known_to_be_whole_once_it_was_scrubbed_and_all_homes_agree() {
     assert_eq!((report.whole, report.unverified), (0, 64), "nothing was scrubbed");
     let began = cluster.now.wall;
     for partition in (0..64).map(Partition) {
-        let (now, why) = (cluster.now, crate::protocol::worker::rescan::Why::Scrub);
-        cluster.workers[0].rescan(now, partition, why);
+        cluster.scrub(0, partition);
     }
     cluster.pass(2 * ROUND);
     let report = cluster.workers[0].repair_report();
@@ -250,7 +249,7 @@ fn a_write_that_began_before_its_copy_was_late_is_not_formed() {
         cluster.says(0, from, placement, partition, message);
         cluster.pass(SECOND / 2);
     }
-    assert!(cluster.workers[0].collect.is_late(partition));
+    assert!(cluster.workers[0].cx.gc.is_late(partition));
     assert!(matches!(cluster.replies[&ticket], Outcome::Failed(_)), "{:?}", cluster.replies);
     assert_eq!(cluster.stored(0, &key), Some(ghost));
 }
@@ -302,11 +301,13 @@ fn rebuilt_from_homes_that_lack(lacking: usize, trees_are_known: bool) -> (u64, 
     keys[lacking..].iter().for_each(|key| cluster.plant(1, key, "value"));
     keys[..100 - lacking].iter().for_each(|key| cluster.plant(2, key, "value"));
     for node in [1, 2] {
-        cluster.workers[node].doubt_tree(cluster.now, partition);
+        let Worker { trees, cx, .. } = &mut cluster.workers[node];
+        cx.env.now = cluster.now;
+        trees.invalidate(partition, cx);
     }
     cluster.pass(SECOND);
     if !trees_are_known {
-        cluster.workers.iter_mut().for_each(|worker| worker.forget_tree(partition));
+        cluster.workers.iter_mut().for_each(|worker| worker.trees.forget(partition));
     }
     cluster.lose(0, partition);
     cluster.partition_lost(0, partition);

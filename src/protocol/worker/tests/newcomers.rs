@@ -52,7 +52,7 @@ impl Cluster {
     }
 
     fn hears(&mut self, node: usize, partition: Partition, message: DataMessage) {
-        let known = self.workers[node].view.as_ref().expect("it has a view");
+        let known = self.workers[node].cx.env.view().expect("it has a view");
         let (from, placement) = (id((node + 1) % 4), known.newest().tag());
         self.says(node, from, placement, partition, message);
         self.pass(SECOND);
@@ -131,7 +131,7 @@ fn joined_in_a_round() -> (Cluster, Key, Arc<Placement>) {
     cluster.took_part(&[0, 1, 2], key.partition(64), false);
     cluster.live(&[&old, &new], 0, 0);
     cluster.pass(5 * SECOND);
-    assert_eq!(cluster.workers[3].round(key.partition(64)), ROUND);
+    assert_eq!(cluster.workers[3].cx.gc.own_round(key.partition(64)), ROUND);
     (cluster, key, new)
 }
 
@@ -145,10 +145,10 @@ fn a_copy_that_has_missed_a_round_drops_what_was_collected_and_keeps_the_rest() 
     cluster.tell(3, partition, 4, 4);
     assert!(cluster.has_caught_up(3, partition) && !cluster.was_set_aside(3, partition));
     assert_eq!((cluster.stored(3, &key), cluster.stored(3, &other)), (None, Some(brought())));
-    assert_eq!(cluster.workers[3].round(partition), ROUND);
+    assert_eq!(cluster.workers[3].cx.gc.own_round(partition), ROUND);
     // It is rebuilt, and brings what it has kept.
     cluster.pass(5 * SECOND);
-    assert!(!cluster.workers[3].is_lost(partition));
+    assert!(!cluster.workers[3].cx.losses.is_lost(partition));
     assert_eq!(cluster.stored(0, &other), Some(brought()));
 }
 
@@ -170,7 +170,7 @@ fn a_home_that_may_know_what_was_collected_is_given_up_only_by_a_disk_that_was_s
         cluster.tell(3, partition, 4, 4);
         cluster.pass(away * SECOND);
         let waits = !was_set_back || away < 30;
-        assert_eq!(cluster.workers[3].collect.is_late(partition), waits);
+        assert_eq!(cluster.workers[3].cx.gc.is_late(partition), waits);
         cluster.restart(1);
         cluster.pass(20 * SECOND);
         assert_eq!(cluster.has_caught_up(3, partition), waits);
@@ -230,7 +230,7 @@ fn a_home_that_has_drained_a_round_hears_from_a_late_copy_that_it_is_closed() {
     cluster.tell(3, partition, 4, 4);
     cluster.pass(5 * SECOND);
     assert!(cluster.has_caught_up(3, partition));
-    assert!([0, 1, 3].iter().all(|&node| cluster.workers[node].collect.closed(partition) >= ROUND));
+    assert!([0, 1, 3].iter().all(|&node| cluster.workers[node].cx.gc.closed(partition) >= ROUND));
 }
 
 /// It may not know of rounds that have closed since.
@@ -243,10 +243,10 @@ fn a_newcomer_is_not_told_by_a_disk_that_may_have_been_set_back() {
     cluster.restart(3);
     cluster.unconfirmed = true;
     cluster.tell(3, partition, 4, 4);
-    assert!(cluster.workers[3].is_untold(partition));
+    assert!(cluster.workers[3].cx.awaits_gc_state(partition));
     cluster.unconfirmed = false;
     cluster.tell(3, partition, 4, 4);
-    assert!(!cluster.workers[3].is_untold(partition));
+    assert!(!cluster.workers[3].cx.awaits_gc_state(partition));
 }
 
 /// After a restart it could be told of a later round, and would take what it holds for what is of that.
@@ -259,10 +259,10 @@ fn a_newcomer_takes_nothing_before_it_durably_knows_where_the_rounds_are() {
     cluster.restart(3);
     cluster.nodes[3].refuses = true;
     cluster.tell(3, partition, 4, 4);
-    assert!(cluster.workers[3].is_untold(partition));
+    assert!(cluster.workers[3].cx.awaits_gc_state(partition));
     cluster.nodes[3].refuses = false;
     cluster.tell(3, partition, 4, 4);
-    assert!(!cluster.workers[3].is_untold(partition));
+    assert!(!cluster.workers[3].cx.awaits_gc_state(partition));
 }
 
 /// All had opened the round when it was told of it. What it was brought it does not know any more after a restart.
@@ -347,7 +347,7 @@ fn what_newcomers_write_after_they_were_told_of_a_round_is_not_older_than_it() {
     cluster.pass(3 * SECOND);
     [1, 2].into_iter().for_each(|node| cluster.kill(node));
     for node in [0, 3] {
-        assert_eq!(cluster.workers[node].round(partition), ROUND);
+        assert_eq!(cluster.workers[node].cx.gc.own_round(partition), ROUND);
         assert_eq!(cluster.was_written(node, &key), Ok(()));
     }
     for node in [0, 3] {
@@ -407,11 +407,11 @@ fn who_is_no_member_heeds_no_round() {
     cluster.live(&[&old], 0, 0);
     cluster.hears(3, partition, DataMessage::Round(RoundMessage::Over(RoundNumber(2))));
     cluster.tell(3, partition, 2, 2);
-    assert_eq!(cluster.workers[3].collect.closed(partition), RoundNumber(0));
+    assert_eq!(cluster.workers[3].cx.gc.closed(partition), RoundNumber(0));
     cluster.took_part(&[0, 1, 2], partition, true);
     cluster.live(&[&old, &new], 0, 0);
     cluster.pass(5 * SECOND);
-    assert_eq!(cluster.workers[3].round(partition), ROUND);
+    assert_eq!(cluster.workers[3].cx.gc.own_round(partition), ROUND);
     assert!(!cluster.was_set_aside(3, partition));
 }
 
@@ -425,7 +425,7 @@ fn a_disk_that_was_set_back_cannot_tell_of_rounds_of_what_it_was_no_home_of() {
     cluster.wipe(2);
     for start in 0..2 {
         cluster.pass(SECOND);
-        assert!(!cluster.workers[2].is_lost(partition), "it is no home of it");
+        assert!(!cluster.workers[2].cx.losses.is_lost(partition), "it is no home of it");
         cluster.sent.clear();
         let question = RoundMessage::Where(vec![partition]);
         cluster.hears(2, partition, DataMessage::Round(question));
@@ -468,9 +468,9 @@ fn a_disk_that_was_set_back_hears_of_the_rounds_before_it_is_a_home() {
     let new = next(&old, 0..3);
     cluster.live(&[&old, &new], 0, 0);
     cluster.pass(5 * SECOND);
-    assert_eq!(cluster.workers[2].round(key.partition(64)), ROUND);
+    assert_eq!(cluster.workers[2].cx.gc.own_round(key.partition(64)), ROUND);
     // It knows them for good, also where it had missed none.
     (0..4).for_each(|node| cluster.kill(node));
     cluster.restart(2);
-    assert!((0..64).all(|partition| !cluster.workers[2].is_untold(Partition(partition))));
+    assert!((0..64).all(|partition| !cluster.workers[2].cx.awaits_gc_state(Partition(partition))));
 }

@@ -53,7 +53,7 @@ fn write(cluster: &mut Cluster, key: &Key) {
 }
 
 fn read(cluster: &mut Cluster, key: &Key) {
-    let cell = CellId::own(key.partition(64), key);
+    let cell = RecordId::own(key.partition(64), key);
     cluster.nodes[0].disk.remove(&(Space::Records, cell.store_key()));
     cluster.client_among_damage(0, ClientOp::get(key.clone(), Consistency::All));
 }
@@ -102,7 +102,7 @@ fn an_answer_that_is_equal_to_nothing_does_not_count() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     cluster.set(1, &key, "v");
-    let cell = CellId::own(key.partition(64), &key);
+    let cell = RecordId::own(key.partition(64), &key);
     cluster.nodes[0].disk.remove(&(Space::Records, cell.store_key()));
     let (op, deadline) = (ClientOp::get(key.clone(), Consistency::All), Mono(60 * SECOND));
     cluster.input(0, Input::Client { ticket: Ticket(9), op, deadline, trace: None });
@@ -138,7 +138,7 @@ fn a_scan_fails_if_only_an_unverified_clock_says_that_a_value_has_expired() {
     let put = Put { value: Some("v".into()), ttl_ms: Some(3_000), context: None, request: None };
     let action = Action::Put(put);
     cluster.run(0, ClientOp { action, ..ClientOp::get(key.clone(), Consistency::All) });
-    let view = View::clone(cluster.workers[0].view.as_ref().unwrap());
+    let view = View::clone(cluster.workers[0].cx.env.view().unwrap());
     let view = view.with_expiry_clock(crate::protocol::expiry::ExpiryClock::Unverified);
     cluster.input(0, Input::View(Arc::new(view)));
     assert_eq!(cluster.scan(0, key.partition(64), Consistency::One), Some(vec![key.clone()]));

@@ -188,7 +188,7 @@ fn damage_that_a_write_meets_where_nobody_can_be_asked_is_over_with_it() {
     let mut cluster = Cluster::new(1, 1);
     let key = key("k");
     cluster.set(0, &key, "a");
-    let place = (Space::Records, CellId::own(key.partition(64), &key).store_key());
+    let place = (Space::Records, RecordId::own(key.partition(64), &key).store_key());
     cluster.nodes[0].disk.insert(place, Bytes::from_static(b"damaged"));
     cluster.set(0, &key, "b");
     assert_eq!(cluster.get(0, &key, Consistency::One), ["b"]);
@@ -200,7 +200,7 @@ fn a_read_repairs_what_it_finds_divergent() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     cluster.set(0, &key, "v");
-    let cell = CellId::own(key.partition(64), &key);
+    let cell = RecordId::own(key.partition(64), &key);
     cluster.nodes[1].disk.remove(&(Space::Records, cell.store_key()));
     assert_eq!(cluster.get(0, &key, Consistency::All), ["v"]);
     cluster.pass(SECOND);
@@ -282,7 +282,7 @@ fn a_key_with_the_last_stamp_of_all_stays_writable() {
         request: None,
     };
     let record = Record::default().write(&VersionVector::default(), sibling);
-    let place = (Space::Records, CellId::own(key.partition(64), &key).store_key());
+    let place = (Space::Records, RecordId::own(key.partition(64), &key).store_key());
     let sealed = record.seal(key.partition(64), &key);
     (0..3).for_each(|node| {
         cluster.nodes[node].disk.insert(place.clone(), sealed.stored().clone());
@@ -299,7 +299,7 @@ fn a_context_from_the_future_that_a_replica_bears_out_supersedes_what_it_has_see
     let content = crate::protocol::record::Content::Value(Bytes::from_static(b"far"));
     let sibling = crate::protocol::record::Sibling { dot, content, expiry: None, request: None };
     let record = Record::default().write(&VersionVector::default(), sibling);
-    let place = (Space::Records, CellId::own(key.partition(64), &key).store_key());
+    let place = (Space::Records, RecordId::own(key.partition(64), &key).store_key());
     for node in [1, 2] {
         let sealed = record.seal(key.partition(64), &key);
         cluster.nodes[node].disk.insert(place.clone(), sealed.stored().clone());
@@ -341,7 +341,7 @@ fn a_strict_read_makes_durable_what_it_shows() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     cluster.set(0, &key, "v");
-    let place = (Space::Records, CellId::own(key.partition(64), &key).store_key());
+    let place = (Space::Records, RecordId::own(key.partition(64), &key).store_key());
     for node in [1, 2] {
         cluster.nodes[node].disk.remove(&place);
     }
@@ -381,7 +381,7 @@ fn a_strict_read_does_not_count_a_disk_that_was_replaced_since_it_answered() {
     let ticket = cluster.start(reader, read);
     let present = |node: usize| if node == homes[0] { NodeId(99) } else { id(node) };
     let ids = (0..4).map(|node| (name(node), present(node))).collect();
-    let boot = cluster.workers[reader].config.boot;
+    let boot = cluster.workers[reader].cx.env.config.boot;
     let placement = cluster.placement.clone();
     let view = View::new(id(reader), name(reader), boot, ClusterId(1), placement, ids);
     cluster.input(reader, Input::View(Arc::new(view)));
@@ -432,8 +432,7 @@ fn a_disk_that_falls_behind_is_given_no_more_before_it_has_caught_up() {
     cluster.nodes[0].held = true;
     let keys: Vec<Key> = (0..100).map(sync::name_of).collect();
     keys.iter().for_each(|key| drop(cluster.set(1, key, "value")));
-    let waits = cluster.workers[0].commit_bytes;
-    assert!((1_000..1_200).contains(&waits), "{waits} bytes are on their way");
+    assert!(has_pending_bytes(&mut cluster, 1_000) && !has_pending_bytes(&mut cluster, 1_200));
     [1, 2]
         .into_iter()
         .for_each(|peer| cluster.input(0, Input::Reachability(id(peer), Reach::Away)));
@@ -445,5 +444,14 @@ fn a_disk_that_falls_behind_is_given_no_more_before_it_has_caught_up() {
     cluster.release(0);
     cluster.pass(10 * SECOND);
     assert!(keys.iter().all(|key| cluster.stored(0, key).is_some()), "hints were to be kept");
-    assert_eq!(cluster.workers[0].commit_bytes, 0);
+    assert!(!has_pending_bytes(&mut cluster, 1));
+}
+
+/// Whether node 0 has at least `bytes` in commits that are not yet durable.
+fn has_pending_bytes(cluster: &mut Cluster, bytes: usize) -> bool {
+    let cx = &mut cluster.workers[0].cx;
+    let limit = std::mem::replace(&mut cx.env.config.tuning.commit_bytes_max, bytes);
+    let reached = cx.store.is_backlogged(&cx.env);
+    cx.env.config.tuning.commit_bytes_max = limit;
+    reached
 }

@@ -76,12 +76,12 @@ impl Cluster {
     fn hint_names(&self, node: usize) -> Vec<String> {
         let hints = self.nodes[node].disk.keys().filter(|key| key.0 == Space::Hints);
         hints
-            .map(|(_, key)| CellId::from_hint_key(key).unwrap().hint_for.unwrap().to_string())
+            .map(|(_, key)| RecordId::from_hint_key(key).unwrap().hint_for.unwrap().to_string())
             .collect()
     }
 
     fn actor(&self, node: usize, key: &Key) -> Option<Actor> {
-        self.workers[node].tenures.get(&key.partition(64)).copied()
+        self.workers[node].cx.epochs.actor(key.partition(64))
     }
 }
 
@@ -283,7 +283,7 @@ fn disks_that_are_replaced_at_once_count_no_more_at_once() {
     let mut cluster = Cluster::of(8, Placement::found(members(0..3), 3, 64), None);
     let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..8));
     cluster.live(&[&old, &new], 0, 0);
-    let view = cluster.workers[0].view.clone().unwrap();
+    let view = cluster.workers[0].cx.env.view().cloned().unwrap();
     let mut keys = (0..).map(|number| Key::new(format!("key-{number}")).unwrap());
     // One home stays, two join; and who keeps hints for them comes after the first of these by name.
     let joined = |key: &Key| {
@@ -476,7 +476,7 @@ fn a_disk_that_is_replaced_in_mid_change_is_brought_everything_anew() {
     cluster.pass(5 * SECOND);
     assert!(cluster.stored(3, &key).is_some());
     let before = cluster.progress[0].waiting.exchanges;
-    let view = cluster.workers[0].view.clone().unwrap();
+    let view = cluster.workers[0].cx.env.view().cloned().unwrap();
     let mut ids = view.ids.clone();
     ids.insert(name(3), NodeId(99));
     cluster.input(0, Input::View(Arc::new(view.with_ids(ids).fencing([id(3)]))));
@@ -494,7 +494,7 @@ fn a_hint_is_replayed_to_the_homes_of_all_live_versions_before_it_goes() {
     cluster.set(0, &key, "value");
     assert_eq!(cluster.hint_names(0), ["node-2"]);
     // Node 0 has lost its own copy since: the hint is all that it holds.
-    let own = (Space::Records, CellId::own(key.partition(64), &key).store_key());
+    let own = (Space::Records, RecordId::own(key.partition(64), &key).store_key());
     cluster.nodes[0].disk.remove(&own);
     cluster.live(&[&old, &new], 0, 0);
     cluster.kill(3);
@@ -514,7 +514,7 @@ fn a_hint_for_a_node_that_is_no_home_any_more_goes_to_the_homes_of_now() {
     cluster.kill(2);
     cluster.set(0, &key, "value");
     (0..2).chain([3]).for_each(|node| {
-        let own = (Space::Records, CellId::own(key.partition(64), &key).store_key());
+        let own = (Space::Records, RecordId::own(key.partition(64), &key).store_key());
         cluster.nodes[node].disk.remove(&own);
     });
     assert_eq!(old.tag.number, 1);

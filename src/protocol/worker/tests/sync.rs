@@ -78,7 +78,7 @@ impl Cluster {
     /// Puts a record onto a disk, as if it had been written in an earlier life.
     pub(super) fn plant(&mut self, node: usize, key: &Key, value: &str) {
         let partition = key.partition(64);
-        let place = (Space::Records, CellId::own(partition, key).store_key());
+        let place = (Space::Records, RecordId::own(partition, key).store_key());
         let stored = record(value).seal(partition, key).stored().clone();
         self.nodes[node].disk.insert(place, stored);
     }

@@ -6,8 +6,15 @@ use super::ring::{joining, members};
 use super::sync::{ROUND, name_of};
 use super::*;
 use crate::protocol::tree::Tree;
+use crate::protocol::worker::anti_entropy::RescanReason;
 
 impl Cluster {
+    pub(super) fn scrub(&mut self, node: usize, partition: Partition) {
+        let Worker { trees, cx, .. } = &mut self.workers[node];
+        cx.env.now = self.now;
+        trees.rescan(partition, RescanReason::Scrub, cx);
+    }
+
     /// The tree of what a node's disk holds of a partition.
     fn tree_of_disk(&self, node: usize, partition: Partition) -> Tree {
         let mut tree = Tree::default();
@@ -92,9 +99,7 @@ proptest! {
                 Step::Late(false) => come(&mut cluster),
                 Step::Pass => cluster.pass(50_000),
                 Step::Scrub(partition) => {
-                    let now = cluster.now;
-                    let why = crate::protocol::worker::rescan::Why::Scrub;
-                    cluster.workers[0].rescan(now, Partition(partition), why);
+                    cluster.scrub(0, Partition(partition));
                 }
             }
         }
@@ -158,10 +163,8 @@ fn a_scrub_finds_what_is_damaged_and_what_a_tree_does_not_know() {
     cluster.damage(0, &k);
     // Nobody has written it: a tree that is true would know of it.
     cluster.plant(0, &name_of(3), "from nowhere");
-    let now = cluster.now;
     for partition in [&k, &name_of(3)].map(|key| key.partition(64)) {
-        let why = crate::protocol::worker::rescan::Why::Scrub;
-        cluster.workers[0].rescan(now, partition, why);
+        cluster.scrub(0, partition);
     }
     cluster.pass(4 * ROUND);
     assert_eq!(cluster.stored(0, &k), cluster.stored(1, &k));
@@ -178,7 +181,7 @@ fn a_scrub_that_takes_longer_than_it_is_to_the_next_one_comes_to_its_end() {
     cluster.pass(10 * SECOND);
     let scrubbed = |cluster: &Cluster| {
         let trees = &cluster.workers[0].trees;
-        (0..64).filter(|&partition| trees.scrubbed(Partition(partition)) > Wall(0)).count()
+        (0..64).filter(|&partition| trees.scrubbed_at(Partition(partition)).is_some()).count()
     };
     let before = scrubbed(&cluster);
     cluster.nodes[0].late_scans = Some(vec![]);

@@ -1,123 +1,140 @@
-//! Draining: a member says that it holds nothing older than a round, but in its own copy, and takes in
-//! nothing older from then on.
+//! Draining: a member confirms that, outside its own replica, it holds nothing older than a round.
 //!
-//! It is a barrier, not a snapshot: from the moment that it begins to look, what is older is refused, and
-//! that lasts if it finds nothing. Whether hints are held is read from the store, not from a counter.
+//! A drain is a barrier, not a snapshot. Older data is refused from the moment the drain starts,
+//! and stays refused if it succeeds. The drain scans the store for hints instead of trusting a
+//! counter.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
-use super::super::cells::put_hint_prefix;
-use super::super::{Op, Reading, Worker};
-use super::Then;
-use crate::protocol::message::RoundMessage;
-use crate::protocol::rounds::{CutId, Verdict};
-use crate::protocol::step::{Effect, Page, ReadFailed, Space};
+use super::local_data::{LocalData, possible_hint_targets};
+use super::stored::data_prefix;
+use crate::protocol::step::{Page, ReadFailed, Space};
+use crate::protocol::worker::continuation::Reading;
+use crate::protocol::worker::services::Context;
 use crate::types::{NodeId, NodeName, Partition, RoundNumber};
 
-/// A look for hints under way.
+/// The running drains. Each has raised its partition's drain floor.
+#[derive(Debug, Default)]
+pub struct Drains(BTreeMap<Partition, Drain>);
+
 #[derive(Debug)]
-pub(super) struct Draining {
-    /// Nothing older is taken in.
-    pub number: RoundNumber,
-    from: NodeId,
-    /// Homes for which hints may be held.
+struct Drain {
+    driver: NodeId,
+    number: RoundNumber,
+    /// The nodes whose hints have yet to be checked.
     targets: VecDeque<NodeName>,
 }
 
-impl Worker {
-    pub(super) fn asked_to_drain(
+/// A drain that found nothing. Its barrier stays up until [`Drains::end`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Drained {
+    pub driver: NodeId,
+    pub number: RoundNumber,
+}
+
+impl Drains {
+    pub fn is_running(&self, partition: Partition) -> bool {
+        self.0.contains_key(&partition)
+    }
+
+    /// Starts a drain, unless something older is in memory.
+    pub fn start(
         &mut self,
-        from: NodeId,
+        driver: NodeId,
         partition: Partition,
         number: RoundNumber,
-        id: CutId,
-        out: &mut Vec<Effect>,
-    ) {
-        if self.collect.is_busy(partition) {
-            return;
+        data: &impl LocalData,
+        cx: &mut Context,
+    ) -> Option<Drained> {
+        if holds_older(partition, number, data, cx) {
+            return None;
         }
-        match self.collect.state(partition).judge_drain(number, id) {
-            Verdict::Done => {
-                self.say_of_round(from, partition, RoundMessage::Drained(number, id), out);
-            }
-            Verdict::Go if self.holds_nothing_older(partition, number) => {
-                let members = self.view.iter().flat_map(|view| view.members());
-                let mut targets: BTreeSet<NodeName> = self.hint_targets();
-                targets.extend(members.cloned());
-                let draining = Draining { number, from, targets: targets.into_iter().collect() };
-                self.collect.draining.insert(partition, draining);
-                self.drain_more(partition, out);
-            }
-            // It has set aside the copy that had opened the round, and will never drain it.
-            Verdict::Behind if !self.is_untold(partition) => {
-                self.answer_behind(from, partition, out);
-            }
-            Verdict::Go | Verdict::CloseFirst | Verdict::Behind | Verdict::Late => {}
-        }
+        let targets = possible_hint_targets(data, cx).into_iter().collect();
+        self.0.insert(partition, Drain { driver, number, targets });
+        cx.gc.set_draining(partition, Some(number));
+        self.advance(partition, data, cx)
     }
 
-    /// Whether nothing in memory is, or may become, a copy from before a round.
-    fn holds_nothing_older(&self, partition: Partition, number: RoundNumber) -> bool {
-        let hints =
-            self.cells_in_use().any(|id| id.hint_for.is_some() && id.partition == partition);
-        let older = |op: &Op| match op {
-            Op::Get(get) => get.gather.route.partition == partition && get.gather.round < number,
-            Op::Put(put) => {
-                let gathered = put.gather.as_ref().map_or(number, |gather| gather.round);
-                put.route.partition == partition && put.round.min(gathered) < number
-            }
-            Op::Scan(scan) => scan.wanted.partition == partition && scan.round < number,
-            Op::Rebuild(rebuild) => rebuild.partition == partition,
-            // Who passes a write holds no record.
-            Op::Pass(_) => false,
-        };
-        !hints && !self.is_replaying(partition) && !self.ops.values().any(older)
-    }
-
-    /// Looks for hints for the next target; when none is left, nothing was found.
-    fn drain_more(&mut self, partition: Partition, out: &mut Vec<Effect>) {
-        let Some(draining) = self.collect.draining.get_mut(&partition) else { return };
-        let Some(target) = draining.targets.pop_front() else {
-            return self.drain_over(partition, out);
-        };
-        let mut prefix = BytesMut::new();
-        put_hint_prefix(&mut prefix, &target);
-        prefix.put_u16(partition.0);
-        let (prefix, after) = (prefix.freeze(), Bytes::new());
-        let token = self.next_token();
-        self.reads.insert(token, Reading::Drain(partition));
-        out.push(Effect::Scan { token, space: Space::Hints, prefix, after, bytes_max: 1 });
-    }
-
-    pub(in crate::protocol::worker) fn drain_scanned(
+    pub fn on_page(
         &mut self,
         partition: Partition,
         result: Result<Page, ReadFailed>,
-        out: &mut Vec<Effect>,
-    ) {
+        data: &impl LocalData,
+        cx: &mut Context,
+    ) -> Option<Drained> {
         if result.is_ok_and(|page| page.entries.is_empty()) {
-            self.drain_more(partition, out);
-        } else {
-            self.collect.draining.remove(&partition);
+            return self.advance(partition, data, cx);
         }
+        self.end(partition, cx);
+        None
     }
 
-    /// No hint was found. A younger one that is on disk by now is no hindrance; one in use is, and the driver
-    /// asks again.
-    fn drain_over(&mut self, partition: Partition, out: &mut Vec<Effect>) {
-        let Some(Draining { number, from, .. }) = self.collect.draining.get(&partition) else {
-            return;
-        };
-        let (number, from) = (*number, *from);
-        if !self.holds_nothing_older(partition, number) {
-            self.collect.draining.remove(&partition);
-            return;
+    pub fn end(&mut self, partition: Partition, cx: &mut Context) {
+        self.0.remove(&partition);
+        cx.gc.set_draining(partition, None);
+    }
+
+    fn advance(
+        &mut self,
+        partition: Partition,
+        data: &impl LocalData,
+        cx: &mut Context,
+    ) -> Option<Drained> {
+        let Drain { driver, number, targets } = self.0.get_mut(&partition)?;
+        if let Some(target) = targets.pop_front() {
+            let (prefix, reading) =
+                (data_prefix(partition, Some(&target)), Reading::GcDrain(partition));
+            cx.store.scan(Space::Hints, prefix, Bytes::new(), 1, reading, &mut cx.env);
+            return None;
         }
-        // What is older is refused until this is durable, and from then on for that reason.
-        let state = self.collect.state(partition).after_draining();
-        let answer = Then::Answer(from, RoundMessage::Drained(number, state.id));
-        self.commit_rounds(partition, state, answer, out);
+        // A newer hint that has reached the disk since is harmless. One that is in use fails the
+        // drain, and the driver asks again.
+        if holds_older(partition, *number, data, cx) {
+            self.end(partition, cx);
+            return None;
+        }
+        Some(Drained { driver: *driver, number: *number })
+    }
+}
+
+/// Whether anything in memory is, or may become, a copy from before `round`.
+fn holds_older(
+    partition: Partition,
+    round: RoundNumber,
+    data: &impl LocalData,
+    cx: &Context,
+) -> bool {
+    cx.store.in_use().any(|id| id.hint_for.is_some() && id.partition == partition)
+        || data.is_replaying(partition)
+        || data.holds_older(partition, round)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::local_data::Idle;
+    use super::*;
+
+    const PARTITION: Partition = Partition(1);
+
+    #[test]
+    fn older_data_is_refused_from_the_start_of_a_drain_until_it_finds_a_hint() {
+        let (mut drains, cx) = (Drains::default(), &mut Context::for_test(3));
+        assert_eq!(drains.start(NodeId(1), PARTITION, RoundNumber(2), &Idle, cx), None);
+        assert!(cx.is_below_drained(PARTITION, RoundNumber(1)));
+        let hint = Page { entries: vec![(Bytes::new(), Bytes::new())], done: false };
+        assert_eq!(drains.on_page(PARTITION, Ok(hint), &Idle, cx), None);
+        assert!(!drains.is_running(PARTITION) && !cx.is_below_drained(PARTITION, RoundNumber(1)));
+    }
+
+    #[test]
+    fn a_drain_checks_the_hints_of_every_member() {
+        let (mut drains, cx) = (Drains::default(), &mut Context::for_test(3));
+        let (driver, number) = (NodeId(1), RoundNumber(2));
+        drains.start(driver, PARTITION, number, &Idle, cx);
+        let empty = || Ok(Page { entries: vec![], done: true });
+        let results = [(); 3].map(|()| drains.on_page(PARTITION, empty(), &Idle, cx));
+        assert_eq!(results, [None, None, Some(Drained { driver, number })]);
     }
 }

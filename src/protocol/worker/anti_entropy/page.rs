@@ -1,0 +1,170 @@
+//! Verifies and compares pages of records.
+
+use std::collections::BTreeMap;
+
+use crate::protocol::message::{SyncDifference, SyncRange};
+use crate::protocol::record::{Record, Sealed};
+use crate::protocol::step::{Event, Page};
+use crate::protocol::tree::leaf_of;
+use crate::protocol::worker::services::{Context, RecordId, stored_name};
+use crate::types::{Key, NodeId, Partition, RecordHash, RoundNumber};
+
+/// The most bytes that are read for a page. Only what differs is sent. A worker merges a page in
+/// one step, which delays requests by about a millisecond unless the values are small.
+pub const PAGE_BYTES: u32 = 64 << 10;
+
+/// A page of the local store whose checksums have been checked.
+#[derive(Debug)]
+pub struct LocalPage {
+    /// The keys in order, each with its record unless that is damaged.
+    pub entries: Vec<(Key, Option<Sealed>)>,
+    /// The last key, or `None` if the page reaches the end of the partition.
+    pub end: Option<Key>,
+}
+
+/// A verified record from a peer.
+#[derive(Debug)]
+pub struct Received {
+    pub key: Key,
+    pub record: Record,
+    /// The encoding as received. It is stored unchanged unless the local copy adds to it.
+    pub sealed: Sealed,
+}
+
+impl LocalPage {
+    /// Checks every record of a page, and reports the damaged ones as lost.
+    pub fn verify(partition: Partition, page: Page, cx: &mut Context) -> Self {
+        let mut entries = Vec::with_capacity(page.entries.len());
+        for (stored_key, stored) in page.entries {
+            // This node cannot have written an invalid key, so there is nothing to rebuild.
+            let Some(key) = stored_name(&stored_key) else { continue };
+            let sealed = Sealed::from_stored(stored).ok();
+            let intact = sealed.filter(|sealed| sealed.verify(partition, &key).is_ok());
+            if intact.is_none() {
+                cx.record_lost(&RecordId::own(partition, &key));
+            }
+            entries.push((key, intact));
+        }
+        Self::new(entries, page.done)
+    }
+
+    /// How this page differs from what a peer holds of a range.
+    pub fn difference(&self, round: RoundNumber, range: &SyncRange) -> SyncDifference {
+        // The page may end before the range does.
+        let end = self.end.clone().filter(|last| range.end.as_ref().is_none_or(|end| last < end));
+        let inside = |key: &Key| {
+            end.iter().chain(&range.end).all(|end| key <= end)
+                && range.leaves.contains(leaf_of(key))
+        };
+        let theirs = range.held.iter().filter(|(key, _)| inside(key));
+        let mut theirs: BTreeMap<&Key, RecordHash> =
+            theirs.map(|(key, hash)| (key, *hash)).collect();
+        let (mut records, mut wanted) = (Vec::new(), Vec::new());
+        for (key, sealed) in self.entries.iter().filter(|(key, _)| inside(key)) {
+            let Some(sealed) = sealed else { continue };
+            let hash = theirs.remove(key);
+            if hash.is_none_or(|hash| hash != sealed.hash()) {
+                records.push((key.clone(), sealed.clone()));
+                wanted.extend(hash.map(|_| key.clone()));
+            }
+        }
+        wanted.extend(theirs.into_keys().cloned());
+        wanted.sort_unstable();
+        SyncDifference { round, end, records, wanted }
+    }
+
+    fn new(entries: Vec<(Key, Option<Sealed>)>, is_last: bool) -> Self {
+        let end = entries.last().filter(|_| !is_last).map(|(key, _)| key.clone());
+        Self { entries, end }
+    }
+}
+
+/// Decodes a peer's records. Fails if any of them is invalid.
+pub fn open_records(
+    partition: Partition,
+    records: &[(Key, Sealed)],
+    cx: &Context,
+) -> Result<Vec<Received>, &'static str> {
+    let open = |(key, sealed): &(Key, Sealed)| match sealed.open(partition, key) {
+        Ok(record) if cx.env.key_belongs_to(partition, key) => {
+            Ok(Received { key: key.clone(), record, sealed: sealed.clone() })
+        }
+        _ => Err("a record is damaged, or of another partition"),
+    };
+    records.iter().map(open).collect()
+}
+
+/// Reports a peer that violated the protocol.
+pub fn reject(node: NodeId, why: &'static str, cx: &mut Context) {
+    cx.env.stats.syncs_refused += 1;
+    cx.rpc.peers.warn_once(node, why, Event::SyncRefused, &mut cx.env);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::tree::LeafSet;
+    use proptest::prelude::*;
+
+    fn key(number: u8) -> Key {
+        Key::new(format!("{number:03}")).unwrap()
+    }
+
+    /// A distinct encoding for each version. These tests never decode it.
+    fn sealed(version: u8) -> Sealed {
+        Sealed::from_stored(vec![0, 0, 0, 0, version].into()).unwrap()
+    }
+
+    fn stored(held: &BTreeMap<u8, u8>) -> Vec<(Key, Option<Sealed>)> {
+        held.iter().map(|(&number, &version)| (key(number), Some(sealed(version)))).collect()
+    }
+
+    proptest! {
+        /// Two replicas with different page sizes walk a partition. Each key that differs is found
+        /// once, on the sides that need it, and no other key is.
+        #[test]
+        fn a_paged_walk_finds_each_difference_once(
+            ours in prop::collection::btree_map(0..60u8, 0..3u8, 0..40),
+            theirs in prop::collection::btree_map(0..60u8, 0..3u8, 0..40),
+            own_page in 1..9usize, their_page in 1..9usize, leaves in any::<u64>(),
+        ) {
+            let leaves = LeafSet(leaves);
+            let (own, other) = (stored(&ours), stored(&theirs));
+            let behind = |all: &[(Key, Option<Sealed>)], after: &Option<Key>, most: usize| {
+                let left: Vec<_> =
+                    all.iter().filter(|(key, _)| after.as_ref().is_none_or(|a| key > a)).cloned().collect();
+                let page: Vec<_> = left.iter().take(most).cloned().collect();
+                (page, left.len() <= most)
+            };
+            let (mut after, mut fetched, mut wanted) = (None, vec![], vec![]);
+            loop {
+                let (page, done) = behind(&own, &after, own_page);
+                let end = page.last().map(|(key, _)| key.clone()).filter(|_| !done);
+                let inside = page.iter().filter(|(key, _)| leaves.contains(leaf_of(key)));
+                let held = inside.map(|(key, s)| (key.clone(), s.as_ref().unwrap().hash())).collect();
+                let from = after.as_ref().map(|key: &Key| key.bytes().clone()).unwrap_or_default();
+                let round = RoundNumber(1);
+                let range = SyncRange { round, leaves, after: from, end: end.clone(), held };
+                let (page, done) = behind(&other, &after, their_page);
+                let found = LocalPage::new(page, done).difference(round, &range);
+                fetched.extend(found.records.into_iter().map(|(key, _)| key));
+                wanted.extend(found.wanted);
+                match found.end.or(end) {
+                    Some(end) => {
+                        prop_assert!(after.as_ref().is_none_or(|after| *after < end));
+                        after = Some(end);
+                    }
+                    None => break,
+                }
+            }
+            let differs = |number: &u8| {
+                ours.get(number) != theirs.get(number) && leaves.contains(leaf_of(&key(*number)))
+            };
+            let expected = |side: &BTreeMap<u8, u8>| -> Vec<Key> {
+                side.keys().filter(|number| differs(number)).map(|&number| key(number)).collect()
+            };
+            prop_assert_eq!(fetched, expected(&theirs));
+            prop_assert_eq!(wanted, expected(&ours));
+        }
+    }
+}

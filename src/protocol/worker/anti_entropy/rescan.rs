@@ -1,0 +1,206 @@
+//! Reads whole partitions, to compute a Merkle tree that was not saved and to scrub.
+//!
+//! A partition is read in pages while it is being written. A page may show a key before or after
+//! an outstanding commit, but a tree counts only reported commits. Each key that is written between
+//! a page's request and its result is therefore tracked, and its reported hash overrides the page.
+//!
+//! A scrub verifies every record and compares the tree with the store. Damaged records are rebuilt
+//! from the other replicas, and a tree that disagrees is replaced.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+
+use super::page::LocalPage;
+use super::rate_limit::duration;
+use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::tree::Tree;
+use crate::protocol::worker::continuation::{Reading, Timer, TreeChange};
+use crate::protocol::worker::services::{Context, RETRY_MS};
+use crate::types::{Key, Mono, Partition, RecordHash};
+
+/// Bytes that are read at a time: a few milliseconds of disk time.
+const PAGE_BYTES: u32 = 256 << 10;
+
+/// Why a partition is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RescanReason {
+    /// Its tree is not known, or cannot be trusted.
+    Unknown,
+    Scrub,
+}
+
+/// The partitions to read, one at a time.
+#[derive(Debug, Default)]
+pub struct Rescans {
+    /// At most one entry for each partition.
+    queue: VecDeque<(Partition, RescanReason)>,
+    queued: BTreeSet<Partition>,
+    active: Option<Scan>,
+    /// Partitions whose last rescan failed.
+    unreadable: BTreeSet<Partition>,
+}
+
+/// A rescan that has reached the end of its partition.
+#[derive(Debug)]
+pub struct Completed {
+    pub partition: Partition,
+    pub reason: RescanReason,
+    pub tree: Tree,
+    /// How long the rate limit delays the next rescan, in microseconds.
+    pub pause: u64,
+}
+
+#[derive(Debug)]
+struct Scan {
+    partition: Partition,
+    reason: RescanReason,
+    /// The tree of all keys up to `cursor`.
+    tree: Tree,
+    /// The last key that was read. Empty at the start.
+    cursor: Bytes,
+    /// The reported hash of each key that was written since the page was requested.
+    written: BTreeMap<Key, Option<RecordHash>>,
+}
+
+impl Rescans {
+    /// The partition that is being read.
+    pub fn active(&self) -> Option<Partition> {
+        self.active.as_ref().map(|scan| scan.partition)
+    }
+
+    /// Whether a partition is being read, or is queued.
+    pub fn is_due(&self, partition: Partition) -> bool {
+        self.active() == Some(partition) || self.queued.contains(&partition)
+    }
+
+    /// Whether the last rescan of a partition failed. It is retried, but nothing may wait for it.
+    pub fn is_unreadable(&self, partition: Partition) -> bool {
+        self.unreadable.contains(&partition)
+    }
+
+    pub fn request(&mut self, partition: Partition, reason: RescanReason, cx: &mut Context) {
+        // A scrub in progress is not queued again, however long it takes.
+        if reason == RescanReason::Scrub && self.is_due(partition) {
+            return;
+        }
+        if !self.queued.insert(partition) {
+            self.queue.retain(|&(queued, _)| queued != partition);
+        }
+        match reason {
+            // An unknown tree blocks comparisons, so it goes first.
+            RescanReason::Unknown => self.queue.push_front((partition, reason)),
+            RescanReason::Scrub => self.queue.push_back((partition, reason)),
+        }
+        if self.active.is_none() {
+            self.start_next_at(cx.env.now.mono, cx);
+        }
+    }
+
+    /// Activates the first queued rescan, and arms the timer for its first page.
+    pub fn start_next_at(&mut self, at: Mono, cx: &mut Context) {
+        if self.activate_next() {
+            cx.env.arm(at, Timer::Rescan);
+        }
+    }
+
+    /// Activates the first queued rescan. Returns false if there is none.
+    pub fn activate_next(&mut self) -> bool {
+        let Some((partition, reason)) = self.queue.pop_front() else { return false };
+        // From now on the partition can be queued again.
+        self.queued.remove(&partition);
+        let (tree, cursor, written) = (Tree::default(), Bytes::new(), BTreeMap::new());
+        self.active = Some(Scan { partition, reason, tree, cursor, written });
+        true
+    }
+
+    /// Requests the next page. `has_commits` tells whether the partition has outstanding commits.
+    pub fn read_page(&mut self, has_commits: bool, cx: &mut Context) {
+        let Some(scan) = &mut self.active else { return };
+        scan.written.clear();
+        if has_commits {
+            for (key, before) in cx.store.pending_bases(scan.partition) {
+                scan.written.entry(key).or_insert(before);
+            }
+        }
+        let reading = Reading::Rescan(scan.partition);
+        cx.store.scan_records(scan.partition, &scan.cursor, PAGE_BYTES, reading, &mut cx.env);
+    }
+
+    /// Takes in a page. After the last one, the caller must start the next rescan.
+    pub fn on_page(
+        &mut self,
+        partition: Partition,
+        result: Result<Page, ReadFailed>,
+        cx: &mut Context,
+    ) -> Option<Completed> {
+        let Ok(page) = result else {
+            // An unreadable block must not hold up the other partitions.
+            self.unreadable.insert(partition);
+            if let Some(scan) = self.active.take()
+                && self.queued.insert(partition)
+            {
+                self.queue.push_back((partition, scan.reason));
+            }
+            self.start_next_at(cx.env.now.mono.after_millis(RETRY_MS), cx);
+            return None;
+        };
+        let bytes: usize = page.entries.iter().map(|(key, value)| key.len() + value.len()).sum();
+        let page = LocalPage::verify(partition, page, cx);
+        let scan = self.active.as_mut()?;
+        let rate = match scan.reason {
+            RescanReason::Unknown => cx.env.config.tuning.sync_bytes_per_second,
+            RescanReason::Scrub => {
+                cx.env.stats.records_scrubbed += page.entries.len() as u64;
+                cx.env.config.tuning.scrub_bytes_per_second
+            }
+        };
+        let pause = duration(bytes as u64, rate);
+        if scan.absorb(page) {
+            cx.env.arm(cx.env.now.mono.after_micros(pause), Timer::Rescan);
+            return None;
+        }
+        let Scan { partition, reason, tree, .. } = self.active.take()?;
+        self.unreadable.remove(&partition);
+        Some(Completed { partition, reason, tree, pause })
+    }
+
+    /// A commit was issued for a key whose hash was `before`.
+    pub fn on_write(&mut self, partition: Partition, key: &Key, before: Option<RecordHash>) {
+        if let Some(scan) = self.scan_of(partition) {
+            scan.written.entry(key.clone()).or_insert(before);
+        }
+    }
+
+    pub fn on_committed(&mut self, partition: Partition, key: &Key, change: TreeChange) {
+        let Some(scan) = self.scan_of(partition) else { return };
+        scan.written.insert(key.clone(), change.after);
+        if key.bytes() <= &scan.cursor {
+            scan.tree.change(key, change.before, change.after);
+        }
+    }
+
+    fn scan_of(&mut self, partition: Partition) -> Option<&mut Scan> {
+        self.active.as_mut().filter(|scan| scan.partition == partition)
+    }
+}
+
+impl Scan {
+    /// Adds a page to the tree, and moves the cursor. Returns whether another page follows.
+    fn absorb(&mut self, page: LocalPage) -> bool {
+        let LocalPage { entries, end } = page;
+        let hashes = entries.into_iter().map(|(key, sealed)| (key, sealed.map(|it| it.hash())));
+        let mut hashes: BTreeMap<Key, Option<RecordHash>> = hashes.collect();
+        for (key, hash) in std::mem::take(&mut self.written) {
+            if key.bytes() > &self.cursor && end.as_ref().is_none_or(|end| key <= *end) {
+                hashes.insert(key, hash);
+            }
+        }
+        for (key, hash) in hashes {
+            self.tree.change(&key, None, hash);
+        }
+        let Some(end) = end else { return false };
+        self.cursor = end.bytes().clone();
+        true
+    }
+}

@@ -1,0 +1,138 @@
+//! Decides when to exchange with which peer.
+
+use std::collections::BTreeSet;
+
+use super::overlap::Overlap;
+use super::queue::Queue;
+use crate::protocol::worker::continuation::{Goal, Signal, Timer};
+use crate::protocol::worker::services::Context;
+use crate::types::{LANES, NodeId, Partition};
+
+/// A returning peer gets `sync_interval / DELAY_DIVISOR` for hint replay before it is compared: 30
+/// seconds by default. A failed comparison is retried after the same delay.
+const DELAY_DIVISOR: u64 = 20;
+
+/// The exchanges that are due now or later.
+#[derive(Debug, Default)]
+pub struct Schedule {
+    /// Exchanges that are due now, or running.
+    pub queue: Queue,
+    /// Exchanges with a retry timer.
+    retries: BTreeSet<(Goal, NodeId)>,
+    /// Comparisons that left partitions to transfers. They run again after the next view.
+    deferred: BTreeSet<(Goal, NodeId)>,
+    /// Peers with a comparison timer.
+    delayed: BTreeSet<NodeId>,
+    /// Peers that lack a write with no hint. This node leads the comparison, whatever their names.
+    owed: BTreeSet<NodeId>,
+}
+
+impl Schedule {
+    pub fn request(&mut self, goal: Goal, node: NodeId, cx: &mut Context) {
+        if may_answer(node, cx) && self.queue.push(goal, node) {
+            cx.env.signal(Signal::SessionWanted);
+        }
+    }
+
+    /// Requests the periodic comparison with every peer.
+    pub fn on_interval(&mut self, cx: &mut Context) {
+        let next = cx.env.now.mono.after_micros(cx.env.config.tuning.sync_interval);
+        cx.env.arm(next, Timer::Compare);
+        let Some(view) = cx.env.view().cloned() else { return };
+        for &node in view.ids.values() {
+            self.compare(node, false, cx);
+        }
+    }
+
+    pub fn compare_soon(&mut self, node: NodeId, cx: &mut Context) {
+        if self.delayed.insert(node) {
+            arm_delay(Timer::CompareWith(node), cx);
+        }
+    }
+
+    pub fn owe_comparison(&mut self, node: NodeId, cx: &mut Context) {
+        self.owed.insert(node);
+        self.compare_soon(node, cx);
+    }
+
+    /// Compares with a peer that has come back, once its hints have been replayed.
+    pub fn on_peer_timer(&mut self, node: NodeId, has_hints: bool, cx: &mut Context) {
+        self.delayed.remove(&node);
+        if !cx.rpc.peers.is_reachable(node) {
+            return;
+        }
+        if has_hints {
+            self.compare_soon(node, cx);
+        } else {
+            let is_owed = self.owed.remove(&node);
+            self.compare(node, is_owed, cx);
+        }
+    }
+
+    pub fn retry_later(&mut self, goal: Goal, node: NodeId, cx: &mut Context) {
+        if self.retries.insert((goal, node)) {
+            arm_delay(Timer::SyncRetry(goal, node), cx);
+        }
+    }
+
+    pub fn on_retry_timer(&mut self, goal: Goal, node: NodeId, cx: &mut Context) {
+        if self.retries.remove(&(goal, node)) {
+            self.request(goal, node, cx);
+        }
+    }
+
+    pub fn defer(&mut self, goal: Goal, node: NodeId) {
+        self.deferred.insert((goal, node));
+    }
+
+    pub fn retry_deferred(&mut self, cx: &mut Context) {
+        for (goal, node) in std::mem::take(&mut self.deferred) {
+            self.retry_later(goal, node, cx);
+        }
+    }
+
+    pub fn cancel(&mut self, matches: impl Fn(Goal) -> bool) {
+        self.queue.cancel(&matches);
+        self.retries.retain(|(goal, _)| !matches(*goal));
+    }
+
+    /// Requests a comparison of every lane that is shared with `node`, if this node leads.
+    fn compare(&mut self, node: NodeId, is_owed: bool, cx: &mut Context) {
+        let Some(view) = cx.env.view().cloned() else { return };
+        let leads = is_owed || view.name_of(node).is_some_and(|name| view.name < *name);
+        if !leads || !cx.rpc.peers.is_reachable(node) {
+            return;
+        }
+        let overlap = Overlap::new(&view, node);
+        for lane in 0..LANES {
+            if cx.env.owns(Partition(lane)) && overlap.in_lane(lane).next().is_some() {
+                self.request(Goal::Compare(lane), node, cx);
+            }
+        }
+    }
+}
+
+/// Whether a peer can be expected to answer. The reachability of a fenced node is never updated.
+pub fn may_answer(node: NodeId, cx: &Context) -> bool {
+    cx.rpc.peers.is_reachable(node) && !cx.env.is_unknown_peer(node)
+}
+
+fn arm_delay(timer: Timer, cx: &mut Context) {
+    let delay = cx.env.config.tuning.sync_interval / DELAY_DIVISOR;
+    cx.env.arm(cx.env.now.mono.after_micros(delay), timer);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::worker::services::testing::node_id;
+
+    #[test]
+    fn a_returning_peer_is_compared_only_after_its_hints_are_replayed() {
+        let (cx, mut schedule) = (&mut Context::for_test(3), Schedule::default());
+        schedule.on_peer_timer(node_id(1), true, cx);
+        assert_eq!(schedule.queue.waiting(), 0);
+        schedule.on_peer_timer(node_id(1), false, cx);
+        assert_eq!(schedule.queue.begin(|_| false), Some((Goal::Compare(0), node_id(1))));
+    }
+}

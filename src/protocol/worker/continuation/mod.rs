@@ -1,0 +1,214 @@
+//! Continuations: what resumes when a timer fires, a peer answers, a read returns or a commit ends.
+//!
+//! A component hands one of these values to a service. The service returns it to the dispatcher,
+//! which calls the component. Services therefore never call components.
+
+mod anti_entropy;
+mod gc;
+mod ids;
+mod replica;
+
+use std::sync::Arc;
+
+pub use self::anti_entropy::*;
+pub use self::gc::*;
+pub use self::ids::*;
+pub use self::replica::*;
+use crate::protocol::message::{CallId, DataMessage, RoundMessage, WriteAnswer};
+use crate::protocol::record::{Record, Sealed};
+use crate::protocol::rounds::Ghosts;
+use crate::protocol::step::Effect;
+use crate::types::{Key, NodeId, NodeName, Partition, RecordHash, RoundNumber, TraceContext};
+
+/// What a timer is for. Timers of requests and calls are cancelled when these end, which bounds
+/// their number by the work in flight.
+#[derive(Debug)]
+pub enum Timer {
+    Request(OpId),
+    Forward(OpId),
+    Call(CallId),
+    Replay(NodeName),
+    Probe(NodeId),
+    ForwardSession(NodeId, u16),
+    RebuildRecord(Partition, Key),
+    RebuildPartitions,
+    Startup,
+    SaveTrees,
+    LoadTrees,
+    Rescan,
+    Scrub,
+    Compare,
+    CompareWith(NodeId),
+    SyncRetry(Goal, NodeId),
+    Sync(SessionId),
+    /// A replica timeout ago, a write was refused because one side lacked a placement version.
+    StaleView(OpId, usize),
+    /// Resend a write to a replica that lacked a placement version.
+    RetryReplica(OpId, usize),
+    /// A replica has left a write unanswered for several replica timeouts.
+    Overdue(OpId, usize),
+    Rebalance,
+    Cleanup,
+    GcSweep,
+    GcRound(Partition),
+    GcStateQuery,
+}
+
+/// Who waits for a peer's answer.
+#[derive(Debug)]
+pub enum Purpose {
+    Read { op: OpId, ask: usize },
+    Replicate { op: OpId, ask: usize },
+    Forward { op: OpId },
+    Scan { op: OpId },
+    Rebuild(RebuildId),
+    ReadRepair { key: Key },
+    Replay { delivery: DeliveryId },
+    Sync { session: SessionId },
+}
+
+/// Who waits for a read or a scan of the store.
+#[derive(Debug)]
+pub enum Reading {
+    /// The tasks that are queued on a record.
+    Record(RecordId),
+    QuorumRead {
+        op: OpId,
+        ask: usize,
+        id: RecordId,
+        version: CacheVersion,
+    },
+    Replica(ReplicaRead),
+    LocalScan {
+        op: OpId,
+    },
+    ReplicaScan(ReplicaScan),
+    CountHints,
+    Replay(NodeName),
+    /// A stage of startup.
+    Startup(usize),
+    SavedTrees,
+    Rescan(Partition),
+    SyncLocal(SessionId),
+    SyncPage(Box<ServedPage>),
+    SyncKey(ServedKey),
+    GcSweep,
+    GcDrain(Partition),
+    Quarantine(Partition),
+    PastCut(PastRead),
+    Cleanup(Partition),
+}
+
+impl Reading {
+    /// The record, if a single one is being read.
+    pub fn record(&self) -> Option<&RecordId> {
+        match self {
+            Self::Record(id) | Self::QuorumRead { id, .. } => Some(id),
+            Self::Replica(read) => Some(&read.id),
+            Self::SyncKey(request) => Some(&request.id),
+            _ => None,
+        }
+    }
+}
+
+/// Work on one record, which runs once the record is in memory.
+#[derive(Debug)]
+pub enum Task {
+    /// Apply a client's write.
+    Write(OpId),
+    /// Show the record to a coordinator that is not a replica, before it writes.
+    Consult(OpId),
+    Merge(Incoming, Waiter),
+    /// Delete the hint if it still has this hash.
+    DropHint(RecordHash),
+    /// Tell tombstone GC whether the record is durable and still has this hash.
+    Look {
+        look: LookId,
+        at: usize,
+        hash: RecordHash,
+    },
+    /// Collect the record if it still has this hash.
+    Cut(RecordHash),
+    /// Drop the siblings that were superseded by a record that a missed GC round collected.
+    Bury(Arc<Ghosts>),
+}
+
+/// Who is told, exactly once, that a change is durable or was refused.
+#[derive(Debug)]
+pub enum Waiter {
+    None,
+    /// A coordinator, about its local copy or hint.
+    Replicate {
+        op: OpId,
+        ask: usize,
+    },
+    Peer(PeerWaiter),
+    /// A peer that deletes its hint when it gets the answer, so an fsync must come first.
+    HintHolder(PeerWaiter),
+    /// The same peer, after the fsync.
+    Synced(Partition, PeerWaiter),
+    RecordRebuilt,
+    Batch(BatchId),
+    PartitionRebuilt(Partition),
+    Gc(Partition, Box<Durable>),
+    Cleanup(Partition),
+    /// The delivery of a hint to all replicas, of which this node is one.
+    Delivered(DeliveryId),
+}
+
+/// An event that another component must react to. The dispatcher delivers it within the same step.
+#[derive(Debug)]
+pub enum Signal {
+    HintDropped(NodeId),
+    RecordLost(Partition, Key),
+    PartitionLost(Partition),
+    /// Data may be stored of a partition that this node does not replicate.
+    Orphaned(Partition),
+    SessionWanted,
+    Synced(Goal, NodeId),
+    /// A GC message from this node to itself.
+    GcMessage(Partition, RoundMessage),
+    GcStateKnown(Partition),
+    GcRoundMissed(Partition, RoundNumber),
+    Quarantined(Partition),
+}
+
+/// A record to merge, with its encoding if that is at hand.
+#[derive(Debug)]
+pub struct Incoming {
+    pub record: Arc<Record>,
+    pub sealed: Option<Sealed>,
+    /// The oldest GC round that it derives from. [`RoundNumber::MAX`] for a record built here from
+    /// records in memory, under which no round can close.
+    pub round: RoundNumber,
+}
+
+impl From<Record> for Incoming {
+    fn from(record: Record) -> Self {
+        Self { record: Arc::new(record), sealed: None, round: RoundNumber::MAX }
+    }
+}
+
+/// A peer that waits for the answer to a write.
+#[derive(Debug)]
+pub struct PeerWaiter {
+    pub to: NodeId,
+    pub call: CallId,
+    pub trace: Option<TraceContext>,
+    /// The hash of the record that it sent.
+    pub hash: RecordHash,
+}
+
+impl PeerWaiter {
+    pub fn answer(self, partition: Partition, answer: WriteAnswer) -> Effect {
+        let message = DataMessage::WriteReply(self.call, answer);
+        Effect::Send { to: self.to, trace: self.trace, partition, message }
+    }
+}
+
+/// The size of a hint before and after a commit. `None` means that there is no hint.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HintChange {
+    pub before: Option<u64>,
+    pub after: Option<u64>,
+}

@@ -1,0 +1,28 @@
+//! Requests from peers that wait for the local store.
+
+use super::ids::{CacheVersion, RecordId, Sender};
+use crate::protocol::message::{CallId, Known};
+use crate::types::{Partition, RoundNumber};
+
+/// A peer's read that waits for the store.
+#[derive(Debug)]
+pub struct ReplicaRead {
+    pub sender: Sender,
+    pub call: CallId,
+    pub id: RecordId,
+    /// The version of the record that the peer already has.
+    pub known: Option<Known>,
+    pub version: CacheVersion,
+    /// The GC round when the request arrived. The store may be read at any time after that.
+    pub round: RoundNumber,
+}
+
+/// A peer's scan that waits for the store.
+#[derive(Debug)]
+pub struct ReplicaScan {
+    pub sender: Sender,
+    pub call: CallId,
+    pub partition: Partition,
+    /// The GC round when the request arrived.
+    pub round: RoundNumber,
+}

@@ -1,0 +1,268 @@
+//! Counting the acknowledgements of one replicated record.
+//!
+//! Each replica is a *target*, with a slot to fill in every live placement version that lists it.
+//! Two tallies are kept per version: who *stores* the record, and who *counts* toward W. A strict
+//! request counts no hints, and no request counts a hint while its replica is still awaited. Both
+//! tallies count distinct nodes in distinct slots.
+
+use std::collections::BTreeSet;
+use std::ops::{Index, IndexMut};
+use std::sync::Arc;
+
+use crate::protocol::defect::Defect;
+use crate::protocol::message::PlacementTag;
+use crate::protocol::placement::{LIVE_MAX, Versions};
+use crate::protocol::quorum::{Consistency, Tally};
+use crate::protocol::worker::services::{Env, Needed, Route};
+use crate::types::{NodeId, NodeName};
+
+/// Who was asked to store a record, and who has. It is indexed by ask number.
+#[derive(Debug)]
+pub struct Acks {
+    route: Arc<Route>,
+    needed: Needed,
+    strict: bool,
+    /// The route's versions that have since retired. Nobody reads them, so they need no quorum.
+    retired: Versions,
+    asks: Vec<Ask>,
+    stored: [Tally; LIVE_MAX],
+    counted: [Tally; LIVE_MAX],
+    /// All acknowledgements, duplicates included. Only a seeded defect uses it.
+    total: usize,
+}
+
+/// One node that was asked to fill one target's slot.
+#[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about one ask")]
+pub struct Ask {
+    pub target: usize,
+    pub node: NodeId,
+    /// Whether the node is to store a hint for the target.
+    pub hint: bool,
+    /// The versions in which it fills the slot.
+    pub versions: Versions,
+    pub state: AskState,
+    /// The newest version that the coordinator knew when it last sent the record.
+    pub sent_under: PlacementTag,
+    /// The node refused because its view or the coordinator's is stale, and will be asked again.
+    pub stale: bool,
+    /// The coordinator's view is the stale one. It resends the record when its view changes.
+    pub behind: bool,
+    /// How often the node has refused because it does not know yet that it is a replica.
+    pub retries: u32,
+    /// Late for so long that hints for the node count, whether or not it answers.
+    pub overdue: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AskState {
+    Outstanding,
+    /// Timed out, and another node was asked. Its answer still counts.
+    Late,
+    Stored,
+    Failed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteProgress {
+    Quorum,
+    Waiting,
+    /// There is no quorum, and no answer is awaited.
+    Exhausted,
+}
+
+impl AskState {
+    /// Whether an answer may still arrive.
+    pub fn is_open(self) -> bool {
+        matches!(self, Self::Outstanding | Self::Late)
+    }
+}
+
+impl Acks {
+    pub fn new(route: Arc<Route>, consistency: Consistency, strict: bool) -> Self {
+        Self {
+            needed: route.needed(consistency, strict),
+            route,
+            strict,
+            retired: Versions::NONE,
+            asks: Vec::new(),
+            stored: Default::default(),
+            counted: Default::default(),
+            total: 0,
+        }
+    }
+
+    pub fn asks(&self) -> &[Ask] {
+        &self.asks
+    }
+
+    /// Adds an outstanding ask and returns its number.
+    pub fn add(&mut self, target: usize, node: NodeId, hint: bool, versions: Versions) -> usize {
+        self.asks.push(Ask {
+            target,
+            node,
+            hint,
+            versions,
+            state: AskState::Outstanding,
+            sent_under: PlacementTag::default(),
+            stale: false,
+            behind: false,
+            retries: 0,
+            overdue: false,
+        });
+        self.asks.len() - 1
+    }
+
+    /// The node has stored the record durably.
+    pub fn acknowledge(&mut self, ask: usize) {
+        let Ask { target, node, hint, versions, .. } = self.asks[ask];
+        self.asks[ask].state = AskState::Stored;
+        self.total += 1;
+        versions.places().for_each(|place| self.stored[place].ack(target, node));
+        if !hint {
+            versions.places().for_each(|place| self.counted[place].ack(target, node));
+        }
+        self.count_hints(target);
+    }
+
+    /// Counts the hints for a target, unless the replica itself is still awaited. A quorum read
+    /// finds a write on the replicas, but not one that waits in a hint for a reachable replica.
+    pub fn count_hints(&mut self, target: usize) {
+        let awaited = |a: &Ask| a.target == target && !a.hint && a.state.is_open() && !a.overdue;
+        if self.strict || self.asks.iter().any(awaited) {
+            return;
+        }
+        let is_stored = |a: &&Ask| a.target == target && a.hint && a.state == AskState::Stored;
+        for Ask { node, versions, .. } in self.asks.iter().filter(is_stored) {
+            versions.places().for_each(|place| self.counted[place].ack(target, *node));
+        }
+    }
+
+    /// Withdraws the acknowledgements of fenced nodes. Their asks are outstanding again.
+    pub fn discard(&mut self, fenced: &[NodeId]) {
+        for node in fenced {
+            self.stored.iter_mut().chain(&mut self.counted).for_each(|tally| tally.forget(*node));
+        }
+        for ask in &mut self.asks {
+            if ask.state == AskState::Stored && fenced.contains(&ask.node) {
+                ask.state = AskState::Outstanding;
+            }
+        }
+    }
+
+    /// Retires the route's versions that precede the oldest live one. If the route does not know
+    /// that version, none retire, because the replicas that are read now may store nothing.
+    pub fn update_retired(&mut self, env: &Env) {
+        let oldest = env.view().map(|view| view.oldest().tag());
+        self.retired = oldest.map_or(Versions::NONE, |oldest| self.route.before(oldest));
+    }
+
+    pub fn has_retired_versions(&self) -> bool {
+        !self.retired.is_empty()
+    }
+
+    /// The versions in which a target must store the record.
+    pub fn wanted(&self, target: usize) -> Versions {
+        self.route.targets[target].versions.without(self.retired)
+    }
+
+    /// The versions in which a target's slot is empty and has no outstanding ask.
+    pub fn unfilled(&self, target: usize) -> Versions {
+        let wanted = self.wanted(target);
+        let filled = wanted.places().filter(|&place| self.stored[place].holds(target));
+        let empty = wanted.without(filled.fold(Versions::NONE, Versions::with));
+        let pending = |ask: &&Ask| ask.target == target && ask.state == AskState::Outstanding;
+        self.asks.iter().filter(pending).fold(empty, |empty, ask| empty.without(ask.versions))
+    }
+
+    pub fn progress(&self, env: &Env) -> WriteProgress {
+        let count = |place: usize| {
+            if self.retired.contains(place) {
+                usize::MAX
+            } else if env.has(Defect::CountNodeTwice) {
+                self.total
+            } else if env.has(Defect::CountHomeAndHint) {
+                let counted = self.stored_asks().filter(|ask| !(ask.hint && self.strict));
+                counted.map(|ask| ask.node).collect::<BTreeSet<_>>().len()
+            } else {
+                self.counted[place].count(|slot| self.route.targets[slot].node)
+            }
+        };
+        if self.needed.met(count) {
+            WriteProgress::Quorum
+        } else if self.is_idle() {
+            WriteProgress::Exhausted
+        } else {
+            WriteProgress::Waiting
+        }
+    }
+
+    /// The largest W of any live version.
+    pub fn needed(&self) -> usize {
+        self.needed.most()
+    }
+
+    /// Whether every replica stores the record or has a hint waiting for it.
+    pub fn is_complete(&self) -> bool {
+        let filled = |at| self.wanted(at).places().all(|place| self.stored[place].holds(at));
+        (0..self.route.targets.len()).all(filled)
+    }
+
+    /// Whether no answer is awaited.
+    pub fn is_idle(&self) -> bool {
+        !self.asks.iter().any(|ask| ask.state.is_open())
+    }
+
+    /// Whether a majority of the replicas themselves have stored the record, in every live version.
+    pub fn has_majority(&self) -> bool {
+        self.is_majority(|state| state == AskState::Stored)
+    }
+
+    /// Whether they have not, but the answers that are still open could make a majority.
+    pub fn is_majority_pending(&self) -> bool {
+        !self.has_majority() && self.is_majority(|state| state != AskState::Failed)
+    }
+
+    /// The sorted names of the nodes that store the record in an ask that `include` selects.
+    pub fn holders(&self, include: impl Fn(&Ask) -> bool) -> Vec<NodeName> {
+        let asks = self.stored_asks().filter(|ask| include(ask));
+        let mut names: Vec<_> =
+            asks.filter_map(|ask| self.route.view.name_of(ask.node).cloned()).collect();
+        names.sort();
+        names.dedup();
+        names
+    }
+
+    /// The replicas that are not known to store the record.
+    pub fn missing(&self) -> Vec<NodeName> {
+        let stores = |target| self.stored_asks().any(|ask| ask.target == target && !ask.hint);
+        let missing = self.route.targets.iter().enumerate().filter(|&(at, _)| !stores(at));
+        missing.map(|(_, target)| target.name.clone()).collect()
+    }
+
+    fn stored_asks(&self) -> impl Iterator<Item = &Ask> {
+        self.asks.iter().filter(|ask| ask.state == AskState::Stored)
+    }
+
+    fn is_majority(&self, counts: impl Fn(AskState) -> bool) -> bool {
+        self.route.needed(Consistency::Quorum, false).met(|place| {
+            let is_in = |ask: &&Ask| !ask.hint && ask.versions.contains(place) && counts(ask.state);
+            let count = self.asks.iter().filter(is_in).count();
+            if self.retired.contains(place) { usize::MAX } else { count }
+        })
+    }
+}
+
+impl Index<usize> for Acks {
+    type Output = Ask;
+
+    fn index(&self, ask: usize) -> &Ask {
+        &self.asks[ask]
+    }
+}
+
+impl IndexMut<usize> for Acks {
+    fn index_mut(&mut self, ask: usize) -> &mut Ask {
+        &mut self.asks[ask]
+    }
+}

@@ -1,0 +1,419 @@
+//! Admitting client requests, and forwarding writes to a better coordinator (Dynamo, section 4.5).
+//!
+//! Any node coordinates a read. A write goes to a replica that is in sync, if one is reachable.
+//!
+//! A write is forwarded a second time only on proof that the first receiver did not start it, or if
+//! that receiver is gone and the write has a request ID: the client would retry in the same way. The
+//! next coordinator looks for the first attempt before it writes. A receiver that is only silent may
+//! still run the write later, so the write is forwarded again only if write history makes that
+//! harmless. Otherwise the receiver is awaited until the deadline.
+
+use rustc_hash::FxHashMap;
+
+use super::origin::{Origin, has_write_history};
+use super::requests::Coordinator;
+use super::sessions::{Delivery, InboundSessions, OutboundSessions, Permit};
+use super::timing::{SILENCE_MAX, silence_ends};
+use super::write::ClientWrite;
+use crate::protocol::defect::Defect;
+use crate::protocol::message::{CallId, DataMessage, OpenSession, Pass, PassAnswer, Session};
+use crate::protocol::op::{Action, Failure, Op, Outcome, Reason};
+use crate::protocol::placement::Version;
+use crate::protocol::quorum::{Consistency, majority};
+use crate::protocol::step::{Event, Ticket};
+use crate::protocol::timers::TimerKey;
+use crate::protocol::worker::continuation::{OpId, Purpose, Sender, Timer};
+use crate::protocol::worker::services::{Context, Env};
+use crate::types::{Key, Mono, NodeId, Partition, TraceContext};
+
+/// Decides which node coordinates a request, and tracks the writes that other nodes coordinate.
+#[derive(Debug, Default)]
+pub struct Forwarder {
+    writes: FxHashMap<OpId, ForwardedWrite>,
+    last_op: u64,
+    inbound: InboundSessions,
+    outbound: OutboundSessions,
+}
+
+/// A write that was or will be forwarded.
+#[derive(Debug)]
+struct ForwardedWrite {
+    origin: Origin,
+    write: ClientWrite,
+    partition: Partition,
+    /// The coordinators that are left to try, best first.
+    candidates: Vec<NodeId>,
+    /// The attempt in flight.
+    sent: Option<(NodeId, CallId)>,
+    /// Nodes that were sent the write and never answered. They may have started it.
+    silent: Vec<NodeId>,
+    timer: TimerKey,
+}
+
+impl Forwarder {
+    pub fn in_flight(&self) -> usize {
+        self.writes.len()
+    }
+
+    /// Admits a client's get or put, and starts it here or forwards it.
+    pub fn on_request(
+        &mut self,
+        ticket: Ticket,
+        request: Op,
+        deadline: Mono,
+        trace: Option<TraceContext>,
+        coordinator: &mut Coordinator,
+        cx: &mut Context,
+    ) {
+        let origin = Origin::Client(ticket);
+        let Some(partition) = cx.env.view().map(|view| request.key.partition(view.partitions()))
+        else {
+            return origin.reject(Reason::NotFounded, &mut cx.env);
+        };
+        if let Some(reason) = self.refusal(request.strict, coordinator, &cx.env) {
+            return origin.reject(reason, &mut cx.env);
+        }
+        let Op { key, consistency, strict, action: Action::Put(put) } = request else {
+            return coordinator.get(origin, request, deadline, trace, cx);
+        };
+        let write = ClientWrite { key, put, consistency, strict, again: false, deadline, trace };
+        let candidates = better_coordinators(partition, &write.key, cx);
+        if candidates.is_empty() {
+            return coordinator.put(origin, write, cx);
+        }
+        cx.env.stats.passed += 1;
+        self.last_op += 1;
+        let op = OpId(self.last_op);
+        let timer = cx.env.timers.set(deadline, Timer::Forward(op));
+        let (sent, silent) = (None, vec![]);
+        let forwarded =
+            ForwardedWrite { origin, write, partition, candidates, sent, silent, timer };
+        self.writes.insert(op, forwarded);
+        self.forward(op, coordinator, cx);
+    }
+
+    /// A peer requests a session.
+    pub fn on_open_session(
+        &mut self,
+        from: NodeId,
+        partition: Partition,
+        open: OpenSession,
+        cx: &mut Context,
+    ) {
+        let nonce = self.inbound.issue((from, partition.lane()), open.boot, || cx.env.random());
+        let session = Session { boot: open.boot, nonce, now: cx.env.now.mono };
+        cx.env.send(from, partition, None, DataMessage::Session(session));
+    }
+
+    /// A peer forwards a write to this node.
+    pub fn on_forwarded_write(
+        &mut self,
+        sender: Sender,
+        partition: Partition,
+        pass: Pass,
+        coordinator: &mut Coordinator,
+        cx: &mut Context,
+    ) {
+        let Sender { from, trace, .. } = sender;
+        let Pass { call, session, sequence, deadline, key, put, consistency, strict, again } = pass;
+        let write = ClientWrite { key, put, consistency, strict, again, deadline, trace };
+        let answer = match self.inbound.receive((from, partition.lane()), session, sequence) {
+            Delivery::UnknownSession => PassAnswer::NoSession,
+            // The first delivery was or will be answered.
+            Delivery::Duplicate if !cx.env.has(Defect::RunPassedTwice) => return,
+            Delivery::First | Delivery::Duplicate => {
+                let is_admitted = self.refusal(strict, coordinator, &cx.env).is_none();
+                if is_admitted && can_coordinate(partition, &write, cx) {
+                    return coordinator.put(Origin::Peer { from, call, partition }, write, cx);
+                }
+                PassAnswer::NotBegun
+            }
+        };
+        cx.env.send(from, partition, trace, DataMessage::PassReply(call, answer));
+    }
+
+    /// A peer has issued a session.
+    pub fn on_session(
+        &mut self,
+        from: NodeId,
+        partition: Partition,
+        session: Session,
+        coordinator: &mut Coordinator,
+        cx: &mut Context,
+    ) {
+        if session.boot != cx.env.config.boot {
+            return;
+        }
+        // Each sequence number is used by one call, so none exceeds the number of calls.
+        let (link, last_sequence) = ((from, partition.lane()), cx.rpc.calls_made());
+        for op in self.outbound.open(link, session, last_sequence, cx.env.now.mono) {
+            self.forward(op, coordinator, cx);
+        }
+    }
+
+    pub fn awaits_session(&self, node: NodeId, lane: u16) -> bool {
+        self.outbound.is_requested((node, lane))
+    }
+
+    /// A session request was not answered. The writes that waited for it try another node.
+    pub fn on_session_failed(
+        &mut self,
+        node: NodeId,
+        lane: u16,
+        coordinator: &mut Coordinator,
+        cx: &mut Context,
+    ) {
+        for op in self.outbound.close((node, lane)) {
+            self.forward_elsewhere(op, node, coordinator, cx);
+        }
+    }
+
+    /// Fails every session request to a peer.
+    pub fn on_peer_unreachable(
+        &mut self,
+        node: NodeId,
+        coordinator: &mut Coordinator,
+        cx: &mut Context,
+    ) {
+        for lane in self.outbound.requested_lanes(node) {
+            self.on_session_failed(node, lane, coordinator, cx);
+        }
+    }
+
+    /// The receiver of a forwarded write has answered.
+    pub fn on_reply(
+        &mut self,
+        op: OpId,
+        answer: PassAnswer,
+        coordinator: &mut Coordinator,
+        cx: &mut Context,
+    ) {
+        let Some(forwarded) = self.writes.get_mut(&op) else { return };
+        let Some((node, _)) = forwarded.sent.take() else { return };
+        let (outcome, unchecked) = match answer {
+            PassAnswer::Ended(outcome) => (outcome, false),
+            PassAnswer::Unchecked(receipt) => (Outcome::Written(receipt), true),
+            PassAnswer::NotBegun => return self.forward_elsewhere(op, node, coordinator, cx),
+            PassAnswer::NoSession => {
+                let link = (node, forwarded.partition.lane());
+                if !self.outbound.is_requested(link) {
+                    self.outbound.close(link);
+                }
+                return self.forward(op, coordinator, cx);
+            }
+        };
+        if let Some(forwarded) = self.remove(op, &mut cx.env) {
+            forwarded.relay(outcome, unchecked, &mut cx.env);
+        }
+    }
+
+    /// The receiver has fallen silent. It gets a grace period that leaves time for another attempt.
+    pub fn on_peer_silent(&self, op: OpId, call: CallId, cx: &mut Context) {
+        if let Some(forwarded) = self.writes.get(&op) {
+            let until = silence_ends(SILENCE_MAX, forwarded.write.deadline, &cx.env);
+            cx.rpc.extend(call, until, &mut cx.env);
+        }
+    }
+
+    /// The grace period is over. The receiver has until the deadline, unless it is still silent and
+    /// another replica can safely take over.
+    pub fn on_call_timeout(
+        &mut self,
+        op: OpId,
+        call: CallId,
+        to: NodeId,
+        coordinator: &mut Coordinator,
+        cx: &mut Context,
+    ) {
+        if let Some(forwarded) = self.writes.get(&op) {
+            let can_take_over = !cx.rpc.peers.is_reachable(to)
+                && forwarded.next_candidate(cx).is_some()
+                && forwarded.survives_late_attempt(&cx.env);
+            if !can_take_over && cx.env.now.mono < forwarded.write.deadline {
+                return cx.rpc.extend(call, forwarded.write.deadline, &mut cx.env);
+            }
+        }
+        cx.rpc.cancel(call, &mut cx.env);
+        self.on_no_reply(op, coordinator, cx);
+    }
+
+    /// The receiver did not answer in time, or is gone. It may have run the write.
+    pub fn on_no_reply(&mut self, op: OpId, coordinator: &mut Coordinator, cx: &mut Context) {
+        let Some(forwarded) = self.writes.get_mut(&op) else { return };
+        if let Some((node, call)) = forwarded.sent.take() {
+            cx.rpc.cancel(call, &mut cx.env);
+            forwarded.candidates.retain(|&candidate| candidate != node);
+            forwarded.silent.push(node);
+        }
+        let all_gone = forwarded.silent.iter().all(|&node| cx.rpc.peers.is_away(node));
+        let may_retry = !forwarded.silent.is_empty()
+            && (all_gone || forwarded.survives_late_attempt(&cx.env))
+            && cx.env.now.mono < forwarded.write.deadline;
+        if may_retry && let Some(request) = forwarded.write.put.request {
+            forwarded.write.again = true;
+            cx.env.event(Event::PassedAgain(request));
+            self.forward(op, coordinator, cx);
+        } else if let Some(forwarded) = self.remove(op, &mut cx.env) {
+            forwarded.fail(&mut cx.env);
+        }
+    }
+
+    /// Why a get or put is not admitted now, if so.
+    fn refusal(&self, strict: bool, coordinator: &Coordinator, env: &Env) -> Option<Reason> {
+        let refusal = coordinator.refusal(self.in_flight(), env);
+        refusal.or_else(|| if strict { strict_refusal(env) } else { None })
+    }
+
+    /// Forwards to the first reachable candidate. If none is left, and none may have started the
+    /// write, this node coordinates it.
+    fn forward(&mut self, op: OpId, coordinator: &mut Coordinator, cx: &mut Context) {
+        let Some(forwarded) = self.writes.get_mut(&op) else { return };
+        let Some(to) = forwarded.next_candidate(cx) else {
+            return match self.remove(op, &mut cx.env) {
+                Some(it) if it.silent.is_empty() => coordinator.put(it.origin, it.write, cx),
+                Some(it) => it.fail(&mut cx.env),
+                None => {}
+            };
+        };
+        let (partition, now) = (forwarded.partition, cx.env.now.mono);
+        match self.outbound.acquire((to, partition.lane()), op, forwarded.write.deadline, now) {
+            Permit::Granted { session, sequence, deadline } => {
+                let patience = forwarded.write.deadline.micros_since(now);
+                let ClientWrite { key, put, consistency, strict, again, trace, .. } =
+                    forwarded.write.clone();
+                let message = |call| {
+                    DataMessage::Pass(Pass {
+                        call,
+                        session,
+                        sequence,
+                        deadline,
+                        key,
+                        put,
+                        consistency,
+                        strict,
+                        again,
+                    })
+                };
+                let (purpose, env) = (Purpose::Forward { op }, &mut cx.env);
+                let call =
+                    cx.rpc.call_within(to, patience, purpose, partition, trace, message, env);
+                forwarded.sent = Some((to, call));
+            }
+            Permit::Queued => {}
+            Permit::SessionNeeded => {
+                let open = OpenSession { boot: cx.env.config.boot };
+                cx.env.send(to, partition, None, DataMessage::OpenSession(open));
+                let due = now.after_micros(cx.env.config.tuning.replica_timeout);
+                cx.env.arm(due, Timer::ForwardSession(to, partition.lane()));
+            }
+        }
+    }
+
+    /// `node` did not start the write, so the next candidate is tried.
+    fn forward_elsewhere(
+        &mut self,
+        op: OpId,
+        node: NodeId,
+        coordinator: &mut Coordinator,
+        cx: &mut Context,
+    ) {
+        let Some(forwarded) = self.writes.get_mut(&op) else { return };
+        forwarded.candidates.retain(|&candidate| candidate != node);
+        forwarded.sent = None;
+        self.forward(op, coordinator, cx);
+    }
+
+    fn remove(&mut self, op: OpId, env: &mut Env) -> Option<ForwardedWrite> {
+        self.writes.remove(&op).inspect(|forwarded| env.timers.cancel(forwarded.timer))
+    }
+}
+
+impl ForwardedWrite {
+    fn next_candidate(&self, cx: &Context) -> Option<NodeId> {
+        self.candidates.iter().copied().find(|&node| cx.rpc.peers.is_reachable(node))
+    }
+
+    /// Whether write history recognises an attempt of this write that runs after its acknowledgement.
+    fn survives_late_attempt(&self, env: &Env) -> bool {
+        self.write.put.request.is_some()
+            && self.write.consistency != Consistency::One
+            && has_write_history(env)
+    }
+
+    /// Relays the coordinator's outcome to the client.
+    fn relay(self, mut outcome: Outcome, unchecked: bool, env: &mut Env) {
+        if let Outcome::Failed(failure) = &mut outcome {
+            failure.maybe_applied |= !self.silent.is_empty();
+        }
+        let Outcome::Written(receipt) = outcome else { return self.origin.reply(outcome, env) };
+        // At the base feature level the coordinator cannot report an unchecked write, but a sloppy
+        // quorum shows in the receipt.
+        let replicas = env.route(self.partition).map_or(0, |route| route.slots.len());
+        let is_sloppy = receipt.homes.len() < majority(replicas);
+        if unchecked || (is_sloppy && self.write.needs_majority_check()) {
+            self.origin.reply_unchecked(receipt, env);
+        } else {
+            self.origin.reply(Outcome::Written(receipt), env);
+        }
+    }
+
+    fn fail(self, env: &mut Env) {
+        let name = |node: &NodeId| env.view()?.name_of(*node).cloned();
+        let failure = Failure {
+            reason: Reason::CoordinatorSilent,
+            needed: 1,
+            reached: vec![],
+            missing: self.silent.iter().filter_map(name).collect(),
+            maybe_applied: !self.silent.is_empty(),
+        };
+        self.origin.reply(Outcome::Failed(failure), env);
+    }
+}
+
+/// The nodes that should coordinate a write instead of this one, best first.
+fn better_coordinators(partition: Partition, key: &Key, cx: &mut Context) -> Vec<NodeId> {
+    let Some(route) = cx.env.route(partition) else { return vec![] };
+    let (me, env, peers) = (route.view.me, &cx.env, &cx.rpc.peers);
+    let in_sync =
+        route.own.is_some() && !cx.is_rebuilding(partition, key) && !cx.awaits_gc_state(partition);
+    let is_clock_off = env.conditions.clock_suspect || env.expiry_clock().has_stepped(env.now);
+    if in_sync && !is_clock_off && !cx.store.is_backlogged(env) {
+        return vec![];
+    }
+    let replicas = route.slots.iter().filter_map(|slot| slot.1).filter(|&node| node != me);
+    let mut live: Vec<NodeId> = replicas.filter(|&node| peers.is_reachable(node)).collect();
+    live.sort_by_key(|&node| peers.latency(node) / 1024);
+    if live.is_empty() && route.own.is_none() {
+        let fallbacks = peers.live_fallbacks(&route, route.view.reads_place());
+        live.extend(fallbacks.first().filter(|&&node| node != me));
+    }
+    live
+}
+
+/// Whether this node can take a forwarded write. If not, the sender tries another node.
+fn can_coordinate(partition: Partition, write: &ClientWrite, cx: &mut Context) -> bool {
+    cx.env.view().is_some()
+        && cx.env.key_belongs_to(partition, &write.key)
+        && cx.env.now.mono < write.deadline
+        && !cx.store.is_backlogged(&cx.env)
+        && !cx.awaits_gc_state(partition)
+        && (!cx.is_rebuilding(partition, &write.key)
+            || better_coordinators(partition, &write.key, cx).is_empty())
+}
+
+/// Why this node cannot coordinate a strict request, if so.
+///
+/// It must know for certain which placement version is read. That holds if it is a member of the
+/// newest version, and of the version that it reads or the next. A node that has just joined may not
+/// have heard that older versions have retired, because those wait only for their own members.
+fn strict_refusal(env: &Env) -> Option<Reason> {
+    if !env.conditions.confirmed {
+        return Some(Reason::NotConfirmed);
+    }
+    let is_member = |version: &Version| version.my_member().is_some();
+    let knows_reads = env.view().is_some_and(|view| {
+        let mut read = view.live().iter().skip(view.reads_place()).take(2);
+        is_member(view.newest()) && read.any(is_member)
+    });
+    (!knows_reads).then_some(Reason::NotMember)
+}

@@ -1,0 +1,197 @@
+//! A get request: read R replicas, reply, and await the other answers for read repair.
+//!
+//! A strict read first writes its result back to a majority of the replicas in every live placement
+//! version, so that no later strict read can miss it.
+
+use std::sync::Arc;
+
+use super::acks::WriteProgress;
+use super::origin::Origin;
+use super::quorum_read::{QuorumRead, ReadProgress};
+use super::replication::{Replication, ReplicationPlan};
+use super::timing::{RequestTimer, Status};
+use crate::protocol::op::{Failure, Op, Outcome, ReadOutcome, Reason, VisibleSibling};
+use crate::protocol::quorum::Consistency;
+use crate::protocol::record::{Record, Sibling};
+use crate::protocol::worker::continuation::{OpId, RecordId, Task};
+use crate::protocol::worker::services::{Context, Env, Route};
+use crate::types::{Mono, RoundNumber, TraceContext};
+
+/// A get request in progress.
+#[derive(Debug)]
+pub struct GetRequest {
+    op: OpId,
+    /// Whom to reply to; none once it has replied.
+    origin: Option<Origin>,
+    timer: RequestTimer,
+    strict: bool,
+    read: QuorumRead,
+    write_back: Option<Replication>,
+}
+
+impl GetRequest {
+    /// Asks the first replicas. The caller follows with [`Self::on_read_progress`], because the
+    /// record cache may already have answered.
+    pub fn start(
+        op: OpId,
+        origin: Origin,
+        route: Arc<Route>,
+        request: Op,
+        deadline: Mono,
+        trace: Option<TraceContext>,
+        cx: &mut Context,
+    ) -> Self {
+        let Op { key, consistency, strict, .. } = request;
+        let needed = consistency.needed(route.slots.len(), strict);
+        cx.rpc.peers.on_read();
+        let mut read = QuorumRead::new(op, route, key, needed, strict, trace, cx);
+        read.ask_enough(cx);
+        let timer = RequestTimer::start(op, read.hedge_delay(cx), deadline, &mut cx.env);
+        Self { op, origin: Some(origin), timer, strict, read, write_back: None }
+    }
+
+    pub fn deadline(&self) -> Mono {
+        self.timer.deadline()
+    }
+
+    pub fn is_strict(&self) -> bool {
+        self.strict
+    }
+
+    pub fn has_replied(&self) -> bool {
+        self.origin.is_none()
+    }
+
+    pub fn read(&self) -> &QuorumRead {
+        &self.read
+    }
+
+    pub fn read_mut(&mut self) -> &mut QuorumRead {
+        &mut self.read
+    }
+
+    pub fn replication_mut(&mut self) -> Option<&mut Replication> {
+        self.write_back.as_mut()
+    }
+
+    pub fn lower_round(&mut self, round: RoundNumber) {
+        self.read.lower_round(round);
+        self.write_back.iter_mut().for_each(|it| it.lower_round(round));
+    }
+
+    pub fn on_read_progress(&mut self, cx: &mut Context) -> Status {
+        if !self.has_replied() {
+            match self.read.progress() {
+                ReadProgress::Quorum if self.write_back.is_some() => {}
+                ReadProgress::Quorum if self.needs_write_back() => {
+                    return self.start_write_back(cx);
+                }
+                ReadProgress::Quorum => {
+                    self.reply(read_outcome(&self.read.merged(), &cx.env), &mut cx.env);
+                }
+                ReadProgress::Waiting => self.read.ask_enough(cx),
+                ReadProgress::Exhausted => self.fail(&mut cx.env),
+            }
+        }
+        self.finish_if_idle(&mut cx.env)
+    }
+
+    pub fn on_write_progress(&mut self, env: &mut Env) -> Status {
+        if let Some(write_back) = self.write_back.as_ref().filter(|_| !self.has_replied()) {
+            match write_back.acks().progress(env) {
+                WriteProgress::Quorum => self.reply(read_outcome(write_back.record(), env), env),
+                WriteProgress::Waiting => {}
+                WriteProgress::Exhausted => self.fail(env),
+            }
+        }
+        self.finish_if_idle(env)
+    }
+
+    /// It is time to hedge, or the deadline has passed.
+    pub fn on_timer(&mut self, cx: &mut Context) -> Status {
+        match (self.timer.has_expired(&cx.env), self.has_replied()) {
+            (true, true) => return Status::Expired,
+            (true, false) => self.fail(&mut cx.env),
+            (false, true) => self.timer.reset(self.timer.deadline(), &mut cx.env),
+            (false, false) => {
+                if self.read.progress() == ReadProgress::Waiting && cx.rpc.peers.may_hedge() {
+                    let hedged = self.read.ask_next(cx);
+                    cx.env.stats.hedges += u64::from(hedged);
+                }
+                let due = cx.env.now.mono.after_micros(self.read.hedge_delay(cx));
+                self.timer.reset(due, &mut cx.env);
+            }
+        }
+        self.finish_if_idle(&mut cx.env)
+    }
+
+    /// A record that a majority already stores stays visible, unless another placement version is
+    /// live: other coordinators may read that version's replicas.
+    fn needs_write_back(&self) -> bool {
+        self.strict && (!self.read.is_unanimous() || self.read.route().view.is_changing())
+    }
+
+    fn start_write_back(&mut self, cx: &mut Context) -> Status {
+        let (route, key, merged) = (self.read.route(), self.read.key(), self.read.merged());
+        let (equal, _) = self.read.compare(&merged);
+        let plan = ReplicationPlan {
+            op: self.op,
+            route: route.clone(),
+            key: key.clone(),
+            record: merged.into(),
+            round: self.read.round(),
+            consistency: Consistency::Quorum,
+            strict: true,
+            deadline: self.deadline(),
+            trace: self.read.trace(),
+        };
+        let replication = Replication::start(plan, &equal, cx);
+        if route.own_target.is_some_and(|target| !equal.contains(&target))
+            && let Some((incoming, waiter)) = replication.local_write()
+        {
+            cx.store.submit(RecordId::own(route.partition, key), Task::Merge(incoming, waiter));
+        }
+        self.write_back = Some(replication);
+        self.on_write_progress(&mut cx.env)
+    }
+
+    fn fail(&mut self, env: &mut Env) {
+        let mut failure = self.read.failure();
+        for names in [&mut failure.reached, &mut failure.missing] {
+            names.sort();
+            names.dedup();
+        }
+        self.reply(Outcome::Failed(failure), env);
+    }
+
+    fn reply(&mut self, outcome: Outcome, env: &mut Env) {
+        if let Some(origin) = self.origin.take() {
+            origin.reply(outcome, env);
+        }
+    }
+
+    /// After the reply, the request lives until everyone who was asked has answered or failed.
+    fn finish_if_idle(&self, env: &mut Env) -> Status {
+        let is_writing = self.write_back.as_ref().is_some_and(|it| !it.acks().is_idle());
+        if !self.has_replied() || !self.read.is_idle() || is_writing {
+            return Status::Running;
+        }
+        self.timer.cancel(env);
+        Status::Done
+    }
+}
+
+/// What the client sees of a record. The read fails if only an unverified clock says that a value
+/// has expired.
+fn read_outcome(record: &Record, env: &Env) -> Outcome {
+    let clock = env.expiry_clock();
+    if clock.cannot_judge(env.now, record) {
+        return Outcome::Failed(Failure::before(Reason::NotConfirmed));
+    }
+    let show = |sibling: &Sibling| {
+        let value = sibling.value()?.clone();
+        Some(VisibleSibling { value, dot: sibling.dot, expiry: sibling.expiry })
+    };
+    let visible = record.visible(clock.earliest(env.now)).into_iter().filter_map(show).collect();
+    Outcome::Read(ReadOutcome { visible, seen: record.seen().clone() })
+}

@@ -1,0 +1,57 @@
+//! The majority check of a write without a context.
+//!
+//! Such a write supersedes what its coordinator knows. It therefore reads a majority of the
+//! replicas first, and is acknowledged once a majority has stored it, so that the next write of the
+//! key finds it. Both waits are bounded. If either ends without a majority, the write still
+//! succeeds on a sloppy quorum, and the client is told that it was *unchecked*.
+
+use super::timing::{SILENCE_MAX, silence_ends};
+use crate::protocol::quorum::majority;
+use crate::protocol::worker::services::{Context, Route};
+use crate::types::{Key, Mono};
+
+/// How far the majority check of one write has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MajorityCheck {
+    /// The write has a context, or asks for one replica only.
+    NotRequired,
+    /// The write is based on what a majority of the replicas stores.
+    Passed,
+    /// It has not read a majority, and may miss an earlier write.
+    NotPassed,
+}
+
+impl MajorityCheck {
+    /// The state once reading has ended.
+    pub fn after_reading(self, majority_answered: bool) -> Self {
+        match self {
+            Self::NotRequired => self,
+            _ if majority_answered => Self::Passed,
+            _ => Self::NotPassed,
+        }
+    }
+
+    /// Whether an acknowledged write is reported as unchecked.
+    pub fn is_unchecked(self, majority_stored: bool) -> bool {
+        match self {
+            Self::NotRequired => false,
+            Self::Passed => !majority_stored,
+            Self::NotPassed => true,
+        }
+    }
+}
+
+/// Until when a write waits to read a majority of its replicas; none if too few can answer. A
+/// replica that is merely slow still can.
+pub fn majority_read_due(route: &Route, key: &Key, deadline: Mono, cx: &Context) -> Option<Mono> {
+    let can_answer = |node| {
+        if node == route.view.me {
+            !cx.is_rebuilding(route.partition, key)
+        } else {
+            !cx.rpc.peers.is_away(node)
+        }
+    };
+    let replicas = route.slots.iter().filter_map(|slot| slot.1);
+    let enough = replicas.filter(|&node| can_answer(node)).count() >= majority(route.slots.len());
+    enough.then(|| silence_ends(SILENCE_MAX, deadline, &cx.env))
+}

@@ -1,0 +1,29 @@
+//! Request coordination (Dynamo, sections 4.5 and 5).
+//!
+//! ```text
+//!   client ─▶ Forwarder ─┬─▶ a better coordinator (writes only)
+//!                        └─▶ Coordinator ─┬─ Get:  QuorumRead, then ReadRepair
+//!                                         ├─ Put:  QuorumRead if needed, then Replication
+//!                                         └─ Scan: one page from each of R replicas
+//! ```
+
+mod acks;
+mod forwarding;
+mod get;
+mod majority_check;
+mod origin;
+mod put;
+mod quorum_read;
+mod read_repair;
+mod replication;
+mod requests;
+mod scan;
+mod sessions;
+#[cfg(test)]
+mod tests;
+mod timing;
+mod write;
+
+pub use self::forwarding::Forwarder;
+pub use self::requests::Coordinator;
+pub use self::scan::ScanQuery;

@@ -1,0 +1,412 @@
+//! A put request: apply the write to what is known of the key, replicate the resulting record, and
+//! reply once W nodes store it.
+//!
+//! ```text
+//!   ReadingHints ──▶ Reading ──▶ Applying ──▶ Replicating
+//! ```
+//!
+//! | The write | Starts at | Reads |
+//! |---|---|---|
+//! | is strict, was forwarded again, or has a context from the future | `Reading` | a majority, or fails |
+//! | needs the majority check | `Reading` | a majority, for a bounded time |
+//! | is of a key that this node is rebuilding | `Reading` | whatever answers at once |
+//! | is coordinated by a node that is not a replica | `ReadingHints` | as above |
+//! | is any other | `Applying` | a majority, if its context is ahead of the local copy |
+
+use std::borrow::Cow;
+use std::mem;
+use std::sync::Arc;
+
+use super::acks::WriteProgress;
+use super::majority_check::{MajorityCheck, majority_read_due};
+use super::origin::Origin;
+use super::quorum_read::{QuorumRead, ReadProgress};
+use super::replication::{Replication, ReplicationPlan};
+use super::timing::{RequestTimer, SILENCE_MAX, Status, silence_ends};
+use super::write::{Applied, ClientWrite};
+use crate::protocol::op::{Failure, Outcome, Reason, Receipt};
+use crate::protocol::quorum::Consistency;
+use crate::protocol::record::{Record, VersionVector};
+use crate::protocol::worker::continuation::{Incoming, OpId, RecordId, Task, Waiter};
+use crate::protocol::worker::services::{Context, Env, Route};
+use crate::types::{Dot, Key, Mono, RoundNumber};
+
+/// A put request in progress.
+#[derive(Debug)]
+pub struct PutRequest {
+    op: OpId,
+    /// Whom to reply to; none once it has replied.
+    origin: Option<Origin>,
+    write: ClientWrite,
+    route: Arc<Route>,
+    timer: RequestTimer,
+    stage: Stage,
+    check: MajorityCheck,
+    read_policy: ReadPolicy,
+    /// A write reads only once: a second read would receive the first one's late answers.
+    has_read: bool,
+    /// What the write is applied to, besides the local copy.
+    base: Record,
+    /// The lowest GC round of anything that the write is applied to.
+    round: RoundNumber,
+}
+
+#[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "the request is boxed, and every write replicates")]
+enum Stage {
+    /// Waiting for this many local hints.
+    ReadingHints(usize),
+    Reading(QuorumRead),
+    /// Waiting for the local copy.
+    Applying,
+    Replicating(Written),
+}
+
+/// How a write reads before it is applied.
+#[derive(Clone, Copy, Debug)]
+struct ReadPolicy {
+    /// Whether the write fails unless a majority answers.
+    required: bool,
+    /// Until when a majority of the replicas themselves is awaited, if it is.
+    majority_due: Option<Mono>,
+}
+
+/// A write that has been applied.
+#[derive(Debug)]
+struct Written {
+    replication: Replication,
+    dot: Dot,
+    /// Whether this is a retry of a request that a later write has replaced.
+    replaced: bool,
+    /// Until when hints do not make W while a majority of the replicas may still store the write.
+    majority_due: Mono,
+}
+
+impl PutRequest {
+    /// Arms the timer and begins the first stage.
+    pub fn start(
+        op: OpId,
+        origin: Origin,
+        route: Arc<Route>,
+        write: ClientWrite,
+        cx: &mut Context,
+    ) -> (Self, Status) {
+        let is_far = |it: &VersionVector| cx.env.clock.is_far(cx.env.now.wall, it.highest());
+        let required =
+            write.strict || write.again || write.put.context.as_ref().is_some_and(is_far);
+        let (check, majority_due) = if write.needs_majority_check() {
+            (MajorityCheck::NotPassed, majority_read_due(&route, &write.key, write.deadline, cx))
+        } else {
+            (MajorityCheck::NotRequired, None)
+        };
+        let in_sync = route.own.is_some() && !cx.is_rebuilding(route.partition, &write.key);
+        let reads_first = required || !in_sync || check != MajorityCheck::NotRequired;
+        let patience = if reads_first { cx.env.config.tuning.hedge_min } else { u64::MAX };
+        let mut put = Self {
+            op,
+            origin: Some(origin),
+            timer: RequestTimer::start(op, patience, write.deadline, &mut cx.env),
+            round: cx.gc.own_round(route.partition),
+            write,
+            route,
+            stage: Stage::Applying,
+            check,
+            read_policy: ReadPolicy { required, majority_due },
+            has_read: false,
+            base: Record::default(),
+        };
+        let status = match put.route.own_target {
+            None => put.read_local_hints(cx),
+            Some(_) if reads_first => put.start_read(cx),
+            Some(_) => put.start_applying(cx),
+        };
+        (put, status)
+    }
+
+    pub fn key(&self) -> &Key {
+        &self.write.key
+    }
+
+    pub fn route(&self) -> &Route {
+        &self.route
+    }
+
+    pub fn deadline(&self) -> Mono {
+        self.timer.deadline()
+    }
+
+    /// Until the write is applied, it may still read from replicas.
+    pub fn is_applied(&self) -> bool {
+        matches!(self.stage, Stage::Replicating(_))
+    }
+
+    pub fn read_mut(&mut self) -> Option<&mut QuorumRead> {
+        if let Stage::Reading(read) = &mut self.stage { Some(read) } else { None }
+    }
+
+    pub fn replication_mut(&mut self) -> Option<&mut Replication> {
+        if let Stage::Replicating(it) = &mut self.stage { Some(&mut it.replication) } else { None }
+    }
+
+    /// The lowest GC round of any record that the request holds.
+    pub fn round(&self) -> RoundNumber {
+        if let Stage::Reading(read) = &self.stage {
+            self.round.min(read.round())
+        } else {
+            self.round
+        }
+    }
+
+    pub fn lower_round(&mut self, round: RoundNumber) {
+        self.round = self.round.min(round);
+        match &mut self.stage {
+            Stage::Reading(read) => read.lower_round(round),
+            Stage::Replicating(written) => written.replication.lower_round(round),
+            Stage::ReadingHints(_) | Stage::Applying => {}
+        }
+    }
+
+    /// One of this node's hints for the key has been read. It is empty if there is none.
+    pub fn on_local_hint(&mut self, hint: &Record, cx: &mut Context) -> Status {
+        let Stage::ReadingHints(left) = &mut self.stage else { return Status::Running };
+        if !hint.is_empty() {
+            self.round = self.round.min(cx.gc.hint_round(self.route.partition));
+        }
+        self.base = self.base.merge(hint);
+        *left -= 1;
+        if *left == 0 { self.start_read(cx) } else { Status::Running }
+    }
+
+    pub fn on_read_progress(&mut self, cx: &mut Context) -> Status {
+        let Stage::Reading(read) = &mut self.stage else { return Status::Running };
+        match read.progress() {
+            ReadProgress::Waiting => {
+                read.ask_enough(cx);
+                Status::Running
+            }
+            ReadProgress::Exhausted if self.read_policy.required => {
+                self.reject(Reason::QuorumNotReached, &mut cx.env)
+            }
+            ReadProgress::Quorum | ReadProgress::Exhausted => self.start_applying(cx),
+        }
+    }
+
+    /// The local copy has been read. Also returns what to write to it, if the write was applied.
+    pub fn on_local_record(
+        &mut self,
+        local: &Record,
+        cx: &mut Context,
+    ) -> (Status, Option<(Incoming, Waiter)>) {
+        let partition = self.route.partition;
+        // What the write has read may have been collected or quarantined, and must not come back.
+        if self.round < cx.gc.closed(partition) || cx.gc.is_late(partition) {
+            return (self.reject(Reason::StoreRefused, &mut cx.env), None);
+        }
+        // This node lost the partition while the write was reading.
+        if !cx.env.is_replica(partition) {
+            return (self.reject(Reason::QuorumNotReached, &mut cx.env), None);
+        }
+        let status = self.apply(local, cx);
+        (status, self.replication_mut().and_then(|replication| replication.local_write()))
+    }
+
+    pub fn on_write_progress(&mut self, env: &mut Env) -> Status {
+        let Stage::Replicating(written) = &self.stage else { return Status::Running };
+        let acks = written.replication.acks();
+        if let Some(origin) = self.origin {
+            match acks.progress(env) {
+                WriteProgress::Quorum
+                    if env.now.mono < written.majority_due && acks.is_majority_pending() =>
+                {
+                    self.timer.reset(written.majority_due, env);
+                    return Status::Running;
+                }
+                WriteProgress::Quorum => self.acknowledge(origin, written, env),
+                WriteProgress::Waiting => return Status::Running,
+                WriteProgress::Exhausted => {
+                    origin.reply(Outcome::Failed(written.replication.failure()), env);
+                }
+            }
+            self.origin = None;
+        }
+        if !acks.is_complete() && !acks.is_idle() {
+            return Status::Running;
+        }
+        self.timer.cancel(env);
+        Status::Done
+    }
+
+    /// It is time to hedge or to stop waiting for a majority, or the deadline has passed.
+    pub fn on_timer(&mut self, cx: &mut Context) -> Status {
+        if self.timer.has_expired(&cx.env) {
+            return self.on_deadline(&mut cx.env);
+        }
+        let (now, deadline, until) = (cx.env.now.mono, self.deadline(), self.reads_until());
+        let Stage::Reading(read) = &mut self.stage else {
+            self.timer.reset(deadline, &mut cx.env);
+            return self.on_write_progress(&mut cx.env);
+        };
+        if let Some(until) = until.filter(|until| now < *until) {
+            read.ask_next(cx);
+            self.timer.reset(now.after_micros(read.hedge_delay(cx)).min(until), &mut cx.env);
+            return Status::Running;
+        }
+        self.timer.reset(deadline, &mut cx.env);
+        self.start_applying(cx)
+    }
+
+    /// Fails a write that has not been applied.
+    pub fn reject(&mut self, reason: Reason, env: &mut Env) -> Status {
+        self.fail(Failure::before(reason), env);
+        self.timer.cancel(env);
+        Status::Done
+    }
+
+    fn on_deadline(&mut self, env: &mut Env) -> Status {
+        match &self.stage {
+            Stage::ReadingHints(_) | Stage::Applying => self.reject(Reason::QuorumNotReached, env),
+            Stage::Reading(read) => {
+                self.fail(read.failure(), env);
+                Status::Done
+            }
+            Stage::Replicating(written) => {
+                self.fail(written.replication.failure(), env);
+                self.on_write_progress(env)
+            }
+        }
+    }
+
+    fn read_local_hints(&mut self, cx: &mut Context) -> Status {
+        self.stage = Stage::ReadingHints(self.route.targets.len());
+        for target in &self.route.targets {
+            let id = RecordId::hint(&target.name, self.route.partition, self.key());
+            cx.store.submit(id, Task::Consult(self.op));
+        }
+        Status::Running
+    }
+
+    /// Until when reading goes on; none if the write takes whatever answers at once.
+    fn reads_until(&self) -> Option<Mono> {
+        let ReadPolicy { required, majority_due } = self.read_policy;
+        if required { Some(self.deadline()) } else { majority_due }
+    }
+
+    fn start_read(&mut self, cx: &mut Context) -> Status {
+        let n = self.route.slots.len();
+        let needed = if self.reads_until().is_some() { Consistency::Quorum.of(n) } else { n };
+        let ClientWrite { ref key, strict, trace, .. } = self.write;
+        let route = self.route.clone();
+        let mut read = QuorumRead::new(self.op, route, key.clone(), needed, strict, trace, cx);
+        if self.read_policy.majority_due.is_some() {
+            read.skip_hints();
+        }
+        if !self.read_policy.required {
+            read.skip_away(cx);
+        }
+        self.has_read = true;
+        // Reading the local hints may have used up the first timeout.
+        let due = cx.env.now.mono.after_micros(cx.env.config.tuning.hedge_min);
+        self.timer.reset(due, &mut cx.env);
+        read.ask_enough(cx);
+        self.stage = Stage::Reading(read);
+        self.on_read_progress(cx)
+    }
+
+    /// Ends the read, if any. A replica then waits for its local copy; any other node has none.
+    fn start_applying(&mut self, cx: &mut Context) -> Status {
+        if let Stage::Reading(read) = mem::replace(&mut self.stage, Stage::Applying) {
+            self.base = self.base.merge(&read.merged());
+            self.round = self.round.min(read.round());
+            self.check = self.check.after_reading(read.has_majority());
+        }
+        if self.route.own_target.is_none() {
+            return self.apply(&Record::default(), cx);
+        }
+        cx.store.submit(RecordId::own(self.route.partition, self.key()), Task::Write(self.op));
+        Status::Running
+    }
+
+    fn apply(&mut self, local: &Record, cx: &mut Context) -> Status {
+        // The process may have stalled. The client has given up, and may have written a newer value.
+        if self.timer.has_expired(&cx.env) {
+            return self.reject(Reason::QuorumNotReached, &mut cx.env);
+        }
+        let base = if self.base.is_empty() {
+            Cow::Borrowed(local)
+        } else {
+            Cow::Owned(local.merge(&self.base))
+        };
+        if self.should_read_context(&base)
+            && let Some(due) = majority_read_due(&self.route, self.key(), self.deadline(), cx)
+        {
+            self.read_policy.majority_due = Some(due);
+            return self.start_read(cx);
+        }
+        match self.write.apply(local, &base, &self.route, &mut self.check, cx) {
+            Ok(applied) => self.replicate(applied, cx),
+            Err(reason) => self.reject(reason, &mut cx.env),
+        }
+    }
+
+    /// Whether the context covers a write that `base` has not seen, and nothing was read yet.
+    /// Superseding that write unseen would drop its history, and with it the safety of its retries.
+    fn should_read_context(&self, base: &Record) -> bool {
+        let is_ahead = |context: &VersionVector| !base.seen().covers_all(context);
+        self.write.consistency != Consistency::One
+            && !self.has_read
+            && self.write.put.context.as_ref().is_some_and(is_ahead)
+    }
+
+    fn replicate(&mut self, applied: Applied, cx: &mut Context) -> Status {
+        let Applied { record, dot, replaced } = applied;
+        let ClientWrite { ref key, consistency, strict, deadline, trace, .. } = self.write;
+        let majority_due = match consistency {
+            Consistency::One => cx.env.now.mono,
+            Consistency::Quorum | Consistency::All => silence_ends(SILENCE_MAX, deadline, &cx.env),
+        };
+        // A replica that has never opened a GC round takes the lowest round that was merged into it,
+        // and that may have dropped since the write began.
+        self.round = self.round.min(cx.gc.own_round(self.route.partition));
+        if !self.base.is_empty() {
+            cx.note_merged_round(self.route.partition, self.round);
+        }
+        let plan = ReplicationPlan {
+            op: self.op,
+            route: self.route.clone(),
+            key: key.clone(),
+            record: record.into(),
+            round: self.round,
+            consistency,
+            strict,
+            deadline,
+            trace,
+        };
+        let replication = Replication::start(plan, &[], cx);
+        self.stage = Stage::Replicating(Written { replication, dot, replaced, majority_due });
+        self.on_write_progress(&mut cx.env)
+    }
+
+    fn acknowledge(&self, origin: Origin, written: &Written, env: &mut Env) {
+        let (record, acks) = (written.replication.record(), written.replication.acks());
+        let visible = record.visible(env.expiry_clock().earliest(env.now));
+        let receipt = Receipt {
+            dot: written.dot,
+            seen: record.seen().clone(),
+            partial: written.replaced || visible.iter().any(|sibling| sibling.dot != written.dot),
+            homes: acks.holders(|ask| !ask.hint),
+            hints: acks.holders(|ask| ask.hint),
+            placement: self.route.view.newest().tag().number,
+        };
+        if self.check.is_unchecked(acks.has_majority()) {
+            origin.reply_unchecked(receipt, env);
+        } else {
+            origin.reply(Outcome::Written(receipt), env);
+        }
+    }
+
+    fn fail(&mut self, failure: Failure, env: &mut Env) {
+        if let Some(origin) = self.origin.take() {
+            origin.reply(Outcome::Failed(failure), env);
+        }
+    }
+}

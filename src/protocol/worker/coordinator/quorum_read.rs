@@ -1,0 +1,391 @@
+//! Reading one key from R replicas.
+//!
+//! The coordinator reads its own copy first, if it is a replica, and then asks the others, fastest
+//! first. Each request carries the hash and the dots of the local copy, so a replica with the same
+//! record answers in one word. A fallback that stores a hint answers for an unreachable replica; a
+//! fallback without a hint does not count. The quorum counts distinct nodes in distinct slots.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::protocol::message::{DataMessage, Known, ReadAnswer, ReadRequest};
+use crate::protocol::op::{Failure, Reason};
+use crate::protocol::quorum::{Tally, majority};
+use crate::protocol::record::Record;
+use crate::protocol::step::ReadFailed;
+use crate::protocol::worker::continuation::{OpId, Purpose, Reading, RecordId, Sender};
+use crate::protocol::worker::services::{Context, Route, stored_hash};
+use crate::types::{Key, NodeId, RecordHash, RoundNumber, TraceContext};
+
+/// A read of one key in progress.
+#[derive(Debug)]
+pub struct QuorumRead {
+    op: OpId,
+    route: Arc<Route>,
+    key: Key,
+    needed: usize,
+    strict: bool,
+    trace: Option<TraceContext>,
+    /// The lowest GC round of any answer.
+    round: RoundNumber,
+    /// Whom to ask, in order. `answers[i]` is from `candidates[i]`.
+    candidates: Vec<Candidate>,
+    answers: Vec<Answer>,
+    tally: Tally,
+    merged: Option<Record>,
+    /// This node's durable copy and its hash.
+    local: Option<(Record, RecordHash)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadProgress {
+    Quorum,
+    Waiting,
+    /// There is no quorum, and nobody is left to ask or await.
+    Exhausted,
+}
+
+/// A node that can answer for a slot of the preference list.
+#[derive(Debug, Clone, Copy)]
+struct Candidate {
+    slot: usize,
+    node: NodeId,
+    hint: bool,
+}
+
+#[derive(Debug)]
+enum Answer {
+    Outstanding,
+    /// Timed out, so another node may be asked. The answer still counts if it arrives.
+    Late,
+    Failed,
+    Received(Record),
+}
+
+impl QuorumRead {
+    /// A read that has asked nobody yet. A strict read uses no hints.
+    pub fn new(
+        op: OpId,
+        route: Arc<Route>,
+        key: Key,
+        needed: usize,
+        strict: bool,
+        trace: Option<TraceContext>,
+        cx: &Context,
+    ) -> Self {
+        Self {
+            round: cx.gc.own_round(route.partition),
+            candidates: candidates(&route, &key, strict, cx),
+            op,
+            route,
+            key,
+            needed,
+            strict,
+            trace,
+            answers: Vec::new(),
+            tally: Tally::default(),
+            merged: None,
+            local: None,
+        }
+    }
+
+    /// Leaves out the peers that are away. Call it before anyone is asked.
+    pub fn skip_away(&mut self, cx: &Context) {
+        let me = self.route.view.me;
+        self.candidates.retain(|who| who.node == me || !cx.rpc.peers.is_away(who.node));
+    }
+
+    /// Leaves out the fallbacks. Call it before anyone is asked.
+    pub fn skip_hints(&mut self) {
+        self.candidates.retain(|who| !who.hint);
+    }
+
+    pub fn route(&self) -> &Arc<Route> {
+        &self.route
+    }
+
+    pub fn key(&self) -> &Key {
+        &self.key
+    }
+
+    pub fn trace(&self) -> Option<TraceContext> {
+        self.trace
+    }
+
+    pub fn round(&self) -> RoundNumber {
+        self.round
+    }
+
+    pub fn lower_round(&mut self, round: RoundNumber) {
+        self.round = self.round.min(round);
+    }
+
+    /// The merge of all answers so far.
+    pub fn merged(&self) -> Record {
+        self.merged.clone().unwrap_or_default()
+    }
+
+    pub fn progress(&self) -> ReadProgress {
+        if self.tally.count(|_| None) >= self.needed {
+            ReadProgress::Quorum
+        } else if self.is_idle() && self.answers.len() == self.candidates.len() {
+            ReadProgress::Exhausted
+        } else {
+            ReadProgress::Waiting
+        }
+    }
+
+    /// Whether no answer is awaited.
+    pub fn is_idle(&self) -> bool {
+        !self.answers.iter().any(|answer| matches!(answer, Answer::Outstanding | Answer::Late))
+    }
+
+    /// Whether a majority of the replicas themselves have answered.
+    pub fn has_majority(&self) -> bool {
+        self.received().filter(|(who, _)| !who.hint).count() >= majority(self.route.slots.len())
+    }
+
+    /// Whether all answers are the same record.
+    pub fn is_unanimous(&self) -> bool {
+        self.received().all(|(_, record)| Some(record) == self.merged.as_ref())
+    }
+
+    /// The slots whose replica answered with exactly `record`, and whether any replica answered
+    /// with something else.
+    pub fn compare(&self, record: &Record) -> (Vec<usize>, bool) {
+        let (mut equal, mut divergent) = (vec![], false);
+        for (who, answered) in self.received().filter(|(who, _)| !who.hint) {
+            if answered == record {
+                equal.push(who.slot);
+            } else {
+                divergent = true;
+            }
+        }
+        (equal, divergent)
+    }
+
+    /// The error for a missed quorum. It lists the nodes in the order in which they were asked.
+    pub fn failure(&self) -> Failure {
+        let mut failure = Failure::before(Reason::QuorumNotReached);
+        failure.needed = u32::try_from(self.needed).unwrap_or(u32::MAX);
+        for (who, answer) in self.asked() {
+            let name = self.route.view.name_of(who.node).cloned();
+            match answer {
+                Answer::Received(_) => failure.reached.extend(name),
+                Answer::Outstanding | Answer::Late | Answer::Failed => failure.missing.extend(name),
+            }
+        }
+        failure
+    }
+
+    /// Microseconds to wait before asking one more candidate; unlimited if none is left or needed.
+    pub fn hedge_delay(&self, cx: &Context) -> u64 {
+        if self.answers.len() >= self.candidates.len() || self.progress() != ReadProgress::Waiting {
+            return u64::MAX;
+        }
+        let slowest = self.outstanding().map(|node| cx.rpc.peers.patience(node)).max();
+        let tuning = &cx.env.config.tuning;
+        slowest.unwrap_or(0).clamp(tuning.hedge_min, tuning.replica_timeout)
+    }
+
+    /// Asks enough candidates for a quorum if all of them answer. It stops after starting to read
+    /// the local copy, whose hash makes the other answers smaller.
+    pub fn ask_enough(&mut self, cx: &mut Context) {
+        while self.tally.count(|_| None) + self.outstanding().count() < self.needed
+            && self.ask_next(cx)
+        {
+            let is_local = self.candidates[0].node == self.route.view.me;
+            if is_local && matches!(self.answers[..], [Answer::Outstanding]) {
+                return;
+            }
+        }
+    }
+
+    /// Asks the next candidate. Returns false if none is left.
+    pub fn ask_next(&mut self, cx: &mut Context) -> bool {
+        let (op, ask) = (self.op, self.answers.len());
+        let Some(&who) = self.candidates.get(ask) else { return false };
+        self.answers.push(Answer::Outstanding);
+        let (route, key) = (&self.route, self.key.clone());
+        let partition = route.partition;
+        let hint_for =
+            who.hint.then(|| route.view.reads().member_name(route.slots[who.slot].0).clone());
+        if who.node == route.view.me {
+            self.read_local(ask, RecordId { hint_for, partition, key }, cx);
+            return true;
+        }
+        let known = self.local.as_ref().map(|(local, hash)| Known {
+            hash: *hash,
+            dots: local.siblings().iter().map(|sibling| sibling.dot).collect(),
+        });
+        let message = |call| DataMessage::Read(ReadRequest { call, key, hint_for, known });
+        let purpose = Purpose::Read { op, ask };
+        cx.rpc.call(who.node, purpose, partition, self.trace, message, &mut cx.env);
+        true
+    }
+
+    /// This node's own copy, or a hint that it stores, has been read.
+    pub fn on_local_read(
+        &mut self,
+        ask: usize,
+        id: &RecordId,
+        result: Result<Option<Bytes>, ReadFailed>,
+        cx: &mut Context,
+    ) {
+        self.accept_local(ask, id, result, cx);
+        self.lower_round(cx.gc.read_round(id.partition, id.hint_for.is_some()));
+    }
+
+    pub fn on_reply(
+        &mut self,
+        ask: usize,
+        sender: Sender,
+        round: RoundNumber,
+        answer: ReadAnswer,
+        cx: &mut Context,
+    ) {
+        if cx.is_below_drained(self.route.partition, round) {
+            cx.notify_if_behind(sender.from, self.route.partition, round);
+            return self.on_failed(ask);
+        }
+        // An unconfirmed node may have been rolled back without knowing it yet.
+        if self.strict && !sender.confirmed {
+            return self.on_failed(ask);
+        }
+        let adds_data = matches!(answer, ReadAnswer::Record(_) | ReadAnswer::Partial(_));
+        let (partition, key) = (self.route.partition, &self.key);
+        let local = || self.local.as_ref().map(|(record, _)| record.clone());
+        let record = match answer {
+            // This answer is invalid if the request carried no hash.
+            ReadAnswer::Equal => local(),
+            ReadAnswer::Absent => Some(Record::default()),
+            ReadAnswer::Record(sealed) => sealed.open(partition, key).ok(),
+            ReadAnswer::Partial(partial) => {
+                partial.fill(partition, key, &local().unwrap_or_default()).ok()
+            }
+            ReadAnswer::NoHint | ReadAnswer::NotMine | ReadAnswer::Rebuilding => {
+                return self.on_failed(ask);
+            }
+        };
+        let Some(record) = record else {
+            cx.rpc.peers.reject_record(sender.from, "an answer to a read", &mut cx.env);
+            return self.on_failed(ask);
+        };
+        if adds_data {
+            self.lower_round(round);
+        }
+        self.accept(ask, record);
+    }
+
+    /// A peer has timed out. Returns whether that is news.
+    pub fn on_late(&mut self, ask: usize) -> bool {
+        let outstanding = matches!(self.answers[ask], Answer::Outstanding);
+        if outstanding {
+            self.answers[ask] = Answer::Late;
+        }
+        outstanding
+    }
+
+    pub fn on_failed(&mut self, ask: usize) {
+        self.answers[ask] = Answer::Failed;
+    }
+
+    /// Stops counting the answers of fenced nodes. Returns whether any of them was asked.
+    pub fn discard(&mut self, fenced: &[NodeId]) -> bool {
+        let mut any = false;
+        for (who, answer) in self.candidates.iter().zip(&mut self.answers) {
+            if fenced.contains(&who.node) {
+                self.tally.forget(who.node);
+                *answer = Answer::Failed;
+                any = true;
+            }
+        }
+        any
+    }
+
+    fn asked(&self) -> impl Iterator<Item = (&Candidate, &Answer)> {
+        self.candidates.iter().zip(&self.answers)
+    }
+
+    fn outstanding(&self) -> impl Iterator<Item = NodeId> {
+        let waiting = self.asked().filter(|(_, answer)| matches!(answer, Answer::Outstanding));
+        waiting.map(|(who, _)| who.node)
+    }
+
+    fn received(&self) -> impl Iterator<Item = (&Candidate, &Record)> {
+        self.asked().filter_map(|(who, answer)| match answer {
+            Answer::Received(record) => Some((who, record)),
+            Answer::Outstanding | Answer::Late | Answer::Failed => None,
+        })
+    }
+
+    fn read_local(&mut self, ask: usize, id: RecordId, cx: &mut Context) {
+        self.lower_round(cx.gc.read_round(id.partition, id.hint_for.is_some()));
+        if id.hint_for.is_none()
+            && let Some(stored) = cx.store.cache.get(&id.key)
+        {
+            return self.accept_local(ask, &id, Ok(Some(stored)), cx);
+        }
+        let (space, key, version) = (id.space(), id.store_key(), cx.store.cache.version());
+        let reading = Reading::QuorumRead { op: self.op, ask, id, version };
+        cx.store.read(space, key, reading, &mut cx.env);
+    }
+
+    fn accept_local(
+        &mut self,
+        ask: usize,
+        id: &RecordId,
+        result: Result<Option<Bytes>, ReadFailed>,
+        cx: &mut Context,
+    ) {
+        let is_replica = id.hint_for.is_none();
+        let stored = match result {
+            Ok(Some(stored)) => stored,
+            // A replica without the key is an answer; a missing hint is not.
+            Ok(None) if is_replica => return self.accept(ask, Record::default()),
+            Ok(None) | Err(ReadFailed) => return self.on_failed(ask),
+        };
+        let hash = stored_hash(&stored);
+        let Ok(record) = id.open(stored) else {
+            cx.record_lost(id);
+            return self.on_failed(ask);
+        };
+        if is_replica && let Some(hash) = hash {
+            self.local = Some((record.clone(), hash));
+        }
+        self.accept(ask, record);
+    }
+
+    fn accept(&mut self, ask: usize, record: Record) {
+        let who = self.candidates[ask];
+        self.tally.ack(who.slot, who.node);
+        self.merged = Some(match self.merged.take() {
+            None => record.clone(),
+            Some(merged) if merged == record => merged,
+            Some(merged) => merged.merge(&record),
+        });
+        self.answers[ask] = Answer::Received(record);
+    }
+}
+
+/// Whom to ask, in order: this node, reachable replicas, fallbacks, and unreachable replicas.
+fn candidates(route: &Route, key: &Key, strict: bool, cx: &Context) -> Vec<Candidate> {
+    let peers = &cx.rpc.peers;
+    let replica = |slot, node| Candidate { slot, node, hint: false };
+    let own = route.own.filter(|_| !cx.is_rebuilding(route.partition, key));
+    let others = route.slots.iter().enumerate().filter(|&(slot, _)| Some(slot) != route.own);
+    let others = others.filter_map(|(slot, &(_, node))| Some(replica(slot, node?)));
+    let (mut up, down): (Vec<_>, Vec<_>) = others.partition(|who| peers.is_reachable(who.node));
+    up.sort_by_key(|who| (peers.latency(who.node) / 1024, who.slot));
+    let mut all: Vec<_> = own.map(|slot| replica(slot, route.view.me)).into_iter().collect();
+    all.extend(up);
+    if !strict && !down.is_empty() {
+        let fallbacks = peers.live_fallbacks(route, route.view.reads_place());
+        for &Candidate { slot, .. } in &down {
+            all.extend(fallbacks.iter().map(|&node| Candidate { slot, node, hint: true }));
+        }
+    }
+    all.extend(down);
+    all
+}

@@ -1,0 +1,523 @@
+//! The requests that this node coordinates, and the routing of events to them.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use rustc_hash::FxHashMap;
+
+use super::get::GetRequest;
+use super::origin::Origin;
+use super::put::PutRequest;
+use super::quorum_read::QuorumRead;
+use super::read_repair::ReadRepair;
+use super::replication::Replication;
+use super::scan::{PageScan, ScanQuery};
+use super::timing::Status;
+use super::write::ClientWrite;
+use crate::protocol::defect::Defect;
+use crate::protocol::message::{PlacementTag, ReadAnswer, ScanAnswer, WriteAnswer};
+use crate::protocol::op::{Failure, Op, Reason};
+use crate::protocol::record::Record;
+use crate::protocol::step::{Effect, Page, ReadFailed, Ticket};
+use crate::protocol::worker::continuation::{Incoming, OpId, RecordId, Sender, Waiter};
+use crate::protocol::worker::services::{Context, Env, Route, Seeded};
+use crate::types::{Key, Mono, NodeId, Partition, RoundNumber, TraceContext};
+
+/// Coordinates gets, puts and scans. An event for a request that has ended is ignored.
+#[derive(Debug)]
+pub struct Coordinator {
+    requests: FxHashMap<OpId, Request>,
+    last_op: u64,
+    /// The number of puts in progress for each key. Read repair skips these keys, because their
+    /// records are already on the way to the replicas.
+    putting: HashMap<Key, u32, Seeded>,
+    read_repair: ReadRepair,
+}
+
+#[derive(Debug)]
+enum Request {
+    Get(Box<GetRequest>),
+    Put(Box<PutRequest>),
+    Scan(Box<PageScan>),
+}
+
+/// Starting requests.
+impl Coordinator {
+    pub fn new(env: &Env) -> Self {
+        Self {
+            requests: FxHashMap::default(),
+            last_op: 0,
+            putting: HashMap::with_hasher(env.hasher()),
+            read_repair: ReadRepair::default(),
+        }
+    }
+
+    /// Why no request is admitted now, if so. `forwarded` writes count toward the in-flight limit.
+    pub(super) fn refusal(&self, forwarded: usize, env: &Env) -> Option<Reason> {
+        if env.conditions.draining {
+            return Some(Reason::ShuttingDown);
+        }
+        let is_full = self.in_flight() + forwarded >= env.config.tuning.in_flight_max;
+        is_full.then_some(Reason::Overloaded)
+    }
+
+    pub(super) fn get(
+        &mut self,
+        origin: Origin,
+        request: Op,
+        deadline: Mono,
+        trace: Option<TraceContext>,
+        cx: &mut Context,
+    ) {
+        let Some(route) = cx.env.route(partition_of(&request.key, &cx.env)) else {
+            return origin.reject(Reason::NotFounded, &mut cx.env);
+        };
+        let op = self.next_op();
+        let mut get = Box::new(GetRequest::start(op, origin, route, request, deadline, trace, cx));
+        let status = get.on_read_progress(cx);
+        self.insert(op, Request::Get(get), status, cx);
+    }
+
+    pub(super) fn put(&mut self, origin: Origin, write: ClientWrite, cx: &mut Context) {
+        let partition = partition_of(&write.key, &cx.env);
+        let Some(route) = cx.env.route(partition) else {
+            return origin.reject(Reason::NotFounded, &mut cx.env);
+        };
+        if cx.store.is_backlogged(&cx.env) {
+            return origin.reject(Reason::Overloaded, &mut cx.env);
+        }
+        if cx.awaits_gc_state(partition) {
+            cx.ask_members_for_gc_state(partition);
+            return origin.reject(Reason::RoundsUnknown, &mut cx.env);
+        }
+        let op = self.next_op();
+        *self.putting.entry(write.key.clone()).or_default() += 1;
+        let (put, status) = PutRequest::start(op, origin, route, write, cx);
+        self.insert(op, Request::Put(Box::new(put)), status, cx);
+    }
+
+    /// Starts a scan. `forwarded` is the number of writes in flight to other coordinators.
+    pub fn scan(
+        &mut self,
+        ticket: Ticket,
+        query: ScanQuery,
+        deadline: Mono,
+        forwarded: usize,
+        cx: &mut Context,
+    ) {
+        let reason = match (cx.env.route(query.partition), self.refusal(forwarded, &cx.env)) {
+            (Some(route), None) => {
+                let op = self.next_op();
+                let mut scan = Box::new(PageScan::new(op, ticket, route, query, deadline, cx));
+                let status = scan.advance(cx);
+                return self.insert(op, Request::Scan(scan), status, cx);
+            }
+            (Some(_), Some(reason)) | (None, Some(reason @ Reason::ShuttingDown)) => reason,
+            (None, _) => Reason::NotFounded,
+        };
+        cx.env.emit(Effect::ScanReply(ticket, Err(Failure::before(reason))));
+    }
+
+    pub fn on_timer(&mut self, op: OpId, cx: &mut Context) {
+        self.update(op, cx, |request, cx| match request {
+            Request::Get(get) => get.on_timer(cx),
+            Request::Put(put) => put.on_timer(cx),
+            Request::Scan(scan) => scan.fail(&mut cx.env),
+        });
+    }
+}
+
+/// Events of quorum reads.
+impl Coordinator {
+    pub fn on_local_read(
+        &mut self,
+        op: OpId,
+        ask: usize,
+        id: &RecordId,
+        result: Result<Option<Bytes>, ReadFailed>,
+        cx: &mut Context,
+    ) {
+        self.update_read(op, cx, |read, cx| read.on_local_read(ask, id, result, cx));
+    }
+
+    pub fn on_read_reply(
+        &mut self,
+        op: OpId,
+        ask: usize,
+        sender: Sender,
+        round: RoundNumber,
+        answer: ReadAnswer,
+        cx: &mut Context,
+    ) {
+        self.update_read(op, cx, |read, cx| read.on_reply(ask, sender, round, answer, cx));
+    }
+
+    pub fn on_read_late(&mut self, op: OpId, ask: usize, cx: &mut Context) {
+        if self.read_mut(op).is_some_and(|read| read.on_late(ask)) {
+            self.update(op, cx, Request::on_read_progress);
+        }
+    }
+
+    pub fn on_read_failed(&mut self, op: OpId, ask: usize, cx: &mut Context) {
+        self.update_read(op, cx, |read, _| read.on_failed(ask));
+    }
+
+    pub fn on_read_repair_done(&mut self, node: NodeId, key: &Key) {
+        self.read_repair.finish(node, key);
+    }
+}
+
+/// Events of puts and of replication.
+impl Coordinator {
+    /// A local hint that a put waits for has been read.
+    pub fn on_local_hint(&mut self, op: OpId, hint: &Record, cx: &mut Context) {
+        self.update_put(op, cx, |put, cx| put.on_local_hint(hint, cx));
+    }
+
+    /// Applies a put to the `local` copy and sends the result to the other replicas. The caller must
+    /// write what is returned to the local copy before any other task runs on it.
+    #[must_use]
+    pub fn apply_write(
+        &mut self,
+        op: OpId,
+        local: &Record,
+        cx: &mut Context,
+    ) -> Option<(Incoming, Waiter)> {
+        let Request::Put(put) = self.requests.get_mut(&op)? else { return None };
+        let (status, local_write) = put.on_local_record(local, cx);
+        self.remove_if_ended(op, status, cx);
+        local_write
+    }
+
+    /// The local copy that a put waits for could not be read.
+    pub fn on_record_unreadable(&mut self, op: OpId, cx: &mut Context) {
+        self.update_put(op, cx, |put, cx| put.reject(Reason::StoreRefused, &mut cx.env));
+    }
+
+    pub fn on_replicate_reply(
+        &mut self,
+        op: OpId,
+        ask: usize,
+        theirs: PlacementTag,
+        answer: WriteAnswer,
+        cx: &mut Context,
+    ) {
+        if cx.env.has(Defect::DeleteHintOnAnyAck)
+            && let WriteAnswer::Stored(hash) = answer
+            && let Some(Request::Put(put)) = self.requests.get_mut(&op)
+            && let Some(replication) = put.replication_mut()
+        {
+            replication.drop_local_hints(ask, hash, cx);
+        }
+        self.update_replication(op, cx, |it, cx| it.on_reply(ask, theirs, answer, cx));
+    }
+
+    pub fn on_local_commit(&mut self, op: OpId, ask: usize, durable: bool, cx: &mut Context) {
+        self.update_replication(op, cx, |it, cx| it.on_local_commit(ask, durable, cx));
+    }
+
+    /// This node has no space for the hint that it was to store.
+    pub fn on_hints_full(&mut self, op: OpId, ask: usize, cx: &mut Context) {
+        self.update_replication(op, cx, |it, cx| it.on_hints_full(ask, cx));
+    }
+
+    pub fn on_replicate_late(&mut self, op: OpId, ask: usize, cx: &mut Context) {
+        self.update_replication(op, cx, |it, cx| it.on_late(ask, cx));
+    }
+
+    pub fn on_replicate_overdue(&mut self, op: OpId, ask: usize, cx: &mut Context) {
+        self.update_replication(op, cx, |it, cx| it.on_overdue(ask, cx));
+    }
+
+    pub fn on_replicate_failed(&mut self, op: OpId, ask: usize, cx: &mut Context) {
+        self.update_replication(op, cx, |it, cx| it.on_failed(ask, cx));
+    }
+
+    pub fn retry_replica(&mut self, op: OpId, ask: usize, cx: &mut Context) {
+        self.update_replication(op, cx, |it, cx| it.retry(ask, cx));
+    }
+}
+
+/// Events of scans.
+impl Coordinator {
+    pub fn on_local_scan(&mut self, op: OpId, result: Result<Page, ReadFailed>, cx: &mut Context) {
+        self.update_scan(op, cx, |scan, _| scan.on_local_page(result));
+    }
+
+    pub fn on_scan_reply(&mut self, op: OpId, from: NodeId, answer: ScanAnswer, cx: &mut Context) {
+        self.update_scan(op, cx, |scan, cx| scan.on_reply(from, answer, cx));
+    }
+
+    pub fn on_scan_late(&mut self, op: OpId, node: NodeId, cx: &mut Context) {
+        self.update_scan(op, cx, |scan, _| scan.on_late(node));
+    }
+
+    pub fn on_scan_failed(&mut self, op: OpId, node: NodeId, cx: &mut Context) {
+        self.update_scan(op, cx, |scan, _| scan.stop_awaiting(node));
+    }
+}
+
+/// Events that concern every request.
+impl Coordinator {
+    /// The first step of a view change, which has no effects: notes the versions that have retired,
+    /// and withdraws the acknowledgements of `fenced` nodes before anything can rely on them.
+    pub fn note_view(&mut self, fenced: &[NodeId], env: &Env) {
+        let replications = self.requests.values_mut().filter_map(Request::replication_mut);
+        replications.for_each(|replication| replication.note_view(fenced, env));
+    }
+
+    /// The second step: asks other nodes in place of those that were replaced or force-removed.
+    pub fn on_nodes_fenced(&mut self, fenced: &[NodeId], cx: &mut Context) {
+        let ops = self.sorted_ops();
+        for &op in &ops {
+            if self.read_mut(op).is_some_and(|read| read.discard(fenced)) {
+                self.update(op, cx, Request::on_read_progress);
+            }
+        }
+        for op in ops {
+            if self.replication_mut(op).is_some_and(|it| it.replace_fenced(fenced, cx)) {
+                self.update(op, cx, Request::on_write_progress);
+            }
+        }
+    }
+
+    /// The last step: a write may have its quorum now that versions have retired, and replicas that
+    /// refused a record because this node was behind are asked again.
+    pub fn on_view_applied(&mut self, cx: &mut Context) {
+        for op in self.sorted_ops() {
+            if self.replication_mut(op).is_some_and(|it| it.acks().has_retired_versions()) {
+                self.update(op, cx, Request::on_write_progress);
+            }
+        }
+        for (op, ask) in self.take_behind(|_| true) {
+            self.retry_replica(op, ask, cx);
+        }
+    }
+
+    /// Gives up the records that were to be sent to `node` after the next view change.
+    pub fn on_peer_away(&mut self, node: NodeId, cx: &mut Context) {
+        for (op, ask) in self.take_behind(|asked| asked == node) {
+            self.on_replicate_failed(op, ask, cx);
+        }
+    }
+
+    /// Treats what the partition's requests hold as dating from GC round `round` at the latest.
+    pub fn lower_gc_round(&mut self, partition: Partition, round: RoundNumber) {
+        for request in self.requests.values_mut().filter(|it| it.route().partition == partition) {
+            match request {
+                Request::Get(get) => get.lower_round(round),
+                Request::Put(put) => put.lower_round(round),
+                Request::Scan(scan) => scan.lower_round(round),
+            }
+        }
+    }
+}
+
+/// Queries.
+impl Coordinator {
+    pub fn in_flight(&self) -> usize {
+        self.requests.len()
+    }
+
+    pub fn deadline(&self, op: OpId) -> Option<Mono> {
+        self.requests.get(&op).map(|request| match request {
+            Request::Get(get) => get.deadline(),
+            Request::Put(put) => put.deadline(),
+            Request::Scan(scan) => scan.deadline(),
+        })
+    }
+
+    /// Whether any request may hold a record of the partition from before a GC round.
+    pub fn holds_record_before(&self, partition: Partition, round: RoundNumber) -> bool {
+        let mut requests = self.requests.values().filter(|it| it.route().partition == partition);
+        requests.any(|request| match request {
+            Request::Get(get) => get.read().round() < round,
+            Request::Put(put) => put.round() < round,
+            Request::Scan(scan) => scan.round() < round,
+        })
+    }
+
+    /// The view epoch of each request that may write, in no particular order.
+    pub fn write_epochs(&self) -> impl Iterator<Item = u64> {
+        let writes = self.requests.values().filter(|request| match request {
+            Request::Get(get) => get.is_strict(),
+            Request::Put(_) => true,
+            Request::Scan(_) => false,
+        });
+        writes.map(|request| request.route().epoch)
+    }
+
+    /// The placement version of each request that may still read, in no particular order.
+    pub fn read_placements(&self) -> impl Iterator<Item = PlacementTag> {
+        let reads = self.requests.values().filter(|request| match request {
+            Request::Get(get) => !get.has_replied(),
+            Request::Put(put) => !put.is_applied(),
+            Request::Scan(_) => true,
+        });
+        reads.map(|request| request.route().view.reads().tag())
+    }
+}
+
+impl Coordinator {
+    fn next_op(&mut self) -> OpId {
+        self.last_op += 1;
+        OpId(self.last_op)
+    }
+
+    fn sorted_ops(&self) -> Vec<OpId> {
+        let mut ops: Vec<OpId> = self.requests.keys().copied().collect();
+        ops.sort_unstable();
+        ops
+    }
+
+    fn read_mut(&mut self, op: OpId) -> Option<&mut QuorumRead> {
+        self.requests.get_mut(&op)?.read_mut()
+    }
+
+    fn replication_mut(&mut self, op: OpId) -> Option<&mut Replication> {
+        self.requests.get_mut(&op)?.replication_mut()
+    }
+
+    fn take_behind(&mut self, include: impl Fn(NodeId) -> bool) -> Vec<(OpId, usize)> {
+        let mut behind = vec![];
+        for (&op, request) in &mut self.requests {
+            let asks = request.replication_mut().map(|it| it.take_behind(&include));
+            behind.extend(asks.into_iter().flatten().map(|ask| (op, ask)));
+        }
+        behind.sort_unstable();
+        behind
+    }
+
+    fn update_read(
+        &mut self,
+        op: OpId,
+        cx: &mut Context,
+        event: impl FnOnce(&mut QuorumRead, &mut Context),
+    ) {
+        self.update(op, cx, |request, cx| {
+            let Some(read) = request.read_mut() else { return Status::Running };
+            event(read, cx);
+            request.on_read_progress(cx)
+        });
+    }
+
+    fn update_replication(
+        &mut self,
+        op: OpId,
+        cx: &mut Context,
+        event: impl FnOnce(&mut Replication, &mut Context),
+    ) {
+        self.update(op, cx, |request, cx| {
+            let Some(replication) = request.replication_mut() else { return Status::Running };
+            event(replication, cx);
+            request.on_write_progress(cx)
+        });
+    }
+
+    fn update_put(
+        &mut self,
+        op: OpId,
+        cx: &mut Context,
+        event: impl FnOnce(&mut PutRequest, &mut Context) -> Status,
+    ) {
+        self.update(op, cx, |request, cx| {
+            if let Request::Put(put) = request { event(put, cx) } else { Status::Running }
+        });
+    }
+
+    fn update_scan(
+        &mut self,
+        op: OpId,
+        cx: &mut Context,
+        event: impl FnOnce(&mut PageScan, &mut Context),
+    ) {
+        self.update(op, cx, |request, cx| {
+            let Request::Scan(scan) = request else { return Status::Running };
+            event(scan, cx);
+            scan.advance(cx)
+        });
+    }
+
+    fn update(
+        &mut self,
+        op: OpId,
+        cx: &mut Context,
+        event: impl FnOnce(&mut Request, &mut Context) -> Status,
+    ) {
+        if let Some(request) = self.requests.get_mut(&op) {
+            let status = event(request, cx);
+            self.remove_if_ended(op, status, cx);
+        }
+    }
+
+    fn insert(&mut self, op: OpId, request: Request, status: Status, cx: &mut Context) {
+        self.requests.insert(op, request);
+        self.remove_if_ended(op, status, cx);
+    }
+
+    fn remove_if_ended(&mut self, op: OpId, status: Status, cx: &mut Context) {
+        if status == Status::Running {
+            return;
+        }
+        match self.requests.remove(&op) {
+            Some(Request::Get(get)) => {
+                if status == Status::Done && !self.putting.contains_key(get.read().key()) {
+                    self.read_repair.repair(get.read(), cx);
+                }
+            }
+            Some(Request::Put(put)) => match self.putting.get_mut(put.key()) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => {
+                    self.putting.remove(put.key());
+                }
+            },
+            Some(Request::Scan(_)) | None => {}
+        }
+    }
+}
+
+impl Request {
+    fn route(&self) -> &Route {
+        match self {
+            Self::Get(get) => get.read().route(),
+            Self::Put(put) => put.route(),
+            Self::Scan(scan) => scan.route(),
+        }
+    }
+
+    fn read_mut(&mut self) -> Option<&mut QuorumRead> {
+        match self {
+            Self::Get(get) => Some(get.read_mut()),
+            Self::Put(put) => put.read_mut(),
+            Self::Scan(_) => None,
+        }
+    }
+
+    fn replication_mut(&mut self) -> Option<&mut Replication> {
+        match self {
+            Self::Get(get) => get.replication_mut(),
+            Self::Put(put) => put.replication_mut(),
+            Self::Scan(_) => None,
+        }
+    }
+
+    fn on_read_progress(&mut self, cx: &mut Context) -> Status {
+        match self {
+            Self::Get(get) => get.on_read_progress(cx),
+            Self::Put(put) => put.on_read_progress(cx),
+            Self::Scan(_) => Status::Running,
+        }
+    }
+
+    fn on_write_progress(&mut self, cx: &mut Context) -> Status {
+        match self {
+            Self::Get(get) => get.on_write_progress(&mut cx.env),
+            Self::Put(put) => put.on_write_progress(&mut cx.env),
+            Self::Scan(_) => Status::Running,
+        }
+    }
+}
+
+fn partition_of(key: &Key, env: &Env) -> Partition {
+    key.partition(env.view().map_or(1, |view| view.partitions()))
+}

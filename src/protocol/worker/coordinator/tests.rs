@@ -1,0 +1,124 @@
+//! The coordinator on its own. Each test plays the replicas and the store.
+
+use bytes::Bytes;
+
+use super::{Coordinator, Forwarder};
+use crate::protocol::message::{DataMessage, PlacementTag, ReadAnswer, WriteAnswer};
+use crate::protocol::op::{Action, Op, Outcome, Put, Reason};
+use crate::protocol::quorum::Consistency;
+use crate::protocol::record::Record;
+use crate::protocol::step::{Effect, Reach, Ticket};
+use crate::protocol::worker::continuation::{OpId, Purpose, RecordId, Sender};
+use crate::protocol::worker::services::Context;
+use crate::protocol::worker::services::testing::node_id;
+use crate::types::{Key, NodeId};
+
+const OP: OpId = OpId(1);
+
+struct Node {
+    forwarder: Forwarder,
+    coordinator: Coordinator,
+    cx: Context,
+}
+
+impl Node {
+    fn new() -> Self {
+        let cx = Context::for_test(3);
+        Self { forwarder: Forwarder::default(), coordinator: Coordinator::new(&cx.env), cx }
+    }
+
+    fn request(&mut self, consistency: Consistency, action: Action) {
+        let op = Op { key: key(), consistency, strict: false, action };
+        let (cx, coordinator) = (&mut self.cx, &mut self.coordinator);
+        let deadline = cx.env.now.mono.after_millis(5_000);
+        self.forwarder.on_request(Ticket(1), op, deadline, None, coordinator, cx);
+    }
+
+    /// Takes the effects so far: the messages sent, and the reply to the client.
+    fn output(&mut self) -> (Vec<(NodeId, DataMessage)>, Option<Outcome>) {
+        let (mut sent, mut reply) = (vec![], None);
+        for effect in self.cx.env.take_effects() {
+            match effect {
+                Effect::Send { to, message, .. } => sent.push((to, message)),
+                Effect::Reply(_, outcome) => reply = Some(outcome),
+                _ => {}
+            }
+        }
+        (sent, reply)
+    }
+
+    /// Starts a put at ONE, and returns the record that it replicates.
+    fn write(&mut self) -> Record {
+        self.request(Consistency::One, put());
+        let (incoming, _) =
+            self.coordinator.apply_write(OP, &Record::default(), &mut self.cx).unwrap();
+        Record::clone(&incoming.record)
+    }
+}
+
+fn key() -> Key {
+    Key::new("key").unwrap()
+}
+
+fn put() -> Action {
+    Action::Put(Put { value: Some(Bytes::new()), ttl_ms: None, context: None, request: None })
+}
+
+#[test]
+fn a_put_replies_at_w_and_lives_until_every_replica_has_answered() {
+    let mut node = Node::new();
+    let hash = node.write().seal(key().partition(64), &key()).hash();
+    let (sent, reply) = node.output();
+    assert_eq!((sent.len(), reply), (2, None));
+    for ask in 0..3 {
+        assert_eq!(node.coordinator.in_flight(), 1);
+        let (tag, stored) = (PlacementTag::default(), WriteAnswer::Stored(hash));
+        node.coordinator.on_replicate_reply(OP, ask, tag, stored, &mut node.cx);
+        assert_eq!(matches!(node.output().1, Some(Outcome::Written(_))), ask == 0);
+    }
+    assert_eq!(node.coordinator.in_flight(), 0);
+}
+
+#[test]
+fn a_get_repairs_a_replica_that_lacks_the_record() {
+    let id = RecordId::own(key().partition(64), &key());
+    let stored = Node::new().write().seal(id.partition, &id.key).stored().clone();
+    let mut node = Node::new();
+    node.request(Consistency::Quorum, Action::Get);
+    node.coordinator.on_local_read(OP, 0, &id, Ok(Some(stored)), &mut node.cx);
+    let from = node.output().0[0].0;
+    let sender = Sender { from, placement: PlacementTag::default(), confirmed: true, trace: None };
+    let round = node.cx.gc.own_round(id.partition);
+    node.coordinator.on_read_reply(OP, 1, sender, round, ReadAnswer::Absent, &mut node.cx);
+    assert!(matches!(node.output().1, Some(Outcome::Read(read)) if read.visible.len() == 1));
+    let mut calls = node.cx.rpc.calls();
+    assert!(
+        calls.any(|call| call.to == from && matches!(call.purpose, Purpose::ReadRepair { .. }))
+    );
+}
+
+#[test]
+fn a_forwarded_write_counts_toward_the_in_flight_limit() {
+    let mut node = Node::new();
+    node.cx.env.config.tuning.in_flight_max = 1;
+    node.cx.env.conditions.clock_suspect = true;
+    node.request(Consistency::One, put());
+    assert!(matches!(node.output().0[..], [(_, DataMessage::OpenSession(_))]));
+    node.request(Consistency::One, Action::Get);
+    assert!(
+        matches!(node.output().1, Some(Outcome::Failed(it)) if it.reason == Reason::Overloaded)
+    );
+}
+
+#[test]
+fn a_write_that_no_peer_has_started_is_coordinated_locally() {
+    let mut node = Node::new();
+    node.cx.env.conditions.clock_suspect = true;
+    node.request(Consistency::One, put());
+    let asked = node.output().0[0].0;
+    for peer in [1, 2] {
+        node.cx.rpc.peers.set_reach(node_id(peer), Reach::Away);
+    }
+    node.forwarder.on_peer_unreachable(asked, &mut node.coordinator, &mut node.cx);
+    assert_eq!((node.forwarder.in_flight(), node.coordinator.in_flight()), (0, 1));
+}

@@ -1,0 +1,61 @@
+//! The lifetime of a request: its timer, its deadline and how long it waits for a silent node.
+
+use crate::protocol::timers::TimerKey;
+use crate::protocol::worker::continuation::{OpId, Timer};
+use crate::protocol::worker::services::Env;
+use crate::types::Mono;
+
+/// Replica timeouts that a write waits for a silent node. With one, a brief stall of a node would
+/// fail every write forwarded to it, and make every hint stored for it count toward W.
+pub const SILENCE_MAX: u64 = 3;
+
+/// The state of a request after an event.
+#[must_use]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Status {
+    Running,
+    /// It has replied and awaits nothing more.
+    Done,
+    /// It has replied, and its deadline passed while replicas were still awaited.
+    Expired,
+}
+
+/// The one timer of a request. It never fires later than the deadline.
+#[derive(Debug)]
+pub struct RequestTimer {
+    op: OpId,
+    deadline: Mono,
+    key: TimerKey,
+}
+
+impl RequestTimer {
+    /// Arms the timer to fire in `micros`.
+    pub fn start(op: OpId, micros: u64, deadline: Mono, env: &mut Env) -> Self {
+        let due = env.now.mono.after_micros(micros).min(deadline);
+        Self { op, deadline, key: env.timers.set(due, Timer::Request(op)) }
+    }
+
+    pub fn deadline(&self) -> Mono {
+        self.deadline
+    }
+
+    pub fn has_expired(&self, env: &Env) -> bool {
+        env.now.mono >= self.deadline
+    }
+
+    pub fn reset(&mut self, due: Mono, env: &mut Env) {
+        self.cancel(env);
+        self.key = env.timers.set(due.min(self.deadline), Timer::Request(self.op));
+    }
+
+    pub fn cancel(&self, env: &mut Env) {
+        env.timers.cancel(self.key);
+    }
+}
+
+/// When to stop waiting for a silent node: after `timeouts` replica timeouts, or halfway to the
+/// deadline if that is sooner. The other half is left for another attempt.
+pub fn silence_ends(timeouts: u64, deadline: Mono, env: &Env) -> Mono {
+    let left = deadline.micros_since(env.now.mono);
+    env.now.mono.after_micros((timeouts * env.config.tuning.replica_timeout).min(left / 2))
+}

@@ -1,0 +1,146 @@
+//! A client's write, and the record that results from applying it.
+//!
+//! Each write gets exactly one dot. A retry that finds its first attempt reuses that dot.
+
+use super::majority_check::MajorityCheck;
+use crate::protocol::context::ContextError;
+use crate::protocol::defect::Defect;
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::op::{Put, Reason};
+use crate::protocol::quorum::Consistency;
+use crate::protocol::record::{Content, Fingerprint, Record, Sibling, VersionVector};
+use crate::protocol::step::Tuning;
+use crate::protocol::worker::services::{Context, Env, Route};
+use crate::types::{Actor, Dot, Key, Mono, Stamp, TraceContext};
+
+/// A write as the client requested it.
+#[derive(Debug, Clone)]
+pub struct ClientWrite {
+    pub key: Key,
+    pub put: Put,
+    pub consistency: Consistency,
+    pub strict: bool,
+    /// Whether another coordinator may already have started it.
+    pub again: bool,
+    pub deadline: Mono,
+    pub trace: Option<TraceContext>,
+}
+
+/// The result of applying a write.
+#[derive(Debug)]
+pub struct Applied {
+    pub record: Record,
+    pub dot: Dot,
+    /// Whether this is a retry of a request that a later write has replaced.
+    pub replaced: bool,
+}
+
+impl ClientWrite {
+    /// Whether the write is meant to replace every earlier write of its key.
+    pub fn needs_majority_check(&self) -> bool {
+        self.put.context.is_none() && (self.strict || self.consistency != Consistency::One)
+    }
+
+    /// Applies the write to `base`, which includes `local`, this node's own copy.
+    pub fn apply(
+        &self,
+        local: &Record,
+        base: &Record,
+        route: &Route,
+        check: &mut MajorityCheck,
+        cx: &mut Context,
+    ) -> Result<Applied, Reason> {
+        if let Some((dot, replaced)) = self.earlier_attempt(base, check)? {
+            return Ok(Applied { record: base.clone(), dot, replaced });
+        }
+        let expiry = self.put.ttl_ms.map(|ttl| cx.env.expiry_clock().expiry(cx.env.now, ttl));
+        let context = match &self.put.context {
+            None => base.seen(),
+            Some(context) if is_plausible(context, base, &cx.env) => context,
+            Some(_) => return Err(Reason::Context(ContextError::Ahead)),
+        };
+        if route.own_target.is_some() {
+            cx.epochs.check_own_actor(route.partition, local.seen(), context, &mut cx.env);
+            cx.epochs.check_own_actor(route.partition, local.seen(), base.seen(), &mut cx.env);
+        }
+        let dot = self.new_dot(base.seen(), context, route, cx);
+        let content = self.put.value.clone().map_or(Content::Tombstone, Content::Value);
+        let sibling = Sibling { dot, content, expiry, request: self.put.request };
+        // History in a record proves that the level has risen, even before this node hears of it.
+        let level = route.view.feature_level();
+        let record = if cx.env.has(Defect::LoseContext) {
+            base.write(&VersionVector::default(), sibling)
+        } else if level >= FeatureLevel::WRITE_HISTORY || base.has_history() {
+            let checked = *check == MajorityCheck::Passed;
+            base.write_with_history(self.put.context.as_ref(), checked, sibling)
+        } else {
+            base.write(context, sibling)
+        };
+        check_limits(base, &record, &cx.env.config.tuning)?;
+        Ok(Applied { record, dot, replaced: false })
+    }
+
+    /// If `base` shows that the request was written before: the dot for its receipt, and whether a
+    /// later write has replaced it.
+    fn earlier_attempt(
+        &self,
+        base: &Record,
+        check: &mut MajorityCheck,
+    ) -> Result<Option<(Dot, bool)>, Reason> {
+        let Some(request) = self.put.request else { return Ok(None) };
+        let fingerprint = || Fingerprint::new(request, self.put.value.as_deref());
+        let replaced = base.has_history().then(|| base.replaced_request(fingerprint())).flatten();
+        let Some(before) = base.written_by(request) else {
+            return Ok(replaced.map(|dot| (dot, true)));
+        };
+        if before.value() != self.put.value.as_ref() {
+            return Err(Reason::RequestIdReused);
+        }
+        // A sibling beside the first attempt may be older or newer than the request. It stays, so
+        // this write does not replace everything that came before it.
+        if replaced.is_none() && base.unreplaced().iter().any(|it| it.request != Some(request)) {
+            *check = check.after_reading(false);
+        }
+        Ok(Some((before.dot, replaced.is_some())))
+    }
+
+    /// A dot that is later than everything in `seen` and `context`.
+    fn new_dot(
+        &self,
+        seen: &VersionVector,
+        context: &VersionVector,
+        route: &Route,
+        cx: &mut Context,
+    ) -> Dot {
+        let actor = match route.own_target {
+            Some(_) => cx.epochs.actor_for_write(route.partition, &cx.env),
+            None => cx.epochs.actor_for_fallback_write(&self.key, seen, &mut cx.env),
+        };
+        let dot = match cx.env.clock.stamp(cx.env.now, seen.highest().max(context.highest())) {
+            Some(stamp) => Dot::new(actor, stamp),
+            // No higher stamp is left, so only the actor can make the dot unique.
+            None => Dot::new(Actor(cx.env.random()), Stamp(u64::MAX)),
+        };
+        if route.own_target.is_none() {
+            cx.epochs.note_fallback_write(&self.key, dot);
+        }
+        dot
+    }
+}
+
+/// Whether some replica knows each stamp of the context that lies too far in the future.
+fn is_plausible(context: &VersionVector, base: &Record, env: &Env) -> bool {
+    let mut far = context.entries().iter().filter(|entry| env.clock.is_far(env.now.wall, entry.1));
+    far.all(|&(actor, stamp)| base.seen().covers(Dot::new(actor, stamp)))
+}
+
+/// A record may stay above a limit, but a write must not grow it there.
+fn check_limits(before: &Record, after: &Record, tuning: &Tuning) -> Result<(), Reason> {
+    if after.siblings().len() > tuning.siblings_max.max(before.siblings().len()) {
+        Err(Reason::TooManySiblings)
+    } else if after.limited_len() > tuning.record_bytes_max.max(before.limited_len()) {
+        Err(Reason::RecordTooLarge)
+    } else {
+        Ok(())
+    }
+}

@@ -1,0 +1,202 @@
+//! Routes messages from peers, and the failures of calls to them.
+
+use super::Worker;
+use crate::protocol::message::{CallId, DataMessage};
+use crate::protocol::step::Reach;
+use crate::protocol::worker::continuation::{Purpose, Sender};
+use crate::protocol::worker::replica::Replica;
+use crate::types::{NodeId, Partition};
+
+impl Worker {
+    pub(super) fn on_message(
+        &mut self,
+        sender: Sender,
+        partition: Partition,
+        message: DataMessage,
+    ) {
+        let cx = &mut self.cx;
+        if cx.env.is_unknown_peer(sender.from) {
+            cx.env.stats.messages_refused += 1;
+            return;
+        }
+        if cx.rpc.peers.on_message(sender.from, &mut cx.env) {
+            self.hints.on_replica_up(sender.from, cx);
+        }
+        if cx.trusts_gc_state(sender, partition, &message) {
+            self.route_message(sender, partition, message);
+        }
+    }
+
+    fn route_message(&mut self, sender: Sender, partition: Partition, message: DataMessage) {
+        let Self { cx, coordinator, forwarder, anti_entropy, trees, .. } = self;
+        let from = sender.from;
+        let mut answered = |call| cx.rpc.on_answer(from, call, &mut cx.env);
+        match message {
+            DataMessage::Read(read) => Replica::on_read(sender, partition, read, cx),
+            DataMessage::Write(write) => {
+                self.replica.on_write(sender, partition, write, self.rebalance.acked(), cx);
+            }
+            DataMessage::Scan(scan) => Replica::on_scan(sender, partition, scan, cx),
+            DataMessage::OpenSession(open) => forwarder.on_open_session(from, partition, open, cx),
+            DataMessage::Session(session) => {
+                forwarder.on_session(from, partition, session, coordinator, cx);
+            }
+            DataMessage::Pass(write) => {
+                forwarder.on_forwarded_write(sender, partition, write, coordinator, cx);
+            }
+            DataMessage::Sync(call, ask) => {
+                anti_entropy.on_request(sender, partition, call, ask, trees, cx);
+            }
+            DataMessage::Round(message) => {
+                self.with_gc(|gc, data, cx| {
+                    gc.on_peer_message(sender, partition, message, data, cx)
+                });
+            }
+            DataMessage::ReadReply(call, round, answer) => {
+                if let Some(Purpose::Read { op, ask }) = answered(call) {
+                    coordinator.on_read_reply(op, ask, sender, round, answer, cx);
+                }
+            }
+            DataMessage::WriteReply(call, answer) => match answered(call) {
+                Some(Purpose::Replicate { op, ask }) => {
+                    coordinator.on_replicate_reply(op, ask, sender.placement, answer, cx);
+                }
+                Some(Purpose::ReadRepair { key }) => coordinator.on_read_repair_done(from, &key),
+                Some(Purpose::Replay { delivery }) => {
+                    self.hints.on_replay_reply(delivery, answer, cx);
+                }
+                _ => {}
+            },
+            DataMessage::PassReply(call, answer) => {
+                if let Some(Purpose::Forward { op }) = answered(call) {
+                    forwarder.on_reply(op, answer, coordinator, cx);
+                }
+            }
+            DataMessage::ScanReply(call, answer) => {
+                if let Some(Purpose::Scan { op }) = answered(call) {
+                    coordinator.on_scan_reply(op, from, answer, cx);
+                }
+            }
+            DataMessage::SyncReply(call, answer) => match answered(call) {
+                Some(Purpose::Sync { session }) => {
+                    anti_entropy.on_reply(session, answer, trees, cx)
+                }
+                Some(Purpose::Rebuild(id)) => self.rebuild.records.on_reply(id, from, answer, cx),
+                _ => {}
+            },
+        }
+    }
+
+    pub(super) fn on_reachability(&mut self, node: NodeId, reach: Reach) {
+        let Self { cx, anti_entropy, trees, .. } = self;
+        let before = cx.rpc.peers.set_reach(node, reach);
+        match reach {
+            Reach::Answers => {
+                self.gc.on_peer_reachable(node, cx);
+                self.hints.on_replica_up(node, cx);
+                anti_entropy.compare_soon(node, cx);
+                self.rebuild.partitions.start_all(anti_entropy, trees, cx);
+            }
+            Reach::Silent => {
+                cx.rpc.peers.schedule_probe(node, &mut cx.env);
+                // A peer that was disconnected is on its way back.
+                if before != Reach::Away {
+                    self.on_unreachable(node, reach);
+                }
+            }
+            Reach::Away => self.on_unreachable(node, reach),
+        }
+    }
+
+    /// Fails the calls to a peer. If it is only silent, calls for client requests stay open: a
+    /// forwarded write may still run, a hint must not count too early, and no other replica may
+    /// be able to answer a read.
+    pub(super) fn on_unreachable(&mut self, node: NodeId, reach: Reach) {
+        let is_silent = reach == Reach::Silent;
+        for id in self.cx.rpc.calls_to(node) {
+            let Some(call) = self.cx.rpc.get(id) else { continue };
+            match call.purpose {
+                Purpose::Forward { op } if is_silent => {
+                    self.forwarder.on_peer_silent(op, id, &mut self.cx);
+                }
+                Purpose::Read { .. } | Purpose::Replicate { .. } | Purpose::Scan { .. }
+                    if is_silent =>
+                {
+                    self.mark_late(id);
+                }
+                _ => self.fail_call(id),
+            }
+        }
+        if reach == Reach::Away {
+            self.coordinator.on_peer_away(node, &mut self.cx);
+        }
+        self.forwarder.on_peer_unreachable(node, &mut self.coordinator, &mut self.cx);
+    }
+
+    pub(super) fn on_call_timeout(&mut self, id: CallId) {
+        let Some(call) = self.cx.rpc.get(id) else { return };
+        let to = call.to;
+        match call.purpose {
+            Purpose::Forward { op } => {
+                self.forwarder.on_call_timeout(op, id, to, &mut self.coordinator, &mut self.cx);
+            }
+            Purpose::Read { .. } | Purpose::Replicate { .. } if !call.late => {
+                self.mark_late(id);
+                self.count_timeout(to);
+            }
+            // A page can take longer than a single record, so this does not count against the peer.
+            Purpose::Scan { .. } if !call.late => self.mark_late(id),
+            _ => self.fail_call(id),
+        }
+    }
+
+    pub(super) fn on_session_timeout(&mut self, node: NodeId, lane: u16) {
+        if self.forwarder.awaits_session(node, lane) {
+            self.count_timeout(node);
+            self.forwarder.on_session_failed(node, lane, &mut self.coordinator, &mut self.cx);
+        }
+    }
+
+    fn count_timeout(&mut self, node: NodeId) {
+        if self.cx.rpc.peers.on_timeout(node, &mut self.cx.env) {
+            self.on_unreachable(node, Reach::Silent);
+        }
+    }
+
+    /// Keeps a coordinator's call open, and lets the coordinator turn to another node.
+    fn mark_late(&mut self, id: CallId) {
+        let Self { cx, coordinator, .. } = self;
+        let Some(call) = cx.rpc.get(id).filter(|call| !call.late) else { return };
+        let to = call.to;
+        match call.purpose {
+            Purpose::Read { op, ask } => {
+                cx.rpc.accept_late(id, coordinator.deadline(op), &mut cx.env);
+                coordinator.on_read_late(op, ask, cx);
+            }
+            Purpose::Replicate { op, ask } => {
+                cx.rpc.accept_late(id, coordinator.deadline(op), &mut cx.env);
+                coordinator.on_replicate_late(op, ask, cx);
+            }
+            Purpose::Scan { op } => {
+                cx.rpc.accept_late(id, coordinator.deadline(op), &mut cx.env);
+                coordinator.on_scan_late(op, to, cx);
+            }
+            _ => {}
+        }
+    }
+
+    fn fail_call(&mut self, id: CallId) {
+        let Self { cx, coordinator, .. } = self;
+        let Some(call) = cx.rpc.cancel(id, &mut cx.env) else { return };
+        match call.purpose {
+            Purpose::Read { op, ask } => coordinator.on_read_failed(op, ask, cx),
+            Purpose::Replicate { op, ask } => coordinator.on_replicate_failed(op, ask, cx),
+            Purpose::Forward { op } => self.forwarder.on_no_reply(op, coordinator, cx),
+            Purpose::Scan { op } => coordinator.on_scan_failed(op, call.to, cx),
+            Purpose::Rebuild(id) => self.rebuild.records.on_call_failed(id, cx),
+            Purpose::ReadRepair { key } => coordinator.on_read_repair_done(call.to, &key),
+            Purpose::Replay { delivery } => self.hints.on_replay_failed(delivery, cx),
+            Purpose::Sync { session } => self.anti_entropy.on_call_failed(session, cx),
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! [`Worker`] owns the components and routes inputs to them. It keeps no protocol state itself.
+
+mod messages;
+mod queries;
+mod records;
+mod startup;
+mod views;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::anti_entropy::{AntiEntropy, MerkleTrees};
+use super::continuation::{Goal, Reading, Sender, Signal, Timer};
+use super::coordinator::{Coordinator, Forwarder, ScanQuery};
+use super::hinted_handoff::HintedHandoff;
+use super::rebalance::{Movers, Rebalance};
+use super::rebuild::Rebuild;
+use super::replica::Replica;
+use super::services::{Context, WorkerConfig};
+use super::tombstone_gc::TombstoneGc;
+use crate::protocol::placement::View;
+use crate::protocol::step::{Effect, Input, Page, ReadFailed, Token};
+use crate::types::{Mono, Now};
+
+/// The data path for some of a node's partitions.
+#[derive(Debug)]
+pub struct Worker {
+    pub(super) cx: Context,
+    pub(super) coordinator: Coordinator,
+    pub(super) forwarder: Forwarder,
+    pub(super) replica: Replica,
+    pub(super) hints: HintedHandoff,
+    pub(super) trees: MerkleTrees,
+    pub(super) anti_entropy: AntiEntropy,
+    pub(super) rebuild: Rebuild,
+    pub(super) rebalance: Rebalance,
+    pub(super) gc: TombstoneGc,
+    /// The newest view, until startup has finished.
+    first_view: Option<Arc<View>>,
+}
+
+impl Worker {
+    /// Creates a worker. It serves once it has been given a view and has read its metadata.
+    #[must_use]
+    pub fn new(config: WorkerConfig) -> Self {
+        let cx = Context::new(config);
+        Self {
+            coordinator: Coordinator::new(&cx.env),
+            forwarder: Forwarder::default(),
+            replica: Replica::default(),
+            hints: HintedHandoff::default(),
+            trees: MerkleTrees::default(),
+            anti_entropy: AntiEntropy::default(),
+            rebuild: Rebuild::default(),
+            rebalance: Rebalance::default(),
+            gc: TombstoneGc::default(),
+            first_view: None,
+            cx,
+        }
+    }
+
+    /// Handles one input, and appends its effects to `out` in order.
+    pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) {
+        self.cx.env.now = now;
+        self.cx.env.swap_effects(out);
+        self.on_input(input);
+        self.settle();
+        while let Some(timer) = self.cx.env.timers.pop(now.mono) {
+            self.on_timer(timer);
+            self.settle();
+        }
+        self.cx.env.swap_effects(out);
+    }
+
+    /// When the next timer is due. A late tick is harmless, but a lost one is not.
+    #[must_use]
+    pub fn next_timer(&self) -> Option<Mono> {
+        self.cx.env.timers.next()
+    }
+
+    /// Delivers signals and starts tasks until none is left.
+    pub(super) fn settle(&mut self) {
+        self.deliver_signals();
+        while let Some((id, task)) = self.cx.store.next_task() {
+            self.start_task(&id, task);
+            self.deliver_signals();
+        }
+    }
+
+    fn on_input(&mut self, input: Input) {
+        let Self { cx, coordinator, forwarder, .. } = self;
+        match input {
+            Input::Client { ticket, op, deadline, trace } => {
+                forwarder.on_request(ticket, op, deadline, trace, coordinator, cx);
+            }
+            Input::ScanPage { ticket, partition, after, bytes_max, consistency, deadline } => {
+                let query = ScanQuery { partition, after, bytes_max, consistency };
+                coordinator.scan(ticket, query, deadline, forwarder.in_flight(), cx);
+            }
+            Input::Message { from, placement, confirmed, trace, partition, message } => {
+                self.on_message(Sender { from, placement, confirmed, trace }, partition, message);
+            }
+            Input::ReadDone(token, result) => self.on_read(token, result),
+            Input::Scanned(token, result) => self.on_page(token, result),
+            Input::Committed(through) => self.on_committed(through),
+            Input::Refused(id) => self.on_refused(id),
+            Input::Reachability(node, reach) => self.on_reachability(node, reach),
+            Input::View(view) => self.on_view(view),
+            Input::Conditions(conditions) => cx.env.conditions = conditions,
+            Input::Tick => {}
+        }
+    }
+
+    fn on_read(&mut self, token: Token, result: Result<Option<Bytes>, ReadFailed>) {
+        let cx = &mut self.cx;
+        let reading = cx.store.finish_read(token);
+        // A record in a newer format is unreadable, not damaged: nothing may replace it.
+        let result = match (reading.as_ref().and_then(Reading::record), &result) {
+            (Some(id), Ok(Some(stored))) if id.holds_newer_format(stored) => Err(ReadFailed),
+            _ => result,
+        };
+        cx.env.stats.store_reads_failed += u64::from(result.is_err());
+        match reading {
+            Some(Reading::Record(id)) => self.on_record_read(&id, result),
+            Some(Reading::QuorumRead { op, ask, id, version }) => {
+                cx.store.cache_read(&id, &result, version, &cx.env);
+                self.coordinator.on_local_read(op, ask, &id, result, cx);
+            }
+            Some(Reading::Replica(read)) => Replica::on_record_read(read, result, cx),
+            Some(Reading::SyncKey(request)) => AntiEntropy::on_served_key(request, result, cx),
+            Some(Reading::PastCut(request)) => TombstoneGc::on_past_cut_read(request, result, cx),
+            _ => {}
+        }
+    }
+
+    fn on_page(&mut self, token: Token, result: Result<Page, ReadFailed>) {
+        let Self { cx, trees, anti_entropy, .. } = self;
+        cx.env.stats.store_reads_failed += u64::from(result.is_err());
+        let Some(reading) = cx.store.finish_read(token) else { return };
+        match reading {
+            Reading::LocalScan { op } => self.coordinator.on_local_scan(op, result, cx),
+            Reading::ReplicaScan(scan) => Replica::on_page_read(&scan, result, cx),
+            Reading::CountHints => self.on_hint_count_page(result),
+            Reading::Replay(target) => self.hints.on_replay_page(&target, result, cx),
+            Reading::Startup(stage) => self.on_startup_page(stage, result),
+            Reading::SavedTrees => trees.on_saved_page(result, cx),
+            Reading::Rescan(partition) => trees.on_rescan_page(partition, result, cx),
+            Reading::SyncLocal(session) => anti_entropy.on_local_page(session, result, cx),
+            Reading::SyncPage(request) => anti_entropy.on_served_page(&request, result, cx),
+            Reading::GcSweep => self.gc.on_sweep_page(result, cx),
+            Reading::GcDrain(partition) => {
+                self.with_gc(|gc, data, cx| gc.on_drain_page(partition, result, data, cx));
+            }
+            Reading::Quarantine(partition) => self.gc.on_quarantine_page(partition, result, cx),
+            Reading::Cleanup(partition) => {
+                self.rebalance.cleanup.on_page(partition, result, trees, cx);
+            }
+            Reading::Record(_)
+            | Reading::QuorumRead { .. }
+            | Reading::Replica(_)
+            | Reading::SyncKey(_)
+            | Reading::PastCut(_) => {}
+        }
+    }
+
+    fn on_timer(&mut self, timer: Timer) {
+        let Self { cx, coordinator, hints, trees, anti_entropy, rebuild, .. } = self;
+        match timer {
+            Timer::Request(op) => coordinator.on_timer(op, cx),
+            Timer::StaleView(op, ask) => coordinator.on_replicate_late(op, ask, cx),
+            Timer::RetryReplica(op, ask) => coordinator.retry_replica(op, ask, cx),
+            Timer::Overdue(op, ask) => coordinator.on_replicate_overdue(op, ask, cx),
+            Timer::Forward(op) => self.forwarder.on_no_reply(op, coordinator, cx),
+            Timer::ForwardSession(node, lane) => self.on_session_timeout(node, lane),
+            Timer::Call(call) => self.on_call_timeout(call),
+            Timer::Probe(node) => cx.rpc.peers.probe(node, &mut cx.env),
+            Timer::Startup => hints.start_count(cx),
+            Timer::Replay(target) => hints.on_replay_timer(&target, cx),
+            Timer::SaveTrees => trees.on_save_timer(cx),
+            Timer::LoadTrees => MerkleTrees::load(cx),
+            Timer::Rescan => trees.on_rescan_timer(cx),
+            Timer::Scrub => trees.on_scrub_timer(cx),
+            Timer::Compare => anti_entropy.on_compare_timer(cx),
+            Timer::CompareWith(node) => {
+                anti_entropy.on_peer_timer(node, hints.has_hints_for(node, cx), cx);
+            }
+            Timer::SyncRetry(goal, node) => anti_entropy.on_retry_timer(goal, node, cx),
+            Timer::Sync(session) => anti_entropy.on_session_timer(session, cx),
+            Timer::RebuildRecord(partition, key) => rebuild.records.start(partition, &key, cx),
+            Timer::RebuildPartitions => rebuild.partitions.on_timer(anti_entropy, trees, cx),
+            Timer::Rebalance => {
+                self.rebalance.on_timer(coordinator, Movers { anti_entropy, trees, hints }, cx);
+            }
+            Timer::Cleanup => self.rebalance.cleanup.on_timer(trees, cx),
+            Timer::GcSweep => self.gc.on_sweep_timer(cx),
+            Timer::GcStateQuery => self.gc.on_query_timer(cx),
+            Timer::GcRound(partition) => {
+                self.with_gc(|gc, data, cx| gc.on_round_timer(partition, data, cx));
+            }
+        }
+    }
+
+    fn deliver_signals(&mut self) {
+        while let Some(signal) = self.cx.env.next_signal() {
+            self.on_signal(signal);
+        }
+    }
+
+    fn on_signal(&mut self, signal: Signal) {
+        let Self { cx, hints, trees, anti_entropy, rebuild, rebalance, .. } = self;
+        match signal {
+            Signal::HintDropped(node) => anti_entropy.on_hint_dropped(node, cx),
+            Signal::RecordLost(partition, key) => {
+                rebalance.on_data_lost(partition, anti_entropy);
+                rebuild.records.start(partition, &key, cx);
+            }
+            Signal::PartitionLost(partition) => {
+                anti_entropy.cancel_rebuild(partition);
+                rebalance.on_data_lost(partition, anti_entropy);
+                trees.invalidate(partition, cx);
+                rebuild.partitions.start_all(anti_entropy, trees, cx);
+            }
+            Signal::Orphaned(partition) => rebalance.cleanup.add(partition, cx),
+            Signal::SessionWanted => anti_entropy.start_sessions(trees, cx),
+            Signal::Synced(Goal::Rebuild(partition), node) => {
+                rebuild.partitions.on_replica_merged(partition, node, anti_entropy, trees, cx);
+            }
+            Signal::Synced(Goal::Transfer(partition), node) => {
+                let movers = Movers { anti_entropy, trees, hints };
+                rebalance.on_transferred(partition, node, movers, cx);
+            }
+            Signal::Synced(Goal::Compare(_), _) => {}
+            Signal::GcMessage(partition, message) => {
+                self.with_gc(|gc, data, cx| gc.on_own_message(partition, message, data, cx));
+            }
+            Signal::GcStateKnown(partition) => {
+                if cx.losses.is_lost(partition) {
+                    rebuild.partitions.start(partition, anti_entropy, trees, cx);
+                }
+            }
+            Signal::GcRoundMissed(partition, round) => {
+                self.coordinator.lower_gc_round(partition, round);
+            }
+            Signal::Quarantined(partition) => trees.forget(partition),
+        }
+    }
+}

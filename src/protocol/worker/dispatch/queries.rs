@@ -1,0 +1,121 @@
+//! Read-only questions: those of the drivers, and those that one component has about others.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::Worker;
+use crate::protocol::message::PlacementTag;
+use crate::protocol::step::{RepairReport, Stats};
+use crate::protocol::tree::Tree;
+use crate::protocol::worker::anti_entropy::MerkleTrees;
+use crate::protocol::worker::coordinator::Coordinator;
+use crate::protocol::worker::hinted_handoff::HintedHandoff;
+use crate::protocol::worker::rebalance::{Cleanup, RunningRequests};
+use crate::protocol::worker::rebuild::{self, Rebuild};
+use crate::protocol::worker::services::Context;
+use crate::protocol::worker::tombstone_gc::{LocalData, TombstoneGc};
+use crate::types::{Key, NodeName, Partition, RoundNumber};
+
+impl Worker {
+    /// Whether startup has finished.
+    #[must_use]
+    pub fn serves(&self) -> bool {
+        self.cx.env.view().is_some()
+    }
+
+    /// Counters since the start, and current gauges.
+    #[must_use]
+    pub fn stats(&self) -> Stats {
+        let (env, hints) = (&self.cx.env, self.hints.usage());
+        Stats {
+            in_flight: (self.coordinator.in_flight() + self.forwarder.in_flight()) as u64,
+            hints_held: hints.count,
+            hint_bytes: hints.bytes,
+            partitions_rebuilding: rebuild::partitions_rebuilding(&self.cx),
+            trees_unknown: self.trees.unknown_count() as u64,
+            rounds_open: self.gc.open_rounds(),
+            round_age_micros_max: self.gc.round_age_micros_max(env.now.mono),
+            partitions_leaving: self.rebalance.cleanup.pending_count() as u64,
+            sync_slowing_percent: 100,
+            hint_bytes_max: env.config.tuning.hint_bytes_max,
+            ..env.stats
+        }
+    }
+
+    /// Which of this worker's partitions are known to be in sync, and since when.
+    pub fn repair_report(&mut self) -> RepairReport {
+        rebuild::repair_report(&self.trees, &mut self.cx)
+    }
+
+    /// The name, length and limit of each anti-entropy queue.
+    #[must_use]
+    pub fn queues(&self) -> [(&'static str, usize, usize); 3] {
+        self.anti_entropy.queues()
+    }
+
+    /// Whether this node has an actor epoch for a partition that it does not replicate. The
+    /// simulator checks that it never does.
+    #[must_use]
+    pub fn has_tenure_elsewhere(&self, partition: Partition) -> bool {
+        self.cx.epochs.actor(partition).is_some() && !self.cx.env.is_replica(partition)
+    }
+
+    /// The cached record of a key.
+    #[must_use]
+    pub fn remembered(&self, key: &Key) -> Option<Bytes> {
+        self.cx.store.cache.get(key)
+    }
+
+    /// The Merkle tree of a partition, if it is known.
+    #[must_use]
+    pub fn tree(&self, partition: Partition) -> Option<&Tree> {
+        self.trees.known(partition)
+    }
+
+    /// Calls tombstone GC with what it must know about the other components.
+    pub(super) fn with_gc(&mut self, call: impl FnOnce(&mut TombstoneGc, &Holders, &mut Context)) {
+        let Self { cx, gc, coordinator, rebuild, hints, trees, rebalance, .. } = self;
+        call(gc, &Holders { coordinator, rebuild, hints, trees, cleanup: &rebalance.cleanup }, cx);
+    }
+}
+
+/// The components that can hold an old copy of a record.
+pub(super) struct Holders<'a> {
+    coordinator: &'a Coordinator,
+    rebuild: &'a Rebuild,
+    hints: &'a HintedHandoff,
+    trees: &'a MerkleTrees,
+    cleanup: &'a Cleanup,
+}
+
+impl LocalData for Holders<'_> {
+    fn holds_older(&self, partition: Partition, round: RoundNumber) -> bool {
+        self.coordinator.holds_record_before(partition, round)
+            || self.rebuild.records.is_fetching(partition)
+    }
+
+    fn is_replaying(&self, partition: Partition) -> bool {
+        self.hints.is_replaying(partition)
+    }
+
+    fn hint_targets(&self) -> BTreeSet<NodeName> {
+        self.hints.targets()
+    }
+
+    fn has_leftovers(&self, partition: Partition) -> bool {
+        self.cleanup.is_pending(partition)
+            || self.trees.is_rescan_due(partition)
+            || !self.trees.is_loaded()
+    }
+}
+
+impl RunningRequests for Coordinator {
+    fn write_epochs(&self) -> impl Iterator<Item = u64> {
+        Coordinator::write_epochs(self)
+    }
+
+    fn read_versions(&self) -> impl Iterator<Item = PlacementTag> {
+        self.read_placements()
+    }
+}

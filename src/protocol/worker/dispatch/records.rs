@@ -1,0 +1,253 @@
+//! Runs tasks on records, and reports commits to the components that they concern.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Worker;
+use crate::protocol::defect::Defect;
+use crate::protocol::message::{Refusal, WriteAnswer};
+use crate::protocol::record::Record;
+use crate::protocol::step::{Change, CommitId, Event, ReadFailed, Space};
+use crate::protocol::worker::continuation::{
+    Durable, HintChange, Incoming, PeerWaiter, RecordId, Task, Waiter,
+};
+use crate::protocol::worker::rebuild::RecordRebuild;
+use crate::protocol::worker::services::{Commit, Opened, mark_record_lost};
+use crate::protocol::worker::tombstone_gc::TombstoneGc;
+use crate::types::Partition;
+
+/// A metadata key that never exists. Deleting it costs only an fsync, because a commit that holds
+/// only metadata is always synced, together with all earlier commits.
+const BARRIER: &[u8] = b"barrier";
+
+impl Worker {
+    pub(super) fn start_task(&mut self, id: &RecordId, task: Task) {
+        match self.cx.store.open(id, task, &mut self.cx.env) {
+            Opened::Ready(task) => self.run_task(id, task),
+            Opened::Cached(stored, task) => self.load_and_run(id, Some(stored), [task]),
+            Opened::Queued => {}
+        }
+    }
+
+    pub(super) fn on_record_read(
+        &mut self,
+        id: &RecordId,
+        read: Result<Option<Bytes>, ReadFailed>,
+    ) {
+        let Some(tasks) = self.cx.store.take_waiting(id) else { return };
+        match read {
+            Ok(stored) => self.load_and_run(id, stored, tasks),
+            Err(ReadFailed) => tasks.into_iter().for_each(|task| self.fail_task(id, task)),
+        }
+    }
+
+    pub(super) fn on_committed(&mut self, through: CommitId) {
+        while let Some(commit) = self.cx.store.pop_durable(through, &self.cx.env) {
+            if let (Some(id), Some(change)) = (&commit.record, commit.tree) {
+                self.trees.on_committed(id, change, &self.cx);
+            }
+            self.notify_all(commit, true);
+        }
+    }
+
+    /// Nothing of a refused commit is stored. The actor epoch ends, because this node may no longer
+    /// hold all that its actor wrote.
+    pub(super) fn on_refused(&mut self, id: CommitId) {
+        let cx = &mut self.cx;
+        let Some(commit) = cx.store.take_refused(id) else { return };
+        if let Some(id) = &commit.record {
+            if !cx.env.has(Defect::KeepActorAfterRefusal) {
+                cx.epochs.end(id.partition, "a commit was refused", &mut cx.env);
+            }
+            self.hints.on_change_refused(id, commit.hint, cx);
+            if commit.tree.is_some() {
+                self.trees.on_refused(id.partition);
+            }
+        }
+        self.notify_all(commit, false);
+    }
+
+    fn load_and_run(
+        &mut self,
+        id: &RecordId,
+        stored: Option<Bytes>,
+        tasks: impl IntoIterator<Item = Task>,
+    ) {
+        if !self.cx.store.load(id, stored) {
+            self.delete_damaged(id);
+        }
+        for task in tasks {
+            self.run_task(id, task);
+        }
+        self.cx.store.unload_if_durable(id);
+    }
+
+    /// Deletes a record that fails its checksum. No commit of it is pending, so nothing newer is lost.
+    fn delete_damaged(&mut self, id: &RecordId) {
+        let cx = &mut self.cx;
+        let mut changes = vec![Change { space: id.space(), key: id.store_key(), value: None }];
+        if id.hint_for.is_some() {
+            cx.env.stats.records_lost += 1;
+            cx.env.event(Event::RecordLost(id.partition, id.key.clone()));
+            // Its size is unknown, so the target's hints are recounted before the next replay.
+            self.hints.on_change_refused(id, HintChange { before: None, after: Some(0) }, cx);
+            return cx.store.commit(changes, Waiter::None, &mut cx.env);
+        }
+        cx.note_record_lost(id);
+        // Without the marker in the same commit, a restart would treat the key as absent.
+        changes.push(mark_record_lost(id.partition, &id.key));
+        // The hash with which the tree counted the record is unknown.
+        self.trees.invalidate(id.partition, cx);
+        let tree = Some(self.trees.on_write(id, None, None, &mut changes, cx));
+        let commit = Commit { record: Some(id.clone()), tree, ..Commit::default() };
+        cx.store.commit_record(commit, changes, &mut cx.env);
+    }
+
+    fn run_task(&mut self, id: &RecordId, task: Task) {
+        let cx = &mut self.cx;
+        let Some(record) = cx.store.record(id) else { return };
+        let write = match task {
+            Task::Write(op) => self.coordinator.apply_write(op, &record, cx),
+            Task::Consult(op) => return self.coordinator.on_local_hint(op, &record, cx),
+            Task::Merge(incoming, waiter) => return self.merge(id, &record, incoming, waiter),
+            Task::DropHint(hash) => {
+                let unchanged = record.seal(id.partition, &id.key).hash() == hash;
+                let delete =
+                    (unchanged || cx.env.has(Defect::DeleteChangedHint)) && !record.is_empty();
+                cx.env.stats.hints_replayed += u64::from(delete);
+                delete.then(|| (Record::default().into(), Waiter::None))
+            }
+            Task::Look { look, at, hash } => {
+                let ghosts = TombstoneGc::inspect(id, &record, hash, cx.store.is_durable(id), cx);
+                return self.gc.on_looked(look, at, ghosts, cx);
+            }
+            Task::Cut(hash) => self.gc.cut(id, &record, hash, cx),
+            Task::Bury(ghosts) => {
+                let waiter = Waiter::Gc(id.partition, Box::new(Durable::Buried));
+                Some((ghosts.dropped_from(&record).into(), waiter))
+            }
+        };
+        if let Some((new, waiter)) = write {
+            self.write(id, new, waiter);
+        }
+    }
+
+    fn fail_task(&mut self, id: &RecordId, task: Task) {
+        let cx = &mut self.cx;
+        match task {
+            Task::Write(op) => self.coordinator.on_record_unreadable(op, cx),
+            Task::Consult(op) => self.coordinator.on_local_hint(op, &Record::default(), cx),
+            Task::Merge(_, waiter) => self.notify(waiter, Some(id), false),
+            Task::DropHint(_) => {}
+            Task::Look { look, at, .. } => self.gc.on_looked(look, at, None, cx),
+            Task::Cut(_) => self.gc.on_commit(id.partition, Durable::Cut, false, cx),
+            Task::Bury(_) => self.gc.on_commit(id.partition, Durable::Buried, false, cx),
+        }
+    }
+
+    fn merge(&mut self, id: &RecordId, held: &Arc<Record>, incoming: Incoming, waiter: Waiter) {
+        let cx = &mut self.cx;
+        let (is_hint, round) = (id.hint_for.is_some(), incoming.round);
+        let belongs_here = is_hint || cx.env.is_replica(id.partition);
+        if !belongs_here || !cx.accepts(id.partition, &id.key, is_hint, round) {
+            return match waiter {
+                // The coordinator must not blame the store.
+                Waiter::Replicate { op, ask } => self.coordinator.on_replicate_failed(op, ask, cx),
+                waiter => self.notify(waiter, Some(id), false),
+            };
+        }
+        let incoming = if is_hint { incoming } else { cx.without_collected(id, held, incoming) };
+        let merged = if incoming.record.contains(held) {
+            incoming
+        } else {
+            held.merge(&incoming.record).into()
+        };
+        if *merged.record != **held {
+            cx.note_merged_round(id.partition, round);
+        }
+        if !is_hint {
+            cx.epochs.check_own_actor(id.partition, held.seen(), merged.record.seen(), &mut cx.env);
+        } else if !self.hints.admit(id, held, &merged, cx) {
+            let full = WriteAnswer::Refused(Refusal::HintsFull);
+            return match waiter {
+                Waiter::Replicate { op, ask } => self.coordinator.on_hints_full(op, ask, cx),
+                Waiter::Peer(peer) => cx.env.emit(peer.answer(id.partition, full)),
+                // Nobody else waits for a hint.
+                _ => {}
+            };
+        }
+        self.write(id, merged, waiter);
+    }
+
+    /// Replaces a loaded record, and notifies `waiter` when the new value is durable. That holds
+    /// for a write that changes nothing, too: it waits for the commit that it equals.
+    fn write(&mut self, id: &RecordId, new: Incoming, waiter: Waiter) {
+        let cx = &mut self.cx;
+        let record = new.record.clone();
+        let Some(update) = cx.store.update(id, new) else {
+            if cx.store.is_durable(id) || cx.env.has(Defect::AckEqualMergeEarly) {
+                return self.notify(waiter, Some(id), true);
+            }
+            return cx.store.await_durable(id, waiter);
+        };
+        self.hints.on_change(id, update.hint, cx);
+        let value = update.stored.clone();
+        let mut changes = vec![Change { space: id.space(), key: id.store_key(), value }];
+        let tree = id.hint_for.is_none().then(|| {
+            self.gc.on_record_changed(id.partition, &record, &cx.env);
+            self.trees.on_write(id, update.hash_before, update.hash_after, &mut changes, cx)
+        });
+        let waiters = if cx.env.has(Defect::AckBeforeFsync) {
+            self.notify(waiter, Some(id), true);
+            vec![]
+        } else {
+            vec![waiter]
+        };
+        let (record, stored, hint) = (Some(id.clone()), update.stored, update.hint);
+        let commit = Commit { record, stored, waiters, hint, tree };
+        self.cx.store.commit_record(commit, changes, &mut self.cx.env);
+    }
+
+    fn notify_all(&mut self, commit: Commit, durable: bool) {
+        for waiter in commit.waiters {
+            self.notify(waiter, commit.record.as_ref(), durable);
+            self.deliver_signals();
+        }
+    }
+
+    fn notify(&mut self, waiter: Waiter, id: Option<&RecordId>, durable: bool) {
+        let cx = &mut self.cx;
+        let answer = |peer: PeerWaiter, partition: Partition| {
+            let refused = WriteAnswer::Refused(Refusal::Store);
+            let answer = if durable { WriteAnswer::Stored(peer.hash) } else { refused };
+            peer.answer(partition, answer)
+        };
+        match (waiter, id) {
+            (Waiter::Replicate { op, ask }, _) => {
+                self.coordinator.on_local_commit(op, ask, durable, cx);
+            }
+            (Waiter::HintHolder(peer), Some(id)) if durable => {
+                let key = Bytes::from_static(BARRIER);
+                let barrier = vec![Change { space: Space::Meta, key, value: None }];
+                cx.store.commit(barrier, Waiter::Synced(id.partition, peer), &mut cx.env);
+            }
+            (Waiter::Peer(peer) | Waiter::HintHolder(peer), Some(id)) => {
+                cx.env.emit(answer(peer, id.partition));
+            }
+            (Waiter::Synced(partition, peer), _) => cx.env.emit(answer(peer, partition)),
+            (Waiter::RecordRebuilt, Some(id)) => RecordRebuild::on_merged(id, durable, cx),
+            (Waiter::PartitionRebuilt(partition), _) => {
+                self.rebuild.partitions.on_unmarked(partition, durable, cx);
+            }
+            (Waiter::Batch(batch), _) => self.anti_entropy.on_merged(batch, durable, cx),
+            (Waiter::Cleanup(partition), _) => {
+                self.rebalance.cleanup.on_commit(partition, durable, &mut self.trees, cx);
+            }
+            (Waiter::Delivered(delivery), _) => self.hints.on_delivered(delivery, durable, cx),
+            (Waiter::Gc(partition, step), _) => self.gc.on_commit(partition, *step, durable, cx),
+            (Waiter::None, _)
+            | (Waiter::Peer(_) | Waiter::HintHolder(_) | Waiter::RecordRebuilt, None) => {}
+        }
+    }
+}

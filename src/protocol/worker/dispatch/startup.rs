@@ -1,0 +1,63 @@
+//! Startup. After its first view, a worker counts its hints and reads its metadata, and only then
+//! serves. If a read fails, startup begins again after a delay.
+
+use bytes::Bytes;
+
+use super::Worker;
+use crate::protocol::lost::LOST_PREFIX;
+use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::worker::anti_entropy::{AntiEntropy, DIRTY_PREFIX, MerkleTrees};
+use crate::protocol::worker::continuation::{Reading, Timer};
+use crate::protocol::worker::rebuild::{PartitionRebuild, RecordRebuild};
+use crate::protocol::worker::services::{LOST_RECORD_PREFIX, ROUNDS_PREFIX};
+use crate::protocol::worker::tombstone_gc::TombstoneGc;
+
+/// A prefix of the metadata, and what loads a page of it.
+type Stage = (&'static [u8], fn(&mut Worker, &Page));
+
+const STAGES: [Stage; 4] = [
+    (LOST_RECORD_PREFIX, |worker, page| RecordRebuild::load(page, &mut worker.cx)),
+    (ROUNDS_PREFIX, |worker, page| TombstoneGc::load(page, &mut worker.cx)),
+    // After the GC rounds, which decide whether a partition must still be quarantined.
+    (LOST_PREFIX, |worker, page| PartitionRebuild::load(page, &mut worker.cx)),
+    (DIRTY_PREFIX, |worker, page| worker.trees.load_dirty_markers(page, &worker.cx)),
+];
+
+impl Worker {
+    pub(super) fn on_hint_count_page(&mut self, result: Result<Page, ReadFailed>) {
+        if self.hints.on_count_page(result, &mut self.cx) {
+            self.start_stage(0);
+        }
+    }
+
+    pub(super) fn on_startup_page(&mut self, stage: usize, result: Result<Page, ReadFailed>) {
+        let Ok(page) = result else { return self.cx.env.retry(Timer::Startup) };
+        let (prefix, load) = STAGES[stage];
+        load(self, &page);
+        let cx = &mut self.cx;
+        if !cx.store.continue_meta_scan(prefix, &page, Reading::Startup(stage), &mut cx.env) {
+            self.start_stage(stage + 1);
+        }
+    }
+
+    fn start_stage(&mut self, stage: usize) {
+        let Some((prefix, _)) = STAGES.get(stage) else { return self.start_serving() };
+        self.cx.store.scan_meta(prefix, Bytes::new(), Reading::Startup(stage), &mut self.cx.env);
+    }
+
+    fn start_serving(&mut self) {
+        let Some(view) = self.first_view.take() else { return };
+        self.cx.env.set_view(view.clone());
+        self.hints.schedule_all(&mut self.cx);
+        self.rebuild.records.start_all(&mut self.cx);
+        self.update_trees();
+        let Self { cx, trees, .. } = self;
+        MerkleTrees::load(cx);
+        AntiEntropy::start(cx);
+        trees.start_scrubbing(cx);
+        self.rebuild.partitions.start_all(&mut self.anti_entropy, trees, cx);
+        self.with_gc(|gc, data, cx| gc.start(data, cx));
+        self.update_rebalance();
+        self.gc.on_members_changed(&view, &mut self.cx);
+    }
+}

@@ -1,0 +1,74 @@
+//! Tells the components that the view of the cluster has changed.
+
+use std::sync::Arc;
+
+use super::Worker;
+use crate::protocol::placement::{Version, View};
+use crate::protocol::step::Reach;
+use crate::protocol::worker::rebalance::{Movers, Rebalance};
+use crate::types::{NodeId, NodeName};
+
+impl Worker {
+    pub(super) fn on_view(&mut self, view: Arc<View>) {
+        let Some(before) = self.cx.env.view().cloned() else {
+            if self.first_view.replace(view).is_none() {
+                self.hints.start_count(&mut self.cx);
+            }
+            return;
+        };
+        let tags = |view: &View| view.live().iter().map(Version::tag).collect::<Vec<_>>();
+        // A version that names this node can arrive before the node knows that the name is its own.
+        let moved = tags(&before) != tags(&view) || before.has_my_name() != view.has_my_name();
+        self.cx.env.set_view(view.clone());
+        let is_gone = |(name, id): &(&NodeName, &NodeId)| view.ids.get(*name) != Some(id);
+        let gone: Vec<_> = before.ids.iter().filter(is_gone).collect();
+        let fenced = gone.iter().filter(|(name, id)| is_fenced(&view, name, **id));
+        let fenced: Vec<NodeId> = fenced.map(|(_, id)| **id).collect();
+        self.coordinator.note_view(&fenced, &self.cx.env);
+        if moved {
+            Rebalance::end_moved_epochs(&before, &view, &mut self.cx);
+            self.update_trees();
+        }
+        self.coordinator.on_nodes_fenced(&fenced, &mut self.cx);
+        for (name, id) in gone {
+            self.on_node_gone(name, *id, fenced.contains(id));
+        }
+        self.update_rebalance();
+        let cx = &mut self.cx;
+        self.coordinator.on_view_applied(cx);
+        if moved {
+            self.gc.on_members_changed(&view, cx);
+            self.hints.schedule_all(cx);
+            self.rebuild.partitions.start_all(&mut self.anti_entropy, &mut self.trees, cx);
+        }
+    }
+
+    pub(super) fn update_trees(&mut self) {
+        let cleanup = &self.rebalance.cleanup;
+        self.trees.on_placement_changed(|partition| cleanup.is_pending(partition), &mut self.cx);
+    }
+
+    pub(super) fn update_rebalance(&mut self) {
+        let Self { cx, coordinator, anti_entropy, trees, hints, .. } = self;
+        self.rebalance.on_view(coordinator, Movers { anti_entropy, trees, hints }, cx);
+    }
+
+    /// A name now belongs to another node ID, or to none.
+    fn on_node_gone(&mut self, name: &NodeName, old: NodeId, is_fenced: bool) {
+        // Its recorded reachability stays: a name can become a member's before this node learns
+        // that the same node ID holds it.
+        self.on_unreachable(old, Reach::Away);
+        if is_fenced {
+            self.hints.restart_transfer();
+            self.gc.on_disk_replaced(&mut self.cx);
+        }
+        self.hints.on_target_replaced(name, &mut self.cx);
+    }
+}
+
+/// Whether the acknowledgements of a node ID that has lost its name no longer count. That is so if
+/// it was replaced or force-removed, because its successor is rebuilt from the other replicas. A
+/// decommissioned member has handed over all that it acknowledged.
+fn is_fenced(view: &View, name: &NodeName, old: NodeId) -> bool {
+    view.ids.contains_key(name) || view.fenced.contains(&old)
+}

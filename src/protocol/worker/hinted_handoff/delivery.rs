@@ -1,0 +1,117 @@
+//! Sends single hints and collects their acknowledgements.
+
+use std::collections::BTreeMap;
+
+use crate::protocol::defect::Defect;
+use crate::protocol::placement::Versions;
+use crate::protocol::record::Sealed;
+use crate::protocol::worker::continuation::{DeliveryId, Incoming, Purpose, Task, Waiter};
+use crate::protocol::worker::services::{Context, Env, RecordId, Route, write_message};
+use crate::types::{NodeId, NodeName, Partition, RecordHash};
+
+/// A hint that has been sent to its recipients.
+#[derive(Debug)]
+pub struct Delivery {
+    pub hint: RecordId,
+    pub target: NodeName,
+    pub hash: RecordHash,
+    /// Whether a recipient did not store the hint or was unreachable.
+    pub failed: bool,
+    unanswered: usize,
+}
+
+/// The hints in flight: at most one replay window for each target.
+#[derive(Debug, Default)]
+pub struct Deliveries {
+    in_flight: BTreeMap<DeliveryId, Delivery>,
+    last_id: u64,
+}
+
+impl Deliveries {
+    /// Sends a hint to its reachable recipients. Returns whether any answer is to be expected.
+    pub fn send(
+        &mut self,
+        target: &NodeName,
+        hint: RecordId,
+        sealed: &Sealed,
+        cx: &mut Context,
+    ) -> bool {
+        let (partition, hash) = (hint.partition, sealed.hash());
+        let recipients = recipients(partition, target, &mut cx.env);
+        let me = cx.env.view().map(|view| view.me);
+        let is_reachable = |node: &NodeId| Some(*node) == me || cx.rpc.peers.is_reachable(*node);
+        let reachable: Vec<_> = recipients.iter().copied().flatten().filter(is_reachable).collect();
+        if reachable.is_empty() {
+            return false;
+        }
+        self.last_id += 1;
+        let (id, round) = (DeliveryId(self.last_id), cx.gc.read_round(partition, true));
+        if cx.env.has(Defect::DropHintBeforeAck) {
+            cx.store.submit(hint.clone(), Task::DropHint(hash));
+        }
+        let mut unanswered = 0;
+        for node in reachable {
+            if Some(node) == me {
+                // This node has become a replica of a key for which it holds a hint.
+                let Ok(record) = sealed.open(partition, &hint.key) else { continue };
+                let incoming = Incoming { round, ..Incoming::from(record) };
+                let task = Task::Merge(incoming, Waiter::Delivered(id));
+                cx.store.submit(RecordId::own(partition, &hint.key), task);
+            } else {
+                let message = write_message(hint.key.clone(), sealed.clone(), None, round, true);
+                let purpose = Purpose::Replay { delivery: id };
+                cx.rpc.call(node, purpose, partition, None, message, &mut cx.env);
+            }
+            unanswered += 1;
+        }
+        if unanswered > 0 {
+            let (target, failed) = (target.clone(), unanswered < recipients.len());
+            self.in_flight.insert(id, Delivery { hint, target, hash, failed, unanswered });
+        }
+        unanswered > 0
+    }
+
+    pub fn get(&self, id: DeliveryId) -> Option<&Delivery> {
+        self.in_flight.get(&id)
+    }
+
+    /// Records one recipient's answer. Returns the delivery after the last answer.
+    pub fn answer(&mut self, id: DeliveryId, stored: bool) -> Option<Delivery> {
+        let delivery = self.in_flight.get_mut(&id)?;
+        delivery.unanswered -= 1;
+        delivery.failed |= !stored;
+        if delivery.unanswered > 0 { None } else { self.in_flight.remove(&id) }
+    }
+
+    /// Ignores all further answers about the hints for `target`.
+    pub fn cancel(&mut self, target: &NodeName) {
+        self.in_flight.retain(|_, delivery| delivery.target != *target);
+    }
+}
+
+/// Whether a transfer must deliver a hint before this worker has synced. The hint may stay only if
+/// its partition does not move, its target remains a replica and this node remains a member.
+pub fn must_transfer(partition: Partition, target: &NodeName, env: &mut Env) -> bool {
+    !env.route(partition).is_some_and(|route| {
+        is_unmoved(&route)
+            && route.targets.iter().any(|replica| replica.name == *target)
+            && route.view.newest().my_member().is_some()
+    })
+}
+
+/// The nodes that must store a hint: its target, or all replicas in all live placement versions.
+/// `None` stands for a replica whose node ID is unknown.
+fn recipients(partition: Partition, target: &NodeName, env: &mut Env) -> Vec<Option<NodeId>> {
+    let Some(route) = env.route(partition) else { return vec![None] };
+    let replicas = || route.targets.iter().filter(|replica| !replica.removed);
+    match replicas().find(|replica| replica.name == *target) {
+        Some(replica) if is_unmoved(&route) => vec![replica.node],
+        _ => replicas().map(|replica| replica.node).collect(),
+    }
+}
+
+/// Whether a partition has the same replicas in all live placement versions.
+fn is_unmoved(route: &Route) -> bool {
+    let all = (0..route.view.live().len()).fold(Versions::NONE, Versions::with);
+    route.targets.iter().all(|replica| replica.versions == all)
+}

@@ -1,0 +1,336 @@
+//! Hinted handoff (Dynamo, section 4.6).
+//!
+//! When a replica is unavailable, another node stores its writes as hints. This component accounts
+//! for them and replays them whenever their target is reachable, without a limit on retries. Hints
+//! for the same key and target are merged, so their number is bounded by the distinct keys.
+//!
+//! A hint normally goes to its target. If its partition is moving, or the target is no longer a
+//! replica of it, the hint goes to every replica in every live placement version, except those that
+//! were force-removed.
+//!
+//! Invariant: a hint is deleted only after all its recipients have stored it durably, and only if it
+//! has not changed since it was sent.
+
+mod delivery;
+mod ledger;
+mod replay;
+mod transfer;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use self::delivery::Deliveries;
+use self::ledger::{Ledger, Usage};
+use self::replay::{PAGE_BYTES, Replay};
+use self::transfer::HintTransfer;
+use super::continuation::{DeliveryId, HintChange, Incoming, Reading, Task, Timer};
+use super::services::{Context, RecordId};
+use crate::protocol::message::WriteAnswer;
+use crate::protocol::record::{Record, Sealed};
+use crate::protocol::step::{Event, Page, ReadFailed, Space};
+use crate::types::{NodeId, NodeName, Partition};
+
+/// The hints that this worker stores for other nodes.
+#[derive(Debug, Default)]
+pub struct HintedHandoff {
+    ledger: Ledger,
+    /// Whether a hint was refused for lack of space, and usage has not dropped below half since.
+    is_full: bool,
+    replays: BTreeMap<NodeName, Replay>,
+    deliveries: Deliveries,
+    transfer: HintTransfer,
+}
+
+/// Accounting.
+impl HintedHandoff {
+    pub fn usage(&self) -> Usage {
+        self.ledger.total()
+    }
+
+    /// Every target for which hints may be stored.
+    pub fn targets(&self) -> BTreeSet<NodeName> {
+        self.ledger.targets()
+    }
+
+    pub fn has_hints_for(&self, node: NodeId, cx: &Context) -> bool {
+        let target = cx.env.view().and_then(|view| view.name_of(node));
+        target.is_some_and(|target| self.ledger.has_hints(target))
+    }
+
+    /// Starts counting the stored hints. Startup calls this first, and again after a failed read.
+    pub fn start_count(&mut self, cx: &mut Context) {
+        self.ledger.reset_counts();
+        count_after(Bytes::new(), cx);
+    }
+
+    /// Counts a page of stored hints. Returns whether the count is complete.
+    pub fn on_count_page(&mut self, result: Result<Page, ReadFailed>, cx: &mut Context) -> bool {
+        let Ok(page) = result else {
+            // The worker cannot serve from an unreadable store, so startup begins again.
+            cx.env.retry(Timer::Startup);
+            return false;
+        };
+        for (key, stored) in &page.entries {
+            let id = RecordId::from_hint_key(key).filter(|id| cx.env.owns(id.partition));
+            if let Some(target) = id.and_then(|id| id.hint_for) {
+                self.ledger.record(&target, None, Some(stored.len() as u64));
+            }
+        }
+        let Some((last, _)) = page.entries.last().filter(|_| !page.done) else { return true };
+        count_after(last.clone(), cx);
+        false
+    }
+
+    /// Decides whether a hint may change from `held` to `merged`, and reports a refusal. Queued
+    /// commits count toward the limit. A hint that does not grow is always admitted.
+    pub fn admit(
+        &mut self,
+        id: &RecordId,
+        held: &Record,
+        merged: &Incoming,
+        cx: &mut Context,
+    ) -> bool {
+        let size = |sealed: &Sealed| sealed.stored().len() as u64;
+        let sealed_size = |record: &Record| size(&record.seal(id.partition, &id.key));
+        let before = if held.is_empty() { 0 } else { sealed_size(held) };
+        let after = merged.sealed.as_ref().map_or_else(|| sealed_size(&merged.record), size);
+        let growth = after.saturating_sub(before);
+        if growth == 0 || self.usage().bytes + growth <= cx.env.config.tuning.hint_bytes_max {
+            return true;
+        }
+        cx.env.stats.hints_refused += 1;
+        if !std::mem::replace(&mut self.is_full, true) {
+            cx.env.event(Event::HintsFull);
+        }
+        false
+    }
+
+    /// Accounts for a change that was queued for commit. Ignores records that are not hints.
+    pub fn on_change(&mut self, id: &RecordId, change: HintChange, cx: &mut Context) {
+        let Some(target) = &id.hint_for else { return };
+        self.ledger.record(target, change.before, change.after);
+        if self.usage().bytes < cx.env.config.tuning.hint_bytes_max / 2 {
+            self.is_full = false;
+        }
+        if change.after.is_some() {
+            cx.env.stats.hints_written += 1;
+            self.schedule(target, cx);
+        }
+    }
+
+    /// Reverts a change whose commit was refused. Ignores records that are not hints.
+    pub fn on_change_refused(&mut self, id: &RecordId, change: HintChange, cx: &mut Context) {
+        let Some(target) = &id.hint_for else { return };
+        self.ledger.record(target, change.after, change.before);
+        self.ledger.mark_uncertain(target);
+        self.schedule(target, cx);
+    }
+}
+
+/// Replay.
+impl HintedHandoff {
+    /// Whether hints of `partition` may have been read from the store and not sent yet.
+    pub fn is_replaying(&self, partition: Partition) -> bool {
+        self.replays.values().any(|replay| replay.holds(partition))
+    }
+
+    /// Schedules a replay for every target whose hints can be delivered.
+    pub fn schedule_all(&mut self, cx: &mut Context) {
+        for target in self.targets() {
+            self.schedule(&target, cx);
+        }
+    }
+
+    /// Replays the hints for a node that has become reachable, without waiting for the timer.
+    pub fn on_replica_up(&mut self, node: NodeId, cx: &mut Context) {
+        let target = cx.env.view().and_then(|view| view.name_of(node).cloned());
+        let Some(target) = target.filter(|target| self.ledger.has_hints(target)) else { return };
+        if self.replays.get(&target).is_none_or(Replay::is_waiting) {
+            self.replays.insert(target.clone(), Replay::new(target.clone(), Some(node)));
+            cx.env.event(Event::ReplayStarted(node));
+            self.on_replay_timer(&target, cx);
+        }
+    }
+
+    /// Restarts the replay for a target whose node ID has changed or is gone.
+    pub fn on_target_replaced(&mut self, target: &NodeName, cx: &mut Context) {
+        self.deliveries.cancel(target);
+        self.replays.remove(target);
+        // A page that the old replay requested must not be mistaken for a page of the new one.
+        cx.store.cancel_reads(|reading| matches!(reading, Reading::Replay(of) if of == target));
+        if self.ledger.has_hints(target) {
+            self.schedule(target, cx);
+        }
+    }
+
+    pub fn on_replay_timer(&mut self, target: &NodeName, cx: &mut Context) {
+        let is_needed = self.ledger.has_hints(target) || self.transfer.awaits(target);
+        let starts = is_needed && self.can_replay(target, cx);
+        let Some(replay) = self.replays.get_mut(target).filter(|it| it.is_waiting()) else {
+            return;
+        };
+        if starts {
+            replay.start_pass(self.transfer.current(), cx);
+        } else {
+            self.replays.remove(target);
+        }
+    }
+
+    pub fn on_replay_page(
+        &mut self,
+        target: &NodeName,
+        result: Result<Page, ReadFailed>,
+        cx: &mut Context,
+    ) {
+        let page = result.ok().filter(|_| self.can_replay(target, cx));
+        let Some(replay) = self.replays.get_mut(target) else { return };
+        let Some(page) = page else { return replay.schedule(&mut cx.env) };
+        replay.load(page, cx);
+        self.advance(target, cx);
+    }
+
+    pub fn on_replay_reply(&mut self, id: DeliveryId, answer: WriteAnswer, cx: &mut Context) {
+        let sent = self.deliveries.get(id).map(|delivery| delivery.hash);
+        let stored = matches!(answer, WriteAnswer::Stored(hash) if Some(hash) == sent);
+        self.on_delivered(id, stored, cx);
+    }
+
+    /// A recipient timed out or became unreachable. The hint stays for a later pass.
+    pub fn on_replay_failed(&mut self, id: DeliveryId, cx: &mut Context) {
+        if let Some(delivery) = self.deliveries.get(id)
+            && !self.can_replay(&delivery.target, cx)
+            && let Some(replay) = self.replays.get_mut(&delivery.target)
+        {
+            replay.abort_pass();
+        }
+        self.on_delivered(id, false, cx);
+    }
+
+    /// One recipient, which may be this node, has stored a hint or failed to.
+    pub fn on_delivered(&mut self, id: DeliveryId, stored: bool, cx: &mut Context) {
+        let Some(delivery) = self.deliveries.answer(id, stored) else { return };
+        if let Some(replay) = self.replays.get_mut(&delivery.target) {
+            replay.on_delivery_end(&delivery, &mut cx.env);
+        }
+        if !delivery.failed {
+            cx.store.submit(delivery.hint, Task::DropHint(delivery.hash));
+        }
+        self.advance(&delivery.target, cx);
+    }
+
+    /// Whether the target is reachable, or its hints go to other nodes.
+    fn can_replay(&self, target: &NodeName, cx: &Context) -> bool {
+        cx.env.view().is_some_and(|view| {
+            view.ids.get(target).is_some_and(|&node| cx.rpc.peers.is_reachable(node))
+                || self.transfer.awaits(target)
+                || view.versions_of(target).is_empty()
+                || view.is_removed(target)
+        })
+    }
+
+    fn schedule(&mut self, target: &NodeName, cx: &mut Context) {
+        if !self.replays.contains_key(target) && self.can_replay(target, cx) {
+            let node = cx.env.view().and_then(|view| view.ids.get(target).copied());
+            let mut replay = Replay::new(target.clone(), node);
+            replay.schedule(&mut cx.env);
+            self.replays.insert(target.clone(), replay);
+        }
+    }
+
+    /// Continues a pass. At its end, schedules another one if hints remain.
+    fn advance(&mut self, target: &NodeName, cx: &mut Context) {
+        let Some(replay) = self.replays.get_mut(target) else { return };
+        if !replay.advance(&mut self.deliveries, cx) {
+            return;
+        }
+        if let Some(transfer) = replay.completed_transfer() {
+            self.transfer.complete(transfer, target);
+        }
+        if replay.proves_empty(cx) {
+            self.ledger.remove(target);
+        }
+        if self.ledger.has_hints(target) {
+            replay.schedule(&mut cx.env);
+        } else {
+            replay.report_done(&mut cx.env);
+            self.replays.remove(target);
+        }
+    }
+}
+
+/// Rebalancing: a transfer needs one full pass over each target's hints.
+impl HintedHandoff {
+    pub fn begin_transfer(&mut self, cx: &mut Context) {
+        self.transfer.begin();
+        self.schedule_all(cx);
+    }
+
+    /// Schedules the passes that the transfer still waits for, and returns their number.
+    pub fn continue_transfer(&mut self, cx: &mut Context) -> u64 {
+        let mut targets = self.targets();
+        targets.retain(|target| self.transfer.awaits(target));
+        for target in &targets {
+            self.schedule(target, cx);
+        }
+        targets.len() as u64
+    }
+
+    /// Repeats all passes, because a replacement node lacks the hints that its predecessor received.
+    pub fn restart_transfer(&mut self) {
+        self.transfer.restart();
+    }
+
+    pub fn end_transfer(&mut self) {
+        self.transfer.end();
+    }
+}
+
+fn count_after(after: Bytes, cx: &mut Context) {
+    cx.store.scan(Space::Hints, Bytes::new(), after, PAGE_BYTES, Reading::CountHints, &mut cx.env);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::worker::services::testing::{node_id, node_name};
+    use crate::types::{Key, RecordHash};
+
+    /// Sends one hint to node 1, as delivery 1.
+    fn replaying() -> (HintedHandoff, RecordHash, Context) {
+        let (mut hints, mut cx) = (HintedHandoff::default(), Context::for_test(3));
+        let key = Key::new("k").unwrap();
+        let id = RecordId::hint(&node_name(1), key.partition(64), &key);
+        let sealed = Record::default().seal(id.partition, &key);
+        let page = || Page { entries: vec![(id.store_key(), sealed.stored().clone())], done: true };
+        assert!(hints.on_count_page(Ok(page()), &mut cx));
+        hints.on_replica_up(node_id(1), &mut cx);
+        hints.on_replay_page(&node_name(1), Ok(page()), &mut cx);
+        assert_eq!(cx.rpc.calls().map(|call| call.to).collect::<Vec<_>>(), [node_id(1)]);
+        (hints, sealed.hash(), cx)
+    }
+
+    #[test]
+    fn a_hint_is_deleted_only_after_its_target_has_stored_it() {
+        let (mut hints, hash, mut cx) = replaying();
+        assert!(cx.store.next_task().is_none());
+        hints.on_replay_reply(DeliveryId(1), WriteAnswer::Stored(hash), &mut cx);
+        assert!(matches!(cx.store.next_task(), Some((_, Task::DropHint(of))) if of == hash));
+    }
+
+    #[test]
+    fn an_acknowledgement_from_a_replaced_node_deletes_no_hint() {
+        let (mut hints, hash, mut cx) = replaying();
+        hints.on_target_replaced(&node_name(1), &mut cx);
+        hints.on_replay_reply(DeliveryId(1), WriteAnswer::Stored(hash), &mut cx);
+        assert!(cx.store.next_task().is_none());
+    }
+
+    #[test]
+    fn a_pass_that_started_before_a_transfer_does_not_count_for_it() {
+        let (mut hints, hash, mut cx) = replaying();
+        hints.begin_transfer(&mut cx);
+        hints.on_replay_reply(DeliveryId(1), WriteAnswer::Stored(hash), &mut cx);
+        assert_eq!(hints.continue_transfer(&mut cx), 1);
+    }
+}

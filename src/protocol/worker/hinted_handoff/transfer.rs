@@ -1,0 +1,51 @@
+//! Which targets' hints a rebalancing transfer still waits for.
+
+use std::collections::BTreeSet;
+
+use crate::types::NodeName;
+
+/// Identifies a transfer within the worker.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TransferId(u64);
+
+/// The hints' part of the current transfer.
+#[derive(Debug, Default)]
+pub struct HintTransfer {
+    last: TransferId,
+    /// Targets for which a full pass, started during the transfer, reached all replicas. `None`
+    /// while no transfer runs.
+    done: Option<BTreeSet<NodeName>>,
+}
+
+impl HintTransfer {
+    pub fn begin(&mut self) {
+        self.last.0 += 1;
+        self.done = Some(BTreeSet::new());
+    }
+
+    pub fn end(&mut self) {
+        self.done = None;
+    }
+
+    pub fn restart(&mut self) {
+        if let Some(done) = &mut self.done {
+            done.clear();
+        }
+    }
+
+    pub fn current(&self) -> Option<TransferId> {
+        self.done.as_ref().map(|_| self.last)
+    }
+
+    /// Whether the transfer waits for a pass over the hints for `target`.
+    pub fn awaits(&self, target: &NodeName) -> bool {
+        self.done.as_ref().is_some_and(|done| !done.contains(target))
+    }
+
+    /// Records that a pass that started during transfer `id` has reached all replicas.
+    pub fn complete(&mut self, id: TransferId, target: &NodeName) {
+        if let Some(done) = self.done.as_mut().filter(|_| id == self.last) {
+            done.insert(target.clone());
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Deletes the partitions of which this node is no longer a replica.
+//!
+//! Records are deleted page by page, at the anti-entropy rate. Cleanup runs only while a single
+//! placement version is live and this node is a member of it; by then all replicas have merged the
+//! records. A non-member deletes nothing: it is about to stop, or the cluster knows its name under
+//! another node ID.
+//!
+//! The marker that the first write to a partition leaves for its Merkle tree is deleted last, so a
+//! restart finds unfinished work. Until then this node confirms no tombstone GC round of the
+//! partition. Leftover records are therefore never older than a closed round, and can be kept if
+//! the partition returns.
+//!
+//! If a partition returns while a page is being deleted, the new version is acknowledged only
+//! afterwards. Transfers to this node thus compare against a copy that no longer shrinks.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::protocol::step::{Change, Page, ReadFailed, Space};
+use crate::protocol::worker::anti_entropy::{MerkleTrees, PAGE_BYTES, duration, weight};
+use crate::protocol::worker::continuation::{Reading, Timer, Waiter};
+use crate::protocol::worker::services::{Context, Env, RETRY_MS, stored_name};
+use crate::types::Partition;
+
+const RETRY_MICROS: u64 = RETRY_MS * 1_000;
+
+/// Partitions that still have data on this node and must be deleted.
+#[derive(Debug, Default)]
+pub struct Cleanup {
+    pending: BTreeSet<Partition>,
+    /// The last partition that could not be read. Those after it are tried first.
+    unreadable: Option<Partition>,
+    active: Option<ActivePage>,
+    is_armed: bool,
+}
+
+/// A page that is being read or deleted.
+#[derive(Debug)]
+struct ActivePage {
+    /// Its cost against the rate limit, in bytes.
+    weight: u64,
+    view_epoch: u64,
+}
+
+impl Cleanup {
+    pub fn is_pending(&self, partition: Partition) -> bool {
+        self.pending.contains(&partition)
+    }
+
+    pub fn pending_count(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// The view epoch in which work on the current page started.
+    pub fn active_epoch(&self) -> Option<u64> {
+        self.active.as_ref().map(|active| active.view_epoch)
+    }
+
+    /// Schedules the deletion of a partition.
+    pub fn add(&mut self, partition: Partition, cx: &mut Context) {
+        self.pending.insert(partition);
+        self.schedule(RETRY_MICROS, &mut cx.env);
+    }
+
+    /// Reads the next page to delete.
+    pub fn on_timer(&mut self, trees: &MerkleTrees, cx: &mut Context) {
+        self.is_armed = false;
+        let Some(view) = cx.env.view() else { return };
+        self.pending.retain(|partition| !view.is_home(*partition));
+        // Saved trees must match the store until all of them are loaded.
+        let may_delete = self.active.is_none()
+            && trees.is_loaded()
+            && !view.is_changing()
+            && view.newest().my_member().is_some();
+        let Some(partition) = may_delete.then(|| self.next_idle(cx)).flatten() else {
+            return self.schedule(RETRY_MICROS, &mut cx.env);
+        };
+        self.active = Some(ActivePage { weight: 0, view_epoch: cx.env.view_epoch() });
+        let reading = Reading::Cleanup(partition);
+        cx.store.scan_records(partition, &Bytes::new(), PAGE_BYTES, reading, &mut cx.env);
+    }
+
+    /// Deletes the records of a page or, if it is empty, the partition's metadata.
+    pub fn on_page(
+        &mut self,
+        partition: Partition,
+        result: Result<Page, ReadFailed>,
+        trees: &mut MerkleTrees,
+        cx: &mut Context,
+    ) {
+        let Some(page) = result.ok().filter(|_| !cx.env.is_replica(partition)) else {
+            self.active = None;
+            self.unreadable = Some(partition);
+            return self.schedule(RETRY_MICROS, &mut cx.env);
+        };
+        let (mut bytes, records) = (0, page.entries.len());
+        let mut changes = trees.remove(partition, records == 0).to_vec();
+        for (key, value) in page.entries {
+            bytes += key.len() + value.len();
+            if let Some(name) = stored_name(&key) {
+                cx.store.cache.forget(&name);
+            }
+            changes.push(Change { space: Space::Records, key, value: None });
+        }
+        if records == 0 {
+            self.pending.remove(&partition);
+        }
+        if let Some(active) = &mut self.active {
+            active.weight = weight(bytes, records);
+        }
+        cx.store.commit(changes, Waiter::Cleanup(partition), &mut cx.env);
+    }
+
+    /// The deletion of a page is durable, or was refused.
+    pub fn on_commit(
+        &mut self,
+        partition: Partition,
+        durable: bool,
+        trees: &mut MerkleTrees,
+        cx: &mut Context,
+    ) {
+        let weight = self.active.take().map_or(0, |active| active.weight);
+        if cx.env.is_replica(partition) {
+            // The partition has returned, and may have been read before the page was deleted.
+            cx.store.cache.clear();
+            trees.invalidate(partition, cx);
+        }
+        if durable {
+            let pause = duration(weight, cx.env.config.tuning.sync_bytes_per_second);
+            self.schedule(pause, &mut cx.env);
+        } else {
+            self.add(partition, cx);
+        }
+    }
+
+    /// The next pending partition of which no record is being read or committed.
+    fn next_idle(&self, cx: &Context) -> Option<Partition> {
+        let is_idle = |partition: &Partition| {
+            !cx.store.in_use().any(|id| id.hint_for.is_none() && id.partition == *partition)
+        };
+        let (first, last): (Vec<Partition>, Vec<Partition>) =
+            self.pending.iter().partition(|partition| Some(**partition) > self.unreadable);
+        first.into_iter().chain(last).find(is_idle)
+    }
+
+    fn schedule(&mut self, micros: u64, env: &mut Env) {
+        if !self.is_armed && !self.pending.is_empty() {
+            self.is_armed = true;
+            env.arm(env.now.mono.after_micros(micros), Timer::Cleanup);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partition_that_has_returned_is_not_deleted() {
+        let (mut cleanup, mut cx) = (Cleanup::default(), Context::for_test(3));
+        cleanup.add(Partition(0), &mut cx);
+        let page = Page { entries: vec![("\0\0key".into(), "value".into())], done: true };
+        cleanup.on_page(Partition(0), Ok(page), &mut MerkleTrees::default(), &mut cx);
+        cleanup.on_timer(&MerkleTrees::default(), &mut cx);
+        assert!(cx.env.take_effects().is_empty());
+        assert!(!cleanup.is_pending(Partition(0)));
+    }
+}

@@ -1,0 +1,174 @@
+//! Rebalancing: this worker's part in a ring change.
+//!
+//! ```text
+//!   control ── view: live versions, which to read, all_acked ──▶ worker
+//!     ▲                                                            │ writes, repairs, replays: all live
+//!     │                                                            │ reads: one of them
+//!     └── Progress: acked, synced, reads_ended ◀───────────────────┘ then: transfer, cleanup
+//! ```
+//!
+//! A change adds a placement version to the live ones and finally retires the oldest:
+//!
+//! 1. New work addresses all live versions. A write needs W in each, a strict read writes back to a
+//!    majority of each, and repairs and hints go to the replicas of all. Once all older work has
+//!    ended, the worker has *acked* the version.
+//! 2. Once every member has (`all_acked`), whatever an older quorum depends on is durable somewhere,
+//!    and later writes reach W in the new version by themselves. Each node then pushes its data to
+//!    every replica of the new version: one new anti-entropy session for each partition and replica,
+//!    and one pass over all hints. After that the worker has *synced*. A transfer neither deletes
+//!    nor fetches: each node answers for its own data, and pushes lost data after rebuilding it.
+//! 3. When all members have synced, the control core moves reads to the new version. The worker
+//!    reports when its reads of older versions have ended.
+//! 4. After the old version has retired, [`Cleanup`] deletes the partitions that have moved away.
+//!
+//! A partition with the same replicas in all live versions needs no transfer, because its old and
+//! new quorums intersect as before. Its hints stay in place if their holder remains a member.
+//!
+//! A hint of a moving partition is deleted only when every replica in every live version has it. Its
+//! target alone is not enough, because the target's own transfer may already have passed the key.
+
+mod cleanup;
+mod progress;
+mod transfer;
+
+pub use self::cleanup::Cleanup;
+use self::progress::ProgressTracker;
+pub use self::progress::RunningRequests;
+pub use self::transfer::Movers;
+use self::transfer::{Transfer, live_index};
+use super::anti_entropy::AntiEntropy;
+use super::continuation::{Purpose, Timer};
+use super::services::Context;
+use crate::protocol::defect::Defect;
+use crate::protocol::message::PlacementTag;
+use crate::protocol::placement::{Version, View};
+use crate::protocol::progress::{Progress, Waiting};
+use crate::types::{NodeId, Partition};
+
+/// The interval between progress checks during a ring change, in milliseconds.
+const POLL_MS: u64 = 50;
+
+/// Moves this worker's data to its new replicas and reports the progress.
+#[derive(Debug, Default)]
+pub struct Rebalance {
+    pub cleanup: Cleanup,
+    progress: ProgressTracker,
+    /// The newest version to which everything has been transferred.
+    synced: PlacementTag,
+    transfer: Option<Transfer>,
+    is_armed: bool,
+}
+
+impl Rebalance {
+    /// The newest version that this worker has acknowledged. `None` before the first view.
+    pub fn acked(&self) -> Option<PlacementTag> {
+        self.progress.reported_acked()
+    }
+
+    /// Ends the actor epoch of each partition that this node has gained or lost.
+    pub fn end_moved_epochs(before: &View, view: &View, cx: &mut Context) {
+        if cx.env.has(Defect::KeepActorAfterMove) {
+            return;
+        }
+        let has_moved =
+            |&partition: &Partition| before.is_home(partition) != view.is_home(partition);
+        let mut moved: Vec<Partition> = cx.epochs.partitions().filter(has_moved).collect();
+        moved.sort_unstable();
+        for partition in moved {
+            cx.epochs.end(partition, "the partition's replicas changed", &mut cx.env);
+        }
+    }
+
+    /// Starts or stops a transfer as the new view requires. Must be called for every view.
+    pub fn on_view(
+        &mut self,
+        requests: &impl RunningRequests,
+        mut movers: Movers<'_>,
+        cx: &mut Context,
+    ) {
+        let Some(view) = cx.env.view().cloned() else { return };
+        self.progress.on_view(view.live().iter().map(Version::tag), cx.env.view_epoch());
+        let synced = live_index(&view, self.synced).unwrap_or(0);
+        self.synced = view.live()[synced].tag();
+        movers.anti_entropy.on_view(cx);
+        match view.all_acked.and_then(|tag| live_index(&view, tag)).filter(|to| *to > synced) {
+            Some(to) if self.transfer.as_ref().map(Transfer::version) != view.all_acked => {
+                self.transfer = Some(Transfer::begin(&view, to, &mut movers, cx));
+            }
+            Some(_) => {}
+            None => {
+                self.transfer = None;
+                movers.hints.end_transfer();
+            }
+        }
+        self.poll(requests, &mut movers, cx);
+    }
+
+    pub fn on_timer(
+        &mut self,
+        requests: &impl RunningRequests,
+        mut movers: Movers<'_>,
+        cx: &mut Context,
+    ) {
+        self.is_armed = false;
+        self.poll(requests, &mut movers, cx);
+    }
+
+    /// A session has pushed a partition to `node`.
+    pub fn on_transferred(
+        &mut self,
+        partition: Partition,
+        node: NodeId,
+        mut movers: Movers<'_>,
+        cx: &mut Context,
+    ) {
+        if let Some(transfer) = &mut self.transfer {
+            transfer.mark_done(partition, node);
+            transfer.push(partition, self.synced, &mut movers, cx);
+        }
+    }
+
+    /// Repeats the transfer of a partition that has lost data: earlier sessions may have skipped it.
+    pub fn on_data_lost(&mut self, partition: Partition, anti_entropy: &mut AntiEntropy) {
+        if let Some(transfer) = &mut self.transfer {
+            transfer.forget_done(partition);
+            anti_entropy.cancel_transfer(partition);
+        }
+    }
+
+    /// Advances the transfer, reports the progress, and polls again later if work remains.
+    fn poll(&mut self, requests: &impl RunningRequests, movers: &mut Movers<'_>, cx: &mut Context) {
+        let Some(view) = cx.env.view().cloned() else { return };
+        let repairs = cx.rpc.calls().filter(|call| {
+            matches!(call.purpose, Purpose::ReadRepair { .. } | Purpose::Replay { .. })
+        });
+        let epochs = requests.write_epochs().chain(repairs.map(|call| call.epoch));
+        let (acked, ops) = self.progress.acked(epochs.chain(self.cleanup.active_epoch()));
+        let (reads_ended, reads) = self.progress.reads_ended(&view, requests);
+        let (exchanges, hints) = self.poll_transfer(movers, cx);
+        let waiting = Waiting { ops, reads, exchanges, hints };
+        let progress = Progress { acked, synced: self.synced, reads_ended, waiting };
+        self.progress.report(progress, &mut cx.env);
+        let is_behind = waiting != Waiting::default() || acked != view.newest().tag();
+        if is_behind && !self.is_armed {
+            self.is_armed = true;
+            cx.env.arm(cx.env.now.mono.after_millis(POLL_MS), Timer::Rebalance);
+        }
+    }
+
+    /// Returns the numbers of partitions and of hint targets that remain. Ends the transfer if both
+    /// are zero.
+    fn poll_transfer(&mut self, movers: &mut Movers<'_>, cx: &mut Context) -> (u64, u64) {
+        // Cancelled sessions have freed slots that nothing else may fill.
+        movers.anti_entropy.start_sessions(movers.trees, cx);
+        let Some(transfer) = &mut self.transfer else { return (0, 0) };
+        let remaining =
+            (transfer.poll(self.synced, movers, cx), movers.hints.continue_transfer(cx));
+        if remaining == (0, 0) {
+            self.synced = transfer.version();
+            self.transfer = None;
+            movers.hints.end_transfer();
+        }
+        remaining
+    }
+}

@@ -1,0 +1,133 @@
+//! Pushes this worker's records and hints to the replicas of a new placement version.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use crate::protocol::defect::Defect;
+use crate::protocol::message::PlacementTag;
+use crate::protocol::placement::{Version, View};
+use crate::protocol::worker::anti_entropy::{AntiEntropy, MerkleTrees};
+use crate::protocol::worker::continuation::Goal;
+use crate::protocol::worker::hinted_handoff::HintedHandoff;
+use crate::protocol::worker::services::Context;
+use crate::types::{NodeId, Partition};
+
+/// The most sessions to keep queued: more than can run until the next poll. The limit bounds the
+/// partitions that one poll visits.
+const QUEUED_MAX: usize = 256;
+
+/// The components that move data for a transfer.
+pub struct Movers<'a> {
+    pub anti_entropy: &'a mut AntiEntropy,
+    pub trees: &'a MerkleTrees,
+    pub hints: &'a mut HintedHandoff,
+}
+
+/// A transfer to one placement version.
+#[derive(Debug)]
+pub struct Transfer {
+    to: PlacementTag,
+    /// Partitions that are not known to be on all their replicas.
+    remaining: BTreeSet<Partition>,
+    /// Completed sessions, with the node ID that the replica had at the time.
+    done: BTreeSet<(Partition, NodeId)>,
+    /// The next poll continues after this partition.
+    cursor: Option<Partition>,
+}
+
+impl Transfer {
+    /// Replaces any earlier transfer with one to the live version at index `to`.
+    pub fn begin(view: &View, to: usize, movers: &mut Movers<'_>, cx: &mut Context) -> Self {
+        movers.anti_entropy.cancel_transfers();
+        let moves = |&partition: &Partition| {
+            view.live()[..to].iter().any(|version| version.is_home(partition))
+                && !cx.env.has(Defect::SyncEarly)
+                && !view.is_unmoved(partition)
+        };
+        let remaining = movers.trees.partitions().iter().copied().filter(moves).collect();
+        movers.hints.begin_transfer(cx);
+        let (to, cursor) = (view.live()[to].tag(), first_cursor(view));
+        Self { to, remaining, done: BTreeSet::new(), cursor }
+    }
+
+    pub fn version(&self) -> PlacementTag {
+        self.to
+    }
+
+    /// Requests sessions for as many partitions as the queue has room for. Returns the number of
+    /// partitions that remain. `synced` is the version up to which this worker has transferred.
+    pub fn poll(&mut self, synced: PlacementTag, movers: &mut Movers<'_>, cx: &mut Context) -> u64 {
+        let room = QUEUED_MAX.saturating_sub(movers.anti_entropy.transfers_waiting());
+        let after = self.cursor.map_or(Bound::Unbounded, Bound::Excluded);
+        let batch = self.remaining.range((after, Bound::Unbounded)).take(room);
+        let batch: Vec<Partition> = batch.copied().collect();
+        if room > 0 {
+            self.cursor = batch.last().copied().filter(|_| batch.len() == room);
+        }
+        for partition in batch {
+            self.push(partition, synced, movers, cx);
+        }
+        self.remaining.len() as u64
+    }
+
+    pub fn mark_done(&mut self, partition: Partition, node: NodeId) {
+        self.done.insert((partition, node));
+    }
+
+    pub fn forget_done(&mut self, partition: Partition) {
+        self.done.retain(|(done, _)| *done != partition);
+    }
+
+    /// Requests the sessions that a partition still needs, or marks it as transferred.
+    pub fn push(
+        &mut self,
+        partition: Partition,
+        synced: PlacementTag,
+        movers: &mut Movers<'_>,
+        cx: &mut Context,
+    ) {
+        // Acknowledged writes may depend on the lost data, so it is pushed after the rebuild.
+        // Without its Merkle tree, a partition would be read in full here and on every replica,
+        // even if most of it was transferred before a restart.
+        if cx.is_any_rebuilding(partition) || movers.trees.is_pending(partition) {
+            return;
+        }
+        if movers.trees.is_empty(partition) {
+            self.remaining.remove(&partition);
+            return;
+        }
+        let Some(route) = cx.env.route(partition) else { return };
+        let Some(last) = live_index(&route.view, self.to) else { return };
+        // Having synced a version implies having synced all older ones.
+        let first = live_index(&route.view, synced).map_or(0, |synced| synced + 1);
+        let mut is_complete = true;
+        for (index, replica) in route.targets.iter().enumerate() {
+            let is_recipient = replica.versions.places().any(|at| (first..=last).contains(&at))
+                && !replica.removed
+                && Some(index) != route.own_target;
+            let is_done = replica.node.is_some_and(|node| self.done.contains(&(partition, node)));
+            if is_recipient && !is_done {
+                is_complete = false;
+                if let Some(node) = replica.node {
+                    movers.anti_entropy.request(Goal::Transfer(partition), node, cx);
+                }
+            }
+        }
+        if is_complete {
+            self.remaining.remove(&partition);
+        }
+    }
+}
+
+/// The index of a version among the live ones, oldest first.
+pub fn live_index(view: &View, tag: PlacementTag) -> Option<usize> {
+    view.live().iter().map(Version::tag).position(|live| live == tag)
+}
+
+/// Several nodes hold the same data. Each starts at a different partition, so that it finds the
+/// partitions that the others have already pushed in sync.
+fn first_cursor(view: &View) -> Option<Partition> {
+    let members = view.oldest().placement.members.len();
+    let start = usize::from(view.oldest().my_member()?) * usize::from(view.partitions()) / members;
+    u16::try_from(start).ok().map(Partition)
+}

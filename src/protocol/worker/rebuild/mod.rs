@@ -1,0 +1,23 @@
+//! Rebuilds lost partitions and damaged records from the other replicas.
+//!
+//! Lost data accepts writes, but a read of it does not count toward R until everything that every
+//! other replica holds has been merged and is durable here.
+//!
+//! Another replica may be rebuilding the same data. It answers with what it has, so neither waits
+//! for the other. This is safe: W replicas acknowledged each write, so after the loss of up to W-1
+//! disks at least one replica still holds the write when it is asked.
+
+mod partitions;
+mod records;
+mod report;
+
+pub use self::partitions::{PartitionRebuild, partitions_rebuilding};
+pub use self::records::RecordRebuild;
+pub use self::report::repair_report;
+
+/// The rebuilds in progress on one worker.
+#[derive(Debug, Default)]
+pub struct Rebuild {
+    pub partitions: PartitionRebuild,
+    pub records: RecordRebuild,
+}

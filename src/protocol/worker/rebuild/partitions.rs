@@ -1,0 +1,197 @@
+//! Rebuilds whole partitions through anti-entropy sessions.
+//!
+//! The sources are the replicas of all live placement versions, under their current node IDs. A
+//! fenced node is not a source, and its replacement must be asked again.
+//!
+//! The first replica is asked for everything. With the others, Merkle trees are compared if both
+//! are known. A tree covers every reported commit, and therefore every write that its replica has
+//! acknowledged. The local tree was read from the store after the loss.
+
+use crate::protocol::lost::{LOST_PREFIX, Mark, unmark};
+use crate::protocol::step::{Event, Page};
+use crate::protocol::worker::anti_entropy::{AntiEntropy, MerkleTrees};
+use crate::protocol::worker::continuation::{Goal, Timer, Waiter};
+use crate::protocol::worker::services::Context;
+use crate::types::{NodeId, Partition};
+
+/// Drives the rebuild of every lost partition.
+#[derive(Debug, Default)]
+pub struct PartitionRebuild {
+    /// Rebuilt partitions whose markers are being removed.
+    unmarking: usize,
+    is_timer_armed: bool,
+}
+
+impl PartitionRebuild {
+    /// Loads a page of lost-partition markers at startup.
+    pub fn load(page: &Page, cx: &mut Context) {
+        for (partition, mark) in cx.env.entries(LOST_PREFIX, page) {
+            match Mark::read(&mark) {
+                Mark::Elsewhere => cx.losses.note_forgotten_rounds(partition),
+                Mark::Lost => cx.losses.note_lost(partition),
+                Mark::Moving(number) => {
+                    cx.losses.note_lost(partition);
+                    cx.gc.mark_late(partition, number);
+                }
+            }
+        }
+    }
+
+    /// Advances every lost partition, and tries again later while any is left.
+    pub fn start_all(&mut self, sync: &mut AntiEntropy, trees: &mut MerkleTrees, cx: &mut Context) {
+        if cx.env.view().is_none() {
+            return;
+        }
+        for partition in cx.losses.partitions() {
+            self.start(partition, sync, trees, cx);
+        }
+        if cx.losses.partition_count() > 0 {
+            self.retry_later(cx);
+        }
+    }
+
+    pub fn on_timer(&mut self, sync: &mut AntiEntropy, trees: &mut MerkleTrees, cx: &mut Context) {
+        self.is_timer_armed = false;
+        self.start_all(sync, trees, cx);
+    }
+
+    /// Requests a session with each replica that has not been merged yet. Nothing is fetched
+    /// before the partition's GC state is known, or while its copy is being quarantined.
+    pub fn start(
+        &mut self,
+        partition: Partition,
+        sync: &mut AntiEntropy,
+        trees: &mut MerkleTrees,
+        cx: &mut Context,
+    ) {
+        if cx.gc.is_late(partition) {
+            return;
+        }
+        match unmerged(partition, cx) {
+            Some(nodes) if nodes.is_empty() => self.complete(partition, sync, trees, cx),
+            Some(_) if cx.awaits_gc_state(partition) => {}
+            Some(nodes) => {
+                for node in nodes.into_iter().flatten() {
+                    sync.request(Goal::Rebuild(partition), node, cx);
+                }
+            }
+            None => self.skip(partition, sync, cx),
+        }
+    }
+
+    /// Everything that `node` held of a partition has been merged, and is durable.
+    pub fn on_replica_merged(
+        &mut self,
+        partition: Partition,
+        node: NodeId,
+        sync: &mut AntiEntropy,
+        trees: &mut MerkleTrees,
+        cx: &mut Context,
+    ) {
+        // A quarantine in progress also removes what was just merged.
+        if !cx.gc.is_late(partition)
+            && cx.losses.note_merged(partition, node)
+            && unmerged(partition, cx).is_some_and(|nodes| nodes.is_empty())
+        {
+            self.complete(partition, sync, trees, cx);
+        }
+    }
+
+    /// The commit that removes a partition's marker has ended. If the store refused it, the
+    /// partition is rebuilt again, and the disk may have room by then.
+    pub fn on_unmarked(&mut self, partition: Partition, durable: bool, cx: &mut Context) {
+        self.unmarking -= 1;
+        if durable {
+            cx.env.stats.partitions_rebuilt += 1;
+            let remaining = cx.losses.partition_count() + self.unmarking;
+            cx.env.event(Event::PartitionRebuilt(partition, remaining));
+        } else {
+            cx.losses.note_lost(partition);
+            self.retry_later(cx);
+        }
+    }
+
+    fn complete(
+        &mut self,
+        partition: Partition,
+        sync: &mut AntiEntropy,
+        trees: &mut MerkleTrees,
+        cx: &mut Context,
+    ) {
+        if self.stop(partition, sync, cx) {
+            cx.losses.clear_forgotten_rounds(partition);
+            // The tree that was saved before the loss must never be loaded.
+            let changes = vec![unmark(partition), trees.mark_dirty(partition)];
+            cx.store.commit(changes, Waiter::PartitionRebuilt(partition), &mut cx.env);
+        }
+    }
+
+    /// Ends the rebuild of a partition that this node does not replicate. A non-member keeps its
+    /// markers, because it may yet replace a member whose partitions it does not know.
+    fn skip(&mut self, partition: Partition, sync: &mut AntiEntropy, cx: &mut Context) {
+        let Some(view) = cx.env.view().filter(|view| view.is_member()) else { return };
+        let has_past = view.has_past;
+        if cx.env.route(partition).is_some() && self.stop(partition, sync, cx) {
+            let change = if has_past {
+                cx.losses.note_forgotten_rounds(partition);
+                Mark::Elsewhere.set(partition)
+            } else {
+                unmark(partition)
+            };
+            cx.store.commit(vec![change], Waiter::PartitionRebuilt(partition), &mut cx.env);
+        }
+    }
+
+    /// Stops fetching a partition. Returns whether it was lost, and so has a marker to remove.
+    fn stop(&mut self, partition: Partition, sync: &mut AntiEntropy, cx: &mut Context) -> bool {
+        let was_lost = cx.losses.clear_partition(partition);
+        if was_lost {
+            sync.cancel_rebuild(partition);
+            self.unmarking += 1;
+        }
+        was_lost
+    }
+
+    fn retry_later(&mut self, cx: &mut Context) {
+        if !self.is_timer_armed {
+            self.is_timer_armed = true;
+            cx.env.retry(Timer::RebuildPartitions);
+        }
+    }
+}
+
+/// The number of partitions that wait for a rebuild. A non-member rebuilds nothing.
+pub fn partitions_rebuilding(cx: &Context) -> u64 {
+    let rebuilds = cx.env.view().is_none_or(|view| view.is_member());
+    if rebuilds { cx.losses.partition_count() as u64 } else { 0 }
+}
+
+/// The replicas that have not been merged into a lost partition, each with its node ID if that is
+/// known. Returns `None` if this node is not a replica.
+fn unmerged(partition: Partition, cx: &mut Context) -> Option<Vec<Option<NodeId>>> {
+    let route = cx.env.route(partition)?;
+    let merged = cx.losses.merged(partition).filter(|_| route.own_target.is_some())?;
+    Some(route.others().filter(|node| node.is_none_or(|node| !merged.contains(&node))).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::worker::services::testing::node_id;
+
+    #[test]
+    fn a_partition_is_lost_until_every_replica_is_merged_and_its_marker_is_removed() {
+        let (cx, partition) = (&mut Context::for_test(3), Partition(5));
+        let (sync, trees) = (&mut AntiEntropy::default(), &mut MerkleTrees::default());
+        let mut rebuild = PartitionRebuild::default();
+        cx.partition_lost(partition);
+        rebuild.on_replica_merged(partition, node_id(1), sync, trees, cx);
+        cx.partition_lost(partition);
+        rebuild.on_replica_merged(partition, node_id(2), sync, trees, cx);
+        assert!(cx.losses.is_lost(partition), "the second loss voids the first merge");
+        rebuild.on_replica_merged(partition, node_id(1), sync, trees, cx);
+        assert!(!cx.losses.is_lost(partition));
+        rebuild.on_unmarked(partition, false, cx);
+        assert!(cx.losses.is_lost(partition), "the marker is still on disk");
+    }
+}

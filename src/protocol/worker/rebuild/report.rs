@@ -1,0 +1,65 @@
+//! Reports which local partitions are known to be in sync, and since when.
+//!
+//! A partition is *in sync since T* if, since T, every local record was reread and verified, and
+//! each other replica was seen to hold the same data. Hints are not covered, because that requires
+//! asking all nodes. Agreement with other replicas is kept in memory, and resets at each start.
+
+use crate::protocol::step::RepairReport;
+use crate::protocol::worker::anti_entropy::MerkleTrees;
+use crate::protocol::worker::services::Context;
+use crate::types::{NodeName, Partition, Wall};
+
+/// The repair state of one worker's partitions.
+pub fn repair_report(trees: &MerkleTrees, cx: &mut Context) -> RepairReport {
+    let mut report = RepairReport {
+        partitions: trees.partitions().len() as u64,
+        rebuilding: cx.losses.partition_count() as u64,
+        ..RepairReport::default()
+    };
+    for partition in cx.losses.partitions() {
+        for replica in awaited_replicas(partition, cx) {
+            *report.waits_for.entry(replica).or_default() += 1;
+        }
+    }
+    for &partition in trees.partitions() {
+        if let Some(since) = in_sync_since(partition, trees, cx) {
+            report.whole += 1;
+            report.whole_since = Some(report.whole_since.unwrap_or(since).min(since));
+        } else {
+            report.unverified += 1;
+        }
+    }
+    report
+}
+
+impl RepairReport {
+    /// Adds what another worker of the node reports.
+    pub fn add(&mut self, other: &Self) {
+        self.partitions += other.partitions;
+        self.rebuilding += other.rebuilding;
+        self.unverified += other.unverified;
+        self.whole += other.whole;
+        self.whole_since = self.whole_since.into_iter().chain(other.whole_since).min();
+        for (replica, partitions) in &other.waits_for {
+            *self.waits_for.entry(replica.clone()).or_default() += partitions;
+        }
+    }
+}
+
+/// The replicas that a lost partition still waits for.
+fn awaited_replicas(partition: Partition, cx: &mut Context) -> Vec<NodeName> {
+    let Some(route) = cx.env.route(partition) else { return vec![] };
+    let Some(merged) = cx.losses.merged(partition) else { return vec![] };
+    let targets = route.targets.iter().enumerate();
+    targets
+        .filter(|(at, target)| Some(*at) != route.own_target && !target.removed)
+        .filter(|(_, target)| target.node.is_none_or(|node| !merged.contains(&node)))
+        .map(|(_, target)| target.name.clone())
+        .collect()
+}
+
+fn in_sync_since(partition: Partition, trees: &MerkleTrees, cx: &mut Context) -> Option<Wall> {
+    let scrubbed = trees.scrubbed_at(partition).filter(|_| !cx.is_any_rebuilding(partition))?;
+    let route = cx.env.route(partition)?;
+    route.others().try_fold(scrubbed, |at, node| Some(at.min(trees.agreed_at(partition, node?)?)))
+}

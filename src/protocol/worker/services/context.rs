@@ -1,0 +1,33 @@
+//! The services, bundled.
+
+use super::env::{Env, WorkerConfig};
+use super::epochs::ActorEpochs;
+use super::gc_state::GcState;
+use super::losses::Losses;
+use super::rpc::Rpc;
+use super::storage::Storage;
+
+/// What a component borrows while it handles an event. It holds no component's state.
+#[derive(Debug)]
+pub struct Context {
+    pub env: Env,
+    pub store: Storage,
+    pub rpc: Rpc,
+    pub epochs: ActorEpochs,
+    pub losses: Losses,
+    pub gc: GcState,
+}
+
+impl Context {
+    pub fn new(config: WorkerConfig) -> Self {
+        let env = Env::new(config);
+        Self {
+            store: Storage::new(&env),
+            rpc: Rpc::default(),
+            epochs: ActorEpochs::default(),
+            losses: Losses::default(),
+            gc: GcState::default(),
+            env,
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Time, randomness, configuration, the view of the cluster, and the output of the current step.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rand::rngs::ChaCha8Rng;
+use rand::{Rng, SeedableRng};
+use rustc_hash::FxHashMap;
+
+use super::hashing::Seeded;
+use super::route::Route;
+use crate::protocol::clock::Clock;
+use crate::protocol::defect::Defect;
+use crate::protocol::expiry::ExpiryClock;
+use crate::protocol::message::DataMessage;
+use crate::protocol::meta::partition_of;
+use crate::protocol::placement::View;
+use crate::protocol::step::{Conditions, Effect, Event, Page, Stats, Tuning};
+use crate::protocol::timers::Timers;
+use crate::protocol::worker::continuation::{Signal, Timer};
+use crate::types::{Boot, Key, Mono, NodeId, Now, Partition, Stamp, TraceContext, Wall};
+
+/// The delay before retrying work that was refused, unanswered or unreadable, in milliseconds.
+pub const RETRY_MS: u64 = 1_000;
+
+/// The configuration of a worker.
+#[derive(Clone, Debug)]
+pub struct WorkerConfig {
+    /// Which of the node's workers it is.
+    pub index: usize,
+    /// How many there are: a power of two, at most [`crate::types::LANES`].
+    pub workers: usize,
+    /// Bounds and durations.
+    pub tuning: Tuning,
+    /// This process.
+    pub boot: Boot,
+    /// The clock's last value in the newest commit that was recovered.
+    pub clock: Stamp,
+    /// The seed of all random choices.
+    pub seed: u64,
+    /// A defect to inject, for testing the simulator's checks.
+    #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
+    pub defect: Option<Defect>,
+}
+
+/// The surroundings of the components.
+#[derive(Debug)]
+pub struct Env {
+    /// The time of the current step.
+    pub now: Now,
+    pub config: WorkerConfig,
+    pub clock: Clock,
+    pub stats: Stats,
+    pub conditions: Conditions,
+    pub timers: Timers<Timer>,
+    rng: ChaCha8Rng,
+    hasher: Seeded,
+    view: Option<Arc<View>>,
+    view_epoch: u64,
+    /// Routes computed from the current view.
+    routes: FxHashMap<Partition, Arc<Route>>,
+    effects: Vec<Effect>,
+    signals: VecDeque<Signal>,
+}
+
+impl Env {
+    pub fn new(config: WorkerConfig) -> Self {
+        let last =
+            if has(&config, Defect::ClockBelowLast) { Stamp::default() } else { config.clock };
+        let mut rng = ChaCha8Rng::seed_from_u64(config.seed);
+        Self {
+            now: Now { mono: Mono::default(), wall: Wall(0) },
+            clock: Clock::starting_above(last, config.tuning.skew_ms_max),
+            stats: Stats::default(),
+            conditions: Conditions::default(),
+            timers: Timers::default(),
+            hasher: Seeded::new(rng.next_u64()),
+            rng,
+            view: None,
+            view_epoch: 0,
+            routes: FxHashMap::default(),
+            effects: Vec::new(),
+            signals: VecDeque::new(),
+            config,
+        }
+    }
+
+    pub fn random(&mut self) -> u64 {
+        self.rng.next_u64()
+    }
+
+    /// The hasher for maps whose keys clients choose.
+    pub fn hasher(&self) -> Seeded {
+        self.hasher
+    }
+
+    /// Whether this defect is injected. Always false in a release.
+    pub fn has(&self, defect: Defect) -> bool {
+        has(&self.config, defect)
+    }
+
+    /// The view of the cluster, or `None` until startup has finished.
+    pub fn view(&self) -> Option<&Arc<View>> {
+        self.view.as_ref()
+    }
+
+    /// The number of views taken so far. Routes and calls carry it, so that rebalancing can wait
+    /// for the work that began under an older view.
+    pub fn view_epoch(&self) -> u64 {
+        self.view_epoch
+    }
+
+    pub fn set_view(&mut self, view: Arc<View>) {
+        self.view = Some(view);
+        self.view_epoch += 1;
+        self.routes.clear();
+    }
+
+    /// The replicas of a partition, or `None` before the cluster has bootstrapped.
+    pub fn route(&mut self, partition: Partition) -> Option<Arc<Route>> {
+        if let Some(route) = self.routes.get(&partition) {
+            return Some(route.clone());
+        }
+        let view = self.view.clone().filter(|view| partition.0 < view.partitions())?;
+        let only_newest = self.has(Defect::SkipOlderVersion);
+        let route = Arc::new(Route::new(view, partition, self.view_epoch, only_newest));
+        self.routes.insert(partition, route.clone());
+        Some(route)
+    }
+
+    /// Whether a partition belongs to this worker, among the workers of the node.
+    pub fn owns(&self, partition: Partition) -> bool {
+        partition.worker(self.config.workers) == self.config.index
+    }
+
+    /// Whether this node is a replica of a partition in any live placement version.
+    pub fn is_replica(&self, partition: Partition) -> bool {
+        self.view().is_some_and(|view| partition.0 < view.partitions() && view.is_home(partition))
+    }
+
+    pub fn key_belongs_to(&self, partition: Partition, key: &Key) -> bool {
+        self.view().is_some_and(|view| key.partition(view.partitions()) == partition)
+    }
+
+    /// Whether a node ID was replaced, or never belonged to a known name.
+    pub fn is_unknown_peer(&self, node: NodeId) -> bool {
+        self.view().is_some_and(|view| view.name_of(node).is_none())
+    }
+
+    /// The source of time for expiry.
+    pub fn expiry_clock(&self) -> ExpiryClock {
+        self.view().map_or(ExpiryClock::Unverified, |view| view.expiry_clock())
+    }
+
+    /// This worker's entries in a page of per-partition metadata under `prefix`.
+    pub fn entries(&self, prefix: &[u8], page: &Page) -> Vec<(Partition, Bytes)> {
+        let parse =
+            |(key, value): &(Bytes, Bytes)| Some((partition_of(prefix, key)?, value.clone()));
+        let all = page.entries.iter().filter_map(parse);
+        all.filter(|(partition, _)| self.owns(*partition)).collect()
+    }
+
+    pub fn arm(&mut self, at: Mono, timer: Timer) {
+        self.timers.set(at, timer);
+    }
+
+    /// Arms a timer [`RETRY_MS`] from now.
+    pub fn retry(&mut self, timer: Timer) {
+        self.arm(self.now.mono.after_millis(RETRY_MS), timer);
+    }
+
+    pub fn emit(&mut self, effect: Effect) {
+        self.effects.push(effect);
+    }
+
+    pub fn event(&mut self, event: Event) {
+        self.emit(Effect::Event(event));
+    }
+
+    pub fn send(
+        &mut self,
+        to: NodeId,
+        partition: Partition,
+        trace: Option<TraceContext>,
+        message: DataMessage,
+    ) {
+        self.emit(Effect::Send { to, trace, partition, message });
+    }
+
+    /// Exchanges the effect buffer with the driver's, at the start and the end of a step.
+    pub fn swap_effects(&mut self, out: &mut Vec<Effect>) {
+        std::mem::swap(&mut self.effects, out);
+    }
+
+    #[cfg(test)]
+    pub fn take_effects(&mut self) -> Vec<Effect> {
+        std::mem::take(&mut self.effects)
+    }
+
+    pub fn signal(&mut self, signal: Signal) {
+        self.signals.push_back(signal);
+    }
+
+    pub fn next_signal(&mut self) -> Option<Signal> {
+        self.signals.pop_front()
+    }
+}
+
+#[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
+fn has(config: &WorkerConfig, defect: Defect) -> bool {
+    config.defect == Some(defect)
+}
+
+#[cfg(not(any(test, debug_assertions, feature = "seeded-defects")))]
+fn has(_: &WorkerConfig, _: Defect) -> bool {
+    false
+}

@@ -1,0 +1,64 @@
+//! How components report damaged data, and ask whether a local copy may be read.
+
+use super::context::Context;
+use super::losses::mark_record_lost;
+use crate::protocol::defect::Defect;
+use crate::protocol::record::Record;
+use crate::protocol::step::Event;
+use crate::protocol::worker::continuation::{RecordId, Signal, Task, Waiter};
+use crate::types::{Key, Partition};
+
+impl Context {
+    /// Whether the local copy of a key may be incomplete.
+    pub fn is_rebuilding(&self, partition: Partition, key: &Key) -> bool {
+        let incomplete = self.losses.is_lost(partition)
+            || self.losses.is_record_lost(partition, key)
+            || self.gc.is_late(partition);
+        incomplete && !self.env.has(Defect::CountRebuilding)
+    }
+
+    /// Whether the local copy of any key in a partition may be incomplete.
+    pub fn is_any_rebuilding(&self, partition: Partition) -> bool {
+        self.losses.is_lost(partition)
+            || self.gc.is_late(partition)
+            || self.losses.is_any_record_lost(partition)
+    }
+
+    /// Reports a stored record or hint that failed its checksum.
+    pub fn record_lost(&mut self, id: &RecordId) {
+        if id.hint_for.is_some() {
+            // An empty merge rereads the hint, and tells the damaged copy from a pending write.
+            self.store.submit(id.clone(), Task::Merge(Record::default().into(), Waiter::None));
+        } else if self.note_record_lost(id) {
+            let marker = mark_record_lost(id.partition, &id.key);
+            self.store.commit(vec![marker], Waiter::None, &mut self.env);
+        }
+    }
+
+    /// Excludes a record from reads and requests its rebuild. Returns whether the loss is new, in
+    /// which case the caller must commit its marker.
+    pub fn note_record_lost(&mut self, id: &RecordId) -> bool {
+        let (partition, key) = (id.partition, &id.key);
+        self.store.cache.forget(key);
+        if !self.losses.add_record(partition, key) {
+            return false;
+        }
+        self.env.stats.records_lost += 1;
+        self.env.signal(Signal::RecordLost(partition, key.clone()));
+        self.env.event(Event::RecordLost(partition, key.clone()));
+        if !self.env.has(Defect::KeepActorAfterLoss) {
+            self.epochs.end(partition, "a record is damaged", &mut self.env);
+        }
+        true
+    }
+
+    /// Reports a partition that was lost while the node ran, and is durably marked.
+    pub fn partition_lost(&mut self, partition: Partition) {
+        // Start over: the loss may include data that an earlier rebuild merged.
+        self.losses.clear_partition(partition);
+        self.losses.note_lost(partition);
+        self.epochs.end(partition, "the partition was lost", &mut self.env);
+        self.store.cache.clear();
+        self.env.signal(Signal::PartitionLost(partition));
+    }
+}

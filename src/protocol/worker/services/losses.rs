@@ -1,0 +1,120 @@
+//! The partitions and records that this node has lost and not yet rebuilt.
+//!
+//! Lost data accepts writes, but a read of it does not count toward R. Each loss also has a durable
+//! marker in [`Space::Meta`], so that it survives a restart.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use crate::protocol::step::{Change, Space};
+use crate::types::{Key, NodeId, Partition};
+
+/// The marker of a lost record has the key `prefix ‖ partition ‖ key`.
+pub const LOST_RECORD_PREFIX: &[u8] = b"rebuilding/";
+
+/// Everything that is lost on this worker.
+#[derive(Debug, Default)]
+pub struct Losses {
+    /// Each lost partition, with the replicas that have been merged into it since the loss.
+    partitions: BTreeMap<Partition, BTreeSet<NodeId>>,
+    /// Partitions whose GC state was lost, and that were not rebuilt because this node was not a
+    /// replica of them.
+    forgotten_rounds: BTreeSet<Partition>,
+    records: BTreeSet<(Partition, Key)>,
+}
+
+impl Losses {
+    pub fn is_lost(&self, partition: Partition) -> bool {
+        self.partitions.contains_key(&partition)
+    }
+
+    /// The lost partitions, in order.
+    pub fn partitions(&self) -> Vec<Partition> {
+        self.partitions.keys().copied().collect()
+    }
+
+    pub fn partition_count(&self) -> usize {
+        self.partitions.len()
+    }
+
+    /// Adds a partition that is durably marked as lost. The next rebuild pass picks it up.
+    pub fn note_lost(&mut self, partition: Partition) {
+        self.partitions.entry(partition).or_default();
+    }
+
+    /// Removes a partition. Returns whether it was lost.
+    pub fn clear_partition(&mut self, partition: Partition) -> bool {
+        self.partitions.remove(&partition).is_some()
+    }
+
+    /// The replicas that have been merged into a partition, if it is lost.
+    pub fn merged(&self, partition: Partition) -> Option<&BTreeSet<NodeId>> {
+        self.partitions.get(&partition)
+    }
+
+    /// Notes that a replica has been merged into a partition. Returns false if it is not lost.
+    pub fn note_merged(&mut self, partition: Partition, node: NodeId) -> bool {
+        self.partitions.get_mut(&partition).map(|merged| merged.insert(node)).is_some()
+    }
+
+    /// Whether the GC state of a partition was lost, and the partition was not rebuilt here since.
+    pub fn has_forgotten_rounds(&self, partition: Partition) -> bool {
+        self.forgotten_rounds.contains(&partition)
+    }
+
+    pub fn note_forgotten_rounds(&mut self, partition: Partition) {
+        self.forgotten_rounds.insert(partition);
+    }
+
+    pub fn clear_forgotten_rounds(&mut self, partition: Partition) {
+        self.forgotten_rounds.remove(&partition);
+    }
+
+    pub fn is_record_lost(&self, partition: Partition, key: &Key) -> bool {
+        !self.records.is_empty() && self.records.contains(&(partition, key.clone()))
+    }
+
+    pub fn is_any_record_lost(&self, partition: Partition) -> bool {
+        let next = self.records.range((partition, Key::first())..).next();
+        next.is_some_and(|(lost, _)| *lost == partition)
+    }
+
+    /// The lost records, in order.
+    pub fn records(&self) -> Vec<(Partition, Key)> {
+        self.records.iter().cloned().collect()
+    }
+
+    /// Adds a record. Returns whether the loss is new.
+    pub fn add_record(&mut self, partition: Partition, key: &Key) -> bool {
+        self.records.insert((partition, key.clone()))
+    }
+
+    /// Removes a record. Returns whether it was lost.
+    pub fn clear_record(&mut self, partition: Partition, key: &Key) -> bool {
+        self.records.remove(&(partition, key.clone()))
+    }
+}
+
+/// The key of a lost record's marker.
+pub fn lost_record_marker(partition: Partition, key: &Key) -> Bytes {
+    let mut out = BytesMut::with_capacity(LOST_RECORD_PREFIX.len() + 2 + key.bytes().len());
+    out.put_slice(LOST_RECORD_PREFIX);
+    out.put_u16(partition.0);
+    out.put_slice(key.bytes());
+    out.freeze()
+}
+
+/// The inverse of [`lost_record_marker`].
+pub fn parse_lost_record_marker(marker: &Bytes) -> Option<(Partition, Key)> {
+    let rest = marker.strip_prefix(LOST_RECORD_PREFIX)?;
+    let partition = Partition(u16::from_be_bytes([*rest.first()?, *rest.get(1)?]));
+    let key = Key::new(marker.slice(LOST_RECORD_PREFIX.len() + 2..)).ok()?;
+    Some((partition, key))
+}
+
+/// The change that marks a record as lost.
+pub fn mark_record_lost(partition: Partition, key: &Key) -> Change {
+    let (key, value) = (lost_record_marker(partition, key), Some(Bytes::from_static(&[1])));
+    Change { space: Space::Meta, key, value }
+}

@@ -1,0 +1,29 @@
+//! Services that every component may borrow, through a [`Context`].
+
+mod context;
+mod env;
+mod epochs;
+mod gc_rules;
+mod gc_state;
+mod hashing;
+mod loss_rules;
+mod losses;
+mod peers;
+mod record_cache;
+mod route;
+mod rpc;
+mod storage;
+#[cfg(test)]
+pub mod testing;
+mod transfer;
+
+pub use self::context::*;
+pub use self::env::*;
+pub use self::gc_state::*;
+pub use self::hashing::*;
+pub use self::losses::*;
+pub use self::route::*;
+pub use self::rpc::*;
+pub use self::storage::*;
+pub use self::transfer::*;
+pub use super::continuation::{RecordId, Sender, put_hint_prefix, stored_hash, stored_name};

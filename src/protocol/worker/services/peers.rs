@@ -1,0 +1,197 @@
+//! Which peers answer, and how fast.
+//!
+//! A peer is unreachable when its stream is broken (the control core reports that) or when several
+//! calls in a row have timed out (detected here). Such a *silent* peer is probed until it answers.
+//! Reachability decides who is asked first. It never changes who owns a partition.
+
+use std::collections::BTreeSet;
+
+use rustc_hash::FxHashMap;
+
+use super::env::Env;
+use super::route::Route;
+use crate::protocol::message::{DataMessage, OpenSession};
+use crate::protocol::step::{Effect, Event, Reach};
+use crate::protocol::worker::continuation::Timer;
+use crate::types::{NodeId, Partition};
+
+/// Consecutive timeouts after which a peer is silent.
+const TIMEOUTS_MAX: u32 = 3;
+/// The interval between probes of a silent peer, in milliseconds.
+const PROBE_MS: u64 = 500;
+/// On average, one read in this many may be hedged: 2%.
+const READS_PER_HEDGE: u32 = 50;
+/// Hedged reads that may come in one burst.
+const HEDGE_BURST: u32 = 100;
+/// Distinct warnings that are logged: enough for several about every peer of a cluster.
+const WARNINGS_MAX: usize = 1024;
+
+/// The reachability and latency of all peers.
+#[derive(Debug, Default)]
+pub struct Peers {
+    by_id: FxHashMap<NodeId, Peer>,
+    /// Reads that must pass before the hedge budget is full again.
+    hedge_debt: u32,
+    warned: BTreeSet<(NodeId, &'static str)>,
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    /// The control core's last report.
+    reported: Reach,
+    silent: bool,
+    probe_armed: bool,
+    timeouts: u32,
+    /// The mean and mean deviation of the round-trip time, in microseconds.
+    mean: u64,
+    deviation: u64,
+}
+
+impl Peers {
+    pub fn is_reachable(&self, node: NodeId) -> bool {
+        self.by_id.get(&node).is_some_and(|peer| peer.reported.answers() && !peer.silent)
+    }
+
+    /// Whether there is no stream to the peer.
+    pub fn is_away(&self, node: NodeId) -> bool {
+        self.by_id.get(&node).is_none_or(|peer| peer.reported == Reach::Away)
+    }
+
+    /// The mean round-trip time, in microseconds.
+    pub fn latency(&self, node: NodeId) -> u64 {
+        self.by_id.get(&node).map_or(0, |peer| peer.mean)
+    }
+
+    /// The time within which almost every answer of a peer arrives, in microseconds.
+    pub fn patience(&self, node: NodeId) -> u64 {
+        self.by_id.get(&node).map_or(0, |peer| peer.mean + 4 * peer.deviation)
+    }
+
+    /// The reachable fallbacks in one live placement version, in preference order. This node
+    /// counts as reachable.
+    pub fn live_fallbacks(&self, route: &Route, place: usize) -> Vec<NodeId> {
+        let version = &route.view.live()[place];
+        let members = version.fallbacks(route.partition);
+        let nodes = members.into_iter().filter_map(|member| version.id(member));
+        nodes.filter(|&node| node == route.view.me || self.is_reachable(node)).collect()
+    }
+
+    /// Records the control core's report, and returns the previous one.
+    pub fn set_reach(&mut self, node: NodeId, reach: Reach) -> Reach {
+        let peer = self.by_id.entry(node).or_default();
+        if reach.answers() {
+            peer.silent = false;
+            peer.timeouts = 0;
+        }
+        std::mem::replace(&mut peer.reported, reach)
+    }
+
+    /// Records a round-trip time.
+    pub fn observe(&mut self, node: NodeId, micros: u64) {
+        let peer = self.by_id.entry(node).or_default();
+        let error = peer.mean.abs_diff(micros);
+        peer.mean = (peer.mean * 7 + micros) / 8;
+        peer.deviation = (peer.deviation * 3 + error) / 4;
+    }
+
+    /// Adds one read to the hedge budget.
+    pub fn on_read(&mut self) {
+        self.hedge_debt = self.hedge_debt.saturating_sub(1);
+    }
+
+    /// Takes one hedge from the budget, if there is one.
+    pub fn may_hedge(&mut self) -> bool {
+        let allowed = self.hedge_debt + READS_PER_HEDGE <= READS_PER_HEDGE * HEDGE_BURST;
+        if allowed {
+            self.hedge_debt += READS_PER_HEDGE;
+        }
+        allowed
+    }
+
+    /// Records a message from a peer. Returns whether that ended its silence.
+    pub fn on_message(&mut self, node: NodeId, env: &mut Env) -> bool {
+        let Some(peer) = self.by_id.get_mut(&node) else { return false };
+        peer.timeouts = 0;
+        let was_silent = std::mem::take(&mut peer.silent);
+        if was_silent {
+            env.emit(Effect::Reachable(node, true));
+        }
+        was_silent
+    }
+
+    /// Records a timeout. Returns whether that made the peer silent.
+    pub fn on_timeout(&mut self, node: NodeId, env: &mut Env) -> bool {
+        let peer = self.by_id.entry(node).or_default();
+        peer.timeouts = peer.timeouts.saturating_add(1);
+        if peer.timeouts < TIMEOUTS_MAX || peer.silent {
+            return false;
+        }
+        peer.silent = true;
+        env.emit(Effect::Reachable(node, false));
+        self.schedule_probe(node, env);
+        true
+    }
+
+    pub fn schedule_probe(&mut self, node: NodeId, env: &mut Env) {
+        let peer = self.by_id.entry(node).or_default();
+        if !std::mem::replace(&mut peer.probe_armed, true) {
+            env.arm(env.now.mono.after_millis(PROBE_MS), Timer::Probe(node));
+        }
+    }
+
+    /// Sends a silent peer a request, so that its answer ends the silence.
+    ///
+    /// A peer that only the control core calls silent is probed too. The worker that reported it
+    /// may have heard from it since, and then nobody else would withdraw the report.
+    pub fn probe(&mut self, node: NodeId, env: &mut Env) {
+        let Some(peer) = self.by_id.get_mut(&node) else { return };
+        peer.probe_armed = false;
+        peer.silent |= peer.reported == Reach::Silent;
+        // The control core reports when a disconnected peer returns.
+        if !peer.silent || peer.reported == Reach::Away {
+            return;
+        }
+        self.schedule_probe(node, env);
+        let message = DataMessage::OpenSession(OpenSession { boot: env.config.boot });
+        #[expect(clippy::cast_possible_truncation, reason = "a worker's index is below LANES")]
+        let partition = Partition(env.config.index as u16);
+        env.send(node, partition, None, message);
+    }
+
+    /// Counts and logs a record from a peer that is damaged or is not the one requested.
+    pub fn reject_record(&mut self, node: NodeId, what: &'static str, env: &mut Env) {
+        env.stats.records_refused += 1;
+        self.warn_once(node, what, Event::RecordRefused, env);
+    }
+
+    /// Logs a problem with a peer the first time that it occurs.
+    pub fn warn_once(
+        &mut self,
+        node: NodeId,
+        what: &'static str,
+        event: fn(NodeId, &'static str) -> Event,
+        env: &mut Env,
+    ) {
+        if self.warned.len() < WARNINGS_MAX && self.warned.insert((node, what)) {
+            env.event(event(node, what));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hedges_are_bounded_to_a_burst_and_two_percent() {
+        let mut peers = Peers::default();
+        let burst = (0..1000).filter(|_| peers.may_hedge()).count();
+        assert_eq!(burst, 100);
+        let mut later = 0;
+        for _ in 0..10_000 {
+            peers.on_read();
+            later += u32::from(peers.may_hedge());
+        }
+        assert_eq!(later, 200);
+    }
+}

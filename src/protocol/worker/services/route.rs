@@ -1,0 +1,138 @@
+//! The replicas of a partition.
+//!
+//! While the ring changes, several placement versions are live. A read uses the replicas of one
+//! version. A write goes to the replicas of all, and needs W acknowledgements in each:
+//!
+//! ```text
+//!   live versions      slots (read)      targets (write)
+//!   1: a b c  reads ─▶  a b c            a {1,2}  b {1,2}  c {1}  d {2}
+//!   2: a b d                             W in 1 of a b c,  and  W in 2 of a b d
+//! ```
+//!
+//! A *target* is written to once, and counts in each version in which it is a replica. A fallback
+//! counts in each version in which it is a member. Only members of the newest version store hints,
+//! because a leaving member would have to deliver them first.
+
+use std::sync::Arc;
+
+use crate::protocol::message::PlacementTag;
+use crate::protocol::placement::{LIVE_MAX, Versions, View};
+use crate::protocol::quorum::Consistency;
+use crate::types::{NodeId, NodeName, Partition};
+
+/// The replicas of a partition in the view under which an operation began.
+#[derive(Debug)]
+pub struct Route {
+    pub view: Arc<View>,
+    pub partition: Partition,
+    /// The view epoch in which it was computed.
+    pub epoch: u64,
+    /// The replicas that reads use: the index among the members, and the node ID if it is known.
+    pub slots: Vec<(u16, Option<NodeId>)>,
+    /// Which slot is this node's.
+    pub own: Option<usize>,
+    /// The replicas in all live versions; those of `slots` first, in the same order.
+    pub targets: Vec<Target>,
+    /// Which target is this node.
+    pub own_target: Option<usize>,
+    /// How many replicas each live version has.
+    sizes: [usize; LIVE_MAX],
+    live: usize,
+}
+
+/// A replica in some live version.
+#[derive(Debug)]
+pub struct Target {
+    pub name: NodeName,
+    pub node: Option<NodeId>,
+    /// The versions in which it is a replica.
+    pub versions: Versions,
+    /// It was force-removed, so nobody waits for it.
+    pub removed: bool,
+}
+
+impl Route {
+    pub fn new(view: Arc<View>, partition: Partition, epoch: u64, only_newest: bool) -> Self {
+        let reads = view.reads();
+        let homes = reads.homes(partition);
+        let slots = homes.iter().map(|&member| (member, reads.id(member))).collect();
+        let own = homes.iter().position(|&member| Some(member) == reads.my_member());
+        let mut route = Self {
+            partition,
+            epoch,
+            slots,
+            own,
+            targets: Vec::with_capacity(homes.len() + 1),
+            own_target: None,
+            sizes: [0; LIVE_MAX],
+            live: view.live().len(),
+            view: view.clone(),
+        };
+        for name in reads.home_names(partition) {
+            route.add_target(name, Versions::NONE);
+        }
+        for (place, version) in view.live().iter().enumerate() {
+            if only_newest && place + 1 < route.live {
+                continue;
+            }
+            route.sizes[place] = usize::from(version.placement.replicas);
+            for name in version.home_names(partition) {
+                route.add_target(name, Versions::NONE.with(place));
+            }
+        }
+        let me = |target: &Target| target.node == Some(view.me);
+        route.own_target = route.targets.iter().position(me);
+        route
+    }
+
+    fn add_target(&mut self, name: &NodeName, versions: Versions) {
+        if let Some(target) = self.targets.iter_mut().find(|target| target.name == *name) {
+            target.versions = target.versions.or(versions);
+            return;
+        }
+        let (node, removed) = (self.view.ids.get(name).copied(), self.view.is_removed(name));
+        self.targets.push(Target { name: name.clone(), node, versions, removed });
+    }
+
+    /// How many acknowledgements each live version needs.
+    pub fn needed(&self, consistency: Consistency, strict: bool) -> Needed {
+        let of = |n: usize| match n {
+            // A version that is not written to.
+            0 => 0,
+            n => consistency.needed(n, strict),
+        };
+        Needed { each: self.sizes.map(of), live: self.live }
+    }
+
+    /// The versions that were live before this one; none if it was not.
+    pub fn before(&self, tag: PlacementTag) -> Versions {
+        let place = self.view.live().iter().position(|version| version.tag() == tag);
+        (0..place.unwrap_or(0)).fold(Versions::NONE, Versions::with)
+    }
+
+    /// The node IDs of the other targets, without force-removed members. `None` is an unknown ID.
+    pub fn others(&self) -> impl Iterator<Item = Option<NodeId>> {
+        let others = self.targets.iter().enumerate();
+        let others = others.filter(|(at, target)| Some(*at) != self.own_target && !target.removed);
+        others.map(|(_, target)| target.node)
+    }
+}
+
+/// How many must acknowledge in each live version.
+#[derive(Clone, Copy, Debug)]
+pub struct Needed {
+    each: [usize; LIVE_MAX],
+    live: usize,
+}
+
+impl Needed {
+    /// Whether `count` acknowledgements of each version are enough.
+    pub fn met(&self, count: impl Fn(usize) -> usize) -> bool {
+        (0..self.live).all(|place| count(place) >= self.each[place])
+    }
+
+    /// The most that any version needs, for error messages.
+    pub fn most(&self) -> usize {
+        self.each[..self.live].iter().copied().max().unwrap_or(0)
+    }
+}

@@ -1,0 +1,126 @@
+//! Calls to peers that await an answer.
+//!
+//! A call ends when its answer arrives, its time runs out or the peer disconnects. A read or a
+//! write that times out once stays open as a *late* call: its answer still counts.
+
+use rustc_hash::FxHashMap;
+
+use super::env::Env;
+use super::peers::Peers;
+use crate::protocol::message::{CallId, DataMessage};
+use crate::protocol::timers::TimerKey;
+use crate::protocol::worker::continuation::{Purpose, Timer};
+use crate::types::{Mono, NodeId, Partition, TraceContext};
+
+/// How long a late answer is accepted, in milliseconds, unless its request has a later deadline.
+const LATE_MS: u64 = 10_000;
+
+/// The open calls, and what is known of the peers that they go to.
+#[derive(Debug, Default)]
+pub struct Rpc {
+    pub peers: Peers,
+    calls: FxHashMap<CallId, Call>,
+    last_call: u64,
+}
+
+/// A call that has not been answered yet.
+#[derive(Debug)]
+pub struct Call {
+    pub to: NodeId,
+    pub late: bool,
+    pub purpose: Purpose,
+    /// The [view epoch](Env::view_epoch) in which it was sent.
+    pub epoch: u64,
+    sent: Mono,
+    timer: TimerKey,
+}
+
+impl Rpc {
+    /// Sends a request, and waits one replica timeout for the answer.
+    pub fn call(
+        &mut self,
+        to: NodeId,
+        purpose: Purpose,
+        partition: Partition,
+        trace: Option<TraceContext>,
+        message: impl FnOnce(CallId) -> DataMessage,
+        env: &mut Env,
+    ) -> CallId {
+        let micros = env.config.tuning.replica_timeout;
+        self.call_within(to, micros, purpose, partition, trace, message, env)
+    }
+
+    /// Sends a request, and waits `micros` for the answer.
+    pub fn call_within(
+        &mut self,
+        to: NodeId,
+        micros: u64,
+        purpose: Purpose,
+        partition: Partition,
+        trace: Option<TraceContext>,
+        message: impl FnOnce(CallId) -> DataMessage,
+        env: &mut Env,
+    ) -> CallId {
+        // With the boot mixed in, an answer to an earlier process matches no call of this one.
+        self.last_call += 1;
+        let call = CallId(env.config.boot.0 ^ (self.last_call << 6) ^ env.config.index as u64);
+        let (sent, epoch) = (env.now.mono, env.view_epoch());
+        let timer = env.timers.set(sent.after_micros(micros), Timer::Call(call));
+        self.calls.insert(call, Call { to, late: false, purpose, epoch, sent, timer });
+        env.send(to, partition, trace, message(call));
+        call
+    }
+
+    pub fn get(&self, call: CallId) -> Option<&Call> {
+        self.calls.get(&call)
+    }
+
+    /// How many calls this process has made.
+    pub fn calls_made(&self) -> u64 {
+        self.last_call
+    }
+
+    /// All open calls, in no particular order.
+    pub fn calls(&self) -> impl Iterator<Item = &Call> {
+        self.calls.values()
+    }
+
+    /// The open calls to one peer, sorted.
+    pub fn calls_to(&self, node: NodeId) -> Vec<CallId> {
+        let to_node = self.calls.iter().filter(|(_, call)| call.to == node);
+        let mut calls: Vec<CallId> = to_node.map(|(id, _)| *id).collect();
+        calls.sort_unstable();
+        calls
+    }
+
+    /// Ends the call that an answer belongs to, if it is still open and went to `from`.
+    pub fn on_answer(&mut self, from: NodeId, call: CallId, env: &mut Env) -> Option<Purpose> {
+        if self.get(call)?.to != from {
+            return None;
+        }
+        let call = self.cancel(call, env)?;
+        self.peers.observe(from, env.now.mono.micros_since(call.sent));
+        Some(call.purpose)
+    }
+
+    pub fn cancel(&mut self, call: CallId, env: &mut Env) -> Option<Call> {
+        let call = self.calls.remove(&call)?;
+        env.timers.cancel(call.timer);
+        Some(call)
+    }
+
+    /// Marks a call late, and keeps it open at least until its request's deadline.
+    pub fn accept_late(&mut self, call: CallId, deadline: Option<Mono>, env: &mut Env) {
+        let until = env.now.mono.after_millis(LATE_MS);
+        self.extend(call, deadline.map_or(until, |deadline| deadline.max(until)), env);
+    }
+
+    /// Marks a call late, and keeps it open until `until`.
+    pub fn extend(&mut self, id: CallId, until: Mono, env: &mut Env) {
+        if let Some(call) = self.calls.get_mut(&id) {
+            env.timers.cancel(call.timer);
+            call.late = true;
+            call.timer = env.timers.set(until, Timer::Call(id));
+        }
+    }
+}

@@ -1,0 +1,418 @@
+//! Access to the store: reads, commits, and the records that are being changed.
+//!
+//! A record that is being changed stays in memory. Its value there is what is stored, merged with
+//! every change that is not durable yet. Writes build on that value, so two writes of one key never
+//! build on the same past. Acknowledgements wait for the commit.
+//!
+//! ```text
+//!            a task is submitted      the read returns       all commits are reported
+//!   (absent) ──────────────────▶ Reading ───────────▶ Loaded ────────────────────────▶ (absent)
+//!                             tasks queue up      tasks run at once
+//! ```
+//!
+//! Invariants:
+//! - While a record is `Reading`, no commit of it is pending, so the read returns its whole past.
+//! - Between steps, a `Loaded` record has a pending commit and contains what is stored.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rustc_hash::FxHashMap;
+
+use super::env::Env;
+use super::hashing::Seeded;
+use super::record_cache::RecordCache;
+use crate::protocol::defect::Defect;
+use crate::protocol::record::{Record, Sealed};
+use crate::protocol::step::{Change, CommitId, Effect, Page, ReadFailed, Space, Token};
+use crate::protocol::worker::continuation::{
+    CacheVersion, HintChange, Incoming, Reading, RecordId, Task, TreeChange, Waiter, stored_hash,
+};
+use crate::types::{Key, Partition, RecordHash};
+
+/// The largest page of records, whatever size a peer asks for.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+/// Bytes of metadata that are read at a time.
+const META_PAGE_BYTES: usize = 256 << 10;
+
+/// The reads and commits in flight.
+#[derive(Debug)]
+pub struct Storage {
+    pub cache: RecordCache,
+    records: HashMap<RecordId, Entry, Seeded>,
+    /// Tasks that the dispatcher has yet to start.
+    tasks: VecDeque<(RecordId, Task)>,
+    /// In the order of their IDs.
+    commits: VecDeque<(CommitId, Commit)>,
+    /// Bytes of the records in `commits`.
+    commit_bytes: usize,
+    last_commit: CommitId,
+    reads: FxHashMap<Token, Reading>,
+    last_token: Token,
+}
+
+#[derive(Debug)]
+enum Entry {
+    Reading(Vec<Task>),
+    Loaded(Loaded),
+}
+
+#[derive(Debug)]
+struct Loaded {
+    record: Arc<Record>,
+    /// For the Merkle tree. `None` for an absent record or a hint.
+    hash: Option<RecordHash>,
+    pending_commits: u32,
+    last_commit: CommitId,
+}
+
+/// What must happen before a task can run.
+pub enum Opened {
+    /// Nothing: the record is loaded.
+    Ready(Task),
+    /// These cached bytes must be [loaded](Storage::load).
+    Cached(Bytes, Task),
+    /// A read must return. The task is queued behind it.
+    Queued,
+}
+
+/// A change of a loaded record that is about to be committed.
+pub struct Update {
+    /// The new encoding, or `None` to delete the record.
+    pub stored: Option<Bytes>,
+    pub hint: HintChange,
+    pub hash_before: Option<RecordHash>,
+    pub hash_after: Option<RecordHash>,
+}
+
+/// A commit in flight.
+#[derive(Debug, Default)]
+pub struct Commit {
+    /// The record that it changes, if any.
+    pub record: Option<RecordId>,
+    /// What it stores there.
+    pub stored: Option<Bytes>,
+    pub waiters: Vec<Waiter>,
+    /// To be undone if the commit is refused.
+    pub hint: HintChange,
+    /// To be applied to the Merkle tree once the commit is durable.
+    pub tree: Option<TreeChange>,
+}
+
+impl Commit {
+    fn bytes(&self) -> usize {
+        self.stored.as_ref().map_or(0, Bytes::len)
+    }
+}
+
+// Reads.
+impl Storage {
+    pub fn new(env: &Env) -> Self {
+        Self {
+            cache: RecordCache::new(env.config.tuning.recent_bytes_max, env.hasher()),
+            records: HashMap::with_hasher(env.hasher()),
+            tasks: VecDeque::new(),
+            commits: VecDeque::new(),
+            commit_bytes: 0,
+            last_commit: CommitId::default(),
+            reads: FxHashMap::default(),
+            last_token: Token(0),
+        }
+    }
+
+    pub fn read(&mut self, space: Space, key: Bytes, reading: Reading, env: &mut Env) {
+        let token = self.register(reading);
+        env.emit(Effect::Read { token, space, key });
+    }
+
+    /// Reads what is stored of a record. Pending changes may be missing from the result.
+    pub fn read_record(&mut self, id: &RecordId, reading: Reading, env: &mut Env) {
+        self.read(id.space(), id.store_key(), reading, env);
+    }
+
+    pub fn scan(
+        &mut self,
+        space: Space,
+        prefix: Bytes,
+        after: Bytes,
+        bytes_max: usize,
+        reading: Reading,
+        env: &mut Env,
+    ) {
+        let token = self.register(reading);
+        env.emit(Effect::Scan { token, space, prefix, after, bytes_max });
+    }
+
+    /// Reads a page of a partition's records, after a client's key or from the start.
+    pub fn scan_records(
+        &mut self,
+        partition: Partition,
+        after: &Bytes,
+        bytes_max: u32,
+        reading: Reading,
+        env: &mut Env,
+    ) {
+        let prefix = Bytes::copy_from_slice(&partition.0.to_be_bytes());
+        let after = if after.is_empty() { vec![] } else { [&prefix[..], after].concat() };
+        let bytes_max = (bytes_max as usize).min(PAGE_BYTES_MAX);
+        self.scan(Space::Records, prefix, after.into(), bytes_max, reading, env);
+    }
+
+    /// Reads a page of the metadata under `prefix`.
+    pub fn scan_meta(
+        &mut self,
+        prefix: &'static [u8],
+        after: Bytes,
+        reading: Reading,
+        env: &mut Env,
+    ) {
+        self.scan(Space::Meta, Bytes::from_static(prefix), after, META_PAGE_BYTES, reading, env);
+    }
+
+    /// Reads the page of metadata after `page`. Returns false if `page` was the last.
+    pub fn continue_meta_scan(
+        &mut self,
+        prefix: &'static [u8],
+        page: &Page,
+        reading: Reading,
+        env: &mut Env,
+    ) -> bool {
+        let last = page.entries.last().filter(|_| !page.done);
+        last.map(|(key, _)| self.scan_meta(prefix, key.clone(), reading, env)).is_some()
+    }
+
+    /// Ends a read or a scan, and returns who waits for it.
+    pub fn finish_read(&mut self, token: Token) -> Option<Reading> {
+        self.reads.remove(&token)
+    }
+
+    /// Ignores the results of the reads that match.
+    pub fn cancel_reads(&mut self, matches: impl Fn(&Reading) -> bool) {
+        self.reads.retain(|_, reading| !matches(reading));
+    }
+
+    /// Caches the result of a read that was issued at `version`, unless it is a hint.
+    pub fn cache_read(
+        &mut self,
+        id: &RecordId,
+        result: &Result<Option<Bytes>, ReadFailed>,
+        version: CacheVersion,
+        env: &Env,
+    ) {
+        let (None, Ok(Some(stored))) = (&id.hint_for, result) else { return };
+        let version = if env.has(Defect::KeepLateRead) { self.cache.version() } else { version };
+        self.cache.keep_read(&id.key, stored, version);
+    }
+
+    fn register(&mut self, reading: Reading) -> Token {
+        self.last_token.0 += 1;
+        self.reads.insert(self.last_token, reading);
+        self.last_token
+    }
+}
+
+// Tasks on records.
+impl Storage {
+    /// Queues a task. The dispatcher runs it once the record is loaded.
+    pub fn submit(&mut self, id: RecordId, task: Task) {
+        self.tasks.push_back((id, task));
+    }
+
+    pub fn next_task(&mut self) -> Option<(RecordId, Task)> {
+        self.tasks.pop_front()
+    }
+
+    /// The records that are being read or committed, or have a queued task.
+    pub fn in_use(&self) -> impl Iterator<Item = &RecordId> {
+        self.records.keys().chain(self.tasks.iter().map(|(id, _)| id))
+    }
+
+    /// Finds the record for a task, and reads it if it is not in memory.
+    pub fn open(&mut self, id: &RecordId, task: Task, env: &mut Env) -> Opened {
+        match self.records.get_mut(id) {
+            Some(Entry::Loaded(_)) => return Opened::Ready(task),
+            Some(Entry::Reading(waiting)) => waiting.push(task),
+            None => {
+                if id.hint_for.is_none()
+                    && let Some(stored) = self.cache.get(&id.key)
+                {
+                    return Opened::Cached(stored, task);
+                }
+                self.records.insert(id.clone(), Entry::Reading(vec![task]));
+                self.read_record(id, Reading::Record(id.clone()), env);
+            }
+        }
+        Opened::Queued
+    }
+
+    /// Ends the read of a record, and returns the tasks that waited for it.
+    pub fn take_waiting(&mut self, id: &RecordId) -> Option<Vec<Task>> {
+        let Some(Entry::Reading(waiting)) = self.records.get_mut(id) else { return None };
+        let waiting = std::mem::take(waiting);
+        self.records.remove(id);
+        Some(waiting)
+    }
+
+    /// Loads a record from its stored bytes. A damaged one loads as empty, and returns false.
+    pub fn load(&mut self, id: &RecordId, stored: Option<Bytes>) -> bool {
+        let hash = stored.as_ref().filter(|_| id.hint_for.is_none()).and_then(stored_hash);
+        let record = stored.map_or(Ok(Record::default()), |stored| id.open(stored));
+        let is_intact = record.is_ok();
+        let (record, hash) = (Arc::new(record.unwrap_or_default()), hash.filter(|_| is_intact));
+        let loaded = Loaded { record, hash, pending_commits: 0, last_commit: CommitId(0) };
+        self.records.insert(id.clone(), Entry::Loaded(loaded));
+        is_intact
+    }
+
+    pub fn record(&self, id: &RecordId) -> Option<Arc<Record>> {
+        self.loaded(id).map(|loaded| loaded.record.clone())
+    }
+
+    /// Whether a record is loaded and has no pending commit.
+    pub fn is_durable(&self, id: &RecordId) -> bool {
+        self.loaded(id).is_some_and(|loaded| loaded.pending_commits == 0)
+    }
+
+    /// Unloads a record that its tasks did not change.
+    pub fn unload_if_durable(&mut self, id: &RecordId) {
+        if self.is_durable(id) {
+            self.records.remove(id);
+        }
+    }
+
+    /// Replaces a loaded record in memory. Returns `None` if it already has that value. Otherwise
+    /// the caller must [commit](Self::commit_record) the update.
+    pub fn update(&mut self, id: &RecordId, new: Incoming) -> Option<Update> {
+        let Some(Entry::Loaded(loaded)) = self.records.get_mut(id) else {
+            unreachable!("a record is loaded before it is changed: {id:?}");
+        };
+        if loaded.record == new.record {
+            return None;
+        }
+        let is_hint = id.hint_for.is_some();
+        let seal = |record: &Record| record.seal(id.partition, &id.key);
+        let size = |sealed: &Sealed| sealed.stored().len() as u64;
+        let old = std::mem::replace(&mut loaded.record, new.record);
+        let before = (is_hint && !old.is_empty()).then(|| size(&seal(&old)));
+        let record = &loaded.record;
+        let sealed = (!record.is_empty()).then(|| new.sealed.unwrap_or_else(|| seal(record)));
+        let hash_after = sealed.as_ref().filter(|_| !is_hint).map(Sealed::hash);
+        Some(Update {
+            hint: HintChange { before, after: sealed.as_ref().map(size) },
+            stored: sealed.map(|sealed| sealed.stored().clone()),
+            hash_before: std::mem::replace(&mut loaded.hash, hash_after),
+            hash_after,
+        })
+    }
+
+    /// Adds a waiter to the newest pending commit of a loaded record.
+    pub fn await_durable(&mut self, id: &RecordId, waiter: Waiter) {
+        if let Some(at) = self.loaded(id).and_then(|loaded| self.position(loaded.last_commit)) {
+            self.commits[at].1.waiters.push(waiter);
+        }
+    }
+
+    fn loaded(&self, id: &RecordId) -> Option<&Loaded> {
+        match self.records.get(id)? {
+            Entry::Loaded(loaded) => Some(loaded),
+            Entry::Reading(_) => None,
+        }
+    }
+}
+
+// Commits.
+impl Storage {
+    /// Commits changes atomically, bypassing the loaded records.
+    pub fn commit(&mut self, changes: Vec<Change>, waiter: Waiter, env: &mut Env) {
+        self.commit_record(Commit { waiters: vec![waiter], ..Commit::default() }, changes, env);
+    }
+
+    /// Sets or deletes one metadata entry. Nobody waits for it.
+    pub fn put_meta(&mut self, key: Bytes, value: Option<Bytes>, env: &mut Env) {
+        self.commit(vec![Change { space: Space::Meta, key, value }], Waiter::None, env);
+    }
+
+    /// Commits changes atomically. The commit's record stays loaded until the commit is reported.
+    pub fn commit_record(&mut self, commit: Commit, changes: Vec<Change>, env: &mut Env) {
+        self.last_commit.0 += 1;
+        let id = self.last_commit;
+        let entry = commit.record.as_ref().and_then(|record| self.records.get_mut(record));
+        if let Some(Entry::Loaded(loaded)) = entry {
+            loaded.pending_commits += 1;
+            loaded.last_commit = id;
+        }
+        self.commit_bytes += commit.bytes();
+        self.commits.push_back((id, commit));
+        env.emit(Effect::Commit { id, changes, clock: env.clock.last() });
+    }
+
+    /// Whether the disk is so far behind that no more writes may be accepted.
+    pub fn is_backlogged(&self, env: &Env) -> bool {
+        self.commit_bytes >= env.config.tuning.commit_bytes_max
+    }
+
+    /// The key and previous hash of each pending commit of a partition's records, in order.
+    pub fn pending_bases(&self, partition: Partition) -> Vec<(Key, Option<RecordHash>)> {
+        let base = |(_, commit): &(CommitId, Commit)| {
+            let id = commit.record.as_ref().filter(|id| id.partition == partition)?;
+            Some((id.key.clone(), commit.tree?.before))
+        };
+        self.commits.iter().filter_map(base).collect()
+    }
+
+    /// Ends the oldest commit, if it is among those that are durable `through` the given one.
+    pub fn pop_durable(&mut self, through: CommitId, env: &Env) -> Option<Commit> {
+        self.commits.front().filter(|(id, _)| *id <= through)?;
+        let (_, commit) = self.commits.pop_front()?;
+        self.release(&commit);
+        self.cache_commit(&commit, env);
+        Some(commit)
+    }
+
+    /// Ends a commit that the store refused. The next commit of its record inherits its base.
+    pub fn take_refused(&mut self, id: CommitId) -> Option<Commit> {
+        let (_, refused) = self.commits.remove(self.position(id)?)?;
+        self.release(&refused);
+        if let (Some(record), Some(change)) = (&refused.record, refused.tree)
+            && self.loaded(record).is_some()
+        {
+            let next = self.commits.iter_mut().find(|(_, next)| next.record == refused.record);
+            if let Some(next) = next.and_then(|(_, next)| next.tree.as_mut()) {
+                next.before = change.before;
+            }
+        }
+        Some(refused)
+    }
+
+    fn position(&self, commit: CommitId) -> Option<usize> {
+        self.commits.binary_search_by_key(&commit, |(id, _)| *id).ok()
+    }
+
+    fn release(&mut self, commit: &Commit) {
+        self.commit_bytes -= commit.bytes();
+        let Some(id) = &commit.record else { return };
+        if let Some(Entry::Loaded(loaded)) = self.records.get_mut(id) {
+            loaded.pending_commits -= 1;
+            if loaded.pending_commits == 0 {
+                self.records.remove(id);
+            }
+        }
+    }
+
+    /// Updates the cache before the waiters of a durable commit are told. While a later commit of
+    /// the key is pending, the store may already show it, so the key is not cached.
+    fn cache_commit(&mut self, commit: &Commit, env: &Env) {
+        let Some(id) = commit.record.as_ref().filter(|id| id.hint_for.is_none()) else { return };
+        let has_later = self.records.contains_key(id);
+        if has_later && env.has(Defect::LagRecent) {
+            return;
+        }
+        // Records from anti-entropy would evict those that clients use.
+        let is_bulk = matches!(commit.waiters[..], [Waiter::Batch(_)]);
+        match &commit.stored {
+            Some(stored) if !is_bulk && !has_later => self.cache.keep_committed(&id.key, stored),
+            _ => self.cache.forget(&id.key),
+        }
+    }
+}

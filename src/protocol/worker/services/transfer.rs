@@ -1,0 +1,29 @@
+//! Records as they travel between nodes.
+
+use bytes::Bytes;
+
+use crate::protocol::message::{CallId, DataMessage, WriteRequest};
+use crate::protocol::record::Sealed;
+use crate::protocol::step::Page;
+use crate::protocol::worker::continuation::stored_name;
+use crate::types::{Key, NodeName, RoundNumber};
+
+/// The keys and encoded records of a page, and whether it is the last. `None` if an entry cannot
+/// be a record.
+pub fn page_as_stored(page: Page) -> Option<(Vec<(Key, Sealed)>, bool)> {
+    let entry = |(stored_key, stored): (Bytes, Bytes)| {
+        Some((stored_name(&stored_key)?, Sealed::from_stored(stored).ok()?))
+    };
+    Some((page.entries.into_iter().map(entry).collect::<Option<_>>()?, page.done))
+}
+
+/// A request to merge a record into a peer's own copy, or into its hint for `hint_for`.
+pub fn write_message(
+    key: Key,
+    record: Sealed,
+    hint_for: Option<NodeName>,
+    round: RoundNumber,
+    from_hint: bool,
+) -> impl FnOnce(CallId) -> DataMessage {
+    move |call| DataMessage::Write(WriteRequest { call, key, record, hint_for, round, from_hint })
+}

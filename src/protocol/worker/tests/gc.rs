@@ -1,0 +1,376 @@
+//! Tombstone GC on a single member whose peers send arbitrary messages.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proptest::prelude::*;
+
+use crate::protocol::lost::{lost_marker, mark_all};
+use crate::protocol::message::{DataMessage, Reached, RoundMessage};
+use crate::protocol::meta::partition_key;
+use crate::protocol::placement::{Change as RingChange, Member, Placement, View};
+use crate::protocol::record::Record;
+use crate::protocol::rounds::{Cut, CutId, Missed, Rounds};
+use crate::protocol::step::{Effect, Input, Page, Reach, Space, Tuning};
+use crate::protocol::worker::continuation::RecordId;
+use crate::protocol::worker::services::ROUNDS_PREFIX;
+use crate::protocol::worker::{Worker, WorkerConfig};
+use crate::types::{
+    Boot, ClusterId, Key, Mono, NodeId, NodeName, Now, Partition, RecordHash, RoundNumber, Stamp,
+    Wall,
+};
+
+const NOW: Now = Now { mono: Mono(1_000_000), wall: Wall(1_000_000) };
+
+/// A worker and its disk; every commit is durable at once.
+struct Lone {
+    worker: Worker,
+    disk: BTreeMap<(Space, Bytes), Bytes>,
+    sent: Vec<RoundMessage>,
+}
+
+fn name(node: u128) -> NodeName {
+    NodeName::new(&format!("node-{node}")).unwrap()
+}
+
+/// What node 0 sees of a ring of three.
+fn view(members: [u128; 3]) -> View {
+    let member = |node| Member { name: name(node), zone: String::new(), weight: 1 };
+    let placement = Placement::found(members.map(member).into(), 3, 4);
+    let ids = members.into_iter().chain([0]).map(|node| (name(node), NodeId(node))).collect();
+    View::new(NodeId(0), name(0), Boot(1), ClusterId(1), Arc::new(placement), ids)
+}
+
+/// The same while node 0 joins three others.
+fn view_of_a_joiner() -> View {
+    let view = view([1, 2, 3]);
+    let oldest = view.oldest().placement.clone();
+    let joins = Member { name: name(0), zone: String::new(), weight: 1 };
+    let change = RingChange { joins: vec![joins], ..RingChange::default() };
+    let newest = Arc::new(oldest.next(&change).unwrap());
+    view.with_live(&[oldest.clone(), newest], oldest.tag, Some(oldest.tag))
+}
+
+impl Lone {
+    fn start(disk: BTreeMap<(Space, Bytes), Bytes>) -> Self {
+        Self::start_with(disk, view([0, 1, 2]))
+    }
+
+    fn start_with(disk: BTreeMap<(Space, Bytes), Bytes>, view: View) -> Self {
+        let tuning = Tuning { collect_interval: 0, ..Tuning::default() };
+        let worker = Worker::new(WorkerConfig {
+            index: 0,
+            workers: 1,
+            tuning,
+            boot: Boot(1),
+            clock: Stamp::default(),
+            seed: 1,
+            defect: None,
+        });
+        let mut lone = Self { worker, disk, sent: vec![] };
+        lone.input(Input::View(Arc::new(view)));
+        assert!(lone.worker.serves());
+        lone
+    }
+
+    fn hears(&mut self, from: u128, message: RoundMessage) {
+        let placement = self.worker.cx.env.view().unwrap().newest().tag();
+        let (from, partition) = (NodeId(from), Partition(1));
+        let message = DataMessage::Round(message);
+        self.input(Input::Message {
+            from,
+            placement,
+            confirmed: true,
+            trace: None,
+            partition,
+            message,
+        });
+    }
+
+    fn input(&mut self, input: Input) {
+        let mut inputs = vec![input];
+        while let Some(input) = inputs.pop() {
+            let mut out = vec![];
+            self.worker.step(NOW, input, &mut out);
+            inputs.extend(out.into_iter().filter_map(|it| self.carry_out(it)));
+        }
+    }
+
+    fn carry_out(&mut self, effect: Effect) -> Option<Input> {
+        match effect {
+            Effect::Read { token, space, key } => {
+                Some(Input::ReadDone(token, Ok(self.disk.get(&(space, key)).cloned())))
+            }
+            Effect::Scan { token, space, prefix, after, .. } => {
+                let all = self.disk.iter().filter(|((of, key), _)| {
+                    *of == space && key.starts_with(&prefix) && (after.is_empty() || *key > after)
+                });
+                let entries = all.map(|((_, key), value)| (key.clone(), value.clone()));
+                Some(Input::Scanned(token, Ok(Page { entries: entries.collect(), done: true })))
+            }
+            Effect::Commit { id, changes, .. } => {
+                for change in changes {
+                    let place = (change.space, change.key);
+                    match change.value {
+                        Some(value) => self.disk.insert(place, value),
+                        None => self.disk.remove(&place),
+                    };
+                }
+                Some(Input::Committed(id))
+            }
+            Effect::Send { message: DataMessage::Round(round), .. } => {
+                self.sent.push(round);
+                None
+            }
+            _ => None,
+        }
+    }
+
+    /// The other homes do not know any more what was cut in the rounds that it has missed.
+    fn learns_nothing(&mut self) {
+        let after = self.state().closed;
+        [1, 2]
+            .into_iter()
+            .for_each(|home| self.hears(home, RoundMessage::WasCut(after, Missed::Unknown)));
+    }
+
+    /// It drives a round over nothing, and the other homes have no objection.
+    fn opens_a_round(&mut self) -> (RoundNumber, CutId) {
+        let number = RoundNumber(1);
+        for node in [1, 2] {
+            self.input(Input::Reachability(NodeId(node), Reach::Answers));
+        }
+        self.hears(1, RoundMessage::Wanted(number));
+        [1, 2]
+            .into_iter()
+            .for_each(|home| self.hears(home, RoundMessage::Surveyed(number, vec![])));
+        (number, Cut::default().id())
+    }
+
+    fn state(&self) -> Rounds {
+        self.worker.cx.gc.state(Partition(1))
+    }
+}
+
+fn cut(byte: u8) -> Cut {
+    let key = Key::new(vec![byte]).unwrap();
+    Cut::new(vec![(key, RecordHash(u128::from(byte)))]).unwrap()
+}
+
+fn anything() -> impl Strategy<Value = RoundMessage> {
+    let held = proptest::collection::vec(any::<bool>(), 0..3);
+    (0..13_u8, prop_oneof![0..4_u64, Just(u64::MAX)], 0..4_u64, 0..3_u8, held).prop_map(
+        |(kind, number, closed, byte, held)| {
+            let (number, closed) = (RoundNumber(number), RoundNumber(closed));
+            let (cut, id) = (cut(byte), cut(byte).id());
+            match kind {
+                0 => RoundMessage::Survey(number, cut),
+                1 => RoundMessage::Surveyed(number, held),
+                2 => RoundMessage::Open { number, closed, cut },
+                3 => RoundMessage::Opened(number, id),
+                4 => RoundMessage::Drain(number, id),
+                5 => RoundMessage::Drained(number, id),
+                6 => RoundMessage::Close(number, id),
+                7 => RoundMessage::Closed(number),
+                8 => RoundMessage::Over(number),
+                9 => RoundMessage::Wanted(number),
+                10 => RoundMessage::Missed { after: number, closed },
+                11 => RoundMessage::WasCut(closed, Missed::Nothing(number)),
+                _ => RoundMessage::Behind(Reached { number, closed, id }),
+            }
+        },
+    )
+}
+
+proptest! {
+    #[test]
+    fn whatever_peers_say_the_numbers_only_grow_and_are_on_disk(
+        said in proptest::collection::vec((0..4_u128, anything()), 0..24),
+    ) {
+        let mut lone = Lone::start(BTreeMap::new());
+        for (from, message) in said {
+            let before = lone.state();
+            lone.hears(from, message);
+            let after = lone.state();
+            prop_assert!(before.number <= after.number && before.drained <= after.drained);
+            prop_assert!(before.closed <= after.closed);
+            prop_assert!(after.closed <= after.drained && after.drained <= after.number);
+        }
+        let again = Lone::start(lone.disk.clone());
+        prop_assert_eq!(again.state(), lone.state());
+        let whole = lone.worker.cx.losses.partitions() == again.worker.cx.losses.partitions();
+        prop_assert!(whole, "what is not whole is forgotten by a restart");
+    }
+}
+
+#[test]
+fn a_state_that_cannot_be_read_vouches_for_nothing() {
+    let place = (Space::Meta, partition_key(ROUNDS_PREFIX, Partition(1)));
+    let lone = Lone::start(BTreeMap::from([(place, Bytes::from_static(b"damaged"))]));
+    assert!(lone.worker.cx.losses.is_lost(Partition(1)));
+    assert!(!lone.worker.cx.losses.is_lost(Partition(2)));
+}
+
+#[test]
+fn a_copy_that_missed_what_nobody_knows_any_more_is_moved_and_marked_and_not_deleted() {
+    let record = |key: &[u8]| (Space::Records, Bytes::from([&[0, 1], key].concat()));
+    let hint = (Space::Hints, Bytes::from([&[6][..], b"node-2", &[0, 1], b"h"].concat()));
+    let value = Bytes::from_static(b"ghost");
+    let elsewhere = (Space::Records, Bytes::from_static(&[0, 2, b'x']));
+    let disk = [record(b"a"), record(b"b"), hint, elsewhere.clone()];
+    let disk = disk.into_iter().map(|place| (place, value.clone())).collect();
+    let mut lone = Lone::start(disk);
+    lone.hears(1, RoundMessage::Close(RoundNumber(7), cut(1).id()));
+    lone.learns_nothing();
+    let left = lone.disk.keys().filter(|place| place.0 != Space::Meta);
+    assert_eq!(left.collect::<Vec<_>>(), [&elsewhere]);
+    let moved = lone.disk.keys().filter(|place| place.1.starts_with(b"aside/")).count();
+    assert_eq!(moved, 3);
+    assert_eq!(lone.state().closed, RoundNumber(7));
+    let again = Lone::start(lone.disk);
+    assert!(again.worker.cx.losses.is_lost(Partition(1)), "it counts as whole after a restart");
+}
+
+/// It had opened the round, and not drained it.
+#[test]
+fn a_copy_that_was_half_moved_is_moved_on_after_a_restart() {
+    let place = (Space::Records, Bytes::from_static(&[0, 1, b'a']));
+    let number = RoundNumber(7);
+    let state = Rounds::default().after_opening(number, cut(1).id(), None);
+    let mark = Bytes::copy_from_slice(&number.0.to_be_bytes());
+    let mut lone = Lone::start(BTreeMap::from([
+        (place.clone(), Bytes::from_static(b"ghost")),
+        ((Space::Meta, partition_key(ROUNDS_PREFIX, Partition(1))), state.encode()),
+        ((Space::Meta, lost_marker(Partition(1))), mark),
+    ]));
+    lone.learns_nothing();
+    assert!(!lone.disk.contains_key(&place));
+    assert_eq!(lone.state().closed, number);
+}
+
+/// A round closed before it joined. What a disk held under another id is not what it joined with: seed
+/// 4001868 had a deleted value come back so.
+#[test]
+fn who_has_joined_takes_a_rounds_number_over_and_who_has_a_past_has_to_catch_up() {
+    for has_past in [false, true] {
+        let mut lone = Lone::start_with(BTreeMap::new(), view_of_a_joiner().with_past(has_past));
+        let news = RoundMessage::Behind(Reached {
+            number: RoundNumber(1),
+            closed: RoundNumber(1),
+            id: cut(1).id(),
+        });
+        lone.hears(1, news);
+        assert_eq!(lone.worker.cx.gc.is_late(Partition(1)), has_past);
+        assert_eq!(lone.state().closed, RoundNumber(u64::from(!has_past)));
+    }
+}
+
+/// Else the round would stay open for ever: what the old disk has opened, the new one does not drain.
+#[test]
+fn a_round_is_opened_anew_when_a_members_disk_is_replaced() {
+    let mut lone = Lone::start(BTreeMap::new());
+    let (number, id) = lone.opens_a_round();
+    [1, 2].into_iter().for_each(|node| lone.hears(node, RoundMessage::Opened(number, id)));
+    assert!(lone.sent.contains(&RoundMessage::Drain(number, id)));
+    lone.sent.clear();
+    let before = view([0, 1, 2]);
+    let mut ids = before.ids.clone();
+    ids.insert(name(2), NodeId(9));
+    lone.input(Input::View(Arc::new(before.with_ids(ids).fencing([NodeId(2)]))));
+    let open = |message: &RoundMessage| matches!(message, RoundMessage::Open { .. });
+    assert!(!lone.sent.is_empty() && lone.sent.iter().all(open), "{:?}", lone.sent);
+}
+
+/// It had opened the round, and has set aside since what it held. The driver would ask it for ever.
+#[test]
+fn a_round_that_a_member_will_never_drain_is_given_up_and_another_follows() {
+    let none = RoundNumber(0);
+    let mut lone = Lone::start(BTreeMap::new());
+    lone.hears(1, RoundMessage::Drain(RoundNumber(4), cut(1).id()));
+    let forgotten = |number| Reached { number, closed: none, id: CutId::default() };
+    assert_eq!(std::mem::take(&mut lone.sent), [RoundMessage::Behind(forgotten(none))]);
+
+    let (number, id) = lone.opens_a_round();
+    [1, 2].into_iter().for_each(|node| lone.hears(node, RoundMessage::Opened(number, id)));
+    // Where its rounds are it may say for any reason.
+    lone.hears(2, RoundMessage::Behind(Reached { number, closed: none, id }));
+    assert!(lone.worker.gc.driver().is_driving(Partition(1)));
+    lone.hears(2, RoundMessage::Behind(forgotten(number)));
+    assert!(!lone.worker.gc.driver().is_driving(Partition(1)));
+    assert!(lone.worker.gc.driver().is_abandoned(Partition(1)), "some have opened it");
+}
+
+/// It may yet take the place of one that is a member, and does not know what that is home of.
+#[test]
+fn a_disk_that_is_no_members_keeps_its_marks() {
+    let disk: BTreeMap<_, _> =
+        mark_all(4).map(|mark| ((mark.space, mark.key), mark.value.unwrap())).collect();
+    let guest = Lone::start_with(disk.clone(), view([1, 2, 3]));
+    assert!(guest.worker.cx.losses.is_lost(Partition(1)));
+    assert_eq!(guest.disk, disk);
+}
+
+#[test]
+fn who_is_surveyed_for_what_its_last_cut_lists_knows_that_the_round_is_over() {
+    let first = RoundNumber(1);
+    let state = Rounds::default().after_opening(first, cut(7).id(), Some(cut(7)));
+    let place = (Space::Meta, partition_key(ROUNDS_PREFIX, Partition(1)));
+    let state = state.after_draining().after_closing().after_applying().encode();
+    let mut lone = Lone::start(BTreeMap::from([(place, state)]));
+    assert!(lone.state().applied && lone.state().cut.is_some());
+    // Word of the end was lost. What another record is surveyed for tells nothing.
+    lone.hears(1, RoundMessage::Survey(RoundNumber(2), cut(8)));
+    assert!(lone.state().cut.is_some());
+    lone.hears(1, RoundMessage::Survey(RoundNumber(2), cut(7)));
+    assert_eq!((lone.state().closed, lone.state().cut), (first, None));
+}
+
+/// A driver that was set back would drive under a number that is taken, open that round itself first, and
+/// what it holds of before would carry the number.
+#[test]
+fn who_surveys_under_a_number_that_is_taken_is_told_so() {
+    let first = RoundNumber(1);
+    let place = (Space::Meta, partition_key(ROUNDS_PREFIX, Partition(1)));
+    let state = Rounds::default().after_opening(first, cut(7).id(), Some(cut(7)));
+    let mut lone = Lone::start(BTreeMap::from([(place, state.encode())]));
+    lone.sent.clear();
+    lone.hears(1, RoundMessage::Survey(first, cut(8)));
+    let behind =
+        RoundMessage::Behind(Reached { number: first, closed: RoundNumber(0), id: cut(7).id() });
+    assert_eq!(std::mem::take(&mut lone.sent), [behind]);
+    lone.hears(1, RoundMessage::Survey(RoundNumber(2), cut(8)));
+    assert_eq!(lone.sent, [RoundMessage::Surveyed(RoundNumber(2), vec![false])]);
+}
+
+/// It never looked whether it holds what is to be cut; and while it does not, a ghost can come to it.
+#[test]
+fn who_opened_a_round_as_no_home_does_not_confirm_it_as_one() {
+    let (first, closed) = (RoundNumber(1), RoundNumber(0));
+    let opened = |kept| Rounds::default().after_opening(first, cut(7).id(), kept).encode();
+    let behind = RoundMessage::Behind(Reached { number: first, closed, id: cut(7).id() });
+    let confirmed = RoundMessage::Opened(first, cut(7).id());
+    for (kept, answer) in [(None, behind), (Some(cut(7)), confirmed)] {
+        let place = (Space::Meta, partition_key(ROUNDS_PREFIX, Partition(1)));
+        let mut lone = Lone::start(BTreeMap::from([(place, opened(kept))]));
+        lone.sent.clear();
+        lone.hears(1, RoundMessage::Open { number: first, closed, cut: cut(7) });
+        assert_eq!(lone.sent, [answer]);
+    }
+}
+
+#[test]
+fn hints_are_counted_once_however_often_the_start_begins_anew() {
+    let mut disk = BTreeMap::new();
+    let (key, record) = (Key::new(vec![7]).unwrap(), Record::default());
+    let id = RecordId::hint(&name(1), Partition(1), &key);
+    let sealed = record.seal(Partition(1), &key);
+    disk.insert((Space::Hints, id.store_key()), sealed.stored().clone());
+    let mut lone = Lone::start(disk);
+    assert_eq!(lone.worker.stats().hints_held, 1);
+    lone.worker.hints.start_count(&mut lone.worker.cx);
+    let [scan] = lone.worker.cx.env.take_effects().try_into().unwrap();
+    let page = lone.carry_out(scan).unwrap();
+    lone.input(page);
+    assert_eq!(lone.worker.stats().hints_held, 1);
+}

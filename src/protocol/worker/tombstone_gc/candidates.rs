@@ -1,0 +1,107 @@
+//! Which records a round is worth running for: dead records, and live records whose version vector
+//! lists too many actors that have no write left in them.
+
+use std::collections::BTreeMap;
+
+use crate::protocol::record::Record;
+use crate::protocol::rounds::{self, CUT_BYTES_MAX, CUT_ENTRIES_MAX, Ripe};
+use crate::protocol::step::Tuning;
+use crate::protocol::worker::services::Env;
+use crate::types::{Key, RecordHash, Stamp};
+
+/// Live records pruned in one round. A write to any of them aborts the round, so they are few.
+const LIVE_MAX: usize = 16;
+/// Bytes that a replica stores for each entry of a removed record's version vector.
+const ENTRY_BYTES: usize = 16;
+
+/// Why a record is collectable, judged at the earliest time that it can be now.
+pub fn collectable(record: &Record, env: &Env) -> Option<Ripe> {
+    let Tuning { skew_ms_max, bygone_max, .. } = env.config.tuning;
+    rounds::ripe(record, env.expiry_clock().earliest(env.now), skew_ms_max, bygone_max)
+}
+
+/// Whether a record is collectable, or can become so without another write.
+pub fn may_become_collectable(record: &Record, env: &Env) -> bool {
+    rounds::may_die(record) || record.bygone() > env.config.tuning.bygone_max
+}
+
+/// The collectable records found in one partition.
+#[derive(Clone, Debug, Default)]
+pub struct Candidates {
+    dead: Vec<(Key, RecordHash)>,
+    /// Bytes that the dead records add to a cut.
+    bytes: usize,
+    /// The least recently written live records, by the time of their last write.
+    live: BTreeMap<(Stamp, Key), RecordHash>,
+}
+
+impl Candidates {
+    pub fn add(&mut self, key: Key, record: &Record, hash: RecordHash, kind: Ripe) {
+        match kind {
+            Ripe::Dead => {
+                self.bytes += key.bytes().len() + record.seen().entries().len() * ENTRY_BYTES;
+                self.dead.push((key, hash));
+            }
+            Ripe::Bygone => {
+                self.live.insert((record.seen().highest(), key), hash);
+                if self.live.len() > LIVE_MAX {
+                    self.live.pop_last();
+                }
+            }
+        }
+    }
+
+    /// Whether a cut has no room for more.
+    pub fn is_full(&self) -> bool {
+        self.dead.len() >= CUT_ENTRIES_MAX || self.bytes >= CUT_BYTES_MAX
+    }
+
+    pub fn has_both_kinds(&self) -> bool {
+        !self.dead.is_empty() && !self.live.is_empty()
+    }
+
+    /// The entries of the next cut. Live records never share a round with dead ones, because a
+    /// write to them would abort it.
+    pub fn into_entries(self, prefer_live: bool) -> Vec<(Key, RecordHash)> {
+        if self.dead.is_empty() || prefer_live {
+            self.live.into_iter().map(|((_, key), hash)| (key, hash)).collect()
+        } else {
+            self.dead
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::protocol::record::VersionVector;
+    use crate::types::{Actor, Dot};
+
+    fn key(number: u64) -> Key {
+        Key::new(format!("k{number}")).unwrap()
+    }
+
+    fn written(at: u64) -> Record {
+        let mut seen = VersionVector::default();
+        seen.add(Dot::new(Actor(1), Stamp(at)));
+        Record::only_seen(seen)
+    }
+
+    #[test]
+    fn dead_records_come_first_and_then_the_least_recently_written_live_ones() {
+        let mut found = Candidates::default();
+        for at in (0..100).rev() {
+            found.add(key(at), &written(at), RecordHash(0), Ripe::Bygone);
+        }
+        let keys = |found: Candidates, prefer_live| -> BTreeSet<Key> {
+            found.into_entries(prefer_live).into_iter().map(|(key, _)| key).collect()
+        };
+        let oldest: BTreeSet<Key> = (0..LIVE_MAX as u64).map(key).collect();
+        assert_eq!(keys(found.clone(), false), oldest);
+        found.add(key(200), &written(200), RecordHash(0), Ripe::Dead);
+        assert_eq!(keys(found.clone(), false), [key(200)].into());
+        assert_eq!(keys(found, true), oldest);
+    }
+}

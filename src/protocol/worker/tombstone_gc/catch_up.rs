@@ -1,0 +1,289 @@
+//! Catch-up of a late replica: one that never drained a round that has closed.
+//!
+//! A round closes only after every member has drained it, so a late replica is on a disk that was
+//! replaced or rolled back. It may hold ghosts (writes that a collected record had superseded),
+//! which must not come back. It may also hold the last copy of an acknowledged write. So it stops
+//! accepting data, and asks the other replicas what the missed rounds removed:
+//!
+//! ```text
+//!           next cut          ghosts dropped            no more cuts
+//!   Asking ─────────▶ Burying ──────────────▶ Asking … ─────────────▶ Ending ──▶ rebuild
+//!     │                                                                 ▲
+//!     └───────────── no member knows ──▶ Quarantining ──────────────────┘
+//! ```
+//!
+//! If a replica does not know, all members are asked, since former replicas may. If none knows, a
+//! replica that may be an old snapshot is quarantined: its disk counts as one of the W − 1 that may
+//! fail. It waits only a limited time for an unreachable member, because it accepts no writes
+//! meanwhile.
+//!
+//! **A replica that [has learned its state](Context::has_learned_gc_state) is never quarantined.**
+//! It has forgotten nothing since, and all other replicas may be in the same position. It waits for
+//! every unreachable member. If none knows, or none replies within 30 s, it keeps its data.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::local_data::LocalData;
+use super::members::other_members;
+use super::quarantine::{Progress, Quarantine};
+use super::stored::{commit, state_changes};
+use crate::protocol::lost::Mark;
+use crate::protocol::message::RoundMessage;
+use crate::protocol::rounds::{Missed, PastCut, Rounds};
+use crate::protocol::step::{Event, Page, ReadFailed};
+use crate::protocol::worker::continuation::{Durable, RecordId, Signal, Task, Timer};
+use crate::protocol::worker::services::{Context, RETRY_MS, Route};
+use crate::types::{Mono, NodeId, Partition, RoundNumber};
+
+/// How many times members that do not reply are asked.
+const ATTEMPTS_MAX: u32 = 30;
+
+/// The catch-up of one partition, which counts as late from [`Self::start`] to [`Self::finish`].
+#[derive(Debug)]
+pub struct CatchUp {
+    partition: Partition,
+    /// A round that closed without this replica.
+    closed: RoundNumber,
+    /// The round up to which ghosts have been dropped.
+    after: RoundNumber,
+    stage: Stage,
+    /// Members that do not know the first cut after `after`.
+    unaware: BTreeSet<NodeId>,
+    /// Requests sent since the last reply.
+    attempts: u32,
+    /// When to take the next step. A timer that fires earlier is stale.
+    due: Mono,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Asking,
+    /// Dropping the ghosts of `round` from `left` more records and hints.
+    Burying {
+        round: RoundNumber,
+        left: usize,
+        failed: bool,
+    },
+    Quarantining(Quarantine),
+    /// No ghost is left, and the final state has yet to be committed.
+    Ending,
+    Committing,
+}
+
+impl CatchUp {
+    pub fn start(
+        partition: Partition,
+        closed: RoundNumber,
+        data: &impl LocalData,
+        cx: &mut Context,
+    ) -> Self {
+        cx.epochs.end(partition, "its copy has missed a round", &mut cx.env);
+        let Rounds { number, closed: after, .. } = cx.gc.state(partition);
+        if number >= closed {
+            // It may have opened a different round of that number, so running requests are older
+            // than their number says.
+            cx.env.signal(Signal::GcRoundMissed(partition, after));
+        }
+        cx.gc.set_late(partition, true);
+        let (stage, unaware, due) = (Stage::Asking, BTreeSet::new(), cx.env.now.mono);
+        let mut catch_up = Self { partition, closed, after, stage, unaware, attempts: 0, due };
+        catch_up.on_timer(data, cx);
+        catch_up
+    }
+
+    /// Takes the next step, once none of the partition's records or hints is in use.
+    pub fn on_timer(&mut self, data: &impl LocalData, cx: &mut Context) {
+        if cx.env.now.mono < self.due {
+            return;
+        }
+        let in_use = cx.store.in_use().any(|id| id.partition == self.partition)
+            || data.is_replaying(self.partition);
+        match self.stage {
+            Stage::Burying { .. } | Stage::Committing => {}
+            _ if in_use => self.retry_later(cx),
+            Stage::Asking => {
+                self.ask(data, cx);
+                self.retry_later(cx);
+            }
+            Stage::Quarantining(_) => self.step_quarantine(Quarantine::advance, cx),
+            Stage::Ending => self.commit_end(cx),
+        }
+    }
+
+    /// A member reports the first cut after round `after`.
+    pub fn on_reply(
+        &mut self,
+        from: NodeId,
+        after: RoundNumber,
+        missed: Missed,
+        data: &impl LocalData,
+        cx: &mut Context,
+    ) {
+        let Some(route) = cx.env.route(self.partition) else { return };
+        let is_asked =
+            matches!(self.stage, Stage::Asking) && self.may_know(&route).contains(&Some(from));
+        if self.after != after || !is_asked {
+            return;
+        }
+        self.attempts = 0;
+        match missed {
+            Missed::Cut(round, cut) if round > after => self.bury(round, cut, data, cx),
+            Missed::Nothing(closed) if closed >= self.closed => {
+                self.closed = closed;
+                cx.env.event(Event::CaughtUp(self.partition));
+                self.commit_end(cx);
+            }
+            // The member has not yet heard that the missed round closed.
+            Missed::Nothing(closed) if closed > after => {
+                self.after = closed;
+                self.unaware.clear();
+            }
+            Missed::Cut(..) | Missed::Nothing(_) => {}
+            Missed::Unknown => {
+                self.unaware.insert(from);
+                // Now there are more members to ask, or none.
+                if self.unaware.len() == 1 || self.may_know(&route).is_empty() {
+                    self.schedule(cx.env.now.mono, cx);
+                }
+            }
+        }
+    }
+
+    /// The ghosts of one record or hint were dropped durably, or that failed.
+    pub fn on_buried(&mut self, durable: bool, cx: &mut Context) {
+        let Stage::Burying { round, left, failed } = &mut self.stage else { return };
+        *left -= 1;
+        *failed |= !durable;
+        if *left > 0 {
+            return;
+        }
+        let (round, failed) = (*round, *failed);
+        self.stage = Stage::Asking;
+        if failed {
+            return self.retry_later(cx);
+        }
+        self.after = round;
+        self.unaware.clear();
+        // The timer fires at the end of this step, when the records are no longer in use.
+        self.schedule(cx.env.now.mono, cx);
+    }
+
+    pub fn on_quarantine_page(&mut self, result: Result<Page, ReadFailed>, cx: &mut Context) {
+        self.step_quarantine(|quarantine, cx| quarantine.on_page(result, cx), cx);
+    }
+
+    pub fn on_quarantine_commit(&mut self, durable: bool, cx: &mut Context) {
+        self.step_quarantine(|quarantine, cx| quarantine.on_commit(durable, cx), cx);
+    }
+
+    pub fn on_end_refused(&mut self, cx: &mut Context) {
+        self.stage = Stage::Ending;
+        self.retry_later(cx);
+    }
+
+    /// The final state is durable. The replica accepts writes again, but its replies do not count
+    /// until it has been rebuilt from all other replicas.
+    pub fn finish(self, cx: &mut Context) {
+        cx.gc.set_late(self.partition, false);
+        let state = cx.as_learned(Rounds::caught_up(self.closed));
+        cx.gc.set(self.partition, state);
+        cx.partition_lost(self.partition);
+    }
+
+    /// Whom to ask: the other replicas or, once one of them does not know, all remaining members.
+    /// `None` stands for a node whose ID is unknown.
+    fn may_know(&self, route: &Route) -> Vec<Option<NodeId>> {
+        if self.unaware.is_empty() {
+            return route.others().collect();
+        }
+        let members = other_members(&route.view);
+        members.filter(|id| !id.is_some_and(|id| self.unaware.contains(&id))).collect()
+    }
+
+    fn ask(&mut self, data: &impl LocalData, cx: &mut Context) {
+        let Some(route) = cx.env.route(self.partition) else { return };
+        if route.others().next().is_none() {
+            return self.keep_all(cx);
+        }
+        let has_learned = cx.has_learned_gc_state(self.partition);
+        let others = self.may_know(&route);
+        let is_down = |id: &Option<NodeId>| !id.is_some_and(|id| cx.rpc.peers.is_reachable(id));
+        let must_wait = has_learned && others.iter().any(is_down);
+        self.attempts = if must_wait { 0 } else { self.attempts + 1 };
+        if !others.is_empty() && (self.attempts <= ATTEMPTS_MAX || self.unaware.is_empty()) {
+            let request = RoundMessage::Missed { after: self.after, closed: self.closed };
+            for member in others.into_iter().flatten() {
+                cx.send_gc(member, self.partition, request.clone());
+            }
+        } else if !has_learned {
+            self.stage =
+                Stage::Quarantining(Quarantine::new(self.partition, self.closed, data, cx));
+            cx.env.event(Event::SetAside(self.partition));
+            cx.env.signal(Signal::Quarantined(self.partition));
+            self.step_quarantine(Quarantine::advance, cx);
+        } else if cx.env.conditions.confirmed {
+            // An unconfirmed node may be an old snapshot of a replica that had learned its state.
+            self.keep_all(cx);
+        }
+    }
+
+    /// No member knows the cuts, and this may be the last copy. Resurrecting deleted data is better
+    /// than losing the rest.
+    fn keep_all(&mut self, cx: &mut Context) {
+        cx.env.event(Event::KeptAll(self.partition));
+        self.commit_end(cx);
+    }
+
+    /// Drops the ghosts of a cut from the local records and hints.
+    fn bury(&mut self, round: RoundNumber, cut: PastCut, data: &impl LocalData, cx: &mut Context) {
+        let targets = data.hint_targets();
+        // The extra one, which is counted off below, completes an empty cut.
+        let left = cut.0.len() * (targets.len() + 1) + 1;
+        self.stage = Stage::Burying { round, left, failed: false };
+        for (key, ghosts) in cut.0 {
+            let ghosts = Arc::new(ghosts);
+            let hints = targets.iter().map(|target| RecordId::hint(target, self.partition, &key));
+            for id in hints.chain([RecordId::own(self.partition, &key)]) {
+                cx.store.submit(id, Task::Bury(ghosts.clone()));
+            }
+        }
+        self.on_buried(true, cx);
+    }
+
+    fn step_quarantine(
+        &mut self,
+        step: impl FnOnce(&mut Quarantine, &mut Context) -> Progress,
+        cx: &mut Context,
+    ) {
+        let Stage::Quarantining(quarantine) = &mut self.stage else { return };
+        match step(quarantine, cx) {
+            Progress::Running => {}
+            Progress::Failed => self.retry_later(cx),
+            // The timer waits for hints that were read for replay before they were moved. They must
+            // go out under their old round number.
+            Progress::Done => {
+                self.stage = Stage::Ending;
+                self.schedule(cx.env.now.mono, cx);
+            }
+        }
+    }
+
+    /// Restarts the replica at the closed round, and marks it for a rebuild.
+    fn commit_end(&mut self, cx: &mut Context) {
+        self.stage = Stage::Committing;
+        let state = cx.as_learned(Rounds::caught_up(self.closed));
+        let mut changes = state_changes(self.partition, &state, cx);
+        changes.push(Mark::Lost.set(self.partition));
+        commit(self.partition, changes, Durable::CaughtUp, cx);
+    }
+
+    fn retry_later(&mut self, cx: &mut Context) {
+        self.schedule(cx.env.now.mono.after_millis(RETRY_MS), cx);
+    }
+
+    fn schedule(&mut self, due: Mono, cx: &mut Context) {
+        self.due = due;
+        cx.env.arm(due, Timer::GcRound(self.partition));
+    }
+}

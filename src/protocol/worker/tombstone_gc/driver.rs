@@ -1,0 +1,248 @@
+//! The driver: turns what the sweep finds into rounds, and leads each round through its stages.
+//!
+//! The choice of driver affects only liveness. A member confirms one cut per round number, whoever
+//! asks, and a driver closes a round only after every member has drained that same cut. The driver
+//! takes each step itself first, durably, so it resumes from its own state after a restart. If a
+//! member refuses a round, the driver abandons it and uses a higher number for the next.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::candidates::Candidates;
+use super::members::{all_reachable, is_driver, round_members};
+use super::round::{Ack, Round, Stage};
+use super::sweep::Sweep;
+use crate::protocol::defect::Defect;
+use crate::protocol::message::Reached;
+use crate::protocol::placement::View;
+use crate::protocol::rounds::{Cut, Rounds};
+use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::worker::continuation::{RecordId, Task};
+use crate::protocol::worker::services::Context;
+use crate::types::{Mono, NodeId, Partition, RoundNumber};
+
+/// Rounds that a worker drives at a time. Each keeps a cut in the memory of every replica.
+const ROUNDS_MAX: usize = 16;
+/// One round in this many prunes live records even though dead ones are waiting. Otherwise constant
+/// deletes would starve them.
+const LIVE_EVERY: u64 = 4;
+
+#[derive(Debug, Default)]
+pub struct Driver {
+    rounds: BTreeMap<Partition, Round>,
+    /// The highest round number that a member has refused.
+    refused: BTreeMap<Partition, RoundNumber>,
+    /// Partitions with a round that some members opened and others never will. They need another
+    /// round even if nothing is dead, because the former wait for the latter to reach their number.
+    abandoned: BTreeSet<Partition>,
+    sweep: Sweep,
+}
+
+impl Driver {
+    pub fn open_rounds(&self) -> u64 {
+        self.rounds.len() as u64
+    }
+
+    pub fn age_micros_max(&self, now: Mono) -> u64 {
+        self.rounds.values().map(|round| round.age_micros(now)).max().unwrap_or(0)
+    }
+
+    pub fn is_driving(&self, partition: Partition) -> bool {
+        self.rounds.contains_key(&partition)
+    }
+
+    #[cfg(test)]
+    pub fn is_abandoned(&self, partition: Partition) -> bool {
+        self.abandoned.contains(&partition)
+    }
+
+    /// Includes a partition in the next sweep.
+    pub fn suspect(&mut self, partition: Partition) {
+        self.sweep.suspect(partition);
+    }
+
+    /// Resumes open rounds and schedules a sweep of every partition.
+    pub fn start(&mut self, cx: &mut Context) {
+        self.resume(cx);
+        let partitions = (0..cx.env.view().map_or(0, |view| view.partitions())).map(Partition);
+        partitions.filter(|&it| cx.env.owns(it)).for_each(|it| self.sweep.suspect(it));
+        self.sweep.schedule_next_pass(&mut cx.env);
+    }
+
+    pub fn on_sweep_timer(&mut self, cx: &mut Context) {
+        if !self.sweep.take_due(cx.env.now.mono) {
+            return;
+        }
+        if !self.sweep.is_scanning() {
+            self.sweep.refill(|partition| is_driver(partition, cx));
+            let must_wait = self.rounds.len() >= ROUNDS_MAX || !all_reachable(cx);
+            if must_wait && !cx.env.has(Defect::CollectEarly) {
+                return self.sweep.postpone(&mut cx.env);
+            }
+            let is_eligible = |partition| {
+                let is_unsettled = is_ring_changing(cx) || cx.is_any_rebuilding(partition);
+                (!is_unsettled || self.abandoned.contains(&partition))
+                    && !cx.awaits_gc_state(partition)
+                    && !self.rounds.contains_key(&partition)
+                    && is_driver(partition, cx)
+            };
+            if !self.sweep.advance(is_eligible) {
+                return self.sweep.schedule_next_pass(&mut cx.env);
+            }
+        }
+        self.sweep.read_page(cx);
+    }
+
+    pub fn on_sweep_page(&mut self, result: Result<Page, ReadFailed>, cx: &mut Context) {
+        if !self.sweep.is_scanning() {
+            return;
+        }
+        if let Some((partition, found)) = self.sweep.on_page(result, &cx.env) {
+            self.propose(partition, found, cx);
+        }
+        self.sweep.schedule_next_page(&mut cx.env);
+    }
+
+    /// A replica waits for the next round, because only some members opened round `number`. Its
+    /// driver may no longer be a replica, so an empty round starts here unless one is running.
+    pub fn on_round_wanted(&mut self, partition: Partition, number: RoundNumber, cx: &mut Context) {
+        let may_drive = is_driver(partition, cx) && !cx.awaits_gc_state(partition);
+        let is_needed = number > cx.gc.closed(partition) && !self.is_driving(partition);
+        // `ROUNDS_MAX` does not apply: those rounds may wait for a ring change that waits for this.
+        if may_drive && is_needed && all_reachable(cx) {
+            self.abandoned.insert(partition);
+            self.survey(partition, Cut::default(), cx);
+        }
+    }
+
+    pub fn on_round_timer(&mut self, partition: Partition, cx: &mut Context) {
+        if self.rounds.get_mut(&partition).is_some_and(|round| !round.on_timer(cx)) {
+            self.abandon(partition);
+        }
+    }
+
+    pub fn on_surveyed(
+        &mut self,
+        from: NodeId,
+        partition: Partition,
+        number: RoundNumber,
+        held: &[bool],
+        cx: &mut Context,
+    ) {
+        let Some(round) = self.rounds.get_mut(&partition) else { return };
+        if !round.on_surveyed(from, number, held, self.abandoned.contains(&partition), cx) {
+            self.abandon(partition);
+        }
+    }
+
+    /// Moves to the next stage once every member has acknowledged the current one.
+    pub fn on_ack(&mut self, from: NodeId, partition: Partition, ack: Ack, cx: &mut Context) {
+        let Some(round) = self.rounds.get_mut(&partition) else { return };
+        if !round.on_ack(from, ack, cx) {
+            return;
+        }
+        match ack.stage {
+            Stage::Surveying | Stage::Opening => {
+                self.abandoned.remove(&partition);
+                round.enter(Stage::Draining, cx);
+            }
+            Stage::Draining => round.enter(Stage::Closing, cx),
+            Stage::Closing => self.finish(partition, cx),
+        }
+    }
+
+    /// Abandons the round if a member's state shows that it can never complete.
+    pub fn on_state(&mut self, from: NodeId, partition: Partition, reached: Reached, cx: &Context) {
+        if self.rounds.get(&partition).is_some_and(|it| it.is_refused_by(from, reached, cx)) {
+            let refused = self.refused.entry(partition).or_default();
+            *refused = reached.number.max(*refused);
+            self.abandon(partition);
+        }
+    }
+
+    pub fn on_members_changed(&mut self, view: &View, cx: &mut Context) {
+        let members = round_members(view).cloned().collect();
+        for partition in self.rounds.keys().copied().collect::<Vec<_>>() {
+            let Some(round) = self.rounds.get_mut(&partition) else { continue };
+            match round.stage() {
+                Stage::Surveying => self.abandon(partition),
+                Stage::Opening | Stage::Draining => round.enter(Stage::Opening, cx),
+                Stage::Closing => {
+                    if round.retain_members(&members) {
+                        self.finish(partition, cx);
+                    }
+                }
+            }
+        }
+        self.resume(cx);
+    }
+
+    /// Opens every open round again, because a new disk has not confirmed what the old one did.
+    pub fn on_disk_replaced(&mut self, cx: &mut Context) {
+        for round in self.rounds.values_mut().filter(|round| round.is_open()) {
+            round.enter(Stage::Opening, cx);
+        }
+    }
+
+    /// Drops a partition's round, because the local replica is late.
+    pub fn cancel(&mut self, partition: Partition) {
+        self.rounds.remove(&partition);
+    }
+
+    fn propose(&mut self, partition: Partition, found: Candidates, cx: &mut Context) {
+        let is_full = found.is_full();
+        let prefer_live = found.has_both_kinds() && cx.env.random().is_multiple_of(LIVE_EVERY);
+        let entries = found.into_entries(prefer_live);
+        if cx.env.has(Defect::CollectEarly) {
+            for (key, hash) in entries {
+                cx.store.submit(RecordId::own(partition, &key), Task::Cut(hash));
+            }
+            return;
+        }
+        let cut = Cut::new(if is_ring_changing(cx) { vec![] } else { entries });
+        let cut = cut.filter(|cut| !cut.is_empty() || self.abandoned.contains(&partition));
+        if let Some(cut) = cut.filter(|_| !self.is_driving(partition)) {
+            self.survey(partition, cut, cx);
+            if is_full {
+                self.sweep.mark_unfinished(partition);
+            }
+        }
+    }
+
+    /// Starts a round. Even an empty one is surveyed: this node may have been rolled back, and a
+    /// replica that knows the number must be able to object before it is opened here.
+    fn survey(&mut self, partition: Partition, cut: Cut, cx: &mut Context) {
+        let refused = self.refused.get(&partition).copied().unwrap_or_default();
+        let number = RoundNumber(cx.gc.state(partition).number.max(refused).0.saturating_add(1));
+        self.rounds.insert(partition, Round::start(partition, number, cut, Stage::Surveying, cx));
+    }
+
+    /// Drives the rounds that this node has opened, after a restart or a change of driver.
+    fn resume(&mut self, cx: &mut Context) {
+        for partition in cx.gc.partitions_with_cut() {
+            let Rounds { number, closed, cut, .. } = cx.gc.state(partition);
+            let is_undriven = is_driver(partition, cx) && !self.is_driving(partition);
+            if let Some(cut) = cut.filter(|_| is_undriven) {
+                let stage = if closed == number { Stage::Closing } else { Stage::Opening };
+                self.rounds.insert(partition, Round::start(partition, number, cut, stage, cx));
+            }
+        }
+    }
+
+    fn abandon(&mut self, partition: Partition) {
+        if self.rounds.remove(&partition).is_some_and(|round| round.is_open()) {
+            self.abandoned.insert(partition);
+        }
+        self.sweep.suspect(partition);
+    }
+
+    fn finish(&mut self, partition: Partition, cx: &mut Context) {
+        if let Some(round) = self.rounds.remove(&partition) {
+            round.finish(cx);
+            self.sweep.on_round_over(partition, &mut cx.env);
+        }
+    }
+}
+
+fn is_ring_changing(cx: &Context) -> bool {
+    cx.env.view().is_some_and(|view| view.is_changing())
+}

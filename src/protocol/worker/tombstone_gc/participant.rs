@@ -1,0 +1,441 @@
+//! The participant: every member's side of a round. It opens, drains and closes rounds for a
+//! driver, and tells late replicas what past rounds removed.
+//!
+//! Invariants:
+//!
+//! - A state is durable before any peer is told of it.
+//! - A partition has one state change in progress at a time. A request that arrives meanwhile gets
+//!   no reply, and its sender repeats it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::drain::{Drained, Drains};
+use super::local_data::LocalData;
+use super::look::{Look, Looks};
+use super::stored::{self, past_change, past_key, state_changes};
+use crate::protocol::message::{Reached, RoundMessage};
+use crate::protocol::rounds::{Cut, CutId, Ghosts, Missed, PastCut, Rounds, Verdict};
+use crate::protocol::step::{Change, Page, ReadFailed, Space};
+use crate::protocol::worker::continuation::{
+    AfterCommit, Durable, LookId, PastRead, Reading, RecordId, Task,
+};
+use crate::protocol::worker::services::Context;
+use crate::types::{NodeId, Partition, RoundNumber};
+
+#[derive(Debug, Default)]
+pub struct Participant {
+    /// Partitions whose state is being committed.
+    committing: BTreeSet<Partition>,
+    applying: BTreeMap<Partition, Applying>,
+    drains: Drains,
+    looks: Looks,
+}
+
+/// A GC message's sender and subject.
+#[derive(Clone, Copy, Debug)]
+pub struct Request {
+    pub from: NodeId,
+    pub partition: Partition,
+}
+
+/// This round closed without the local replica, which must now catch up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MissedRound(pub RoundNumber);
+
+/// A cut that is being applied.
+#[derive(Debug)]
+struct Applying {
+    left: usize,
+    /// Whether a record could not be read, or its removal was refused.
+    failed: bool,
+    reply_to: Option<NodeId>,
+}
+
+impl Request {
+    pub fn reply(self, message: RoundMessage, cx: &mut Context) {
+        cx.send_gc(self.from, self.partition, message);
+    }
+
+    fn reply_with_state(self, cx: &mut Context) {
+        self.reply(RoundMessage::Behind(cx.gc.reached(self.partition)), cx);
+    }
+}
+
+impl Participant {
+    /// Whether the partition's next state change must wait.
+    pub fn is_busy(&self, partition: Partition, cx: &Context) -> bool {
+        self.committing.contains(&partition)
+            || self.applying.contains_key(&partition)
+            || self.drains.is_running(partition)
+            || cx.gc.is_late(partition)
+    }
+
+    pub fn on_survey(
+        &mut self,
+        request: Request,
+        number: RoundNumber,
+        cut: &Cut,
+        cx: &mut Context,
+    ) {
+        let Request { from, partition } = request;
+        let state = cx.gc.state(partition);
+        if number <= state.number {
+            // The number is taken: the sender was rolled back, or is no longer the driver.
+            return request.reply_with_state(cx);
+        }
+        if !cx.env.is_replica(partition) {
+            return;
+        }
+        // A record of the last cut has come back to a replica through a request that was in flight.
+        // That replica no longer treats it as absent, so it knows that the last round is over.
+        if cut.entries().iter().any(|(key, hash)| state.gone(key) == Some(*hash)) {
+            self.on_over(partition, state.number, cx);
+        }
+        self.look(Look::survey(from, partition, number), cut, cx);
+    }
+
+    pub fn on_open(
+        &mut self,
+        request: Request,
+        number: RoundNumber,
+        closed: RoundNumber,
+        cut: &Cut,
+        data: &impl LocalData,
+        cx: &mut Context,
+    ) -> Option<MissedRound> {
+        let Request { from, partition } = request;
+        let is_replica = cx.env.is_replica(partition);
+        // A former replica confirms no round until it has dropped the partition's records.
+        if self.is_busy(partition, cx) || !is_replica && data.has_leftovers(partition) {
+            return None;
+        }
+        if cx.awaits_gc_state(partition) {
+            cx.ask_sender_for_gc_state(from, partition);
+            return None;
+        }
+        let (state, id) = (cx.gc.state(partition), cut.id());
+        match state.judge_open(number, closed, id) {
+            Verdict::Late => return Some(MissedRound(closed)),
+            Verdict::CloseFirst => self.close(partition, None, cx),
+            // The previous cut is applied first.
+            Verdict::Go if state.is_applying() => self.apply_cut(partition, None, cx),
+            Verdict::Go if is_replica => {
+                self.look(Look::open(from, partition, number, cut), cut, cx);
+            }
+            Verdict::Go => self.open(request, number, id, None, cx),
+            // It was not a replica when it opened the round, so it may lack the records.
+            Verdict::Done if is_replica && !cut.is_empty() && state.lacks_cut() => {
+                request.reply_with_state(cx);
+            }
+            Verdict::Done => request.reply(RoundMessage::Opened(number, id), cx),
+            Verdict::Behind => request.reply_with_state(cx),
+        }
+        None
+    }
+
+    pub fn on_looked(&mut self, look: LookId, at: usize, held: Option<Ghosts>, cx: &mut Context) {
+        if let Some(look) = self.looks.on_looked(look, at, held) {
+            self.finish_look(look, cx);
+        }
+    }
+
+    pub fn on_drain(
+        &mut self,
+        request: Request,
+        number: RoundNumber,
+        id: CutId,
+        data: &impl LocalData,
+        cx: &mut Context,
+    ) {
+        let Request { from, partition } = request;
+        if self.is_busy(partition, cx) {
+            return;
+        }
+        match cx.gc.state(partition).judge_drain(number, id) {
+            Verdict::Done => request.reply(RoundMessage::Drained(number, id), cx),
+            Verdict::Go => {
+                if let Some(drained) = self.drains.start(from, partition, number, data, cx) {
+                    self.finish_drain(partition, drained, cx);
+                }
+            }
+            // The replica that opened the round was quarantined, so this node will never drain it.
+            Verdict::Behind if !cx.awaits_gc_state(partition) => request.reply_with_state(cx),
+            Verdict::CloseFirst | Verdict::Behind | Verdict::Late => {}
+        }
+    }
+
+    pub fn on_drain_page(
+        &mut self,
+        partition: Partition,
+        result: Result<Page, ReadFailed>,
+        data: &impl LocalData,
+        cx: &mut Context,
+    ) {
+        if let Some(drained) = self.drains.on_page(partition, result, data, cx) {
+            self.finish_drain(partition, drained, cx);
+        }
+    }
+
+    pub fn on_close(
+        &mut self,
+        request: Request,
+        number: RoundNumber,
+        id: CutId,
+        cx: &mut Context,
+    ) -> Option<MissedRound> {
+        let Request { from, partition } = request;
+        if self.is_busy(partition, cx) {
+            return None;
+        }
+        let state = cx.gc.state(partition);
+        match state.judge_close(number, id) {
+            Verdict::Go => self.close(partition, Some(from), cx),
+            Verdict::Done if number == state.number && state.is_applying() => {
+                self.apply_cut(partition, Some(from), cx);
+            }
+            Verdict::Done => request.reply(RoundMessage::Closed(number), cx),
+            Verdict::Late => return Some(MissedRound(number)),
+            Verdict::CloseFirst | Verdict::Behind => {}
+        }
+        None
+    }
+
+    /// Closes the open round if a peer reports it closed. Any member may report that.
+    pub fn on_state(
+        &mut self,
+        partition: Partition,
+        reached: Reached,
+        cx: &mut Context,
+    ) -> Option<MissedRound> {
+        if self.is_busy(partition, cx) {
+            return None;
+        }
+        let (state, Reached { number, closed, id }) = (cx.gc.state(partition), reached);
+        match state.judge_news(closed)? {
+            Verdict::Late => return Some(MissedRound(closed)),
+            Verdict::CloseFirst if number == closed && id == state.id => {
+                self.close(partition, None, cx);
+            }
+            _ => {}
+        }
+        None
+    }
+
+    /// Forgets the cut of a round that every member has applied.
+    pub fn on_over(&mut self, partition: Partition, number: RoundNumber, cx: &mut Context) {
+        let state = cx.gc.state(partition);
+        let is_over = state.number == number && state.closed == number && state.applied;
+        if is_over && state.cut.is_some() && !self.is_busy(partition, cx) {
+            self.commit(partition, state.without_cut(), AfterCommit::Nothing, cx);
+        }
+    }
+
+    /// A late replica, which knows that round `closed` has closed, asks for the first cut after
+    /// round `after`.
+    pub fn on_missed(
+        &mut self,
+        request: Request,
+        after: RoundNumber,
+        closed: RoundNumber,
+        cx: &mut Context,
+    ) {
+        let Request { from: to, partition } = request;
+        let state = cx.gc.state(partition);
+        // A node knows no cuts from before a round in which it was not a replica.
+        let missed = if !cx.can_report_gc_state(partition) || !state.past.reaches(after) {
+            Missed::Unknown
+        } else if self.is_busy(partition, cx) {
+            return;
+        } else if state.judge_news(closed) == Some(Verdict::CloseFirst) {
+            // No `Close` may ever come, because the late replica may be the driver.
+            return self.close(partition, None, cx);
+        } else if state.judge_news(closed).is_some() {
+            // This replica is late too. If it is being rebuilt, the asker may be its source.
+            if cx.losses.is_lost(partition) {
+                return;
+            }
+            Missed::Unknown
+        } else if let Some(round) = state.past.next(after) {
+            let reading = Reading::PastCut(PastRead { to, partition, after, round });
+            return cx.store.read(Space::Meta, past_key(partition, round), reading, &mut cx.env);
+        } else {
+            // If it has opened a later round, it drained `closed`, even if it never heard it close.
+            Missed::Nothing(state.closed.max(closed))
+        };
+        request.reply(RoundMessage::WasCut(after, missed), cx);
+    }
+
+    pub fn on_past_cut_read(
+        read: PastRead,
+        result: Result<Option<Bytes>, ReadFailed>,
+        cx: &mut Context,
+    ) {
+        // After a failed read the late replica asks again.
+        let Ok(stored) = result else { return };
+        let cut = stored.and_then(|stored| PastCut::from_stored(stored).ok());
+        let missed = cut.map_or(Missed::Unknown, |cut| Missed::Cut(read.round, cut));
+        cx.send_gc(read.to, read.partition, RoundMessage::WasCut(read.after, missed));
+    }
+
+    /// Makes `state` durable. The partition is busy until [`Self::on_state_committed`].
+    pub fn commit(
+        &mut self,
+        partition: Partition,
+        state: Rounds,
+        then: AfterCommit,
+        cx: &mut Context,
+    ) {
+        self.commit_with(partition, state, None, then, cx);
+    }
+
+    /// Installs `state` if its commit succeeded.
+    pub fn on_state_committed(
+        &mut self,
+        partition: Partition,
+        mut state: Rounds,
+        durable: bool,
+        cx: &mut Context,
+    ) {
+        self.committing.remove(&partition);
+        self.drains.end(partition, cx);
+        if !durable {
+            return;
+        }
+        if cx.gc.get(partition).is_some() {
+            // Older data may have been merged during the commit.
+            state = state.after_bringing(cx.gc.own_round(partition));
+        }
+        cx.gc.set(partition, state);
+        cx.gc.set_unreadable(partition, false);
+    }
+
+    /// Applies the cut of the closed round, unless that is done.
+    pub fn apply_cut(&mut self, partition: Partition, reply_to: Option<NodeId>, cx: &mut Context) {
+        let state = cx.gc.state(partition);
+        let Some(cut) = state.cut.as_ref().filter(|_| state.is_applying()) else {
+            if let Some(to) = reply_to {
+                cx.send_gc(to, partition, RoundMessage::Closed(state.number));
+            }
+            return;
+        };
+        let left = cut.entries().len();
+        self.applying.insert(partition, Applying { left, failed: false, reply_to });
+        if cut.is_empty() {
+            return self.on_entry_applied(partition, true, cx);
+        }
+        for (key, hash) in cut.entries() {
+            cx.store.submit(RecordId::own(partition, key), Task::Cut(*hash));
+        }
+    }
+
+    pub fn on_entry_applied(&mut self, partition: Partition, succeeded: bool, cx: &mut Context) {
+        let Some(applying) = self.applying.get_mut(&partition) else { return };
+        applying.failed |= !succeeded;
+        applying.left = applying.left.saturating_sub(1);
+        let Applying { left: 0, failed, reply_to } = *applying else { return };
+        self.applying.remove(&partition);
+        // After a failure, the driver's next request applies the whole cut again.
+        if !failed {
+            let state = cx.gc.state(partition).after_applying();
+            let closed = RoundMessage::Closed(state.number);
+            let then = reply_to.map_or(AfterCommit::Nothing, |to| AfterCommit::Reply(to, closed));
+            self.commit(partition, state, then, cx);
+        }
+    }
+
+    fn look(&mut self, look: Look, cut: &Cut, cx: &mut Context) {
+        if let Some(look) = self.looks.start(look, cut, cx) {
+            self.finish_look(look, cx);
+        }
+    }
+
+    fn finish_look(&mut self, look: Look, cx: &mut Context) {
+        let Look { from, partition, number, to_open, held } = look;
+        let request = Request { from, partition };
+        let Some(cut) = to_open.filter(|_| held.iter().all(Option::is_some)) else {
+            let held = held.iter().map(Option::is_some).collect();
+            return request.reply(RoundMessage::Surveyed(number, held), cx);
+        };
+        // The state may have changed while the records were read.
+        if !self.is_busy(partition, cx) && number > cx.gc.state(partition).number {
+            let keys = cut.entries().iter().map(|(key, _)| key.clone());
+            let ghosts = PastCut(keys.zip(held.into_iter().flatten()).collect());
+            self.open(request, number, cut.id(), Some((cut, ghosts)), cx);
+        }
+    }
+
+    /// Confirms a cut. A replica also stores the cut, to apply it later, and its ghosts, for
+    /// replicas that miss the round.
+    fn open(
+        &mut self,
+        request: Request,
+        number: RoundNumber,
+        id: CutId,
+        cut: Option<(Cut, PastCut)>,
+        cx: &mut Context,
+    ) {
+        let Request { from, partition } = request;
+        let (cut, ghosts) = cut.unzip();
+        let state = cx.gc.state(partition).after_opening(number, id, cut);
+        let ghosts = ghosts.filter(|ghosts| !ghosts.0.is_empty());
+        let ghosts = ghosts.map(|ghosts| past_change(partition, number, Some(&ghosts)));
+        let reply = AfterCommit::Reply(from, RoundMessage::Opened(number, id));
+        self.commit_with(partition, state, ghosts, reply, cx);
+    }
+
+    /// The drain's barrier refuses older data until the new state, which does the same, is durable.
+    fn finish_drain(&mut self, partition: Partition, drained: Drained, cx: &mut Context) {
+        let state = cx.gc.state(partition).after_draining();
+        let reply = RoundMessage::Drained(drained.number, state.id);
+        self.commit(partition, state, AfterCommit::Reply(drained.driver, reply), cx);
+    }
+
+    fn close(&mut self, partition: Partition, reply_to: Option<NodeId>, cx: &mut Context) {
+        let state = cx.gc.state(partition).after_closing();
+        self.commit(partition, state, AfterCommit::ApplyCut(reply_to), cx);
+    }
+
+    fn commit_with(
+        &mut self,
+        partition: Partition,
+        state: Rounds,
+        extra: Option<Change>,
+        then: AfterCommit,
+        cx: &mut Context,
+    ) {
+        self.committing.insert(partition);
+        let mut changes = state_changes(partition, &state, cx);
+        changes.extend(extra);
+        stored::commit(partition, changes, Durable::State(state, then), cx);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::local_data::Idle;
+    use super::*;
+    use crate::protocol::step::Effect;
+    use crate::protocol::worker::services::testing::node_id;
+
+    #[test]
+    fn a_request_gets_no_reply_until_the_new_state_is_durable() {
+        let (mut participant, cx) = (Participant::default(), &mut Context::for_test(3));
+        let (request, cut) =
+            (Request { from: node_id(1), partition: Partition(1) }, Cut::default());
+        for _ in 0..2 {
+            participant.on_open(request, RoundNumber(1), RoundNumber(0), &cut, &Idle, cx);
+        }
+        assert!(matches!(cx.env.take_effects()[..], [Effect::Commit { .. }]));
+        assert_eq!(cx.gc.own_round(request.partition), RoundNumber(0));
+    }
+
+    #[test]
+    fn closing_a_round_that_was_never_opened_reports_it_as_missed() {
+        let (mut participant, cx) = (Participant::default(), &mut Context::for_test(3));
+        let request = Request { from: node_id(1), partition: Partition(1) };
+        let missed = participant.on_close(request, RoundNumber(7), CutId(1), cx);
+        assert_eq!(missed, Some(MissedRound(RoundNumber(7))));
+    }
+}

@@ -1,0 +1,42 @@
+//! Applying a cut: dead records are removed, and live ones lose the version vector entries of
+//! actors that have no write left in them.
+//!
+//! The closed round is durable before the first record is touched. So a cut may safely be applied
+//! in part, and again after a refused commit or a restart. A record that has changed since the cut
+//! was made is kept.
+
+use crate::protocol::defect::Defect;
+use crate::protocol::record::Record;
+use crate::protocol::rounds::remainder;
+use crate::protocol::worker::continuation::RecordId;
+use crate::protocol::worker::services::Context;
+use crate::types::RecordHash;
+
+/// What to write in place of a record that a cut lists with `hash`; `None` to leave it alone.
+/// `record` includes the merges that are not durable yet.
+pub fn collect(
+    id: &RecordId,
+    record: &Record,
+    hash: RecordHash,
+    cx: &mut Context,
+) -> Option<Record> {
+    let is_unchanged = record.seal(id.partition, &id.key).hash() == hash;
+    if record.is_empty() || !(is_unchanged || cx.env.has(Defect::CutChangedRecord)) {
+        return None;
+    }
+    let bygone_max = cx.env.config.tuning.bygone_max;
+    let kept = if is_unchanged { remainder(record, bygone_max) } else { Record::default() };
+    // An actor's stamps keep rising only because the record remembers the last one, which may have
+    // come from a clock that was far ahead. Without the record the next dot might not be new, so
+    // the epoch ends. If part of the record stays, it is enough to raise the clock, unless the
+    // stamp is in the future: clocks do not follow those.
+    match cx.epochs.actor(id.partition).and_then(|actor| record.seen().of(actor)) {
+        Some(stamp) if kept.is_empty() || stamp.wall() > cx.env.now.wall => {
+            cx.epochs.end(id.partition, "a record that it wrote was collected", &mut cx.env);
+        }
+        Some(stamp) => cx.env.clock.keep_above(stamp),
+        None => {}
+    }
+    cx.env.stats.records_collected += u64::from(kept.is_empty());
+    Some(kept)
+}

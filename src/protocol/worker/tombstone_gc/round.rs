@@ -1,0 +1,216 @@
+//! One round, as its driver sees it: the current stage and the members that have yet to reply.
+
+use std::collections::BTreeSet;
+
+use super::members::round_members;
+use crate::protocol::message::{Reached, RoundMessage};
+use crate::protocol::rounds::{Cut, CutId};
+use crate::protocol::step::Event;
+use crate::protocol::worker::continuation::Timer;
+use crate::protocol::worker::services::Context;
+use crate::types::{Mono, NodeId, NodeName, Partition, RoundNumber};
+
+/// How long to wait before a request is sent again.
+const RESEND_MS: u64 = 1_000;
+/// Resends between two warnings about a stalled round: ten minutes.
+const RESENDS_PER_WARNING: u32 = 600;
+/// Unanswered surveys after which the round is abandoned.
+const SURVEYS_MAX: u32 = 5;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    Surveying,
+    Opening,
+    Draining,
+    Closing,
+}
+
+#[derive(Debug)]
+pub struct Round {
+    partition: Partition,
+    number: RoundNumber,
+    cut: Cut,
+    id: CutId,
+    stage: Stage,
+    started: Mono,
+    resends: u32,
+    /// When to resend. A timer that fires earlier belongs to an earlier stage.
+    due: Mono,
+    /// The members that have not replied in this stage.
+    waiting: BTreeSet<NodeName>,
+    /// For each entry of the cut, whether every replica that has replied holds it.
+    held: Vec<bool>,
+}
+
+impl Round {
+    pub fn start(
+        partition: Partition,
+        number: RoundNumber,
+        cut: Cut,
+        stage: Stage,
+        cx: &mut Context,
+    ) -> Self {
+        let (id, held) = (cut.id(), vec![true; cut.entries().len()]);
+        let (started, due, waiting) = (cx.env.now.mono, cx.env.now.mono, BTreeSet::new());
+        let mut round =
+            Self { partition, number, cut, id, stage, started, resends: 0, due, waiting, held };
+        round.enter(stage, cx);
+        round
+    }
+
+    pub fn stage(&self) -> Stage {
+        self.stage
+    }
+
+    pub fn age_micros(&self, now: Mono) -> u64 {
+        now.micros_since(self.started)
+    }
+
+    /// Whether members may have opened the round, and none has been asked to close it.
+    pub fn is_open(&self) -> bool {
+        matches!(self.stage, Stage::Opening | Stage::Draining)
+    }
+
+    /// Starts a stage and sends its request.
+    pub fn enter(&mut self, stage: Stage, cx: &mut Context) {
+        let Some(view) = cx.env.view() else { return };
+        self.stage = stage;
+        self.waiting = if stage == Stage::Surveying {
+            let replicas = view.live().iter().flat_map(|it| it.home_names(self.partition));
+            replicas.filter(|name| !view.is_removed(name)).cloned().collect()
+        } else {
+            round_members(view).cloned().collect()
+        };
+        self.send_and_arm(cx);
+    }
+
+    /// Resends the request if that is due. Returns false if the survey has timed out.
+    pub fn on_timer(&mut self, cx: &mut Context) -> bool {
+        if cx.env.now.mono < self.due {
+            return true;
+        }
+        self.resends = self.resends.saturating_add(1);
+        if self.stage == Stage::Surveying && self.resends >= SURVEYS_MAX {
+            return false;
+        }
+        if self.resends.is_multiple_of(RESENDS_PER_WARNING) {
+            cx.env.event(Event::RoundWaits(self.partition, self.waiting.iter().cloned().collect()));
+        }
+        self.send_and_arm(cx);
+        true
+    }
+
+    /// Whether a member that is still awaited reports a state in which it can never reply: it has
+    /// opened this or a later number with another cut, or has forgotten the round it should drain.
+    pub fn is_refused_by(&self, from: NodeId, reached: Reached, cx: &Context) -> bool {
+        let never_will = match self.stage {
+            Stage::Surveying | Stage::Opening => reached.number >= self.number,
+            Stage::Draining => (reached.number, reached.id) != (self.number, self.id),
+            Stage::Closing => false,
+        };
+        let name = cx.env.view().and_then(|view| view.name_of(from));
+        never_will && name.is_some_and(|name| self.waiting.contains(name))
+    }
+
+    /// Counts a survey reply, and opens the round after the last one. Returns false if the round
+    /// must be abandoned.
+    pub fn on_surveyed(
+        &mut self,
+        from: NodeId,
+        number: RoundNumber,
+        held: &[bool],
+        may_be_empty: bool,
+        cx: &mut Context,
+    ) -> bool {
+        if self.number != number || self.held.len() != held.len() {
+            return true;
+        }
+        if self.stage == Stage::Opening && held.contains(&false) {
+            // A record has changed since the survey.
+            return false;
+        }
+        if self.stage != Stage::Surveying || !self.take_reply(from, cx) {
+            return true;
+        }
+        self.held.iter_mut().zip(held).for_each(|(all, one)| *all &= one);
+        if !self.waiting.is_empty() {
+            return true;
+        }
+        let entries = self.cut.entries().iter().zip(&self.held).filter(|(_, held)| **held);
+        let cut = Cut::new(entries.map(|(entry, _)| entry.clone()).collect());
+        let Some(cut) = cut.filter(|cut| !cut.is_empty() || may_be_empty) else { return false };
+        self.id = cut.id();
+        self.held = vec![true; cut.entries().len()];
+        self.cut = cut;
+        cx.env.stats.rounds_opened += 1;
+        self.enter(Stage::Opening, cx);
+        true
+    }
+
+    /// Counts a member's acknowledgement of a stage. Returns true if it was the last one.
+    pub fn on_ack(&mut self, from: NodeId, ack: Ack, cx: &mut Context) -> bool {
+        let is_current = (self.stage, self.number) == (ack.stage, ack.number)
+            && ack.id.is_none_or(|id| id == self.id);
+        if !is_current || !self.take_reply(from, cx) {
+            return false;
+        }
+        if !self.waiting.is_empty() && cx.env.view().is_some_and(|view| view.me == from) {
+            self.send(cx);
+        }
+        self.waiting.is_empty()
+    }
+
+    /// Stops waiting for nodes that are no longer members. Returns true if no other is awaited.
+    pub fn retain_members(&mut self, members: &BTreeSet<NodeName>) -> bool {
+        self.waiting.retain(|name| members.contains(name));
+        self.waiting.is_empty()
+    }
+
+    /// Announces that every member has applied the round, so that its cut can be forgotten.
+    pub fn finish(self, cx: &mut Context) {
+        cx.env.stats.rounds_over += 1;
+        cx.env.event(Event::RoundOver(self.partition, self.cut.entries().len() as u64));
+        let Some(view) = cx.env.view().cloned() else { return };
+        for &to in view.ids.values() {
+            cx.send_gc(to, self.partition, RoundMessage::Over(self.number));
+        }
+    }
+
+    /// Returns whether `from` was awaited.
+    fn take_reply(&mut self, from: NodeId, cx: &Context) -> bool {
+        let name = cx.env.view().and_then(|view| view.name_of(from));
+        name.is_some_and(|name| self.waiting.remove(name))
+    }
+
+    fn send_and_arm(&mut self, cx: &mut Context) {
+        self.due = cx.env.now.mono.after_millis(RESEND_MS);
+        cx.env.arm(self.due, Timer::GcRound(self.partition));
+        self.send(cx);
+    }
+
+    /// Sends the request to the awaited members. After the survey, this node takes each step first.
+    fn send(&self, cx: &mut Context) {
+        let Some(view) = cx.env.view().cloned() else { return };
+        let (number, closed) = (self.number, cx.gc.closed(self.partition));
+        let message = match self.stage {
+            Stage::Surveying => RoundMessage::Survey(number, self.cut.clone()),
+            Stage::Opening => RoundMessage::Open { number, closed, cut: self.cut.clone() },
+            Stage::Draining => RoundMessage::Drain(number, self.id),
+            Stage::Closing => RoundMessage::Close(number, self.id),
+        };
+        let only_self = self.stage != Stage::Surveying && self.waiting.contains(&view.name);
+        let asked = self.waiting.iter().filter(|name| !only_self || **name == view.name);
+        for &to in asked.filter_map(|name| view.ids.get(name)) {
+            cx.send_gc(to, self.partition, message.clone());
+        }
+    }
+}
+
+/// A member's acknowledgement of a stage.
+#[derive(Clone, Copy, Debug)]
+pub struct Ack {
+    pub stage: Stage,
+    pub number: RoundNumber,
+    /// `None` for `Closed`, which does not name the cut.
+    pub id: Option<CutId>,
+}
