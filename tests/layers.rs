@@ -148,27 +148,70 @@ fn the_core_is_pure() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-#[test]
-fn control_only_composes_and_its_components_do_not_name_it() {
+/// Checks that the type `name` only composes and dispatches, and that no component names it.
+fn assert_only_composes(name: &str, folder: &str) {
     let (mut fields, mut methods, mut wrong) = (0, 0, vec![]);
-    for (path, text) in sources("src/protocol/control") {
+    for (path, text) in sources(folder) {
         let is_in = |folder| path.components().any(|part| part.as_os_str() == folder);
         let code = without_comments(&text);
         if is_in("dispatch") {
-            let body = code.split("pub struct Control {\n").nth(1).unwrap_or("}");
+            let body = code.split(&format!("pub struct {name} {{\n")).nth(1).unwrap_or("}");
             fields += body.lines().take_while(|line| *line != "}").count();
             let is_method = |line: &&str| line.starts_with("    ") && line.contains("fn ");
             methods += code.lines().filter(is_method).count();
         } else if !is_in("tests") && !is_in("tests.rs") {
             // `Message::Control` is a variant of another type.
             let code = code.replace("Message::Control", "");
-            if code.split(|c: char| !c.is_alphanumeric()).any(|word| word == "Control") {
+            let code = code.replace(&format!("pub use self::dispatch::{name};"), "");
+            if code.split(|c: char| !c.is_alphanumeric()).any(|word| word == name) {
                 wrong.push(path);
             }
         }
     }
-    assert!(wrong.is_empty(), "these components name Control: {wrong:?}");
+    assert!(wrong.is_empty(), "these components name {name}: {wrong:?}");
     assert!((1..=15).contains(&fields) && methods <= 100, "{fields} fields, {methods} methods");
+}
+
+#[test]
+fn control_only_composes_and_its_components_do_not_name_it() {
+    assert_only_composes("Control", "src/protocol/control");
+}
+
+#[test]
+fn worker_only_composes_and_its_components_do_not_name_it() {
+    assert_only_composes("Worker", "src/protocol/worker");
+}
+
+#[test]
+fn worker_components_import_only_what_lies_below_them() {
+    let allowed: &[(&str, &[&str])] = &[
+        ("continuation", &[]),
+        ("services", &[]),
+        ("coordinator", &[]),
+        ("hinted_handoff", &[]),
+        ("anti_entropy", &[]),
+        ("tombstone_gc", &[]),
+        ("replica", &["hinted_handoff"]),
+        ("rebuild", &["anti_entropy"]),
+        ("rebalance", &["anti_entropy", "hinted_handoff"]),
+    ];
+    let mut wrong = vec![];
+    for (path, text) in sources("src/protocol/worker") {
+        let is_in = |name: &str| {
+            path.iter().any(|part| Path::new(part).file_stem().unwrap_or(part) == name)
+        };
+        let Some((own, may)) = allowed.iter().find(|(name, _)| is_in(name)) else { continue };
+        let code = without_comments(&text);
+        let others = allowed[2..].iter().map(|(name, _)| *name).chain(["dispatch"]);
+        for other in others.filter(|other| other != own && !may.contains(other)) {
+            let named =
+                ["worker::", "super::"].iter().any(|at| code.contains(&format!("{at}{other}::")));
+            if named && !is_in("tests") && !is_in("dispatch") {
+                wrong.push(format!("{} imports {other}", path.display()));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]
