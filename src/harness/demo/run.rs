@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use super::mixed::{self, WRITERS, Writer};
 use super::report::{Outage, Report};
 use super::story::Story;
-use super::verdict::{Fate, Histories};
+use super::verdict::{Fate, Histories, History};
 use super::watch::{Sight, counters, seen, sum};
 use super::{plain, text, verify};
 use crate::client::{Client, Options};
@@ -92,7 +92,10 @@ pub async fn run(
     let mut outage = acts.faults(cluster, seed, Schedule::of(seconds)).await?;
     let (phases, writers) = load.stop().await;
     story.bar_done();
-    if cluster.wait_without_hints(HANDOFF_WITHIN).await.is_err() {
+    if let Err(error) = cluster.wait_without_hints(HANDOFF_WITHIN).await {
+        if cluster.running().count() < nodes {
+            bail!("a node exited unexpectedly: {error}");
+        }
         // Not a loss: the hints are still held. The reads will show.
         let held = sum(&counters(&cluster.status_client(), &addresses).await, |c| c.hints_held);
         story.tell(format_args!("warning: {} still pending", term::count(held, "hint")));
@@ -184,18 +187,14 @@ impl Acts<'_> {
         let until = Instant::now() + span;
         while Instant::now() < until {
             tokio::time::sleep(TICK.min(until - Instant::now())).await;
-            self.tick();
+            let requests = self.load.recorder().requests();
+            let message = format!("s, {}", term::count(requests, "request"));
+            self.bar.show(self.began.elapsed().as_secs(), &message);
             if let Some(exit) = cluster.unexpected_exit() {
                 bail!("a node exited unexpectedly: {exit}");
             }
         }
         Ok(())
-    }
-
-    fn tick(&self) {
-        let requests = self.load.recorder().requests();
-        let message = format!("s, {}", term::count(requests, "request"));
-        self.bar.show(self.began.elapsed().as_secs(), &message);
     }
 
     async fn pause(
@@ -222,9 +221,8 @@ impl Acts<'_> {
         during: Duration,
     ) -> anyhow::Result<Outage> {
         let name = format!("node-{victim}");
-        let others: Vec<String> = cluster.addresses();
-        let others = others.into_iter().enumerate().filter(|(node, _)| *node != victim);
-        let others: Vec<String> = others.map(|(_, address)| address).collect();
+        let mut others = cluster.addresses();
+        others.remove(victim);
         let client = cluster.status_client();
         let start = counters(&client, &others).await;
 
@@ -246,9 +244,8 @@ impl Acts<'_> {
         let (noticed, dead) = watching.await?;
 
         let now = counters(&client, &others).await;
-        let grown = |of: fn(&crate::proto::Counters) -> u64| {
-            sum(&now, of) - sum(&start, of).min(sum(&now, of))
-        };
+        let grown =
+            |of: fn(&crate::proto::Counters) -> u64| sum(&now, of).saturating_sub(sum(&start, of));
         let outage = Outage {
             victim,
             from_ms: killed_ms,
@@ -300,8 +297,7 @@ impl Acts<'_> {
                     HANDOFF_WITHIN.as_secs()
                 );
             }
-            tokio::time::sleep(TICK / 4).await;
-            self.tick();
+            self.pass(cluster, TICK / 4).await?;
         }
         outage.handoff = started.elapsed();
         self.story.tell(format_args!(
@@ -349,18 +345,14 @@ async fn watch(
 
 /// The keys that were written while the victim was down.
 fn written_during(histories: &Histories, outage: &Outage) -> Vec<Vec<u8>> {
-    let mut keys = Vec::new();
-    for (key, history) in histories {
+    let during = |history: &History| {
         let last = history.last_acknowledged().map(|at| &history.attempts()[at]);
-        let during = last.is_some_and(|attempt| {
+        last.is_some_and(|attempt| {
             attempt.fate == Fate::Acknowledged
                 && (outage.from_ms..outage.to_ms).contains(&attempt.at_ms)
-        });
-        if during {
-            keys.push(key.clone());
-        }
-    }
-    keys
+        })
+    };
+    histories.iter().filter(|(_, history)| during(history)).map(|(key, _)| key.clone()).collect()
 }
 
 fn millis(span: Duration) -> u32 {

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use crate::sync::lock;
 use crate::term::{self, Output, Progress};
 
 /// The clock of the demo, and the bar that lines must not tear. Cheap to clone.
@@ -26,17 +27,13 @@ impl Story {
     #[must_use]
     pub fn bar(&self, title: &str, total: Option<u64>, unit: &'static str) -> Arc<Progress> {
         let bar = Arc::new(Progress::start(title, total, unit));
-        if let Ok(mut current) = self.bar.lock() {
-            *current = Some(bar.clone());
-        }
+        *lock(&self.bar) = Some(bar.clone());
         bar
     }
 
     /// Takes the bar away.
     pub fn bar_done(&self) {
-        if let Ok(mut current) = self.bar.lock()
-            && let Some(bar) = current.take()
-        {
+        if let Some(bar) = lock(&self.bar).take() {
             bar.finish();
         }
     }
@@ -49,7 +46,7 @@ impl Story {
         if self.output == Output::Json {
             return term::note(line);
         }
-        let bar = self.bar.lock().ok().and_then(|bar| bar.clone());
+        let bar = lock(&self.bar).clone();
         let _ = match bar {
             Some(bar) => bar.line(line),
             None => term::line(line),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use tokio::task::JoinSet;
+use futures_util::future::join_all;
 
 use crate::client::Client;
 use crate::proto::{Counters, MemberStatus};
@@ -48,27 +48,20 @@ pub async fn seen(
     since: Instant,
     limit: Duration,
 ) -> Vec<Option<Duration>> {
-    let mut looking = JoinSet::new();
-    for watcher in watchers {
-        let (client, watcher, name) = (client.clone(), watcher.clone(), name.to_owned());
-        looking.spawn(async move {
-            while since.elapsed() < limit {
-                let status = client.status(&watcher).await;
-                let members = status.map(|status| status.members).unwrap_or_default();
-                let member = members.iter().find(|member| member.name == name);
-                if member.is_some_and(|member| sight.is_seen(member)) {
-                    return Some(since.elapsed());
-                }
-                tokio::time::sleep(sight.every()).await;
+    let look = |watcher| async move {
+        while since.elapsed() < limit {
+            let status = client.status(watcher).await;
+            let members = status.map(|status| status.members).unwrap_or_default();
+            let member = members.iter().find(|member| member.name == name);
+            if member.is_some_and(|member| sight.is_seen(member)) {
+                return Some(since.elapsed());
             }
-            None
-        });
-    }
-    let mut seen = Vec::new();
-    while let Some(found) = looking.join_next().await {
-        seen.push(found.ok().flatten());
-    }
-    seen
+            tokio::time::sleep(sight.every()).await;
+        }
+        None
+    };
+    let looks: Vec<_> = watchers.iter().map(String::as_str).map(look).collect();
+    join_all(looks).await
 }
 
 /// The counters of every node that answers, by address in the order given.
