@@ -15,9 +15,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(files, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
-    tonic_prost_build::configure()
-        .bytes(".")
-        .codec_path("crate::api::codec::SmallBuffers")
-        .compile_fds(descriptors)?;
+    // `-o json` prints these messages as they are, so their field names are part of the CLI's output.
+    let printed = ["Move", "Place", "RingMember", "Stage"];
+    let builder = printed.iter().fold(tonic_prost_build::configure(), |builder, name| {
+        builder.type_attribute(format!(".coterie.v1.{name}"), "#[derive(serde::Serialize)]")
+    });
+    builder.bytes(".").codec_path("crate::api::codec::SmallBuffers").compile_fds(descriptors)?;
     Ok(())
 }

@@ -90,10 +90,10 @@ pub struct PlanDocument<'a> {
     bytes_moved: Option<u64>,
     bytes_are_estimated: bool,
     takes_ms: Option<u64>,
-    before: StageDocument,
-    during: StageDocument,
-    after: StageDocument,
-    moves: Vec<MoveDocument<'a>>,
+    before: Stage,
+    during: Stage,
+    after: Stage,
+    moves: &'a [Move],
 }
 
 /// What `-o json` prints, and `coterie apply` takes.
@@ -102,20 +102,6 @@ struct PlanFile<'a> {
     #[serde(flatten)]
     plan: PlanDocument<'a>,
     change: ChangeDocument,
-}
-
-#[derive(Serialize)]
-struct StageDocument {
-    copies_min: u32,
-    unwritable: u32,
-}
-
-#[derive(Serialize)]
-struct MoveDocument<'a> {
-    from: &'a str,
-    to: &'a str,
-    partitions: u32,
-    bytes: u64,
 }
 
 /// What is asked for, so that a plan's file says what it is a plan of.
@@ -292,16 +278,7 @@ pub fn print(plan: &PlanResponse) -> anyhow::Result<()> {
 impl<'a> PlanDocument<'a> {
     /// Of what a node has answered.
     pub fn new(plan: &'a PlanResponse) -> Self {
-        let [before, during, after] = stages(plan).map(|stage| StageDocument {
-            copies_min: stage.copies_min,
-            unwritable: stage.unwritable,
-        });
-        let moves = plan.moves.iter().map(|moved| MoveDocument {
-            from: &moved.from,
-            to: &moved.to,
-            partitions: moved.partitions,
-            bytes: moved.bytes,
-        });
+        let [before, during, after] = stages(plan);
         let (partitions_moved, bytes_moved) = moved(plan);
         Self {
             told_by: &plan.name,
@@ -319,7 +296,7 @@ impl<'a> PlanDocument<'a> {
             before,
             during,
             after,
-            moves: moves.collect(),
+            moves: &plan.moves,
         }
     }
 }

@@ -60,18 +60,9 @@ struct RingDocument<'a> {
     partitions: u32,
     balance: f64,
     balance_of_primaries: f64,
-    members: Vec<MemberDocument<'a>>,
+    members: &'a [RingMember],
     #[serde(skip_serializing_if = "Vec::is_empty")]
     homes: Vec<Vec<&'a str>>,
-}
-
-#[derive(Serialize)]
-struct MemberDocument<'a> {
-    name: &'a str,
-    zone: &'a str,
-    weight: u32,
-    partitions: u32,
-    primaries: u32,
 }
 
 #[derive(Serialize)]
@@ -79,15 +70,8 @@ struct LocateDocument<'a> {
     told_by: &'a str,
     partition: u32,
     placement_number: u32,
-    homes: Vec<PlaceDocument<'a>>,
-    fallbacks: Vec<PlaceDocument<'a>>,
-}
-
-#[derive(Serialize)]
-struct PlaceDocument<'a> {
-    name: &'a str,
-    client_address: &'a str,
-    reachable: bool,
+    homes: &'a [Place],
+    fallbacks: &'a [Place],
 }
 
 /// Runs `ring`.
@@ -205,13 +189,6 @@ fn homes(ring: &RingResponse) -> Vec<Vec<&str>> {
 
 impl<'a> RingDocument<'a> {
     fn new(ring: &'a RingResponse, partitions: bool) -> Self {
-        let members = ring.members.iter().map(|member| MemberDocument {
-            name: &member.name,
-            zone: &member.zone,
-            weight: member.weight,
-            partitions: member.partitions,
-            primaries: member.primaries,
-        });
         Self {
             told_by: &ring.name,
             placement_number: ring.number,
@@ -220,7 +197,7 @@ impl<'a> RingDocument<'a> {
             partitions: ring.partitions,
             balance: balance(&ring.members, |member| member.partitions),
             balance_of_primaries: balance(&ring.members, |member| member.primaries),
-            members: members.collect(),
+            members: &ring.members,
             homes: if partitions { homes(ring) } else { vec![] },
         }
     }
@@ -228,17 +205,12 @@ impl<'a> RingDocument<'a> {
 
 impl<'a> LocateDocument<'a> {
     fn new(located: &'a LocateResponse) -> Self {
-        let place = |place: &'a Place| PlaceDocument {
-            name: &place.name,
-            client_address: &place.client_address,
-            reachable: place.reachable,
-        };
         Self {
             told_by: &located.name,
             partition: located.partition,
             placement_number: located.placement_number,
-            homes: located.homes.iter().map(place).collect(),
-            fallbacks: located.fallbacks.iter().map(place).collect(),
+            homes: &located.homes,
+            fallbacks: &located.fallbacks,
         }
     }
 }

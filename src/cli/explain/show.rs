@@ -52,21 +52,7 @@ struct ElsewhereDocument<'a> {
 struct CopyDocument<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     hash: Option<&'a str>,
-    siblings: Vec<SiblingDocument<'a>>,
-}
-
-#[derive(Serialize)]
-struct SiblingDocument<'a> {
-    dot: String,
-    kind: &'a str,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    hidden: bool,
-    value_bytes: u64,
-    written_ms: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    expires_ms: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    request_id: Option<&'a str>,
+    siblings: &'a [Described],
 }
 
 /// Prints one document.
@@ -198,16 +184,6 @@ fn sibling_cells(sibling: &Described) -> [String; 6] {
 impl<'a> CopyDocument<'a> {
     fn of(held: &'a Held) -> Self {
         let Held::Record(record) = held else { return Self::default() };
-        let sibling = |sibling: &'a Described| SiblingDocument {
-            dot: format!("{:?}", sibling.dot),
-            kind: sibling.kind,
-            hidden: sibling.hidden,
-            value_bytes: sibling.value_bytes,
-            written_ms: sibling.written_ms,
-            expires_ms: sibling.expires_ms,
-            request_id: sibling.request_id.as_deref(),
-        };
-        let siblings = record.siblings.iter().map(sibling).collect();
-        Self { hash: Some(&record.hash), siblings }
+        Self { hash: Some(&record.hash), siblings: &record.siblings }
     }
 }

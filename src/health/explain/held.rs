@@ -1,6 +1,7 @@
 //! What a disk holds of a key, as its node has told it.
 
 use bytes::Bytes;
+use serde::{Serialize, Serializer};
 
 use crate::proto::stored_copy::State;
 use crate::proto::stored_sibling::Kind;
@@ -37,21 +38,25 @@ pub struct HeldRecord {
 }
 
 /// A sibling, described.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Described {
     /// The write's name.
+    #[serde(serialize_with = "serialize_dot")]
     pub dot: Dot,
     /// `value`, `tombstone` or `expired`.
     pub kind: &'static str,
     /// Whether it is a live value that reads skip, because a later write replaced it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub hidden: bool,
     /// The value's size.
     pub value_bytes: u64,
     /// When it was written, by its coordinator's clock.
     pub written_ms: u64,
     /// When it expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<u64>,
     /// The client's name for the request.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub request_id: Option<String>,
 }
 
@@ -120,6 +125,10 @@ impl HeldRecord {
         let siblings = copy.siblings.iter().map(Described::of).collect();
         Ok(Self { writes, hash: copy.hash.clone(), siblings })
     }
+}
+
+fn serialize_dot<S: Serializer>(dot: &Dot, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(&format_args!("{dot:?}"))
 }
 
 fn skeleton(told: &StoredSibling) -> Sibling {
