@@ -42,6 +42,14 @@ pub(super) enum Next {
 /// Tells of the batches that are done.
 type Report = Box<dyn FnMut(&[Completion]) + Send>;
 
+/// A submission in the current batch.
+struct Member {
+    source: u32,
+    id: u64,
+    /// How many of the batch's changes are its own.
+    length: usize,
+}
+
 /// Where batches are made, one at a time.
 pub(super) struct Desk {
     shared: Arc<Shared>,
@@ -59,11 +67,9 @@ pub(super) struct Desk {
     unsynced_since: Option<Instant>,
     /// The batch under way, and whose submissions it is made of.
     changes: Vec<Change>,
-    members: Vec<(u32, u64)>,
+    members: Vec<Member>,
     /// Whether it holds what survives power loss whatever the durability is.
     must_sync: bool,
-    /// How many of `changes` each of `members` has.
-    lengths: Vec<usize>,
     /// Whether the disk has refused the last batch that adds data. A batch then holds submissions of one [`Demand`].
     is_full: bool,
 }
@@ -96,7 +102,6 @@ impl Desk {
             changes: Vec::new(),
             members: Vec::new(),
             must_sync: false,
-            lengths: Vec::new(),
             is_full: false,
         }
     }
@@ -172,7 +177,7 @@ impl Desk {
             Ok(()) => {
                 self.last = point;
                 self.is_full = self.is_full && Demand::of(&self.changes) != Demand::Growth;
-                if self.members.iter().any(|(source, _)| *source != NOTES) {
+                if self.members.iter().any(|member| member.source != NOTES) {
                     self.last_but_notes = number;
                 }
                 match self.durability {
@@ -193,7 +198,7 @@ impl Desk {
                 self.is_full = true;
                 self.shared.meters.refused.fetch_add(1, Ordering::Relaxed);
                 let refused =
-                    |(source, id): &(u32, u64)| Completion::Refused { source: *source, id: *id };
+                    |&Member { source, id, .. }: &Member| Completion::Refused { source, id };
                 self.members.iter().map(refused).collect()
             }
             Err(error @ (StoreError::Read(_) | StoreError::Write(_))) => return Err(chain(&error)),
@@ -214,7 +219,6 @@ impl Desk {
         self.changes.clear();
         self.members.clear();
         self.must_sync = false;
-        self.lengths.clear();
         let mut bytes = 0;
         let demand = |next: &Submission| Demand::of(&next.changes);
         let only = self.backlog.front().filter(|_| self.is_full).map(demand);
@@ -225,17 +229,17 @@ impl Desk {
             let Some(submission) = self.backlog.pop_front() else { break };
             bytes += weight(&submission);
             self.must_sync |= must_sync(&submission);
-            self.lengths.push(submission.changes.len());
-            self.changes.extend(submission.changes);
-            self.members.push((submission.source, submission.id));
-            self.last.clock = self.last.clock.max(submission.clock);
+            let Submission { source, id, changes, clock } = submission;
+            self.members.push(Member { source, id, length: changes.len() });
+            self.changes.extend(changes);
+            self.last.clock = self.last.clock.max(clock);
         }
     }
 
     /// Returns the submissions of a refused batch to the front of the backlog.
     fn split_batch(&mut self) {
-        self.changes.truncate(self.lengths.iter().sum());
-        for ((source, id), length) in self.members.drain(..).zip(self.lengths.drain(..)).rev() {
+        self.changes.truncate(self.members.iter().map(|member| member.length).sum());
+        for Member { source, id, length } in self.members.drain(..).rev() {
             let changes = self.changes.split_off(self.changes.len() - length);
             self.backlog.push_front(Submission { source, id, changes, clock: self.last.clock });
         }
@@ -244,7 +248,7 @@ impl Desk {
     /// The batch's highest id of each source.
     fn done(&self) -> Vec<Completion> {
         let mut through = BTreeMap::new();
-        for (source, id) in &self.members {
+        for Member { source, id, .. } in &self.members {
             let highest = through.entry(*source).or_insert(*id);
             *highest = (*highest).max(*id);
         }
