@@ -20,7 +20,7 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<ClusterHealth> {
         let answer = client.ask_cluster(
             &address,
             ClusterHealthRequest::default(),
-            |mut it, request| async move { it.health(request).await },
+            async |mut it, request| it.health(request).await,
         );
         let view = match answer.await? {
             Some(verdict) if verdict.view.as_ref().is_some_and(is_complete) => return Ok(verdict),
@@ -40,7 +40,7 @@ pub(super) async fn can_restart(client: &Client, name: &str) -> anyhow::Result<C
         let name = name.to_owned();
         async move {
             let request = CanRestartRequest { name: name.clone() };
-            let answer = client.ask_cluster(&address, request, |mut it, request| async move {
+            let answer = client.ask_cluster(&address, request, async |mut it, request| {
                 it.can_restart(request).await
             });
             let view = match answer.await? {
@@ -76,9 +76,8 @@ pub(super) async fn collect_at(
     address: String,
     request: CollectRequest,
 ) -> Result<ClusterView, Error> {
-    let view = client.ask_cluster(&address, request.clone(), |mut it, request| async move {
-        it.collect(request).await
-    });
+    let view = client
+        .ask_cluster(&address, request.clone(), async |mut it, request| it.collect(request).await);
     let view = view.await?;
     complete(&client, &address, &request, view).await
 }

@@ -3,7 +3,6 @@
 //! The code is the one that the error was given ([`Coded`]), else that of the failed call among its causes,
 //! else 1.
 
-use std::fmt;
 use std::io;
 use std::process::ExitCode;
 
@@ -33,7 +32,8 @@ impl From<Exit> for ExitCode {
 }
 
 /// An error with the exit code that it should end the process with.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
 pub struct Coded {
     /// The code.
     pub exit: Exit,
@@ -47,18 +47,6 @@ impl Coded {
     /// An error with a code and no further cause.
     pub fn error(exit: Exit, message: impl Into<String>) -> anyhow::Error {
         Self { exit, message: message.into(), source: None }.into()
-    }
-}
-
-impl fmt::Display for Coded {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for Coded {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        self.source.as_deref().map(|source| source as _)
     }
 }
 

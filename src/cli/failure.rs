@@ -5,7 +5,6 @@
 //! of the described form only, so that a `jq` behind it meets none that is not.
 
 use std::ffi::OsString;
-use std::fmt;
 
 use serde::Serialize;
 
@@ -13,18 +12,13 @@ use super::exit::{self, Exit};
 use crate::client::{Error as CallError, ErrorKind};
 
 /// What was tried with a request that has a name, as the context of its failure.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
 pub struct Tried {
     /// What, and what to do.
     pub message: String,
     /// The request's name, to send it again.
     pub request_id: u128,
-}
-
-impl fmt::Display for Tried {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
 }
 
 /// A failure for programs. What it does not apply to is left out.

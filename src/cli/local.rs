@@ -92,27 +92,22 @@ async fn run(
         ));
     }
     tokio::select! {
-        signal = stop.next() => {
-            stopping(signal);
-            return Ok(());
-        }
-        ready = cluster.wait_ready(READY_WITHIN) => {
-            let took = ready?;
-            let told = format!("ready after {}. Press Ctrl-C to stop.", term::span(took));
-            match output {
-                Output::Text => term::line(told)?,
-                Output::Json => term::note(told),
-            }
-        }
+        signal = stop.next() => term::note(format_args!("{signal}: stopping")),
+        failed = supervise(cluster, output) => failed?,
+    }
+    Ok(())
+}
+
+/// Reports readiness and every node that exits. Returns only with an error.
+async fn supervise(cluster: &mut Cluster, output: Output) -> anyhow::Result<()> {
+    let took = cluster.wait_ready(READY_WITHIN).await?;
+    let told = format!("ready after {}. Press Ctrl-C to stop.", term::span(took));
+    match output {
+        Output::Text => term::line(told)?,
+        Output::Json => term::note(told),
     }
     loop {
-        tokio::select! {
-            signal = stop.next() => {
-                stopping(signal);
-                return Ok(());
-            }
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-        }
+        tokio::time::sleep(POLL_INTERVAL).await;
         while let Some(exit) = cluster.unexpected_exit() {
             term::note(exit);
             if cluster.running().next().is_none() {
@@ -121,10 +116,6 @@ async fn run(
             term::note("The other nodes are still running.");
         }
     }
-}
-
-fn stopping(signal: &str) {
-    term::note(format_args!("{signal}: stopping"));
 }
 
 /// A line for each node: its process and its addresses.

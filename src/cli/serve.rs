@@ -130,19 +130,12 @@ fn open_more_files() {
 fn start_again() -> anyhow::Error {
     // `exec` runs no destructors.
     drop(log_queue::FlushOnDrop);
+    let advice = "cannot restart automatically; restart this node so that it gets a new node ID \
+                  and is rebuilt";
+    let Ok(program) = std::env::current_exe() else { return anyhow::anyhow!(advice) };
     let mut words = std::env::args_os();
-    let Ok(program) = std::env::current_exe() else {
-        return anyhow::anyhow!(
-            "cannot restart automatically; restart this node so that it gets a new node ID and is \
-             rebuilt"
-        );
-    };
     let name = words.next().unwrap_or_else(|| program.clone().into());
-    let error = Command::new(&program).arg0(name).args(words).exec();
-    anyhow::Error::new(error).context(
-        "cannot restart automatically; restart this node so that it gets a new node ID and is \
-         rebuilt",
-    )
+    anyhow::Error::new(Command::new(&program).arg0(name).args(words).exec()).context(advice)
 }
 
 /// The error and its causes, for programs.

@@ -1,13 +1,12 @@
 //! When to stop: signals, and the end of a parent.
 
 use anyhow::Context as _;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The signals that ask this process to stop.
 pub struct Signals {
-    #[cfg(unix)]
-    interrupt: tokio::signal::unix::Signal,
-    #[cfg(unix)]
-    terminate: tokio::signal::unix::Signal,
+    interrupt: Signal,
+    terminate: Signal,
 }
 
 impl Signals {
@@ -15,47 +14,26 @@ impl Signals {
     ///
     /// # Errors
     /// If the system refuses.
-    #[cfg(unix)]
     pub fn install() -> anyhow::Result<Self> {
-        use tokio::signal::unix::{SignalKind, signal};
         let context = "cannot install signal handlers";
         let interrupt = signal(SignalKind::interrupt()).context(context)?;
         let terminate = signal(SignalKind::terminate()).context(context)?;
         Ok(Self { interrupt, terminate })
     }
 
-    /// From now on the signals no longer end the process by themselves.
-    ///
-    /// # Errors
-    /// Never; elsewhere than here it can.
-    #[cfg(not(unix))]
-    pub fn install() -> anyhow::Result<Self> {
-        Ok(Self {})
-    }
-
     /// The next signal's name.
-    #[cfg(unix)]
     pub async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.interrupt.recv() => "interrupted",
             _ = self.terminate.recv() => "terminated",
         }
     }
-
-    /// The next signal's name.
-    #[cfg(not(unix))]
-    pub async fn next(&mut self) -> &'static str {
-        let _ = tokio::signal::ctrl_c().await;
-        "interrupted"
-    }
 }
 
 /// Keeps SIGHUP from ending the process, from the first poll until the process exits. Log rotation
 /// tools and closing terminals send it.
 pub(super) async fn ignore_hangups() -> std::convert::Infallible {
-    #[cfg(unix)]
-    if let Ok(mut hangups) = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup())
-    {
+    if let Ok(mut hangups) = signal(SignalKind::hangup()) {
         while hangups.recv().await.is_some() {
             tracing::info!("ignoring SIGHUP; restart the node to apply new settings");
         }

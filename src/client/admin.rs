@@ -32,8 +32,7 @@ impl Client {
     /// See [`Error`].
     pub async fn status(&self, address: &str) -> Result<proto::StatusResponse, Error> {
         let message = proto::StatusRequest {};
-        self.ask(address, message, |mut admin, request| async move { admin.status(request).await })
-            .await
+        self.ask(address, message, async |mut admin, request| admin.status(request).await).await
     }
 
     /// Every node that the node at `address` knows of.
@@ -42,8 +41,7 @@ impl Client {
     /// See [`Error`].
     pub async fn members(&self, address: &str) -> Result<proto::MembersResponse, Error> {
         let message = proto::MembersRequest {};
-        self.ask(address, message, |mut admin, request| async move { admin.members(request).await })
-            .await
+        self.ask(address, message, async |mut admin, request| admin.members(request).await).await
     }
 
     /// How whole the copies of the node at `address` are.
@@ -52,8 +50,7 @@ impl Client {
     /// See [`Error`].
     pub async fn repair(&self, address: &str) -> Result<proto::RepairResponse, Error> {
         let message = proto::RepairRequest {};
-        self.ask(address, message, |mut admin, request| async move { admin.repair(request).await })
-            .await
+        self.ask(address, message, async |mut admin, request| admin.repair(request).await).await
     }
 
     /// Who owns what, as the node at `address` knows it.
@@ -62,8 +59,7 @@ impl Client {
     /// See [`Error`].
     pub async fn ring(&self, address: &str) -> Result<proto::RingResponse, Error> {
         let message = proto::RingRequest {};
-        self.ask(address, message, |mut admin, request| async move { admin.ring(request).await })
-            .await
+        self.ask(address, message, async |mut admin, request| admin.ring(request).await).await
     }
 
     /// What a change of the ring would come to, as the node at `address` sees it.
@@ -75,8 +71,7 @@ impl Client {
         address: &str,
         message: proto::PlanRequest,
     ) -> Result<proto::PlanResponse, Error> {
-        self.ask(address, message, |mut admin, request| async move { admin.plan(request).await })
-            .await
+        self.ask(address, message, async |mut admin, request| admin.plan(request).await).await
     }
 
     /// Carries a plan out, if the ring is still as it was when that was made. The change has begun when this
@@ -89,8 +84,7 @@ impl Client {
         address: &str,
         message: proto::ApplyRequest,
     ) -> Result<proto::OrderResponse, Error> {
-        self.order(address, message, |mut admin, request| async move { admin.apply(request).await })
-            .await
+        self.order(address, message, async |mut admin, request| admin.apply(request).await).await
     }
 
     /// Takes a live member out of the ring, with all that it holds. That has begun when this returns.
@@ -103,9 +97,8 @@ impl Client {
         name: impl Into<String>,
     ) -> Result<proto::OrderResponse, Error> {
         let message = proto::DecommissionRequest { name: name.into() };
-        let rpc =
-            |mut admin: AdminClient<_>, request| async move { admin.decommission(request).await };
-        self.order(address, message, rpc).await
+        self.order(address, message, async |mut admin, request| admin.decommission(request).await)
+            .await
     }
 
     /// Gives up a dead member, with its disk. It has no place any more when this returns.
@@ -117,12 +110,7 @@ impl Client {
         address: &str,
         message: proto::RemoveRequest,
     ) -> Result<proto::OrderResponse, Error> {
-        self.order(
-            address,
-            message,
-            |mut admin, request| async move { admin.remove(request).await },
-        )
-        .await
+        self.order(address, message, async |mut admin, request| admin.remove(request).await).await
     }
 
     /// Where a key belongs, as the node at `address` knows it.
@@ -135,8 +123,7 @@ impl Client {
         key: impl Into<Bytes>,
     ) -> Result<proto::LocateResponse, Error> {
         let message = proto::LocateRequest { key: key.into() };
-        self.ask(address, message, |mut admin, request| async move { admin.locate(request).await })
-            .await
+        self.ask(address, message, async |mut admin, request| admin.locate(request).await).await
     }
 
     /// What the disk of the node at `address` holds of a key.
@@ -172,8 +159,7 @@ impl Client {
     /// See [`Error`].
     pub async fn hints(&self, address: &str) -> Result<proto::HintsResponse, Error> {
         let message = proto::HintsRequest {};
-        self.ask(address, message, |mut admin, request| async move { admin.hints(request).await })
-            .await
+        self.ask(address, message, async |mut admin, request| admin.hints(request).await).await
     }
 
     /// Returns the cluster feature level as the node at `address` knows it. A node of the first

@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::OnceCell;
@@ -20,6 +20,7 @@ use super::options::Options;
 use super::transport::{self, Effect};
 use crate::proto::identity::{ANY_CLUSTER, EXPECTED_CLUSTER, FINGERPRINT};
 use crate::proto::{StatusRequest, StatusResponse};
+use crate::sync::lock;
 
 /// A node that does not report its status within this time is not used.
 const STATUS_WITHIN: Duration = Duration::from_secs(2);
@@ -68,7 +69,7 @@ impl ClusterIdentity {
 
     /// Whether a report of an older server can be compared with anything.
     pub(super) fn knows_members(&self) -> bool {
-        self.members().is_some()
+        lock(&self.members).is_some()
     }
 
     /// Takes the fingerprint from the first response.
@@ -84,7 +85,7 @@ impl ClusterIdentity {
     /// Judges a report, and remembers it if it is from this cluster or is the first.
     pub(super) fn observe(&self, report: &Report) -> Membership {
         let Some(theirs) = Members::of(&report.status) else { return Membership::Unknown };
-        let mut members = self.members();
+        let mut members = lock(&self.members);
         let is_ours = match (self.fingerprint.get(), &report.fingerprint, &*members) {
             (Some(ours), Some(theirs), _) => ours == theirs,
             (_, _, Some(ours)) => ours.overlap(&theirs),
@@ -153,10 +154,6 @@ impl ClusterIdentity {
             [] => {}
         }
         Ok(())
-    }
-
-    fn members(&self) -> MutexGuard<'_, Option<Members>> {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -9,7 +9,6 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
 use crate::proto;
-use crate::proto::admin_server::{Admin, AdminServer};
 use crate::proto::kv_server::{Kv, KvServer};
 
 /// Entries a page, so that a walk has several.
@@ -23,7 +22,6 @@ pub struct FakeCluster {
     map: Arc<Mutex<Map>>,
 }
 
-#[derive(Clone)]
 struct Server {
     name: String,
     map: Arc<Mutex<Map>>,
@@ -39,8 +37,7 @@ impl FakeCluster {
             addresses.push(listener.local_addr().unwrap());
             let server = Server { name: format!("node-{index}"), map: map.clone() };
             let serving = tonic::transport::Server::builder()
-                .add_service(KvServer::new(server.clone()))
-                .add_service(AdminServer::new(server))
+                .add_service(KvServer::new(server))
                 .serve_with_incoming(TcpListenerStream::new(listener));
             tokio::spawn(serving);
         }
@@ -192,90 +189,4 @@ impl Kv for Server {
         });
         Ok(Response::new(tokio_stream::iter(pages.collect::<Vec<_>>())))
     }
-}
-
-#[tonic::async_trait]
-impl Admin for Server {
-    async fn status(
-        &self,
-        _: Request<proto::StatusRequest>,
-    ) -> Result<Response<proto::StatusResponse>, Status> {
-        let name = self.name.clone();
-        Ok(Response::new(proto::StatusResponse { name, ready: true, ..Default::default() }))
-    }
-
-    async fn members(
-        &self,
-        _: Request<proto::MembersRequest>,
-    ) -> Result<Response<proto::MembersResponse>, Status> {
-        Err(unplaced())
-    }
-
-    async fn repair(
-        &self,
-        _: Request<proto::RepairRequest>,
-    ) -> Result<Response<proto::RepairResponse>, Status> {
-        Err(unplaced())
-    }
-
-    async fn ring(
-        &self,
-        _: Request<proto::RingRequest>,
-    ) -> Result<Response<proto::RingResponse>, Status> {
-        Err(unplaced())
-    }
-
-    async fn plan(
-        &self,
-        _: Request<proto::PlanRequest>,
-    ) -> Result<Response<proto::PlanResponse>, Status> {
-        Err(unplaced())
-    }
-
-    async fn apply(
-        &self,
-        _: Request<proto::ApplyRequest>,
-    ) -> Result<Response<proto::OrderResponse>, Status> {
-        Err(unplaced())
-    }
-
-    async fn decommission(
-        &self,
-        _: Request<proto::DecommissionRequest>,
-    ) -> Result<Response<proto::OrderResponse>, Status> {
-        Err(unplaced())
-    }
-
-    async fn remove(
-        &self,
-        _: Request<proto::RemoveRequest>,
-    ) -> Result<Response<proto::OrderResponse>, Status> {
-        Err(unplaced())
-    }
-
-    async fn locate(
-        &self,
-        _: Request<proto::LocateRequest>,
-    ) -> Result<Response<proto::LocateResponse>, Status> {
-        Err(unplaced())
-    }
-
-    async fn inspect(
-        &self,
-        _: Request<proto::InspectRequest>,
-    ) -> Result<Response<proto::InspectResponse>, Status> {
-        Err(unplaced())
-    }
-
-    async fn hints(
-        &self,
-        _: Request<proto::HintsRequest>,
-    ) -> Result<Response<proto::HintsResponse>, Status> {
-        Err(unplaced())
-    }
-}
-
-/// One map that all servers share is nobody's home.
-fn unplaced() -> Status {
-    Status::unimplemented("the servers of this cluster have no ring")
 }

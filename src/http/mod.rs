@@ -20,6 +20,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use axum::Router;
+use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
@@ -140,45 +141,30 @@ struct ViewQuery {
     format: Option<Format>,
 }
 
-type AskedFormat = Result<Query<ViewQuery>, axum::extract::rejection::QueryRejection>;
+/// The parts of a request that choose a [`Format`].
+type AskedFormat = (Result<Query<ViewQuery>, QueryRejection>, HeaderMap);
 
-async fn cluster_status<B: Backend>(
-    State(backend): State<B>,
-    asked: AskedFormat,
-    headers: HeaderMap,
-) -> Response {
+async fn cluster_status<B: Backend>(State(backend): State<B>, asked: AskedFormat) -> Response {
     match backend.cluster_view(CollectRequest::default(), Some(VIEW_AGE_MAX)).await {
-        Some(view) => written(&serde_json::json!(Health::from(judge(view))), asked, &headers),
+        Some(view) => written(&serde_json::json!(Health::from(judge(view))), asked),
         None => unavailable("this node cannot query its peers\n"),
     }
 }
 
-async fn gossip<B: Backend>(
-    State(backend): State<B>,
-    asked: AskedFormat,
-    headers: HeaderMap,
-) -> Response {
-    written(&backend.gossip(), asked, &headers)
+async fn gossip<B: Backend>(State(backend): State<B>, asked: AskedFormat) -> Response {
+    written(&backend.gossip(), asked)
 }
 
-async fn ring<B: Backend>(
-    State(backend): State<B>,
-    asked: AskedFormat,
-    headers: HeaderMap,
-) -> Response {
+async fn ring<B: Backend>(State(backend): State<B>, asked: AskedFormat) -> Response {
     match backend.view() {
-        Some(view) => written(&debug::ring(&view, &backend.status()), asked, &headers),
+        Some(view) => written(&debug::ring(&view, &backend.status()), asked),
         None => unavailable("the cluster is not bootstrapped yet, so there is no ring\n"),
     }
 }
 
-async fn hints<B: Backend>(
-    State(backend): State<B>,
-    asked: AskedFormat,
-    headers: HeaderMap,
-) -> Response {
+async fn hints<B: Backend>(State(backend): State<B>, asked: AskedFormat) -> Response {
     match backend.hints(COUNT_FOR).await {
-        Ok(held) => written(&debug::hints(&backend.status().name, &held), asked, &headers),
+        Ok(held) => written(&debug::hints(&backend.status().name, &held), asked),
         Err(ReadFailed) => unavailable("the store could not be read; see the node's log\n"),
     }
 }
@@ -188,11 +174,11 @@ fn unavailable(why: &'static str) -> Response {
 }
 
 /// A view in the format that was asked for.
-fn written(view: &serde_json::Value, asked: AskedFormat, headers: &HeaderMap) -> Response {
-    let Ok(Query(query)) = asked else {
+fn written(view: &serde_json::Value, (query, headers): AskedFormat) -> Response {
+    let Ok(Query(query)) = query else {
         return (StatusCode::BAD_REQUEST, "format must be json or text\n").into_response();
     };
-    if query.format.unwrap_or_else(|| preferred(headers)) == Format::Text {
+    if query.format.unwrap_or_else(|| preferred(&headers)) == Format::Text {
         return table::render(view).into_response();
     }
     // A value of JSON has no keys that are not text: writing it does not fail.

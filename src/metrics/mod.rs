@@ -23,5 +23,6 @@ mod text;
 pub use histogram::{COUNTS, Histogram, LATENCIES};
 pub(crate) use limits::Limit;
 pub use page::{Distribution, Family, Kind, Number, Page, Sample, Value};
+pub(crate) use process::cpu_time;
 pub use process::process;
 pub use text::{TEXT_TYPE, text};

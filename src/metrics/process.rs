@@ -1,5 +1,7 @@
 //! What the kernel knows of this process, under the names that every Prometheus client uses.
 
+use std::time::Duration;
+
 use super::page::Page;
 
 /// The unit of the times in `/proc/self/stat`: `USER_HZ` is 100 on every Linux that we run on.
@@ -16,8 +18,7 @@ struct Reading {
 /// Writes processor time, memory, threads and file descriptors; nothing where there is no
 /// `/proc`.
 pub fn process(page: &mut Page) {
-    let reading = std::fs::read_to_string("/proc/self/stat").ok();
-    if let Some(reading) = reading.and_then(|stat| parse(&stat)) {
+    if let Some(reading) = read("self") {
         let cpu = "User and system CPU time used by this process, in seconds.";
         page.counter("process_cpu_seconds_total", cpu, reading.cpu_seconds);
         let memory = "Resident memory of this process, in bytes.";
@@ -27,6 +28,17 @@ pub fn process(page: &mut Page) {
     if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
         page.gauge("process_open_fds", "Open file descriptors of this process.", open.count());
     }
+}
+
+/// The user and system time that these processes have used, or `None` if there are no processes or
+/// one cannot be read.
+pub(crate) fn cpu_time(processes: &[u32]) -> Option<Duration> {
+    let seconds = processes.iter().map(|id| Some(read(&id.to_string())?.cpu_seconds));
+    seconds.reduce(|sum, next| Some(sum? + next?))?.map(Duration::from_secs_f64)
+}
+
+fn read(process: &str) -> Option<Reading> {
+    parse(&std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?)
 }
 
 /// Fields 14, 15, 20 and 24. The second field is the program's name, in brackets, and may hold
@@ -53,5 +65,6 @@ mod tests {
         let reading = Reading { cpu_seconds: 2.0, threads: 7, resident_bytes: 3 * page };
         assert_eq!(parse(stat), Some(reading));
         assert_eq!(parse("nonsense"), None);
+        assert_eq!(cpu_time(&[]), None);
     }
 }

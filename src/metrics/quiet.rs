@@ -1,7 +1,9 @@
 //! Rate limiting for log lines that callers can provoke.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use crate::sync::lock;
 
 /// At most one line in this time; the others are counted and told with the next.
 const EVERY: Duration = Duration::from_secs(10);
@@ -17,7 +19,7 @@ impl Quiet {
 
     /// How many lines were kept back since the last one, if one may be written now.
     pub(crate) fn allow(&self) -> Option<u64> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = lock(&self.0);
         if state.0.is_some_and(|last| last.elapsed() < EVERY) {
             state.1 += 1;
             return None;

@@ -1,6 +1,6 @@
 //! Collects the cluster view on a running node, and answers the peers that do the same.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Mutex, Semaphore};
@@ -15,6 +15,7 @@ use crate::gossip::Outlet;
 use crate::health::{self, ANSWER_WITHIN, Reply};
 use crate::proto::{ClusterView, CollectRequest, MemberStatus, NodeReport};
 use crate::protocol::control::GossipReport;
+use crate::sync::lock;
 use crate::types::NodeId;
 
 /// Calls from peers that are answered at a time. Those that count hints wait for each other.
@@ -60,7 +61,7 @@ impl Collector {
 
     /// Records whether the ring is changing, whenever the workers get a new view.
     pub(super) fn note_ring(&self, is_changing: bool) {
-        let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ring = lock(&self.ring);
         if is_changing {
             *ring = RingChange::InProgress;
         } else if matches!(*ring, RingChange::InProgress) {
@@ -69,7 +70,7 @@ impl Collector {
     }
 
     fn since_change_ms(&self) -> Option<u64> {
-        match *self.ring.lock().unwrap_or_else(PoisonError::into_inner) {
+        match *lock(&self.ring) {
             RingChange::Never => None,
             RingChange::InProgress => Some(0),
             RingChange::Ended(at) => u64::try_from(at.elapsed().as_millis()).ok(),

@@ -1,9 +1,11 @@
 //! How a node comes to its end: told to stop, or failed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
+
+use crate::sync::lock;
 
 /// A node had to stop. Its log has said why when it found out: see [`Ending::fail`].
 #[derive(Debug, thiserror::Error)]
@@ -32,7 +34,7 @@ impl Ending {
     /// The node must stop, and acknowledge nothing from now on. The first reason counts.
     pub fn fail(&self, reason: impl Into<String>) {
         self.0.failed.store(true, Ordering::SeqCst);
-        let mut first = self.0.reason.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut first = lock(&self.0.reason);
         if first.is_none() {
             let reason = reason.into();
             tracing::error!("this node is stopping: {reason}");
@@ -79,7 +81,7 @@ impl Ending {
     /// Why it has failed.
     #[must_use]
     pub fn reason(&self) -> Option<String> {
-        self.0.reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.0.reason).clone()
     }
 
     /// Waits until it has failed.

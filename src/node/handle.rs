@@ -1,7 +1,7 @@
 //! A running node, as its services see it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +26,7 @@ use crate::protocol::quorum::Consistency;
 use crate::protocol::step::{MergedPage, ReadFailed};
 use crate::protocol::worker::inspect::Inspection;
 use crate::store::{Beat, Durability, Store};
+use crate::sync::lock;
 use crate::telemetry::Traces;
 use crate::types::{ClusterId, Key, Mono, NodeId, NodeName, Now, Partition, TraceContext, Wall};
 
@@ -181,7 +182,7 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
 
     fn core(&self) -> MutexGuard<'_, K> {
         // A core that panicked stops the node; reports may still look at it.
-        self.0.node.core.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.node.core)
     }
 }
 

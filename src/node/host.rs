@@ -44,6 +44,7 @@ use crate::protocol::step::{
     Space, Stats, Ticket, Token,
 };
 use crate::store::{Store, StoreError};
+use crate::sync::lock;
 use crate::telemetry::Traces;
 use crate::types::{CommitNumber, Mono, NodeId, Now, Partition, Stamp, TraceContext};
 
@@ -455,8 +456,7 @@ impl<C: DataCore> Host<C> {
     pub fn give_up(&self) {
         for slot in &self.0.workers {
             // A poisoned worker's clients wait in vain, too.
-            let mut state = slot.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-            state.waiting.clear();
+            lock(&slot.state).waiting.clear();
         }
     }
 

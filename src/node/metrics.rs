@@ -74,119 +74,82 @@ pub(super) fn node(status: &NodeStatus, stuck: bool, page: &mut Page) {
 
 /// What the workers have done.
 pub(super) fn workers(stats: &Stats, page: &mut Page) {
-    let Stats {
-        gets,
-        puts,
-        failures,
-        hints_written,
-        hints_replayed,
-        hints_held,
-        hint_bytes,
-        hint_bytes_max,
-        hints_refused,
-        hints_unknown,
-        repairs_sent,
-        hedges,
-        passed,
-        records_lost,
-        store_reads_failed,
-        messages_refused,
-        records_refused,
-        in_flight,
-        ..
-    } = stats;
-    page.counter("coterie_gets_total", "Reads served.", gets);
-    page.counter("coterie_puts_total", "Writes and deletes acknowledged.", puts);
-    page.counter("coterie_failures_total", "Reads and writes that failed.", failures);
+    page.counter("coterie_gets_total", "Reads served.", stats.gets);
+    page.counter("coterie_puts_total", "Writes and deletes acknowledged.", stats.puts);
+    page.counter("coterie_failures_total", "Reads and writes that failed.", stats.failures);
     let help = "Hints that this node created or updated for unavailable replicas.";
-    page.counter("coterie_hints_written_total", help, hints_written);
+    page.counter("coterie_hints_written_total", help, stats.hints_written);
     let help = "Hints that were replayed to their target and then deleted here.";
-    page.counter("coterie_hints_replayed_total", help, hints_replayed);
-    page.gauge("coterie_hints_held", "Hints that this node stores for other replicas.", hints_held);
-    page.gauge("coterie_hints_held_bytes", "Size of the stored hints, in bytes.", hint_bytes);
+    page.counter("coterie_hints_replayed_total", help, stats.hints_replayed);
+    page.gauge(
+        "coterie_hints_held",
+        "Hints that this node stores for other replicas.",
+        stats.hints_held,
+    );
+    page.gauge("coterie_hints_held_bytes", "Size of the stored hints, in bytes.", stats.hint_bytes);
     let help = "Limit on the size of the stored hints (hints.max_bytes).";
-    page.gauge("coterie_hints_max_bytes", help, hint_bytes_max);
+    page.gauge("coterie_hints_max_bytes", help, stats.hint_bytes_max);
     let help = "Hints rejected, by reason: hint storage is full, or the target is not a member.";
     let family = page.family("coterie_hints_refused_total", Kind::Counter, help);
-    family.sample(&[("reason", "full")], hints_refused);
-    family.sample(&[("reason", "unknown_target")], hints_unknown);
+    family.sample(&[("reason", "full")], stats.hints_refused);
+    family.sample(&[("reason", "unknown_target")], stats.hints_unknown);
     let help = "Records sent to stale replicas by read repair.";
-    page.counter("coterie_read_repairs_total", help, repairs_sent);
+    page.counter("coterie_read_repairs_total", help, stats.repairs_sent);
     let help = "Reads that were hedged to another replica because one was slow.";
-    page.counter("coterie_hedges_total", help, hedges);
+    page.counter("coterie_hedges_total", help, stats.hedges);
     let help = "Writes forwarded because this node is not a replica of the key.";
-    page.counter("coterie_writes_passed_total", help, passed);
+    page.counter("coterie_writes_passed_total", help, stats.passed);
     let help = "Stored records that were found corrupt and quarantined for rebuilding.";
-    page.counter("coterie_records_lost_total", help, records_lost);
+    page.counter("coterie_records_lost_total", help, stats.records_lost);
     let help = "Storage reads that failed because of a corrupt block or an I/O error.";
-    page.counter("coterie_store_reads_failed_total", help, store_reads_failed);
+    page.counter("coterie_store_reads_failed_total", help, stats.store_reads_failed);
     let help = "Messages rejected because the sender's node ID was replaced or is not a member.";
-    page.counter("coterie_messages_refused_total", help, messages_refused);
+    page.counter("coterie_messages_refused_total", help, stats.messages_refused);
     let help = "Corrupt or unexpected records from other nodes that were rejected. The log names \
          the senders.";
-    page.counter("coterie_records_refused_total", help, records_refused);
-    page.gauge("coterie_requests_in_flight", "Reads and writes in flight.", in_flight);
+    page.counter("coterie_records_refused_total", help, stats.records_refused);
+    page.gauge("coterie_requests_in_flight", "Reads and writes in flight.", stats.in_flight);
     upkeep(stats, page);
 }
 
 /// What keeps copies alike and whole, and what removes dead records.
 fn upkeep(stats: &Stats, page: &mut Page) {
-    let Stats {
-        syncs,
-        syncs_equal,
-        syncs_failed,
-        syncs_refused,
-        sync_records,
-        sync_bytes,
-        partitions_rebuilding,
-        partitions_rebuilt,
-        trees_unknown,
-        trees_rebuilt,
-        records_scrubbed,
-        rounds_opened,
-        rounds_over,
-        records_collected,
-        rounds_open,
-        round_age_micros_max,
-        sync_slowing_percent,
-        ..
-    } = stats;
     let help = "Anti-entropy sessions that this node started, by result: already in sync, records \
          exchanged, interrupted, or invalid message from the peer.";
     let family = page.family("coterie_syncs_total", Kind::Counter, help);
-    family.sample(&[("result", "equal")], syncs_equal);
-    family.sample(&[("result", "mended")], syncs.saturating_sub(*syncs_equal));
-    family.sample(&[("result", "failed")], syncs_failed);
-    family.sample(&[("result", "refused")], syncs_refused);
+    family.sample(&[("result", "equal")], stats.syncs_equal);
+    family.sample(&[("result", "mended")], stats.syncs.saturating_sub(stats.syncs_equal));
+    family.sample(&[("result", "failed")], stats.syncs_failed);
+    family.sample(&[("result", "refused")], stats.syncs_refused);
     let help = "Records that anti-entropy fetched from or sent to another replica.";
-    page.counter("coterie_sync_records_total", help, sync_records);
+    page.counter("coterie_sync_records_total", help, stats.sync_records);
     let help = "Bytes that anti-entropy fetched from or sent to another replica.";
-    page.counter("coterie_sync_bytes_total", help, sync_bytes);
+    page.counter("coterie_sync_bytes_total", help, stats.sync_bytes);
     let help =
         "Always 1: transfers run at anti_entropy.bytes_per_second. Kept for existing dashboards.";
-    let slowing = *sync_slowing_percent as f64 / 100.0;
+    let slowing = stats.sync_slowing_percent as f64 / 100.0;
     page.gauge("coterie_sync_slowing_ratio", help, slowing);
     let help = "Lost partitions that are being rebuilt from the other replicas.";
-    page.gauge("coterie_partitions_rebuilding", help, partitions_rebuilding);
+    page.gauge("coterie_partitions_rebuilding", help, stats.partitions_rebuilding);
     let help = "Lost partitions that were rebuilt.";
-    page.counter("coterie_partitions_rebuilt_total", help, partitions_rebuilt);
+    page.counter("coterie_partitions_rebuilt_total", help, stats.partitions_rebuilt);
     let help = "Partitions whose Merkle trees must be built before anti-entropy can compare them.";
-    page.gauge("coterie_trees_unknown", help, trees_unknown);
+    page.gauge("coterie_trees_unknown", help, stats.trees_unknown);
     let help = "Merkle trees that did not match the stored data and were rebuilt.";
-    page.counter("coterie_trees_rebuilt_total", help, trees_rebuilt);
+    page.counter("coterie_trees_rebuilt_total", help, stats.trees_rebuilt);
     let help = "Records verified by scrubbing.";
-    page.counter("coterie_records_scrubbed_total", help, records_scrubbed);
+    page.counter("coterie_records_scrubbed_total", help, stats.records_scrubbed);
     let help = "Tombstone GC rounds that this node has started.";
-    page.counter("coterie_collection_rounds_opened_total", help, rounds_opened);
+    page.counter("coterie_collection_rounds_opened_total", help, stats.rounds_opened);
     let help = "Tombstone GC rounds started by this node that every member has completed.";
-    page.counter("coterie_collection_rounds_over_total", help, rounds_over);
+    page.counter("coterie_collection_rounds_over_total", help, stats.rounds_over);
     let help = "Deleted or expired records that tombstone GC has removed from this node.";
-    page.counter("coterie_collection_records_total", help, records_collected);
+    page.counter("coterie_collection_records_total", help, stats.records_collected);
     let help = "Tombstone GC rounds that this node is coordinating now.";
-    page.gauge("coterie_collection_rounds_open", help, rounds_open);
+    page.gauge("coterie_collection_rounds_open", help, stats.rounds_open);
     let help =
         "Age of the oldest open tombstone GC round; the log names the members it is waiting for.";
-    let age = *round_age_micros_max as f64 / 1e6;
+    let age = stats.round_age_micros_max as f64 / 1e6;
     page.gauge("coterie_collection_round_age_max_seconds", help, age);
 }
 
@@ -251,7 +214,7 @@ pub(super) fn committer(committer: &Committer, page: &mut Page) {
     let help = "Submissions per group commit; each write is one submission.";
     page.family("coterie_commit_changes", Kind::Histogram, help).counts(&[], &meters.sizes);
     let help = "Commits rejected because the disk is too full.";
-    let refused = meters.refused.load(std::sync::atomic::Ordering::Relaxed);
+    let refused = meters.refused.load(Ordering::Relaxed);
     page.counter("coterie_commits_refused_total", help, refused);
     let help = "Number of the newest commit that would survive a power loss.";
     page.gauge("coterie_commit_synced_number", help, committer.synced().0);

@@ -1,12 +1,13 @@
 //! Operators' orders on their way to the control core, and the answers back.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use tokio::sync::oneshot;
 
 use crate::gossip::Mailbox;
 use crate::protocol::control::{Agreed, ControlInput, Order, OrderId, Refusal};
+use crate::sync::lock;
 
 /// Orders that wait for their answer. The core works on one at a time and refuses others at once, so
 /// that there are as many as there are callers within one turn of its loop.
@@ -24,7 +25,7 @@ impl Orders {
     pub(super) async fn give(&self, order: Order, mailbox: &Mailbox) -> Result<Agreed, Refusal> {
         let (sender, receiver) = oneshot::channel();
         let id = {
-            let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut waiting = lock(&self.0);
             waiting.count += 1;
             let id = OrderId(waiting.count);
             waiting.callers.insert(id, sender);
@@ -37,7 +38,7 @@ impl Orders {
 
     /// An order's answer. Whoever gave it may have gone.
     pub(super) fn answer(&self, id: OrderId, answer: Result<Agreed, Refusal>) {
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = lock(&self.0);
         if let Some(caller) = waiting.callers.remove(&id) {
             let _ = caller.send(answer);
         }

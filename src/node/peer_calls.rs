@@ -11,7 +11,7 @@
 //! stream belongs to one node ID, so a reused address cannot answer for a peer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -21,6 +21,7 @@ use crate::gossip::Outlet;
 use crate::health::ANSWER_WITHIN;
 use crate::proto::{CollectRequest, NodeReport};
 use crate::protocol::control::peer_call_probe;
+use crate::sync::lock;
 use crate::types::NodeId;
 
 /// The first byte of a frame. Messages of the control core start with their format version.
@@ -72,13 +73,13 @@ impl PeerCalls {
 
     /// Probes a peer whose stream was just accepted. It may have restarted with another build.
     pub(super) fn connected(&self, outlet: &impl Outlet, peer: NodeId) {
-        self.state().supported.remove(&peer);
+        lock(&self.state).supported.remove(&peer);
         outlet.send(peer, self.probe.clone());
     }
 
     /// Whether a peer is known to answer calls.
     pub(super) fn is_supported(&self, peer: NodeId) -> bool {
-        self.state().supported.contains(&peer)
+        lock(&self.state).supported.contains(&peer)
     }
 
     /// Handles a control message. Returns false if it is for the control core.
@@ -89,7 +90,7 @@ impl PeerCalls {
         }
         let frame = message.strip_prefix(&[TAG]).and_then(|frame| Frame::decode(frame).ok());
         let Some(Frame { id, request, report, error }) = frame else { return false };
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.supported.insert(from);
         if let Some(request) = request {
             let _ = self.incoming.try_send(Call { from, id, request });
@@ -110,7 +111,7 @@ impl PeerCalls {
         let id = rand::random();
         let (sender, receiver) = oneshot::channel();
         {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             state.waiting.retain(|_, caller| !caller.is_closed());
             state.waiting.insert((peer, id), sender);
         }
@@ -124,10 +125,6 @@ impl PeerCalls {
     /// Waits for a call from a peer.
     pub(super) async fn next(&self) -> Option<Call> {
         self.queue.lock().await.recv().await
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -141,9 +141,7 @@ impl Prepared {
         );
         Ok(Self { opened, meta, loss: None })
     }
-}
 
-impl Prepared {
     /// The id of the data folder's disk.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
@@ -343,12 +341,7 @@ struct Spawn<'a> {
 impl Spawn<'_> {
     fn task(&self, what: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         let (tasks, ending) = (self.tasks.clone(), self.ending.clone());
-        let work = tokio::spawn(async move {
-            tokio::select! {
-                () = tasks.cancelled() => {}
-                () = work => {}
-            }
-        });
+        let work = tokio::spawn(tasks.run_until_cancelled_owned(work));
         tokio::spawn(async move {
             if work.await.is_err_and(|error| error.is_panic()) {
                 ending.defect(&format!("the task for {what} panicked"));

@@ -1,9 +1,10 @@
 //! A line of the log that others can provoke must not fill the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 pub(crate) use crate::metrics::quiet::Quiet;
+use crate::sync::lock;
 use crate::types::NodeId;
 
 /// Peers with lines of their own: more than a cluster has. Others share theirs.
@@ -19,7 +20,7 @@ pub(crate) struct QuietByPeer {
 impl QuietByPeer {
     /// How many lines about this peer were kept back since the last one, if one may be written now.
     pub(crate) fn allow(&self, peer: NodeId) -> Option<u64> {
-        let mut of = self.of.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut of = lock(&self.of);
         if of.len() >= PEERS_MAX && !of.contains_key(&peer) {
             return self.others.allow();
         }
@@ -37,7 +38,7 @@ pub(crate) struct OnceByPeer {
 impl OnceByPeer {
     /// Whether a line about this peer may be written.
     pub(crate) fn allow(&self, peer: NodeId) -> bool {
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = lock(&self.told);
         if told.len() >= PEERS_MAX && !told.contains(&peer) {
             return self.others.allow().is_some();
         }

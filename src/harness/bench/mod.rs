@@ -5,7 +5,6 @@
 
 pub mod book;
 pub mod compare;
-mod cpu;
 pub mod echo;
 pub mod pairs;
 pub mod request;

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clap::ValueEnum;
+use rand::RngExt as _;
+use rand::rngs::SmallRng;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::book::{self, Book};
-use crate::harness::load::draw::{Choice, Random};
+use crate::harness::load::draw::Choice;
 use crate::harness::load::{Done, Operation};
 use crate::proto::kv_client::KvClient;
 use crate::proto::{self, batch_get_result, batch_set_result};
@@ -70,7 +72,7 @@ pub struct Requests {
     /// Its connection.
     pub kv: Kv,
     /// Chooses keys and operations.
-    pub random: Random,
+    pub random: SmallRng,
     /// What they are about.
     pub data: Arc<Data>,
     /// Reads or writes.
@@ -212,7 +214,7 @@ impl Operation for Requests {
 
     async fn request(&mut self) -> Result<Done, String> {
         let Self { kv, random, data, workload, consistency, batch } = self;
-        let reads = random.bits() % 100 < workload.reads_percent();
+        let reads = random.random_range(0..100) < workload.reads_percent();
         let mut key = || data.choice.draw(random);
         let done = match (*batch, reads) {
             (1, true) => data.get(kv, key(), *consistency).await.map(|()| Done::Read(1)),

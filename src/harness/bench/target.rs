@@ -8,13 +8,15 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use rand::SeedableRng as _;
+use rand::rngs::SmallRng;
 use tonic::transport::{Channel, Endpoint};
 
 use super::book::{Book, Verified};
-use super::cpu;
 use super::request::{Data, Kv, Requests, Workload};
-use crate::harness::load::draw::{Choice, Distribution, Random};
+use crate::harness::load::draw::{Choice, Distribution};
 use crate::harness::load::{Load, Measured, Phases, concurrently};
+use crate::metrics::cpu_time;
 use crate::proto;
 
 /// Flow-control windows that never stall small values.
@@ -119,7 +121,7 @@ impl Target {
         let mut number = 0;
         let client = move || {
             let kv = Kv::new(channels[number % channels.len()].clone());
-            let random = Random::new(number as u64);
+            let random = SmallRng::seed_from_u64(number as u64);
             number += 1;
             Requests { kv, random, data: data.clone(), workload, consistency, batch }
         };
@@ -128,11 +130,11 @@ impl Target {
             Some(rate) => Load::open(rate, client)?,
         };
         tokio::time::sleep(shape.warm_up).await;
-        let cpu_before = cpu::of_all(&self.processes);
+        let cpu_before = cpu_time(&self.processes);
         load.recorder().begin();
         tokio::time::sleep(shape.measure).await;
         load.recorder().end();
-        let cpu = cpu_before.zip(cpu::of_all(&self.processes));
+        let cpu = cpu_before.zip(cpu_time(&self.processes));
         let mut measured = load.stop_within(ANSWERED_WITHIN).await.into_totals().remove(0);
         measured.cpu = cpu.map(|(from, to)| to.saturating_sub(from));
         if measured.latencies().count() == 0 {

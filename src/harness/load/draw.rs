@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
+use rand::RngExt as _;
+use rand::rngs::SmallRng;
 
 /// How uneven the Zipfian choice is: that of YCSB, which most published figures use.
 const THETA: f64 = 0.99;
@@ -28,36 +30,10 @@ impl Distribution {
     }
 }
 
-/// `SplitMix64`: a few instructions, and good enough to choose keys.
-#[derive(Clone, Debug)]
-pub struct Random(u64);
-
-impl Random {
-    /// The sequence of this seed.
-    #[must_use]
-    pub fn new(seed: u64) -> Self {
-        Self(seed)
-    }
-
-    /// The next 64 bits.
-    pub fn bits(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    /// A number of 0 to 1, without 1.
-    pub fn unit(&mut self) -> f64 {
-        (self.bits() >> 11) as f64 / (1_u64 << 53) as f64
-    }
-
-    /// The time until the next of events that come `rate` times a second, independent of each
-    /// other: a Poisson process.
-    pub fn until_next(&mut self, rate: f64) -> Duration {
-        Duration::from_secs_f64(-(1.0 - self.unit()).ln() / rate)
-    }
+/// The time until the next of events that come `rate` times a second, independent of each other: a
+/// Poisson process.
+pub fn until_next(random: &mut SmallRng, rate: f64) -> Duration {
+    Duration::from_secs_f64(-(1.0 - random.random::<f64>()).ln() / rate)
 }
 
 /// Chooses among the numbers 0 to n - 1.
@@ -91,10 +67,10 @@ impl Choice {
     }
 
     /// The next one.
-    pub fn draw(&self, random: &mut Random) -> usize {
+    pub fn draw(&self, random: &mut SmallRng) -> usize {
         match self {
-            Self::Uniform(n) => index(random.unit() * *n as f64, *n),
-            Self::Zipfian(zipfian) => zipfian.draw(random.unit()),
+            Self::Uniform(n) => random.random_range(0..*n),
+            Self::Zipfian(zipfian) => zipfian.draw(random.random()),
         }
     }
 }
@@ -129,12 +105,14 @@ fn index(number: f64, n: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use rand::SeedableRng as _;
+
     use super::*;
 
     const DRAWS: u32 = 200_000;
 
     fn counts(distribution: Distribution, n: usize) -> Vec<u32> {
-        let (choice, mut random) = (Choice::new(distribution, n), Random::new(7));
+        let (choice, mut random) = (Choice::new(distribution, n), SmallRng::seed_from_u64(7));
         let mut counts = vec![0; n];
         (0..DRAWS).for_each(|_| counts[choice.draw(&mut random)] += 1);
         counts
@@ -164,15 +142,17 @@ mod tests {
         let law: f64 = (101..=n).map(|rank| (rank as f64).powf(-THETA)).sum();
         assert_near("ranks above 100", f64::from(tail), f64::from(DRAWS) * law / zeta);
         for n in [1, 2, 3] {
-            let (choice, mut random) = (Choice::new(Distribution::Zipfian, n), Random::new(1));
+            let (choice, mut random) =
+                (Choice::new(Distribution::Zipfian, n), SmallRng::seed_from_u64(1));
             assert!((0..1000).all(|_| choice.draw(&mut random) < n));
         }
     }
 
     #[test]
     fn a_poisson_process_has_its_rate_and_its_spread() {
-        let mut random = Random::new(3);
-        let gaps: Vec<f64> = (0..DRAWS).map(|_| random.until_next(1000.0).as_secs_f64()).collect();
+        let mut random = SmallRng::seed_from_u64(3);
+        let gaps: Vec<f64> =
+            (0..DRAWS).map(|_| until_next(&mut random, 1000.0).as_secs_f64()).collect();
         let mean = gaps.iter().sum::<f64>() / gaps.len() as f64;
         let square = gaps.iter().map(|gap| gap * gap).sum::<f64>() / gaps.len() as f64;
         assert_near("the mean", mean, 0.001);

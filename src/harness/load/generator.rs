@@ -5,17 +5,20 @@
 //! latency from the scheduled time.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use futures_util::{Stream, StreamExt as _, stream};
+use rand::SeedableRng as _;
+use rand::rngs::SmallRng;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::draw::Random;
+use super::draw::until_next;
 use super::record::{Recorder, Sample};
+use crate::sync::lock;
 
 /// An open loop fails requests beyond this many in flight, because each is a task and a stream.
 const IN_FLIGHT_MAX: usize = 16_384;
@@ -112,14 +115,14 @@ impl<O: Operation, R: Recorder<O::Output>> Load<O, R> {
 
     /// The results so far. Requests cannot complete while this is held.
     pub fn recorder(&self) -> MutexGuard<'_, R> {
-        self.shared.recorder()
+        lock(&self.shared.recorder)
     }
 
     /// Waits for the requests in flight. Returns the results, and the clients of a closed loop.
     pub async fn stop(self) -> (R, Vec<O>) {
         self.shared.stop.cancel();
         let clients = self.tasks.join_all().await.into_iter().flatten().collect();
-        (std::mem::take(&mut *self.shared.recorder()), clients)
+        (std::mem::take(&mut *lock(&self.shared.recorder)), clients)
     }
 
     /// Stops the load, and records the requests still in flight after `limit` as failed.
@@ -132,7 +135,7 @@ impl<O: Operation, R: Recorder<O::Output>> Load<O, R> {
             let error = format!("no response within {limit:?} after the run ended");
             shared.record::<O::Output>(stopped, Err(error));
         }
-        std::mem::take(&mut *shared.recorder())
+        std::mem::take(&mut *lock(&shared.recorder))
     }
 }
 
@@ -152,11 +155,7 @@ impl<R> Shared<R> {
         R: Recorder<T>,
     {
         let sample = Sample { began, took: began.elapsed(), result };
-        self.recorder().record(sample);
-    }
-
-    fn recorder(&self) -> MutexGuard<'_, R> {
-        self.recorder.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.recorder).record(sample);
     }
 }
 
@@ -164,10 +163,10 @@ impl<R> Shared<R> {
 /// timer has a resolution of one millisecond.
 fn schedule(rate: f64) -> anyhow::Result<mpsc::UnboundedReceiver<Instant>> {
     let (sender, receiver) = mpsc::unbounded_channel();
-    let (mut random, mut due) = (Random::new(1), Instant::now());
+    let (mut random, mut due) = (SmallRng::seed_from_u64(1), Instant::now());
     let pace = move || {
         while !sender.is_closed() {
-            due += random.until_next(rate);
+            due += until_next(&mut random, rate);
             std::thread::sleep(due.saturating_duration_since(Instant::now()));
             let _ = sender.send(due);
         }
