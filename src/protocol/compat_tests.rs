@@ -25,7 +25,7 @@ use crate::types::{
     RoundNumber, Stamp, TraceContext, Wall,
 };
 
-const PARTITION: Partition = Partition(1027);
+pub(super) const PARTITION: Partition = Partition(1027);
 const CALL: CallId = CallId(0x0102_0304_0506);
 const ROUND: RoundNumber = RoundNumber(300);
 
@@ -47,7 +47,7 @@ pub(crate) fn assert_same_bytes<T: Debug + PartialEq>(
     }
 }
 
-fn key() -> Key {
+pub(super) fn key() -> Key {
     Key::new("cart/17").unwrap()
 }
 
@@ -85,12 +85,15 @@ fn record() -> Record {
     record_of(&siblings()[..2])
 }
 
-fn sealed() -> Sealed {
-    record().seal(PARTITION, &key())
+/// Every data message of the release, around a record.
+pub(super) fn data_messages(record: &Record) -> Vec<DataMessage> {
+    [reads_and_writes, forwarding, anti_entropy, tombstone_gc].map(|of| of(record)).concat()
 }
 
-fn reads_and_writes() -> Vec<DataMessage> {
-    let known = Known { hash: sealed().hash(), dots: vec![dot(1), dot(2)] };
+fn reads_and_writes(record: &Record) -> Vec<DataMessage> {
+    let sealed = || record.seal(PARTITION, &key());
+    let dots: Vec<Dot> = record.siblings().iter().map(|sibling| sibling.dot).collect();
+    let known = Known { hash: sealed().hash(), dots: dots.clone() };
     let read = |hint_for, known| {
         DataMessage::Read(ReadRequest { call: CALL, key: key(), hint_for, known })
     };
@@ -114,7 +117,7 @@ fn reads_and_writes() -> Vec<DataMessage> {
         ReadAnswer::Equal,
         ReadAnswer::Absent,
         ReadAnswer::Record(sealed()),
-        ReadAnswer::Partial(PartialRecord::of(&record(), sealed().crc(), &[dot(1)])),
+        ReadAnswer::Partial(PartialRecord::of(record, sealed().crc(), &dots[..dots.len() / 2])),
         ReadAnswer::NoHint,
         ReadAnswer::NotMine,
         ReadAnswer::Rebuilding,
@@ -131,11 +134,11 @@ fn reads_and_writes() -> Vec<DataMessage> {
     all
 }
 
-fn forwarding() -> Vec<DataMessage> {
+fn forwarding(record: &Record) -> Vec<DataMessage> {
     let set = Put {
         value: Some("value".into()),
         ttl_ms: Some(60_000),
-        context: Some(record().seen().clone()),
+        context: Some(record.seen().clone()),
         request: Some(RequestId(*b"0123456789abcdef")),
     };
     let delete = Put { value: None, ttl_ms: None, context: None, request: None };
@@ -146,7 +149,7 @@ fn forwarding() -> Vec<DataMessage> {
     };
     let receipt = |partial| Receipt {
         dot: dot(1),
-        seen: record().seen().clone(),
+        seen: record.seen().clone(),
         partial,
         homes: vec![name(0), name(1)],
         hints: vec![name(3)],
@@ -188,7 +191,8 @@ fn forwarding() -> Vec<DataMessage> {
     all
 }
 
-fn anti_entropy() -> Vec<DataMessage> {
+fn anti_entropy(record: &Record) -> Vec<DataMessage> {
+    let sealed = || record.seal(PARTITION, &key());
     let records = vec![(key(), sealed())];
     let mut tree = Tree::default();
     tree.change(&key(), None, Some(sealed().hash()));
@@ -221,11 +225,12 @@ fn anti_entropy() -> Vec<DataMessage> {
     asks.chain(answers.map(|answer| DataMessage::SyncReply(CALL, answer))).collect()
 }
 
-fn tombstone_gc() -> Vec<DataMessage> {
+fn tombstone_gc(record: &Record) -> Vec<DataMessage> {
+    let sealed = || record.seal(PARTITION, &key());
     let cut = Cut::new(vec![(key(), sealed().hash())]).unwrap();
     let (closed, id) = (RoundNumber(299), cut.id());
     let reached = Reached { number: ROUND, closed, id };
-    let past = PastCut(vec![(key(), Ghosts::of(&record()))]);
+    let past = PastCut(vec![(key(), Ghosts::of(&self::record()))]);
     let messages = [
         RoundMessage::Survey(ROUND, cut.clone()),
         RoundMessage::Surveyed(ROUND, vec![true, false]),
@@ -261,7 +266,7 @@ fn envelopes_and_data_messages_are_encoded_as_in_22ef933() {
     let control = envelope(Message::Control("opaque".into()));
     let trace = Some(TraceContext { trace: 41, span: 42, flags: 1 });
     let mut samples = vec![Envelope { confirmed: false, trace, ..control }];
-    let data = [reads_and_writes(), forwarding(), anti_entropy(), tombstone_gc()].concat();
+    let data = data_messages(&record());
     samples.extend(data.into_iter().map(|message| envelope(Message::Data(PARTITION, message))));
     let encode = |envelope: &Envelope| {
         let mut out = Vec::new();

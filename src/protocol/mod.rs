@@ -23,6 +23,8 @@ pub(crate) mod expiry;
 pub(crate) mod feature;
 pub mod lost;
 pub mod message;
+#[cfg(test)]
+mod message_tests;
 pub(crate) mod meta;
 pub mod op;
 pub mod placement;

@@ -54,8 +54,7 @@ async fn a_write_through_a_node_that_missed_the_previous_write_replaces_it() {
             written.unwrap();
         }
     }
-    cluster.spawn(2);
-    cluster.wait_ready().await;
+    cluster.start_nodes([2]).await;
 
     let (returned, mut expected, mut missed) = (cluster.client_of(2), Vec::new(), 0);
     for number in 0..CHANGED_KEYS {

@@ -12,19 +12,12 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
 use crate::cluster::Cluster;
+use crate::common::{assert_says, get, set};
 
 async fn kv(cluster: &Cluster, node: usize) -> KvClient<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{}", cluster.address(node))).unwrap();
     let channel = endpoint.connect().await.unwrap();
     KvClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
-}
-
-fn get(key: impl Into<Bytes>) -> GetRequest {
-    GetRequest { key: key.into(), ..GetRequest::default() }
-}
-
-fn set(key: impl Into<Bytes>, value: impl Into<Bytes>) -> SetRequest {
-    SetRequest { key: key.into(), value: value.into(), ..SetRequest::default() }
 }
 
 /// The error has this code and reason, says that nothing was done, and its message all these parts.
@@ -35,9 +28,7 @@ fn assert_clear(status: &Status, code: Code, reason: &str, parts: &[&str]) {
     let info = details.error_info().unwrap_or_else(|| panic!("no details: {told}"));
     assert_eq!((info.domain.as_str(), info.reason.as_str()), ("coterie.v1", reason), "{told}");
     assert_eq!(info.metadata["outcome"], "known", "{told}");
-    for part in parts {
-        assert!(status.message().contains(part), "`{part}` is not in: {told}");
-    }
+    assert_says(status.message(), parts);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use coterie::client::{
-    BatchOptions, Client, ErrorKind, Options, ReadOptions, ScanOptions, SetEntry, WriteOptions,
+    BatchOptions, ErrorKind, Options, ReadOptions, ScanOptions, SetEntry, WriteOptions,
 };
 use coterie::types::Key;
 
 use crate::cluster::Cluster;
-use crate::folders::assert_says;
+use crate::common::{assert_says, scan_keys};
 use crate::process::coterie;
 
 /// Entries of the larger batches: each partition of a real ring has few of them.
@@ -17,14 +17,6 @@ const ENTRIES: usize = 3_000;
 fn entries(tag: &str, more: &str) -> Vec<SetEntry> {
     let entry = |i| SetEntry::set(format!("{tag}/{i}"), format!("value {i}{more}"));
     (0..ENTRIES).map(entry).collect()
-}
-
-async fn walked(client: &Client, options: ScanOptions) -> Vec<String> {
-    let (mut scan, mut keys) = (client.scan(options), Vec::new());
-    while let Some(page) = scan.next().await.unwrap() {
-        keys.extend(page.entries.iter().map(|e| String::from_utf8_lossy(&e.key).into_owned()));
-    }
-    keys
 }
 
 fn under(prefix: &str) -> ScanOptions {
@@ -87,8 +79,7 @@ async fn a_batch_written_through_one_node_is_read_through_another_with_siblings_
     assert_eq!(expiry, [false, false, true]);
     assert_eq!(got[0].as_ref().unwrap().value, None);
 
-    let said = coterie(&["scan", "many/", "--keys", "--addr", &cluster.address(2)]).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
+    let said = coterie(&["scan", "many/", "--keys", "--addr", &cluster.address(2)]).await.exits(0);
     assert_eq!(said.out.lines().count(), ENTRIES - 2);
     let words = ["scan", "many/5", "-o", "json", "--contexts", "--addr", &cluster.address(2)];
     let said = coterie(&words).await;
@@ -127,14 +118,13 @@ async fn a_scan_goes_on_from_its_token_after_the_node_that_served_it_has_started
     let token = scan.page_token().clone();
     assert!(!token.is_empty(), "all of it came at once");
     drop(scan);
-    cluster.kill(0);
-    cluster.spawn(0);
-    cluster.wait_ready().await;
+    cluster.restart(0).await;
 
     // At the node that served it and at another, of a client that never saw the first.
     for node in [0, 2] {
         let client = cluster.client_of(node);
-        let rest = walked(&client, ScanOptions { page_token: token.clone(), ..under("a/") }).await;
+        let rest =
+            scan_keys(&client, ScanOptions { page_token: token.clone(), ..under("a/") }).await;
         let all = [&keys[..], &rest[..]].concat();
         assert!(in_order(&all) && !rest.is_empty(), "through node {node}");
         assert_eq!(all.len(), ENTRIES, "through node {node}");

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use coterie::client::{Client, Options};
 use coterie::harness::cluster::{self as launcher, Durability, Plan, temporary_dir};
@@ -13,6 +13,7 @@ pub use coterie::harness::cluster::{POLL_INTERVAL as LOOK_EVERY, Place};
 use coterie::proto::StatusResponse;
 use tempfile::TempDir;
 
+use crate::common::assert_says;
 use crate::process::{PROGRAM, Process, Signal};
 use crate::turn::{self, Turn};
 
@@ -29,6 +30,8 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 const HANDOFF_WITHIN: Duration = Duration::from_secs(60);
 /// A node answers for itself within this.
 const STATUS_WITHIN: Duration = Duration::from_secs(2);
+/// Nodes join once nobody has come or gone for this long: the least that can be configured.
+const SETTLE: &str = "[membership]\nsettle = \"2s\"\n";
 /// Of each log, so many last lines are shown when a test fails.
 const LOG_LINES: usize = 40;
 
@@ -58,6 +61,22 @@ pub fn new_place(dir: &Path, first: SocketAddr, index: u16) -> Place {
     place
 }
 
+/// A single-node cluster that is not running yet, with its turn and directory.
+pub async fn single_node() -> (Turn, TempDir, Place) {
+    let (turn, dir) = (turn::shared().await, folder());
+    let place = new_place(dir.path(), address(1), 0);
+    (turn, dir, place)
+}
+
+/// Waits until the node's readiness probe succeeds.
+pub async fn until_ready(place: &Place, limit: Duration) {
+    let began = Instant::now();
+    while http_get(place.admin, "/readyz").await.is_none_or(|answer| answer.0 != 200) {
+        assert!(began.elapsed() < limit, "the node is not ready: {}", place.log_text());
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
 /// Makes a node independent of this machine's CPUs and environment.
 fn isolate(place: &mut Place) {
     "processes".clone_into(&mut place.cluster);
@@ -66,17 +85,17 @@ fn isolate(place: &mut Place) {
     place.isolated = true;
 }
 
-/// Starts the node, which must refuse: its exit code, and what it said this time.
-pub async fn refuses(place: &Place) -> (i32, String) {
+/// Starts the node, which must exit with `code` and log all of `parts`. Returns the new log text.
+pub async fn refuses(place: &Place, code: i32, parts: &[&str]) -> String {
     let before = place.log_text().len();
     let mut process = place.spawn().unwrap();
     let ended = process.end_within(READY_WITHIN).await;
     let said = place.log_text().split_off(before);
     let status = ended.unwrap_or_else(|| panic!("it did not refuse, and said:\n{said}"));
-    let code = status.code().unwrap_or_else(|| panic!("{status} ended it:\n{said}"));
-    assert_ne!(code, 0, "it has ended as if all were well:\n{said}");
+    assert_eq!(status.code(), Some(code), "{status}:\n{said}");
     assert!(!said.contains("panicked"), "it has panicked:\n{said}");
-    (code, said)
+    assert_says(&said, parts);
+    said
 }
 
 /// A folder for a test, which goes with it.
@@ -132,6 +151,16 @@ impl Cluster {
         cluster.run().await
     }
 
+    /// A ready cluster of the first `initial` nodes. The others can join later.
+    pub async fn start_part(initial: u16, nodes: u16, threads: Threads, more: &str) -> Self {
+        let mut cluster = Self::plan(Some(turn::shared().await), nodes);
+        cluster.tell_all(&format!("{SETTLE}{more}"));
+        cluster.set_threads(threads);
+        (0..cluster.size()).for_each(|node| cluster.place_mut(node).expect = initial.into());
+        cluster.start_nodes(0..initial.into()).await;
+        cluster
+    }
+
     /// A cluster of which nothing runs yet.
     pub fn plan(turn: Option<Turn>, count: u16) -> Self {
         let dir = folder();
@@ -143,10 +172,21 @@ impl Cluster {
     }
 
     /// Starts all nodes, and waits until they are ready.
-    async fn run(mut self) -> Self {
-        (0..self.size()).for_each(|node| self.spawn(node));
-        self.wait_ready().await;
+    pub async fn run(mut self) -> Self {
+        self.start_nodes(0..self.size()).await;
         self
+    }
+
+    /// Starts stopped nodes, and waits until the cluster is ready.
+    pub async fn start_nodes(&mut self, nodes: impl IntoIterator<Item = usize>) {
+        nodes.into_iter().for_each(|node| self.spawn(node));
+        self.wait_ready().await;
+    }
+
+    /// Kills a node and starts it again.
+    pub async fn restart(&mut self, node: usize) {
+        self.kill(node);
+        self.start_nodes([node]).await;
     }
 
     pub fn dir(&self) -> &Path {

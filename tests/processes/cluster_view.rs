@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use coterie::client::{Client, Options};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, LOOK_EVERY, http_get};
+use crate::cluster::{Cluster, LOOK_EVERY, Threads, http_get};
 use crate::process::{Said, coterie};
 use crate::turn;
 
@@ -21,9 +21,7 @@ async fn run(cluster: &Cluster, line: &str) -> Said {
 }
 
 async fn succeeds(cluster: &Cluster, line: &str) -> String {
-    let said = run(cluster, line).await;
-    assert_eq!(said.code, Some(0), "{line}: {said:?}");
-    said.out
+    run(cluster, line).await.exits(0).out
 }
 
 /// Repeats `status` until `holds` accepts its JSON.
@@ -50,22 +48,12 @@ async fn page(cluster: &Cluster, node: usize, path: &str) -> String {
     body
 }
 
-/// Three running nodes, and room for `nodes`.
-async fn three_of(nodes: u16, more: &str) -> Cluster {
-    let mut cluster = Cluster::plan(Some(turn::shared().await), nodes);
-    cluster.tell_all(&format!("[membership]\nsettle = \"2s\"\n{more}"));
-    (0..cluster.size()).for_each(|node| cluster.place_mut(node).expect = 3);
-    (0..3).for_each(|node| cluster.spawn(node));
-    cluster.wait_ready().await;
-    cluster
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_command_works_through_one_address() {
     // Accepts connections and never answers, like an address behind a firewall.
     let unreachable = TcpListener::bind("127.0.0.1:0").unwrap();
     let advertise = format!("[advertise]\nclient = \"{}\"\n", unreachable.local_addr().unwrap());
-    let mut cluster = three_of(4, &advertise).await;
+    let mut cluster = Cluster::start_part(3, 4, Threads::One, &advertise).await;
     succeeds(&cluster, "set k v --consistency all --strict").await;
     status_until(&cluster, |status| is_healthy(status, 3)).await;
     assert!(succeeds(&cluster, "explain k").await.starts_with("all 3 replicas agree"));
@@ -92,16 +80,14 @@ async fn a_stranger_at_the_address_of_a_dead_node_does_not_answer_for_it() {
     // It has the same cluster name, node name and client address, as if from the same manifests.
     let mut twin = Cluster::plan(None, 3);
     twin.place_mut(2).client = cluster.place(2).client;
-    (0..3).for_each(|node| twin.spawn(node));
-    twin.wait_ready().await;
+    twin.start_nodes(0..3).await;
     assert_node_2_is_missed(&cluster, "responded at its address").await;
     drop(twin);
 
     let address = cluster.place(2).client;
     cluster.kill(1);
     cluster.place_mut(1).client = address;
-    cluster.spawn(1);
-    cluster.wait_ready().await;
+    cluster.start_nodes([1]).await;
     assert_node_2_is_missed(&cluster, "a different node, node-1").await;
 }
 
@@ -118,7 +104,7 @@ async fn assert_node_2_is_missed(cluster: &Cluster, reason: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_join_without_a_warning_and_depart_from_every_view() {
-    let mut cluster = three_of(5, "").await;
+    let mut cluster = Cluster::start_part(3, 5, Threads::One, "").await;
     status_until(&cluster, |status| is_healthy(status, 3)).await;
     let never_degraded = |nodes| {
         move |status: &Value| {
@@ -146,8 +132,7 @@ async fn nodes_join_without_a_warning_and_depart_from_every_view() {
     client_learns(&client, 3).await;
 
     cluster.kill_at_once(&[0, 1, 2]);
-    (0..3).for_each(|node| cluster.spawn(node));
-    cluster.wait_ready().await;
+    cluster.start_nodes(0..3).await;
     status_until(&cluster, |status| is_healthy(status, 3)).await;
     assert_departed(&cluster).await;
 }

@@ -84,8 +84,7 @@ async fn agreed(cluster: &Cluster) -> Explained {
 }
 
 async fn set(cluster: &Cluster, node: usize, value: &str) {
-    let said = coterie(&["set", KEY, value, "--addr", &cluster.address(node)]).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
+    coterie(&["set", KEY, value, "--addr", &cluster.address(node)]).await.exits(0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -125,9 +124,7 @@ async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
     // Back, while the one that keeps its hint is away: stale, and the hint's holder is unknown.
     let keeper = usize::from(holder == "node-1");
     let other = 1 - keeper;
-    cluster.spawn(other);
-    cluster.spawn(2);
-    cluster.wait_ready().await;
+    cluster.start_nodes([other, 2]).await;
     let stale = explain(&cluster, &[2, other]).await;
     assert_eq!(stale.code, Some(4));
     assert_eq!((stale.state("node-2"), stale.state(&holder)), ("stale", "unknown"));
@@ -140,8 +137,7 @@ async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
     assert_eq!(stale.home("node-2")["hash"], first.home("node-2")["hash"]);
 
     // All are back: the hint is handed over.
-    cluster.spawn(keeper);
-    cluster.wait_ready().await;
+    cluster.start_nodes([keeper]).await;
     cluster.wait_without_hints().await;
     let whole = agreed(&cluster).await;
     assert_eq!(whole.verdict(), "all 3 replicas agree");

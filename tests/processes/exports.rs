@@ -29,10 +29,8 @@ async fn telling_cluster(collector: &Collector) -> Cluster {
     for node in 0..3 {
         // How often the exporter of spans sends, in milliseconds.
         cluster.place_mut(node).environment = vec![("OTEL_BSP_SCHEDULE_DELAY", "1000".into())];
-        cluster.spawn(node);
     }
-    cluster.wait_ready().await;
-    cluster
+    cluster.run().await
 }
 
 /// The newest metrics of each node, once every node's have come so often.

@@ -8,22 +8,23 @@ use std::time::Duration;
 
 use coterie::client::{Client, Options};
 
-use crate::cluster::{Cluster, Place, address, folder, new_place, refuses};
-use crate::load::{Load, once_more_elsewhere};
+use crate::cluster::{Cluster, Place, address, folder, new_place, refuses, single_node};
+use crate::common::{assert_says, wait_until};
+use crate::load::Load;
 use crate::process::{PROGRAM, files_of};
 use crate::turn;
 
 /// Held while a process uses the folder; it may name the last one that did.
 const LOCK: &str = "LOCK";
+/// A node that has just started serves within this.
+const SERVES_WITHIN: Duration = Duration::from_secs(60);
 /// A user that owns nothing.
 const NOBODY: u32 = 65_534;
 
 /// Starts a node that must refuse its folder: for that reason, and without touching it.
 async fn refuses_and_leaves_alone(place: &Place, parts: &[&str]) {
     let before = files_of(&place.data, &[LOCK]);
-    let (code, said) = refuses(place).await;
-    assert_eq!(code, 1, "{said}");
-    assert_says(&said, parts);
+    refuses(place, 1, parts).await;
     let after = files_of(&place.data, &[LOCK]);
     assert!(before == after, "the folder is not as it was: {:?}", names(&before, &after));
 }
@@ -38,36 +39,24 @@ fn names<'a>(
     after.iter().filter(differs).map(|(path, _)| path.as_path()).collect()
 }
 
-pub fn assert_says(said: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(said.contains(part), "`{part}` is not in:\n{said}");
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_process_on_a_folder_refuses_and_the_first_goes_on() {
     let mut cluster = Cluster::start(1).await;
-    let load = Load::start(&cluster.client(once_more_elsewhere()), "first");
-    load.progress(50).await;
+    let load = Load::warm(&cluster, "first", 50).await;
     let began = std::time::Instant::now();
     let mut second = new_place(cluster.dir(), address(1), 0);
     second.data.clone_from(&cluster.place(0).data);
     second.config = cluster.dir().join("second.toml");
     second.log = cluster.dir().join("second.log");
-    let (code, said) = refuses(&second).await;
-    assert_eq!(code, 1);
     let holder = format!("is in use by process {}", cluster.process(0).id());
     let folder = second.data.display().to_string();
-    assert_says(&said, &[&folder, &holder, "give this node its own data directory"]);
+    refuses(&second, 1, &[&folder, &holder, "give this node its own data directory"]).await;
     load.progress(50).await;
-    let history = load.stop().await;
-    history.assert_no_failure(began);
+    let history = load.stop_without_failure(began).await;
     history.assert_nothing_lost(&cluster).await;
     cluster.assert_running();
     // The lock does not outlive its process, however that ends.
-    cluster.kill(0);
-    cluster.spawn(0);
-    cluster.wait_ready().await;
+    cluster.restart(0).await;
     history.assert_nothing_lost(&cluster).await;
 }
 
@@ -76,16 +65,11 @@ async fn used(dir: &Path) -> Place {
     let place = new_place(dir, address(1), 0);
     let mut process = place.spawn().unwrap();
     let client = Client::connect([place.client.to_string()], Options::default()).unwrap();
-    let mut written = client.set("key", "value").await;
-    for _ in 0..100 {
-        if written.is_ok() {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+    wait_until(SERVES_WITHIN, "the node accepts no write", async || {
         assert_eq!(process.ended(), None, "{}", place.log_text());
-        written = client.set("key", "value").await;
-    }
-    written.unwrap();
+        client.set("key", "value").await.is_ok()
+    })
+    .await;
     drop(process);
     place
 }
@@ -94,15 +78,9 @@ async fn used(dir: &Path) -> Place {
 async fn still_serves(place: &Place) {
     let process = place.spawn().unwrap();
     let client = Client::connect([place.client.to_string()], Options::default()).unwrap();
-    let mut got = client.get("key").await;
-    for _ in 0..100 {
-        if got.is_ok() {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        got = client.get("key").await;
-    }
-    assert_eq!(got.unwrap().expect("it was written").value, "value");
+    wait_until(SERVES_WITHIN, "the node serves no read", async || client.get("key").await.is_ok())
+        .await;
+    assert_eq!(client.get("key").await.unwrap().expect("it was written").value, "value");
     drop(process);
 }
 
@@ -141,18 +119,14 @@ async fn a_folder_of_another_node_cluster_or_format_is_refused_and_still_serves_
     // Whose cluster it is stands in the store, which must be opened to be read.
     let mut elsewhere = place.clone();
     elsewhere.cluster = "elsewhere".to_owned();
-    let (code, said) = refuses(&elsewhere).await;
-    assert_eq!(code, 1);
-    assert_says(&said, &["does not belong to the cluster", "elsewhere", "cluster.name"]);
+    refuses(&elsewhere, 1, &["does not belong to the cluster", "elsewhere", "cluster.name"]).await;
 
     still_serves(&place).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_no_folder_or_holds_other_files_is_refused_and_left_alone() {
-    let _turn = turn::shared().await;
-    let dir = folder();
-    let place = new_place(dir.path(), address(1), 0);
+    let (_turn, dir, place) = single_node().await;
 
     std::fs::create_dir(&place.data).unwrap();
     std::fs::write(place.data.join("holiday.jpg"), "sunshine").unwrap();
@@ -165,21 +139,19 @@ async fn what_is_no_folder_or_holds_other_files_is_refused_and_left_alone() {
     std::fs::write(&file, "text").unwrap();
     for path in [file.clone(), file.join("below")] {
         let place = Place { data: path.clone(), ..place.clone() };
-        let (code, said) = refuses(&place).await;
-        assert_eq!(code, 1);
         let path = path.display().to_string();
-        assert_says(
-            &said,
+        refuses(
+            &place,
+            1,
             &[&path, "is not a directory", "specify a directory, or a path that does not exist"],
-        );
+        )
+        .await;
     }
     assert_eq!(std::fs::read(&file).unwrap(), b"text");
 
     if cfg!(target_os = "linux") {
         let nowhere = Place { data: "/proc/coterie-test".into(), ..place.clone() };
-        let (code, said) = refuses(&nowhere).await;
-        assert_eq!(code, 1);
-        assert_says(&said, &["/proc/coterie-test"]);
+        refuses(&nowhere, 1, &["/proc/coterie-test"]).await;
     }
 }
 

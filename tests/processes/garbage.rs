@@ -20,7 +20,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use crate::cluster::{Cluster, http_get};
-use crate::load::{Load, Running, once_more_elsewhere};
+use crate::load::{Load, Running};
 use crate::process::memory_mib;
 
 /// How long the node is under attack.
@@ -231,12 +231,10 @@ async fn a_node_under_garbage_on_every_port_stays_up_and_serves() {
     let mut cluster = Cluster::start(3).await;
     cluster.kill(2);
     let captured = capture(cluster.place(2).internal, &["node-0", "node-1"]).await;
-    cluster.spawn(2);
-    cluster.wait_ready().await;
+    cluster.start_nodes([2]).await;
     cluster.wait_without_hints().await;
 
-    let load = Load::start(&cluster.client(once_more_elsewhere()), "garbage");
-    load.progress(50).await;
+    let load = Load::warm(&cluster, "garbage", 50).await;
     let node = cluster.place(0).clone();
     let before = memory_mib(cluster.process(0), "VmRSS");
     let began = Instant::now();

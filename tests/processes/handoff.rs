@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use coterie::client::{Client, Consistency, Options, SetEntry};
 
 use crate::cluster::{Cluster, http_get};
-use crate::folders::assert_says;
+use crate::common::assert_says;
 use crate::process::coterie;
 use crate::turn;
 
@@ -54,8 +54,7 @@ async fn hints_are_bounded_by_keys_and_handed_over_soon_however_many_writes_were
     // Whoever coordinates keeps the hint: a key has one on each of the two at most.
     assert!((KEYS as u64..=2 * KEYS as u64).contains(&of_both), "{of_both} hints of {KEYS} keys");
 
-    cluster.spawn(2);
-    cluster.wait_ready().await;
+    cluster.start_nodes([2]).await;
     let took = cluster.wait_without_hints().await;
     println!("{of_both} hints handed over {took:.1?} after the node was ready");
     assert!(took < HANDED_OVER_WITHIN, "handed over after {took:.1?}");
@@ -88,16 +87,12 @@ async fn hints_beyond_their_bound_are_refused_and_the_bound_outlives_a_restart()
         assert_says(why, &["hints.max_bytes", "outcome unknown"]);
     }
     assert_full(&cluster, 0).await;
-    cluster.kill(0);
-    cluster.spawn(0);
-    cluster.wait_ready().await;
+    cluster.restart(0).await;
     assert_full(&cluster, 0).await;
     let told = coterie(&["hints", "--addr", &cluster.address(0)]).await;
     assert_says(&told.out, &["hint storage is almost full on", "node-0"]);
 
-    cluster.spawn(2);
-    cluster.spawn(3);
-    cluster.wait_ready().await;
+    cluster.start_nodes([2, 3]).await;
     cluster.wait_without_hints().await;
     for number in written {
         for node in 0..4 {

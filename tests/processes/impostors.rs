@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, Place, address, new_place};
-use crate::folders::assert_says;
-use crate::load::{Load, once_more_elsewhere};
+use crate::common::assert_says;
+use crate::load::Load;
 use crate::process::{Process, copy_folder};
 use crate::turn;
 
@@ -13,7 +13,7 @@ use crate::turn;
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
 
 /// It has stopped by itself, with a sentence that says why.
-pub async fn stops(place: &Place, process: &mut Process, parts: &[&str]) {
+pub async fn stops(process: &mut Process, place: &Place, parts: &[&str]) {
     let ended = process.end_within(STOPS_WITHIN).await;
     let said = place.log_text();
     let status = ended.unwrap_or_else(|| panic!("{} goes on, and said:\n{said}", place.name));
@@ -26,8 +26,7 @@ pub async fn stops(place: &Place, process: &mut Process, parts: &[&str]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copied_folder_beside_its_original_stops_and_the_original_goes_on() {
     let mut cluster = Cluster::start(3).await;
-    let load = Load::start(&cluster.client(once_more_elsewhere()), "copied");
-    load.progress(100).await;
+    let load = Load::warm(&cluster, "copied", 100).await;
     let original = cluster.place(1).clone();
     let mut copy = new_place(cluster.dir(), address(2), 1);
     copy.config = cluster.dir().join("copy.toml");
@@ -38,12 +37,9 @@ async fn a_copied_folder_beside_its_original_stops_and_the_original_goes_on() {
         copy.data = cluster.dir().join(name);
         cluster.kill(1);
         copy_folder(&original.data, &copy.data);
-        cluster.spawn(1);
-        cluster.wait_ready().await;
+        cluster.start_nodes([1]).await;
         for _ in 0..restarts {
-            cluster.kill(1);
-            cluster.spawn(1);
-            cluster.wait_ready().await;
+            cluster.restart(1).await;
         }
         let began = Instant::now();
         for seeds in [vec![0, 2], vec![0, 1, 2]] {
@@ -69,27 +65,21 @@ async fn a_copied_folder_beside_its_original_stops_and_the_original_goes_on() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_brought_from_another_cluster_of_one_name_stops_and_no_other_node_does() {
     let turn = turn::shared().await;
-    let mut elsewhere = Cluster::plan(None, 3);
-    (0..3).for_each(|node| elsewhere.spawn(node));
-    elsewhere.wait_ready().await;
+    let mut elsewhere = Cluster::plan(None, 3).run().await;
     (0..3).for_each(|node| elsewhere.kill(node));
 
     let mut cluster = Cluster::start_in(turn, 3).await;
-    let load = Load::start(&cluster.client(once_more_elsewhere()), "brought");
-    load.progress(100).await;
+    let load = Load::warm(&cluster, "brought", 100).await;
     let began = Instant::now();
     cluster.kill(1);
     let mut place = cluster.place(1).clone();
     place.data.clone_from(&elsewhere.place(1).data);
     std::fs::write(&place.log, "").unwrap();
-    let mut process = place.spawn().unwrap();
-    stops(&place, &mut process, &["node-1", "node ID"]).await;
+    stops(&mut place.spawn().unwrap(), &place, &["node-1", "node ID"]).await;
     cluster.assert_running();
     load.progress(100).await;
-    cluster.spawn(1);
-    cluster.wait_ready().await;
-    let history = load.stop().await;
-    history.assert_no_failure(began);
+    cluster.start_nodes([1]).await;
+    let history = load.stop_without_failure(began).await;
     history.assert_nothing_lost(&cluster).await;
     cluster.assert_running();
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, Threads};
-use crate::load::{Load, once_more_elsewhere, patient};
+use crate::load::{Load, patient};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_killed_under_load_fails_no_request_and_what_it_missed_is_handed_to_it() {
@@ -17,8 +17,7 @@ async fn a_killed_node_fails_no_request_and_gets_its_hints_with_several_threads(
 
 async fn kill_one_under_load(threads: Threads) {
     let mut cluster = Cluster::start_on(threads, 3).await;
-    let load = Load::start(&cluster.client(once_more_elsewhere()), "one");
-    load.progress(200).await;
+    let load = Load::warm(&cluster, "one", 200).await;
     let killed = Instant::now();
     cluster.kill(1);
     load.progress(300).await;
@@ -28,8 +27,7 @@ async fn kill_one_under_load(threads: Threads) {
     cluster.spawn(1);
     let ready = cluster.wait_ready().await;
     load.progress(200).await;
-    let history = load.stop().await;
-    history.assert_no_failure(killed);
+    let history = load.stop_without_failure(killed).await;
     let handed_off = cluster.wait_without_hints().await;
     println!("back after {ready:.1?}; {held} hints, none left {handed_off:.1?} after the load");
     history.assert_nothing_lost(&cluster).await;
@@ -46,15 +44,10 @@ async fn two_of_three_killed_at_once_take_no_acknowledged_write_with_them() {
     // Without a quorum nothing is acknowledged; the last one stays up and says so.
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.assert_running();
-    cluster.spawn(0);
-    cluster.spawn(2);
-    cluster.wait_ready().await;
+    cluster.start_nodes([0, 2]).await;
     load.progress(200).await;
     let history = load.stop().await;
-    cluster.wait_without_hints().await;
-    history.assert_nothing_lost(&cluster).await;
-    history.assert_each_holds_all(&cluster).await;
-    cluster.assert_running();
+    history.assert_converged(&mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -66,13 +59,9 @@ async fn all_killed_at_once_take_no_acknowledged_write_with_them() {
         load.progress(150).await;
         cluster.kill_at_once(&[0, 1, 2]);
         cluster.set_threads(threads);
-        (0..3).for_each(|node| cluster.spawn(node));
-        cluster.wait_ready().await;
+        cluster.start_nodes(0..3).await;
     }
     load.progress(150).await;
     let history = load.stop().await;
-    cluster.wait_without_hints().await;
-    history.assert_nothing_lost(&cluster).await;
-    history.assert_each_holds_all(&cluster).await;
-    cluster.assert_running();
+    history.assert_converged(&mut cluster).await;
 }

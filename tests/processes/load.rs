@@ -13,7 +13,8 @@ use coterie::harness::load::{self as generator, Operation, Sample, concurrently,
 use coterie::proto::Receipt;
 use futures_util::StreamExt as _;
 
-use crate::cluster::{Cluster, LOOK_EVERY};
+use crate::cluster::Cluster;
+use crate::common::wait_until;
 
 /// Writers at a time.
 const WRITERS: usize = 12;
@@ -97,6 +98,13 @@ impl Load {
         })))
     }
 
+    /// Starts writers on all nodes, and waits until `writes` have been acknowledged.
+    pub async fn warm(cluster: &Cluster, tag: &str, writes: usize) -> Self {
+        let load = Self::start(&cluster.client(once_more_elsewhere()), tag);
+        load.progress(writes).await;
+        load
+    }
+
     /// Waits until so many more writes have been acknowledged.
     pub async fn progress(&self, more: usize) {
         progress(|| writes(&self.0.recorder()).count(), more).await;
@@ -106,15 +114,19 @@ impl Load {
     pub async fn stop(self) -> History {
         History(self.0.stop().await.0)
     }
+
+    /// Stops the load, and asserts [`History::assert_no_failure`].
+    pub async fn stop_without_failure(self, since: Instant) -> History {
+        let history = self.stop().await;
+        history.assert_no_failure(since);
+        history
+    }
 }
 
 /// Waits until `acknowledged` has grown by `more`.
 pub async fn progress(acknowledged: impl Fn() -> usize, more: usize) {
-    let (began, before) = (Instant::now(), acknowledged());
-    while acknowledged() < before + more {
-        assert!(began.elapsed() < Duration::from_secs(60), "the load does not go on");
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+    let (goal, limit) = (acknowledged() + more, Duration::from_secs(60));
+    wait_until(limit, "the load does not go on", async || acknowledged() >= goal).await;
 }
 
 fn writes(samples: &[Sample<Request>]) -> impl Iterator<Item = (&String, &Sample<Request>)> {
@@ -225,6 +237,14 @@ impl History {
     pub fn quantile(&self, from: Instant, to: Instant, part: f64) -> (Duration, u64) {
         let latencies = latencies(&self.0, from..to);
         (latencies.quantile(part), latencies.count())
+    }
+
+    /// After hinted handoff, nothing is lost, every replica has every write, and no node has exited.
+    pub async fn assert_converged(&self, cluster: &mut Cluster) {
+        cluster.wait_without_hints().await;
+        self.assert_nothing_lost(cluster).await;
+        self.assert_each_holds_all(cluster).await;
+        cluster.assert_running();
     }
 
     /// No read was wrong meanwhile, and each node that runs shows every acknowledged write.

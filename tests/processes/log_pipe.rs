@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 use coterie::client::{Client, Options};
 use rustix::fs::{OFlags, fcntl_setfl};
 
-use crate::cluster::{LOOK_EVERY, Place, address, folder, http_get, new_place};
+use crate::cluster::{Place, http_get, single_node, until_ready};
 use crate::process::{Process, Signal};
-use crate::turn;
 
 const WITHIN: Duration = Duration::from_secs(60);
 const STOPS_WITHIN: Duration = Duration::from_secs(10);
@@ -28,14 +27,6 @@ fn serve(place: &Place, pipe: PipeWriter) -> Process {
     place.spawn_with(|command| command.stdout(pipe.try_clone().unwrap()).stderr(pipe)).unwrap()
 }
 
-async fn until_ready(place: &Place) {
-    let start = Instant::now();
-    while http_get(place.admin, "/readyz").await.is_none_or(|answer| answer.0 != 200) {
-        assert!(start.elapsed() < WITHIN, "the node is not ready");
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
-}
-
 async fn dropped_lines(place: &Place) -> Option<u64> {
     let (_, text) = http_get(place.admin, "/metrics").await?;
     let value = text.lines().find_map(|line| line.strip_prefix("coterie_log_lines_dropped_total "));
@@ -50,13 +41,11 @@ async fn terminate(mut process: Process) {
 
 #[tokio::test]
 async fn a_node_with_a_full_log_pipe_serves_counts_dropped_lines_and_stops() {
-    let _turn = turn::shared().await;
-    let dir = folder();
-    let mut place = new_place(dir.path(), address(1), 0);
+    let (_turn, _dir, mut place) = single_node().await;
     "[log]\nlevel = \"trace\"\n".clone_into(&mut place.more);
     let (_reader, writer) = full_pipe();
     let process = serve(&place, writer);
-    until_ready(&place).await;
+    until_ready(&place, WITHIN).await;
     let client = Client::connect([place.client.to_string()], Options::default()).unwrap();
     let start = Instant::now();
     while dropped_lines(&place).await.is_none_or(|lines| lines == 0) {
@@ -71,12 +60,10 @@ async fn a_node_with_a_full_log_pipe_serves_counts_dropped_lines_and_stops() {
 
 #[tokio::test]
 async fn a_node_survives_a_closed_log_pipe_and_sighup() {
-    let _turn = turn::shared().await;
-    let dir = folder();
-    let place = new_place(dir.path(), address(1), 0);
+    let (_turn, _dir, place) = single_node().await;
     let (_, writer) = std::io::pipe().unwrap();
     let mut process = serve(&place, writer);
-    until_ready(&place).await;
+    until_ready(&place, WITHIN).await;
     process.signal(Signal::HUP).unwrap();
     assert_eq!(process.end_within(Duration::from_millis(500)).await, None);
     assert!(dropped_lines(&place).await.unwrap() > 0);
@@ -85,12 +72,10 @@ async fn a_node_survives_a_closed_log_pipe_and_sighup() {
 
 #[tokio::test]
 async fn queued_lines_reach_a_reader_that_resumes() {
-    let _turn = turn::shared().await;
-    let dir = folder();
-    let place = new_place(dir.path(), address(1), 0);
+    let (_turn, _dir, place) = single_node().await;
     let (mut reader, writer) = full_pipe();
     let process = serve(&place, writer);
-    until_ready(&place).await;
+    until_ready(&place, WITHIN).await;
     let reading = std::thread::spawn(move || {
         let mut log = String::new();
         reader.read_to_string(&mut log).map(|_| log)
@@ -102,9 +87,7 @@ async fn queued_lines_reach_a_reader_that_resumes() {
 
 #[tokio::test]
 async fn a_startup_error_ends_the_process_although_the_log_pipe_is_full() {
-    let _turn = turn::shared().await;
-    let dir = folder();
-    let place = new_place(dir.path(), address(1), 0);
+    let (_turn, _dir, place) = single_node().await;
     let _taken = TcpListener::bind(place.client).unwrap();
     let (_reader, writer) = full_pipe();
     let status = serve(&place, writer).end_within(STOPS_WITHIN).await;
@@ -115,9 +98,7 @@ async fn a_startup_error_ends_the_process_although_the_log_pipe_is_full() {
 #[cfg(debug_assertions)]
 #[tokio::test]
 async fn a_panic_is_logged_and_does_not_block_on_a_full_pipe() {
-    let _turn = turn::shared().await;
-    let dir = folder();
-    let mut place = new_place(dir.path(), address(1), 0);
+    let (_turn, _dir, mut place) = single_node().await;
     place.environment.push(("COTERIE_SEEDED_DEFECT", "unknown".into()));
     assert_eq!(place.spawn().unwrap().end_within(WITHIN).await.unwrap().code(), Some(101));
     assert!(place.log_text().contains("panicked at"), "{}", place.log_text());

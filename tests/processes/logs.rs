@@ -1,14 +1,14 @@
 //! Logs for programs: every line is a document, and an error is told once, with its cause.
 
 use std::net::TcpListener;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::cluster::{LOOK_EVERY, Place, address, folder, http_get, new_place, refuses};
+use crate::cluster::{refuses, single_node, until_ready};
 use crate::process::Signal;
-use crate::turn;
 
+const JSON_LOG: &str = "[log]\nformat = \"json\"\n";
 /// A node of one is ready, or has ended, within this.
 const WITHIN: Duration = Duration::from_secs(30);
 
@@ -26,23 +26,12 @@ fn lines(said: &str) -> Vec<Value> {
     lines
 }
 
-fn place(dir: &std::path::Path) -> Place {
-    let mut place = new_place(dir, address(1), 0);
-    "[log]\nformat = \"json\"\n".clone_into(&mut place.more);
-    place
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn from_start_to_stop_every_line_is_a_document() {
-    let _turn = turn::shared().await;
-    let dir = folder();
-    let place = place(dir.path());
+    let (_turn, _dir, mut place) = single_node().await;
+    JSON_LOG.clone_into(&mut place.more);
     let mut process = place.spawn().unwrap();
-    let began = Instant::now();
-    while http_get(place.admin, "/readyz").await.is_none_or(|answer| answer.0 != 200) {
-        assert!(began.elapsed() < WITHIN, "it is not ready: {}", place.log_text());
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+    until_ready(&place, WITHIN).await;
     process.signal(Signal::TERM).unwrap();
     assert!(process.end_within(WITHIN).await.is_some_and(|status| status.success()));
     let lines = lines(&place.log_text());
@@ -60,12 +49,10 @@ async fn from_start_to_stop_every_line_is_a_document() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_error_is_told_once_with_its_cause() {
-    let _turn = turn::shared().await;
-    let dir = folder();
-    let place = place(dir.path());
+    let (_turn, _dir, mut place) = single_node().await;
+    JSON_LOG.clone_into(&mut place.more);
     let _held = TcpListener::bind(place.client).unwrap();
-    let (code, said) = refuses(&place).await;
-    assert_eq!(code, 1);
+    let said = refuses(&place, 1, &[]).await;
     let lines = lines(&said);
     let [line] = &lines[..] else { panic!("not one line: {said}") };
     assert_eq!(line["level"], "ERROR");

@@ -5,8 +5,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::cluster::{Cluster, LOOK_EVERY, Threads};
+use crate::common::assert_says;
 use crate::impostors::stops;
-use crate::load::{History, Load, once_more_elsewhere};
+use crate::load::{History, Load};
 use crate::process::copy_folder;
 
 /// A disk is whole again within this.
@@ -29,18 +30,9 @@ async fn rebuilt(cluster: &mut Cluster, node: usize) {
     }
 }
 
-/// Everything that was acknowledged is there, and on the new disk too.
-async fn is_whole(cluster: &mut Cluster, history: &History) {
-    cluster.wait_without_hints().await;
-    history.assert_nothing_lost(cluster).await;
-    history.assert_each_holds_all(cluster).await;
-    cluster.assert_running();
-}
-
 /// Kills a node under load, and starts it with an empty folder. Its old folder is at `kept`.
 async fn wiped_under_load(cluster: &mut Cluster, node: usize, kept: &Path) -> History {
-    let load = Load::start(&cluster.client(once_more_elsewhere()), "wiped");
-    load.progress(200).await;
+    let load = Load::warm(cluster, "wiped", 200).await;
     let old = cluster.answer(node).await.node_id;
     let began = Instant::now();
     cluster.kill(node);
@@ -53,13 +45,10 @@ async fn wiped_under_load(cluster: &mut Cluster, node: usize, kept: &Path) -> Hi
     assert_ne!(old, new, "the id of the lost disk was used again");
     rebuilt(cluster, node).await;
     load.progress(100).await;
-    let history = load.stop().await;
-    history.assert_no_failure(began);
+    let history = load.stop_without_failure(began).await;
     history.assert_on_disk(cluster, node, began).await;
     let said = cluster.place(node).log_text();
-    for part in ["it will replace the old ID", &old, "is fenced"] {
-        assert!(said.contains(part), "`{part}` is not in:\n{said}");
-    }
+    assert_says(&said, &["it will replace the old ID", &old, "is fenced"]);
     history
 }
 
@@ -68,20 +57,22 @@ async fn a_wiped_node_of_three_comes_back_in_its_place_and_its_old_folder_is_ref
     let mut cluster = Cluster::start(3).await;
     let kept = cluster.dir().join("kept");
     let history = wiped_under_load(&mut cluster, 1, &kept).await;
-    is_whole(&mut cluster, &history).await;
+    history.assert_converged(&mut cluster).await;
 
     cluster.kill(1);
     let place = cluster.place(1).clone();
     let mut old = place.clone();
     old.data = kept;
     std::fs::write(&old.log, "").unwrap();
-    let mut process = old.spawn().unwrap();
-    stops(&old, &mut process, &["node-1", "is permanently fenced", "move its data directory away"])
-        .await;
+    stops(
+        &mut old.spawn().unwrap(),
+        &old,
+        &["node-1", "is permanently fenced", "move its data directory away"],
+    )
+    .await;
     cluster.assert_running();
-    cluster.spawn(1);
-    cluster.wait_ready().await;
-    is_whole(&mut cluster, &history).await;
+    cluster.start_nodes([1]).await;
+    history.assert_converged(&mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -89,20 +80,18 @@ async fn a_wiped_node_of_five_comes_back_in_its_place_under_load() {
     let mut cluster = Cluster::start_on(Threads::Mixed, 5).await;
     let kept = cluster.dir().join("kept");
     let history = wiped_under_load(&mut cluster, 3, &kept).await;
-    is_whole(&mut cluster, &history).await;
+    history.assert_converged(&mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_snapshot_is_not_served_as_the_disk_that_it_was_and_loses_nothing() {
     let mut cluster = Cluster::start(3).await;
-    let load = Load::start(&cluster.client(once_more_elsewhere()), "restored");
-    load.progress(100).await;
+    let load = Load::warm(&cluster, "restored", 100).await;
     let old = cluster.answer(1).await.node_id;
     cluster.kill(1);
     let snapshot = cluster.dir().join("snapshot");
     copy_folder(&cluster.place(1).data, &snapshot);
-    cluster.spawn(1);
-    cluster.wait_ready().await;
+    cluster.start_nodes([1]).await;
     load.progress(200).await;
     // What it has synced by now, others have made a note of.
     tokio::time::sleep(Duration::from_secs(3)).await;
@@ -120,10 +109,9 @@ async fn a_restored_snapshot_is_not_served_as_the_disk_that_it_was_and_loses_not
     cluster.wait_ready().await;
     load.progress(100).await;
     rebuilt(&mut cluster, 1).await;
-    let history = load.stop().await;
-    history.assert_no_failure(began);
+    let history = load.stop_without_failure(began).await;
     history.assert_on_disk(&cluster, 1, began).await;
     let said = cluster.place(1).log_text();
     assert!(said.contains("has lost acknowledged writes"), "{said}");
-    is_whole(&mut cluster, &history).await;
+    history.assert_converged(&mut cluster).await;
 }

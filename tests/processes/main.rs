@@ -22,6 +22,8 @@ mod batches;
 mod cli;
 mod cluster;
 mod cluster_view;
+#[path = "../common/mod.rs"]
+mod common;
 mod disks;
 mod explain;
 mod exports;

@@ -4,28 +4,21 @@ use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
 
-use crate::cluster::{Cluster, LOOK_EVERY};
+use crate::cluster::{Cluster, Threads};
+use crate::common::wait_until;
 use crate::metrics::Scrape;
 use crate::process::{Signal, coterie};
-use crate::turn;
 
 const WITHIN: Duration = Duration::from_secs(90);
 
 async fn until_logged(cluster: &Cluster, node: usize, text: &str) {
-    let start = Instant::now();
-    while !cluster.place(node).log_text().contains(text) {
-        assert!(start.elapsed() < WITHIN, "node-{node} did not log `{text}`");
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+    let logged = async || cluster.place(node).log_text().contains(text);
+    wait_until(WITHIN, &format!("node-{node} did not log `{text}`"), logged).await;
 }
 
 #[tokio::test]
 async fn an_outage_a_join_and_a_departure_are_each_logged_once() {
-    let mut cluster = Cluster::plan(Some(turn::shared().await), 4);
-    cluster.tell_all("[membership]\nsettle = \"2s\"\n");
-    (0..4).for_each(|node| cluster.place_mut(node).expect = 3);
-    (0..3).for_each(|node| cluster.spawn(node));
-    cluster.wait_ready().await;
+    let mut cluster = Cluster::start_part(3, 4, Threads::One, "").await;
     cluster.kill(2);
     until_logged(&cluster, 0, "node-2 is down").await;
     cluster.spawn(2);
@@ -64,10 +57,7 @@ async fn limits_start_at_zero_and_a_flood_is_counted_but_logged_once() {
     }
     until_logged(&cluster, 0, "peer_handshakes").await;
     let series = "coterie_limit_reached_total{limit=\"peer_handshakes\"}";
-    let start = Instant::now();
-    while Scrape::of(&cluster, 0).await.value(series) < 72.0 {
-        assert!(start.elapsed() < WITHIN, "the refused connections were not counted");
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+    let counted = async || Scrape::of(&cluster, 0).await.value(series) >= 72.0;
+    wait_until(WITHIN, "the refused connections were not counted", counted).await;
     assert_eq!(cluster.place(0).log_text().matches("peer_handshakes").count(), 1);
 }

@@ -90,8 +90,7 @@ async fn a_kill_is_noticed_at_once_told_in_seconds_and_hardly_felt_by_clients() 
         let after = after.expect("it is noticed");
         assert!(after < limit, "noticed after {after:?}, not within {limit:?}");
     }
-    cluster.spawn(1);
-    cluster.wait_ready().await;
+    cluster.start_nodes([1]).await;
     history.assert_nothing_lost(&cluster).await;
     cluster.assert_running();
 }

@@ -7,7 +7,7 @@ use coterie::proto::SetRequest;
 use coterie::proto::kv_client::KvClient;
 
 use crate::cluster::{Cluster, Threads};
-use crate::load::{Load, once_more_elsewhere};
+use crate::load::Load;
 use crate::process::Signal;
 
 /// How long the node stands still.
@@ -28,8 +28,7 @@ async fn a_paused_node_fails_no_request_and_catches_up_with_several_threads() {
 
 async fn pause_one_under_load(threads: Threads) {
     let mut cluster = Cluster::start_on(threads, 3).await;
-    let load = Load::start(&cluster.client(once_more_elsewhere()), "pause");
-    load.progress(150).await;
+    let load = Load::warm(&cluster, "pause", 150).await;
     cluster.signal(1, Signal::STOP);
     let frozen = Instant::now();
     tokio::time::sleep(FROZEN).await;
@@ -37,8 +36,7 @@ async fn pause_one_under_load(threads: Threads) {
     let thawed = Instant::now();
     cluster.wait_ready().await;
     load.progress(150).await;
-    let history = load.stop().await;
-    history.assert_no_failure(frozen);
+    let history = load.stop_without_failure(frozen).await;
 
     let (slowest, count) = history.quantile(frozen, thawed, 1.0);
     let (median, _) = history.quantile(frozen, thawed, 0.5);
@@ -46,10 +44,7 @@ async fn pause_one_under_load(threads: Threads) {
     assert!(slowest < SLOWEST, "a request took {slowest:?}");
     assert!(count >= 100, "only {count} requests were begun meanwhile");
 
-    cluster.wait_without_hints().await;
-    history.assert_nothing_lost(&cluster).await;
-    history.assert_each_holds_all(&cluster).await;
-    cluster.assert_running();
+    history.assert_converged(&mut cluster).await;
 }
 
 /// It finds the requests of meanwhile in its sockets, and that they were given up behind them.

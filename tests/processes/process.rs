@@ -29,6 +29,16 @@ pub struct Said {
     pub err: String,
 }
 
+impl Said {
+    /// Asserts the exit code, and that the command did not panic.
+    #[track_caller]
+    pub fn exits(self, code: i32) -> Self {
+        assert_eq!(self.code, Some(code), "out: {}\nerr: {}", self.out, self.err);
+        assert!(!self.err.contains("panicked"), "{}", self.err);
+        self
+    }
+}
+
 /// Runs a command of the binary to its end.
 pub async fn coterie(words: &[&str]) -> Said {
     let mut command = Command::new(PROGRAM);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use coterie::client::{Client, Options, ScanOptions, SetEntry};
 
 use crate::cluster::Cluster;
+use crate::common::scan_keys;
 use crate::process::copy_folder;
 use crate::turn;
 
@@ -12,20 +13,10 @@ fn patient() -> Options {
     Options { timeout: Duration::from_secs(20), ..Options::default() }
 }
 
-async fn count_keys(client: &Client) -> usize {
-    let (mut scan, mut count) = (client.scan(ScanOptions::default()), 0);
-    while let Some(page) = scan.next().await.unwrap() {
-        count += page.entries.len();
-    }
-    count
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_twin_cluster_at_the_address_of_a_dead_node_gets_no_write() {
     let mut ours = Cluster::start(3).await;
-    let mut twin = Cluster::plan(None, 3);
-    (0..3).for_each(|node| twin.spawn(node));
-    twin.wait_ready().await;
+    let mut twin = Cluster::plan(None, 3).run().await;
     let connected = Client::connect([ours.address(0)], patient()).unwrap();
     let pinned = ours.client_of(2);
     for client in [&connected, &pinned] {
@@ -36,8 +27,7 @@ async fn a_twin_cluster_at_the_address_of_a_dead_node_gets_no_write() {
     twin.kill(2);
     let (dead, moved) = (ours.place(2), twin.place_mut(2));
     (moved.client, moved.internal, moved.admin) = (dead.client, dead.internal, dead.admin);
-    twin.spawn(2);
-    twin.wait_ready().await;
+    twin.start_nodes([2]).await;
 
     let fresh = Client::connect([ours.address(0)], patient()).unwrap();
     let of_all = ours.client(patient());
@@ -52,8 +42,8 @@ async fn a_twin_cluster_at_the_address_of_a_dead_node_gets_no_write() {
     }
     let refusal = pinned.set("refused", "v").await.unwrap_err();
     assert_eq!(refusal.reason(), "WRONG_CLUSTER", "{refusal}");
-    assert_eq!(count_keys(&ours.client_of(0)).await, 330);
-    assert_eq!(count_keys(&twin.client_of(0)).await, 0);
+    assert_eq!(scan_keys(&ours.client_of(0), ScanOptions::default()).await.len(), 330);
+    assert_eq!(scan_keys(&twin.client_of(0), ScanOptions::default()).await.len(), 0);
     ours.assert_running();
     twin.assert_running();
 }
@@ -76,15 +66,12 @@ async fn a_restore_drill_forms_its_own_cluster_while_an_original_is_stopped() {
     // The copy of the stopped node runs alone first.
     drill.spawn(2);
     tokio::time::sleep(Duration::from_secs(2)).await;
-    drill.spawn(0);
-    drill.spawn(1);
-    drill.wait_ready().await;
+    drill.start_nodes([0, 1]).await;
     let restored = drill.client_of(2);
     assert_eq!(restored.get("k").await.unwrap().unwrap().value, "real");
     restored.set("k", "drill").await.unwrap();
 
-    original.spawn(2);
-    original.wait_ready().await;
+    original.start_nodes([2]).await;
     for node in 0..3 {
         assert_eq!(original.client_of(node).get("k").await.unwrap().unwrap().value, "real");
         assert_eq!(original.answer(node).await.node_id, drill.answer(node).await.node_id);

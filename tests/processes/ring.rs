@@ -8,27 +8,12 @@ use coterie::proto::StatusResponse;
 
 use crate::additions::Additions;
 use crate::cluster::{Cluster, LOOK_EVERY, Place, Threads, address, new_place};
+use crate::common::assert_says;
 use crate::load::{Load, once_more_elsewhere};
 use crate::process::{Said, Signal, coterie};
-use crate::turn;
 
 /// A change of a small ring is over within this.
 const CHANGED_WITHIN: Duration = Duration::from_secs(60);
-/// Nodes join once nobody has come or gone for this long: the least that can be configured.
-const SETTLE: &str = "[membership]\nsettle = \"2s\"\n";
-
-/// A cluster with a place for `nodes`, of which the first `founders` are there.
-async fn founded(founders: u16, nodes: u16) -> Cluster {
-    let mut cluster = Cluster::plan(Some(turn::shared().await), nodes);
-    cluster.tell_all(SETTLE);
-    cluster.set_threads(Threads::Mixed);
-    for node in 0..cluster.size() {
-        cluster.place_mut(node).expect = founders.into();
-    }
-    (0..founders).for_each(|node| cluster.spawn(node.into()));
-    cluster.wait_ready().await;
-    cluster
-}
 
 /// A client that is told of the first three nodes, and learns of the others.
 fn client(cluster: &Cluster, options: Options) -> Client {
@@ -83,7 +68,7 @@ async fn changed(cluster: &mut Cluster, members_wanted: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "soak: four ring changes under load take over a minute"]
 async fn three_nodes_become_six_and_three_again_under_load_and_kills_and_nothing_is_lost() {
-    let mut cluster = founded(3, 6).await;
+    let mut cluster = Cluster::start_part(3, 6, Threads::Mixed, "").await;
     let load = Load::start(&client(&cluster, once_more_elsewhere()), "ring");
     load.progress(200).await;
     let began = Instant::now();
@@ -97,17 +82,14 @@ async fn three_nodes_become_six_and_three_again_under_load_and_kills_and_nothing
     until(&mut cluster, 0, "known to wait for node-1", |status| waits_for(status, "node-1")).await;
     let said = type_at(&cluster, &[0, 2], "status").await;
     assert_eq!(said.code, Some(4), "the ring is changing, and a node is down");
-    for part in ["Ring change from version 1 to 2", "start node-1;", "unreachable"] {
-        assert!(said.out.contains(part), "`{part}` is not in:\n{}", said.out);
-    }
+    assert_says(&said.out, &["Ring change from version 1 to 2", "start node-1;", "unreachable"]);
     cluster.spawn(1);
     changed(&mut cluster, 6).await;
     cluster.wait_ready().await;
     load.progress(200).await;
     // Any member takes the order, the one that leaves, too.
     for (node, at, killed) in [(5, 0, 1), (4, 1, 2), (3, 3, 1)] {
-        let said = type_at(&cluster, &[at], &format!("decommission node-{node}")).await;
-        assert_eq!(said.code, Some(0), "{}", said.err);
+        type_at(&cluster, &[at], &format!("decommission node-{node}")).await.exits(0);
         cluster.kill(killed);
         let name = format!("node-{killed}");
         until(&mut cluster, 0, "known to wait for it", |status| waits_for(status, &name)).await;
@@ -117,8 +99,7 @@ async fn three_nodes_become_six_and_three_again_under_load_and_kills_and_nothing
     }
     changed(&mut cluster, 3).await;
     load.progress(200).await;
-    let history = load.stop().await;
-    history.assert_no_failure(began);
+    let history = load.stop_without_failure(began).await;
     history.assert_nothing_lost(&cluster).await;
     cluster.assert_running();
 }
@@ -132,8 +113,7 @@ fn waits_for(status: &StatusResponse, name: &str) -> bool {
 /// Has a node leave, and waits until its process has ended by itself.
 async fn leaves(cluster: &mut Cluster, node: usize, at: usize) {
     let line = format!("decommission node-{node} --wait --timeout 60s");
-    let said = type_at(cluster, &[at], &line).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
+    type_at(cluster, &[at], &line).await.exits(0);
     has_left(cluster, node).await;
 }
 
@@ -147,7 +127,7 @@ async fn has_left(cluster: &mut Cluster, node: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_nodes_join_five_and_leave_again_under_forty_clients_and_no_addition_is_lost() {
-    let mut cluster = founded(5, 7).await;
+    let mut cluster = Cluster::start_part(5, 7, Threads::Mixed, "").await;
     let clients = Additions::start(&client(&cluster, once_more_elsewhere()));
     clients.progress(100).await;
     (5..7).for_each(|node| cluster.spawn(node));
@@ -166,29 +146,27 @@ async fn two_nodes_join_five_and_leave_again_under_forty_clients_and_no_addition
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "soak: copies every partition twice under load"]
 async fn three_copies_become_five_and_three_again_under_load_and_nothing_is_lost() {
-    let mut cluster = founded(5, 5).await;
+    let mut cluster = Cluster::start_part(5, 5, Threads::Mixed, "").await;
     let load = Load::start(&client(&cluster, once_more_elsewhere()), "copies");
     load.progress(200).await;
     let began = Instant::now();
     for copies in [5, 3] {
         let line = format!("apply --replicas {copies} --wait --timeout 60s");
-        let said = type_at(&cluster, &[0, 1], &line).await;
-        assert_eq!(said.code, Some(0), "{}", said.err);
+        type_at(&cluster, &[0, 1], &line).await.exits(0);
         changed(&mut cluster, 5).await;
         let said = type_at(&cluster, &[2], "locate copies/0/0 -o json").await;
         let located: serde_json::Value = serde_json::from_str(&said.out).unwrap();
         assert_eq!(located["homes"].as_array().map(Vec::len), Some(copies), "{located:#}");
         load.progress(200).await;
     }
-    let history = load.stop().await;
-    history.assert_no_failure(began);
+    let history = load.stop_without_failure(began).await;
     history.assert_nothing_lost(&cluster).await;
     cluster.assert_running();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_node_is_given_up_and_when_it_returns_it_joins_anew_without_its_old_disk() {
-    let mut cluster = founded(4, 4).await;
+    let mut cluster = Cluster::start_part(4, 4, Threads::Mixed, "").await;
     let load = Load::start(&client(&cluster, once_more_elsewhere()), "removed");
     load.progress(150).await;
     let history = load.stop().await;
@@ -206,8 +184,7 @@ async fn a_dead_node_is_given_up_and_when_it_returns_it_joins_anew_without_its_o
     let said = type_at(&cluster, &[0, 1, 2], "decommission node-3").await;
     assert_eq!(said.code, Some(1), "it cannot hand over: {}", said.err);
     let line = "remove node-3 --force --wait --timeout 60s";
-    let said = type_at(&cluster, &[0, 1, 2], line).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
+    type_at(&cluster, &[0, 1, 2], line).await.exits(0);
     let said = type_at(&cluster, &[0, 1, 2], line).await;
     assert_eq!(said.code, Some(3), "it is no member any more: {}", said.err);
     history.assert_nothing_lost(&cluster).await;
@@ -219,9 +196,7 @@ async fn a_dead_node_is_given_up_and_when_it_returns_it_joins_anew_without_its_o
     .await;
     changed(&mut cluster, 4).await;
     let told = cluster.place(3).log_text();
-    for part in [&old, "of node-3 was removed from the cluster", "joins as a new member"] {
-        assert!(told.contains(part), "`{part}` is not in:\n{told}");
-    }
+    assert_says(&told, &[&old, "of node-3 was removed from the cluster", "joins as a new member"]);
     cluster.wait_ready().await;
     history.assert_nothing_lost(&cluster).await;
     cluster.assert_running();
@@ -229,7 +204,7 @@ async fn a_dead_node_is_given_up_and_when_it_returns_it_joins_anew_without_its_o
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_node_for_which_a_lost_disk_waits_is_given_up_only_with_consent() {
-    let mut cluster = founded(5, 5).await;
+    let mut cluster = Cluster::start_part(5, 5, Threads::Mixed, "").await;
     cluster.kill(4);
     cluster.kill(1);
     std::fs::remove_dir_all(&cluster.place(1).data).unwrap();
@@ -239,20 +214,16 @@ async fn a_dead_node_for_which_a_lost_disk_waits_is_given_up_only_with_consent()
     })
     .await;
     let line = "remove node-4 --force";
-    let said = type_at(&cluster, &[0, 2, 3], line).await;
-    assert_eq!(said.code, Some(1), "{}", said.err);
-    for part in ["node-1 is rebuilding and needs data from node-4", "--accept-loss"] {
-        assert!(said.err.contains(part), "`{part}` is not in: {}", said.err);
-    }
+    let said = type_at(&cluster, &[0, 2, 3], line).await.exits(1);
+    assert_says(&said.err, &["node-1 is rebuilding and needs data from node-4", "--accept-loss"]);
     let line = format!("{line} --accept-loss --wait --timeout 60s");
-    let said = type_at(&cluster, &[0, 2, 3], &line).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
+    type_at(&cluster, &[0, 2, 3], &line).await.exits(0);
     cluster.assert_running();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_are_restarted_one_after_the_other_when_they_may_be_and_nobody_is_refused() {
-    let mut cluster = founded(3, 3).await;
+    let mut cluster = Cluster::start_part(3, 3, Threads::Mixed, "").await;
     let load = Load::start(&client(&cluster, once_more_elsewhere()), "rolling");
     let began = Instant::now();
     for node in 0..3 {
@@ -276,23 +247,21 @@ async fn nodes_are_restarted_one_after_the_other_when_they_may_be_and_nobody_is_
     }
     cluster.wait_ready().await;
     load.progress(100).await;
-    let history = load.stop().await;
-    history.assert_no_failure(began);
+    let history = load.stop_without_failure(began).await;
     history.assert_nothing_lost(&cluster).await;
     cluster.assert_running();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_comes_back_at_another_address_is_the_same_member() {
-    let mut cluster = founded(3, 3).await;
+    let mut cluster = Cluster::start_part(3, 3, Threads::Mixed, "").await;
     cluster.client_of(1).set("key", "before").await.unwrap();
     let before = cluster.answer(1).await;
     cluster.kill(1);
     let Place { client, internal, admin, .. } = new_place(cluster.dir(), address(2), 1);
     let place = cluster.place_mut(1);
     (place.client, place.internal, place.admin) = (client, internal, admin);
-    cluster.spawn(1);
-    cluster.wait_ready().await;
+    cluster.start_nodes([1]).await;
     let after = cluster.answer(1).await;
     assert_eq!((&after.node_id, after.placement_number), (&before.node_id, 1));
     // Without node-2 there is no quorum but with it.

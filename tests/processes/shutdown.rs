@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use coterie::client::{Client, Options};
 
 use crate::cluster::{Cluster, LOOK_EVERY, http_get};
-use crate::load::{Load, once_more_elsewhere};
+use crate::load::Load;
 use crate::process::Signal;
 
 /// It has ended within this: requests under way may take their time-out.
@@ -16,8 +16,7 @@ const UNREADY_WITHIN: Duration = Duration::from_millis(1500);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_asked_to_stop_under_load_ends_soon_and_clients_do_not_notice() {
     let mut cluster = Cluster::start(3).await;
-    let load = Load::start(&cluster.client(once_more_elsewhere()), "stop");
-    load.progress(150).await;
+    let load = Load::warm(&cluster, "stop", 150).await;
     let asked = Instant::now();
     for node in [1, 0] {
         let mut process = cluster.take(node);
@@ -30,17 +29,12 @@ async fn a_node_asked_to_stop_under_load_ends_soon_and_clients_do_not_notice() {
         assert_eq!(status.code(), Some(0), "{said}");
         assert!(said.contains("stopped"), "{said}");
         load.progress(100).await;
-        cluster.spawn(node);
-        cluster.wait_ready().await;
+        cluster.start_nodes([node]).await;
         cluster.wait_without_hints().await;
     }
     load.progress(100).await;
-    let history = load.stop().await;
-    history.assert_no_failure(asked);
-    cluster.wait_without_hints().await;
-    history.assert_nothing_lost(&cluster).await;
-    history.assert_each_holds_all(&cluster).await;
-    cluster.assert_running();
+    let history = load.stop_without_failure(asked).await;
+    history.assert_converged(&mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -89,7 +83,6 @@ async fn a_child_stops_when_the_process_that_started_it_is_gone() {
     process.close_stdin();
     let ended = process.end_within(ENDS_WITHIN).await;
     assert_eq!(ended.and_then(|status| status.code()), Some(0), "{}", cluster.place(0).log_text());
-    cluster.spawn(0);
-    cluster.wait_ready().await;
+    cluster.start_nodes([0]).await;
     assert_eq!(cluster.client_of(0).get("key").await.unwrap().unwrap().value, "value");
 }

@@ -2,9 +2,8 @@
 
 use std::net::{TcpListener, UdpSocket};
 
-use crate::cluster::{address, folder, new_place, refuses};
-use crate::folders::assert_says;
-use crate::turn;
+use crate::cluster::{refuses, single_node};
+use crate::common::assert_says;
 
 /// What holds a port.
 #[expect(dead_code, reason = "held, not used")]
@@ -15,9 +14,7 @@ enum Holder {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_port_in_use_is_named_with_its_setting_and_nothing_is_written() {
-    let _turn = turn::shared().await;
-    let dir = folder();
-    let place = new_place(dir.path(), address(1), 0);
+    let (_turn, _dir, place) = single_node().await;
     let cases = [
         (place.client, "TCP", "listen.client"),
         (place.internal, "TCP", "listen.internal"),
@@ -29,10 +26,8 @@ async fn a_port_in_use_is_named_with_its_setting_and_nothing_is_written() {
             "UDP" => Holder::Udp(UdpSocket::bind(at).unwrap()),
             _ => Holder::Tcp(TcpListener::bind(at).unwrap()),
         };
-        let (code, said) = refuses(&place).await;
-        assert_eq!(code, 1);
         let parts = [&at.to_string(), protocol, setting, "another process is using this port"];
-        assert_says(&said, &parts);
+        let said = refuses(&place, 1, &parts).await;
         assert!(!place.data.exists(), "something was written: {said}");
         drop(holder);
     }
@@ -40,9 +35,7 @@ async fn a_port_in_use_is_named_with_its_setting_and_nothing_is_written() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mistyped_setting_is_led_to_the_nearest_one_and_nothing_is_written() {
-    let _turn = turn::shared().await;
-    let dir = folder();
-    let mut place = new_place(dir.path(), address(1), 0);
+    let (_turn, dir, mut place) = single_node().await;
     let cases = [
         ("[storage]\ndurabilty = \"fsync\"\n", ["storage.durabilty", "`storage.durability`"]),
         ("[storage]\ndurability = \"often\"\n", ["storage.durability", "often"]),
@@ -51,27 +44,21 @@ async fn a_mistyped_setting_is_led_to_the_nearest_one_and_nothing_is_written() {
     ];
     for (more, parts) in cases {
         more.clone_into(&mut place.more);
-        let (code, said) = refuses(&place).await;
-        assert_eq!(code, 2, "{said}");
-        assert_says(&said, &parts);
+        let said = refuses(&place, 2, &parts).await;
         assert_says(&said, &["invalid configuration"]);
         assert!(!place.data.exists(), "something was written: {said}");
     }
     place.more.clear();
     place.config = dir.path().join("absent.toml");
-    let said = crate::process::coterie(&["serve", "--config", "/nowhere/absent.toml"]).await;
-    assert_eq!(said.code, Some(2), "{}", said.err);
+    let said =
+        crate::process::coterie(&["serve", "--config", "/nowhere/absent.toml"]).await.exits(2);
     assert_says(&said.err, &["/nowhere/absent.toml"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bind_beyond_loopback_is_refused_until_the_network_is_said_to_be_trusted() {
-    let _turn = turn::shared().await;
-    let dir = folder();
-    let mut place = new_place(dir.path(), address(1), 0);
+    let (_turn, _dir, mut place) = single_node().await;
     place.admin.set_ip([0, 0, 0, 0].into());
-    let (code, said) = refuses(&place).await;
-    assert_eq!(code, 2);
-    assert_says(&said, &["listen.admin", "listen.insecure"]);
+    refuses(&place, 2, &["listen.admin", "listen.insecure"]).await;
     assert!(!place.data.exists());
 }

@@ -43,8 +43,7 @@ impl Fixture {
         let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
         let mut tar = Command::new("tar");
         tar.arg("-xzf").arg(self.0.join("data.tar.gz")).arg("-C").arg(cluster.dir());
-        let said = run(tar, |tar| tar).await;
-        assert_eq!(said.code, Some(0), "{}", said.err);
+        run(tar, |tar| tar).await.exits(0);
         cluster.set_threads(Threads::Mixed);
         // The test looks for tombstones, so tombstone GC must not remove them.
         cluster.tell_all("[collection]\ninterval = \"0s\"\n");
@@ -71,8 +70,8 @@ impl Fixture {
     }
 
     async fn assert_exported_by(&self, cluster: &Cluster, node: usize) {
-        let said = coterie(&["export", "--addr", &cluster.address(node), "--pinned"]).await;
-        assert_eq!(said.code, Some(0), "{}", said.err);
+        let said =
+            coterie(&["export", "--addr", &cluster.address(node), "--pinned"]).await.exits(0);
         assert_eq!(said.out, std::fs::read_to_string(self.export()).unwrap());
     }
 
@@ -85,9 +84,7 @@ impl Fixture {
         let identities = [0, 1, 2].map(|node| identity(&cluster, node));
         let reads = self.reads();
 
-        cluster.spawn(0);
-        cluster.spawn(1);
-        cluster.wait_ready().await;
+        cluster.start_nodes([0, 1]).await;
         let client = cluster.client_of(0);
         for (key, _) in reads.iter().filter(|(key, _)| key.starts_with("hinted/")) {
             let held = client.inspect(&cluster.address(0), key.clone()).await.unwrap();
@@ -96,8 +93,7 @@ impl Fixture {
         }
         self.assert_served_by(&cluster, 1).await;
 
-        cluster.spawn(2);
-        cluster.wait_ready().await;
+        cluster.start_nodes([2]).await;
         cluster.wait_without_hints().await;
         for (key, _) in &reads {
             assert_replicated(&cluster, key).await;
@@ -120,8 +116,7 @@ impl Fixture {
         for (key, read) in self.reads().into_iter().filter(|(key, _)| key.ends_with("/siblings")) {
             let (context, address) = (read["context"].as_str().unwrap(), cluster.address(0));
             let set = ["set", &key, "merged", "--causal-context", context, "--addr", &address];
-            let said = coterie(&set).await;
-            assert_eq!(said.code, Some(0), "{}", said.err);
+            coterie(&set).await.exits(0);
             let got = client.get(key).await.unwrap().unwrap();
             assert_eq!((&got.value[..], got.siblings), (&b"merged"[..], 0));
         }
@@ -181,8 +176,7 @@ async fn an_export_of_22ef933_can_be_imported() {
     let fixture = Fixture::named("22ef933");
     let cluster = Cluster::start(1).await;
     let file = fixture.export();
-    let said = coterie(&["import", file.to_str().unwrap(), "--addr", &cluster.address(0)]).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
+    coterie(&["import", file.to_str().unwrap(), "--addr", &cluster.address(0)]).await.exits(0);
     fixture.assert_exported_by(&cluster, 0).await;
 }
 

@@ -5,7 +5,8 @@ use std::io::Write as _;
 use std::process::Stdio;
 use std::time::Duration;
 
-use crate::cluster::{Cluster, LOOK_EVERY};
+use crate::cluster::Cluster;
+use crate::common::wait_until;
 use crate::process::{PROGRAM, coterie};
 
 /// Records of the quiet import, and of the one with a death in its middle.
@@ -47,23 +48,21 @@ async fn what_is_imported_through_one_node_is_exported_through_another_byte_for_
     let text = records(RECORDS, "quiet");
     std::fs::write(&file, &text).unwrap();
     let file = file.to_str().unwrap();
-    let said = coterie(&["import", file, "--addr", &cluster.address(0), "-o", "json"]).await;
-    assert_eq!(said.code, Some(0), "{} {}", said.out, said.err);
+    let said =
+        coterie(&["import", file, "--addr", &cluster.address(0), "-o", "json"]).await.exits(0);
     let summary: serde_json::Value = serde_json::from_str(&said.out).unwrap();
     assert_eq!(summary["written"], RECORDS, "{summary}");
     println!("imported {RECORDS} records in {} s", summary["seconds"]);
 
-    let exported = coterie(&["export", "--format", "tsv", "--addr", &cluster.address(2)]).await;
-    assert_eq!(exported.code, Some(0), "{}", exported.err);
+    let exported =
+        coterie(&["export", "--format", "tsv", "--addr", &cluster.address(2)]).await.exits(0);
     assert_equal(&exported.out, &text);
 
     // The other format takes the same way round, over the same records.
     let path = cluster.dir().join("all.ndjson");
     let path = path.to_str().unwrap();
-    let said = coterie(&["export", path, "--addr", &cluster.address(1)]).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    let said = coterie(&["import", path, "--addr", &cluster.address(1)]).await;
-    assert_eq!(said.code, Some(0), "{} {}", said.out, said.err);
+    coterie(&["export", path, "--addr", &cluster.address(1)]).await.exits(0);
+    coterie(&["import", path, "--addr", &cluster.address(1)]).await.exits(0);
     let exported = coterie(&["export", "--format", "tsv", "--addr", &cluster.address(0)]).await;
     assert_equal(&exported.out, &text);
     cluster.assert_running();
@@ -71,11 +70,8 @@ async fn what_is_imported_through_one_node_is_exported_through_another_byte_for_
 
 /// Waits until node 0 has coordinated so many writes.
 async fn until_written(cluster: &Cluster, count: u64) {
-    let began = std::time::Instant::now();
-    while cluster.answer(0).await.counters.unwrap().puts < count {
-        assert!(began.elapsed() < IMPORT_WITHIN, "the import does not go on");
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+    let written = async || cluster.answer(0).await.counters.unwrap().puts >= count;
+    wait_until(IMPORT_WITHIN, "the import does not go on", written).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -114,8 +110,8 @@ async fn an_import_survives_the_death_and_return_of_a_node_without_a_missing_rec
     assert_eq!(output.status.code(), Some(0), "{out} {err}");
 
     cluster.wait_ready().await;
-    let exported = coterie(&["export", "--format", "tsv", "--addr", &cluster.address(2)]).await;
-    assert_eq!(exported.code, Some(0), "{}", exported.err);
+    let exported =
+        coterie(&["export", "--format", "tsv", "--addr", &cluster.address(2)]).await.exits(0);
     assert_equal(&exported.out, &parts.concat());
     cluster.wait_without_hints().await;
     let exported = coterie(&["export", "--format", "tsv", "--addr", &cluster.address(1)]).await;

@@ -7,32 +7,19 @@ use coterie::protocol::step::{RepairReport, Stats};
 use coterie::types::NodeName;
 use rand::{Rng, RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::oneshot;
+use tokio::net::TcpStream;
 
-use crate::fake::Fake;
+use crate::fake::{Fake, Server};
 
-struct Admin {
-    address: String,
-    stop: oneshot::Sender<()>,
-    ended: tokio::task::JoinHandle<()>,
-}
-
-async fn serve(node: &Fake) -> Admin {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let (stop, stopped) = oneshot::channel::<()>();
+async fn serve(node: &Fake) -> Server {
     let node = node.clone();
-    let ended = tokio::spawn(async move {
-        let shutdown = async {
-            let _ = stopped.await;
-        };
-        coterie::http::serve(listener, node, shutdown).await.unwrap();
-    });
-    Admin { address, stop, ended }
+    Server::start("127.0.0.1:0".parse().unwrap(), |listener, stopped| async move {
+        coterie::http::serve(listener, node, async { stopped.await.unwrap_or(()) }).await.unwrap();
+    })
+    .await
 }
 
-async fn say(admin: &Admin, bytes: &[u8]) -> String {
+async fn say(admin: &Server, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(&admin.address).await.unwrap();
     // The server may hang up while it is still being written to.
     let _ = stream.write_all(bytes).await;
@@ -42,7 +29,7 @@ async fn say(admin: &Admin, bytes: &[u8]) -> String {
     String::from_utf8_lossy(&answer).into_owned()
 }
 
-async fn get(admin: &Admin, path: &str, header: &str) -> String {
+async fn get(admin: &Server, path: &str, header: &str) -> String {
     let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{header}\r\n");
     say(admin, request.as_bytes()).await
 }
@@ -53,8 +40,8 @@ async fn health_and_readiness_say_what_is_wrong() {
     let admin = serve(&node).await;
     assert!(get(&admin, "/healthz", "").await.starts_with("HTTP/1.1 200"));
     assert!(get(&admin, "/readyz", "").await.starts_with("HTTP/1.1 200"));
-    node.state.lock().unwrap().stuck = Some("the committer".to_owned());
-    node.state.lock().unwrap().not_ready = Some("waiting for founders".to_owned());
+    node.state().stuck = Some("the committer".to_owned());
+    node.state().not_ready = Some("waiting for founders".to_owned());
     let health = get(&admin, "/healthz", "").await;
     assert!(health.starts_with("HTTP/1.1 503") && health.contains("the committer"), "{health}");
     let ready = get(&admin, "/readyz", "").await;
@@ -105,13 +92,13 @@ async fn ring_and_hints_are_json_or_tables_as_asked_for() {
     let repair = RepairReport { partitions: 12, waits_for, ..RepairReport::default() };
     let stats = Stats { partitions_rebuilding: 7, ..Stats::default() };
     let status = NodeStatus { repair, stats, ..NodeStatus::default() };
-    node.state.lock().unwrap().status = Some(status);
+    node.state().status = Some(status);
     let rebuild = &json("/debug/ring").await["rebuild"];
     assert_eq!((&rebuild["left"], &rebuild["partitions"]), (&7.into(), &12.into()));
     assert_eq!(rebuild["waits_for"]["node-1"], 7);
 
-    node.state.lock().unwrap().unreadable = true;
-    node.state.lock().unwrap().unfounded = true;
+    node.state().unreadable = true;
+    node.state().unfounded = true;
     for path in ["/debug/ring", "/debug/hints"] {
         let answer = get(&admin, path, "").await;
         assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");

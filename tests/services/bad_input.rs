@@ -16,15 +16,8 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt;
 
+use crate::common::{assert_says, get, set};
 use crate::fake::{CLUSTER, Fake, kv, settings};
-
-fn get(key: impl Into<Bytes>) -> GetRequest {
-    GetRequest { key: key.into(), ..GetRequest::default() }
-}
-
-fn set(key: impl Into<Bytes>, value: impl Into<Bytes>) -> SetRequest {
-    SetRequest { key: key.into(), value: value.into(), ..SetRequest::default() }
-}
 
 /// The fields that a status complains of, and what it says of its outcome.
 fn complaint(status: &Status) -> (Vec<String>, String) {
@@ -40,8 +33,7 @@ fn complaint(status: &Status) -> (Vec<String>, String) {
 #[tokio::test]
 async fn every_field_that_is_not_valid_is_named_at_once() {
     let node = Fake::default();
-    let server = node.serve().await;
-    let mut kv = kv(&server).await;
+    let (_server, mut kv) = node.serve_kv().await;
     let bad = SetRequest {
         key: Bytes::new(),
         value: vec![0; 1001].into(),
@@ -55,11 +47,10 @@ async fn every_field_that_is_not_valid_is_named_at_once() {
     let (fields, outcome) = complaint(&status);
     assert_eq!(fields, ["key", "value", "consistency", "ttl_ms", "request_id"]);
     assert_eq!(outcome, "known");
-    for part in
-        ["1 to 4096 bytes", "limited to 1000 bytes (limits.value_bytes)", "1 (ONE)", "16 bytes"]
-    {
-        assert!(status.message().contains(part), "`{part}` is not in: {}", status.message());
-    }
+    assert_says(
+        status.message(),
+        &["1 to 4096 bytes", "limited to 1000 bytes (limits.value_bytes)", "1 (ONE)", "16 bytes"],
+    );
 
     let status = kv.get(get(vec![b'k'; 4097])).await.unwrap_err();
     assert_eq!(complaint(&status).0, ["key"]);
@@ -69,14 +60,13 @@ async fn every_field_that_is_not_valid_is_named_at_once() {
     assert_eq!(complaint(&kv.delete(delete).await.unwrap_err()).0, ["key", "request_id"]);
     let scan = ScanRequest { prefix: vec![0; 5000].into(), ..ScanRequest::default() };
     assert_eq!(complaint(&kv.scan(scan).await.unwrap_err()).0, ["prefix"]);
-    assert!(node.state.lock().unwrap().asked.is_empty(), "something bad was let through");
+    assert!(node.state().asked.is_empty(), "something bad was let through");
 }
 
 #[tokio::test]
 async fn what_is_just_within_the_limits_is_taken() {
     let node = Fake::default();
-    let server = node.serve().await;
-    let mut kv = kv(&server).await;
+    let (_server, mut kv) = node.serve_kv().await;
     let most = SetRequest {
         consistency: proto::Consistency::All.into(),
         ttl_ms: 1,
@@ -94,8 +84,7 @@ async fn what_is_just_within_the_limits_is_taken() {
 
 #[tokio::test]
 async fn a_value_far_beyond_the_limit_is_cut_off_and_the_connection_lives_on() {
-    let server = Fake::default().serve().await;
-    let mut kv = kv(&server).await;
+    let (_server, mut kv) = Fake::default().serve_kv().await;
     let status = kv.set(set("k", vec![0; 8 << 20])).await.unwrap_err();
     assert_eq!(status.code(), Code::OutOfRange, "{status:?}");
     assert_eq!(complaint(&status).1, "known");
@@ -105,8 +94,7 @@ async fn a_value_far_beyond_the_limit_is_cut_off_and_the_connection_lives_on() {
 
 #[tokio::test]
 async fn contexts_are_taken_only_for_their_key_and_cluster() {
-    let server = Fake::default().serve().await;
-    let mut kv = kv(&server).await;
+    let (_server, mut kv) = Fake::default().serve_kv().await;
     let of = |cluster: u128, key: &str, partial: bool| {
         let key_hash = Key::new(key.to_owned()).unwrap().hash();
         let seen = VersionVector::default();
@@ -137,8 +125,7 @@ async fn contexts_are_taken_only_for_their_key_and_cluster() {
 #[tokio::test]
 async fn a_context_that_comes_back_supersedes_what_was_read_and_a_partial_one_is_refused() {
     let node = Fake::default();
-    let server = node.serve().await;
-    let mut kv = kv(&server).await;
+    let (_server, mut kv) = node.serve_kv().await;
     node.put_sibling("k", "one");
     node.put_sibling("k", "two");
     let some = kv.get(get("k")).await.unwrap().into_inner();
@@ -182,8 +169,7 @@ async fn failures_say_what_is_known() {
     ];
     for (failure, code, outcome, retry) in cases {
         let told = format!("{failure:?}");
-        let server = Fake::failing(failure).serve().await;
-        let mut kv = kv(&server).await;
+        let (_server, mut kv) = Fake::failing(failure).serve_kv().await;
         let status = kv.set(set("k", "v")).await.unwrap_err();
         assert_eq!(status.code(), code, "{told}");
         let details = status.get_error_details();
@@ -195,9 +181,7 @@ async fn failures_say_what_is_known() {
         assert_eq!(metadata["needed"], "2");
         let useful = matches!(code, Code::Unavailable | Code::ResourceExhausted);
         assert_eq!(details.retry_info().is_some(), useful, "{told}");
-        for part in ["2 needed", "reached node-0", "missing node-1, node-2"] {
-            assert!(status.message().contains(part), "{}", status.message());
-        }
+        assert_says(status.message(), &["2 needed", "reached node-0", "missing node-1, node-2"]);
         let with_id = SetRequest { request_id: vec![1; 16].into(), ..set("k", "v") };
         let status = kv.set(with_id).await.unwrap_err();
         assert_eq!(status.get_error_details().error_info().unwrap().metadata["retry"], "safe");
@@ -207,9 +191,8 @@ async fn failures_say_what_is_known() {
 #[tokio::test]
 async fn before_the_founding_requests_are_asked_to_wait() {
     let node = Fake::default();
-    node.state.lock().unwrap().unfounded = true;
-    let server = node.serve().await;
-    let mut kv = kv(&server).await;
+    node.state().unfounded = true;
+    let (_server, mut kv) = node.serve_kv().await;
     for status in [
         kv.get(get("k")).await.unwrap_err(),
         kv.set(set("k", "v")).await.unwrap_err(),
@@ -224,7 +207,7 @@ async fn before_the_founding_requests_are_asked_to_wait() {
 #[tokio::test]
 async fn too_many_requests_are_turned_away_and_the_rest_is_served() {
     let node = Fake::default();
-    node.state.lock().unwrap().delay = Duration::from_millis(300);
+    node.state().delay = Duration::from_millis(300);
     let server = node.serve_with(coterie::api::Settings { in_flight_max: 3, ..settings() }).await;
     let kv = kv(&server).await;
     let calls: Vec<_> = (0..10)
@@ -267,8 +250,7 @@ async fn a_request_that_does_not_end_is_given_up_and_says_so() {
 #[tokio::test]
 async fn deadlines_and_traces_are_passed_on_and_garbage_is_not() {
     let node = Fake::default();
-    let server = node.serve().await;
-    let mut kv = kv(&server).await;
+    let (_server, mut kv) = node.serve_kv().await;
     let traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let trace = TraceContext {
         trace: 0x0af7_6519_16cd_43dd_8448_eb21_1c80_319c,
@@ -284,7 +266,7 @@ async fn deadlines_and_traces_are_passed_on_and_garbage_is_not() {
         request.metadata_mut().insert("grpc-timeout", timeout.parse().unwrap());
         request.metadata_mut().insert("traceparent", header.parse().unwrap());
         kv.get(request).await.unwrap();
-        let asked = node.state.lock().unwrap().asked.pop().unwrap();
+        let asked = node.state().asked.pop().unwrap();
         assert_eq!((asked.1, asked.2), expected);
     }
 }
@@ -367,12 +349,11 @@ async fn stopping_lets_calls_end_but_not_for_ever() {
     let node = Fake::default();
     let server = node.serve().await;
     for (delay, is_answered) in [(50, true), (5_000, false)] {
-        node.state.lock().unwrap().delay = Duration::from_millis(delay);
-        let server = node.serve().await;
-        let mut kv = kv(&server).await;
-        let begun = node.state.lock().unwrap().begun;
+        node.state().delay = Duration::from_millis(delay);
+        let (server, mut kv) = node.serve_kv().await;
+        let begun = node.state().begun;
         let call = tokio::spawn(async move { kv.get(get("k")).await });
-        while node.state.lock().unwrap().begun == begun {
+        while node.state().begun == begun {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let _idle = TcpStream::connect(&server.address).await.unwrap();

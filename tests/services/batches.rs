@@ -11,12 +11,13 @@ use coterie::proto::{
     BatchGetRequest, BatchSetEntry, BatchSetRequest, GetRequest, GetResponse, KeyError, SetRequest,
 };
 use coterie::protocol::op::{Failure, Reason};
-use coterie::types::{NodeName, TraceContext};
+use coterie::types::TraceContext;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt;
 
-use crate::fake::{Fake, Server, kv, settings};
+use crate::common::assert_says;
+use crate::fake::{Fake, Server, kv, not_reached, settings, until_begun};
 
 fn entry(key: impl Into<Bytes>, value: impl Into<Bytes>) -> BatchSetEntry {
     BatchSetEntry { key: key.into(), value: value.into(), ..BatchSetEntry::default() }
@@ -51,17 +52,6 @@ fn error(result: &Wrote) -> &KeyError {
     error
 }
 
-fn not_reached(maybe_applied: bool) -> Failure {
-    let names = |names: &[&str]| names.iter().map(|name| NodeName::new(name).unwrap()).collect();
-    Failure {
-        reason: Reason::QuorumNotReached,
-        needed: 2,
-        reached: names(&["node-0"]),
-        missing: names(&["node-1", "node-2"]),
-        maybe_applied,
-    }
-}
-
 /// A key's error says all that the status of the call for that key alone says.
 fn assert_same(error: &KeyError, status: &Status) {
     let details = status.get_error_details();
@@ -86,10 +76,9 @@ fn assert_same(error: &KeyError, status: &Status) {
 #[tokio::test]
 async fn each_key_fails_by_itself_with_what_the_single_call_would_have_said() {
     let node = Fake::default();
-    let server = node.serve().await;
-    let mut kv = kv(&server).await;
+    let (_server, mut kv) = node.serve_kv().await;
     let fail = |failure: &Failure| {
-        node.state.lock().unwrap().fail_once.insert("fails".into(), failure.clone());
+        node.state().fail_once.insert("fails".into(), failure.clone());
     };
     let id = Bytes::from_static(b"0123456789abcdef");
     let with_id = BatchSetEntry { request_id: id, ..entry("fails", "v") };
@@ -156,14 +145,12 @@ async fn a_batch_that_is_too_large_or_names_a_key_twice_is_refused_whole() {
     for (request, parts) in cases {
         let status = kv.batch_set(request).await.unwrap_err();
         assert_eq!(status.code(), Code::InvalidArgument, "{status:?}");
-        for part in parts {
-            assert!(status.message().contains(part), "`{part}` is not in: {}", status.message());
-        }
+        assert_says(status.message(), &parts);
     }
     let many_keys = |count: usize| keys((0..count).map(|i| format!("k{i}")));
     let status = kv.batch_get(many_keys(1001)).await.unwrap_err();
     assert!(status.message().contains("keys: a batch can have at most 1000 keys"), "{status:?}");
-    assert!(node.state.lock().unwrap().asked.is_empty(), "something was let through");
+    assert!(node.state().asked.is_empty(), "something was let through");
 
     assert_eq!(set(&mut kv, batch(many(1000))).await.len(), 1000);
     let all = get(&mut kv, many_keys(1000)).await;
@@ -177,14 +164,13 @@ async fn a_batch_that_is_too_large_or_names_a_key_twice_is_refused_whole() {
 #[tokio::test]
 async fn the_keys_of_a_batch_are_handed_over_together_with_its_deadline_and_trace() {
     let node = Fake::default();
-    let server = node.serve().await;
-    let mut kv = kv(&server).await;
+    let (_server, mut kv) = node.serve_kv().await;
     let mut request = Request::new(batch([entry("a", "1"), entry("", "2"), entry("c", "3")]));
     request.metadata_mut().insert("grpc-timeout", "1S".parse().unwrap());
     let traceparent = "00-0000000000000000000000000000002a-0000000000000007-01";
     request.metadata_mut().insert("traceparent", traceparent.parse().unwrap());
     kv.batch_set(request).await.unwrap();
-    let state = node.state.lock().unwrap();
+    let state = node.state();
     assert_eq!(state.batches, [2]);
     let trace = Some(TraceContext { trace: 42, span: 7, flags: 1 });
     assert!(
@@ -195,7 +181,7 @@ async fn the_keys_of_a_batch_are_handed_over_together_with_its_deadline_and_trac
 #[tokio::test]
 async fn a_batch_takes_as_many_places_as_it_has_keys() {
     let node = Fake::default();
-    node.state.lock().unwrap().delay = Duration::from_millis(100);
+    node.state().delay = Duration::from_millis(100);
     let server = node.serve_with(coterie::api::Settings { in_flight_max: 10, ..settings() }).await;
     let mut kv = kv(&server).await;
     let mut other = kv.clone();
@@ -216,18 +202,12 @@ async fn a_large_write_takes_several_places_alone_or_in_a_batch() {
         coterie::api::Settings { in_flight_max: 10, value_bytes_max: 1 << 20, ..settings() };
     let server = node.serve_with(limits).await;
     let mut kv = kv(&server).await;
-    let write = |bytes: usize| SetRequest {
-        key: "k".into(),
-        value: vec![0; bytes].into(),
-        ..SetRequest::default()
-    };
-    node.state.lock().unwrap().delay = Duration::from_secs(600);
+    let write = |bytes: usize| crate::common::set("k", vec![0; bytes]);
+    node.state().delay = Duration::from_secs(600);
     let mut other = kv.clone();
     let eight_places = tokio::spawn(async move { other.set(write(30_000)).await });
-    while node.state.lock().unwrap().begun == 0 {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    node.state.lock().unwrap().delay = Duration::ZERO;
+    until_begun(&node, 1).await;
+    node.state().delay = Duration::ZERO;
 
     let status = kv.set(write(10_000)).await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted, "{status:?}");
@@ -250,8 +230,7 @@ async fn a_large_write_takes_several_places_alone_or_in_a_batch() {
 #[tokio::test]
 async fn siblings_contexts_and_expiry_come_through_as_in_the_single_calls() {
     let node = Fake::default();
-    let server = node.serve().await;
-    let mut kv = kv(&server).await;
+    let (_server, mut kv) = node.serve_kv().await;
     node.put_sibling("k", "one");
     node.put_sibling("k", "two");
     let some = get(&mut kv, keys(["k"])).await;
@@ -303,7 +282,7 @@ async fn what_an_answer_has_no_room_for_is_asked_for_again() {
     let Some(Got::Error(error)) = results.iter().find(full) else { panic!("all 10 MB came") };
     assert!(error.outcome_known && error.retry_safe, "{error:?}");
     assert!((20..40).contains(&results.iter().filter(|result| !full(result)).count()));
-    assert_eq!(node.state.lock().unwrap().batches, [32], "what has no room is not read");
+    assert_eq!(node.state().batches, [32], "what has no room is not read");
 
     let client = client(&[&server], Options { attempts: 1, ..Options::default() });
     let got = client.get_many(names).await;
@@ -323,7 +302,7 @@ async fn many_keys_are_split_written_and_read_back_in_order() {
     assert!(written[..600].iter().all(Result::is_ok));
     let error = written[600].as_ref().unwrap_err();
     assert_eq!((error.kind(), error.attempts()), (ErrorKind::Invalid, 1), "{error}");
-    let mut batches = std::mem::take(&mut node.state.lock().unwrap().batches);
+    let mut batches = std::mem::take(&mut node.state().batches);
     batches.sort_unstable();
     assert_eq!(batches, [88, 256, 256]);
 
@@ -347,7 +326,7 @@ async fn only_what_failed_and_is_safe_is_tried_again_under_its_request_id() {
     let servers = [node.serve().await, node.serve().await];
     let client = client(&[&servers[0], &servers[1]], Options::default());
     {
-        let mut state = node.state.lock().unwrap();
+        let mut state = node.state();
         state.fail_once.insert("may be".into(), not_reached(true));
         state.fail_once.insert("refused".into(), Failure::before(Reason::TooManySiblings));
     }
@@ -358,7 +337,7 @@ async fn only_what_failed_and_is_safe_is_tried_again_under_its_request_id() {
     assert!(written[0].is_ok() && written[1].is_ok(), "{written:?}");
     let error = written[2].as_ref().unwrap_err();
     assert_eq!((error.kind(), error.reason()), (ErrorKind::Refused, "TOO_MANY_SIBLINGS"));
-    assert_eq!(node.state.lock().unwrap().batches, [3, 1]);
+    assert_eq!(node.state().batches, [3, 1]);
     let mut ids = node.request_ids();
     assert_eq!((ids[1].0, ids[3].0), ([9; 16], [9; 16]));
     ids.truncate(3);
@@ -379,7 +358,7 @@ async fn a_key_that_keeps_failing_says_so_and_that_its_outcome_is_unknown() {
     assert!(got[0].as_ref().unwrap_err().outcome_is_known(), "a read changes nothing");
 
     let slow = Fake::default();
-    slow.state.lock().unwrap().delay = Duration::from_secs(60);
+    slow.state().delay = Duration::from_secs(60);
     let room = coterie::api::Settings { in_flight_max: 1000, ..settings() };
     let server = slow.serve_with(room).await;
     let client = self::client(&[&server], Options::default());

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use coterie::client::{Client, ErrorKind, Options, ReadOptions, WriteOptions};
 use coterie::protocol::op::{Failure, Reason};
-use coterie::types::{NodeName, RequestId};
+use coterie::types::RequestId;
 use tokio::net::TcpListener;
 
-use crate::fake::{Fake, settings};
+use crate::fake::{Fake, not_reached, settings};
 
 /// Where a port that was given up is taken by nobody meanwhile. Only Linux has a second
 /// loopback address by default.
@@ -22,17 +22,6 @@ fn client(addresses: &[&str], options: Options) -> Client {
 async fn nowhere() -> String {
     let listener = TcpListener::bind(ASIDE).await.unwrap();
     listener.local_addr().unwrap().to_string()
-}
-
-pub fn not_reached(maybe_applied: bool) -> Failure {
-    let names = |names: &[&str]| names.iter().map(|name| NodeName::new(name).unwrap()).collect();
-    Failure {
-        reason: Reason::QuorumNotReached,
-        needed: 2,
-        reached: names(&["node-0"]),
-        missing: names(&["node-1", "node-2"]),
-        maybe_applied,
-    }
 }
 
 #[tokio::test]
@@ -92,7 +81,7 @@ async fn one_node_of_two_that_fails_is_not_seen_by_the_caller() {
         client.set(format!("k{i}"), "v").await.unwrap();
         client.get(format!("k{i}")).await.unwrap().unwrap();
     }
-    assert!(!bad.state.lock().unwrap().asked.is_empty());
+    assert!(!bad.state().asked.is_empty());
 }
 
 #[tokio::test]
@@ -105,7 +94,7 @@ async fn nodes_that_shut_down_cost_no_attempt() {
         let client = client(&addresses, Options { attempts: 1, ..Options::default() });
         client.set("k", "v").await.unwrap();
     }
-    assert!(!leaving.state.lock().unwrap().asked.is_empty());
+    assert!(!leaving.state().asked.is_empty());
     let client = client(&addresses[..2], Options { attempts: 1, ..Options::default() });
     let error = client.set("k", "v").await.unwrap_err();
     assert_eq!((error.reason(), error.outcome_is_known()), ("SHUTTING_DOWN", true));
@@ -138,7 +127,7 @@ async fn a_node_that_stopped_is_passed_over_and_used_again_when_it_is_back() {
     for i in 0..50 {
         client.set(format!("k{i}"), "v").await.unwrap();
     }
-    let asked = || second.state.lock().unwrap().asked.len();
+    let asked = || second.state().asked.len();
     let before = asked();
     let _back = second.serve_at(address, settings()).await;
     let back = Instant::now();
@@ -167,7 +156,7 @@ async fn a_silent_node_costs_one_attempt_and_then_nothing() {
 #[tokio::test]
 async fn every_call_ends_in_time_and_says_that_the_outcome_is_unknown() {
     let node = Fake::default();
-    node.state.lock().unwrap().delay = Duration::from_secs(60);
+    node.state().delay = Duration::from_secs(60);
     let server = node.serve().await;
     let options = Options { timeout: Duration::from_millis(300), ..Options::default() };
     let client = client(&[&server.address], options);

@@ -2,17 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use coterie::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus, TargetHints};
 use coterie::api::calls::Calls;
 use coterie::api::{self, Settings};
+use coterie::client::{Client, Options};
 use coterie::metrics::Page;
 use coterie::proto::kv_client::KvClient;
 use coterie::protocol::control::{Agreed, Order, Refusal};
-use coterie::protocol::op::{Action, Failure, Op, Outcome, ReadOutcome, Receipt, VisibleSibling};
+use coterie::protocol::op::{
+    Action, Failure, Op, Outcome, ReadOutcome, Reason, Receipt, VisibleSibling,
+};
 use coterie::protocol::placement::{Member, Placement, View};
 use coterie::protocol::quorum::Consistency;
 use coterie::protocol::record::{Content, Record, Sibling, VersionVector};
@@ -27,13 +30,15 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tonic::transport::Channel;
 
+use crate::common::wait_until;
+
 pub const CLUSTER: ClusterId = ClusterId(7);
 pub const PARTITIONS: u16 = 16;
 
 /// A shared node: clones see the same.
 #[derive(Clone, Default)]
 pub struct Fake {
-    pub state: Arc<Mutex<State>>,
+    state: Arc<Mutex<State>>,
     /// Where the spans of requests go.
     pub traces: Traces,
     calls: Arc<Calls>,
@@ -79,6 +84,19 @@ pub struct Server {
     pub stop: oneshot::Sender<()>,
 }
 
+impl Server {
+    /// Spawns `serve` with a listener and its shutdown signal.
+    pub async fn start<F: Future<Output = ()> + Send + 'static>(
+        address: SocketAddr,
+        serve: impl FnOnce(TcpListener, oneshot::Receiver<()>) -> F,
+    ) -> Self {
+        let listener = TcpListener::bind(address).await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let (stop, stopped) = oneshot::channel();
+        Self { address, ended: tokio::spawn(serve(listener, stopped)), stop }
+    }
+}
+
 pub fn settings() -> Settings {
     Settings {
         value_bytes_max: 1000,
@@ -102,33 +120,53 @@ impl Fake {
     }
 
     pub async fn serve_at(&self, address: SocketAddr, settings: Settings) -> Server {
-        let listener = TcpListener::bind(address).await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let (stop, stopped) = oneshot::channel::<()>();
         let node = self.clone();
-        let ended = tokio::spawn(async move {
-            let shutdown = async {
-                let _ = stopped.await;
-            };
-            api::serve(listener, node, settings, shutdown).await.unwrap();
-        });
-        Server { address, ended, stop }
+        Server::start(address, |listener, stopped| async move {
+            api::serve(listener, node, settings, async { stopped.await.unwrap_or(()) })
+                .await
+                .unwrap();
+        })
+        .await
+    }
+
+    /// A server, and a generated client that is connected to it.
+    pub async fn serve_kv(&self) -> (Server, KvClient<Channel>) {
+        let server = self.serve().await;
+        let kv = kv(&server).await;
+        (server, kv)
+    }
+
+    /// A server, and a client of it with default options.
+    pub async fn serve_client(&self) -> (Server, Client) {
+        let server = self.serve().await;
+        let client = Client::connect([&server.address], Options::default()).unwrap();
+        (server, client)
+    }
+
+    pub fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap()
+    }
+
+    /// Makes operations fail, and scans of partitions from `first` on.
+    pub fn fail_scans(&self, first: u16, failure: Failure) {
+        let mut state = self.state();
+        (state.scans_fail_from, state.fails_with) = (Some(first), Some(failure));
     }
 
     pub fn failing(failure: Failure) -> Self {
         let fake = Self::default();
-        fake.state.lock().unwrap().fails_with = Some(failure);
+        fake.state().fails_with = Some(failure);
         fake
     }
 
     pub fn put(&self, key: &str, value: &str) {
         let op = Op::set(Key::new(key.to_owned()).unwrap(), value.to_owned().into(), QUORUM);
-        self.state.lock().unwrap().apply(&op);
+        self.state().apply(&op);
     }
 
     /// Adds a value that its writer had not seen the others for.
     pub fn put_sibling(&self, key: &str, value: &str) {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state();
         state.stamp += 1;
         let sibling = Sibling {
             dot: Dot::new(Actor(100 + state.stamp), Stamp(state.stamp << 16)),
@@ -141,7 +179,7 @@ impl Fake {
     }
 
     pub fn request_ids(&self) -> Vec<RequestId> {
-        let state = self.state.lock().unwrap();
+        let state = self.state();
         let id = |op: &Op| match &op.action {
             Action::Put(put) => put.request,
             Action::Get => None,
@@ -188,12 +226,12 @@ fn wall() -> u64 {
 impl Backend for Fake {
     async fn run(&self, op: Op, timeout: Duration, trace: Option<TraceContext>) -> Outcome {
         let delay = {
-            let mut state = self.state.lock().unwrap();
+            let mut state = self.state();
             state.begun += 1;
             state.delay
         };
         tokio::time::sleep(delay).await;
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state();
         state.asked.push((op.clone(), timeout, trace));
         let once = state.fail_once.remove(op.key.bytes());
         match once.or_else(|| state.fails_with.clone()) {
@@ -208,7 +246,7 @@ impl Backend for Fake {
         timeout: Duration,
         trace: Option<TraceContext>,
     ) -> Vec<Outcome> {
-        self.state.lock().unwrap().batches.push(ops.len());
+        self.state().batches.push(ops.len());
         let mut outcomes = Vec::new();
         for op in ops {
             outcomes.push(self.run(op, timeout, trace).await);
@@ -225,7 +263,7 @@ impl Backend for Fake {
         _: Consistency,
         _: Duration,
     ) -> Result<MergedPage, Failure> {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state();
         state.scans += 1;
         if state.scans_fail_from.is_some_and(|from| partition.0 >= from) {
             return Err(state.fails_with.clone().unwrap());
@@ -240,7 +278,7 @@ impl Backend for Fake {
     }
 
     fn cluster(&self) -> Option<(ClusterId, u16)> {
-        let unfounded = self.state.lock().unwrap().unfounded;
+        let unfounded = self.state().unfounded;
         (!unfounded).then_some((CLUSTER, PARTITIONS))
     }
 
@@ -258,7 +296,7 @@ impl Backend for Fake {
 
     /// The record is its own copy; what is under `damaged` is damaged, and kept for node-1 whole.
     async fn inspect(&self, view: Arc<View>, key: Key) -> Result<Inspection, ReadFailed> {
-        let state = self.state.lock().unwrap();
+        let state = self.state();
         if state.unreadable {
             return Err(ReadFailed);
         }
@@ -275,7 +313,7 @@ impl Backend for Fake {
     }
 
     async fn hints(&self, _: Duration) -> Result<HintsHeld, ReadFailed> {
-        if self.state.lock().unwrap().unreadable {
+        if self.state().unreadable {
             return Err(ReadFailed);
         }
         let target = NodeName::new("node-1").unwrap();
@@ -286,7 +324,7 @@ impl Backend for Fake {
 
     async fn order(&self, order: Order) -> Result<Agreed, Refusal> {
         let ends = {
-            let mut state = self.state.lock().unwrap();
+            let mut state = self.state();
             state.ordered.push(order);
             state.order_ends.clone()
         };
@@ -301,14 +339,14 @@ impl Backend for Fake {
     }
 
     fn status(&self) -> NodeStatus {
-        if let Some(status) = self.state.lock().unwrap().status.clone() {
+        if let Some(status) = self.state().status.clone() {
             return status;
         }
         let member = MemberStatus { name: "node-1".to_owned(), ..MemberStatus::default() };
         NodeStatus {
             name: "node-0".to_owned(),
             replicas: 3,
-            not_ready: self.state.lock().unwrap().not_ready.clone(),
+            not_ready: self.state().not_ready.clone(),
             members: vec![member],
             ..NodeStatus::default()
         }
@@ -323,7 +361,7 @@ impl Backend for Fake {
     }
 
     fn stuck(&self) -> Option<String> {
-        self.state.lock().unwrap().stuck.clone()
+        self.state().stuck.clone()
     }
 
     fn calls(&self) -> Arc<Calls> {
@@ -343,4 +381,36 @@ impl Backend for Fake {
 
 pub async fn kv(server: &Server) -> KvClient<Channel> {
     KvClient::connect(format!("http://{}", server.address)).await.unwrap()
+}
+
+pub async fn channel(server: &Server) -> Channel {
+    Channel::from_shared(format!("http://{}", server.address)).unwrap().connect().await.unwrap()
+}
+
+pub fn not_reached(maybe_applied: bool) -> Failure {
+    let names = |names: &[&str]| names.iter().map(|name| NodeName::new(name).unwrap()).collect();
+    Failure {
+        reason: Reason::QuorumNotReached,
+        needed: 2,
+        reached: names(&["node-0"]),
+        missing: names(&["node-1", "node-2"]),
+        maybe_applied,
+    }
+}
+
+pub async fn until_begun(node: &Fake, requests: usize) {
+    let begun = async || node.state().begun >= requests;
+    wait_until(Duration::from_secs(30), &format!("{requests} requests have not begun"), begun)
+        .await;
+}
+
+/// Independent nodes, each with a running server.
+pub async fn serve_many(count: usize) -> Vec<(Fake, Server)> {
+    let mut nodes = Vec::new();
+    for _ in 0..count {
+        let fake = Fake::default();
+        let server = fake.serve().await;
+        nodes.push((fake, server));
+    }
+    nodes
 }

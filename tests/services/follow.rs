@@ -1,20 +1,16 @@
 //! A client that learns of the other nodes.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use coterie::api::backend::{MemberStatus, NodeStatus};
 use coterie::client::{Client, Options};
 
-use crate::fake::{Fake, Server};
+use crate::common::wait_until;
+use crate::fake::{Fake, Server, serve_many};
 
 /// Nodes of one cluster that know of each other.
 async fn cluster(name: &str, count: usize) -> Vec<(Fake, Server)> {
-    let mut nodes = Vec::new();
-    for _ in 0..count {
-        let fake = Fake::default();
-        let server = fake.serve().await;
-        nodes.push((fake, server));
-    }
+    let nodes = serve_many(count).await;
     let addresses: Vec<String> = nodes.iter().map(|node| node.1.address.clone()).collect();
     tell(&nodes, name, &addresses);
     nodes
@@ -28,7 +24,7 @@ fn tell(nodes: &[(Fake, Server)], cluster: &str, addresses: &[String]) {
         ..MemberStatus::default()
     };
     for (fake, server) in nodes {
-        fake.state.lock().unwrap().status = Some(NodeStatus {
+        fake.state().status = Some(NodeStatus {
             node_id: format!("id of {}", server.address),
             cluster_id: cluster.to_owned(),
             members: addresses.iter().map(member).collect(),
@@ -41,27 +37,26 @@ fn client(address: &str, options: Options) -> Client {
     Client::connect([address], options).unwrap()
 }
 
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let began = Instant::now();
-    while !holds().await {
-        assert!(began.elapsed() < Duration::from_secs(5), "{what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+const WITHIN: Duration = Duration::from_secs(5);
+
+/// Reads until `holds`. No read may fail.
+async fn read_until(client: &Client, failure: &str, holds: impl Fn() -> bool) {
+    let attempt = async || {
+        client.get("k").await.unwrap();
+        holds()
+    };
+    wait_until(WITHIN, failure, attempt).await;
 }
 
 fn asked(node: &(Fake, Server)) -> bool {
-    !node.0.state.lock().unwrap().asked.is_empty()
+    !node.0.state().asked.is_empty()
 }
 
 #[tokio::test]
 async fn a_client_that_was_given_one_address_uses_all_nodes_and_survives_the_first() {
     let mut nodes = cluster("one", 3).await;
     let client = client(&nodes[0].1.address, Options::default());
-    until("the others are not used", async || {
-        client.get("k").await.unwrap();
-        nodes.iter().all(asked)
-    })
-    .await;
+    read_until(&client, "the others are not used", || nodes.iter().all(asked)).await;
     assert_eq!(client.addresses().len(), 3);
     drop(nodes.remove(0));
     for _ in 0..50 {
@@ -72,7 +67,7 @@ async fn a_client_that_was_given_one_address_uses_all_nodes_and_survives_the_fir
 /// Makes each node say whether the last one only relays requests.
 fn tell_relay(nodes: &[(Fake, Server)], relay: bool) {
     for (fake, _) in nodes {
-        let mut state = fake.state.lock().unwrap();
+        let mut state = fake.state();
         state.status.as_mut().unwrap().members.last_mut().unwrap().relay = relay;
     }
 }
@@ -83,8 +78,8 @@ async fn one_joining() -> (Vec<(Fake, Server)>, Client) {
     tell_relay(&nodes, true);
     let client = client(&nodes[0].1.address, Options::default());
     client.get("k").await.unwrap();
-    until("the others are not known", async || client.addresses().len() == 3).await;
-    nodes[0].0.state.lock().unwrap().asked.clear();
+    wait_until(WITHIN, "the others are not known", async || client.addresses().len() == 3).await;
+    nodes[0].0.state().asked.clear();
     (nodes, client)
 }
 
@@ -94,10 +89,13 @@ async fn a_node_that_would_only_relay_is_asked_when_no_other_answers() {
     for _ in 0..60 {
         client.get("k").await.unwrap();
     }
-    let turns = nodes.iter().map(|node| node.0.state.lock().unwrap().asked.len());
+    let turns = nodes.iter().map(|node| node.0.state().asked.len());
     assert_eq!(turns.collect::<Vec<_>>(), [30, 30, 0]);
     nodes.drain(..2);
-    until("the last is not used", async || client.get("k").await.is_ok() && asked(&nodes[0])).await;
+    wait_until(WITHIN, "the last is not used", async || {
+        client.get("k").await.is_ok() && asked(&nodes[0])
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -106,7 +104,10 @@ async fn a_node_that_has_joined_has_its_turns() {
     tell_relay(&nodes, false);
     // The client looks around sooner after a failure.
     drop(nodes.remove(1));
-    until("it is not used", async || client.get("k").await.is_ok() && asked(&nodes[1])).await;
+    wait_until(WITHIN, "it is not used", async || {
+        client.get("k").await.is_ok() && asked(&nodes[1])
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -132,11 +133,7 @@ async fn a_member_that_cannot_be_reached_or_is_of_another_cluster_is_not_used() 
     addresses.extend([gone, foreign[0].1.address.clone(), "0.0.0.0:7400".to_owned()]);
     tell(&nodes, "one", &addresses);
     let client = client(&nodes[0].1.address, Options::default());
-    until("the other is not used", async || {
-        client.get("k").await.unwrap();
-        asked(&nodes[1])
-    })
-    .await;
+    read_until(&client, "the other is not used", || asked(&nodes[1])).await;
     assert_eq!(client.addresses(), addresses[..2]);
     assert!(!asked(&foreign[0]));
 }
@@ -146,11 +143,7 @@ async fn a_node_that_the_caller_knows_by_another_name_is_not_counted_twice() {
     let nodes = cluster("one", 2).await;
     let port = nodes[0].1.address.rsplit_once(':').unwrap().1;
     let client = client(&format!("localhost:{port}"), Options::default());
-    until("the other is not used", async || {
-        client.get("k").await.unwrap();
-        asked(&nodes[1])
-    })
-    .await;
+    read_until(&client, "the other is not used", || asked(&nodes[1])).await;
     assert_eq!(client.addresses(), [format!("localhost:{port}"), nodes[1].1.address.clone()]);
 }
 
@@ -158,17 +151,9 @@ async fn a_node_that_the_caller_knows_by_another_name_is_not_counted_twice() {
 async fn who_is_a_member_no_longer_is_forgotten_soon_after_a_failure() {
     let mut nodes = cluster("one", 3).await;
     let client = client(&nodes[0].1.address, Options::default());
-    until("the others are not known", async || {
-        client.get("k").await.unwrap();
-        client.addresses().len() == 3
-    })
-    .await;
+    read_until(&client, "the others are not known", || client.addresses().len() == 3).await;
     let left: Vec<String> = nodes[..2].iter().map(|node| node.1.address.clone()).collect();
     tell(&nodes, "one", &left);
     drop(nodes.pop());
-    until("it is not forgotten", async || {
-        client.get("k").await.unwrap();
-        client.addresses() == left
-    })
-    .await;
+    read_until(&client, "it is not forgotten", || client.addresses() == left).await;
 }

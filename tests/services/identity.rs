@@ -10,18 +10,13 @@ use coterie::proto::{SetRequest, StatusRequest};
 use tonic::{Code, Request};
 use tonic_types::StatusExt;
 
-use crate::fake::{Fake, Server, kv, settings};
+use crate::fake::{Fake, Server, kv, serve_many, settings};
 
 type Node = (Fake, Server);
 
 /// Nodes with the IDs `{prefix}0`, `{prefix}1` and so on.
 async fn cluster(prefix: &str, count: usize) -> Vec<Node> {
-    let mut nodes = Vec::new();
-    for _ in 0..count {
-        let fake = Fake::default();
-        let server = fake.serve().await;
-        nodes.push((fake, server));
-    }
+    let nodes = serve_many(count).await;
     let ids: Vec<String> = (0..count).map(|at| format!("{prefix}{at}")).collect();
     introduce(&nodes, &ids);
     nodes
@@ -35,7 +30,7 @@ fn introduce(nodes: &[Node], ids: &[String]) {
         ..MemberStatus::default()
     };
     for ((fake, _), id) in nodes.iter().zip(ids) {
-        fake.state.lock().unwrap().status = Some(NodeStatus {
+        fake.state().status = Some(NodeStatus {
             node_id: id.clone(),
             cluster_id: "same".to_owned(),
             members: nodes.iter().zip(ids).map(member).collect(),
@@ -58,7 +53,7 @@ async fn hand_over((_, server): Node) -> Node {
 }
 
 fn requests((fake, _): &Node) -> usize {
-    let state = fake.state.lock().unwrap();
+    let state = fake.state();
     state.asked.len() + state.batches.len() + state.scans
 }
 

@@ -1,20 +1,19 @@
 //! Limits are counted, and do not lock out probes or health checks.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use coterie::api::Settings;
 use coterie::api::backend::Backend as _;
-use coterie::proto::GetRequest;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tonic::Code;
-use tonic::transport::Channel;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::fake::{Fake, Server, kv, settings};
+use crate::common::get;
+use crate::fake::{Fake, channel, kv, settings, until_begun};
 
 const WITHIN: Duration = Duration::from_secs(10);
 
@@ -26,28 +25,12 @@ pub fn reached(node: &Fake, limit: &str) -> u64 {
     value.unwrap_or_else(|| panic!("no {series} in:\n{text}")).parse().unwrap()
 }
 
-pub async fn channel(server: &Server) -> Channel {
-    Channel::from_shared(format!("http://{}", server.address)).unwrap().connect().await.unwrap()
-}
-
-pub async fn until_begun(node: &Fake, requests: usize) {
-    let start = Instant::now();
-    while node.state.lock().unwrap().begun < requests {
-        assert!(start.elapsed() < WITHIN, "{requests} requests have not begun");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
-
-fn get() -> GetRequest {
-    GetRequest { key: "k".into(), ..GetRequest::default() }
-}
-
 #[tokio::test]
 async fn a_refused_connection_is_counted() {
     let node = Fake::default();
     let server = node.serve_with(Settings { connections_max: 1, ..settings() }).await;
     let mut first = kv(&server).await;
-    first.get(get()).await.unwrap();
+    first.get(get("k")).await.unwrap();
     let before = reached(&node, "client_connections");
     let mut second = TcpStream::connect(&server.address).await.unwrap();
     assert_eq!(timeout(WITHIN, second.read(&mut [0; 8])).await.unwrap().unwrap(), 0);
@@ -57,17 +40,17 @@ async fn a_refused_connection_is_counted() {
 #[tokio::test]
 async fn a_full_connection_and_a_refused_request_are_counted() {
     let node = Fake::default();
-    node.state.lock().unwrap().delay = Duration::from_secs(60);
+    node.state().delay = Duration::from_secs(60);
     let server = node.serve_with(Settings { in_flight_max: 1024, ..settings() }).await;
     let before = [reached(&node, "connection_streams"), reached(&node, "requests_in_flight")];
     let shared = kv(&server).await;
     for _ in 0..1024 {
         let mut client = shared.clone();
-        tokio::spawn(async move { client.get(get()).await });
+        tokio::spawn(async move { client.get(get("k")).await });
     }
     until_begun(&node, 1024).await;
     assert!(reached(&node, "connection_streams") > before[0]);
-    assert_eq!(kv(&server).await.get(get()).await.unwrap_err().code(), Code::ResourceExhausted);
+    assert_eq!(kv(&server).await.get(get("k")).await.unwrap_err().code(), Code::ResourceExhausted);
     assert!(reached(&node, "requests_in_flight") > before[1]);
 }
 
@@ -95,7 +78,7 @@ async fn every_connection_can_watch_health_even_if_another_took_all_extra_watche
             let update = timeout(WITHIN, watch.message()).await.unwrap();
             assert_eq!(update.unwrap().unwrap().status(), expected);
         }
-        node.state.lock().unwrap().not_ready = Some("stopping".to_owned());
+        node.state().not_ready = Some("stopping".to_owned());
     }
 }
 

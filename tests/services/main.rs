@@ -5,6 +5,8 @@ mod admin_port;
 mod bad_input;
 mod batches;
 mod client;
+#[path = "../common/mod.rs"]
+mod common;
 mod fake;
 mod follow;
 mod gzip;

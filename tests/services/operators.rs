@@ -1,7 +1,6 @@
 //! What operators ask of one node: the ring, a key's place, and what is stored.
 
 use coterie::api::backend::{MemberStatus, NodeStatus};
-use coterie::client::{Client, Options};
 use coterie::proto::stored_copy::State;
 use coterie::proto::stored_sibling::Kind;
 use coterie::protocol::step::RepairReport;
@@ -10,14 +9,10 @@ use tonic::Code;
 
 use crate::fake::{Fake, PARTITIONS};
 
-fn client(address: &str) -> Client {
-    Client::connect([address], Options::default()).unwrap()
-}
-
 #[tokio::test]
 async fn the_ring_is_told_whole_and_its_counts_fit_its_table() {
-    let server = Fake::default().serve().await;
-    let ring = client(&server.address).ring(&server.address).await.unwrap();
+    let (server, client) = Fake::default().serve_client().await;
+    let ring = client.ring(&server.address).await.unwrap();
     assert_eq!((ring.name.as_str(), ring.replicas), ("node-0", 3));
     assert_eq!(ring.partitions, u32::from(PARTITIONS));
     assert_eq!(ring.homes.len(), 3 * usize::from(PARTITIONS));
@@ -31,8 +26,7 @@ async fn the_ring_is_told_whole_and_its_counts_fit_its_table() {
 
 #[tokio::test]
 async fn a_key_has_n_homes_and_all_others_as_fallbacks() {
-    let server = Fake::default().serve().await;
-    let client = client(&server.address);
+    let (server, client) = Fake::default().serve_client().await;
     let found = client.locate(&server.address, "key").await.unwrap();
     let partition = Key::new("key").unwrap().partition(PARTITIONS);
     assert_eq!(found.partition, u32::from(partition.0));
@@ -56,8 +50,7 @@ async fn an_inspection_tells_values_tombstones_damage_and_hints_apart() {
     node.put("key", "value");
     node.put_sibling("key", "another");
     node.put("damaged", "whole elsewhere");
-    let server = node.serve().await;
-    let client = client(&server.address);
+    let (server, client) = node.serve_client().await;
     let found = client.inspect(&server.address, "key").await.unwrap();
     let own = found.own.unwrap();
     assert_eq!((own.state(), own.siblings.len(), own.seen.len()), (State::Record, 2, 2));
@@ -78,11 +71,10 @@ async fn an_inspection_tells_values_tombstones_damage_and_hints_apart() {
 #[tokio::test]
 async fn a_store_that_cannot_be_read_is_an_error_and_never_nothing() {
     let node = Fake::default();
-    let server = node.serve().await;
-    let client = client(&server.address);
+    let (server, client) = node.serve_client().await;
     let held = client.hints(&server.address).await.unwrap();
     assert_eq!((held.targets[0].hints, held.targets[0].damaged, held.complete), (3, 1, false));
-    node.state.lock().unwrap().unreadable = true;
+    node.state().unreadable = true;
     let errors = [
         client.hints(&server.address).await.unwrap_err(),
         client.inspect(&server.address, "key").await.unwrap_err(),
@@ -95,7 +87,7 @@ async fn a_store_that_cannot_be_read_is_an_error_and_never_nothing() {
 #[tokio::test]
 async fn members_and_repair_are_told_by_themselves_as_the_status_tells_them() {
     let node = Fake::default();
-    node.state.lock().unwrap().status = Some(NodeStatus {
+    node.state().status = Some(NodeStatus {
         name: "node-0".to_owned(),
         members: vec![MemberStatus {
             name: "node-1".to_owned(),
@@ -112,8 +104,7 @@ async fn members_and_repair_are_told_by_themselves_as_the_status_tells_them() {
         rebuilding: Some("a disk was lost".to_owned()),
         ..NodeStatus::default()
     });
-    let server = node.serve().await;
-    let client = client(&server.address);
+    let (server, client) = node.serve_client().await;
     let status = client.status(&server.address).await.unwrap();
     let members = client.members(&server.address).await.unwrap();
     assert_eq!((members.name.as_str(), &members.members), ("node-0", &status.members));
@@ -130,9 +121,8 @@ async fn members_and_repair_are_told_by_themselves_as_the_status_tells_them() {
 #[tokio::test]
 async fn before_the_founding_there_is_no_ring_to_be_told() {
     let node = Fake::default();
-    node.state.lock().unwrap().unfounded = true;
-    let server = node.serve().await;
-    let client = client(&server.address);
+    node.state().unfounded = true;
+    let (server, client) = node.serve_client().await;
     let errors = [
         client.ring(&server.address).await.unwrap_err(),
         client.locate(&server.address, "key").await.unwrap_err(),

@@ -29,18 +29,12 @@ fn willing() -> Fake {
         weight,
         ..MemberStatus::default()
     };
-    let mut state = node.state.lock().unwrap();
+    let mut state = node.state();
     state.order_ends = Some(Ok(Agreed { placement: Some(MADE) }));
     let members = vec![member(2)];
     state.status = Some(NodeStatus { name: "node-0".to_owned(), members, ..NodeStatus::default() });
     drop(state);
     node
-}
-
-async fn serve(node: &Fake) -> (Server, Client) {
-    let server = node.serve().await;
-    let client = Client::connect([&server.address], Options::default()).unwrap();
-    (server, client)
 }
 
 /// The plan that node-4 joins, as it is applied.
@@ -54,11 +48,11 @@ async fn plan(client: &Client, server: &Server) -> ApplyRequest {
 #[tokio::test]
 async fn a_plan_is_ordered_on_the_version_that_it_was_made_on() {
     let node = willing();
-    let (server, client) = serve(&node).await;
+    let (server, client) = node.serve_client().await;
     let asked = plan(&client, &server).await;
     let agreed = client.apply(&server.address, asked.clone()).await.unwrap();
     assert_eq!((agreed.name.as_str(), agreed.tag.as_str()), ("node-0", "2:00000000000000ab"));
-    let ordered = node.state.lock().unwrap().ordered.remove(0);
+    let ordered = node.state().ordered.remove(0);
     let Order::Apply { expected, change } = ordered else { panic!("{ordered:?}") };
     assert_eq!(format!("{}:{:016x}", expected.number, expected.hash), asked.parent);
     assert_eq!((change.joins[0].name.as_str(), change.joins[0].weight), ("node-4", 2));
@@ -67,14 +61,14 @@ async fn a_plan_is_ordered_on_the_version_that_it_was_made_on() {
 #[tokio::test]
 async fn a_plan_of_another_version_or_with_another_outcome_is_not_ordered() {
     let node = willing();
-    let (server, client) = serve(&node).await;
+    let (server, client) = node.serve_client().await;
     let asked = plan(&client, &server).await;
     let stale = ApplyRequest { parent: "1:00000000000000aa".to_owned(), ..asked.clone() };
     let refused = client.apply(&server.address, stale).await.unwrap_err();
     assert_eq!((refused.code(), refused.reason()), (Code::Aborted, "PLAN_STALE"));
     assert!(refused.message().contains("create a new plan"), "{refused}");
     // Meanwhile who joins has been started with another weight.
-    node.state.lock().unwrap().status.as_mut().unwrap().members[0].weight = 3;
+    node.state().status.as_mut().unwrap().members[0].weight = 3;
     let refused = client.apply(&server.address, asked.clone()).await.unwrap_err();
     assert_eq!((refused.code(), refused.reason()), (Code::Aborted, "PLAN_STALE"));
     assert!(refused.message().contains("the zone or weight of a joining node"), "{refused}");
@@ -86,20 +80,20 @@ async fn a_plan_of_another_version_or_with_another_outcome_is_not_ordered() {
     let nothing = ApplyRequest { change: None, tag: String::new(), ..asked };
     let refused = client.apply(&server.address, nothing).await.unwrap_err();
     assert_eq!((refused.code(), refused.reason()), (Code::FailedPrecondition, "PLAN_REFUSED"));
-    assert!(node.state.lock().unwrap().ordered.is_empty());
+    assert!(node.state().ordered.is_empty());
 }
 
 #[tokio::test]
 async fn a_removal_has_no_version_yet_and_says_what_it_accepts() {
     let node = willing();
-    node.state.lock().unwrap().order_ends = Some(Ok(Agreed { placement: None }));
-    let (server, client) = serve(&node).await;
+    node.state().order_ends = Some(Ok(Agreed { placement: None }));
+    let (server, client) = node.serve_client().await;
     let asked =
         RemoveRequest { name: "node-3".to_owned(), force: true, ..RemoveRequest::default() };
     let agreed = client.remove(&server.address, asked).await.unwrap();
     assert_eq!(agreed.tag, "");
     let want = Order::Remove { name: name("node-3"), force: true, accept_loss: false };
-    assert_eq!(node.state.lock().unwrap().ordered, [want]);
+    assert_eq!(node.state().ordered, [want]);
     let refused = client.decommission(&server.address, "Not A Name").await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
 }
@@ -107,7 +101,7 @@ async fn a_removal_has_no_version_yet_and_says_what_it_accepts() {
 #[tokio::test]
 async fn every_refusal_is_told_with_a_code_a_name_and_what_to_do() {
     let node = willing();
-    let (server, client) = serve(&node).await;
+    let (server, client) = node.serve_client().await;
     let gone = || name("node-3");
     let tag = |number| PlacementTag { number, hash: 1 };
     let under_way = Refusal::UnderWay { newest: 2, waits: "; start node-2".to_owned() };
@@ -162,7 +156,7 @@ async fn every_refusal_is_told_with_a_code_a_name_and_what_to_do() {
             "start more members",
         ),
     ] {
-        node.state.lock().unwrap().order_ends = Some(Err(refusal));
+        node.state().order_ends = Some(Err(refusal));
         let told = client.decommission(&server.address, "node-3").await.unwrap_err();
         assert_eq!((told.code(), told.reason()), (code, reason), "{told}");
         assert!(told.message().contains(says) && told.outcome_is_known(), "{told}");
@@ -181,11 +175,11 @@ async fn an_order_without_an_answer_may_have_been_carried_out() {
         assert!(told.to_string().contains("outcome unknown"), "{told}");
     };
     let said = Refusal::NoAnswer(" (node-1 hears it)".to_owned());
-    node.state.lock().unwrap().order_ends = Some(Err(said));
+    node.state().order_ends = Some(Err(said));
     let told = client.decommission(&server.address, "node-3").await.unwrap_err();
     unknown(&told);
     assert!(told.message().contains("node-1 hears it") && told.is_an_answer(), "{told}");
-    node.state.lock().unwrap().order_ends = None;
+    node.state().order_ends = None;
     unknown(&client.decommission(&server.address, "node-3").await.unwrap_err());
     drop(server.stop);
     server.ended.await.unwrap();
@@ -204,7 +198,7 @@ async fn the_status_tells_how_far_a_change_is() {
         reachable: false,
         remedy: "start node-3".to_owned(),
     };
-    node.state.lock().unwrap().status.as_mut().unwrap().change = ChangeReport {
+    node.state().status.as_mut().unwrap().change = ChangeReport {
         live: vec!["1:aa".to_owned(), "2:ab".to_owned()],
         reads: "1:aa".to_owned(),
         all_acked: "2:ab".to_owned(),
@@ -217,7 +211,7 @@ async fn the_status_tells_how_far_a_change_is() {
         left: Waiting { ops: 1, reads: 2, exchanges: 3, hints: 4 },
         gave_way: None,
     };
-    let (server, client) = serve(&node).await;
+    let (server, client) = node.serve_client().await;
     let change = client.status(&server.address).await.unwrap().change.unwrap();
     assert_eq!((change.live.len(), change.reads.as_str()), (2, "1:aa"));
     assert_eq!((change.members, change.acked, change.synced, change.reading), (4, 4, 2, 0));
@@ -235,7 +229,7 @@ async fn who_waits_for_an_order_that_was_given_up_is_told_why_at_once() {
     let given_up = Some("add nodes first".to_owned());
     let gave_way = Some(GaveWay { version: MADE.to_string(), over: true, given_up });
     let change = ChangeReport { gave_way, ..ChangeReport::default() };
-    node.state.lock().unwrap().status.as_mut().unwrap().change = change;
+    node.state().status.as_mut().unwrap().change = change;
     let server = node.serve().await;
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_coterie"));
     command.args(["decommission", "node-3", "--wait", "--timeout", "30s"]);

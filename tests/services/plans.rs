@@ -1,7 +1,7 @@
 //! What a change of the ring would come to, as one node tells it.
 
 use coterie::api::backend::{MemberStatus, NodeStatus};
-use coterie::client::{Client, Error, Options};
+use coterie::client::Error;
 use coterie::proto::{NewWeight, NewZone, PlanRequest, PlanResponse, RingChange};
 use tonic::Code;
 
@@ -18,7 +18,7 @@ fn node() -> Fake {
         ..MemberStatus::default()
     };
     let node = Fake::default();
-    node.state.lock().unwrap().status = Some(NodeStatus {
+    node.state().status = Some(NodeStatus {
         name: "node-0".to_owned(),
         members: vec![
             member("node-0", "zone-node-0", true),
@@ -33,8 +33,7 @@ fn node() -> Fake {
 }
 
 async fn plan_of(node: &Fake, change: RingChange) -> Result<PlanResponse, Error> {
-    let server = node.serve().await;
-    let client = Client::connect([&server.address], Options::default()).unwrap();
+    let (server, client) = node.serve_client().await;
     let change = Some(change);
     let (partition_bytes, bytes_per_second) = (1_000, 1_000);
     let asked = PlanRequest { change, partition_bytes, bytes_per_second, ..PlanRequest::default() };
@@ -68,11 +67,10 @@ async fn a_plan_tells_what_moves_how_safe_it_is_and_how_long_it_takes() {
 #[tokio::test]
 async fn what_a_partition_holds_and_how_fast_it_moves_is_reckoned_by_the_node_unless_it_is_said() {
     let node = node();
-    if let Some(status) = &mut node.state.lock().unwrap().status {
+    if let Some(status) = &mut node.state().status {
         (status.partition_bytes, status.sync_bytes_per_second) = (500, 100);
     }
-    let server = node.serve().await;
-    let client = Client::connect([&server.address], Options::default()).unwrap();
+    let (server, client) = node.serve_client().await;
     let change = Some(RingChange { leaves: names(&["node-3"]), ..RingChange::default() });
     let asked = PlanRequest { change: change.clone(), ..PlanRequest::default() };
     let plan = client.plan(&server.address, asked.clone()).await.unwrap();
@@ -119,8 +117,7 @@ async fn a_zone_that_no_member_is_in_is_refused_unless_it_is_meant() {
 /// What it was to do is done, and so could not be done again: that is not what is to be told.
 #[tokio::test]
 async fn a_plan_that_was_carried_out_is_refused_as_stale_before_anything_else() {
-    let server = node().serve().await;
-    let client = Client::connect([&server.address], Options::default()).unwrap();
+    let (server, client) = node().serve_client().await;
     let change = Some(RingChange { joins: names(&["node-1"]), ..RingChange::default() });
     let parent = "1:00000000000000aa".to_owned();
     let asked = PlanRequest { change, parent, ..PlanRequest::default() };

@@ -3,17 +3,12 @@
 use std::time::Duration;
 
 use tonic::Code;
-use tonic::transport::Channel;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_reflection::pb::{v1, v1alpha};
 
-use crate::fake::{Fake, Server};
-
-async fn channel(server: &Server) -> Channel {
-    Channel::from_shared(format!("http://{}", server.address)).unwrap().connect().await.unwrap()
-}
+use crate::fake::{Fake, channel};
 
 #[tokio::test]
 async fn health_follows_readiness() {
@@ -29,7 +24,7 @@ async fn health_follows_readiness() {
     }
     assert_eq!(health.check(of("another")).await.unwrap_err().code(), Code::NotFound);
 
-    node.state.lock().unwrap().not_ready = Some("it starts".to_owned());
+    node.state().not_ready = Some("it starts".to_owned());
     let answer = health.check(of("")).await.unwrap().into_inner();
     assert_eq!(answer.status(), ServingStatus::NotServing);
     let change = tokio::time::timeout(Duration::from_secs(3), watch.message()).await.unwrap();

@@ -9,7 +9,8 @@ use coterie::protocol::op::{Failure, Reason};
 use coterie::types::Key;
 use tonic::Code;
 
-use crate::fake::{Fake, PARTITIONS, kv};
+use crate::common::scan_keys;
+use crate::fake::{Fake, PARTITIONS};
 
 fn filled() -> Fake {
     let node = Fake::default();
@@ -17,15 +18,6 @@ fn filled() -> Fake {
         node.put(&format!("{}-{i:03}", if i % 4 == 0 { "a" } else { "b" }), &format!("value {i}"));
     }
     node
-}
-
-async fn keys(client: &Client, options: ScanOptions) -> Vec<String> {
-    let (mut scan, mut keys) = (client.scan(options), vec![]);
-    while let Some(page) = scan.next().await.unwrap() {
-        let each = page.entries.iter().map(|entry| String::from_utf8_lossy(&entry.key).into());
-        keys.extend(each);
-    }
-    keys
 }
 
 fn in_order(keys: &[String]) -> bool {
@@ -36,19 +28,18 @@ fn in_order(keys: &[String]) -> bool {
 #[tokio::test]
 async fn a_walk_shows_every_live_key_once_by_partition_then_key() {
     let node = filled();
-    let server = node.serve().await;
-    let client = Client::connect([&server.address], Options::default()).unwrap();
+    let (_server, client) = node.serve_client().await;
     client.delete("a-000").await.unwrap();
     client.set_with("b-001", "gone", &expired()).await.unwrap();
     node.put_sibling("b-002", "the later value");
     tokio::time::sleep(Duration::from_millis(5)).await;
 
-    let all = keys(&client, ScanOptions::default()).await;
+    let all = scan_keys(&client, ScanOptions::default()).await;
     assert!(in_order(&all));
     assert_eq!(all.len(), 198);
     assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), 198);
     let prefix = ScanOptions { prefix: "a-".into(), ..ScanOptions::default() };
-    let some = keys(&client, prefix).await;
+    let some = scan_keys(&client, prefix).await;
     assert!(in_order(&some) && some.len() == 49 && some.iter().all(|key| key.starts_with("a-")));
 
     let prefix = ScanOptions { prefix: "b-002".into(), ..ScanOptions::default() };
@@ -67,12 +58,7 @@ fn expired() -> coterie::client::WriteOptions {
 #[tokio::test]
 async fn a_walk_that_fails_goes_on_at_another_node_where_it_was() {
     let node = filled();
-    let failure = Failure::before(Reason::QuorumNotReached);
-    {
-        let mut state = node.state.lock().unwrap();
-        state.scans_fail_from = Some(9);
-        state.fails_with = Some(failure);
-    }
+    node.fail_scans(9, Failure::before(Reason::QuorumNotReached));
     let server = node.serve().await;
     let options = Options { attempts: 1, ..Options::default() };
     let client = Client::connect([&server.address], options).unwrap();
@@ -87,11 +73,11 @@ async fn a_walk_that_fails_goes_on_at_another_node_where_it_was() {
     assert!(!scan.page_token().is_empty());
 
     // The token holds on another server of the cluster, as after a restart.
-    node.state.lock().unwrap().scans_fail_from = None;
+    node.state().scans_fail_from = None;
     let other = node.serve().await;
     let client = Client::connect([&other.address], Options::default()).unwrap();
     let page_token = scan.page_token().clone();
-    let rest = keys(&client, ScanOptions { page_token, ..ScanOptions::default() }).await;
+    let rest = scan_keys(&client, ScanOptions { page_token, ..ScanOptions::default() }).await;
     let mut all: Vec<String> =
         before.iter().map(|entry| String::from_utf8_lossy(&entry.key).into()).collect();
     assert!(!all.is_empty() && !rest.is_empty());
@@ -110,14 +96,9 @@ async fn a_walk_that_fails_goes_on_at_another_node_where_it_was() {
 #[tokio::test]
 async fn a_walk_on_a_node_that_stops_says_so_and_not_that_there_is_no_cluster() {
     let node = filled();
-    {
-        let mut state = node.state.lock().unwrap();
-        state.scans_fail_from = Some(0);
-        state.fails_with = Some(Failure::before(Reason::NotFounded));
-        state.not_ready = Some("it is stopping".to_owned());
-    }
-    let server = node.serve().await;
-    let mut kv = kv(&server).await;
+    node.fail_scans(0, Failure::before(Reason::NotFounded));
+    node.state().not_ready = Some("it is stopping".to_owned());
+    let (_server, mut kv) = node.serve_kv().await;
     let mut pages = kv.scan(ScanRequest::default()).await.unwrap().into_inner();
     let status = pages.message().await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable);
@@ -128,10 +109,8 @@ async fn a_walk_on_a_node_that_stops_says_so_and_not_that_there_is_no_cluster() 
 #[tokio::test]
 async fn a_token_that_is_damaged_or_foreign_is_refused() {
     let node = filled();
-    node.state.lock().unwrap().scans_fail_from = Some(9);
-    node.state.lock().unwrap().fails_with = Some(Failure::before(Reason::Overloaded));
-    let server = node.serve().await;
-    let mut kv = kv(&server).await;
+    node.fail_scans(9, Failure::before(Reason::Overloaded));
+    let (_server, mut kv) = node.serve_kv().await;
     let mut pages = kv.scan(ScanRequest::default()).await.unwrap().into_inner();
     let token = pages.message().await.unwrap().unwrap().page_token;
     for at in 0..token.len() {
@@ -150,12 +129,11 @@ async fn a_client_that_goes_away_ends_its_walk() {
     for i in 0..4000 {
         node.put(&format!("key {i}"), &"x".repeat(1000));
     }
-    let server = node.serve().await;
-    let mut kv = kv(&server).await;
+    let (_server, mut kv) = node.serve_kv().await;
     let mut pages = kv.scan(ScanRequest::default()).await.unwrap().into_inner();
     pages.message().await.unwrap().unwrap();
     drop((pages, kv));
-    let scans = || node.state.lock().unwrap().scans;
+    let scans = || node.state().scans;
     for _ in 0..100 {
         let before = scans();
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -170,8 +148,7 @@ async fn a_client_that_goes_away_ends_its_walk() {
 #[tokio::test]
 async fn a_walk_shows_siblings_contexts_and_expiry_like_a_get_if_asked_to() {
     let node = Fake::default();
-    let server = node.serve().await;
-    let client = Client::connect([&server.address], Options::default()).unwrap();
+    let (_server, client) = node.serve_client().await;
     node.put_sibling("k", "one");
     node.put_sibling("k", "two");
     let ttl = Some(Duration::from_secs(60));
@@ -211,15 +188,13 @@ async fn a_walk_shows_siblings_contexts_and_expiry_like_a_get_if_asked_to() {
 #[tokio::test]
 async fn a_token_goes_on_only_with_its_own_prefix() {
     let node = filled();
-    node.state.lock().unwrap().scans_fail_from = Some(9);
-    node.state.lock().unwrap().fails_with = Some(Failure::before(Reason::Overloaded));
-    let server = node.serve().await;
-    let mut kv = kv(&server).await;
+    node.fail_scans(9, Failure::before(Reason::Overloaded));
+    let (_server, mut kv) = node.serve_kv().await;
     let request =
         |prefix: &'static str| ScanRequest { prefix: prefix.into(), ..Default::default() };
     let mut pages = kv.scan(request("a-")).await.unwrap().into_inner();
     let page_token = pages.message().await.unwrap().unwrap().page_token;
-    node.state.lock().unwrap().scans_fail_from = None;
+    node.state().scans_fail_from = None;
     for prefix in ["", "a", "a-0", "b-"] {
         let again = ScanRequest { page_token: page_token.clone(), ..request(prefix) };
         let status = kv.scan(again).await.unwrap_err();

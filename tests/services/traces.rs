@@ -18,7 +18,7 @@ use opentelemetry_sdk::trace::{SdkTracerProvider, SpanData, SpanExporter};
 use tonic::transport::Channel;
 use tonic::{Code, Request};
 
-use crate::fake::{Fake, Server, kv, settings};
+use crate::fake::{Fake, Server, kv, not_reached, settings, until_begun};
 
 const SEEN_WITHIN: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
@@ -100,7 +100,7 @@ async fn what_is_turned_away_leaves_a_span_though_nobody_chose_it() {
     }
 
     let node = Fake::default();
-    node.state.lock().unwrap().unfounded = true;
+    node.state().unfounded = true;
     let (kept, _, server) = traced(node, settings(), 0.0).await;
     let codes = one_of_each(&mut kv(&server).await).await;
     assert_eq!(codes, [Code::Unavailable; 5]);
@@ -135,11 +135,7 @@ async fn a_walk_is_traced_to_its_end() {
     let spans = kept.when(1).await;
     assert_eq!((spans[0].name.as_ref(), failed(&spans[0])), ("coterie.v1.Kv/Scan", false));
 
-    {
-        let mut state = node.state.lock().unwrap();
-        state.scans_fail_from = Some(1);
-        state.fails_with = Some(crate::client::not_reached(false));
-    }
+    node.fail_scans(1, not_reached(false));
     let mut walk = kv.scan(ScanRequest::default()).await.unwrap().into_inner();
     while walk.message().await.is_ok() {}
     let spans = kept.when(2).await;
@@ -189,16 +185,12 @@ async fn what_a_client_does_not_wait_for_ends_as_cancelled() {
     drop(walk);
     kept.when(1).await;
 
-    node.state.lock().unwrap().delay = Duration::from_secs(600);
+    node.state().delay = Duration::from_secs(600);
     let key = bytes::Bytes::from_static(b"k");
     let mut kv = kv(&server).await;
     let get = GetRequest { key, ..GetRequest::default() };
     let call = tokio::spawn(async move { kv.get(get).await });
-    let began = Instant::now();
-    while node.state.lock().unwrap().begun == 0 {
-        assert!(began.elapsed() < SEEN_WITHIN, "the call does not arrive");
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+    until_begun(&node, 1).await;
     call.abort();
     let spans = kept.when(2).await;
     for (span, method) in spans.iter().zip(["coterie.v1.Kv/Scan", "coterie.v1.Kv/Get"]) {
@@ -231,7 +223,7 @@ async fn a_call_is_a_span_of_the_client_within_its_callers_and_the_state_of_the_
     let served = kept.when(1).await.remove(0);
     assert_eq!(served.parent_span_id, called.span_context.span_id());
     assert_eq!(*served.span_context.trace_state(), state);
-    let told = node.state.lock().unwrap().asked.pop().unwrap().2.unwrap();
+    let told = node.state().asked.pop().unwrap().2.unwrap();
     assert_eq!(SpanId::from(told.span), served.span_context.span_id());
 
     let mut request = Request::new(GetRequest { key: "k".into(), ..GetRequest::default() });

@@ -52,8 +52,7 @@ async fn a_wrong_clock_hides_no_key_after_a_jump_or_a_restart() {
     let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
     let disks = disks_of(&mut cluster);
     cluster.tell_all("[collection]\ninterval = \"0s\"\n");
-    (0..3).for_each(|node| cluster.spawn(node));
-    cluster.wait_ready().await;
+    cluster.start_nodes(0..3).await;
     for (key, ttl) in [("live", Duration::from_secs(3_600)), ("expired", Duration::from_millis(1))]
     {
         let consistency = Some(Consistency::All);
@@ -71,8 +70,7 @@ async fn a_wrong_clock_hides_no_key_after_a_jump_or_a_restart() {
 
     cluster.kill(WRONG);
     disks[WRONG].wall_clock(SKEW_MS);
-    cluster.spawn(WRONG);
-    cluster.wait_ready().await;
+    cluster.start_nodes([WRONG]).await;
     assert_reads_are_right(&cluster).await;
     cluster.assert_running();
 }

@@ -26,10 +26,8 @@ async fn on_disks(durability: &str, mistake: Option<&str>) -> (Cluster, Vec<Disk
         let place = cluster.place_mut(node);
         place.more = format!("[storage]\ndurability = \"{durability}\"\n");
         place.environment.extend(mistake.map(|name| ("COTERIE_SEEDED_DEFECT", name.into())));
-        cluster.spawn(node);
     }
-    cluster.wait_ready().await;
-    (cluster, disks)
+    (cluster.run().await, disks)
 }
 
 /// The power of all nodes fails, and comes back.
@@ -57,10 +55,7 @@ async fn a_power_cut_of_all_nodes_takes_no_acknowledged_write() {
     load.progress(WRITES).await;
     let history = load.stop().await;
     assert!(disks.iter().all(|disk| disk.syncs() > 100), "the layer was not there");
-    cluster.wait_without_hints().await;
-    history.assert_nothing_lost(&cluster).await;
-    history.assert_each_holds_all(&cluster).await;
-    cluster.assert_running();
+    history.assert_converged(&mut cluster).await;
 }
 
 /// Cuts the power of all nodes until acknowledged writes are gone: how many of how many.
@@ -85,8 +80,7 @@ async fn loses_once(cluster: &mut Cluster, disks: &[Disk], tag: &str) -> (usize,
         disk.lie(false);
         disk.cut(Cut::All);
     }
-    (0..3).for_each(|node| cluster.spawn(node));
-    cluster.wait_ready().await;
+    cluster.start_nodes(0..3).await;
     (history.lost(cluster, 0).await, history.acknowledged().len())
 }
 

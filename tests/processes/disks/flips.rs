@@ -16,7 +16,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::cluster::{Cluster, LOOK_EVERY, address, folder, new_place};
-use crate::folders::assert_says;
+use crate::common::{assert_says, wait_until};
 use crate::process::{copy_folder, coterie, files_of};
 
 /// Values of which some tens make the engine write tables.
@@ -177,11 +177,8 @@ async fn decides(cluster: &mut Cluster) -> Option<String> {
 
 /// The cluster's name is noted beside the data up to a second after the founding, and no request waits for that.
 async fn wait_for_note(data: &Path) {
-    let began = std::time::Instant::now();
-    while !data.join("CLUSTER").exists() {
-        assert!(began.elapsed() < DECIDES_WITHIN, "the cluster's name was never noted");
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+    let noted = async || data.join("CLUSTER").exists();
+    wait_until(DECIDES_WITHIN, "the cluster's name was never noted", noted).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -243,8 +240,7 @@ async fn a_damaged_file_of_any_kind_is_refused_or_left_to_the_other_homes_and_lo
             keys.push(key);
         }
     }
-    cluster.spawn(0);
-    cluster.wait_ready().await;
+    cluster.start_nodes([0]).await;
     cluster.wait_without_hints().await;
     for node in 0..3 {
         assert_right(&cluster, node, &keys, "all of it").await;

@@ -5,12 +5,11 @@ use std::time::{Duration, Instant};
 
 use super::power::{Cut, disks_of};
 use crate::cluster::{Cluster, http_get, refuses};
-use crate::folders::assert_says;
-use crate::load::{Load, once_more_elsewhere};
+use crate::common::assert_says;
+use crate::impostors::stops;
+use crate::load::Load;
 use crate::turn;
 
-/// A node whose disk has failed has stopped by itself within this.
-const STOPS_WITHIN: Duration = Duration::from_secs(30);
 /// What a slow disk takes for a sync.
 const SLOW_SYNC: Duration = Duration::from_millis(20);
 /// How far a clock jumps: five minutes, many times `clock.max_skew`.
@@ -20,68 +19,41 @@ const JUMP_MS: i64 = 300_000;
 async fn cluster() -> (Cluster, Vec<super::power::Disk>) {
     let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
     let disks = disks_of(&mut cluster);
-    (0..3).for_each(|node| cluster.spawn(node));
-    cluster.wait_ready().await;
-    (cluster, disks)
-}
-
-/// Node 1 ends by itself, for a reason that it says.
-async fn stops(cluster: &mut Cluster, parts: &[&str]) {
-    let mut process = cluster.take(1);
-    let ended = process.end_within(STOPS_WITHIN).await;
-    let said = cluster.place(1).log_text();
-    let status = ended.unwrap_or_else(|| panic!("node-1 goes on, and said:\n{said}"));
-    assert_eq!(status.code(), Some(1), "{said}");
-    assert!(!said.contains("panicked"), "{said}");
-    assert_says(&said, parts);
+    (cluster.run().await, disks)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_disk_fails_to_sync_stops_and_comes_back_with_what_it_had() {
     let (mut cluster, disks) = cluster().await;
-    let load = Load::start(&cluster.client(once_more_elsewhere()), "sync");
-    load.progress(80).await;
+    let load = Load::warm(&cluster, "sync", 80).await;
     let began = Instant::now();
     disks[1].fail_syncs(true);
-    stops(&mut cluster, &["the store failed"]).await;
+    stops(&mut cluster.take(1), cluster.place(1), &["the store failed"]).await;
     load.progress(80).await;
     // What was written and not synced may be there or not.
     disks[1].fail_syncs(false);
     disks[1].cut(Cut::BySeed(1));
-    cluster.spawn(1);
-    cluster.wait_ready().await;
-    let history = load.stop().await;
-    history.assert_no_failure(began);
-    cluster.wait_without_hints().await;
-    history.assert_nothing_lost(&cluster).await;
-    history.assert_each_holds_all(&cluster).await;
-    cluster.assert_running();
+    cluster.start_nodes([1]).await;
+    let history = load.stop_without_failure(began).await;
+    history.assert_converged(&mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_disk_fills_up_in_mid_write_stops_and_goes_on_once_there_is_room() {
     let (mut cluster, disks) = cluster().await;
-    let load = Load::start(&cluster.client(once_more_elsewhere()), "full");
-    load.progress(80).await;
+    let load = Load::warm(&cluster, "full", 80).await;
     let began = Instant::now();
     // Room for some batches, and for a part of the last one.
     disks[1].room(Some(20_001));
-    stops(&mut cluster, &["the store failed"]).await;
+    stops(&mut cluster.take(1), cluster.place(1), &["the store failed"]).await;
     load.progress(80).await;
     // Still full: it does not start, says so, and spoils nothing.
     disks[1].room(Some(0));
-    let (code, said) = refuses(cluster.place(1)).await;
-    assert_eq!(code, 1, "{said}");
-    assert_says(&said, &["No space left on device"]);
+    refuses(cluster.place(1), 1, &["No space left on device"]).await;
     disks[1].room(None);
-    cluster.spawn(1);
-    cluster.wait_ready().await;
-    let history = load.stop().await;
-    history.assert_no_failure(began);
-    cluster.wait_without_hints().await;
-    history.assert_nothing_lost(&cluster).await;
-    history.assert_each_holds_all(&cluster).await;
-    cluster.assert_running();
+    cluster.start_nodes([1]).await;
+    let history = load.stop_without_failure(began).await;
+    history.assert_converged(&mut cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -91,8 +63,7 @@ async fn below_the_least_free_space_a_node_refuses_values_and_serves_reads_and_d
     client.set("before", "there").await.unwrap();
     cluster.kill(0);
     cluster.place_mut(0).more = "[storage]\nmin_free = \"1000TiB\"\n".to_owned();
-    cluster.spawn(0);
-    cluster.wait_ready().await;
+    cluster.start_nodes([0]).await;
     let refused = client.set("after", "not there").await.unwrap_err().to_string();
     let why = ["disk is full (storage.min_free)", "missing node-0", "outcome unknown"];
     assert_says(&refused, &why);
@@ -111,8 +82,7 @@ async fn below_the_least_free_space_a_node_refuses_values_and_serves_reads_and_d
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_syncs_slow_writes_down_and_fail_none() {
     let (mut cluster, disks) = cluster().await;
-    let load = Load::start(&cluster.client(once_more_elsewhere()), "slow");
-    load.progress(80).await;
+    let load = Load::warm(&cluster, "slow", 80).await;
     disks.iter().for_each(|disk| disk.slow_syncs(SLOW_SYNC));
     let began = Instant::now();
     load.progress(200).await;
@@ -130,8 +100,7 @@ async fn slow_syncs_slow_writes_down_and_fail_none() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_clock_that_jumps_five_minutes_either_way_fails_no_request_and_loses_nothing() {
     let (mut cluster, disks) = cluster().await;
-    let load = Load::start(&cluster.client(once_more_elsewhere()), "clock");
-    load.progress(80).await;
+    let load = Load::warm(&cluster, "clock", 80).await;
     let began = Instant::now();
     let client = cluster.client_of(1);
     for (round, jump) in [JUMP_MS, 0, -JUMP_MS, 0].into_iter().enumerate() {
@@ -145,17 +114,11 @@ async fn a_clock_that_jumps_five_minutes_either_way_fails_no_request_and_loses_n
     }
     // A restart at the wrong time: the clock goes on above its last value.
     disks[1].wall_clock(-JUMP_MS);
-    cluster.kill(1);
-    cluster.spawn(1);
-    cluster.wait_ready().await;
+    cluster.restart(1).await;
     client.set("overwritten", "after the restart").await.unwrap();
     let read = cluster.client_of(2).get("overwritten").await.unwrap();
     assert_eq!(read.unwrap().value, "after the restart");
     load.progress(60).await;
-    let history = load.stop().await;
-    history.assert_no_failure(began);
-    cluster.wait_without_hints().await;
-    history.assert_nothing_lost(&cluster).await;
-    history.assert_each_holds_all(&cluster).await;
-    cluster.assert_running();
+    let history = load.stop_without_failure(began).await;
+    history.assert_converged(&mut cluster).await;
 }

@@ -1,0 +1,42 @@
+//! Helpers shared by the process tests and the service tests.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use coterie::client::{Client, ScanOptions};
+use coterie::proto::{GetRequest, SetRequest};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Polls until `holds`. Panics with `failure` once `limit` has passed.
+pub async fn wait_until(limit: Duration, failure: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let began = Instant::now();
+    while !holds().await {
+        assert!(began.elapsed() < limit, "{failure}");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[track_caller]
+pub fn assert_says(said: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(said.contains(part), "`{part}` is not in:\n{said}");
+    }
+}
+
+pub fn get(key: impl Into<Bytes>) -> GetRequest {
+    GetRequest { key: key.into(), ..GetRequest::default() }
+}
+
+pub fn set(key: impl Into<Bytes>, value: impl Into<Bytes>) -> SetRequest {
+    SetRequest { key: key.into(), value: value.into(), ..SetRequest::default() }
+}
+
+/// The keys of a complete scan, in the order returned.
+pub async fn scan_keys(client: &Client, options: ScanOptions) -> Vec<String> {
+    let (mut scan, mut keys) = (client.scan(options), Vec::new());
+    while let Some(page) = scan.next().await.unwrap() {
+        keys.extend(page.entries.iter().map(|e| String::from_utf8_lossy(&e.key).into_owned()));
+    }
+    keys
+}
