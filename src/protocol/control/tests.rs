@@ -28,6 +28,13 @@ fn founded(seed: u64, count: usize) -> World {
     world
 }
 
+/// A cluster whose nodes have stored each other's addresses.
+fn settled(seed: u64, count: usize) -> World {
+    let mut world = founded(seed, count);
+    world.run_ms(3_000);
+    world
+}
+
 #[test]
 fn three_and_five_founders_found_one_cluster_unanimously() {
     for count in [1, 2, 3, 5] {
@@ -59,7 +66,7 @@ fn founding_survives_loss_and_duplication_of_datagrams() {
         let mut world = World::cluster(seed, 5);
         (world.loss, world.duplication) = (0.3, 0.5);
         world.start_all();
-        assert!(world.run_until(10_000, |w| w.all_founded() && w.all_alive()).is_some());
+        world.reach(10_000, |w| w.all_founded() && w.all_alive());
     }
 }
 
@@ -70,11 +77,11 @@ fn nothing_is_founded_while_a_founder_is_missing() {
     world.start(1);
     world.run_ms(60_000);
     assert!(world.nodes.iter().all(|node| node.view.is_none() && node.disk.len() < 3));
-    let waits = world.nodes[0].control.as_ref().unwrap().not_ready();
+    let waits = world.control(0).not_ready();
     assert_eq!(waits.as_deref(), Some("waiting for initial members node-2"));
     assert_eq!(world.report(0).cluster_id, "");
     world.start(2);
-    assert!(world.run_until(FOUNDING_MS, World::all_founded).is_some());
+    world.reach(FOUNDING_MS, World::all_founded);
 }
 
 #[test]
@@ -82,8 +89,7 @@ fn a_founder_with_an_emptied_disk_promises_the_same_again() {
     let mut world = World::cluster(2, 3);
     world.nodes[1].persist_delay = 3_000_000;
     world.start_all();
-    let promised = |w: &World| w.nodes[0].disk.contains_key(&b"control/promise"[..]);
-    assert!(world.run_until(2_000, promised).is_some());
+    world.reach(2_000, |w| w.nodes[0].disk.contains_key(&b"control/promise"[..]));
     let old = world.nodes[0].id;
     world.kill(0);
     world.wipe(0);
@@ -107,19 +113,19 @@ fn founders_whose_configurations_differ_wait_and_say_who() {
     assert!(world.nodes.iter().all(|node| node.view.is_none()));
     let named = |line: &String| line.contains("node-2 proposes a different placement");
     assert_eq!(world.nodes[0].log.iter().filter(|line| named(line)).count(), 1);
-    let waits = world.nodes[0].control.as_ref().unwrap().not_ready().unwrap();
+    let waits = world.control(0).not_ready().unwrap();
     assert!(waits.contains("node-2") && !waits.contains("node-1"), "{waits}");
     // Set right, all is well.
     world.kill(2);
     world.nodes[2].config.replicas = 3;
     world.start(2);
-    assert!(world.run_until(FOUNDING_MS, World::all_founded).is_some());
+    world.reach(FOUNDING_MS, World::all_founded);
 }
 
 #[test]
 fn a_restart_with_durable_state_serves_at_once_with_all_others_down() {
     let mut world = founded(4, 3);
-    let cluster = world.nodes[0].view.as_ref().unwrap().cluster;
+    let cluster = world.view(0).cluster;
     world.run_ms(3_000);
     (0..3).for_each(|index| world.kill(index));
     world.start(1);
@@ -130,23 +136,21 @@ fn a_restart_with_durable_state_serves_at_once_with_all_others_down() {
     world.run_ms(5_000);
     assert_eq!(world.nodes[1].conditions, Conditions::default(), "not confirmed by a majority");
     world.start(0);
-    let confirmed = |w: &World| w.nodes[1].conditions.confirmed;
-    assert!(world.run_until(2_000, confirmed).is_some());
+    world.reach(2_000, |w| w.nodes[1].conditions.confirmed);
 }
 
 #[test]
 fn a_joiner_adopts_the_cluster_of_its_name_and_is_no_home() {
     let mut world = founded(5, 3);
-    let founders: Vec<_> = (0..3).map(|i| name(&format!("node-{i}"))).collect();
-    let joiner = world.add("extra", "demo", &founders, &[address(1)]);
+    let joiner = world.add_node("extra", &[address(1)]);
     world.start(joiner);
-    assert!(world.run_until(FOUNDING_MS, |w| w.all_founded() && w.all_alive()).is_some());
-    let view = world.nodes[joiner].view.as_ref().unwrap();
+    world.reach(FOUNDING_MS, |w| w.all_founded() && w.all_alive());
+    let view = world.view(joiner);
     assert_eq!(view.newest().my_member(), None);
     assert_eq!(view.newest().placement.members.len(), 3);
     world.run_ms(5_000);
     let id = world.nodes[joiner].id;
-    assert_eq!(world.nodes[0].view.as_ref().unwrap().name_of(id), Some(&name("extra")));
+    assert_eq!(world.view(0).name_of(id), Some(&name("extra")));
 }
 
 #[test]
@@ -184,7 +188,7 @@ fn two_clusters_of_one_name_and_different_ids_never_merge() {
     }
     (0..3).for_each(|a| (3..6).for_each(|b| world.cut(a, b)));
     world.start_all();
-    assert!(world.run_until(FOUNDING_MS, World::all_founded).is_some());
+    world.reach(FOUNDING_MS, World::all_founded);
     world.heal();
     world.run_ms(30_000);
     let clusters: Vec<_> = world.nodes.iter().map(|n| n.view.as_ref().unwrap().cluster).collect();
@@ -208,11 +212,9 @@ fn a_broken_stream_makes_a_node_unreachable_at_once_and_gossip_follows_within_8_
             living.map(|node| node.reachable[&id]).all(|up| !up)
         };
         assert!(world.run_until(200, unreachable).is_some(), "within 200 ms");
-        let took = world.run_until(8_000, |w| w.all_say(1, MemberState::Down));
-        assert!(took.is_some(), "{:?}", world.states());
+        world.reach(8_000, |w| w.all_say(1, MemberState::Down));
         world.start(1);
-        let back = world.run_until(3_000, |w| w.all_say(1, MemberState::Alive) && w.all_alive());
-        assert!(back.is_some(), "{:?}", world.states());
+        world.reach(3_000, |w| w.all_say(1, MemberState::Alive) && w.all_alive());
         assert!(world.nodes[0].reachable[&id]);
         let report = world.report(0);
         let member = report.members.iter().find(|m| m.name == "node-1").unwrap();
@@ -225,15 +227,13 @@ fn a_broken_stream_makes_a_node_unreachable_at_once_and_gossip_follows_within_8_
 #[test]
 fn a_cluster_cut_to_single_nodes_heals_by_itself() {
     for seed in 20..25 {
-        let mut world = founded(seed, 5);
-        world.run_ms(3_000);
+        let mut world = settled(seed, 5);
         world.isolate_all();
         let down = |w: &World| w.states().iter().all(|&(.., state)| state == MemberState::Down);
-        assert!(world.run_until(60_000, down).is_some(), "{:?}", world.states());
+        world.reach(60_000, down);
         world.run_ms(60_000);
         world.heal();
-        let took = world.run_until(20_000, World::all_alive);
-        assert!(took.is_some(), "{:?}", world.states());
+        world.reach(20_000, World::all_alive);
         world.run_ms(10_000);
         assert!(world.all_alive(), "and stays so: {:?}", world.states());
         let up = |node: &net::Node| node.reachable.values().all(|&up| up);
@@ -248,8 +248,7 @@ fn the_same_seed_gives_the_same_effects() {
         (world.loss, world.duplication) = (0.1, 0.1);
         world.start_all();
         world.run_ms(10_000);
-        world.kill(2);
-        world.run_ms(10_000);
+        world.kill_for(2, 10_000);
         world.start(2);
         world.run_ms(10_000);
         world.trace
@@ -289,7 +288,7 @@ fn what_a_peer_announced_is_durable_within_a_second() {
         let mark = w.nodes[1].disk.get(key.as_slice()).map(|mark| mark[16..24].to_vec());
         mark == Some(number.to_le_bytes().to_vec())
     };
-    assert!(world.run_until(1_000, kept).is_some());
+    world.reach(1_000, kept);
     let notes = world.nodes[1].notes;
     for _ in 0..100 {
         world.write(0);
@@ -306,7 +305,6 @@ fn a_killed_process_among_ten_is_known_dead_in_5_s_however_probes_fall() {
         let mut world = founded(seed, 10);
         world.run_ms(5_000);
         world.kill(7);
-        let took = world.run_until(5_000, |w| w.all_say(7, MemberState::Down));
-        assert!(took.is_some(), "{:?}", world.states());
+        world.reach(5_000, |w| w.all_say(7, MemberState::Down));
     }
 }

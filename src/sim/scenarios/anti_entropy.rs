@@ -3,13 +3,12 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use super::support::values;
+use super::support::{values, write};
 use crate::protocol::message::{DataMessage, SyncAsk};
-use crate::protocol::op::{Action, Op, Outcome, Put};
+use crate::protocol::op::{Outcome, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::step::Tuning;
 use crate::sim::{Scenario, Tap};
-use crate::types::Key;
 
 /// From one round of comparisons to the next, in milliseconds.
 const ROUND: u64 = 5_000;
@@ -77,8 +76,7 @@ fn damage_that_nobody_reads_is_found_by_a_scrub_and_mended() {
 fn a_value_that_has_expired_by_one_clock_is_the_same_record_to_all() {
     let mut s = Scenario::with_tuning(3, Tuning { collect_interval: 0, ..tuning() });
     let put = Put { value: Some("v".into()), ttl_ms: Some(600_000), context: None, request: None };
-    let (key, action) = (Key::new("k").unwrap(), Action::Put(put));
-    let op = Op { key, consistency: Consistency::All, strict: false, action };
+    let op = write("k", put, Consistency::All);
     assert!(matches!(s.ask(0, op), Outcome::Written(_)));
     s.run(2 * ROUND);
     s.wall_clock(1, 700_000);

@@ -1,8 +1,8 @@
 //! A wrong wall clock neither hides a live value nor shortens a TTL. These scenarios run the real
 //! control core, which compares the clocks.
 
-use super::support::key;
-use crate::protocol::op::{Action, Op, Outcome, Put, Reason};
+use super::support::{key, write};
+use crate::protocol::op::{Op, Outcome, Put, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::step::Tuning;
 use crate::sim::Scenario;
@@ -14,7 +14,7 @@ const NOTICE_MS: u64 = 5_000;
 
 fn try_set(s: &mut Scenario, via: usize, name: &str, ttl_ms: u64, level: Consistency) -> Outcome {
     let put = Put { value: Some("v".into()), ttl_ms: Some(ttl_ms), context: None, request: None };
-    s.ask(via, Op { key: key(name), consistency: level, strict: false, action: Action::Put(put) })
+    s.ask(via, write(name, put, level))
 }
 
 fn set(s: &mut Scenario, via: usize, name: &str, ttl_ms: u64) {

@@ -1,19 +1,14 @@
 //! Rules about disks that are lost, as stories. A test's name is its rule.
 
+use super::support::values;
 use crate::protocol::message::{DataMessage, WriteAnswer};
 use crate::protocol::op::{Op, Outcome};
 use crate::protocol::quorum::Consistency;
-use crate::protocol::record::{Record, Sibling};
 use crate::sim::{Scenario, Tap};
 use crate::types::Key;
 
 /// A lost disk's place is taken, and the new disk is whole, within this.
 const REBUILT_MS: u64 = 60_000;
-
-fn values(record: Option<&Record>) -> Vec<Vec<u8>> {
-    let siblings = record.map(Record::siblings).unwrap_or_default();
-    siblings.iter().filter_map(Sibling::value).map(|value| value.to_vec()).collect()
-}
 
 fn is_in_place(s: &Scenario, node: usize) -> bool {
     (0..3).all(|other| s.sees(other, node) == Some(s.id(node)))
@@ -33,7 +28,7 @@ fn a_wiped_disk_comes_back_in_its_place_and_is_rebuilt_from_the_others() {
     assert!(s.wait(REBUILT_MS, |s| is_in_place(s, 1)), "it was not admitted");
     assert!(s.wait(REBUILT_MS, |s| s.partitions_lost() == 0), "it was not rebuilt");
     for key in &keys {
-        assert_eq!(values(s.stored(1, key).as_ref()), [b"before"]);
+        assert_eq!(values(s.stored(1, key).as_ref()), ["before"]);
     }
     s.settle();
 }
@@ -115,7 +110,7 @@ fn a_restored_snapshot_goes_on_as_another_disk_and_shows_nothing_old() {
     }
     s.start(0);
     assert!(s.wait(REBUILT_MS, |s| s.partitions_lost() == 0), "it was not rebuilt");
-    assert_eq!(values(s.stored(1, "k").as_ref()), [b"new"]);
+    assert_eq!(values(s.stored(1, "k").as_ref()), ["new"]);
     s.settle();
 }
 
@@ -130,6 +125,6 @@ fn what_fallbacks_keep_for_a_lost_disk_goes_to_the_one_in_its_place() {
     s.start(1);
     assert!(s.wait(REBUILT_MS, |s| is_in_place(s, 1)), "it was not admitted");
     assert!(s.wait(REBUILT_MS, |s| s.hint_holders(1, &key).is_empty()), "the hint stays");
-    assert_eq!(values(s.stored(1, &key).as_ref()), [b"missed"]);
+    assert_eq!(values(s.stored(1, &key).as_ref()), ["missed"]);
     s.settle();
 }

@@ -3,9 +3,10 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use super::support::write;
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{DataMessage, RoundMessage, WriteRequest};
-use crate::protocol::op::{Action, Op, Outcome, Put};
+use crate::protocol::op::{Op, Outcome, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Sibling;
 use crate::protocol::step::Tuning;
@@ -18,8 +19,11 @@ fn tuning() -> Tuning {
     Tuning { collect_interval, collect_rest, skew_ms_max: 1_000, ..Tuning::default() }
 }
 
-fn scenario(defect: Option<Defect>) -> Scenario {
-    Scenario::with_defect(4, tuning(), defect)
+/// Four nodes, and a key whose replicas are the first three.
+fn scenario(defect: Option<Defect>) -> (Scenario, String) {
+    let s = Scenario::with_defect(4, tuning(), defect);
+    let key = s.key_of(&[0, 1, 2]);
+    (s, key)
 }
 
 fn holders(s: &Scenario, key: &str) -> usize {
@@ -47,8 +51,7 @@ fn is_collected(s: &mut Scenario, key: &str, seconds: u64) -> bool {
 
 #[test]
 fn a_deleted_key_is_collected_and_can_be_made_anew() {
-    let mut s = scenario(None);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = scenario(None);
     s.put(0, &k, "old").unwrap();
     s.delete(1, &k).unwrap();
     assert!(is_collected(&mut s, &k, 20), "it is still there");
@@ -60,13 +63,10 @@ fn a_deleted_key_is_collected_and_can_be_made_anew() {
 
 #[test]
 fn what_has_expired_is_collected_after_the_skew_that_clocks_may_have() {
-    let mut s = scenario(None);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = scenario(None);
     let put =
         Put { value: Some("brief".into()), ttl_ms: Some(3_000), context: None, request: None };
-    let key = Key::new(k.clone()).unwrap();
-    let action = Action::Put(put);
-    let op = Op { key, consistency: Consistency::All, strict: false, action };
+    let op = write(&k, put, Consistency::All);
     assert!(matches!(s.ask(0, op), Outcome::Written(_)));
     s.run(3_500);
     assert_eq!(holders(&s, &k), 3, "it has expired, but some clock might not say so");
@@ -95,8 +95,7 @@ fn rounds_follow_each_other_until_all_that_was_dead_is_gone() {
 
 /// A fallback that nobody reaches keeps a hint of the value that is then deleted everywhere else.
 fn doomstone(defect: Option<Defect>) -> (Scenario, String) {
-    let mut s = scenario(defect);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = scenario(defect);
     s.kill(2);
     s.run(500);
     s.put(0, &k, "old").unwrap();
@@ -125,8 +124,7 @@ fn a_tombstone_outlives_a_hint_that_nobody_can_reach() {
 
 /// A hint is sent twice; the second time it arrives when all of it is long over.
 fn old_hint(defect: Option<Defect>) -> (Scenario, String) {
-    let mut s = scenario(defect);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = scenario(defect);
     s.kill(2);
     s.run(500);
     s.tap(|_, to, message| match message {
@@ -161,8 +159,7 @@ fn an_old_hint_that_arrives_after_a_collection_is_refused() {
 
 /// A write to a home is sent twice, and arrives again after the collection and a restart of everyone.
 fn old_write(defect: Option<Defect>) -> (Scenario, String) {
-    let mut s = scenario(defect);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = scenario(defect);
     s.tap(|_, to, message| match message {
         DataMessage::Write(_) if to == 1 => Tap::Again(40_000_000),
         _ => Tap::Pass,
@@ -191,8 +188,7 @@ fn the_numbers_of_rounds_survive_a_restart_and_refuse_an_old_write() {
 
 #[test]
 fn a_tombstone_outlives_an_absent_home() {
-    let mut s = scenario(None);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = scenario(None);
     s.put(0, &k, "old").unwrap();
     s.run(1_000);
     s.kill(2);
@@ -209,8 +205,7 @@ fn a_tombstone_outlives_an_absent_home() {
 
 /// A home does not hear that a round was closed, and takes a new write over what the others have dropped.
 fn late_home(defect: Option<Defect>) -> (Scenario, String) {
-    let mut s = scenario(defect);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = scenario(defect);
     s.put(0, &k, "old").unwrap();
     s.delete(0, &k).unwrap();
     s.tap(|_, to, message| if to == 2 && is_close(message) { Tap::Drop } else { Tap::Pass });
@@ -236,8 +231,7 @@ fn a_late_copy_is_cut_and_not_discarded() {
 
 #[test]
 fn a_home_that_was_away_when_a_round_closed_applies_it_when_it_is_back() {
-    let mut s = scenario(None);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = scenario(None);
     s.put(0, &k, "old").unwrap();
     s.delete(0, &k).unwrap();
     s.tap(|_, to, message| if to == 2 && is_close(message) { Tap::Drop } else { Tap::Pass });
@@ -253,8 +247,7 @@ fn a_home_that_was_away_when_a_round_closed_applies_it_when_it_is_back() {
 
 #[test]
 fn a_read_that_still_holds_an_old_copy_pins_collection() {
-    let mut s = scenario(None);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = scenario(None);
     s.put(0, &k, "old").unwrap();
     s.run(1_000);
     // The answer of one home, with the old value, is on its way for a long time.
@@ -282,8 +275,7 @@ fn a_read_that_still_holds_an_old_copy_pins_collection() {
 
 #[test]
 fn a_home_that_refuses_to_open_spends_the_number_and_no_more() {
-    let mut s = scenario(None);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = scenario(None);
     s.put(0, &k, "old").unwrap();
     s.delete(0, &k).unwrap();
     // Between the survey and the opening one home's copy grows.
@@ -313,8 +305,7 @@ fn a_disk_that_was_set_back_to_before_a_closed_round_drops_what_was_collected() 
 }
 
 fn set_back_after_a_write_of(writer: usize) {
-    let mut s = scenario(None);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = scenario(None);
     s.put(writer, &k, "old").unwrap();
     s.run(1_000);
     let before = s.keep_disk(2);

@@ -1,15 +1,10 @@
 //! The bound on hints, and reading from them, as stories. A test's name is its rule.
 
-use crate::protocol::op::{Op, Outcome, Reason};
+use super::support::{cluster_with_key, set};
+use crate::protocol::op::{Outcome, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::step::Tuning;
 use crate::sim::Scenario;
-use crate::types::Key;
-
-fn set(name: &str, value: &str) -> Op {
-    let key = Key::new(name.to_owned()).unwrap();
-    Op::set(key, value.to_owned().into(), Consistency::Quorum)
-}
 
 /// Room for a hint or two.
 fn tight() -> Tuning {
@@ -30,7 +25,7 @@ fn hints_beyond_their_bound_are_refused_across_restarts_and_what_was_kept_is_han
         .collect();
     let mut written = vec![];
     for key in &keys {
-        match s.ask(0, set(key, "v")) {
+        match s.ask(0, set(key, "v", Consistency::Quorum)) {
             Outcome::Written(_) => written.push(key),
             Outcome::Failed(failure) => assert_eq!(failure.reason, Reason::HintsFull),
             other @ Outcome::Read(_) => panic!("{other:?}"),
@@ -41,7 +36,7 @@ fn hints_beyond_their_bound_are_refused_across_restarts_and_what_was_kept_is_han
     s.run(200);
     s.start(3);
     s.run(2_000);
-    let refused = s.ask(0, set(&keys[7], "again"));
+    let refused = s.ask(0, set(&keys[7], "again", Consistency::Quorum));
     let Outcome::Failed(failure) = refused else { panic!("the bound was forgotten: {refused:?}") };
     assert_eq!(failure.reason, Reason::HintsFull);
     s.start(1);
@@ -60,8 +55,7 @@ fn hints_beyond_their_bound_are_refused_across_restarts_and_what_was_kept_is_han
 
 #[test]
 fn what_was_acknowledged_on_hints_can_be_read_while_their_homes_are_away() {
-    let mut s = Scenario::new(6);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = cluster_with_key(6);
     (0..3).for_each(|home| s.kill(home));
     s.run(200);
     s.put(3, &k, "v").expect("two fallbacks are two nodes in two slots");
@@ -74,8 +68,7 @@ fn what_was_acknowledged_on_hints_can_be_read_while_their_homes_are_away() {
 
 #[test]
 fn a_key_of_which_no_hint_is_kept_is_not_read_as_absent_while_its_homes_are_away() {
-    let mut s = Scenario::new(6);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = cluster_with_key(6);
     s.put(0, &k, "v").unwrap();
     s.run(1_000);
     (0..3).for_each(|home| s.kill(home));

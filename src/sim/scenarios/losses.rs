@@ -1,8 +1,8 @@
 //! More rules that were each found by a loss, as stories: see `docs/losses.md` for the whole list.
 
-use super::support::{key, set};
+use super::support::{cluster_with_key, set, write};
 use crate::protocol::message::DataMessage;
-use crate::protocol::op::{Action, Op, Outcome, Put};
+use crate::protocol::op::{Outcome, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::step::Tuning;
 use crate::sim::{Scenario, Tap};
@@ -15,8 +15,7 @@ fn without_copies(nodes: usize) -> Scenario {
 
 /// Node 2 is down, and node 3 holds a hint of the key for it.
 fn with_hint() -> (Scenario, String) {
-    let mut s = Scenario::new(4);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = cluster_with_key(4);
     s.kill(2);
     s.run(100);
     s.put(0, &k, "v").unwrap();
@@ -74,8 +73,7 @@ fn a_delete_outranks_what_it_deletes_whatever_the_clocks() {
     s.wall_clock(0, 0);
     s.run(1_000);
     let put = Put { value: None, ttl_ms: None, context: None, request: None };
-    let action = Action::Put(put);
-    let op = Op { key: key("k"), consistency: Consistency::Quorum, strict: false, action };
+    let op = write("k", put, Consistency::Quorum);
     let Outcome::Written(gone) = s.ask(1, op) else { panic!("no fault was made") };
     assert!(gone.dot > far, "the tombstone lies below what it deletes");
     assert!(s.get(2, "k", Consistency::All).unwrap().is_empty(), "deleted data is still shown");
@@ -101,8 +99,7 @@ fn a_write_builds_on_what_is_queued_and_not_only_on_what_is_stored() {
 
 #[test]
 fn a_coordinator_that_is_no_home_keeps_its_actor_only_over_all_that_it_wrote() {
-    let mut s = Scenario::new(5);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = cluster_with_key(5);
     (0..3).for_each(|home| s.kill(home));
     s.run(200);
     let first = s.put(3, &k, "first").expect("two fallbacks are two nodes in two slots");
@@ -124,8 +121,7 @@ fn a_coordinator_that_is_no_home_keeps_its_actor_only_over_all_that_it_wrote() {
 
 #[test]
 fn a_fallback_without_a_hint_is_no_answer() {
-    let mut s = Scenario::new(4);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = cluster_with_key(4);
     s.put(0, &k, "v").unwrap();
     s.run(500);
     s.kill(1);
@@ -143,12 +139,7 @@ fn a_recognised_request_is_answered_only_once_its_record_has_reached_w_anew() {
     s.run(100);
     let request = Some(RequestId([9; 16]));
     let put = Put { value: Some("v".into()), ttl_ms: None, context: None, request };
-    let ask = |consistency| Op {
-        key: key("k"),
-        consistency,
-        strict: false,
-        action: Action::Put(put.clone()),
-    };
+    let ask = |consistency| write("k", put.clone(), consistency);
     let Outcome::Written(first) = s.ask(0, ask(Consistency::One)) else { panic!("one is enough") };
     let again = s.ask(0, ask(Consistency::Quorum));
     assert!(matches!(again, Outcome::Failed(_)), "one disk is no quorum: {again:?}");

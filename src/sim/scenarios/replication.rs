@@ -3,9 +3,9 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use super::support::{key, set, values};
+use super::support::{cluster_with_key, key, set, values, write};
 use crate::protocol::message::{DataMessage, WriteAnswer};
-use crate::protocol::op::{Action, Op, Outcome, Put};
+use crate::protocol::op::{Op, Outcome, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::VersionVector;
 use crate::protocol::step::Tuning;
@@ -23,8 +23,7 @@ fn is_stored_reply(message: &DataMessage) -> bool {
 
 #[test]
 fn a_hint_is_deleted_only_if_it_has_not_changed_since_it_was_sent() {
-    let mut s = Scenario::new(4);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = cluster_with_key(4);
     s.kill(2);
     s.run(100);
     s.put(0, &k, "first").unwrap();
@@ -116,12 +115,7 @@ fn forgets_its_write(world: u64) -> bool {
         context: Some(VersionVector::default()),
         request: None,
     };
-    let op = Op {
-        key: key("k"),
-        consistency: Consistency::Quorum,
-        strict: false,
-        action: Action::Put(put),
-    };
+    let op = write("k", put, Consistency::Quorum);
     let Outcome::Written(kept) = s.ask(0, op) else { panic!("two of three is a quorum") };
     s.partition(&[&[0], &[1, 2]]);
     s.lose_power(0);
@@ -132,12 +126,7 @@ fn forgets_its_write(world: u64) -> bool {
     let context = s.stored(0, "k").unwrap().seen().clone();
     let put =
         Put { value: Some("new".into()), ttl_ms: None, context: Some(context), request: None };
-    let op = Op {
-        key: key("k"),
-        consistency: Consistency::One,
-        strict: false,
-        action: Action::Put(put),
-    };
+    let op = write("k", put, Consistency::One);
     let held = s.stored(0, "k").unwrap().seen().covers(kept.dot);
     assert!(matches!(s.ask(0, op), Outcome::Written(_)));
     s.settle();
@@ -173,8 +162,7 @@ fn a_merge_that_equals_what_is_queued_is_acknowledged_only_once_that_is_durable(
 
 #[test]
 fn a_passed_request_that_the_network_duplicates_runs_once() {
-    let mut s = Scenario::new(4);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = cluster_with_key(4);
     let passes = Rc::new(RefCell::new(0));
     let counted = Rc::clone(&passes);
     s.tap(move |_, _, message| match message {
@@ -253,8 +241,7 @@ fn a_node_counts_once_however_many_hints_it_keeps() {
 
 #[test]
 fn two_fallbacks_with_hints_of_two_dead_homes_make_a_quorum_with_none() {
-    let mut s = Scenario::new(5);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = cluster_with_key(5);
     s.kill(1);
     s.kill(2);
     s.run(200);
@@ -281,8 +268,7 @@ fn a_stamp_from_the_far_future_does_not_make_a_key_unwritable() {
 
 #[test]
 fn hints_are_found_again_when_their_holder_starts() {
-    let mut s = Scenario::new(4);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = cluster_with_key(4);
     s.kill(2);
     s.run(200);
     s.put(0, &k, "v").unwrap();
@@ -299,8 +285,7 @@ fn hints_are_found_again_when_their_holder_starts() {
 
 #[test]
 fn concurrent_writes_on_two_sides_of_a_partition_both_live() {
-    let mut s = Scenario::new(4);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = cluster_with_key(4);
     s.put(0, &k, "base").unwrap();
     s.partition(&[&[0, 3], &[1, 2]]);
     s.run(100);
@@ -315,16 +300,10 @@ fn concurrent_writes_on_two_sides_of_a_partition_both_live() {
 
 #[test]
 fn a_retry_with_the_same_request_id_writes_once() {
-    let mut s = Scenario::new(4);
-    let k = s.key_of(&[0, 1, 2]);
+    let (mut s, k) = cluster_with_key(4);
     let request = Some(RequestId([7; 16]));
     let put = Put { value: Some("v".into()), ttl_ms: None, context: None, request };
-    let op = Op {
-        key: key(&k),
-        consistency: Consistency::Quorum,
-        strict: false,
-        action: Action::Put(put),
-    };
+    let op = write(&k, put, Consistency::Quorum);
     let Outcome::Written(first) = s.ask(0, op.clone()) else { panic!("no fault was made") };
     s.run(500);
     for via in [1, 2, 3, 0] {

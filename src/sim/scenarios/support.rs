@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::protocol::op::Op;
+use crate::protocol::op::{Action, Op, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
+use crate::sim::Scenario;
 use crate::types::Key;
 
 pub(super) fn key(name: &str) -> Key {
@@ -18,4 +19,15 @@ pub(super) fn set(name: &str, value: &str, consistency: Consistency) -> Op {
 pub(super) fn values(record: Option<&Record>) -> Vec<Bytes> {
     let siblings = record.map(Record::siblings).unwrap_or_default();
     siblings.iter().filter_map(Sibling::value).cloned().collect()
+}
+
+pub(super) fn write(name: &str, put: Put, consistency: Consistency) -> Op {
+    Op { key: key(name), consistency, strict: false, action: Action::Put(put) }
+}
+
+/// A cluster, and a key whose replicas are the first three nodes.
+pub(super) fn cluster_with_key(nodes: usize) -> (Scenario, String) {
+    let s = Scenario::new(nodes);
+    let key = s.key_of(&[0, 1, 2]);
+    (s, key)
 }

@@ -1,11 +1,12 @@
 //! Schedules that could undo an acknowledged write: missed writes, orphans and late attempts.
 
+use super::support::{cluster_with_key, write};
 use crate::protocol::message::{DataMessage, RoundMessage};
 use crate::protocol::op::{Action, Op, Outcome, Put, Receipt};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::step::Tuning;
 use crate::sim::{Scenario, Tap};
-use crate::types::{Key, RequestId};
+use crate::types::RequestId;
 
 const DELETE: Option<&str> = None;
 const ABSENT: [&str; 0] = [];
@@ -14,8 +15,7 @@ const ABSENT: [&str; 0] = [];
 fn request(key: &str, id: u8, value: Option<&str>, ttl_ms: Option<u64>) -> Op {
     let value = value.map(|value| value.to_owned().into());
     let put = Put { value, ttl_ms, context: None, request: Some(RequestId([id; 16])) };
-    let key = Key::new(key.to_owned()).unwrap();
-    Op { key, consistency: Consistency::Quorum, strict: false, action: Action::Put(put) }
+    write(key, put, Consistency::Quorum)
 }
 
 #[track_caller]
@@ -52,8 +52,7 @@ fn with_stale_node(nodes: usize) -> (Scenario, String) {
 
 /// Node 0 stores `first` under a fast clock and dies before anyone hears of it. Node 1 runs the retry.
 fn with_orphan(first: impl Fn(&str) -> Op) -> (Scenario, String) {
-    let mut s = Scenario::new(3);
-    let key = s.key_of(&[0, 1, 2]);
+    let (mut s, key) = cluster_with_key(3);
     s.wall_clock(0, 30_000);
     s.tap(|from, _, message| if from == 0 && is_write(message) { Tap::Drop } else { Tap::Pass });
     s.begin(0, first(&key));
@@ -95,8 +94,7 @@ fn the_check_waits_for_a_link_that_is_slower_than_the_hedge_time() {
 #[test]
 fn a_check_that_runs_out_is_reported_also_through_a_forwarding_node() {
     for via in [0, 3] {
-        let mut s = Scenario::new(4);
-        let key = s.key_of(&[0, 1, 2]);
+        let (mut s, key) = cluster_with_key(4);
         s.tap(|_, _, it| if matches!(it, DataMessage::Read(_)) { Tap::Drop } else { Tap::Pass });
         let receipt = written(&mut s, via, request(&key, 1, Some("v"), None));
         assert!(receipt.homes.len() >= 2 && s.was_unchecked(), "{receipt:?}");
@@ -105,8 +103,7 @@ fn a_check_that_runs_out_is_reported_also_through_a_forwarding_node() {
 
 #[test]
 fn with_two_replicas_down_hints_still_make_w_and_the_write_is_unchecked() {
-    let mut s = Scenario::new(5);
-    let key = s.key_of(&[0, 1, 2]);
+    let (mut s, key) = cluster_with_key(5);
     written(&mut s, 0, request(&key, 1, Some("old"), None));
     s.run(100);
     s.kill(1);
@@ -120,8 +117,7 @@ fn with_two_replicas_down_hints_still_make_w_and_the_write_is_unchecked() {
 
 #[test]
 fn a_hint_does_not_make_w_while_a_majority_may_still_store_the_write() {
-    let mut s = Scenario::new(5);
-    let key = s.key_of(&[0, 1, 2]);
+    let (mut s, key) = cluster_with_key(5);
     s.kill(2);
     s.run(100);
     s.stall_disk(1);
@@ -135,8 +131,7 @@ fn a_hint_does_not_make_w_while_a_majority_may_still_store_the_write() {
 
 #[test]
 fn a_coordinator_with_a_stalled_disk_stops_waiting_for_itself() {
-    let mut s = Scenario::new(5);
-    let key = s.key_of(&[0, 1, 2]);
+    let (mut s, key) = cluster_with_key(5);
     s.kill(2);
     s.run(100);
     s.stall_disk(0);
@@ -146,8 +141,7 @@ fn a_coordinator_with_a_stalled_disk_stops_waiting_for_itself() {
 
 #[test]
 fn a_write_at_all_with_one_replica_down_succeeds_through_a_hint() {
-    let mut s = Scenario::new(4);
-    let key = s.key_of(&[0, 1, 2]);
+    let (mut s, key) = cluster_with_key(4);
     s.kill(2);
     s.run(100);
     let op = Op { consistency: Consistency::All, ..request(&key, 1, Some("v"), None) };

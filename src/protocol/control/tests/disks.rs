@@ -2,11 +2,11 @@
 
 use super::net::{World, address, name};
 use super::ring::{add, settles};
-use super::{FOUNDING_MS, founded};
+use super::{FOUNDING_MS, founded, settled};
 use crate::protocol::control::admission::paxos::{ADMISSION_PREFIX, VOTE_KEY};
 use crate::protocol::control::forget;
 use crate::protocol::lost::LOST_PREFIX;
-use crate::types::{NodeId, Wall};
+use crate::types::Wall;
 
 /// A replaced disk is in its place within this: the old one was not heard for a while, and a few
 /// attempts may cross.
@@ -29,21 +29,12 @@ fn markers(world: &World, index: usize) -> usize {
     world.nodes[index].disk.keys().filter(|key| key.starts_with(LOST_PREFIX)).count()
 }
 
-fn wiped(world: &mut World, index: usize) -> NodeId {
-    let old = world.nodes[index].id;
-    world.kill(index);
-    world.wipe(index);
-    world.start(index);
-    old
-}
-
 #[test]
 fn a_wiped_member_comes_back_in_its_place_with_another_id_and_every_partition_marked() {
     for (seed, count) in [(1, 3), (2, 5)] {
-        let mut world = founded(seed, count);
-        world.run_ms(3_000);
-        let placement = world.nodes[0].view.as_ref().unwrap().newest().tag();
-        let old = wiped(&mut world, 1);
+        let mut world = settled(seed, count);
+        let placement = world.view(0).newest().tag();
+        let old = world.replace_disk(1);
         comes_back(&mut world, 1);
         assert_eq!(markers(&world, 1), 64);
         for node in &world.nodes {
@@ -57,10 +48,9 @@ fn a_wiped_member_comes_back_in_its_place_with_another_id_and_every_partition_ma
 
 #[test]
 fn workers_hear_of_the_cluster_only_when_the_markers_are_durable_and_the_disk_is_admitted() {
-    let mut world = founded(3, 3);
-    world.run_ms(3_000);
+    let mut world = settled(3, 3);
     world.nodes[1].persist_delay = 2_000_000;
-    wiped(&mut world, 1);
+    world.replace_disk(1);
     let asked = |world: &World| world.nodes[0].disk.contains_key(VOTE_KEY);
     let first = world.run_until(ADMITTED_MS, |w| asked(w) || markers(w, 1) > 0);
     assert!(first.is_some() && markers(&world, 1) == 64, "asked before its markers were durable");
@@ -74,9 +64,9 @@ fn a_founder_wiped_between_the_first_founding_and_the_last_comes_back() {
     world.start_all();
     // Node 2 founds late: node 0 has founded by then, and node 1 has lost its disk.
     world.nodes[2].persist_delay = 1_000_000;
-    assert!(world.run_until(3_000, |w| w.nodes[0].view.is_some()).is_some());
+    world.reach(3_000, |w| w.nodes[0].view.is_some());
     assert!(world.nodes[2].view.is_none());
-    wiped(&mut world, 1);
+    world.replace_disk(1);
     world.run_ms(FOUNDING_MS);
     comes_back(&mut world, 1);
     let (a, b) = (&world.nodes[0], &world.nodes[2]);
@@ -86,19 +76,17 @@ fn a_founder_wiped_between_the_first_founding_and_the_last_comes_back() {
 #[test]
 fn an_old_fenced_folder_is_refused_by_name_and_says_what_to_do() {
     for count in [3, 5] {
-        let mut world = founded(4, count);
-        world.run_ms(3_000);
+        let mut world = settled(4, count);
         let snapshot = world.snapshot(1);
-        let old = wiped(&mut world, 1);
+        let old = world.replace_disk(1);
         comes_back(&mut world, 1);
         let new = world.nodes[1].id;
-        let founders: Vec<_> = (0..count).map(|i| name(&format!("node-{i}"))).collect();
         let seeds: Vec<_> = (0..count).map(address).collect();
-        let back = world.add("node-1", "demo", &founders, &seeds);
+        let back = world.add_node("node-1", &seeds);
         world.put_back(back, snapshot);
         world.nodes[back].id = old;
         world.start(back);
-        assert!(world.run_until(10_000, |w| w.nodes[back].stopped.is_some()).is_some());
+        world.reach(10_000, |w| w.nodes[back].stopped.is_some());
         let said = world.nodes[back].stopped.clone().unwrap();
         for part in ["node-1", &old.to_string(), &new.to_string(), "move its data directory away"] {
             assert!(said.contains(part), "{part} is not in {said}");
@@ -111,12 +99,10 @@ fn an_old_fenced_folder_is_refused_by_name_and_says_what_to_do() {
 
 #[test]
 fn an_id_that_lives_is_never_replaced_and_its_rival_stops() {
-    let mut world = founded(5, 3);
-    world.run_ms(3_000);
-    let founders: Vec<_> = (0..3).map(|i| name(&format!("node-{i}"))).collect();
-    let rival = world.add("node-1", "demo", &founders, &[address(0), address(2)]);
+    let mut world = settled(5, 3);
+    let rival = world.add_node("node-1", &[address(0), address(2)]);
     world.start(rival);
-    assert!(world.run_until(10_000, |w| w.nodes[rival].stopped.is_some()).is_some());
+    world.reach(10_000, |w| w.nodes[rival].stopped.is_some());
     let said = world.nodes[rival].stopped.clone().unwrap();
     assert!(
         said.contains("node-1 is running in this cluster")
@@ -132,13 +118,11 @@ fn an_id_that_lives_is_never_replaced_and_its_rival_stops() {
 
 #[test]
 fn a_disk_that_one_member_hears_is_not_replaced_while_that_member_can_be_asked() {
-    let mut world = founded(6, 5);
-    world.run_ms(3_000);
+    let mut world = settled(6, 5);
     // Node 1 lives, and only node 0 hears it: a majority would agree.
     (2..5).for_each(|other| world.cut(1, other));
     world.run_ms(8_000);
-    let founders: Vec<_> = (0..5).map(|i| name(&format!("node-{i}"))).collect();
-    let rival = world.add("node-1", "demo", &founders, &[address(0), address(2), address(3)]);
+    let rival = world.add_node("node-1", &[address(0), address(2), address(3)]);
     world.cut(1, rival);
     world.start(rival);
     world.run_ms(30_000);
@@ -152,35 +136,30 @@ fn a_disk_that_one_member_hears_is_not_replaced_while_that_member_can_be_asked()
 
 #[test]
 fn a_disk_replaced_by_a_majority_that_could_not_hear_it_ends_as_soon_as_it_is_told() {
-    let mut world = founded(7, 5);
-    world.run_ms(3_000);
+    let mut world = settled(7, 5);
     (0..5).filter(|other| *other != 1).for_each(|other| world.cut(1, other));
     world.run_ms(8_000);
-    let founders: Vec<_> = (0..5).map(|i| name(&format!("node-{i}"))).collect();
-    let rival = world.add("node-1", "demo", &founders, &[address(0), address(2), address(3)]);
+    let rival = world.add_node("node-1", &[address(0), address(2), address(3)]);
     world.cut(1, rival);
     world.start(rival);
     let new = world.nodes[rival].id;
-    let admitted = |w: &World| w.nodes[rival].view.is_some();
-    assert!(world.run_until(ADMITTED_MS, admitted).is_some());
+    world.reach(ADMITTED_MS, |w| w.nodes[rival].view.is_some());
     assert_eq!(world.nodes[1].stopped, None);
     world.heal();
-    assert!(world.run_until(10_000, |w| w.nodes[1].stopped.is_some()).is_some());
+    world.reach(10_000, |w| w.nodes[1].stopped.is_some());
     assert!(world.nodes[1].stopped.as_ref().unwrap().contains("is permanently fenced"));
     for index in [0, 2, 3, 4, rival] {
-        assert_eq!(world.nodes[index].view.as_ref().unwrap().ids[&name("node-1")], new);
+        assert_eq!(world.view(index).ids[&name("node-1")], new);
     }
 }
 
 #[test]
 fn of_two_empty_disks_that_claim_one_name_one_is_admitted() {
     for seed in 10..20 {
-        let mut world = founded(seed, 5);
-        world.run_ms(3_000);
-        wiped(&mut world, 1);
-        let founders: Vec<_> = (0..5).map(|i| name(&format!("node-{i}"))).collect();
+        let mut world = settled(seed, 5);
+        world.replace_disk(1);
         let seeds: Vec<_> = (0..5).filter(|i| *i != 1).map(address).collect();
-        let rival = world.add("node-1", "demo", &founders, &seeds);
+        let rival = world.add_node("node-1", &seeds);
         // Each reaches some of the members first.
         world.cut(0, rival);
         world.cut(1, 4);
@@ -203,30 +182,27 @@ fn of_two_empty_disks_that_claim_one_name_one_is_admitted() {
 
 #[test]
 fn two_disks_lost_one_after_the_other_and_both_at_once_come_back() {
-    let mut world = founded(30, 3);
-    world.run_ms(3_000);
-    wiped(&mut world, 1);
+    let mut world = settled(30, 3);
+    world.replace_disk(1);
     comes_back(&mut world, 1);
     world.run_ms(5_000);
-    wiped(&mut world, 2);
+    world.replace_disk(2);
     comes_back(&mut world, 2);
-    wiped(&mut world, 1);
+    world.replace_disk(1);
     comes_back(&mut world, 1);
 
-    let mut world = founded(31, 5);
-    world.run_ms(3_000);
-    wiped(&mut world, 1);
-    wiped(&mut world, 3);
+    let mut world = settled(31, 5);
+    world.replace_disk(1);
+    world.replace_disk(3);
     comes_back(&mut world, 1);
     comes_back(&mut world, 3);
 }
 
 #[test]
 fn a_majority_of_lost_disks_is_refused_with_what_an_operator_can_do() {
-    let mut world = founded(32, 3);
-    world.run_ms(3_000);
-    wiped(&mut world, 1);
-    wiped(&mut world, 2);
+    let mut world = settled(32, 3);
+    world.replace_disk(1);
+    world.replace_disk(2);
     world.run_ms(30_000);
     for index in [1, 2] {
         assert!(world.nodes[index].view.is_none() && world.nodes[index].stopped.is_none());
@@ -243,14 +219,11 @@ fn a_majority_of_lost_disks_is_refused_with_what_an_operator_can_do() {
 fn an_admission_survives_the_crash_of_each_participant_at_each_step() {
     for victim in 0..3 {
         for step in 0..40 {
-            let mut world = founded(100 + step, 3);
-            world.run_ms(3_000);
-            let old = wiped(&mut world, 1);
-            let asked = |world: &World| markers(world, 1) > 0;
-            assert!(world.run_until(ADMITTED_MS, asked).is_some());
+            let mut world = settled(100 + step, 3);
+            let old = world.replace_disk(1);
+            world.reach(ADMITTED_MS, |world| markers(world, 1) > 0);
             // Votes are on their way once the old disk has been unheard for long enough.
-            let voting = |world: &World| world.nodes[0].disk.contains_key(VOTE_KEY);
-            assert!(world.run_until(ADMITTED_MS, voting).is_some());
+            world.reach(ADMITTED_MS, |world| world.nodes[0].disk.contains_key(VOTE_KEY));
             world.run_ms(step / 2);
             world.kill(victim);
             world.run_ms(step % 3 * 400);
@@ -291,8 +264,7 @@ fn a_disk_that_began_anew_with_another_number_of_partitions_marks_all_that_the_r
 
 #[test]
 fn a_restored_snapshot_goes_on_as_another_disk_and_not_as_the_one_that_it_was() {
-    let mut world = founded(20, 3);
-    world.run_ms(3_000);
+    let mut world = settled(20, 3);
     let (old, snapshot) = (world.nodes[1].id, world.snapshot(1));
     (0..50).for_each(|_| world.write(1));
     world.run_ms(10_000);
@@ -303,7 +275,7 @@ fn a_restored_snapshot_goes_on_as_another_disk_and_not_as_the_one_that_it_was() 
         if turn == 2 {
             // The old folder is fenced by now: it can only be set aside.
             world.start(1);
-            assert!(world.run_until(10_000, |w| w.nodes[1].stopped.is_some()).is_some());
+            world.reach(10_000, |w| w.nodes[1].stopped.is_some());
             let said = world.nodes[1].stopped.clone().unwrap();
             return assert!(said.contains("is permanently fenced"), "{said}");
         }

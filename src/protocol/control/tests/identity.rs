@@ -3,20 +3,13 @@
 use std::net::SocketAddr;
 use std::ops::Range;
 
-use super::founded;
 use super::net::{Index, World, address, name};
+use super::settled;
 use crate::protocol::control::connections::discovery::LOCATION_KEY;
 use crate::protocol::control::{ConnId, ControlInput};
 
 const ORIGINALS: Range<Index> = 0..3;
 const OTHERS: Range<Index> = 3..6;
-
-/// A cluster whose nodes have stored each other's addresses.
-fn settled(seed: u64) -> World {
-    let mut world = founded(seed, 3);
-    world.run_ms(3_000);
-    world
-}
 
 /// Adds three empty nodes with the same names, which have each other as seeds.
 fn add_others(world: &mut World) {
@@ -84,7 +77,7 @@ fn restart_all(world: &mut World, change: impl Fn(&mut World, Index)) {
 fn copies_that_start_while_an_original_is_stopped_form_their_own_cluster() {
     for (seed, gap_ms, is_old) in [(1, 0, false), (2, 3_000, false), (3, 0, true), (4, 3_000, true)]
     {
-        let mut world = settled(seed);
+        let mut world = settled(seed, 3);
         add_copies(&mut world);
         if is_old {
             remove_locations(&mut world, OTHERS);
@@ -109,7 +102,7 @@ fn copies_that_start_while_an_original_is_stopped_form_their_own_cluster() {
 
 #[test]
 fn a_copy_without_seeds_dials_nobody() {
-    let mut world = settled(5);
+    let mut world = settled(5, 3);
     add_copies(&mut world);
     world.kill(2);
     world.nodes[5].seeds.clear();
@@ -121,7 +114,7 @@ fn a_copy_without_seeds_dials_nobody() {
 
 #[test]
 fn a_copy_at_the_address_of_another_stopped_original_does_not_join_the_originals() {
-    let mut world = settled(6);
+    let mut world = settled(6, 3);
     add_copies(&mut world);
     world.kill(2);
     take_address(&mut world, 3, 2);
@@ -141,7 +134,7 @@ fn every_node_changes_its_address_at_once() {
     let moves: [fn(Index) -> SocketAddr; 2] = [|at| address(10 + at), |at| address((at + 1) % 3)];
     for to in moves {
         for seeds in [3, 1] {
-            let mut world = settled(7);
+            let mut world = settled(7, 3);
             restart_all(&mut world, |world, at| {
                 world.nodes[at].config.internal = to(at);
                 world.nodes[at].seeds = (0..seeds).map(to).collect();
@@ -153,7 +146,7 @@ fn every_node_changes_its_address_at_once() {
 
 #[test]
 fn members_keep_their_peers_whatever_their_seeds_become() {
-    let mut world = settled(8);
+    let mut world = settled(8, 3);
     for seeds in [vec![0, 1, 2, 9], vec![0], vec![8, 9], vec![]] {
         let seeds: Vec<SocketAddr> = seeds.into_iter().map(address).collect();
         restart_all(&mut world, |world, at| world.nodes[at].seeds.clone_from(&seeds));
@@ -163,7 +156,7 @@ fn members_keep_their_peers_whatever_their_seeds_become() {
 
 #[test]
 fn a_moved_member_without_seeds_is_found_through_the_seeds_of_the_others() {
-    let mut world = settled(9);
+    let mut world = settled(9, 3);
     world.nodes[1].config.internal = address(9);
     restart_all(&mut world, |world, at| {
         world.nodes[at].seeds = if at == 1 { vec![] } else { vec![address(9)] };
@@ -173,7 +166,7 @@ fn a_moved_member_without_seeds_is_found_through_the_seeds_of_the_others() {
 
 #[test]
 fn a_moved_member_finds_a_running_peer_while_its_seeds_are_down_or_unknown() {
-    let mut world = settled(16);
+    let mut world = settled(16, 3);
     world.kill(0);
     world.kill(1);
     world.nodes[1].config.internal = address(9);
@@ -185,7 +178,7 @@ fn a_moved_member_finds_a_running_peer_while_its_seeds_are_down_or_unknown() {
 
 #[test]
 fn a_copy_that_still_advertises_the_address_of_its_original_stops() {
-    let mut world = settled(17);
+    let mut world = settled(17, 3);
     add_copies(&mut world);
     world.kill(2);
     world.nodes[2].config.internal = address(22);
@@ -198,7 +191,7 @@ fn a_copy_that_still_advertises_the_address_of_its_original_stops() {
 #[test]
 fn directories_of_older_releases_find_their_peers_while_the_only_seed_is_down() {
     for seeds in [vec![address(2)], vec![]] {
-        let mut world = settled(10);
+        let mut world = settled(10, 3);
         ORIGINALS.for_each(|at| world.kill(at));
         remove_locations(&mut world, ORIGINALS);
         for at in 0..2 {
@@ -213,20 +206,20 @@ fn directories_of_older_releases_find_their_peers_while_the_only_seed_is_down() 
 #[test]
 fn a_wiped_node_returns_under_its_name_with_a_new_id() {
     for seeds in [vec![address(0)], vec![address(1)], vec![]] {
-        let mut world = settled(11);
+        let mut world = settled(11, 3);
         world.kill(1);
         world.wipe(1);
         world.nodes[1].seeds = seeds;
         world.start(1);
         world.run_ms(30_000);
         assert_cluster(&world, ORIGINALS);
-        assert_eq!(world.nodes[0].view.as_ref().unwrap().ids[&name("node-1")], world.nodes[1].id);
+        assert_eq!(world.view(0).ids[&name("node-1")], world.nodes[1].id);
     }
 }
 
 #[test]
 fn a_serving_member_does_not_stop_when_peers_call_it_a_duplicate() {
-    let mut world = settled(12);
+    let mut world = settled(12, 3);
     for peer in 7..10 {
         let conn = ConnId(1_000_000 + peer as u64);
         world.step(0, ControlInput::Dialled(conn, address(peer)));
@@ -237,17 +230,16 @@ fn a_serving_member_does_not_stop_when_peers_call_it_a_duplicate() {
 
 #[test]
 fn twin_nodes_at_the_addresses_of_dead_members_stop_nobody() {
-    let mut world = settled(13);
+    let mut world = settled(13, 3);
     add_others(&mut world);
     OTHERS.for_each(|twin| world.start(twin));
     world.run_ms(5_000);
-    let fingerprint = |at: Index| world.nodes[at].view.as_ref().unwrap().fingerprint();
+    let fingerprint = |at: Index| world.view(at).fingerprint();
     assert_eq!(fingerprint(0), fingerprint(1));
     assert_ne!(fingerprint(0), fingerprint(3));
     for (original, twin) in [(1, 4), (2, 5)] {
         world.kill(original);
-        world.kill(twin);
-        world.run_ms(10_000);
+        world.kill_for(twin, 10_000);
         take_address(&mut world, twin, original);
         world.start(twin);
         world.run_ms(10_000);
@@ -263,7 +255,7 @@ fn twin_nodes_at_the_addresses_of_dead_members_stop_nobody() {
 
 #[test]
 fn an_empty_twin_node_at_the_address_of_a_dead_member_is_not_recruited() {
-    let mut world = settled(14);
+    let mut world = settled(14, 3);
     add_others(&mut world);
     world.kill(2);
     take_address(&mut world, 5, 2);
@@ -280,17 +272,15 @@ fn an_empty_twin_node_at_the_address_of_a_dead_member_is_not_recruited() {
 
 #[test]
 fn a_wiped_node_returns_although_a_twin_has_the_address_of_a_member() {
-    let mut world = settled(15);
+    let mut world = settled(15, 3);
     add_others(&mut world);
     world.kill(2);
     take_address(&mut world, 5, 2);
     OTHERS.for_each(|twin| world.start(twin));
     world.start(2);
     world.run_ms(10_000);
-    world.kill(1);
-    world.wipe(1);
-    world.start(1);
+    world.replace_disk(1);
     world.run_ms(60_000);
     assert_cluster(&world, ORIGINALS);
-    assert_eq!(world.nodes[0].view.as_ref().unwrap().ids[&name("node-1")], world.nodes[1].id);
+    assert_eq!(world.view(0).ids[&name("node-1")], world.nodes[1].id);
 }

@@ -216,6 +216,12 @@ impl World {
         index
     }
 
+    /// Adds a stopped node that is configured for the cluster of node 0.
+    pub fn add_node(&mut self, node: &str, seeds: &[SocketAddr]) -> Index {
+        let founders = self.nodes[0].config.founders.clone();
+        self.add(node, "demo", &founders, seeds)
+    }
+
     pub fn start_all(&mut self) {
         (0..self.nodes.len()).for_each(|index| self.start(index));
     }
@@ -302,6 +308,21 @@ impl World {
         self.break_streams(|end, _| end.node == index);
     }
 
+    /// Kills a node, and lets time pass.
+    pub fn kill_for(&mut self, index: Index, ms: u64) {
+        self.kill(index);
+        self.run_ms(ms);
+    }
+
+    /// Restarts a node on an empty disk. Returns its previous ID.
+    pub fn replace_disk(&mut self, index: Index) -> NodeId {
+        let old = self.nodes[index].id;
+        self.kill(index);
+        self.wipe(index);
+        self.start(index);
+        old
+    }
+
     /// As by loss of power: nobody is told.
     pub fn power_off(&mut self, index: Index) {
         self.nodes[index].control = None;
@@ -367,6 +388,12 @@ impl World {
                 }
             }
         }
+    }
+
+    /// Runs until the condition holds, which it must within `ms`.
+    #[track_caller]
+    pub fn reach(&mut self, ms: u64, done: impl Fn(&Self) -> bool) {
+        assert!(self.run_until(ms, done).is_some(), "not within {ms} ms: {:?}", self.states());
     }
 
     fn at(&mut self, delay: u64, event: Event) {
@@ -592,6 +619,12 @@ impl World {
         }
     }
 
+    /// Lets the workers of a node finish what they were held at.
+    pub fn release(&mut self, index: Index) {
+        self.nodes[index].holds = Hold::Nothing;
+        self.work(index);
+    }
+
     /// The workers of a node come as far as they can, after a while.
     pub fn work(&mut self, index: Index) {
         let node = &self.nodes[index];
@@ -673,8 +706,20 @@ impl World {
         }
     }
 
+    pub fn view(&self, index: Index) -> &View {
+        self.nodes[index].view.as_ref().unwrap()
+    }
+
+    pub fn control(&self, index: Index) -> &Control {
+        self.nodes[index].control.as_ref().unwrap()
+    }
+
+    pub fn has_logged(&self, index: Index, text: &str) -> bool {
+        self.nodes[index].log.iter().any(|line| line.contains(text))
+    }
+
     pub fn report(&self, index: Index) -> GossipReport {
-        self.nodes[index].control.as_ref().unwrap().gossip_report(self.clock(index))
+        self.control(index).gossip_report(self.clock(index))
     }
 
     pub fn all_founded(&self) -> bool {

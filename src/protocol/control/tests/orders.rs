@@ -1,8 +1,8 @@
 //! What an operator is refused, with the reason and with what to do instead.
 
-use super::founded;
 use super::net::{Hold, Index, World, name};
 use super::ring::{CHANGE_MS, add, give, newest, settles};
+use super::settled;
 use crate::protocol::control::*;
 use crate::protocol::placement::{Change, Member, PlanRefused};
 use crate::types::NodeName;
@@ -32,27 +32,23 @@ fn apply(world: &World, change: Change) -> Order {
 
 #[test]
 fn what_would_leave_too_few_is_refused() {
-    let mut world = founded(200, 3);
-    world.run_ms(3_000);
+    let mut world = settled(200, 3);
     let refused = refusal(&mut world, Order::Decommission(name("node-2")));
     assert!(
         matches!(refused, Refusal::Plan(PlanRefused::TooFew { wanted: 3, left: 2 })),
         "{refused}"
     );
-    world.kill(2);
-    world.run_ms(10_000);
+    world.kill_for(2, 10_000);
     let refused = refusal(&mut world, remove("node-2", true));
     assert!(matches!(refused, Refusal::Plan(PlanRefused::TooFew { .. })), "{refused}");
-    let mut world = founded(201, 1);
-    world.run_ms(3_000);
+    let mut world = settled(201, 1);
     let refused = refusal(&mut world, Order::Decommission(name("node-0")));
     assert_eq!(refused, Refusal::Plan(PlanRefused::NobodyLeft), "the last copy");
 }
 
 #[test]
 fn a_stale_plan_and_unknown_names_are_refused() {
-    let mut world = founded(202, 4);
-    world.run_ms(3_000);
+    let mut world = settled(202, 4);
     let reweighed = vec![(name("node-1"), 2)];
     let change = Change { reweighed, ..Change::default() };
     let mut expected = newest(&world, 0);
@@ -76,8 +72,7 @@ fn a_stale_plan_and_unknown_names_are_refused() {
 
 #[test]
 fn the_living_are_not_removed_and_the_dead_not_decommissioned() {
-    let mut world = founded(203, 5);
-    world.run_ms(3_000);
+    let mut world = settled(203, 5);
     let refused = refusal(&mut world, remove("node-4", false));
     assert_eq!(refused, Refusal::NeedsForce(name("node-4")));
     assert_eq!(refusal(&mut world, remove("node-4", true)), Refusal::Lives(name("node-4")));
@@ -91,8 +86,7 @@ fn the_living_are_not_removed_and_the_dead_not_decommissioned() {
     );
     world.heal();
     world.run_ms(5_000);
-    world.kill(4);
-    world.run_ms(10_000);
+    world.kill_for(4, 10_000);
     let refused = refusal(&mut world, Order::Decommission(name("node-4")));
     assert_eq!(refused, Refusal::Unreachable(name("node-4")));
     assert!(refused.to_string().contains("coterie remove node-4 --force"));
@@ -103,8 +97,7 @@ fn the_living_are_not_removed_and_the_dead_not_decommissioned() {
 
 #[test]
 fn a_second_order_waits_for_the_first_change_and_is_told_who_holds_it_up() {
-    let mut world = founded(204, 4);
-    world.run_ms(3_000);
+    let mut world = settled(204, 4);
     world.nodes[2].holds = Hold::Syncs;
     let change = |weight| Change { reweighed: vec![(name("node-1"), weight)], ..Change::default() };
     let order = apply(&world, change(2));
@@ -114,15 +107,13 @@ fn a_second_order_waits_for_the_first_change_and_is_told_who_holds_it_up() {
     let refused = refusal(&mut world, order);
     assert!(matches!(&refused, Refusal::UnderWay { newest: 2, .. }), "{refused}");
     assert!(refused.to_string().contains("waiting for node-2"), "{refused}");
-    world.nodes[2].holds = Hold::Nothing;
-    world.work(2);
+    world.release(2);
     settles(&mut world, &[0, 1, 2, 3]);
 }
 
 /// The last two are dead, and no change of the ring comes to its end.
 fn without_two_of_seven(seed: u64) -> World {
-    let mut world = founded(seed, 7);
-    world.run_ms(3_000);
+    let mut world = settled(seed, 7);
     world.nodes[0].holds = Hold::Syncs;
     [5, 6].into_iter().for_each(|gone| world.kill(gone));
     world.run_ms(10_000);
@@ -133,15 +124,13 @@ fn without_two_of_seven(seed: u64) -> World {
 fn a_second_removal_before_the_first_is_over_asks_for_consent() {
     let mut world = without_two_of_seven(205);
     assert!(answer(&mut world, 0, remove("node-6", true)).is_ok());
-    let changing = |w: &World| w.nodes[0].view.as_ref().unwrap().is_changing();
-    assert!(world.run_until(CHANGE_MS, changing).is_some());
+    world.reach(CHANGE_MS, |w| w.view(0).is_changing());
     let refused = refusal(&mut world, remove("node-5", true));
     let earlier: Vec<NodeName> = vec![name("node-6")];
     assert_eq!(refused, Refusal::NotRepaired { name: name("node-5"), earlier });
     let order = Order::Remove { name: name("node-5"), force: true, accept_loss: true };
     assert!(answer(&mut world, 0, order).is_ok());
-    world.nodes[0].holds = Hold::Nothing;
-    world.work(0);
+    world.release(0);
     settles(&mut world, &[0, 1, 2, 3, 4]);
 }
 
@@ -161,8 +150,7 @@ fn of_two_removals_at_once_the_second_asks_for_consent() {
 
 #[test]
 fn a_removal_that_no_majority_can_agree_to_is_refused() {
-    let mut world = founded(206, 5);
-    world.run_ms(3_000);
+    let mut world = settled(206, 5);
     (2..5).for_each(|gone| world.kill(gone));
     world.run_ms(10_000);
     let refused = refusal(&mut world, remove("node-4", true));
@@ -172,10 +160,8 @@ fn a_removal_that_no_majority_can_agree_to_is_refused() {
 /// Seeds 2007462, 69927 and 8: each of two changes left enough members, both together too few; and then nobody could join.
 #[test]
 fn a_removal_that_leaves_too_few_leaves_fewer_homes_until_others_join() {
-    let mut world = founded(206, 4);
-    world.run_ms(3_000);
-    world.kill(3);
-    world.run_ms(10_000);
+    let mut world = settled(206, 4);
+    world.kill_for(3, 10_000);
     let orders = [(0, remove("node-3", true)), (1, Order::Decommission(name("node-2")))];
     let given = orders.map(|(at, order)| (at, give(&mut world, at, order)));
     let agreed = |w: &World, (at, id): (Index, OrderId)| {
@@ -184,8 +170,7 @@ fn a_removal_that_leaves_too_few_leaves_fewer_homes_until_others_join() {
     let both = |w: &World| given.iter().all(|&order| agreed(w, order));
     assert!(world.run_until(CHANGE_MS, both).is_some(), "the changes do not meet");
     settles(&mut world, &[0, 1]);
-    let replicas =
-        |world: &World| world.nodes[0].view.as_ref().unwrap().newest().placement.replicas;
+    let replicas = |world: &World| world.view(0).newest().placement.replicas;
     assert_eq!(replicas(&world), 2);
     world.start(3);
     settles(&mut world, &[0, 1, 3]);
@@ -195,14 +180,12 @@ fn a_removal_that_leaves_too_few_leaves_fewer_homes_until_others_join() {
 /// Seed 2014977: the names and disks were the same as before, and so nobody told it what it had missed.
 #[test]
 fn a_node_that_was_away_while_another_came_and_was_removed_hears_of_both() {
-    let mut world = founded(207, 4);
-    world.run_ms(3_000);
+    let mut world = settled(207, 4);
     world.kill(2);
     let index = add(&mut world, "node-4");
     let joins = |w: &World| newest(w, 0).number == 2;
     assert!(world.run_until(CHANGE_MS, joins).is_some(), "node-4 does not join");
-    world.kill(index);
-    world.run_ms(10_000);
+    world.kill_for(index, 10_000);
     assert!(answer(&mut world, 0, remove("node-4", true)).is_ok());
     world.run_ms(10_000);
     world.start(2);
@@ -212,10 +195,8 @@ fn a_node_that_was_away_while_another_came_and_was_removed_hears_of_both() {
 /// Three members are as few as N = 3 allows: the dead one goes once another has come.
 #[test]
 fn a_dead_node_is_replaced_by_one_of_another_name() {
-    let mut world = founded(213, 3);
-    world.run_ms(3_000);
-    world.kill(2);
-    world.run_ms(10_000);
+    let mut world = settled(213, 3);
+    world.kill_for(2, 10_000);
     let index = add(&mut world, "node-3");
     let joins = |w: &World| newest(w, 0).number == 2;
     assert!(world.run_until(CHANGE_MS, joins).is_some(), "node-3 does not join");
@@ -225,10 +206,8 @@ fn a_dead_node_is_replaced_by_one_of_another_name() {
 
 #[test]
 fn n_is_lowered_before_a_dead_node_is_removed_that_leaves_too_few() {
-    let mut world = founded(214, 3);
-    world.run_ms(3_000);
-    world.kill(2);
-    world.run_ms(10_000);
+    let mut world = settled(214, 3);
+    world.kill_for(2, 10_000);
     let lower = apply(&world, Change { replicas: Some(2), ..Change::default() });
     assert!(answer(&mut world, 0, lower).is_ok());
     assert!(answer(&mut world, 0, remove("node-2", true)).is_ok());
@@ -237,13 +216,10 @@ fn n_is_lowered_before_a_dead_node_is_removed_that_leaves_too_few() {
 
 #[test]
 fn a_removed_member_that_remembers_more_members_than_are_left_begins_anew() {
-    let mut world = founded(212, 6);
-    world.run_ms(3_000);
-    world.kill(5);
-    world.run_ms(10_000);
+    let mut world = settled(212, 6);
+    world.kill_for(5, 10_000);
     for gone in [5, 4, 3] {
-        world.kill(gone);
-        world.run_ms(10_000);
+        world.kill_for(gone, 10_000);
         assert!(answer(&mut world, 0, remove(&format!("node-{gone}"), true)).is_ok());
         world.run_ms(CHANGE_MS);
     }
@@ -254,10 +230,8 @@ fn a_removed_member_that_remembers_more_members_than_are_left_begins_anew() {
 
 #[test]
 fn a_second_order_is_refused_until_the_first_is_answered() {
-    let mut world = founded(208, 5);
-    world.run_ms(3_000);
-    world.kill(4);
-    world.run_ms(10_000);
+    let mut world = settled(208, 5);
+    world.kill_for(4, 10_000);
     let reweigh = Change { reweighed: vec![(name("node-1"), 2)], ..Change::default() };
     // One waits for the disk, the other for a majority.
     for first in [apply(&world, reweigh), remove("node-4", true)] {
@@ -265,8 +239,7 @@ fn a_second_order_is_refused_until_the_first_is_answered() {
         world.run_ms(1);
         let second = give(&mut world, 0, Order::Decommission(name("node-3")));
         assert_eq!(world.nodes[0].answers.get(&second), Some(&Err(Refusal::Busy)));
-        let answered = |w: &World| w.nodes[0].answers.contains_key(&first);
-        assert!(world.run_until(CHANGE_MS, answered).is_some());
+        world.reach(CHANGE_MS, |w| w.nodes[0].answers.contains_key(&first));
         assert!(world.nodes[0].answers[&first].is_ok(), "the second has ended the first");
     }
 }
@@ -287,8 +260,7 @@ fn at_once(world: &mut World, orders: [Order; 2]) -> Vec<(String, Option<GaveWay
 
 #[test]
 fn of_two_orders_at_once_that_leave_too_few_together_one_is_given_up_and_its_node_says_why() {
-    let mut world = founded(209, 4);
-    world.run_ms(3_000);
+    let mut world = settled(209, 4);
     let orders = ["node-2", "node-3"].map(|leaves| Order::Decommission(name(leaves)));
     let told = at_once(&mut world, orders);
     let gave_way: Vec<_> = told.iter().filter(|(_, gave_way)| gave_way.is_some()).collect();
@@ -301,8 +273,7 @@ fn of_two_orders_at_once_that_leave_too_few_together_one_is_given_up_and_its_nod
 #[test]
 fn an_order_that_gave_way_to_another_is_over_once_it_is_done_on_that() {
     for (seed, most) in [(210, 0), (211, 1)] {
-        let mut world = founded(seed, 4);
-        world.run_ms(3_000);
+        let mut world = settled(seed, 4);
         // One does all that the other does, and more.
         let reweigh = |names: &[&str]| Change {
             reweighed: names.iter().map(|&node| (name(node), 2)).collect(),
@@ -314,7 +285,7 @@ fn an_order_that_gave_way_to_another_is_over_once_it_is_done_on_that() {
         let told = at_once(&mut world, orders);
         let gave_way: Vec<_> = told.iter().filter_map(|(_, gave_way)| gave_way.as_ref()).collect();
         assert!(matches!(gave_way[..], [GaveWay { over: true, given_up: None, .. }]), "{told:?}");
-        let newest = world.nodes[0].view.as_ref().unwrap().newest().placement.clone();
+        let newest = world.view(0).newest().placement.clone();
         assert!(newest.members[2..].iter().all(|member| member.weight == 2), "both are done");
     }
 }

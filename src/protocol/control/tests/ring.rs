@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 
 use super::net::{Hold, Index, World, address, name};
-use super::{FOUNDING_MS, founded};
+use super::{FOUNDING_MS, founded, settled};
 use crate::protocol::control::admission::paxos::{VOTE_KEY, Vote};
 use crate::protocol::control::wire::admission::{Admission, Ballot, NOBODY};
 use crate::protocol::control::*;
@@ -41,7 +41,7 @@ pub fn give(world: &mut World, at: Index, order: Order) -> OrderId {
 }
 
 pub fn newest(world: &World, at: Index) -> PlacementTag {
-    world.nodes[at].view.as_ref().unwrap().newest().tag()
+    world.view(at).newest().tag()
 }
 
 /// Every living node holds one version, the same, of these members, and is ready if it is one of them.
@@ -83,11 +83,14 @@ fn remove(world: &World, at: Index) -> Order {
     Order::Remove { name: world.nodes[at].name.clone(), force: true, accept_loss: false }
 }
 
+fn order_removal(world: &mut World, at: Index, of: Index) -> OrderId {
+    give(world, at, remove(world, of))
+}
+
 /// It is dead, and the last of four.
 fn node_3_is_given_up(world: &mut World) {
     world.run_ms(10_000);
-    let order = remove(world, 3);
-    give(world, 0, order);
+    order_removal(world, 0, 3);
     settles(world, &[0, 1, 2]);
 }
 
@@ -96,10 +99,10 @@ fn a_node_that_appears_becomes_a_member_by_itself_and_is_ready_once_all_know() {
     let mut world = founded(60, 3);
     let d = add(&mut world, "node-3");
     let waits = |w: &World| {
-        let said = w.nodes[d].control.as_ref().unwrap().not_ready();
+        let said = w.control(d).not_ready();
         said.is_some_and(|said| said.contains("is not a member yet"))
     };
-    assert!(world.run_until(FOUNDING_MS, waits).is_some());
+    world.reach(FOUNDING_MS, waits);
     settles(&mut world, &[0, 1, 2, d]);
     assert_eq!(newest(&world, 0).number, 2);
     let report = world.report(0);
@@ -107,7 +110,7 @@ fn a_node_that_appears_becomes_a_member_by_itself_and_is_ready_once_all_know() {
     // It knows so after a restart, too, with all others down.
     (0..4).for_each(|index| world.kill(index));
     world.start(d);
-    assert_eq!(world.nodes[d].control.as_ref().unwrap().not_ready(), None);
+    assert_eq!(world.control(d).not_ready(), None);
 }
 
 #[test]
@@ -187,8 +190,7 @@ fn a_version_retires_only_once_all_its_members_have_passed_it() {
         let who: Vec<_> = waits.iter().map(|w| (w.name.as_str(), w.stage.as_str())).collect();
         assert_eq!(who, [("node-2", stage)]);
         assert!(waits[0].reachable && waits[0].since_ms > 10_000, "{waits:?}");
-        world.nodes[2].holds = Hold::Nothing;
-        world.work(2);
+        world.release(2);
         settles(&mut world, &[0, 1, 2, d]);
     }
 }
@@ -197,8 +199,7 @@ fn a_version_retires_only_once_all_its_members_have_passed_it() {
 #[test]
 fn a_version_and_what_a_node_says_of_it_are_durable_before_anyone_hears_of_them() {
     const SLOW_MS: u64 = 5_000;
-    let mut world = founded(81, 3);
-    world.run_ms(3_000);
+    let mut world = settled(81, 3);
     world.nodes[0].persist_delay = SLOW_MS * 1_000;
     let order = reweigh(&world, 1);
     give(&mut world, 0, order);
@@ -206,9 +207,9 @@ fn a_version_and_what_a_node_says_of_it_are_durable_before_anyone_hears_of_them(
     assert!((0..3).all(|at| newest(&world, at).number == 1), "its maker has not synced it");
     world.nodes[0].persist_delay = 2_000;
     world.nodes[2].persist_delay = SLOW_MS * 1_000;
-    assert!(world.run_until(3 * SLOW_MS, |w| newest(w, 2).number == 2).is_some());
+    world.reach(3 * SLOW_MS, |w| newest(w, 2).number == 2);
     world.run_ms(SLOW_MS - 500);
-    let all_acked = world.nodes[0].view.as_ref().unwrap().all_acked;
+    let all_acked = world.view(0).all_acked;
     assert_eq!(all_acked.map(|tag| tag.number), Some(1), "node 2 has not synced its word");
     settles(&mut world, &[0, 1, 2]);
 }
@@ -216,8 +217,7 @@ fn a_version_and_what_a_node_says_of_it_are_durable_before_anyone_hears_of_them(
 #[test]
 fn of_two_changes_of_one_number_one_stays_and_the_other_is_made_anew() {
     for seed in 90..96 {
-        let mut world = founded(seed, 5);
-        world.run_ms(3_000);
+        let mut world = settled(seed, 5);
         (0..2).for_each(|a| (2..5).for_each(|b| world.cut(a, b)));
         for at in [1, 4] {
             let order = reweigh(&world, at);
@@ -230,7 +230,7 @@ fn of_two_changes_of_one_number_one_stays_and_the_other_is_made_anew() {
         settles(&mut world, &[0, 1, 2, 3, 4]);
         world.run_ms(20_000);
         settles(&mut world, &[0, 1, 2, 3, 4]);
-        let last = world.nodes[0].view.as_ref().unwrap().newest().placement.clone();
+        let last = world.view(0).newest().placement.clone();
         assert_eq!(last.tag.number, 3);
         let weights: Vec<u32> = last.members.iter().map(|member| member.weight).collect();
         assert_eq!(weights, [1, 3, 1, 1, 3], "both are done");
@@ -239,19 +239,17 @@ fn of_two_changes_of_one_number_one_stays_and_the_other_is_made_anew() {
 
 #[test]
 fn a_decommissioned_node_hands_over_leaves_and_ends() {
-    let mut world = founded(100, 4);
-    world.run_ms(3_000);
+    let mut world = settled(100, 4);
     world.nodes[3].holds = Hold::Syncs;
     let id = give(&mut world, 0, Order::Decommission(name("node-3")));
     world.run_ms(20_000);
     assert!(world.nodes[0].answers[&id].is_ok() && world.nodes[3].left.is_none());
-    world.nodes[3].holds = Hold::Nothing;
-    world.work(3);
-    assert!(world.run_until(CHANGE_MS, |w| w.nodes[3].left.is_some()).is_some());
+    world.release(3);
+    world.reach(CHANGE_MS, |w| w.nodes[3].left.is_some());
     settles(&mut world, &[0, 1, 2]);
     world.run_ms(5_000);
     let fenced = world.nodes[3].id;
-    assert!(world.nodes[0].view.as_ref().unwrap().fenced.contains(&fenced));
+    assert!(world.view(0).fenced.contains(&fenced));
     assert_eq!((&world.nodes[3].stopped, world.nodes[3].came_back.len()), (&None, 0));
     // Started again, it is a new node.
     world.start(3);
@@ -264,29 +262,24 @@ fn a_node_that_dies_while_it_joins_is_removed_by_force_in_the_midst_of_the_chang
     let mut world = founded(110, 3);
     let d = add(&mut world, "node-3");
     world.nodes[1].holds = Hold::Syncs;
-    let changing = |w: &World| w.nodes[0].view.as_ref().unwrap().is_changing();
-    assert!(world.run_until(CHANGE_MS, changing).is_some());
-    world.kill(d);
-    world.run_ms(10_000);
-    let order = remove(&world, d);
-    let id = give(&mut world, 2, order);
-    assert!(world.run_until(CHANGE_MS, |w| w.nodes[2].answers.contains_key(&id)).is_some());
+    world.reach(CHANGE_MS, |w| w.view(0).is_changing());
+    world.kill_for(d, 10_000);
+    let id = order_removal(&mut world, 2, d);
+    world.reach(CHANGE_MS, |w| w.nodes[2].answers.contains_key(&id));
     assert_eq!(world.nodes[2].answers[&id], Ok(Agreed { placement: None }));
-    world.nodes[1].holds = Hold::Nothing;
-    world.work(1);
+    world.release(1);
     settles(&mut world, &[0, 1, 2]);
     assert_eq!(newest(&world, 0).number, 3);
 }
 
 #[test]
 fn a_removed_node_that_returns_is_told_sets_its_disk_aside_and_joins_anew() {
-    let mut world = founded(120, 4);
-    world.run_ms(3_000);
+    let mut world = settled(120, 4);
     world.kill(3);
     let old = world.nodes[3].id;
     node_3_is_given_up(&mut world);
     world.start(3);
-    assert!(world.run_until(CHANGE_MS, |w| !w.nodes[3].came_back.is_empty()).is_some());
+    world.reach(CHANGE_MS, |w| !w.nodes[3].came_back.is_empty());
     let said = &world.nodes[3].came_back[0];
     assert!(said.contains("was removed from the cluster"), "{said}");
     settles(&mut world, &[0, 1, 2, 3]);
@@ -295,8 +288,7 @@ fn a_removed_node_that_returns_is_told_sets_its_disk_aside_and_joins_anew() {
 
 /// One member has voted for the removal of the last of five, in another's ballot.
 fn one_has_voted_for_a_removal(seed: u64) -> World {
-    let mut world = founded(seed, 5);
-    world.run_ms(3_000);
+    let mut world = settled(seed, 5);
     has_voted_for_the_removal(&mut world, 2, 4, 1);
     world
 }
@@ -372,9 +364,7 @@ fn a_removal_that_keeps_a_lost_disk_from_its_place_is_decided_with_the_vote_of_w
         matches!(world.nodes[1].answers.get(&id), Some(Err(Refusal::Lives(_))))
     };
     assert!(is_refused(&mut world, with_consent.clone()), "it is in nobody's way");
-    world.kill(0);
-    world.wipe(0);
-    world.start(0);
+    world.replace_disk(0);
     assert!(comes_to_say(&mut world, 0, "leave it running and add `--accept-loss`"));
     let without_consent = remove(&world, 3);
     assert!(is_refused(&mut world, without_consent));
@@ -388,30 +378,22 @@ fn a_removal_that_keeps_a_lost_disk_from_its_place_is_decided_with_the_vote_of_w
 fn a_removal_that_keeps_a_lost_disk_from_its_place_is_decided_though_it_leaves_too_few() {
     let mut world = founded(196, 3);
     has_voted_for_the_removal(&mut world, 0, 2, 1);
-    world.kill(2);
-    world.wipe(2);
-    world.start(2);
+    world.replace_disk(2);
     assert!(comes_to_say(&mut world, 2, "`coterie remove node-2 --force`"));
-    let order = remove(&world, 2);
-    give(&mut world, 0, order);
+    order_removal(&mut world, 0, 2);
     assert!(comes_to_say(&mut world, 0, "node-2 was removed"));
     world.run_ms(CHANGE_MS);
     settles(&mut world, &[0, 1, 2]);
 }
 
-/// Whether a node has said something.
-fn says(world: &World, at: Index, what: &str) -> bool {
-    world.nodes[at].log.iter().any(|line| line.contains(what))
-}
-
 /// Whether any node has.
 fn is_told(world: &World, what: &str) -> bool {
-    (0..world.nodes.len()).any(|at| says(world, at, what))
+    (0..world.nodes.len()).any(|at| world.has_logged(at, what))
 }
 
 /// Runs until a node has said something.
 fn comes_to_say(world: &mut World, at: Index, what: &str) -> bool {
-    world.run_until(CHANGE_MS, |w| says(w, at, what)).is_some()
+    world.run_until(CHANGE_MS, |w| w.has_logged(at, what)).is_some()
 }
 
 /// Runs until any node has.
@@ -460,8 +442,7 @@ fn a_removal_that_may_have_been_chosen_waits_for_an_operator_who_orders_it() {
     world.run_ms(CHANGE_MS);
     assert!(!is_told(&world, "was removed") && !is_told(&world, "was admitted"));
     assert!(is_told(&world, "`coterie remove node-4 --force`"), "that ends it");
-    let order = remove(&world, 4);
-    give(&mut world, 0, order);
+    order_removal(&mut world, 0, 4);
     assert!(comes_to_be_told(&mut world, "node-4 was removed"), "the operator has ordered it");
     assert!(comes_to_be_told(&mut world, "node-5 was admitted"));
 }
@@ -472,14 +453,11 @@ fn an_emptied_disk_is_kept_from_its_place_by_a_removal_that_may_have_been_chosen
  {
     let mut world = one_has_voted_for_a_removal(127);
     has_voted_for_the_removal(&mut world, 3, 4, 1);
-    world.kill(4);
-    world.wipe(4);
-    world.start(4);
+    world.replace_disk(4);
     assert!(comes_to_be_told(&mut world, "`coterie remove node-4 --force`"), "that ends it");
-    assert!(world.nodes[4].control.as_ref().unwrap().removal_to_order().is_some());
+    assert!(world.control(4).removal_to_order().is_some());
     assert!(!is_told(&world, "was removed"), "nobody has ordered it");
-    let order = remove(&world, 4);
-    give(&mut world, 0, order);
+    order_removal(&mut world, 0, 4);
     assert!(comes_to_be_told(&mut world, "node-4 was removed"));
     settles(&mut world, &[0, 1, 2, 3, 4]);
 }
@@ -500,17 +478,13 @@ fn a_node_that_does_not_know_that_it_has_left_joins_again() {
 
 #[test]
 fn one_that_dies_while_it_leaves_can_be_given_up() {
-    let mut world = founded(126, 4);
-    world.run_ms(3_000);
+    let mut world = settled(126, 4);
     world.nodes[2].holds = Hold::Reads;
     let name = world.nodes[3].name.clone();
     give(&mut world, 0, Order::Decommission(name));
-    let made = |w: &World| (0..3).all(|at| newest(w, at).number == 2);
-    assert!(world.run_until(CHANGE_MS, made).is_some());
-    world.kill(3);
-    world.run_ms(10_000);
-    let order = remove(&world, 3);
-    give(&mut world, 0, order);
+    world.reach(CHANGE_MS, |w| (0..3).all(|at| newest(w, at).number == 2));
+    world.kill_for(3, 10_000);
+    order_removal(&mut world, 0, 3);
     assert!(comes_to_be_told(&mut world, "node-3 was removed"));
     world.nodes[2].holds = Hold::Nothing;
     settles(&mut world, &[0, 1, 2]);
@@ -520,21 +494,20 @@ fn one_that_dies_while_it_leaves_can_be_given_up() {
 /// holds may be from before a round that the others have closed since (a seed, 4001868, found that).
 #[test]
 fn what_is_left_on_a_disk_that_forgot_is_set_aside_if_its_name_is_removed_before_it_enters() {
-    let mut world = founded(121, 4);
-    world.run_ms(3_000);
+    let mut world = settled(121, 4);
     let snapshot = world.snapshot(3);
     (0..50).for_each(|_| world.write(3));
     world.run_ms(10_000);
     world.kill(3);
     world.put_back(3, snapshot);
     world.start(3);
-    assert!(world.run_until(2_000, |w| w.nodes[3].came_back.len() == 1).is_some());
+    world.reach(2_000, |w| w.nodes[3].came_back.len() == 1);
     let claimant = goes_on_as(&world.durable(3)).unwrap();
     world.kill(3);
     node_3_is_given_up(&mut world);
     world.start(3);
     assert_eq!(world.nodes[3].id, claimant);
-    assert!(world.run_until(CHANGE_MS, |w| w.nodes[3].came_back.len() == 2).is_some());
+    world.reach(CHANGE_MS, |w| w.nodes[3].came_back.len() == 2);
     let said = &world.nodes[3].came_back[1];
     assert!(said.contains("quarantines its data"), "{said}");
     settles(&mut world, &[0, 1, 2, 3]);
@@ -544,8 +517,7 @@ fn what_is_left_on_a_disk_that_forgot_is_set_aside_if_its_name_is_removed_before
 
 #[test]
 fn an_emptied_disk_whose_name_is_removed_has_nothing_to_set_aside_and_joins() {
-    let mut world = founded(122, 4);
-    world.run_ms(3_000);
+    let mut world = settled(122, 4);
     world.kill(3);
     world.wipe(3);
     node_3_is_given_up(&mut world);
@@ -559,23 +531,19 @@ fn a_disk_that_is_replaced_in_the_midst_of_a_change_starts_its_trackers_anew() {
     let mut world = founded(130, 3);
     let d = add(&mut world, "node-3");
     world.nodes[2].holds = Hold::Reads;
-    let synced = |w: &World| w.nodes[0].view.as_ref().unwrap().reads().tag().number == 2;
-    assert!(world.run_until(CHANGE_MS, synced).is_some());
+    world.reach(CHANGE_MS, |w| w.view(0).reads().tag().number == 2);
     world.kill(1);
     world.wipe(1);
     world.nodes[1].holds = Hold::Acks;
     world.start(1);
     let (old, new) = (2, world.nodes[1].id);
-    let admitted = |w: &World| w.nodes[0].view.as_ref().unwrap().ids[&name("node-1")] == new;
-    assert!(world.run_until(CHANGE_MS, admitted).is_some());
-    world.nodes[old].holds = Hold::Nothing;
-    world.work(old);
+    world.reach(CHANGE_MS, |w| w.view(0).ids[&name("node-1")] == new);
+    world.release(old);
     world.run_ms(20_000);
     let view = world.nodes[0].view.clone().unwrap();
     assert_eq!(view.live().len(), 2, "the new disk has passed nothing");
     assert_eq!(view.reads().tag().number, 2, "what was read is read on");
-    world.nodes[1].holds = Hold::Nothing;
-    world.work(1);
+    world.release(1);
     settles(&mut world, &[0, 1, 2, d]);
 }
 
@@ -585,8 +553,7 @@ fn a_change_outlives_the_restart_of_each_member_at_each_moment() {
         for step in 0..6 {
             let mut world = founded(140 + step, 3);
             let d = add(&mut world, "node-3");
-            let changing = |w: &World| w.nodes[0].view.as_ref().unwrap().is_changing();
-            assert!(world.run_until(CHANGE_MS, changing).is_some());
+            world.reach(CHANGE_MS, |w| w.view(0).is_changing());
             world.run_ms(step * 15);
             world.kill(victim);
             world.run_ms(step % 3 * 500);
@@ -611,7 +578,7 @@ fn a_node_of_another_cluster_is_never_admitted() {
     world.run_ms(30_000);
     for at in 0..3 {
         assert_eq!(newest(&world, at).number, 1);
-        assert_eq!(world.nodes[at].view.as_ref().unwrap().ids.len(), 3);
+        assert_eq!(world.view(at).ids.len(), 3);
     }
     assert!(world.report(0).strangers_refused > 0);
 }
@@ -634,7 +601,7 @@ fn a_member_that_a_steward_took_for_idle_while_it_was_cut_off_is_not_cleared_awa
     let d = add(&mut world, "node-3");
     assert!(comes_to_say(&mut world, 0, "node-3 was admitted"));
     (1..4).for_each(|other| world.cut(0, other));
-    let proposes = |w: &World| w.nodes[0].control.as_ref().unwrap().admissions.has_proposals();
+    let proposes = |w: &World| w.control(0).admissions.has_proposals();
     assert!(world.run_until(CHANGE_MS, proposes).is_some(), "node-0 hears nothing of node-3");
     let named = |w: &World| newest(w, 1).number == 2;
     assert!(world.run_until(CHANGE_MS, named).is_some(), "the others make it a member");
@@ -649,8 +616,7 @@ fn a_member_that_a_steward_took_for_idle_while_it_was_cut_off_is_not_cleared_awa
 fn is_caught(defect: Defect, story: impl Fn(&mut World)) {
     let run = |defect: Option<Defect>| {
         catch_unwind(AssertUnwindSafe(|| {
-            let mut world = founded(170, 5);
-            world.run_ms(3_000);
+            let mut world = settled(170, 5);
             for node in &mut world.nodes {
                 defect.into_iter().for_each(|defect| node.control.as_mut().unwrap().make(defect));
             }

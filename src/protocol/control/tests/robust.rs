@@ -288,7 +288,7 @@ proptest! {
         reason in "\\PC{0,40}",
     ) {
         let mut world = founded(50, 3);
-        let cluster = world.nodes[0].view.as_ref().unwrap().cluster;
+        let cluster = world.view(0).cluster;
         let (id, boot) = (world.nodes[1].id, world.nodes[1].boot);
         let header = DatagramHeader::new("demo", Some(cluster), id, boot);
         for (i, mut said) in (1000..).zip(said) {

@@ -1,7 +1,7 @@
 //! Claims about disks, processes and clocks that are not what they should be.
 
 use super::net::{World, address, name};
-use super::{FOUNDING_MS, founded};
+use super::{FOUNDING_MS, founded, settled};
 use crate::protocol::control::connections::peers::Challenge;
 use crate::protocol::control::{ConnId, ControlError, ControlInput, MemberState};
 use crate::types::{Boot, NodeId};
@@ -9,15 +9,11 @@ use crate::types::{Boot, NodeId};
 #[test]
 fn a_process_on_a_copied_folder_is_refused_and_stops_and_the_first_lives_on() {
     for seed in 10..15 {
-        let mut world = founded(seed, 3);
-        world.run_ms(3_000);
-        let founders: Vec<_> = (0..3).map(|i| name(&format!("node-{i}"))).collect();
-        let copy = world.add("node-1", "demo", &founders, &[address(0), address(2)]);
-        let original = &world.nodes[1];
-        let (id, generation) = (original.id, original.generation);
-        let (disk, commits) = (original.disk.clone(), original.commits);
-        let node = &mut world.nodes[copy];
-        (node.id, node.generation, node.disk, node.commits) = (id, generation, disk, commits);
+        let mut world = settled(seed, 3);
+        let copy = world.add_node("node-1", &[address(0), address(2)]);
+        let (id, snapshot) = (world.nodes[1].id, world.snapshot(1));
+        world.put_back(copy, snapshot);
+        world.nodes[copy].id = id;
         world.start(copy);
         world.run_ms(6_000);
         let stopped = world.nodes[copy].stopped.clone().expect("the copy stops");
@@ -48,8 +44,8 @@ fn what_a_process_answered_before_it_died_does_not_make_its_next_start_a_copy() 
         world.run_ms(8_000);
         assert_eq!(world.nodes[1].stopped, None);
         for other in [0, 2] {
-            let control = world.nodes[other].control.as_ref().unwrap();
-            let boot = world.nodes[1].control.as_ref().unwrap().env.identity.boot;
+            let control = world.control(other);
+            let boot = world.control(1).env.identity.boot;
             let peer = control.peers.get(id).filter(|peer| peer.is_connected()).unwrap();
             assert_eq!(peer.record.boot, boot, "it has its place in the others' eyes again");
         }
@@ -59,20 +55,16 @@ fn what_a_process_answered_before_it_died_does_not_make_its_next_start_a_copy() 
 #[test]
 fn an_old_copy_that_calls_its_original_stops_and_the_original_lives_on() {
     for seed in 40..45 {
-        let mut world = founded(seed, 3);
-        world.run_ms(3_000);
-        let original = &world.nodes[1];
-        let (id, generation) = (original.id, original.generation);
-        let (disk, commits) = (original.disk.clone(), original.commits);
+        let mut world = settled(seed, 3);
+        let (id, snapshot) = (world.nodes[1].id, world.snapshot(1));
         for _ in 0..3 {
             world.kill(1);
             world.start(1);
             world.run_ms(2_000);
         }
-        let founders: Vec<_> = (0..3).map(|i| name(&format!("node-{i}"))).collect();
-        let copy = world.add("node-1", "demo", &founders, &[address(0), address(1), address(2)]);
-        let node = &mut world.nodes[copy];
-        (node.id, node.generation, node.disk, node.commits) = (id, generation, disk, commits);
+        let copy = world.add_node("node-1", &[address(0), address(1), address(2)]);
+        world.put_back(copy, snapshot);
+        world.nodes[copy].id = id;
         // The original calls the copy, too, as nodes do that find each other by one DNS name.
         let seeds = vec![address(0), address(2), address(copy)];
         world.step(1, ControlInput::Seeds(seeds));
@@ -86,10 +78,8 @@ fn an_old_copy_that_calls_its_original_stops_and_the_original_lives_on() {
 #[test]
 fn a_node_from_another_cluster_of_the_same_names_stops_and_no_other_node_does() {
     for seed in 50..55 {
-        let mut elsewhere = founded(seed + 100, 3);
-        elsewhere.run_ms(3_000);
-        let mut world = founded(seed, 3);
-        world.run_ms(3_000);
+        let elsewhere = settled(seed + 100, 3);
+        let mut world = settled(seed, 3);
         world.kill(1);
         let (node, brought) = (&mut world.nodes[1], &elsewhere.nodes[1]);
         let own = (node.id, node.generation, node.disk.clone(), node.commits);
@@ -103,7 +93,7 @@ fn a_node_from_another_cluster_of_the_same_names_stops_and_no_other_node_does() 
         let node = &mut world.nodes[1];
         (node.id, node.generation, node.disk, node.commits) = own;
         world.start(1);
-        assert!(world.run_until(10_000, World::all_alive).is_some(), "{:?}", world.states());
+        world.reach(10_000, World::all_alive);
     }
 }
 
@@ -137,15 +127,13 @@ fn a_hello_that_cannot_be_read_is_told_of_with_the_address_that_it_came_from() {
 
 #[test]
 fn a_node_back_after_a_power_loss_that_nobody_noticed_is_let_in_again() {
-    let mut world = founded(16, 3);
-    world.run_ms(3_000);
+    let mut world = settled(16, 3);
     world.power_off(1);
     world.start(1);
     // The others still have its old streams: the old process is asked, and says nothing.
-    let back = world.run_until(6_000, |w| w.report(0).members[1].generation == 2);
-    assert!(back.is_some());
+    world.reach(6_000, |w| w.report(0).members[1].generation == 2);
     assert_eq!(world.nodes[1].stopped, None);
-    assert!(world.run_until(10_000, World::all_alive).is_some(), "{:?}", world.states());
+    world.reach(10_000, World::all_alive);
 }
 
 #[test]
@@ -184,13 +172,11 @@ fn a_folder_of_another_name_or_cluster_is_refused_at_the_start() {
 
 #[test]
 fn a_node_that_stood_still_accuses_nobody_and_comes_back() {
-    let mut world = founded(23, 5);
-    world.run_ms(3_000);
+    let mut world = settled(23, 5);
     world.nodes[2].paused = true;
-    let down = world.run_until(12_000, |w| {
+    world.reach(12_000, |w| {
         w.states().iter().all(|&(o, m, s)| o == 2 || m != 2 || s == MemberState::Down)
     });
-    assert!(down.is_some(), "{:?}", world.states());
     world.nodes[2].paused = false;
     for _ in 0..40 {
         world.run_ms(200);
@@ -198,21 +184,19 @@ fn a_node_that_stood_still_accuses_nobody_and_comes_back() {
         let accused = states.iter().find(|(_, m, s)| *m != 2 && *s != MemberState::Alive);
         assert_eq!(accused, None);
     }
-    assert!(world.run_until(6_000, World::all_alive).is_some(), "{:?}", world.states());
+    world.reach(6_000, World::all_alive);
     assert!(world.report(2).traffic.stood_still_ms > 5_000);
 }
 
 #[test]
 fn a_frozen_machine_becomes_unreachable_though_its_streams_stand() {
-    let mut world = founded(24, 3);
-    world.run_ms(3_000);
+    let mut world = settled(24, 3);
     let id = world.nodes[1].id;
     world.nodes[1].paused = true;
     let gone = |w: &World| !w.nodes[0].reachable[&id] && !w.nodes[2].reachable[&id];
-    assert!(world.run_until(15_000, gone).is_some(), "{:?}", world.states());
+    world.reach(15_000, gone);
     world.nodes[1].paused = false;
-    let back = |w: &World| w.nodes[0].reachable[&id] && w.nodes[2].reachable[&id];
-    assert!(world.run_until(5_000, back).is_some());
+    world.reach(5_000, |w| w.nodes[0].reachable[&id] && w.nodes[2].reachable[&id]);
 }
 
 #[test]
@@ -241,8 +225,7 @@ fn a_clock_far_from_a_majority_is_suspect_and_the_majority_is_not() {
 
 #[test]
 fn a_partition_shows_as_a_difference_of_views() {
-    let mut world = founded(27, 4);
-    world.run_ms(3_000);
+    let mut world = settled(27, 4);
     world.cut(0, 1);
     // Gossip goes round the cut: nobody is dead, but two nodes cannot reach each other.
     world.run_ms(20_000);
@@ -269,21 +252,20 @@ fn draining_says_goodbye() {
     world.run_ms(2_000);
     world.step(1, ControlInput::Draining);
     assert!(world.nodes[1].conditions.draining);
-    let not_ready = world.nodes[1].control.as_ref().unwrap().not_ready();
+    let not_ready = world.control(1).not_ready();
     assert_eq!(not_ready.as_deref(), Some("the node is shutting down"));
     let gone =
         |w: &World| w.states().iter().all(|&(o, m, s)| o == 1 || m != 1 || s == MemberState::Down);
-    assert!(world.run_until(2_000, gone).is_some(), "{:?}", world.states());
+    world.reach(2_000, gone);
     world.run_ms(5_000);
     world.kill(1);
     world.start(1);
-    assert!(world.run_until(FOUNDING_MS, World::all_alive).is_some(), "{:?}", world.states());
+    world.reach(FOUNDING_MS, World::all_alive);
 }
 
 #[test]
 fn what_a_forgetful_process_announces_before_it_is_judged_washes_no_evidence_away() {
-    let mut world = founded(29, 3);
-    world.run_ms(3_000);
+    let mut world = settled(29, 3);
     let snapshot = world.snapshot(1);
     (0..50).for_each(|_| world.write(1));
     world.run_ms(10_000);
@@ -293,7 +275,7 @@ fn what_a_forgetful_process_announces_before_it_is_judged_washes_no_evidence_awa
     world.run_ms(1_000);
     world.put_back(1, snapshot);
     world.start(1);
-    assert!(world.run_until(1_000, |w| w.nodes[0].streams.contains_key(&id)).is_some());
+    world.reach(1_000, |w| w.nodes[0].streams.contains_key(&id));
     // The stream breaks before the judgement arrives, and after an announcement did.
     world.cut(0, 1);
     world.step(0, ControlInput::Synced(id, crate::types::CommitNumber(number + 1)));
@@ -306,16 +288,12 @@ fn what_a_forgetful_process_announces_before_it_is_judged_washes_no_evidence_awa
 
 #[test]
 fn a_copy_that_got_a_word_in_behind_a_partition_ends_the_original_s_disk_too() {
-    let mut world = founded(31, 3);
-    world.run_ms(3_000);
+    let mut world = settled(31, 3);
     world.cut(1, 2);
-    let founders: Vec<_> = (0..3).map(|i| name(&format!("node-{i}"))).collect();
-    let copy = world.add("node-1", "demo", &founders, &[address(2)]);
-    let original = &world.nodes[1];
-    let (id, generation) = (original.id, original.generation);
-    let (disk, commits) = (original.disk.clone(), original.commits);
-    let node = &mut world.nodes[copy];
-    (node.id, node.generation, node.disk, node.commits) = (id, generation, disk, commits);
+    let copy = world.add_node("node-1", &[address(2)]);
+    let (id, snapshot) = (world.nodes[1].id, world.snapshot(1));
+    world.put_back(copy, snapshot);
+    world.nodes[copy].id = id;
     world.cut(0, copy);
     world.cut(1, copy);
     world.start(copy);
@@ -339,8 +317,7 @@ fn a_copy_that_got_a_word_in_behind_a_partition_ends_the_original_s_disk_too() {
 fn a_node_that_comes_back_at_another_address_is_found_there_and_keeps_its_place() {
     // At once, and after it was declared dead.
     for away_ms in [0, 20_000] {
-        let mut world = founded(310, 3);
-        world.run_ms(3_000);
+        let mut world = settled(310, 3);
         let before = world.nodes[0].view.clone().unwrap();
         world.kill(1);
         world.run_ms(away_ms);
@@ -353,7 +330,7 @@ fn a_node_that_comes_back_at_another_address_is_found_there_and_keeps_its_place(
             found && w.all_alive()
         };
         assert!(world.run_until(FOUNDING_MS, is_there).is_some(), "{:?}", world.report(0));
-        assert_eq!(world.nodes[1].control.as_ref().unwrap().not_ready(), None);
+        assert_eq!(world.control(1).not_ready(), None);
         let after = world.nodes[0].view.clone().unwrap();
         assert_eq!((&after.ids, after.newest().tag()), (&before.ids, before.newest().tag()));
         // Nobody takes it for a second process of its name.

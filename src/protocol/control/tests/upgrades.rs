@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::builds::{Build, stored_steps};
 use super::net::{Index, World, address, name};
-use crate::protocol::control::{Control, Order, OrderId};
+use crate::protocol::control::{Order, OrderId};
 
 /// Long enough for any step that can be taken.
 const SETTLE_MS: u64 = 15_000;
@@ -15,7 +15,7 @@ fn cluster_of(seed: u64, builds: &[Build]) -> World {
     let mut world = World::cluster(seed, builds.len());
     world.nodes.iter_mut().zip(builds).for_each(|(node, build)| node.build = *build);
     world.start_all();
-    assert!(world.run_until(5_000, |w| w.all_founded() && w.all_alive()).is_some());
+    world.reach(5_000, |w| w.all_founded() && w.all_alive());
     world.run_ms(2_000);
     world
 }
@@ -37,15 +37,10 @@ fn two_upgraded(seed: u64) -> World {
 }
 
 fn join(world: &mut World, build: Build) -> Index {
-    let founders = world.nodes[0].config.founders.clone();
-    let joiner = world.add("extra", "demo", &founders, &[address(0), address(1)]);
+    let joiner = world.add_node("extra", &[address(0), address(1)]);
     world.nodes[joiner].build = build;
     world.start(joiner);
     joiner
-}
-
-fn control(world: &World, index: Index) -> &Control {
-    world.nodes[index].control.as_ref().unwrap()
 }
 
 /// The level of the view of each running node.
@@ -70,10 +65,6 @@ fn assert_connected(world: &World) {
 
 fn can_roll_back(world: &World) -> bool {
     world.nodes.iter().all(|node| stored_steps(&node.disk).is_none())
-}
-
-fn has_logged(world: &World, index: Index, text: &str) -> bool {
-    world.nodes[index].log.iter().any(|line| line.contains(text))
 }
 
 #[test]
@@ -104,19 +95,18 @@ fn the_level_rises_after_the_last_upgrade_and_survives_restarts() {
     world.run_ms(SETTLE_MS);
     assert_eq!(levels(&world), [0; 3]);
     assert!(can_roll_back(&world));
-    assert!(!has_logged(&world, 2, "refused"), "{:?}", world.nodes[2].log);
-    let blockers = control(&world, 0).feature_report().blockers;
+    assert!(!world.has_logged(2, "refused"), "{:?}", world.nodes[2].log);
+    let blockers = world.control(0).feature_report().blockers;
     assert_eq!(blockers, ["node-2 runs a build that supports only level 0"]);
 
     restart_as(&mut world, 2, Build::Current);
     for is_up in [false, true] {
-        let sees = |w: &World| w.nodes[0].reachable[&w.nodes[2].id] == is_up;
-        assert!(world.run_until(1_000, sees).is_some());
+        world.reach(1_000, |w| w.nodes[0].reachable[&w.nodes[2].id] == is_up);
     }
     let loses_a_peer = |w: &World| w.nodes[0].reachable.values().any(|up| !up);
     assert_eq!(world.run_until(2_000, loses_a_peer), None, "the rise interrupts no member");
     assert_eq!(levels(&world), [1; 3]);
-    assert!(control(&world, 0).feature_report().blockers.is_empty());
+    assert!(world.control(0).feature_report().blockers.is_empty());
 
     (0..3).for_each(|index| world.kill(index));
     world.start(1);
@@ -129,7 +119,7 @@ fn the_level_rises_after_the_last_upgrade_and_survives_restarts() {
 #[test]
 fn hints_contexts_and_page_tokens_from_before_the_upgrade_name_the_same_things_after_it() {
     let names = |world: &World| {
-        let view = world.nodes[0].view.as_ref().unwrap();
+        let view = world.view(0);
         (view.cluster, view.ids.clone(), view.newest().tag())
     };
     let mut world = cluster_of(19, &[Build::First; 3]);
@@ -147,7 +137,7 @@ fn one_held_node_keeps_rollback_open_for_all() {
     assert_eq!(levels(&world), [0; 3]);
     assert!(can_roll_back(&world));
     for index in 0..3 {
-        let blockers = control(&world, index).feature_report().blockers;
+        let blockers = world.control(index).feature_report().blockers;
         assert_eq!(blockers, ["node-2 has upgrade.max_feature_level = 0"]);
     }
     restart_as(&mut world, 2, Build::Current);
@@ -156,7 +146,7 @@ fn one_held_node_keeps_rollback_open_for_all() {
     restart_as(&mut world, 2, Build::Held);
     world.run_ms(2_000);
     assert_eq!(levels(&world), [1; 3], "the level never falls");
-    assert!(has_logged(&world, 2, "upgrade.max_feature_level = 0 has no effect"));
+    assert!(world.has_logged(2, "upgrade.max_feature_level = 0 has no effect"));
     assert_connected(&world);
 }
 
@@ -177,8 +167,7 @@ fn the_last_node_announces_and_rolls_back_after_the_others_have_prepared() {
     let mut world = two_upgraded(5);
     world.nodes[2].persist_delay = 60_000_000;
     restart_as(&mut world, 2, Build::Current);
-    let prepared = |w: &World| w.nodes[..2].iter().all(|node| stored_steps(&node.disk).is_some());
-    assert!(world.run_until(2_000, prepared).is_some());
+    world.reach(2_000, |w| w.nodes[..2].iter().all(|node| stored_steps(&node.disk).is_some()));
     world.nodes[2].persist_delay = 2_000;
     restart_as(&mut world, 2, Build::First);
     world.run_ms(SETTLE_MS);
@@ -195,7 +184,7 @@ fn a_member_that_is_down_throughout_holds_the_level_until_it_returns_upgraded() 
     (0..2).for_each(|index| restart_as(&mut world, index, Build::Current));
     world.run_ms(SETTLE_MS);
     assert_eq!(levels(&world), [0; 2]);
-    assert_eq!(control(&world, 1).feature_report().blockers, ["node-2 is not connected"]);
+    assert_eq!(world.control(1).feature_report().blockers, ["node-2 is not connected"]);
     world.start(2);
     world.run_ms(SETTLE_MS);
     assert_eq!(levels(&world), [0; 3]);
@@ -221,10 +210,10 @@ fn an_old_build_that_joins_afterwards_is_refused_and_both_sides_log_why() {
     let mut world = cluster_of(8, &[Build::Current; 3]);
     let joiner = join(&mut world, Build::First);
     world.run_ms(SETTLE_MS);
-    assert!(control(&world, joiner).not_ready().is_some());
+    assert!(world.control(joiner).not_ready().is_some());
     assert!(world.nodes[joiner].view.is_none());
     for index in [joiner, 0] {
-        assert!(has_logged(&world, index, "requires feature level 1"), "node {index}");
+        assert!(world.has_logged(index, "requires feature level 1"), "node {index}");
     }
     assert_eq!(world.report(0).members.len(), 3);
     restart_as(&mut world, joiner, Build::Current);
@@ -238,8 +227,8 @@ fn an_old_build_that_replaces_a_disk_afterwards_is_refused() {
     world.wipe(2);
     restart_as(&mut world, 2, Build::First);
     world.run_ms(SETTLE_MS);
-    assert!(control(&world, 2).not_ready().is_some());
-    assert!(has_logged(&world, 2, "requires feature level 1"), "{:?}", world.nodes[2].log);
+    assert!(world.control(2).not_ready().is_some());
+    assert!(world.has_logged(2, "requires feature level 1"), "{:?}", world.nodes[2].log);
     assert!(world.report(0).admissions.is_empty());
     restart_as(&mut world, 2, Build::Current);
     assert_reaches(&mut world, &[1; 3]);
@@ -266,8 +255,7 @@ fn a_joiner_raises_its_directory_before_it_gets_a_stream() {
         let joiner = join(&mut world, build);
         world.nodes[joiner].persist_delay = 1_000_000;
         let id = world.nodes[joiner].id;
-        let accepted = |w: &World| w.nodes.iter().any(|node| node.streams.contains_key(&id));
-        assert!(world.run_until(SETTLE_MS, accepted).is_some());
+        world.reach(SETTLE_MS, |w| w.nodes.iter().any(|node| node.streams.contains_key(&id)));
         assert!(stored_steps(&world.nodes[joiner].disk).is_some());
         assert_eq!(world.run_until(SETTLE_MS, |w| levels(w).contains(&0)), None);
         assert_eq!(levels(&world), [1; 4]);
@@ -280,7 +268,7 @@ fn a_node_that_hears_new_formats_before_the_level_has_already_raised_its_directo
     let mut world = two_upgraded(12);
     world.nodes[2].persist_delay = 1_000_000;
     restart_as(&mut world, 2, Build::Current);
-    assert!(world.run_until(SETTLE_MS, |w| levels(w).contains(&1)).is_some());
+    world.reach(SETTLE_MS, |w| levels(w).contains(&1));
     assert_eq!(levels(&world)[2], 0, "the slow node has yet to store the level");
     restart_as(&mut world, 2, Build::First);
     assert!(world.nodes[2].error.is_some(), "the first release opened its directory");
@@ -307,12 +295,10 @@ fn a_disk_restored_from_before_the_upgrade_is_raised_before_it_gets_a_stream() {
 fn an_empty_disk_does_not_raise_the_level_past_a_member_that_it_has_not_met() {
     let mut world = cluster_of(14, &[Build::First; 3]);
     let joiner = join(&mut world, Build::First);
-    assert!(world.run_until(30_000, |w| control(w, joiner).not_ready().is_none()).is_some());
+    world.reach(30_000, |w| w.control(joiner).not_ready().is_none());
     (0..3).for_each(|index| restart_as(&mut world, index, Build::Current));
     world.run_ms(2_000);
-    world.kill(1);
-    world.wipe(1);
-    world.start(1);
+    world.replace_disk(1);
     world.run_ms(30_000);
     assert_eq!(levels(&world), [0; 4]);
     assert!(can_roll_back(&world));
@@ -337,7 +323,7 @@ fn a_build_below_the_level_of_its_cluster_is_not_ready_and_says_why() {
     let joiner = join(&mut world, Build::Current);
     world.run_ms(SETTLE_MS);
     let why = "the cluster is at feature level 2, but this build supports only levels up to 1";
-    assert!(control(&world, joiner).not_ready().unwrap().contains(why));
+    assert!(world.control(joiner).not_ready().unwrap().contains(why));
     assert_eq!(world.nodes[joiner].log.iter().filter(|line| line.contains(why)).count(), 1);
     assert_eq!(stored_steps(&world.nodes[joiner].disk), None);
 
@@ -351,9 +337,9 @@ fn a_member_with_another_envelope_format_is_not_ready_and_the_others_are() {
     let mut world = cluster_of(18, &[Build::Current; 3]);
     restart_as(&mut world, 2, Build::OtherEnvelope);
     world.run_ms(SETTLE_MS);
-    assert!(control(&world, 2).not_ready().unwrap().contains("uses message format"));
-    assert!(has_logged(&world, 2, "incompatible build"));
-    assert!((0..2).all(|index| control(&world, index).not_ready().is_none()));
+    assert!(world.control(2).not_ready().unwrap().contains("uses message format"));
+    assert!(world.has_logged(2, "incompatible build"));
+    assert!((0..2).all(|index| world.control(index).not_ready().is_none()));
     assert!(world.nodes[2].reachable.values().all(|up| !up));
 }
 

@@ -16,7 +16,7 @@ fn founded(seed: u64, zones: [&str; 3]) -> World {
         node.config.zone = zone.to_owned();
     }
     world.start_all();
-    assert!(world.run_until(FOUNDING_MS, |w| w.all_founded() && w.all_alive()).is_some());
+    world.reach(FOUNDING_MS, |w| w.all_founded() && w.all_alive());
     world
 }
 
@@ -34,7 +34,7 @@ fn move_to(world: &mut World, index: Index, zone: &str) {
 }
 
 fn waits_for(world: &World, at: Index) -> String {
-    world.nodes[at].control.as_ref().unwrap().not_ready().unwrap_or_default()
+    world.control(at).not_ready().unwrap_or_default()
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn a_founder_that_was_alone_in_its_zone_comes_back_to_it_by_itself() {
     settles(&mut world, &[0, 1, 2, d]);
     give(&mut world, 0, Order::Decommission(name("node-2")));
     settles(&mut world, &[0, 1, d]);
-    assert!(world.run_until(JOINED_MS, |w| w.nodes[2].left.is_some()).is_some());
+    world.reach(JOINED_MS, |w| w.nodes[2].left.is_some());
     world.start(2);
     settles(&mut world, &[0, 1, 2, d]);
 }
