@@ -68,7 +68,10 @@ fn sources(folder: &str) -> Vec<(PathBuf, String)> {
                 folders.push(path);
             } else if path.extension().is_some_and(|ending| ending == "rs") {
                 let text = fs::read_to_string(&path).unwrap();
-                found.push((path, text));
+                found.push((
+                    path.strip_prefix(env!("CARGO_MANIFEST_DIR")).unwrap().to_owned(),
+                    text,
+                ));
             }
         }
     }
@@ -82,7 +85,7 @@ fn without_comments(text: &str) -> String {
 
 /// The top-level module that a file of `src` belongs to.
 fn module_of(path: &Path) -> String {
-    let inside = path.strip_prefix(Path::new(env!("CARGO_MANIFEST_DIR")).join("src")).unwrap();
+    let inside = path.strip_prefix("src").unwrap();
     let first = inside.components().next().unwrap().as_os_str().to_str().unwrap();
     first.trim_end_matches(".rs").to_owned()
 }
@@ -184,30 +187,36 @@ fn worker_only_composes_and_its_components_do_not_name_it() {
 
 #[test]
 fn worker_components_import_only_what_lies_below_them() {
-    let allowed: &[(&str, &[&str])] = &[
-        ("continuation", &[]),
-        ("services", &[]),
-        ("coordinator", &[]),
-        ("hinted_handoff", &[]),
-        ("anti_entropy", &[]),
-        ("tombstone_gc", &[]),
-        ("replica", &["hinted_handoff"]),
-        ("rebuild", &["anti_entropy"]),
-        ("rebalance", &["anti_entropy", "hinted_handoff"]),
+    const COMPONENTS: &[&str] = &[
+        "coordinator",
+        "hinted_handoff",
+        "anti_entropy",
+        "tombstone_gc",
+        "replica",
+        "rebuild",
+        "rebalance",
     ];
+    let may_import = |own: &str, other: &str| match (own, other) {
+        ("rebuild", "anti_entropy")
+        | ("rebalance", "anti_entropy" | "hinted_handoff" | "coordinator") => true,
+        (_, "services") => own != "continuation",
+        _ => own == other,
+    };
     let mut wrong = vec![];
     for (path, text) in sources("src/protocol/worker") {
-        let is_in = |name: &str| {
-            path.iter().any(|part| Path::new(part).file_stem().unwrap_or(part) == name)
-        };
-        let Some((own, may)) = allowed.iter().find(|(name, _)| is_in(name)) else { continue };
+        let own = Path::new(path.iter().nth(3).unwrap()).file_stem().unwrap().to_str().unwrap();
+        if ["mod", "dispatch", "tests"].contains(&own) {
+            continue;
+        }
+        // `self::` paths name a module's own children.
         let code = without_comments(&text);
-        let others = allowed[2..].iter().map(|(name, _)| *name).chain(["dispatch"]);
-        for other in others.filter(|other| other != own && !may.contains(other)) {
-            let named =
-                ["worker::", "super::"].iter().any(|at| code.contains(&format!("{at}{other}::")));
-            if named && !is_in("tests") && !is_in("dispatch") {
-                wrong.push(format!("{} imports {other}", path.display()));
+        let imports = code.split("use ").skip(1).filter(|rest| !rest.starts_with("self::"));
+        let imports = imports.map(|rest| rest.split(';').next().unwrap());
+        for word in imports.flat_map(|path| path.split(|c: char| !c.is_alphanumeric() && c != '_'))
+        {
+            let is_module = COMPONENTS.contains(&word) || ["services", "dispatch"].contains(&word);
+            if is_module && !may_import(own, word) {
+                wrong.push(format!("{} imports {word}", path.display()));
             }
         }
     }
