@@ -429,8 +429,8 @@ impl Cluster {
         for worker in &self.workers {
             assert_eq!(worker.stats().in_flight, 0, "{:?}", worker.coordinator);
             assert!((0..64).all(|p| !worker.rebuild.records.is_fetching(Partition(p))));
-            let writes = |call: &&Call| matches!(call.purpose, Purpose::Replicate { .. });
-            assert_eq!(worker.cx.rpc.calls().filter(writes).count(), 0);
+            let writes = |purpose: &Purpose| matches!(purpose, Purpose::Replicate { .. });
+            assert!(!worker.cx.rpc.calls().any(|call| writes(&call.purpose)));
         }
     }
 

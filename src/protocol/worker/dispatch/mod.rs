@@ -18,7 +18,7 @@ use super::rebalance::{Movers, Rebalance};
 use super::rebuild::Rebuild;
 use super::replica::Replica;
 use super::services::{Context, WorkerConfig};
-use super::tombstone_gc::TombstoneGc;
+use super::tombstone_gc::{self, TombstoneGc};
 use crate::protocol::placement::View;
 use crate::protocol::step::{Effect, Input, Page, ReadFailed, Token};
 use crate::types::{Mono, Now};
@@ -129,7 +129,7 @@ impl Worker {
             }
             Some(Reading::Replica(read)) => Replica::on_record_read(read, result, cx),
             Some(Reading::SyncKey(request)) => AntiEntropy::on_served_key(request, result, cx),
-            Some(Reading::PastCut(request)) => TombstoneGc::on_past_cut_read(request, result, cx),
+            Some(Reading::PastCut(request)) => tombstone_gc::on_past_cut_read(request, result, cx),
             _ => {}
         }
     }

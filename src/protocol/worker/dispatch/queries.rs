@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::Worker;
-use crate::protocol::message::PlacementTag;
 use crate::protocol::step::{RepairReport, Stats};
 use crate::protocol::tree::Tree;
 use crate::protocol::worker::anti_entropy::MerkleTrees;
 use crate::protocol::worker::coordinator::Coordinator;
 use crate::protocol::worker::hinted_handoff::HintedHandoff;
-use crate::protocol::worker::rebalance::{Cleanup, RunningRequests};
+use crate::protocol::worker::rebalance::Cleanup;
 use crate::protocol::worker::rebuild::{self, Rebuild};
 use crate::protocol::worker::services::Context;
 use crate::protocol::worker::tombstone_gc::{LocalData, TombstoneGc};
@@ -107,15 +106,5 @@ impl LocalData for Holders<'_> {
         self.cleanup.is_pending(partition)
             || self.trees.is_rescan_due(partition)
             || !self.trees.is_loaded()
-    }
-}
-
-impl RunningRequests for Coordinator {
-    fn write_epochs(&self) -> impl Iterator<Item = u64> {
-        Coordinator::write_epochs(self)
-    }
-
-    fn read_versions(&self) -> impl Iterator<Item = PlacementTag> {
-        self.read_placements()
     }
 }

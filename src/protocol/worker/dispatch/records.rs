@@ -14,7 +14,7 @@ use crate::protocol::worker::continuation::{
 };
 use crate::protocol::worker::rebuild::RecordRebuild;
 use crate::protocol::worker::services::{Commit, Opened, mark_record_lost};
-use crate::protocol::worker::tombstone_gc::TombstoneGc;
+use crate::protocol::worker::tombstone_gc;
 use crate::types::Partition;
 
 /// A metadata key that never exists. Deleting it costs only an fsync, because a commit that holds
@@ -119,7 +119,7 @@ impl Worker {
                 delete.then(|| (Record::default().into(), Waiter::None))
             }
             Task::Look { look, at, hash } => {
-                let ghosts = TombstoneGc::inspect(id, &record, hash, cx.store.is_durable(id), cx);
+                let ghosts = tombstone_gc::inspect(id, &record, hash, cx.store.is_durable(id), cx);
                 return self.gc.on_looked(look, at, ghosts, cx);
             }
             Task::Cut(hash) => self.gc.cut(id, &record, hash, cx),
@@ -173,8 +173,7 @@ impl Worker {
             return match waiter {
                 Waiter::Replicate { op, ask } => self.coordinator.on_hints_full(op, ask, cx),
                 Waiter::Peer(peer) => cx.env.emit(peer.answer(id.partition, full)),
-                // Nobody else waits for a hint.
-                _ => {}
+                waiter => self.notify(waiter, Some(id), false),
             };
         }
         self.write(id, merged, waiter);

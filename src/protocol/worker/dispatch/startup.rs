@@ -10,14 +10,14 @@ use crate::protocol::worker::anti_entropy::{AntiEntropy, DIRTY_PREFIX, MerkleTre
 use crate::protocol::worker::continuation::{Reading, Timer};
 use crate::protocol::worker::rebuild::{PartitionRebuild, RecordRebuild};
 use crate::protocol::worker::services::{LOST_RECORD_PREFIX, ROUNDS_PREFIX};
-use crate::protocol::worker::tombstone_gc::TombstoneGc;
+use crate::protocol::worker::tombstone_gc;
 
 /// A prefix of the metadata, and what loads a page of it.
 type Stage = (&'static [u8], fn(&mut Worker, &Page));
 
 const STAGES: [Stage; 4] = [
     (LOST_RECORD_PREFIX, |worker, page| RecordRebuild::load(page, &mut worker.cx)),
-    (ROUNDS_PREFIX, |worker, page| TombstoneGc::load(page, &mut worker.cx)),
+    (ROUNDS_PREFIX, |worker, page| tombstone_gc::load(page, &mut worker.cx)),
     // After the GC rounds, which decide whether a partition must still be quarantined.
     (LOST_PREFIX, |worker, page| PartitionRebuild::load(page, &mut worker.cx)),
     (DIRTY_PREFIX, |worker, page| worker.trees.load_dirty_markers(page, &worker.cx)),

@@ -9,15 +9,6 @@ use crate::protocol::progress::Progress;
 use crate::protocol::step::Effect;
 use crate::protocol::worker::services::Env;
 
-/// The client requests that this worker is coordinating.
-pub trait RunningRequests {
-    /// The view epoch of each write and each strict read.
-    fn write_epochs(&self) -> impl Iterator<Item = u64>;
-
-    /// The placement version that each request reads from, if it may still read.
-    fn read_versions(&self) -> impl Iterator<Item = PlacementTag>;
-}
-
 /// This worker's progress through a ring change.
 #[derive(Debug, Default)]
 pub struct ProgressTracker {
@@ -51,12 +42,16 @@ impl ProgressTracker {
     }
 
     /// The oldest version that is still read, and the number of reads of superseded versions.
-    pub fn reads_ended(&self, view: &View, requests: &impl RunningRequests) -> (PlacementTag, u64) {
+    pub fn reads_ended(
+        &self,
+        view: &View,
+        reads: impl Iterator<Item = PlacementTag>,
+    ) -> (PlacementTag, u64) {
         let current = view.reads().tag();
         if self.reported.is_some_and(|reported| reported.reads_ended == current) {
             return (current, 0);
         }
-        let superseded = requests.read_versions().filter(|tag| *tag != current);
+        let superseded = reads.filter(|tag| *tag != current);
         superseded.fold((current, 0), |(oldest, count), tag| {
             (if tag.number <= oldest.number { tag } else { oldest }, count + 1)
         })

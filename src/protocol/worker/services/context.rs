@@ -7,7 +7,11 @@ use super::losses::Losses;
 use super::rpc::Rpc;
 use super::storage::Storage;
 
-/// What a component borrows while it handles an event. It holds no component's state.
+/// What a component borrows while it handles an event.
+///
+/// `losses` and `gc` are here because every read and write must consult them. Rebuild and tombstone
+/// GC maintain them. Other components only report to them, through the methods in `loss_rules` and
+/// `gc_rules`.
 #[derive(Debug)]
 pub struct Context {
     pub env: Env,

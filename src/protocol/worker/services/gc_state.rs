@@ -21,11 +21,11 @@ pub const ROUNDS_PREFIX: &[u8] = b"rounds/";
 #[derive(Debug, Default)]
 pub struct GcState {
     rounds: FxHashMap<Partition, Rounds>,
-    /// Partitions that missed a round and are catching up.
+    /// Partitions that missed a round and are catching up. Only `CatchUp` changes this set.
     late: BTreeSet<Partition>,
     /// Quarantines that a restart interrupted, each with the round that was missed.
     interrupted: BTreeMap<Partition, RoundNumber>,
-    /// Rounds that are being drained. Anything older is already refused.
+    /// Rounds that are being drained. Anything older is already refused. Only `Drains` changes this.
     draining: BTreeMap<Partition, RoundNumber>,
     /// Partitions whose stored state could not be decoded at startup.
     unreadable: BTreeSet<Partition>,

@@ -23,7 +23,6 @@ pub use self::gc_state::*;
 pub use self::hashing::*;
 pub use self::losses::*;
 pub use self::route::*;
-pub use self::rpc::*;
 pub use self::storage::*;
 pub use self::transfer::*;
 pub use super::continuation::{RecordId, Sender, put_hint_prefix, stored_hash, stored_name};

@@ -27,19 +27,17 @@ mod sweep;
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
 use self::catch_up::CatchUp;
 use self::driver::Driver;
 pub use self::local_data::LocalData;
+pub use self::look::inspect;
 use self::newcomer::StateQueries;
 use self::participant::{MissedRound, Participant, Request};
 use self::round::{Ack, Stage};
 #[cfg(test)]
 pub use self::stored::past_change;
-use super::continuation::{
-    AfterCommit, Durable, Incoming, LookId, PastRead, RecordId, Sender, Waiter,
-};
+pub use self::stored::{load, on_past_cut_read};
+use super::continuation::{AfterCommit, Durable, Incoming, LookId, RecordId, Sender, Waiter};
 use super::services::{Context, Env};
 use crate::protocol::message::{Reached, RoundMessage};
 use crate::protocol::placement::View;
@@ -58,11 +56,6 @@ pub struct TombstoneGc {
 }
 
 impl TombstoneGc {
-    /// Loads a page of the stored GC state at startup.
-    pub fn load(page: &Page, cx: &mut Context) {
-        stored::load(page, cx);
-    }
-
     /// Resumes the quarantines and rounds that a restart interrupted, and schedules the first
     /// sweep.
     pub fn start(&mut self, data: &impl LocalData, cx: &mut Context) {
@@ -178,25 +171,6 @@ impl TombstoneGc {
         if let Some(catch_up) = self.catch_ups.get_mut(&partition) {
             catch_up.on_quarantine_page(result, cx);
         }
-    }
-
-    pub fn on_past_cut_read(
-        read: PastRead,
-        result: Result<Option<Bytes>, ReadFailed>,
-        cx: &mut Context,
-    ) {
-        Participant::on_past_cut_read(read, result, cx);
-    }
-
-    /// Checks one record for a look. The result goes to [`Self::on_looked`].
-    pub fn inspect(
-        id: &RecordId,
-        record: &Record,
-        hash: RecordHash,
-        is_durable: bool,
-        cx: &mut Context,
-    ) -> Option<Ghosts> {
-        look::inspect(id, record, hash, is_durable, cx)
     }
 
     pub fn on_looked(&mut self, look: LookId, at: usize, held: Option<Ghosts>, cx: &mut Context) {

@@ -9,8 +9,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-
 use super::drain::{Drained, Drains};
 use super::local_data::LocalData;
 use super::look::{Look, Looks};
@@ -265,18 +263,6 @@ impl Participant {
             Missed::Nothing(state.closed.max(closed))
         };
         request.reply(RoundMessage::WasCut(after, missed), cx);
-    }
-
-    pub fn on_past_cut_read(
-        read: PastRead,
-        result: Result<Option<Bytes>, ReadFailed>,
-        cx: &mut Context,
-    ) {
-        // After a failed read the late replica asks again.
-        let Ok(stored) = result else { return };
-        let cut = stored.and_then(|stored| PastCut::from_stored(stored).ok());
-        let missed = cut.map_or(Missed::Unknown, |cut| Missed::Cut(read.round, cut));
-        cx.send_gc(read.to, read.partition, RoundMessage::WasCut(read.after, missed));
     }
 
     /// Makes `state` durable. The partition is busy until [`Self::on_state_committed`].

@@ -2,11 +2,12 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::protocol::message::RoundMessage;
 use crate::protocol::meta::partition_key;
 use crate::protocol::placement::View;
-use crate::protocol::rounds::{PastCut, Rounds, Stay};
-use crate::protocol::step::{Change, Page, Space};
-use crate::protocol::worker::continuation::{Durable, Waiter};
+use crate::protocol::rounds::{Missed, PastCut, Rounds, Stay};
+use crate::protocol::step::{Change, Page, ReadFailed, Space};
+use crate::protocol::worker::continuation::{Durable, PastRead, Waiter};
 use crate::protocol::worker::services::{Context, Joined, ROUNDS_PREFIX, put_hint_prefix};
 use crate::types::{NodeName, Partition, RoundNumber};
 
@@ -86,4 +87,16 @@ pub fn data_prefix(partition: Partition, hint_for: Option<&NodeName>) -> Bytes {
 
 pub fn commit(partition: Partition, changes: Vec<Change>, step: Durable, cx: &mut Context) {
     cx.store.commit(changes, Waiter::Gc(partition, Box::new(step)), &mut cx.env);
+}
+
+/// Sends a late replica what a round collected. After a failed read, the replica asks again.
+pub fn on_past_cut_read(
+    read: PastRead,
+    result: Result<Option<Bytes>, ReadFailed>,
+    cx: &mut Context,
+) {
+    let Ok(stored) = result else { return };
+    let cut = stored.and_then(|stored| PastCut::from_stored(stored).ok());
+    let missed = cut.map_or(Missed::Unknown, |cut| Missed::Cut(read.round, cut));
+    cx.send_gc(read.to, read.partition, RoundMessage::WasCut(read.after, missed));
 }
