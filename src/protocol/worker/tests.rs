@@ -26,12 +26,14 @@ use super::services::testing::{node_id as id, node_name as name};
 use super::services::*;
 use super::*;
 use crate::protocol::defect::Defect;
-use crate::protocol::message::{CallId, DataMessage, Pass, PlacementTag, Session};
+use crate::protocol::message::{
+    CallId, DataMessage, Pass, PlacementTag, Session, SyncAsk, WriteRequest,
+};
 use crate::protocol::op::{Action, Failure, Op as ClientOp, Outcome, Put, Reason, Receipt};
 use crate::protocol::placement::{Member, Placement, View};
 use crate::protocol::progress::Progress;
 use crate::protocol::quorum::Consistency;
-use crate::protocol::record::{Record, Sealed, VersionVector};
+use crate::protocol::record::{Content, Record, Sealed, Sibling, VersionVector};
 use crate::protocol::step::{
     Change, CommitId, Conditions, Effect, Event, Input, MergedPage, Page, Reach, ReadFailed, Space,
     Stats, Ticket, Token, Tuning,
@@ -43,9 +45,11 @@ use crate::types::{
 
 const SECOND: u64 = 1_000_000;
 
+type Disk = BTreeMap<(Space, Bytes), Bytes>;
+
 #[derive(Default)]
 struct Node {
-    disk: BTreeMap<(Space, Bytes), Bytes>,
+    disk: Disk,
     /// Commits that have not been reported yet.
     queue: VecDeque<(CommitId, Vec<Change>)>,
     /// Whether commits stay queued until they are released.
@@ -91,9 +95,7 @@ struct Cluster {
 
 impl Cluster {
     fn new(count: usize, replicas: u8) -> Self {
-        let member = |node| Member { name: name(node), zone: String::new(), weight: 1 };
-        let placement = Placement::found((0..count).map(member).collect(), replicas, 64);
-        Self::of(count, placement, None)
+        Self::of(count, Placement::found(members(0..count), replicas, 64), None)
     }
 
     fn of(count: usize, placement: Placement, defect: Option<Defect>) -> Self {
@@ -232,7 +234,7 @@ impl Cluster {
                 return vec![Input::Scanned(token, Err(ReadFailed))];
             }
             Effect::Scan { token, space, prefix, after, bytes_max } => {
-                let page = self.nodes[node].page(space, &prefix, after, bytes_max);
+                let page = page(&self.nodes[node].disk, space, &prefix, after, bytes_max);
                 let answer = Input::Scanned(token, Ok(page));
                 match &mut self.nodes[node].late_scans {
                     Some(late) => late.push(answer),
@@ -270,12 +272,7 @@ impl Cluster {
                 inputs.push(Input::Refused(id));
                 continue;
             }
-            for Change { space, key, value } in changes {
-                match value {
-                    Some(value) => self.nodes[node].disk.insert((space, key), value),
-                    None => self.nodes[node].disk.remove(&(space, key)),
-                };
-            }
+            apply(&mut self.nodes[node].disk, changes);
             inputs.push(Input::Committed(id));
         }
         inputs
@@ -300,7 +297,7 @@ impl Cluster {
     /// Delivers messages until none is left.
     fn deliver(&mut self) {
         while let Some((from, to, partition, message)) = self.messages.pop_front() {
-            let node = usize::try_from(to.0).unwrap() - 1;
+            let node = index(to);
             if !self.nodes[node].down && !self.nodes[from].down {
                 let known = self.workers[from].cx.env.view();
                 let placement = known.map(|view| view.newest().tag()).unwrap_or_default();
@@ -330,11 +327,17 @@ impl Cluster {
     }
 
     fn start_within(&mut self, node: usize, op: ClientOp, micros: u64) -> Ticket {
+        let ticket = self.submit(node, op, micros);
+        self.deliver();
+        ticket
+    }
+
+    /// Starts a request and leaves its messages undelivered.
+    fn submit(&mut self, node: usize, op: ClientOp, micros: u64) -> Ticket {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let deadline = self.now.mono.after_micros(micros);
         self.input(node, Input::Client { ticket, op, deadline, trace: None });
-        self.deliver();
         ticket
     }
 
@@ -365,14 +368,15 @@ impl Cluster {
         }
     }
 
-    fn scan(&mut self, node: usize, partition: Partition, r: Consistency) -> Option<Vec<Key>> {
+    fn submit_scan(&mut self, node: usize, partition: Partition, r: Consistency, micros: u64) {
         let (ticket, after, bytes_max) = (Ticket(0), Bytes::new(), 1 << 20);
-        let deadline = self.now.mono.after_micros(SECOND);
-        let consistency = r;
-        self.input(
-            node,
-            Input::ScanPage { ticket, partition, after, bytes_max, consistency, deadline },
-        );
+        let (consistency, deadline) = (r, self.now.mono.after_micros(micros));
+        let scan = Input::ScanPage { ticket, partition, after, bytes_max, consistency, deadline };
+        self.input(node, scan);
+    }
+
+    fn scan(&mut self, node: usize, partition: Partition, r: Consistency) -> Option<Vec<Key>> {
+        self.submit_scan(node, partition, r, SECOND);
         self.deliver();
         self.pass(2 * SECOND);
         let page = self.pages.pop().expect("every scan ends").ok()?;
@@ -380,10 +384,9 @@ impl Cluster {
     }
 
     fn damage(&mut self, node: usize, key: &Key) {
-        let place = (Space::Records, RecordId::own(key.partition(64), key).store_key());
-        let mut bytes = self.nodes[node].disk[&place].to_vec();
+        let mut bytes = self.nodes[node].disk[&place(key)].to_vec();
         *bytes.last_mut().unwrap() ^= 1;
-        self.nodes[node].disk.insert(place, bytes.into());
+        self.nodes[node].disk.insert(place(key), bytes.into());
     }
 
     fn kill(&mut self, node: usize) {
@@ -447,8 +450,7 @@ impl Cluster {
 
     fn stored(&self, node: usize, key: &Key) -> Option<Record> {
         let partition = key.partition(64);
-        let cell = RecordId::own(partition, key);
-        let stored = self.nodes[node].disk.get(&(Space::Records, cell.store_key()))?;
+        let stored = self.nodes[node].disk.get(&place(key))?;
         Some(Sealed::from_stored(stored.clone()).unwrap().open(partition, key).unwrap())
     }
 
@@ -459,6 +461,88 @@ impl Cluster {
 
     fn hints(&self, node: usize) -> usize {
         self.nodes[node].disk.keys().filter(|key| key.0 == Space::Hints).count()
+    }
+
+    fn stats(&self, node: usize) -> Stats {
+        self.workers[node].stats()
+    }
+
+    /// Writes the key `k` through node 0.
+    fn with_value(mut self, value: &'static str) -> (Self, Key) {
+        let key = key("k");
+        self.set(0, &key, value);
+        (self, key)
+    }
+
+    /// Adds the key `k`, its replicas, and the first node that is not one of them.
+    fn with_roles(self) -> (Self, Key, Vec<usize>, usize) {
+        let key = key("k");
+        let (homes, stranger) = (self.homes(&key), self.stranger(&key));
+        (self, key, homes, stranger)
+    }
+
+    fn kill_all(&mut self, nodes: impl IntoIterator<Item = usize>) {
+        nodes.into_iter().for_each(|node| self.kill(node));
+    }
+
+    fn restart_all(&mut self, nodes: impl IntoIterator<Item = usize>) {
+        nodes.into_iter().for_each(|node| self.restart(node));
+    }
+
+    fn reboot(&mut self, node: usize) {
+        self.kill(node);
+        self.restart(node);
+    }
+
+    /// Puts a record on a disk without telling the worker.
+    fn store(&mut self, node: usize, key: &Key, record: &Record) {
+        let sealed = record.seal(key.partition(64), key);
+        self.nodes[node].disk.insert(place(key), sealed.stored().clone());
+    }
+
+    /// Removes a record from a disk without telling the worker.
+    fn erase(&mut self, node: usize, key: &Key) {
+        self.nodes[node].disk.remove(&place(key));
+    }
+
+    fn sends_write(&mut self, from: usize, to: usize, write: WriteRequest) {
+        let partition = write.key.partition(64);
+        self.says(to, id(from), self.placement.tag, partition, DataMessage::Write(write));
+    }
+
+    /// Stops delaying a node's scans, answers the delayed ones, and returns their number.
+    fn answer_scans(&mut self, node: usize) -> usize {
+        let late = self.nodes[node].late_scans.take().unwrap_or_default();
+        let count = late.len();
+        late.into_iter().for_each(|answer| self.input(node, answer));
+        count
+    }
+
+    /// Starts a write at node 0, and returns whether that node forwards it.
+    fn forwards_write(&mut self, key: &Key) -> bool {
+        self.sent.clear();
+        self.start(0, put(key, "v", None, None));
+        self.sent
+            .iter()
+            .any(|sent| matches!(sent, (0, _, DataMessage::OpenSession(_) | DataMessage::Pass(_))))
+    }
+
+    fn pages_asked(&self) -> usize {
+        self.sent.iter().filter(|it| matches!(it.2, DataMessage::Sync(_, SyncAsk::Page(_)))).count()
+    }
+
+    #[track_caller]
+    fn assert_written(&self, ticket: Ticket) -> &Receipt {
+        match self.replies.get(&ticket) {
+            Some(Outcome::Written(receipt)) => receipt,
+            other => panic!("not written: {other:?}"),
+        }
+    }
+
+    #[track_caller]
+    fn assert_failed(&self, ticket: Ticket) {
+        let outcome = self.replies.get(&ticket);
+        assert!(matches!(outcome, Some(Outcome::Failed(_))), "{outcome:?}");
     }
 }
 
@@ -484,4 +568,75 @@ fn put(
         strict: false,
         action: Action::Put(put),
     }
+}
+
+/// A page of a disk, as a store gives it.
+fn page(disk: &Disk, space: Space, prefix: &Bytes, after: Bytes, bytes_max: usize) -> Page {
+    let mut page = Page { entries: vec![], done: true };
+    let first = (space, after.clone().max(prefix.clone()));
+    let mut bytes = 0;
+    for ((found, key), value) in disk.range(first..) {
+        if *found != space || !key.starts_with(prefix) {
+            break;
+        }
+        if *key > after {
+            bytes += key.len() + value.len();
+            page.done = bytes <= bytes_max || page.entries.is_empty();
+            if !page.done {
+                break;
+            }
+            page.entries.push((key.clone(), value.clone()));
+        }
+    }
+    page
+}
+
+fn members(of: impl IntoIterator<Item = usize>) -> Vec<Member> {
+    let member = |node| Member { name: name(node), zone: String::new(), weight: 1 };
+    of.into_iter().map(member).collect()
+}
+
+fn apply(disk: &mut Disk, changes: Vec<Change>) {
+    for Change { space, key, value } in changes {
+        match value {
+            Some(value) => disk.insert((space, key), value),
+            None => disk.remove(&(space, key)),
+        };
+    }
+}
+
+fn index(node: NodeId) -> usize {
+    usize::try_from(node.0).unwrap() - 1
+}
+
+fn numbered(prefix: &'static str) -> impl Iterator<Item = Key> {
+    (0..).map(move |number| Key::new(format!("{prefix}-{number}")).unwrap())
+}
+
+/// Where a replica stores its own copy of a key.
+fn place(key: &Key) -> (Space, Bytes) {
+    (Space::Records, RecordId::own(key.partition(64), key).store_key())
+}
+
+/// A record with one value, written at `dot`.
+fn record_at(dot: Dot, value: &str) -> Record {
+    let content = Content::Value(value.to_owned().into());
+    let sibling = Sibling { dot, content, expiry: None, request: None };
+    Record::default().write(&VersionVector::default(), sibling)
+}
+
+fn write_request(call: u64, key: &Key, record: &Record) -> WriteRequest {
+    let (call, record) = (CallId(call), record.seal(key.partition(64), key));
+    let (key, round) = (key.clone(), RoundNumber::default());
+    WriteRequest { call, key, record, hint_for: None, round, from_hint: false }
+}
+
+#[track_caller]
+fn failed(outcome: Outcome) -> Failure {
+    let Outcome::Failed(failure) = outcome else { panic!("not failed: {outcome:?}") };
+    failure
+}
+
+fn strict(op: ClientOp) -> ClientOp {
+    ClientOp { strict: true, ..op }
 }

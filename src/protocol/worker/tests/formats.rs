@@ -12,10 +12,6 @@ fn set_level(cluster: &mut Cluster, node: usize, level: FeatureLevel) {
     cluster.input(node, Input::View(Arc::new(view.at_feature_level(level))));
 }
 
-fn place(key: &Key) -> (Space, Bytes) {
-    (Space::Records, RecordId::own(key.partition(64), key).store_key())
-}
-
 /// An intact record of `key` in a format of the future.
 fn newer_record(key: &Key) -> Bytes {
     let canonical = b"\x09from a later release";
@@ -41,11 +37,9 @@ fn format_2_is_written_only_once_some_node_has_seen_the_level_rise() {
 
 #[test]
 fn at_the_base_level_a_forwarded_sloppy_write_is_reported_without_a_new_message() {
-    let (mut cluster, key) = (Cluster::new(5, 3), Key::new("k").unwrap());
+    let (mut cluster, key, replicas, via) = Cluster::new(5, 3).with_roles();
     (0..5).for_each(|node| set_level(&mut cluster, node, FeatureLevel::BASE));
-    let replicas = cluster.placement.homes(key.partition(64)).to_vec();
-    replicas[1..].iter().for_each(|&node| cluster.kill(node.into()));
-    let via = (0..5).find(|node| !replicas.contains(node)).unwrap().into();
+    replicas[1..].iter().for_each(|&node| cluster.kill(node));
     cluster.set(via, &key, "v");
     assert!(
         cluster.events.iter().any(|it| matches!(it, (at, Event::WriteUnchecked(_)) if *at == via))
@@ -58,8 +52,7 @@ fn at_the_base_level_a_forwarded_sloppy_write_is_reported_without_a_new_message(
 
 #[test]
 fn a_record_in_a_newer_format_is_neither_dropped_nor_counted_as_damage() {
-    let (mut cluster, key) = (Cluster::new(3, 3), Key::new("k").unwrap());
-    cluster.set(0, &key, "v");
+    let (mut cluster, key) = Cluster::new(3, 3).with_value("v");
     cluster.nodes[0].disk.insert(place(&key), newer_record(&key));
     let hint = (Space::Hints, RecordId::hint(&name(1), key.partition(64), &key).store_key());
     cluster.nodes[0].disk.insert(hint.clone(), newer_record(&key));
@@ -72,6 +65,6 @@ fn a_record_in_a_newer_format_is_neither_dropped_nor_counted_as_damage() {
     cluster.pass(5 * SECOND);
     assert_eq!(cluster.nodes[0].disk[&place(&key)], newer_record(&key));
     assert_eq!(cluster.nodes[0].disk[&hint], newer_record(&key));
-    assert_eq!(cluster.workers[0].stats().records_lost, 0);
-    assert!(cluster.workers[0].stats().store_reads_failed > 0);
+    assert_eq!(cluster.stats(0).records_lost, 0);
+    assert!(cluster.stats(0).store_reads_failed > 0);
 }

@@ -1,32 +1,21 @@
 //! Tombstone GC on a single member whose peers send arbitrary messages.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
-use bytes::Bytes;
 use proptest::prelude::*;
 
+use super::*;
 use crate::protocol::lost::{lost_marker, mark_all};
-use crate::protocol::message::{DataMessage, Reached, RoundMessage};
+use crate::protocol::message::{Reached, RoundMessage};
 use crate::protocol::meta::partition_key;
-use crate::protocol::placement::{Change as RingChange, Member, Placement, View};
-use crate::protocol::record::Record;
+use crate::protocol::placement::Change as RingChange;
 use crate::protocol::rounds::{Cut, CutId, Missed, Rounds};
-use crate::protocol::step::{Effect, Input, Page, Reach, Space, Tuning};
-use crate::protocol::worker::continuation::RecordId;
-use crate::protocol::worker::services::ROUNDS_PREFIX;
-use crate::protocol::worker::{Worker, WorkerConfig};
-use crate::types::{
-    Boot, ClusterId, Key, Mono, NodeId, NodeName, Now, Partition, RecordHash, RoundNumber, Stamp,
-    Wall,
-};
+use crate::types::RecordHash;
 
 const NOW: Now = Now { mono: Mono(1_000_000), wall: Wall(1_000_000) };
 
 /// A worker and its disk; every commit is durable at once.
 struct Lone {
     worker: Worker,
-    disk: BTreeMap<(Space, Bytes), Bytes>,
+    disk: Disk,
     sent: Vec<RoundMessage>,
 }
 
@@ -53,11 +42,17 @@ fn view_of_a_joiner() -> View {
 }
 
 impl Lone {
-    fn start(disk: BTreeMap<(Space, Bytes), Bytes>) -> Self {
+    fn start(disk: Disk) -> Self {
         Self::start_with(disk, view([0, 1, 2]))
     }
 
-    fn start_with(disk: BTreeMap<(Space, Bytes), Bytes>, view: View) -> Self {
+    /// Starts with this stored GC state of partition 1.
+    fn with_rounds(state: Bytes) -> Self {
+        let place = (Space::Meta, partition_key(ROUNDS_PREFIX, Partition(1)));
+        Self::start(BTreeMap::from([(place, state)]))
+    }
+
+    fn start_with(disk: Disk, view: View) -> Self {
         let tuning = Tuning { collect_interval: 0, ..Tuning::default() };
         let worker = Worker::new(WorkerConfig {
             index: 0,
@@ -88,6 +83,10 @@ impl Lone {
         });
     }
 
+    fn hears_from_both(&mut self, message: &RoundMessage) {
+        (1..3).for_each(|from| self.hears(from, message.clone()));
+    }
+
     fn input(&mut self, input: Input) {
         let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {
@@ -103,20 +102,10 @@ impl Lone {
                 Some(Input::ReadDone(token, Ok(self.disk.get(&(space, key)).cloned())))
             }
             Effect::Scan { token, space, prefix, after, .. } => {
-                let all = self.disk.iter().filter(|((of, key), _)| {
-                    *of == space && key.starts_with(&prefix) && (after.is_empty() || *key > after)
-                });
-                let entries = all.map(|((_, key), value)| (key.clone(), value.clone()));
-                Some(Input::Scanned(token, Ok(Page { entries: entries.collect(), done: true })))
+                Some(Input::Scanned(token, Ok(page(&self.disk, space, &prefix, after, usize::MAX))))
             }
             Effect::Commit { id, changes, .. } => {
-                for change in changes {
-                    let place = (change.space, change.key);
-                    match change.value {
-                        Some(value) => self.disk.insert(place, value),
-                        None => self.disk.remove(&place),
-                    };
-                }
+                apply(&mut self.disk, changes);
                 Some(Input::Committed(id))
             }
             Effect::Send { message: DataMessage::Round(round), .. } => {
@@ -130,9 +119,7 @@ impl Lone {
     /// The other homes do not know any more what was cut in the rounds that it has missed.
     fn learns_nothing(&mut self) {
         let after = self.state().closed;
-        [1, 2]
-            .into_iter()
-            .for_each(|home| self.hears(home, RoundMessage::WasCut(after, Missed::Unknown)));
+        self.hears_from_both(&RoundMessage::WasCut(after, Missed::Unknown));
     }
 
     /// It drives a round over nothing, and the other homes have no objection.
@@ -142,9 +129,7 @@ impl Lone {
             self.input(Input::Reachability(NodeId(node), Reach::Answers));
         }
         self.hears(1, RoundMessage::Wanted(number));
-        [1, 2]
-            .into_iter()
-            .for_each(|home| self.hears(home, RoundMessage::Surveyed(number, vec![])));
+        self.hears_from_both(&RoundMessage::Surveyed(number, vec![]));
         (number, Cut::default().id())
     }
 
@@ -206,8 +191,7 @@ proptest! {
 
 #[test]
 fn a_state_that_cannot_be_read_vouches_for_nothing() {
-    let place = (Space::Meta, partition_key(ROUNDS_PREFIX, Partition(1)));
-    let lone = Lone::start(BTreeMap::from([(place, Bytes::from_static(b"damaged"))]));
+    let lone = Lone::with_rounds(Bytes::from_static(b"damaged"));
     assert!(lone.worker.cx.losses.is_lost(Partition(1)));
     assert!(!lone.worker.cx.losses.is_lost(Partition(2)));
 }
@@ -271,7 +255,7 @@ fn who_has_joined_takes_a_rounds_number_over_and_who_has_a_past_has_to_catch_up(
 fn a_round_is_opened_anew_when_a_members_disk_is_replaced() {
     let mut lone = Lone::start(BTreeMap::new());
     let (number, id) = lone.opens_a_round();
-    [1, 2].into_iter().for_each(|node| lone.hears(node, RoundMessage::Opened(number, id)));
+    lone.hears_from_both(&RoundMessage::Opened(number, id));
     assert!(lone.sent.contains(&RoundMessage::Drain(number, id)));
     lone.sent.clear();
     let before = view([0, 1, 2]);
@@ -292,7 +276,7 @@ fn a_round_that_a_member_will_never_drain_is_given_up_and_another_follows() {
     assert_eq!(std::mem::take(&mut lone.sent), [RoundMessage::Behind(forgotten(none))]);
 
     let (number, id) = lone.opens_a_round();
-    [1, 2].into_iter().for_each(|node| lone.hears(node, RoundMessage::Opened(number, id)));
+    lone.hears_from_both(&RoundMessage::Opened(number, id));
     // Where its rounds are it may say for any reason.
     lone.hears(2, RoundMessage::Behind(Reached { number, closed: none, id }));
     assert!(lone.worker.gc.driver().is_driving(Partition(1)));
@@ -315,9 +299,8 @@ fn a_disk_that_is_no_members_keeps_its_marks() {
 fn who_is_surveyed_for_what_its_last_cut_lists_knows_that_the_round_is_over() {
     let first = RoundNumber(1);
     let state = Rounds::default().after_opening(first, cut(7).id(), Some(cut(7)));
-    let place = (Space::Meta, partition_key(ROUNDS_PREFIX, Partition(1)));
     let state = state.after_draining().after_closing().after_applying().encode();
-    let mut lone = Lone::start(BTreeMap::from([(place, state)]));
+    let mut lone = Lone::with_rounds(state);
     assert!(lone.state().applied && lone.state().cut.is_some());
     // Word of the end was lost. What another record is surveyed for tells nothing.
     lone.hears(1, RoundMessage::Survey(RoundNumber(2), cut(8)));
@@ -331,9 +314,8 @@ fn who_is_surveyed_for_what_its_last_cut_lists_knows_that_the_round_is_over() {
 #[test]
 fn who_surveys_under_a_number_that_is_taken_is_told_so() {
     let first = RoundNumber(1);
-    let place = (Space::Meta, partition_key(ROUNDS_PREFIX, Partition(1)));
     let state = Rounds::default().after_opening(first, cut(7).id(), Some(cut(7)));
-    let mut lone = Lone::start(BTreeMap::from([(place, state.encode())]));
+    let mut lone = Lone::with_rounds(state.encode());
     lone.sent.clear();
     lone.hears(1, RoundMessage::Survey(first, cut(8)));
     let behind =
@@ -351,8 +333,7 @@ fn who_opened_a_round_as_no_home_does_not_confirm_it_as_one() {
     let behind = RoundMessage::Behind(Reached { number: first, closed, id: cut(7).id() });
     let confirmed = RoundMessage::Opened(first, cut(7).id());
     for (kept, answer) in [(None, behind), (Some(cut(7)), confirmed)] {
-        let place = (Space::Meta, partition_key(ROUNDS_PREFIX, Partition(1)));
-        let mut lone = Lone::start(BTreeMap::from([(place, opened(kept))]));
+        let mut lone = Lone::with_rounds(opened(kept));
         lone.sent.clear();
         lone.hears(1, RoundMessage::Open { number: first, closed, cut: cut(7) });
         assert_eq!(lone.sent, [answer]);

@@ -1,7 +1,7 @@
 //! Hints: their bound, and what they answer while their target is away.
 
 use super::*;
-use crate::protocol::message::{Refusal, WriteAnswer, WriteRequest};
+use crate::protocol::message::{Refusal, WriteAnswer};
 
 impl Cluster {
     /// Gives a node that starts anew so much room for hints.
@@ -9,36 +9,27 @@ impl Cluster {
         let tuning = Tuning { recent_bytes_max: 0, hint_bytes_max, ..Tuning::default() };
         self.tune(node, tuning);
     }
-
-    fn stats(&self, node: usize) -> Stats {
-        self.workers[node].stats()
-    }
 }
 
 /// Keys that are all at home on node 0, and not on node 3.
 fn keys(cluster: &Cluster, count: usize) -> Vec<Key> {
-    let all = (0..).map(|number| Key::new(format!("key-{number}")).unwrap());
-    all.filter(|key| cluster.homes(key).iter().all(|home| *home < 3)).take(count).collect()
+    numbered("key")
+        .filter(|key| cluster.homes(key).iter().all(|home| *home < 3))
+        .take(count)
+        .collect()
 }
 
 fn reason(outcome: Outcome) -> Reason {
-    match outcome {
-        Outcome::Failed(failure) => {
-            assert!(failure.maybe_applied, "what was written stays written");
-            failure.reason
-        }
-        other => panic!("{other:?}"),
-    }
+    let failure = failed(outcome);
+    assert!(failure.maybe_applied, "what was written stays written");
+    failure.reason
 }
 
 #[test]
 fn a_hint_beyond_the_bound_does_not_count_and_the_write_fails_for_that_reason() {
-    let mut cluster = Cluster::new(4, 3);
-    let key = key("k");
-    let (homes, fallback) = (cluster.homes(&key), cluster.stranger(&key));
+    let (mut cluster, key, homes, fallback) = Cluster::new(4, 3).with_roles();
     cluster.bound(fallback, 10);
-    cluster.kill(homes[1]);
-    cluster.kill(homes[2]);
+    cluster.kill_all([homes[1], homes[2]]);
     let outcome = cluster.run(homes[0], put(&key, "v", None, None));
     assert_eq!(reason(outcome), Reason::HintsFull);
     assert_eq!(cluster.hints(fallback), 0);
@@ -70,8 +61,7 @@ fn the_bound_counts_hints_that_are_queued_and_those_found_at_the_start() {
     // Room for two and a half.
     let room = size * 5 / 2;
     cluster.bound(3, room);
-    cluster.kill(1);
-    cluster.kill(2);
+    cluster.kill_all([1, 2]);
     cluster.nodes[3].held = true;
     let all: Vec<Ticket> =
         keys[..3].iter().map(|key| cluster.start(0, put(key, "value", None, None))).collect();
@@ -96,18 +86,15 @@ fn room_that_a_replay_has_made_is_used_again() {
     let mut cluster = Cluster::new(4, 3);
     let keys = keys(&cluster, 2);
     cluster.bound(3, 150);
-    cluster.kill(1);
-    cluster.kill(2);
+    cluster.kill_all([1, 2]);
     while cluster.stats(3).hints_refused == 0 {
         let key = Key::new(format!("more-{}", cluster.tickets)).unwrap();
         cluster.run(0, put(&key, "value", None, None));
     }
-    cluster.restart(1);
-    cluster.restart(2);
+    cluster.restart_all([1, 2]);
     cluster.pass(5 * SECOND);
     assert_eq!((cluster.hints(3), cluster.stats(3).hint_bytes), (0, 0));
-    cluster.kill(1);
-    cluster.kill(2);
+    cluster.kill_all([1, 2]);
     assert!(matches!(cluster.run(0, put(&keys[0], "v", None, None)), Outcome::Written(_)));
 }
 
@@ -148,10 +135,8 @@ fn a_hint_answers_for_its_home_and_the_absence_of_one_is_no_answer() {
         } else {
             // Nobody keeps a hint of what was written before: "not found" would be a lie.
             let read = ClientOp::get(key.clone(), Consistency::Quorum);
-            match cluster.run(reader, read) {
-                Outcome::Failed(failure) => assert_eq!(failure.reason, Reason::QuorumNotReached),
-                other => panic!("one home of three is no quorum: {other:?}"),
-            }
+            let failure = failed(cluster.run(reader, read));
+            assert_eq!(failure.reason, Reason::QuorumNotReached, "one home of three is no quorum");
         }
         homes[1..].iter().for_each(|&home| cluster.restart(home));
         cluster.pass(5 * SECOND);
@@ -160,11 +145,8 @@ fn a_hint_answers_for_its_home_and_the_absence_of_one_is_no_answer() {
 
 #[test]
 fn a_node_that_keeps_two_hints_counts_once_toward_r() {
-    let mut cluster = Cluster::new(4, 3);
-    let key = key("k");
-    let (homes, fallback) = (cluster.homes(&key), cluster.stranger(&key));
-    cluster.kill(homes[1]);
-    cluster.kill(homes[2]);
+    let (mut cluster, key, homes, fallback) = Cluster::new(4, 3).with_roles();
+    cluster.kill_all([homes[1], homes[2]]);
     cluster.set(homes[0], &key, "v");
     assert_eq!(cluster.hints(fallback), 1, "the coordinator keeps the second");
     // The other slot's hint lies beside the home's own copy, which counts already.
@@ -177,15 +159,10 @@ fn a_node_that_keeps_two_hints_counts_once_toward_r() {
 fn a_hint_for_a_node_that_is_no_member_is_refused_and_counted_and_told_once_a_peer() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
-    let partition = key.partition(64);
     let target = NodeName::new("nobody").unwrap();
-    for from in [id(1), id(1), id(2), id(1)] {
-        let record = Record::default().seal(partition, &key);
-        let (call, hint_for) = (CallId(1), Some(target.clone()));
-        let (key, round) = (key.clone(), RoundNumber::default());
-        let write = WriteRequest { call, key, record, hint_for, round, from_hint: false };
-        let (placement, message) = (cluster.placement.tag, DataMessage::Write(write));
-        cluster.says(0, from, placement, partition, message);
+    for from in [1, 1, 2, 1] {
+        let write = write_request(1, &key, &Record::default());
+        cluster.sends_write(from, 0, WriteRequest { hint_for: Some(target.clone()), ..write });
     }
     let refused = DataMessage::WriteReply(CallId(1), WriteAnswer::Refused(Refusal::NotMine));
     assert_eq!(cluster.messages.iter().filter(|sent| sent.3 == refused).count(), 4);
@@ -203,16 +180,13 @@ fn a_hint_for_a_node_that_is_no_member_is_refused_and_counted_and_told_once_a_pe
 fn a_home_takes_what_it_keeps_for_another_home_into_its_own_copy() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
-    let partition = key.partition(64);
     cluster.nodes[0].refuses = true;
     cluster.set(1, &key, "v");
     cluster.nodes[0].refuses = false;
     assert_eq!(cluster.stored(0, &key), None);
     let written = cluster.stored(1, &key).unwrap();
-    let record = written.seal(partition, &key);
-    let (call, hint_for, round) = (CallId(7), Some(name(2)), RoundNumber::default());
-    let write = WriteRequest { call, key: key.clone(), record, hint_for, round, from_hint: false };
-    cluster.says(0, id(1), cluster.placement.tag, partition, DataMessage::Write(write));
+    let write = WriteRequest { hint_for: Some(name(2)), ..write_request(7, &key, &written) };
+    cluster.sends_write(1, 0, write);
     assert_eq!(cluster.stored(0, &key), Some(written));
 }
 
@@ -251,9 +225,7 @@ fn what_no_hint_is_kept_of_is_brought_by_comparing_soon_whoever_has_the_lower_na
 
 /// A key of which two homes have slow disks.
 fn slow_homes() -> (Cluster, Key, Vec<usize>) {
-    let mut cluster = Cluster::new(5, 3);
-    let key = key("k");
-    let homes = cluster.homes(&key);
+    let (mut cluster, key, homes, _) = Cluster::new(5, 3).with_roles();
     homes[1..].iter().for_each(|&home| cluster.nodes[home].held = true);
     (cluster, key, homes)
 }
@@ -289,9 +261,7 @@ fn a_hint_for_a_home_that_is_only_late_is_kept_and_does_not_count() {
     let kept: u64 = (0..5).map(|node| cluster.stats(node).hints_held).sum();
     assert_eq!((kept, cluster.replies.len()), (2, 0));
     cluster.release(homes[2]);
-    let Some(Outcome::Written(receipt)) = cluster.replies.get(&ticket) else {
-        panic!("two homes have it: {:?}", cluster.replies);
-    };
+    let receipt = cluster.assert_written(ticket);
     assert_eq!(receipt.homes, [name(homes[0].min(homes[2])), name(homes[0].max(homes[2]))]);
     cluster.release(homes[1]);
     cluster.assert_over();
@@ -304,8 +274,7 @@ fn a_hint_counts_once_its_home_has_been_late_for_long_or_half_of_what_is_left() 
         cluster.pass(from);
         assert!(cluster.replies.is_empty(), "within {from} µs of {deadline}");
         cluster.pass(to - from);
-        let outcome = cluster.replies.get(&ticket);
-        assert!(matches!(outcome, Some(Outcome::Written(_))), "{outcome:?}");
+        cluster.assert_written(ticket);
     }
 }
 
@@ -317,8 +286,7 @@ fn a_hint_counts_at_once_when_too_few_late_replicas_are_left_for_a_majority() {
     cluster.kill(homes[1]);
     assert!(cluster.replies.is_empty(), "the other late replica can still make a majority");
     cluster.kill(homes[2]);
-    let outcome = cluster.replies.get(&ticket);
-    assert!(matches!(outcome, Some(Outcome::Written(_))), "{outcome:?}");
+    cluster.assert_written(ticket);
 }
 
 /// Under `buffered` the target would acknowledge from the page cache, and a power cut take the only copy.
@@ -375,9 +343,7 @@ fn a_page_that_comes_late_is_not_taken_for_one_of_the_next_replay() {
     let foreign = Page { entries: vec![], done: true };
     cluster.input(0, Input::Scanned(token, Ok(foreign)));
     assert_eq!(cluster.stats(0).hints_held, 1, "a hint that is on disk was forgotten");
-    for answer in cluster.nodes[0].late_scans.take().unwrap_or_default() {
-        cluster.input(0, answer);
-    }
+    cluster.answer_scans(0);
     cluster.deliver();
     cluster.pass(2 * SECOND);
     assert_eq!(cluster.hints(0), 0);

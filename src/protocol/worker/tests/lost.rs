@@ -2,7 +2,7 @@
 
 use super::sync::{ROUND, name_of, record};
 use super::*;
-use crate::protocol::message::{Reached, ReadAnswer, RoundMessage, SyncAsk, WriteRequest};
+use crate::protocol::message::{Reached, ReadAnswer, RoundMessage};
 use crate::protocol::rounds::{CutId, Rounds};
 
 impl Cluster {
@@ -14,6 +14,12 @@ impl Cluster {
         self.nodes[node].disk.retain(|place, _| !gone(place));
         let marker = [&b"lost/"[..], &prefix].concat();
         self.nodes[node].disk.insert((Space::Meta, marker.into()), Bytes::from_static(&[1]));
+    }
+
+    /// The same, and the running worker notices.
+    fn lose_while_running(&mut self, node: usize, partition: Partition) {
+        self.lose(node, partition);
+        self.partition_lost(node, partition);
     }
 
     /// Whether a record is marked as lost.
@@ -43,8 +49,7 @@ fn a_lost_partition_does_not_answer_until_all_other_homes_are_merged() {
     let k = name_of(7);
     cluster.kill(2);
     let partition = k.partition(64);
-    cluster.lose(0, partition);
-    cluster.partition_lost(0, partition);
+    cluster.lose_while_running(0, partition);
     cluster.deliver();
     cluster.pass(2 * ROUND);
     assert!(cluster.stored(0, &k).is_some(), "the home that can be reached was not merged");
@@ -52,7 +57,7 @@ fn a_lost_partition_does_not_answer_until_all_other_homes_are_merged() {
         !reads(&mut cluster, 1, &k, Consistency::Quorum),
         "a copy that is not whole has counted"
     );
-    assert_eq!(cluster.workers[0].stats().partitions_rebuilding, 1);
+    assert_eq!(cluster.stats(0).partitions_rebuilding, 1);
     let report = cluster.workers[0].repair_report();
     assert_eq!((report.rebuilding, report.waits_for), (1, BTreeMap::from([(name(2), 1)])));
     // It takes writes meanwhile.
@@ -61,7 +66,7 @@ fn a_lost_partition_does_not_answer_until_all_other_homes_are_merged() {
     cluster.restart(2);
     cluster.pass(2 * ROUND);
     assert!(!cluster.is_marked(0));
-    assert_eq!(cluster.workers[0].stats().partitions_rebuilding, 0);
+    assert_eq!(cluster.stats(0).partitions_rebuilding, 0);
     assert!(reads(&mut cluster, 1, &k, Consistency::All));
 }
 
@@ -78,8 +83,7 @@ fn the_tree_of_a_lost_partition_is_not_compared_before_it_is_read_again() {
     _ = cluster.nodes[0].late_scans.insert(vec![]);
     cluster.partition_lost(0, partition);
     assert!(cluster.workers[0].tree(partition).is_none(), "it tells of what is gone");
-    let late = cluster.nodes[0].late_scans.take().unwrap_or_default();
-    late.into_iter().for_each(|answer| cluster.input(0, answer));
+    cluster.answer_scans(0);
     cluster.pass(2 * ROUND);
     assert!(cluster.workers[0].tree(partition).is_some());
     cluster.assert_trees_are_true(0);
@@ -92,12 +96,11 @@ fn a_tree_saved_before_a_loss_is_not_met_after_the_rebuilding() {
     cluster.plant(0, &k, "one");
     // The others have nothing to give back, so that the rebuilding writes no record.
     let mut cluster = cluster.comparing();
-    (1..3).for_each(|node| cluster.kill(node));
+    cluster.kill_all(1..3);
     cluster.pass(ROUND);
     let partition = k.partition(64);
-    cluster.lose(0, partition);
-    cluster.partition_lost(0, partition);
-    (1..3).for_each(|node| cluster.restart(node));
+    cluster.lose_while_running(0, partition);
+    cluster.restart_all(1..3);
     while cluster.is_marked(0) {
         cluster.pass(1_000);
     }
@@ -137,7 +140,7 @@ fn a_restart_goes_on_rebuilding() {
     cluster.lose(0, k.partition(64));
     let mut cluster = cluster.comparing();
     cluster.pass(100_000);
-    assert_eq!(cluster.workers[0].stats().partitions_rebuilt, 1);
+    assert_eq!(cluster.stats(0).partitions_rebuilt, 1);
     assert!(cluster.stored(0, &k).is_some() && !cluster.is_marked(0));
 }
 
@@ -160,9 +163,7 @@ fn two_that_have_lost_a_partition_serve_each_other() {
 
 #[test]
 fn two_damaged_copies_of_a_key_do_not_wait_for_each_other() {
-    let mut cluster = Cluster::new(3, 3);
-    let k = key("k");
-    cluster.set(0, &k, "value");
+    let (mut cluster, k) = Cluster::new(3, 3).with_value("value");
     (0..2).for_each(|node| cluster.damage(node, &k));
     assert_eq!(cluster.get(0, &k, Consistency::One), ["value"]);
     cluster.get(1, &k, Consistency::One);
@@ -178,9 +179,7 @@ fn two_damaged_copies_of_a_key_do_not_wait_for_each_other() {
 #[test]
 fn a_damaged_record_is_rebuilt_though_others_never_opened_the_last_round() {
     for opened in [&[0, 1][..], &[1, 2], &[2]] {
-        let mut cluster = Cluster::new(3, 3);
-        let k = key("k");
-        cluster.set(0, &k, "value");
+        let (mut cluster, k) = Cluster::new(3, 3).with_value("value");
         let state = Rounds::default().after_opening(RoundNumber(4), CutId(9), None);
         cluster.has_rounds(opened, k.partition(64), &state);
         let damaged = *opened.last().unwrap();
@@ -222,19 +221,9 @@ fn a_write_that_began_before_its_copy_was_late_is_not_formed() {
     let key = key("k");
     let partition = key.partition(64);
     let ghost = record("ghost");
-    let (hint_for, round) = (None, RoundNumber::default());
-    let write = WriteRequest {
-        call: CallId(7),
-        key: key.clone(),
-        record: ghost.seal(partition, &key),
-        hint_for,
-        round,
-        from_hint: false,
-    };
-    let (from, placement, message) = (id(1), cluster.placement.tag, DataMessage::Write(write));
-    cluster.says(0, from, placement, partition, message);
+    cluster.sends_write(1, 0, write_request(7, &key, &ghost));
     (1..3).for_each(|node| cluster.nodes[node].down = true);
-    let ticket = cluster.start(0, ClientOp { strict: true, ..put(&key, "v", None, None) });
+    let ticket = cluster.start(0, strict(put(&key, "v", None, None)));
     let asked = cluster.sent.iter().rev().find_map(|(_, to, message)| match message {
         DataMessage::Read(read) => Some((*to, read.call)),
         _ => None,
@@ -245,12 +234,11 @@ fn a_write_that_began_before_its_copy_was_late_is_not_formed() {
         DataMessage::Round(RoundMessage::Behind(Reached { number: closed, closed, id: CutId(9) }));
     let answer = DataMessage::ReadReply(call, closed, ReadAnswer::Absent);
     for message in [news, answer] {
-        let placement = cluster.placement.tag;
-        cluster.says(0, from, placement, partition, message);
+        cluster.says(0, from, cluster.placement.tag, partition, message);
         cluster.pass(SECOND / 2);
     }
     assert!(cluster.workers[0].cx.gc.is_late(partition));
-    assert!(matches!(cluster.replies[&ticket], Outcome::Failed(_)), "{:?}", cluster.replies);
+    cluster.assert_failed(ticket);
     assert_eq!(cluster.stored(0, &key), Some(ghost));
 }
 
@@ -260,15 +248,9 @@ fn who_is_rebuilding_leaves_the_coordination_of_writes_to_another_home() {
     let key = key("k");
     let partition = key.partition(64);
     cluster.kill(2);
-    cluster.lose(0, partition);
-    cluster.partition_lost(0, partition);
+    cluster.lose_while_running(0, partition);
     for passes in [true, false] {
-        cluster.sent.clear();
-        cluster.start(0, put(&key, "v", None, None));
-        let passed = cluster.sent.iter().any(|(from, _, message)| {
-            *from == 0 && matches!(message, DataMessage::OpenSession(_) | DataMessage::Pass(_))
-        });
-        assert_eq!(passed, passes);
+        assert_eq!(cluster.forwards_write(&key), passes);
         cluster.kill(1);
     }
 }
@@ -276,9 +258,7 @@ fn who_is_rebuilding_leaves_the_coordination_of_writes_to_another_home() {
 /// In two commits, a kill between them left a key absent that had been damaged, and counted as an answer.
 #[test]
 fn a_damaged_record_goes_in_the_same_commit_that_marks_it_as_lost() {
-    let mut cluster = Cluster::new(3, 3);
-    let key = key("k");
-    cluster.set(0, &key, "v");
+    let (mut cluster, key) = Cluster::new(3, 3).with_value("v");
     cluster.damage(0, &key);
     (1..3).for_each(|node| cluster.nodes[node].held = true);
     cluster.nodes[0].held = true;
@@ -309,16 +289,13 @@ fn rebuilt_from_homes_that_lack(lacking: usize, trees_are_known: bool) -> (u64, 
     if !trees_are_known {
         cluster.workers.iter_mut().for_each(|worker| worker.trees.forget(partition));
     }
-    cluster.lose(0, partition);
-    cluster.partition_lost(0, partition);
+    cluster.lose_while_running(0, partition);
     cluster.input(0, Input::Tick);
     cluster.deliver();
     cluster.pass(SECOND);
     assert!(!cluster.is_marked(0));
     assert!(keys.iter().all(|key| cluster.stored(0, key).is_some()));
-    let pages =
-        cluster.sent.iter().filter(|it| matches!(it.2, DataMessage::Sync(_, SyncAsk::Page(_))));
-    (cluster.records_exchanged(), pages.count())
+    (cluster.records_exchanged(), cluster.pages_asked())
 }
 
 #[test]
@@ -343,8 +320,7 @@ fn a_home_whose_disk_is_full_does_not_hold_a_rebuilding_up_and_is_mended_later()
         cluster.plant(holds, &k, "value");
         let mut cluster = cluster.comparing();
         cluster.nodes[full].refuses = true;
-        cluster.lose(0, k.partition(64));
-        cluster.partition_lost(0, k.partition(64));
+        cluster.lose_while_running(0, k.partition(64));
         cluster.pass(ROUND);
         assert!(!cluster.is_marked(0) && cluster.stored(0, &k).is_some());
         cluster.nodes[full].refuses = false;
@@ -373,8 +349,7 @@ fn a_home_that_dies_in_a_rebuilding_keeps_nothing_from_being_fetched_from_the_ot
     let mut cluster = Cluster::new(3, 3);
     (0..500).for_each(|number| cluster.plant(1, &name_of(number), "value"));
     for partition in (0..64).map(Partition) {
-        cluster.lose(0, partition);
-        cluster.partition_lost(0, partition);
+        cluster.lose_while_running(0, partition);
     }
     cluster.kill(2);
     // Sessions that have begun may time out once. All 64, sixteen at a time, would take 20 s.

@@ -1,17 +1,13 @@
 //! Disks that are new in their places: a fourth node joins three, or a node comes back with an empty disk.
 
-use super::ring::{joining, members, moved, next};
+use super::ring::{moved, moving, next};
 use super::*;
 use crate::protocol::lost::mark_all;
-use crate::protocol::message::{
-    Reached, RoundMessage, SyncAnswer, SyncAsk, SyncRange, WriteRequest,
-};
+use crate::protocol::message::{Reached, RoundMessage, SyncAnswer, SyncRange};
 use crate::protocol::meta::partition_key;
-use crate::protocol::record::{Content, Sibling};
 use crate::protocol::rounds::{Cut, CutId, Ghosts, PastCut, Rounds};
 use crate::protocol::tree::LeafSet;
 use crate::protocol::worker::tombstone_gc::past_change;
-use crate::types::Stamp;
 
 /// The round that has been opened, or closed, without whoever is new.
 const ROUND: RoundNumber = RoundNumber(4);
@@ -19,12 +15,8 @@ const ROUND: RoundNumber = RoundNumber(4);
 impl Cluster {
     /// Node 0 sends node 3 a record of a round of a partition.
     fn bring(&mut self, key: &Key, round: u64) {
-        let (record, round) = (brought().seal(key.partition(64), key), RoundNumber(round));
-        let (key, hint_for) = (key.clone(), None);
-        let write =
-            WriteRequest { call: CallId(7), key, record, hint_for, round, from_hint: false };
-        let partition = write.key.partition(64);
-        self.hears(3, partition, DataMessage::Write(write));
+        let write = WriteRequest { round: RoundNumber(round), ..write_request(7, key, &brought()) };
+        self.hears(3, key.partition(64), DataMessage::Write(write));
     }
 
     /// These nodes hold a record that a round of a partition has cut since: the deletion of what [`Cluster::bring`] brings.
@@ -103,10 +95,7 @@ impl Cluster {
 
 /// What [`Cluster::bring`] brings.
 fn brought() -> Record {
-    let dot = Dot::new(Actor(77), Stamp(5));
-    let content = Content::Value("value".into());
-    let sibling = Sibling { dot, content, expiry: None, request: None };
-    Record::default().write(&VersionVector::default(), sibling)
+    record_at(Dot::new(Actor(77), Stamp(5)), "value")
 }
 
 /// Another key of the same partition that node 3 gains, too.
@@ -117,16 +106,24 @@ fn beside(key: &Key, new: &Placement) -> Key {
 
 /// Node 3 joins three, and the oldest version retires. The key is one that it gains from node 2.
 fn joined(defect: Option<Defect>) -> (Cluster, Key, Arc<Placement>) {
-    let (mut cluster, old, new) = joining(defect);
+    let (mut cluster, old, new, key) = moving(defect);
     cluster.live(&[&old, &new], 0, 0);
     cluster.live(&[&new], 0, 0);
-    (cluster, moved(&new, 1).remove(0), new)
+    (cluster, key, new)
+}
+
+/// The same, and then only node 3 runs, without its GC state.
+fn joined_alone() -> (Cluster, Partition) {
+    let (mut cluster, key, _) = joined(None);
+    cluster.kill_all(0..4);
+    cluster.nodes[3].disk.retain(|place, _| !place.1.starts_with(b"rounds/\0"));
+    cluster.restart(3);
+    (cluster, key.partition(64))
 }
 
 /// Node 3 joins three while [`ROUND`] is open, and is told so.
 fn joined_in_a_round() -> (Cluster, Key, Arc<Placement>) {
-    let (mut cluster, old, new) = joining(None);
-    let key = moved(&new, 1).remove(0);
+    let (mut cluster, old, new, key) = moving(None);
     cluster.live(&[&old], 0, 0);
     cluster.took_part(&[0, 1, 2], key.partition(64), false);
     cluster.live(&[&old, &new], 0, 0);
@@ -201,13 +198,13 @@ fn a_partition_whose_homes_have_all_joined_in_a_round_outlives_their_restart() {
         cluster.live(&[&new], 0, 0);
         cluster.set(3, &kept, "acknowledged");
         cluster.bring(&deleted, 3);
-        (3..6).for_each(|node| cluster.kill(node));
+        cluster.kill_all(3..6);
         if former_homes_know {
             cluster.collected(&[0, 1, 2], &deleted, partition);
         } else {
             cluster.took_part(&[0, 1, 2], partition, true);
         }
-        (3..6).for_each(|node| cluster.restart(node));
+        cluster.restart_all(3..6);
         // They have forgotten that the number is taken, and open a round of their own under it.
         let open =
             RoundMessage::Open { number: ROUND, closed: RoundNumber(0), cut: Cut::default() };
@@ -236,11 +233,7 @@ fn a_home_that_has_drained_a_round_hears_from_a_late_copy_that_it_is_closed() {
 /// It may not know of rounds that have closed since.
 #[test]
 fn a_newcomer_is_not_told_by_a_disk_that_may_have_been_set_back() {
-    let (mut cluster, key, _) = joined(None);
-    let partition = key.partition(64);
-    (0..4).for_each(|node| cluster.kill(node));
-    cluster.nodes[3].disk.retain(|place, _| !place.1.starts_with(b"rounds/\0"));
-    cluster.restart(3);
+    let (mut cluster, partition) = joined_alone();
     cluster.unconfirmed = true;
     cluster.tell(3, partition, 4, 4);
     assert!(cluster.workers[3].cx.awaits_gc_state(partition));
@@ -252,11 +245,7 @@ fn a_newcomer_is_not_told_by_a_disk_that_may_have_been_set_back() {
 /// After a restart it could be told of a later round, and would take what it holds for what is of that.
 #[test]
 fn a_newcomer_takes_nothing_before_it_durably_knows_where_the_rounds_are() {
-    let (mut cluster, key, _) = joined(None);
-    let partition = key.partition(64);
-    (0..4).for_each(|node| cluster.kill(node));
-    cluster.nodes[3].disk.retain(|place, _| !place.1.starts_with(b"rounds/\0"));
-    cluster.restart(3);
+    let (mut cluster, partition) = joined_alone();
     cluster.nodes[3].refuses = true;
     cluster.tell(3, partition, 4, 4);
     assert!(cluster.workers[3].cx.awaits_gc_state(partition));
@@ -273,8 +262,7 @@ fn a_newcomer_has_nothing_to_catch_up_with_unless_it_was_brought_what_is_older()
         let partition = key.partition(64);
         cluster.bring(&key, brought);
         if restarts {
-            cluster.kill(3);
-            cluster.restart(3);
+            cluster.reboot(3);
         }
         cluster.collected(&[0, 1, 2], &beside(&key, &new), partition);
         cluster.tell(3, partition, 4, 4);
@@ -286,8 +274,7 @@ fn a_newcomer_has_nothing_to_catch_up_with_unless_it_was_brought_what_is_older()
 /// What it was brought by a version that lost to another, or held before it left, is of before.
 #[test]
 fn who_joins_a_second_time_has_to_catch_up() {
-    let (mut cluster, old, new) = joining(None);
-    let key = moved(&new, 1).remove(0);
+    let (mut cluster, old, new, key) = moving(None);
     let partition = key.partition(64);
     cluster.live(&[&old, &new], 0, 0);
     cluster.tell(3, partition, 4, 0);
@@ -311,7 +298,7 @@ fn who_is_new_takes_no_write_before_it_is_told_where_the_rounds_are() {
         let partition = key.partition(64);
         cluster.took_part(&[0, 1, 2], partition, true);
         // Cut off from all who know.
-        [1, 2].into_iter().for_each(|node| cluster.kill(node));
+        cluster.kill_all([1, 2]);
         cluster.kill(3);
         cluster.nodes[3].disk.retain(|place, _| !place.1.starts_with(b"rounds/\0"));
         cluster.wipe(0);
@@ -345,7 +332,7 @@ fn what_newcomers_write_after_they_were_told_of_a_round_is_not_older_than_it() {
     cluster.wipe(0);
     cluster.restart(3);
     cluster.pass(3 * SECOND);
-    [1, 2].into_iter().for_each(|node| cluster.kill(node));
+    cluster.kill_all([1, 2]);
     for node in [0, 3] {
         assert_eq!(cluster.workers[node].cx.gc.own_round(partition), ROUND);
         assert_eq!(cluster.was_written(node, &key), Ok(()));
@@ -385,7 +372,7 @@ fn what_a_newcomer_answers_is_of_the_lowest_round_that_it_was_brought_by_then() 
 fn if_no_home_can_say_where_the_rounds_are_they_begin_anew() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
-    (0..3).for_each(|node| cluster.kill(node));
+    cluster.kill_all(0..3);
     cluster.wipe(0);
     cluster.wipe(1);
     assert_eq!(cluster.was_written(0, &key), Err(Reason::RoundsUnknown));
@@ -393,16 +380,15 @@ fn if_no_home_can_say_where_the_rounds_are_they_begin_anew() {
     cluster.pass(5 * SECOND);
     assert_eq!(cluster.was_written(0, &key), Ok(()));
     // And know it for good: it does not take all of them again.
-    (0..3).for_each(|node| cluster.kill(node));
-    (0..2).for_each(|node| cluster.restart(node));
+    cluster.kill_all(0..3);
+    cluster.restart_all(0..2);
     assert_eq!(cluster.was_written(0, &key), Ok(()));
 }
 
 /// What it hears before it joins is of before: it would be taken for told. Seed 3276.
 #[test]
 fn who_is_no_member_heeds_no_round() {
-    let (mut cluster, old, new) = joining(None);
-    let key = moved(&new, 1).remove(0);
+    let (mut cluster, old, new, key) = moving(None);
     let partition = key.partition(64);
     cluster.live(&[&old], 0, 0);
     cluster.hears(3, partition, DataMessage::Round(RoundMessage::Over(RoundNumber(2))));
@@ -431,8 +417,7 @@ fn a_disk_that_was_set_back_cannot_tell_of_rounds_of_what_it_was_no_home_of() {
         cluster.hears(2, partition, DataMessage::Round(question));
         let answer = DataMessage::Round(RoundMessage::There(vec![(partition, None)]));
         assert!(cluster.sent.contains(&(2, id(3), answer)), "start {start}: {:?}", cluster.sent);
-        cluster.kill(2);
-        cluster.restart(2);
+        cluster.reboot(2);
     }
 }
 
@@ -450,13 +435,13 @@ fn set_back_and_rebuilt() -> (Cluster, Key, Arc<Placement>) {
 #[test]
 fn a_disk_that_was_set_back_hears_of_the_rounds_before_it_keeps_a_hint() {
     let (mut cluster, key, _) = set_back_and_rebuilt();
-    [1, 3].into_iter().for_each(|node| cluster.kill(node));
+    cluster.kill_all([1, 3]);
     assert!((0..20).any(|_| {
         cluster.pass(5 * SECOND);
         cluster.was_written(0, &key).is_ok()
     }));
     cluster.kill(0);
-    [1, 3].into_iter().for_each(|node| cluster.restart(node));
+    cluster.restart_all([1, 3]);
     cluster.pass(60 * SECOND);
     assert!([1, 3].into_iter().any(|node| cluster.stored(node, &key).is_some()));
 }
@@ -470,7 +455,7 @@ fn a_disk_that_was_set_back_hears_of_the_rounds_before_it_is_a_home() {
     cluster.pass(5 * SECOND);
     assert_eq!(cluster.workers[2].cx.gc.own_round(key.partition(64)), ROUND);
     // It knows them for good, also where it had missed none.
-    (0..4).for_each(|node| cluster.kill(node));
+    cluster.kill_all(0..4);
     cluster.restart(2);
     assert!((0..64).all(|partition| !cluster.workers[2].cx.awaits_gc_state(Partition(partition))));
 }

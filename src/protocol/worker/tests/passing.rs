@@ -2,33 +2,31 @@
 
 use super::*;
 
+/// The first forwarded write, with its sender and its receiver.
+fn first_pass(cluster: &Cluster) -> (usize, NodeId, Pass) {
+    let passed = cluster.sent.iter().find_map(|(from, to, message)| match message {
+        DataMessage::Pass(pass) => Some((*from, *to, pass.clone())),
+        _ => None,
+    });
+    passed.expect("a write was forwarded")
+}
+
 #[test]
 fn a_passed_write_that_the_network_duplicates_runs_once() {
-    let mut cluster = Cluster::new(5, 3);
-    let key = key("k");
-    let homes = cluster.homes(&key);
-    let other = cluster.stranger(&key);
+    let (mut cluster, key, homes, other) = Cluster::new(5, 3).with_roles();
     cluster.set(other, &key, "first");
-    let passed = cluster.sent.iter().find(|sent| matches!(sent.2, DataMessage::Pass(_))).unwrap();
-    let (from, to, message) = passed.clone();
+    let (from, to, pass) = first_pass(&cluster);
     cluster.set(homes[0], &key, "second");
-    cluster.messages.push_back((from, to, key.partition(64), message));
+    cluster.messages.push_back((from, to, key.partition(64), DataMessage::Pass(pass)));
     cluster.deliver();
     assert_eq!(cluster.get(homes[0], &key, Consistency::All), ["second"]);
 }
 
 #[test]
 fn a_passed_write_of_a_dead_session_or_past_its_deadline_does_not_run() {
-    let mut cluster = Cluster::new(5, 3);
-    let key = key("k");
-    let homes = cluster.homes(&key);
-    let other = cluster.stranger(&key);
+    let (mut cluster, key, homes, other) = Cluster::new(5, 3).with_roles();
     cluster.set(other, &key, "first");
-    let passed = cluster.sent.iter().find_map(|(from, to, message)| match message {
-        DataMessage::Pass(pass) => Some((*from, *to, pass.clone())),
-        _ => None,
-    });
-    let (from, to, pass) = passed.unwrap();
+    let (from, to, pass) = first_pass(&cluster);
     let stale = Pass { session: pass.session ^ 1, sequence: pass.sequence + 1, ..pass.clone() };
     let late = Pass { sequence: pass.sequence + 2, deadline: Mono(0), ..pass };
     for pass in [stale, late] {
@@ -56,21 +54,18 @@ struct Passed {
 }
 
 impl Passed {
-    fn within(micros: u64) -> Self {
-        let mut cluster = Cluster::new(5, 3);
-        let key = key("k");
-        let gateway = cluster.stranger(&key);
+    fn within(micros: u64, request: Option<u8>) -> Self {
+        let (mut cluster, key, _, gateway) = Cluster::new(5, 3).with_roles();
         cluster.nodes.iter_mut().for_each(|node| node.held = true);
-        let ticket = cluster.start_within(gateway, put(&key, "v", None, None), micros);
-        let passed = cluster.sent.iter().find(|sent| matches!(sent.2, DataMessage::Pass(_)));
-        let home = usize::try_from(passed.unwrap().1.0).unwrap() - 1;
+        let ticket = cluster.start_within(gateway, put(&key, "v", None, request), micros);
+        let home = index(first_pass(&cluster).1);
         Self { cluster, ticket, gateway, home }
     }
 
     /// The home stands still after a while, and the gateway finds it silent: three reads that it asks it for are not
     /// answered in time.
     fn silent_within(micros: u64) -> Self {
-        let mut passed = Self::within(micros);
+        let mut passed = Self::within(micros, None);
         passed.cluster.pass(600_000);
         passed.cluster.nodes[passed.home].down = true;
         for _ in 0..3 {
@@ -140,62 +135,48 @@ fn what_was_passed_to_a_home_that_stays_silent_ends_at_the_deadline_and_if_it_is
 #[test]
 fn what_was_passed_to_a_home_that_is_gone_is_passed_to_another_if_it_bears_a_request_id() {
     for is_written in [false, true] {
-        let mut cluster = Cluster::new(5, 3);
-        let key = key("k");
-        let gateway = cluster.stranger(&key);
-        cluster.nodes.iter_mut().for_each(|node| node.held = true);
-        let ticket = cluster.start(gateway, put(&key, "v", None, Some(7)));
-        let passed = cluster.sent.iter().find(|sent| matches!(sent.2, DataMessage::Pass(_)));
-        let home = usize::try_from(passed.unwrap().1.0).unwrap() - 1;
+        let Passed { mut cluster, ticket, gateway, home } = Passed::within(5 * SECOND, Some(7));
         if is_written {
             cluster.release(home);
         }
         cluster.kill(home);
         assert!(!cluster.replies.contains_key(&ticket), "another home has it");
         (0..5).for_each(|node| cluster.release(node));
-        assert!(matches!(cluster.replies[&ticket], Outcome::Written(_)));
+        cluster.assert_written(ticket);
         cluster.restart(home);
         cluster.pass(5 * SECOND);
-        assert_eq!(cluster.get(gateway, &key, Consistency::All), ["v"]);
+        assert_eq!(cluster.get(gateway, &key("k"), Consistency::All), ["v"]);
     }
 }
 
 #[test]
 fn what_no_home_has_answered_of_those_it_was_passed_to_ends_as_unknown() {
-    let mut cluster = Cluster::new(5, 3);
-    let key = key("k");
-    let gateway = cluster.stranger(&key);
-    cluster.nodes.iter_mut().for_each(|node| node.held = true);
-    let ticket = cluster.start(gateway, put(&key, "v", None, Some(7)));
-    for home in cluster.homes(&key) {
-        assert!(!cluster.replies.contains_key(&ticket));
-        cluster.kill(home);
+    let mut passed = Passed::within(5 * SECOND, Some(7));
+    for home in passed.cluster.homes(&key("k")) {
+        assert!(passed.is_waited_for());
+        passed.cluster.kill(home);
     }
-    let Some(Outcome::Failed(failure)) = cluster.replies.get(&ticket) else { panic!("it ended") };
-    assert!(failure.reason == Reason::CoordinatorSilent && failure.maybe_applied);
+    assert!(passed.is_unknown());
 }
 
 #[test]
 fn a_write_with_a_request_id_is_forwarded_again_when_its_coordinator_stays_silent() {
-    let mut cluster = Cluster::new(5, 3);
-    let key = key("k");
-    let gateway = cluster.stranger(&key);
+    let (mut cluster, key, _, gateway) = Cluster::new(5, 3).with_roles();
     cluster.set(gateway, &key, "opens a session");
-    let passed = cluster.sent.iter().find(|sent| matches!(sent.2, DataMessage::Pass(_)));
-    let home = usize::try_from(passed.unwrap().1.0).unwrap() - 1;
+    let home = index(first_pass(&cluster).1);
     cluster.nodes[home].down = true;
     let ticket = cluster.start(gateway, put(&key, "v", None, Some(7)));
     cluster.input(gateway, Input::Reachability(id(home), Reach::Silent));
     cluster.pass(700_000);
     assert!(!cluster.replies.contains_key(&ticket));
     cluster.pass(SECOND);
-    assert!(matches!(cluster.replies[&ticket], Outcome::Written(_)));
+    cluster.assert_written(ticket);
     assert_eq!(cluster.get(gateway, &key, Consistency::Quorum), ["v"]);
 }
 
 #[test]
 fn a_passed_write_is_waited_for_until_its_deadline_and_leaves_nothing_behind() {
-    let mut passed = Passed::within(30 * SECOND);
+    let mut passed = Passed::within(30 * SECOND, None);
     passed.cluster.nodes[passed.home].down = true;
     passed.cluster.pass(29 * SECOND);
     assert!(passed.is_waited_for(), "nothing else was asked of its home");
@@ -206,13 +187,11 @@ fn a_passed_write_is_waited_for_until_its_deadline_and_leaves_nothing_behind() {
 
 #[test]
 fn nothing_is_passed_to_a_home_that_went_away_while_another_was_asked_for_a_session() {
-    let mut cluster = Cluster::new(5, 3);
-    let key = key("k");
-    let [first, known, last] = cluster.homes(&key)[..] else { panic!("three homes") };
-    let gateway = cluster.stranger(&key);
-    [first, last].into_iter().for_each(|home| cluster.kill(home));
+    let (mut cluster, key, homes, gateway) = Cluster::new(5, 3).with_roles();
+    let [first, known, last] = homes[..] else { panic!("three homes") };
+    cluster.kill_all([first, last]);
     cluster.set(gateway, &key, "opens a session");
-    [first, last].into_iter().for_each(|home| cluster.restart(home));
+    cluster.restart_all([first, last]);
 
     cluster.sent.clear();
     cluster.nodes[first].down = true;
@@ -226,7 +205,7 @@ fn nothing_is_passed_to_a_home_that_went_away_while_another_was_asked_for_a_sess
     assert_eq!(passed.map(|sent| sent.1).collect::<Vec<_>>(), [id(last)]);
     // The silent replica is awaited, for the majority check and then for the write.
     cluster.pass(1_500_000);
-    assert!(matches!(cluster.replies[&ticket], Outcome::Written(_)));
+    cluster.assert_written(ticket);
 }
 
 #[test]
@@ -236,22 +215,15 @@ fn who_has_a_suspect_clock_leaves_the_coordination_of_writes_to_another_home() {
     let conditions = Conditions { confirmed: true, clock_suspect: true, ..Conditions::default() };
     cluster.input(0, Input::Conditions(conditions));
     for others in [2, 0] {
-        cluster.sent.clear();
-        cluster.start(0, put(&key, "v", None, None));
-        let passed = cluster.sent.iter().any(|(from, _, message)| {
-            *from == 0 && matches!(message, DataMessage::OpenSession(_) | DataMessage::Pass(_))
-        });
-        assert_eq!(passed, others > 0);
-        [1, 2].into_iter().for_each(|node| cluster.kill(node));
+        assert_eq!(cluster.forwards_write(&key), others > 0);
+        cluster.kill_all([1, 2]);
     }
 }
 
 /// Any difference in the rates of the two clocks adds up.
 #[test]
 fn a_session_is_asked_for_again_before_what_it_tells_of_the_other_clock_is_old() {
-    let mut cluster = Cluster::new(5, 3);
-    let key = key("k");
-    let gateway = cluster.stranger(&key);
+    let (mut cluster, key, _, gateway) = Cluster::new(5, 3).with_roles();
     let asks = |cluster: &mut Cluster| {
         cluster.sent.clear();
         cluster.set(gateway, &key, "v");

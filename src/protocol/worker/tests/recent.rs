@@ -1,7 +1,6 @@
 //! What is kept in memory of the store, against what the store shows.
 
 use super::*;
-use crate::protocol::message::SyncAsk;
 
 #[test]
 fn a_read_shows_what_was_acknowledged_while_other_writes_of_the_key_are_queued() {
@@ -38,9 +37,7 @@ fn no_copy_is_kept_that_is_older_than_what_the_store_may_have_shown() {
 /// Seed 9904: the read that was late had been answered by others, and nobody looked at what it brought.
 #[test]
 fn a_late_read_that_nobody_waits_for_shows_that_a_copy_is_old() {
-    let mut cluster = Cluster::new(3, 3);
-    let key = key("k");
-    cluster.set(0, &key, "1");
+    let (mut cluster, key) = Cluster::new(3, 3).with_value("1");
     cluster.tune(0, Tuning::default());
     cluster.nodes[0].late_reads = Some(vec![]);
     assert_eq!(cluster.get(0, &key, Consistency::Quorum), ["1"]);

@@ -25,23 +25,15 @@ fn with_damage(mut message: DataMessage) -> DataMessage {
 }
 
 impl Cluster {
-    /// Gives a node an input, and delivers what follows; whatever node 1 sends arrives damaged.
-    fn input_among_damage(&mut self, node: usize, input: Input) {
-        self.input(node, input);
+    /// Delivers all messages; whatever node 1 sends arrives damaged.
+    fn deliver_among_damage(&mut self) {
         while let Some((from, to, partition, mut message)) = self.messages.pop_front() {
             if from == 1 {
                 message = with_damage(message);
             }
-            let (from, to) = (id(from), usize::try_from(to.0).unwrap() - 1);
-            let placement = self.placement.tag;
-            self.says(to, from, placement, partition, message);
+            let (from, to) = (id(from), index(to));
+            self.says(to, from, self.placement.tag, partition, message);
         }
-    }
-
-    fn client_among_damage(&mut self, node: usize, op: ClientOp) {
-        self.tickets += 1;
-        let (ticket, deadline) = (Ticket(self.tickets), self.now.mono.after_micros(SECOND));
-        self.input_among_damage(node, Input::Client { ticket, op, deadline, trace: None });
     }
 }
 
@@ -49,27 +41,22 @@ impl Cluster {
 type Exchange = fn(&mut Cluster, &Key);
 
 fn write(cluster: &mut Cluster, key: &Key) {
-    cluster.client_among_damage(1, put(key, "v", None, None));
+    cluster.submit(1, put(key, "v", None, None), SECOND);
 }
 
 fn read(cluster: &mut Cluster, key: &Key) {
-    let cell = RecordId::own(key.partition(64), key);
-    cluster.nodes[0].disk.remove(&(Space::Records, cell.store_key()));
-    cluster.client_among_damage(0, ClientOp::get(key.clone(), Consistency::All));
+    cluster.erase(0, key);
+    cluster.submit(0, ClientOp::get(key.clone(), Consistency::All), SECOND);
 }
 
 fn scan(cluster: &mut Cluster, key: &Key) {
-    let (ticket, partition, after) = (Ticket(0), key.partition(64), Bytes::new());
-    let (bytes_max, consistency) = (1 << 20, Consistency::All);
-    let deadline = cluster.now.mono.after_micros(SECOND);
-    let scan = Input::ScanPage { ticket, partition, after, bytes_max, consistency, deadline };
-    cluster.input_among_damage(0, scan);
+    cluster.submit_scan(0, key.partition(64), Consistency::All, SECOND);
 }
 
 /// Node 0 finds its copy damaged when node 2 asks for it.
 fn rebuild(cluster: &mut Cluster, key: &Key) {
     cluster.damage(0, key);
-    cluster.client_among_damage(2, ClientOp::get(key.clone(), Consistency::All));
+    cluster.submit(2, ClientOp::get(key.clone(), Consistency::All), SECOND);
 }
 
 #[test]
@@ -81,12 +68,11 @@ fn a_damaged_record_of_a_peer_is_refused_counted_and_told_once_and_the_rest_goes
         ("a copy to rebuild from", rebuild),
     ];
     for (what, exchange) in kinds {
-        let mut cluster = Cluster::new(3, 3);
-        let key = key("k");
-        cluster.set(0, &key, "v");
+        let (mut cluster, key) = Cluster::new(3, 3).with_value("v");
         for times in 1..=2 {
             exchange(&mut cluster, &key);
-            assert_eq!(cluster.workers[0].stats().records_refused, times, "{what}");
+            cluster.deliver_among_damage();
+            assert_eq!(cluster.stats(0).records_refused, times, "{what}");
             cluster.pass(5 * SECOND);
             assert_eq!(cluster.get(0, &key, Consistency::All).last().unwrap(), "v", "{what}");
         }
@@ -102,32 +88,24 @@ fn an_answer_that_is_equal_to_nothing_does_not_count() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     cluster.set(1, &key, "v");
-    let cell = RecordId::own(key.partition(64), &key);
-    cluster.nodes[0].disk.remove(&(Space::Records, cell.store_key()));
-    let (op, deadline) = (ClientOp::get(key.clone(), Consistency::All), Mono(60 * SECOND));
-    cluster.input(0, Input::Client { ticket: Ticket(9), op, deadline, trace: None });
+    cluster.erase(0, &key);
+    let ticket = cluster.submit(0, ClientOp::get(key.clone(), Consistency::All), 59 * SECOND);
     for (_, to, partition, message) in std::mem::take(&mut cluster.messages) {
         let DataMessage::Read(read) = message else { continue };
         let message = DataMessage::ReadReply(read.call, RoundNumber::MAX, ReadAnswer::Equal);
-        let placement = cluster.placement.tag;
-        cluster.says(0, to, placement, partition, message);
+        cluster.says(0, to, cluster.placement.tag, partition, message);
     }
-    assert!(matches!(cluster.replies[&Ticket(9)], Outcome::Failed(_)), "{:?}", cluster.replies);
+    cluster.assert_failed(ticket);
 }
 
 #[test]
 fn a_write_fails_for_the_coordinators_own_store_where_that_has_refused_it() {
     for (refuses, reason) in [(true, Reason::StoreRefused), (false, Reason::QuorumNotReached)] {
         let mut cluster = Cluster::new(3, 3);
-        cluster.kill(1);
-        cluster.kill(2);
+        cluster.kill_all([1, 2]);
         cluster.nodes[0].refuses = refuses;
-        match cluster.run(0, put(&key("k"), "v", None, None)) {
-            Outcome::Failed(failure) => {
-                assert_eq!((failure.reason, failure.maybe_applied), (reason, true));
-            }
-            other => panic!("{other:?}"),
-        }
+        let failure = failed(cluster.run(0, put(&key("k"), "v", None, None)));
+        assert_eq!((failure.reason, failure.maybe_applied), (reason, true));
     }
 }
 

@@ -39,7 +39,7 @@ fn nothing_is_acknowledged_before_w_nodes_have_it_on_disk() {
     cluster.release(0);
     assert!(!cluster.replies.contains_key(&ticket), "one disk is not a quorum");
     cluster.release(2);
-    assert!(matches!(cluster.replies[&ticket], Outcome::Written(_)));
+    cluster.assert_written(ticket);
 }
 
 #[test]
@@ -52,12 +52,7 @@ fn a_merge_that_changes_nothing_waits_for_what_it_equals() {
     assert!(cluster.replies.is_empty());
     cluster.release(1);
     cluster.release(2);
-    let dots: Vec<_> = [first, again]
-        .map(|ticket| match &cluster.replies[&ticket] {
-            Outcome::Written(receipt) => receipt.dot,
-            other => panic!("{other:?}"),
-        })
-        .into();
+    let dots = [first, again].map(|ticket| cluster.assert_written(ticket).dot);
     assert_eq!(dots[0], dots[1], "the retry is the same write");
 }
 
@@ -66,13 +61,9 @@ fn a_request_id_with_another_value_is_refused() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     assert!(matches!(cluster.run(0, put(&key, "v", None, Some(1))), Outcome::Written(_)));
-    match cluster.run(1, put(&key, "w", None, Some(1))) {
-        Outcome::Failed(failure) => {
-            assert_eq!(failure.reason, Reason::RequestIdReused);
-            assert!(!failure.maybe_applied);
-        }
-        other => panic!("{other:?}"),
-    }
+    let failure = failed(cluster.run(1, put(&key, "w", None, Some(1))));
+    assert_eq!(failure.reason, Reason::RequestIdReused);
+    assert!(!failure.maybe_applied);
 }
 
 #[test]
@@ -101,11 +92,8 @@ fn hints_are_replayed_by_a_holder_that_was_restarted() {
     let key = key("k");
     cluster.kill(2);
     cluster.set(0, &key, "v");
-    cluster.kill(0);
-    cluster.kill(1);
-    cluster.restart(0);
-    cluster.restart(1);
-    cluster.restart(2);
+    cluster.kill_all([0, 1]);
+    cluster.restart_all([0, 1, 2]);
     cluster.pass(5 * SECOND);
     assert_eq!((0..3).map(|node| cluster.hints(node)).sum::<usize>(), 0);
     assert!(cluster.stored(2, &key).is_some());
@@ -113,11 +101,8 @@ fn hints_are_replayed_by_a_holder_that_was_restarted() {
 
 #[test]
 fn a_write_succeeds_on_fallbacks_when_all_homes_are_dead() {
-    let mut cluster = Cluster::new(5, 3);
-    let key = key("k");
-    let homes = cluster.homes(&key);
+    let (mut cluster, key, homes, other) = Cluster::new(5, 3).with_roles();
     homes.iter().for_each(|&home| cluster.kill(home));
-    let other = cluster.stranger(&key);
     let receipt = cluster.set(other, &key, "v");
     assert_eq!((receipt.homes.len(), receipt.hints.len()), (0, 2));
     assert_eq!(
@@ -134,15 +119,10 @@ fn a_write_succeeds_on_fallbacks_when_all_homes_are_dead() {
 
 #[test]
 fn a_node_that_keeps_two_hints_counts_once_toward_w() {
-    let mut cluster = Cluster::new(4, 3);
-    let key = key("k");
-    let homes = cluster.homes(&key);
+    let (mut cluster, key, homes, other) = Cluster::new(4, 3).with_roles();
     homes.iter().for_each(|&home| cluster.kill(home));
-    let other = cluster.stranger(&key);
-    match cluster.run(other, put(&key, "v", None, None)) {
-        Outcome::Failed(failure) => assert!(failure.maybe_applied),
-        outcome => panic!("one disk is not a quorum: {outcome:?}"),
-    }
+    // One disk is not a quorum.
+    assert!(failed(cluster.run(other, put(&key, "v", None, None))).maybe_applied);
 }
 
 #[test]
@@ -173,11 +153,7 @@ fn a_hint_whose_commit_is_reported_while_a_replay_reads_is_not_forgotten() {
     cluster.restart(2);
     cluster.input(0, Input::Reachability(id(2), Reach::Answers));
     cluster.release(0);
-    let late = cluster.nodes[0].late_scans.take().unwrap();
-    assert!(!late.is_empty(), "no replay has begun");
-    for answer in late {
-        cluster.input(0, answer);
-    }
+    assert!(cluster.answer_scans(0) > 0, "no replay has begun");
     cluster.pass(5 * SECOND);
     assert_eq!(cluster.stored(2, &key), cluster.stored(0, &key));
     assert!(!cluster.nodes[0].disk.keys().any(|(space, _)| *space == Space::Hints));
@@ -185,11 +161,8 @@ fn a_hint_whose_commit_is_reported_while_a_replay_reads_is_not_forgotten() {
 
 #[test]
 fn damage_that_a_write_meets_where_nobody_can_be_asked_is_over_with_it() {
-    let mut cluster = Cluster::new(1, 1);
-    let key = key("k");
-    cluster.set(0, &key, "a");
-    let place = (Space::Records, RecordId::own(key.partition(64), &key).store_key());
-    cluster.nodes[0].disk.insert(place, Bytes::from_static(b"damaged"));
+    let (mut cluster, key) = Cluster::new(1, 1).with_value("a");
+    cluster.nodes[0].disk.insert(place(&key), Bytes::from_static(b"damaged"));
     cluster.set(0, &key, "b");
     assert_eq!(cluster.get(0, &key, Consistency::One), ["b"]);
     assert!(!cluster.is_rebuilding(0));
@@ -197,11 +170,8 @@ fn damage_that_a_write_meets_where_nobody_can_be_asked_is_over_with_it() {
 
 #[test]
 fn a_read_repairs_what_it_finds_divergent() {
-    let mut cluster = Cluster::new(3, 3);
-    let key = key("k");
-    cluster.set(0, &key, "v");
-    let cell = RecordId::own(key.partition(64), &key);
-    cluster.nodes[1].disk.remove(&(Space::Records, cell.store_key()));
+    let (mut cluster, key) = Cluster::new(3, 3).with_value("v");
+    cluster.erase(1, &key);
     assert_eq!(cluster.get(0, &key, Consistency::All), ["v"]);
     cluster.pass(SECOND);
     assert!(cluster.stored(1, &key).is_some());
@@ -209,9 +179,7 @@ fn a_read_repairs_what_it_finds_divergent() {
 
 #[test]
 fn a_damaged_record_is_never_served_and_is_rebuilt_from_the_others() {
-    let mut cluster = Cluster::new(3, 3);
-    let key = key("k");
-    cluster.set(0, &key, "value");
+    let (mut cluster, key) = Cluster::new(3, 3).with_value("value");
     cluster.damage(0, &key);
     assert_eq!(cluster.get(0, &key, Consistency::One), ["value"]);
     cluster.pass(2 * SECOND);
@@ -243,9 +211,7 @@ fn a_damaged_copy_does_not_count_in_a_scan_and_is_rebuilt() {
 
 #[test]
 fn a_refused_commit_is_no_acknowledgement_and_ends_the_tenure() {
-    let mut cluster = Cluster::new(3, 3);
-    let key = key("k");
-    cluster.set(0, &key, "a");
+    let (mut cluster, key) = Cluster::new(3, 3).with_value("a");
     cluster.nodes[0].refuses = true;
     let receipt = cluster.set(0, &key, "b");
     assert_eq!(receipt.homes, [name(1), name(2)]);
@@ -264,8 +230,7 @@ fn a_restarted_node_writes_under_a_new_actor() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     let before = cluster.set(0, &key, "a").dot.actor;
-    cluster.kill(0);
-    cluster.restart(0);
+    cluster.reboot(0);
     assert_ne!(cluster.set(0, &key, "b").dot.actor, before);
 }
 
@@ -273,20 +238,8 @@ fn a_restarted_node_writes_under_a_new_actor() {
 fn a_key_with_the_last_stamp_of_all_stays_writable() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
-    let mut context = VersionVector::default();
-    context.add(Dot::new(Actor(7), Stamp(u64::MAX)));
-    let sibling = crate::protocol::record::Sibling {
-        dot: Dot::new(Actor(7), Stamp(u64::MAX)),
-        content: crate::protocol::record::Content::Value(Bytes::from_static(b"far")),
-        expiry: None,
-        request: None,
-    };
-    let record = Record::default().write(&VersionVector::default(), sibling);
-    let place = (Space::Records, RecordId::own(key.partition(64), &key).store_key());
-    let sealed = record.seal(key.partition(64), &key);
-    (0..3).for_each(|node| {
-        cluster.nodes[node].disk.insert(place.clone(), sealed.stored().clone());
-    });
+    let record = record_at(Dot::new(Actor(7), Stamp(u64::MAX)), "far");
+    (0..3).for_each(|node| cluster.store(node, &key, &record));
     cluster.set(0, &key, "near");
     assert_eq!(cluster.get(1, &key, Consistency::All), ["near"]);
 }
@@ -295,15 +248,8 @@ fn a_key_with_the_last_stamp_of_all_stays_writable() {
 fn a_context_from_the_future_that_a_replica_bears_out_supersedes_what_it_has_seen() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
-    let dot = Dot::new(Actor(7), Stamp::at(Wall(u64::MAX >> 17)));
-    let content = crate::protocol::record::Content::Value(Bytes::from_static(b"far"));
-    let sibling = crate::protocol::record::Sibling { dot, content, expiry: None, request: None };
-    let record = Record::default().write(&VersionVector::default(), sibling);
-    let place = (Space::Records, RecordId::own(key.partition(64), &key).store_key());
-    for node in [1, 2] {
-        let sealed = record.seal(key.partition(64), &key);
-        cluster.nodes[node].disk.insert(place.clone(), sealed.stored().clone());
-    }
+    let record = record_at(Dot::new(Actor(7), Stamp::at(Wall(u64::MAX >> 17))), "far");
+    (1..3).for_each(|node| cluster.store(node, &key, &record));
     let outcome = cluster.run(0, put(&key, "v", Some(record.seen().clone()), None));
     assert!(matches!(outcome, Outcome::Written(_)), "{outcome:?}");
     assert_eq!(cluster.get(1, &key, Consistency::All), ["v"]);
@@ -315,38 +261,23 @@ fn a_context_from_the_future_that_no_replica_bears_out_is_refused() {
     let key = key("k");
     let mut context = VersionVector::default();
     context.add(Dot::new(Actor(7), Stamp::at(Wall(u64::MAX >> 17))));
-    match cluster.run(0, put(&key, "v", Some(context), None)) {
-        Outcome::Failed(failure) => assert!(matches!(failure.reason, Reason::Context(_))),
-        other => panic!("{other:?}"),
-    }
+    let failure = failed(cluster.run(0, put(&key, "v", Some(context), None)));
+    assert!(matches!(failure.reason, Reason::Context(_)));
 }
 
 #[test]
 fn a_strict_write_counts_no_hint() {
-    let mut cluster = Cluster::new(5, 3);
-    let key = key("k");
-    let homes = cluster.homes(&key);
-    cluster.kill(homes[1]);
-    cluster.kill(homes[2]);
-    let mut op = put(&key, "v", None, None);
-    op.strict = true;
-    match cluster.run(homes[0], op) {
-        Outcome::Failed(failure) => assert_eq!(failure.reason, Reason::QuorumNotReached),
-        other => panic!("{other:?}"),
-    }
+    let (mut cluster, key, homes, _) = Cluster::new(5, 3).with_roles();
+    cluster.kill_all([homes[1], homes[2]]);
+    let op = strict(put(&key, "v", None, None));
+    assert_eq!(failed(cluster.run(homes[0], op)).reason, Reason::QuorumNotReached);
 }
 
 #[test]
 fn a_strict_read_makes_durable_what_it_shows() {
-    let mut cluster = Cluster::new(3, 3);
-    let key = key("k");
-    cluster.set(0, &key, "v");
-    let place = (Space::Records, RecordId::own(key.partition(64), &key).store_key());
-    for node in [1, 2] {
-        cluster.nodes[node].disk.remove(&place);
-    }
-    let mut op = ClientOp::get(key.clone(), Consistency::Quorum);
-    op.strict = true;
+    let (mut cluster, key) = Cluster::new(3, 3).with_value("v");
+    (1..3).for_each(|node| cluster.erase(node, &key));
+    let op = strict(ClientOp::get(key.clone(), Consistency::Quorum));
     assert!(matches!(cluster.run(0, op), Outcome::Read(_)));
     let holders = (0..3).filter(|&node| cluster.stored(node, &key).is_some()).count();
     assert!(holders >= 2, "shown while {holders} of 3 held it");
@@ -354,30 +285,26 @@ fn a_strict_read_makes_durable_what_it_shows() {
 
 #[test]
 fn a_strict_read_counts_no_home_that_nobody_has_confirmed() {
-    let mut cluster = Cluster::new(3, 3);
-    let key = key("k");
-    cluster.set(0, &key, "v");
+    let (mut cluster, key) = Cluster::new(3, 3).with_value("v");
     cluster.pass(SECOND);
     cluster.kill(2);
-    let strict = || ClientOp { strict: true, ..ClientOp::get(key.clone(), Consistency::Quorum) };
-    assert!(matches!(cluster.run(0, strict()), Outcome::Read(_)));
+    let read = || strict(ClientOp::get(key.clone(), Consistency::Quorum));
+    assert!(matches!(cluster.run(0, read()), Outcome::Read(_)));
     cluster.unconfirmed = true;
-    assert!(matches!(cluster.run(0, strict()), Outcome::Failed(_)), "it may have been set back");
+    assert!(matches!(cluster.run(0, read()), Outcome::Failed(_)), "it may have been set back");
     assert_eq!(cluster.get(0, &key, Consistency::Quorum), ["v"]);
 }
 
 /// The new disk was rebuilt without what the old one alone had shown.
 #[test]
 fn a_strict_read_does_not_count_a_disk_that_was_replaced_since_it_answered() {
-    let mut cluster = Cluster::new(4, 3);
-    let key = key("k");
-    let (homes, reader) = (cluster.homes(&key), cluster.stranger(&key));
+    let (mut cluster, key, homes, reader) = Cluster::new(4, 3).with_roles();
     cluster.set(homes[0], &key, "v");
     cluster.pass(SECOND);
     for &home in &homes[1..] {
         cluster.nodes[home].late_reads = Some(vec![]);
     }
-    let read = ClientOp { strict: true, ..ClientOp::get(key.clone(), Consistency::Quorum) };
+    let read = strict(ClientOp::get(key.clone(), Consistency::Quorum));
     let ticket = cluster.start(reader, read);
     let present = |node: usize| if node == homes[0] { NodeId(99) } else { id(node) };
     let ids = (0..4).map(|node| (name(node), present(node))).collect();
@@ -401,14 +328,7 @@ fn messages_about_another_placement_or_a_foreign_partition_are_refused() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     let record = Record::default().seal(Partition(0), &key);
-    let write = crate::protocol::message::WriteRequest {
-        call: CallId(1),
-        key: key.clone(),
-        record,
-        hint_for: None,
-        round: RoundNumber::default(),
-        from_hint: false,
-    };
+    let write = WriteRequest { record, ..write_request(1, &key, &Record::default()) };
     for (number, partition) in [
         (0, key.partition(64)),
         (1, Partition((key.partition(64).0 + 1) % 64)),
@@ -436,9 +356,7 @@ fn a_disk_that_falls_behind_is_given_no_more_before_it_has_caught_up() {
     [1, 2]
         .into_iter()
         .for_each(|peer| cluster.input(0, Input::Reachability(id(peer), Reach::Away)));
-    let Outcome::Failed(failure) = cluster.run(0, put(&keys[0], "more", None, None)) else {
-        panic!("it was taken, though it cannot be forwarded")
-    };
+    let failure = failed(cluster.run(0, put(&keys[0], "more", None, None)));
     assert_eq!(failure.reason, Reason::Overloaded);
     cluster.introduce(0);
     cluster.release(0);

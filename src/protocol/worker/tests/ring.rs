@@ -3,12 +3,10 @@
 use std::ops::Range;
 
 use super::*;
-use crate::protocol::message::{Refusal, SyncAsk, WriteAnswer, WriteRequest};
+use crate::protocol::message::{Refusal, WriteAnswer};
 
-pub(super) fn members(of: impl IntoIterator<Item = usize>) -> Vec<Member> {
-    let member = |node| Member { name: name(node), zone: String::new(), weight: 1 };
-    of.into_iter().map(member).collect()
-}
+/// A cluster, its old and new placement, and a key.
+type Changing = (Cluster, Arc<Placement>, Arc<Placement>, Key);
 
 /// The next version, of these members.
 pub(super) fn next(of: &Placement, nodes: impl IntoIterator<Item = usize>) -> Arc<Placement> {
@@ -26,6 +24,28 @@ pub(super) fn joining(defect: Option<Defect>) -> (Cluster, Arc<Placement>, Arc<P
     (cluster, old, new)
 }
 
+/// The same, with a key that node 3 gains from node 2.
+pub(super) fn moving(defect: Option<Defect>) -> Changing {
+    let (cluster, old, new) = joining(defect);
+    let key = moved(&new, 1).remove(0);
+    (cluster, old, new, key)
+}
+
+/// The same, after node 0 has written the key.
+fn moving_value(defect: Option<Defect>, value: &'static str) -> Changing {
+    let (mut cluster, old, new, key) = moving(defect);
+    cluster.set(0, &key, value);
+    (cluster, old, new, key)
+}
+
+/// Node 3 is about to leave a cluster of four. It is a replica of the key, or it is not.
+fn leaving(is_replica: bool) -> Changing {
+    let cluster = Cluster::new(4, 3);
+    let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..3));
+    let key = numbered("key").find(|key| homes_in(&old, key).contains(&3) == is_replica).unwrap();
+    (cluster, old, new, key)
+}
+
 fn homes_in(placement: &Placement, key: &Key) -> Vec<usize> {
     let homes = placement.homes(key.partition(64)).iter();
     let named = homes.map(|&home| placement.members[usize::from(home)].name.clone());
@@ -34,18 +54,16 @@ fn homes_in(placement: &Placement, key: &Key) -> Vec<usize> {
 
 /// Keys that node 3 gains from node 2.
 pub(super) fn moved(new: &Placement, count: usize) -> Vec<Key> {
-    let all = (0..).map(|number| Key::new(format!("moved-{number}")).unwrap());
     let gains = |key: &Key| {
         let homes = homes_in(new, key);
         homes.contains(&3) && !homes.contains(&2)
     };
-    all.filter(gains).take(count).collect()
+    numbered("moved").filter(gains).take(count).collect()
 }
 
 /// A key whose homes stay 0, 1 and 2.
 fn unmoved(new: &Placement) -> Key {
-    let mut all = (0..).map(|number| Key::new(format!("unmoved-{number}")).unwrap());
-    all.find(|key| !homes_in(new, key).contains(&3)).unwrap()
+    numbered("unmoved").find(|key| !homes_in(new, key).contains(&3)).unwrap()
 }
 
 impl Cluster {
@@ -69,10 +87,6 @@ impl Cluster {
         })
     }
 
-    fn strict_set(&mut self, node: usize, key: &Key, value: &'static str) -> Outcome {
-        self.run(node, ClientOp { strict: true, ..put(key, value, None, None) })
-    }
-
     fn hint_names(&self, node: usize) -> Vec<String> {
         let hints = self.nodes[node].disk.keys().filter(|key| key.0 == Space::Hints);
         hints
@@ -91,16 +105,14 @@ fn written(outcome: &Outcome) -> bool {
 
 #[test]
 fn a_write_needs_its_quorum_in_every_live_version() {
-    let (mut cluster, old, new) = joining(None);
-    let key = moved(&new, 1).remove(0);
+    let (mut cluster, old, new, key) = moving(None);
     cluster.live(&[&old, &new], 0, 0);
-    assert!(written(&cluster.strict_set(0, &key, "all")));
+    assert!(written(&cluster.run(0, strict(put(&key, "all", None, None)))));
     // What it reads first, it reads of the new version.
     cluster.live(&[&old, &new], 1, 1);
     // Node 0 and node 3 are two of the three new homes, and one of the old ones.
-    cluster.kill(1);
-    cluster.kill(2);
-    let refused = cluster.strict_set(0, &key, "new only");
+    cluster.kill_all([1, 2]);
+    let refused = cluster.run(0, strict(put(&key, "new only", None, None)));
     assert!(matches!(refused, Outcome::Failed(_)), "{refused:?}");
 }
 
@@ -116,9 +128,9 @@ fn a_transfer_goes_on_after_a_restart_of_all_and_brings_nothing_again() {
     }
     let (came, left): (Vec<Key>, Vec<Key>) =
         keys.into_iter().partition(|key| cluster.stored(3, key).is_some());
-    (0..4).for_each(|node| cluster.kill(node));
+    cluster.kill_all(0..4);
     cluster.sent.clear();
-    (0..4).for_each(|node| cluster.restart(node));
+    cluster.restart_all(0..4);
     cluster.pass(10 * SECOND);
     assert!(!left.is_empty() && cluster.held(3, &left) == left.len());
     for (_, _, message) in &cluster.sent {
@@ -139,58 +151,49 @@ fn what_several_hold_is_brought_to_its_new_home_about_once() {
     cluster.live(&[&old, &new], 0, 1);
     cluster.pass(10 * SECOND);
     assert!(keys.iter().all(|key| cluster.stored(3, key).is_some()));
-    let brought: u64 = cluster.workers.iter().map(|worker| worker.stats().sync_records).sum();
+    let brought = cluster.records_exchanged();
     assert!(brought < 400, "{brought} records were sent");
 }
 
 /// Three nodes become six; a key of which the first stays home, beside two that join. Those of `told` have heard of it.
-fn heard_by(told: Range<usize>) -> (Cluster, Arc<Placement>, Arc<Placement>, Key) {
+fn heard_by(told: Range<usize>) -> Changing {
     let mut cluster = Cluster::of(6, Placement::found(members(0..3), 3, 64), None);
     let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..6));
-    let mut keys = (0..).map(|number| Key::new(format!("key-{number}")).unwrap());
     let joined = |key: &Key| homes_in(&new, key).into_iter().filter(|home| *home > 2).count();
-    let key = keys.find(|key| joined(key) == 2 && homes_in(&new, key).contains(&0)).unwrap();
+    let key =
+        numbered("key").find(|key| joined(key) == 2 && homes_in(&new, key).contains(&0)).unwrap();
     cluster.live = (vec![old.clone(), new.clone()], 0, 0);
     told.for_each(|node| cluster.show(node));
     cluster.deliver();
     (cluster, old, new, key)
 }
 
-fn first_to_hear() -> (Cluster, Arc<Placement>, Arc<Placement>, Key) {
-    heard_by(0..1)
-}
-
 /// The others have acknowledged it.
-fn last_to_hear() -> (Cluster, Arc<Placement>, Arc<Placement>, Key) {
+fn last_to_hear() -> Changing {
     heard_by(1..6)
 }
 
 #[test]
 fn a_write_by_the_first_who_hears_of_a_version_waits_for_its_homes_to_hear_of_it() {
-    let (mut cluster, old, new, key) = first_to_hear();
+    let (mut cluster, old, new, key) = heard_by(0..1);
     let ticket = cluster.start(0, put(&key, "v", None, None));
     cluster.pass(100_000);
     assert!(cluster.replies.is_empty(), "neither home nor fallback knows that it is one");
     cluster.live(&[&old, &new], 0, 0);
     cluster.pass(60_000);
-    match cluster.replies.remove(&ticket) {
-        Some(Outcome::Written(receipt)) => {
-            // Of the two that join, the one that answered first.
-            assert_eq!((receipt.homes.len(), receipt.hints.len()), (4, 0), "{receipt:?}");
-        }
-        outcome => panic!("{outcome:?}"),
-    }
+    let receipt = cluster.assert_written(ticket);
+    // Of the two that join, the one that answered first.
+    assert_eq!((receipt.homes.len(), receipt.hints.len()), (4, 0), "{receipt:?}");
 }
 
 #[test]
 fn a_write_by_the_only_one_who_hears_of_a_version_fails_before_its_deadline() {
-    let (mut cluster, _, _, key) = first_to_hear();
+    let (mut cluster, _, _, key) = heard_by(0..1);
     let ticket = cluster.start(0, put(&key, "v", None, None));
     cluster.pass(700_000);
     assert!(cluster.replies.is_empty(), "its homes may hear of it still");
     cluster.pass(200_000);
-    let outcome = cluster.replies.remove(&ticket);
-    assert!(matches!(outcome, Some(Outcome::Failed(_))), "{outcome:?}");
+    cluster.assert_failed(ticket);
     cluster.assert_over();
 }
 
@@ -201,8 +204,7 @@ fn a_write_by_the_last_who_hears_of_a_version_is_taken_when_he_has_heard_of_it()
     cluster.pass(400_000);
     assert!(cluster.replies.is_empty(), "its homes know better");
     cluster.live(&[&old, &new], 0, 0);
-    let outcome = cluster.replies.remove(&ticket);
-    assert!(matches!(outcome, Some(Outcome::Written(_))), "{outcome:?}");
+    cluster.assert_written(ticket);
     cluster.assert_over();
 }
 
@@ -210,17 +212,13 @@ fn a_write_by_the_last_who_hears_of_a_version_is_taken_when_he_has_heard_of_it()
 fn a_write_that_was_refused_for_a_version_that_its_coordinator_has_heard_of_meanwhile_is_sent_again()
  {
     let (mut cluster, old, _, key) = last_to_hear();
-    let (ticket, op) = (Ticket(77), put(&key, "v", None, None));
-    let deadline = cluster.now.mono.after_micros(5 * SECOND);
-    cluster.input(0, Input::Client { ticket, op, deadline, trace: None });
+    let ticket = cluster.submit(0, put(&key, "v", None, None), 5 * SECOND);
     for (_, to, partition, message) in std::mem::take(&mut cluster.messages) {
-        let node = usize::try_from(to.0).unwrap() - 1;
-        cluster.says(node, id(0), old.tag, partition, message);
+        cluster.says(index(to), id(0), old.tag, partition, message);
     }
     cluster.show(0);
     cluster.deliver();
-    let outcome = cluster.replies.remove(&ticket);
-    assert!(matches!(outcome, Some(Outcome::Written(_))), "{outcome:?}");
+    cluster.assert_written(ticket);
     cluster.assert_over();
 }
 
@@ -229,8 +227,7 @@ fn a_write_by_one_who_does_not_hear_of_a_version_fails_before_its_deadline() {
     let (mut cluster, _, _, key) = last_to_hear();
     let ticket = cluster.start(0, put(&key, "v", None, None));
     cluster.pass(2 * SECOND);
-    let outcome = cluster.replies.remove(&ticket);
-    assert!(matches!(outcome, Some(Outcome::Failed(_))), "{outcome:?}");
+    cluster.assert_failed(ticket);
     cluster.assert_over();
 }
 
@@ -243,19 +240,15 @@ fn a_write_that_is_under_way_when_the_old_version_retires_does_not_need_it() {
         cluster.live = (vec![new.clone()], 0, 0);
         (1..6).for_each(|node| cluster.show(node));
         cluster.deliver();
-        let (ticket, op) = (Ticket(77), put(&key, "v", None, None));
-        let deadline = cluster.now.mono.after_micros(5 * SECOND);
-        cluster.input(0, Input::Client { ticket, op, deadline, trace: None });
+        let ticket = cluster.submit(0, put(&key, "v", None, None), 5 * SECOND);
         if !hears_first {
             cluster.deliver();
             assert!(cluster.replies.is_empty(), "of its old homes, one holds it");
         }
         cluster.show(0);
         cluster.deliver();
-        match cluster.replies.remove(&ticket) {
-            Some(Outcome::Written(receipt)) => assert_eq!(receipt.hints.len(), 0, "{receipt:?}"),
-            outcome => panic!("{outcome:?}"),
-        }
+        let receipt = cluster.assert_written(ticket);
+        assert_eq!(receipt.hints.len(), 0, "{receipt:?}");
         cluster.assert_over();
         assert!((0..6).all(|node| cluster.hint_names(node).is_empty()));
     }
@@ -266,9 +259,7 @@ fn a_write_that_is_under_way_when_the_old_version_retires_does_not_need_it() {
 fn a_write_that_no_home_of_now_was_sent_is_not_acknowledged() {
     let (mut cluster, _, new, key) = heard_by(0..0);
     cluster.nodes[0].held = true;
-    let (ticket, op) = (Ticket(77), put(&key, "v", None, None));
-    let deadline = cluster.now.mono.after_micros(5 * SECOND);
-    cluster.input(0, Input::Client { ticket, op, deadline, trace: None });
+    let ticket = cluster.submit(0, put(&key, "v", None, None), 5 * SECOND);
     assert!(!cluster.messages.is_empty());
     cluster.messages.clear();
     cluster.live(&[&new], 0, 0);
@@ -284,14 +275,13 @@ fn disks_that_are_replaced_at_once_count_no_more_at_once() {
     let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..8));
     cluster.live(&[&old, &new], 0, 0);
     let view = cluster.workers[0].cx.env.view().cloned().unwrap();
-    let mut keys = (0..).map(|number| Key::new(format!("key-{number}")).unwrap());
     // One home stays, two join; and who keeps hints for them comes after the first of these by name.
     let joined = |key: &Key| {
         let mut joined: Vec<_> = homes_in(&new, key).into_iter().filter(|&home| home > 0).collect();
         joined.sort_unstable();
         joined
     };
-    let key = keys
+    let key = numbered("key")
         .find(|key| {
             let next = view.newest().fallbacks(key.partition(64));
             let joined = joined(key);
@@ -328,8 +318,7 @@ fn disks_that_are_replaced_at_once_count_no_more_at_once() {
     cluster.live = (vec![new], 0, 0);
     (1..8).filter(|&node| ![home, fallback].contains(&node)).for_each(|node| cluster.show(node));
     cluster.pass(SECOND);
-    let outcome = cluster.replies.remove(&ticket);
-    assert!(matches!(outcome, Some(Outcome::Written(_))), "{outcome:?}");
+    cluster.assert_written(ticket);
 }
 
 #[test]
@@ -338,19 +327,16 @@ fn homes_that_wait_for_the_coordinator_and_go_away_are_not_waited_for() {
     let ticket = cluster.start(0, put(&key, "v", None, None));
     cluster.pass(50_000);
     assert!(cluster.replies.is_empty());
-    (1..6).for_each(|node| cluster.kill(node));
-    let outcome = cluster.replies.remove(&ticket);
-    assert!(matches!(outcome, Some(Outcome::Failed(_))), "{outcome:?}");
+    cluster.kill_all(1..6);
+    cluster.assert_failed(ticket);
 }
 
 #[test]
 fn a_write_that_two_new_homes_hold_and_one_old_one_is_acknowledged_only_by_mistake() {
     for (defect, passes) in [(None, false), (Some(Defect::SkipOlderVersion), true)] {
-        let (mut cluster, old, new) = joining(defect);
-        let key = moved(&new, 1).remove(0);
+        let (mut cluster, old, new, key) = moving(defect);
         cluster.live(&[&old, &new], 0, 0);
-        cluster.kill(1);
-        cluster.kill(2);
+        cluster.kill_all([1, 2]);
         assert_eq!(written(&cluster.run(0, put(&key, "v", None, None))), passes);
     }
 }
@@ -358,13 +344,9 @@ fn a_write_that_two_new_homes_hold_and_one_old_one_is_acknowledged_only_by_mista
 #[test]
 fn a_node_that_leaves_keeps_no_more_hints() {
     // Node 3 leaves: what it kept would say nothing about the version without it.
-    let mut cluster = Cluster::of(4, Placement::found(members(0..4), 3, 64), None);
-    let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..3));
-    let mut keys = (0..).map(|number| Key::new(format!("key-{number}")).unwrap());
-    let key = keys.find(|key| !homes_in(&old, key).contains(&3)).unwrap();
+    let (mut cluster, old, new, key) = leaving(false);
     cluster.live(&[&old, &new], 0, 0);
-    cluster.kill(1);
-    cluster.kill(2);
+    cluster.kill_all([1, 2]);
     let outcome = cluster.run(0, put(&key, "v", None, None));
     assert!(matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
     assert!(cluster.hint_names(3).is_empty(), "{:?}", cluster.hint_names(3));
@@ -372,10 +354,7 @@ fn a_node_that_leaves_keeps_no_more_hints() {
 
 #[test]
 fn a_node_has_synced_only_once_the_hints_that_it_holds_are_delivered() {
-    let mut cluster = Cluster::of(4, Placement::found(members(0..4), 3, 64), None);
-    let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..3));
-    let mut keys = (0..).map(|number| Key::new(format!("key-{number}")).unwrap());
-    let key = keys.find(|key| !homes_in(&old, key).contains(&3)).unwrap();
+    let (mut cluster, old, new, key) = leaving(false);
     cluster.kill(1);
     cluster.set(0, &key, "v");
     assert_eq!(cluster.hint_names(3), [name(1).to_string()]);
@@ -407,15 +386,12 @@ fn reads_ask_the_version_that_is_synced_and_never_an_empty_new_home() {
 
 #[test]
 fn a_node_that_says_so_too_early_has_brought_nothing() {
-    let (mut cluster, old, new) = joining(Some(Defect::SyncEarly));
-    let key = moved(&new, 1).remove(0);
-    cluster.set(0, &key, "value");
+    let (mut cluster, old, new, key) = moving_value(Some(Defect::SyncEarly), "value");
     cluster.live(&[&old, &new], 0, 1);
     cluster.pass(SECOND);
     assert_eq!(cluster.come(0..4).1, 2);
     cluster.live(&[&old, &new], 1, 1);
-    cluster.kill(0);
-    cluster.kill(1);
+    cluster.kill_all([0, 1]);
     assert!(cluster.get(3, &key, Consistency::One).is_empty(), "the read that the rule is for");
 }
 
@@ -439,7 +415,7 @@ fn what_is_held_is_at_all_new_homes_before_a_node_has_synced_and_goes_when_the_o
     cluster.live(&[&new], 0, 0);
     cluster.pass(60 * SECOND);
     assert!(keys.iter().all(|key| cluster.stored(2, key).is_none()), "it was given up");
-    assert_eq!(cluster.workers[2].stats().partitions_leaving, 0);
+    assert_eq!(cluster.stats(2).partitions_leaving, 0);
     for key in &keys {
         assert_eq!(cluster.get(2, key, Consistency::Quorum), ["value"]);
     }
@@ -447,9 +423,7 @@ fn what_is_held_is_at_all_new_homes_before_a_node_has_synced_and_goes_when_the_o
 
 #[test]
 fn a_new_home_that_cannot_be_reached_is_waited_for() {
-    let (mut cluster, old, new) = joining(None);
-    let key = moved(&new, 1).remove(0);
-    cluster.set(0, &key, "value");
+    let (mut cluster, old, new, key) = moving_value(None, "value");
     cluster.live(&[&old, &new], 0, 0);
     cluster.pass(SECOND);
     cluster.kill(3);
@@ -465,9 +439,7 @@ fn a_new_home_that_cannot_be_reached_is_waited_for() {
 
 #[test]
 fn a_disk_that_is_replaced_in_mid_change_is_brought_everything_anew() {
-    let (mut cluster, old, new) = joining(None);
-    let key = moved(&new, 1).remove(0);
-    cluster.set(0, &key, "value");
+    let (mut cluster, old, new, key) = moving_value(None, "value");
     cluster.live(&[&old, &new], 0, 0);
     cluster.pass(SECOND);
     // Node 0 can reach only node 3: it has brought it everything, and waits for node 1.
@@ -488,14 +460,12 @@ fn a_disk_that_is_replaced_in_mid_change_is_brought_everything_anew() {
 
 #[test]
 fn a_hint_is_replayed_to_the_homes_of_all_live_versions_before_it_goes() {
-    let (mut cluster, old, new) = joining(None);
-    let key = moved(&new, 1).remove(0);
+    let (mut cluster, old, new, key) = moving(None);
     cluster.kill(2);
     cluster.set(0, &key, "value");
     assert_eq!(cluster.hint_names(0), ["node-2"]);
     // Node 0 has lost its own copy since: the hint is all that it holds.
-    let own = (Space::Records, RecordId::own(key.partition(64), &key).store_key());
-    cluster.nodes[0].disk.remove(&own);
+    cluster.erase(0, &key);
     cluster.live(&[&old, &new], 0, 0);
     cluster.kill(3);
     cluster.restart(2);
@@ -509,14 +479,10 @@ fn a_hint_is_replayed_to_the_homes_of_all_live_versions_before_it_goes() {
 
 #[test]
 fn a_hint_for_a_node_that_is_no_home_any_more_goes_to_the_homes_of_now() {
-    let (mut cluster, old, new) = joining(None);
-    let key = moved(&new, 1).remove(0);
+    let (mut cluster, old, new, key) = moving(None);
     cluster.kill(2);
     cluster.set(0, &key, "value");
-    (0..2).chain([3]).for_each(|node| {
-        let own = (Space::Records, RecordId::own(key.partition(64), &key).store_key());
-        cluster.nodes[node].disk.remove(&own);
-    });
+    (0..2).chain([3]).for_each(|node| cluster.erase(node, &key));
     assert_eq!(old.tag.number, 1);
     cluster.live(&[&new], 0, 0);
     cluster.pass(5 * SECOND);
@@ -531,9 +497,7 @@ fn a_hint_for_a_node_that_is_no_home_any_more_goes_to_the_homes_of_now() {
 
 #[test]
 fn a_write_through_a_new_home_is_one_write_over_what_is_known() {
-    let (mut cluster, old, new) = joining(None);
-    let key = moved(&new, 1).remove(0);
-    cluster.set(0, &key, "first");
+    let (mut cluster, old, new, key) = moving_value(None, "first");
     cluster.live(&[&old, &new], 0, 0);
     cluster.set(3, &key, "second");
     for reader in 0..4 {
@@ -548,27 +512,15 @@ fn a_write_through_a_new_home_is_one_write_over_what_is_known() {
 
 #[test]
 fn a_sender_that_ignores_an_acknowledged_version_is_refused() {
-    let (mut cluster, old, new) = joining(None);
-    let key = moved(&new, 1).remove(0);
+    let (mut cluster, old, new, key) = moving(None);
     cluster.live(&[&old, &new], 0, 0);
     cluster.pass(SECOND);
     assert_eq!(cluster.come([1]).0, 2);
-    let record = Record::default().seal(key.partition(64), &key);
     let rival = PlacementTag { hash: new.tag.hash + 1, ..new.tag };
     for (tag, refused) in [(old.tag, true), (rival, true), (new.tag, false)] {
-        let write = WriteRequest {
-            call: CallId(7),
-            key: key.clone(),
-            record: record.clone(),
-            hint_for: None,
-            round: RoundNumber::default(),
-            from_hint: false,
-        };
-        let partition = key.partition(64);
-        let message = DataMessage::Write(write);
-        let (from, placement) = (id(0), tag);
+        let write = DataMessage::Write(write_request(7, &key, &Record::default()));
         cluster.sent.clear();
-        cluster.says(1, from, placement, partition, message);
+        cluster.says(1, id(0), tag, key.partition(64), write);
         let old = DataMessage::WriteReply(CallId(7), WriteAnswer::Refused(Refusal::PlacementOld));
         assert_eq!(cluster.sent.iter().any(|sent| sent.2 == old), refused, "{tag:?}");
     }
@@ -576,8 +528,7 @@ fn a_sender_that_ignores_an_acknowledged_version_is_refused() {
 
 #[test]
 fn a_running_write_holds_the_acknowledgement_up() {
-    let (mut cluster, old, new) = joining(None);
-    let key = moved(&new, 1).remove(0);
+    let (mut cluster, old, new, key) = moving(None);
     cluster.nodes[0].held = true;
     let ticket = cluster.start(0, put(&key, "v", None, None));
     cluster.live(&[&old, &new], 0, 0);
@@ -592,9 +543,7 @@ fn a_running_write_holds_the_acknowledgement_up() {
 
 #[test]
 fn a_read_of_the_older_version_is_waited_for() {
-    let (mut cluster, old, new) = joining(None);
-    let key = moved(&new, 1).remove(0);
-    cluster.set(0, &key, "value");
+    let (mut cluster, old, new, key) = moving_value(None, "value");
     cluster.live(&[&old, &new], 0, 0);
     cluster.pass(SECOND);
     cluster.live(&[&old, &new], 0, 1);
@@ -642,8 +591,7 @@ fn what_was_given_up_is_found_again_after_a_restart() {
     assert!(keys.iter().all(|key| cluster.stored(2, key).is_some()));
     cluster.live(&[&new], 0, 0);
     // Killed before anything was dropped; some trees were saved by then.
-    cluster.kill(2);
-    cluster.restart(2);
+    cluster.reboot(2);
     cluster.pass(90 * SECOND);
     assert!(keys.iter().all(|key| cluster.stored(2, key).is_none()));
     let left = |key: &&(Space, Bytes)| key.0 == Space::Meta && key.1.starts_with(b"dirty/");
@@ -657,10 +605,7 @@ fn what_was_given_up_is_found_again_after_a_restart() {
 
 #[test]
 fn a_node_that_is_no_member_drops_nothing() {
-    let mut cluster = Cluster::of(4, Placement::found(members(0..4), 3, 64), None);
-    let (old, new) = (cluster.placement.clone(), next(&cluster.placement, 0..3));
-    let mut keys = (0..).map(|number| Key::new(format!("key-{number}")).unwrap());
-    let key = keys.find(|key| homes_in(&old, key).contains(&3)).unwrap();
+    let (mut cluster, _, new, key) = leaving(true);
     cluster.set(0, &key, "value");
     cluster.live(&[&new], 0, 0);
     cluster.pass(60 * SECOND);
@@ -669,33 +614,30 @@ fn a_node_that_is_no_member_drops_nothing() {
 
 #[test]
 fn a_lost_partition_is_rebuilt_from_the_homes_of_all_live_versions() {
-    let (mut cluster, old, new) = joining(None);
-    let key = moved(&new, 1).remove(0);
+    let (mut cluster, old, new, key) = moving(None);
     cluster.live(&[&old, &new], 0, 0);
     cluster.pass(SECOND);
     cluster.kill(3);
     cluster.partition_lost(0, key.partition(64));
     cluster.pass(10 * SECOND);
-    assert_eq!(cluster.workers[0].stats().partitions_rebuilding, 1, "a new home is not merged");
+    assert_eq!(cluster.stats(0).partitions_rebuilding, 1, "a new home is not merged");
     cluster.restart(3);
     cluster.pass(10 * SECOND);
-    assert_eq!(cluster.workers[0].stats().partitions_rebuilding, 0);
+    assert_eq!(cluster.stats(0).partitions_rebuilding, 0);
 }
 
 #[test]
 fn an_old_home_that_has_lost_what_it_held_hands_over_once_it_is_rebuilt() {
-    let (mut cluster, old, new) = joining(None);
-    let key = moved(&new, 1).remove(0);
-    cluster.set(0, &key, "value");
+    let (mut cluster, old, new, key) = moving_value(None, "value");
     cluster.nodes[2].refuses = true;
     cluster.partition_lost(2, key.partition(64));
     cluster.live(&[&old, &new], 0, 1);
     cluster.pass(60 * SECOND);
-    assert_eq!(cluster.workers[2].stats().partitions_rebuilding, 1);
+    assert_eq!(cluster.stats(2).partitions_rebuilding, 1);
     assert_eq!(cluster.come([2]).1, old.tag.number, "what it lost was not to be brought");
     cluster.nodes[2].refuses = false;
     cluster.pass(60 * SECOND);
-    assert_eq!(cluster.workers[2].stats().partitions_rebuilding, 0);
+    assert_eq!(cluster.stats(2).partitions_rebuilding, 0);
     assert_eq!(cluster.come(0..4).1, new.tag.number);
 }
 
@@ -720,9 +662,7 @@ fn exchanges_go_on_when_a_version_follows_in_the_midst_of_a_transfer() {
 /// Seed 1001173: what is dropped must not be taken for what is held.
 #[test]
 fn a_partition_that_comes_back_while_it_is_dropped_is_acknowledged_once_that_is_over() {
-    let (mut cluster, _, new) = joining(None);
-    let key = moved(&new, 1).remove(0);
-    cluster.set(0, &key, "value");
+    let (mut cluster, _, new, key) = moving_value(None, "value");
     cluster.live(&[&new], 0, 0);
     cluster.nodes[2].held = true;
     cluster.pass(60 * SECOND);
@@ -744,18 +684,17 @@ fn a_partition_that_comes_back_while_it_is_dropped_is_acknowledged_once_that_is_
 /// Seed 201199: the rebuilding went on for ever, fetching what a home that is none does not keep.
 #[test]
 fn what_is_lost_is_not_fetched_for_a_partition_that_was_given_up() {
-    let (mut cluster, _, new) = joining(None);
-    let key = moved(&new, 1).remove(0);
+    let (mut cluster, _, new, key) = moving(None);
     (0..2).for_each(|node| cluster.plant(node, &key, "value"));
     cluster.nodes[2].refuses = true;
     cluster.partition_lost(2, key.partition(64));
     cluster.pass(10 * SECOND);
-    assert!(cluster.workers[2].stats().sync_records > 0, "nothing was fetched");
+    assert!(cluster.stats(2).sync_records > 0, "nothing was fetched");
     cluster.live(&[&new], 0, 0);
     cluster.nodes[2].refuses = false;
     cluster.pass(120 * SECOND);
-    assert_eq!(cluster.workers[2].stats().partitions_rebuilding, 0);
-    let before = cluster.workers[2].stats().sync_records;
+    assert_eq!(cluster.stats(2).partitions_rebuilding, 0);
+    let before = cluster.stats(2).sync_records;
     cluster.pass(1_200 * SECOND);
-    assert_eq!(cluster.workers[2].stats().sync_records, before);
+    assert_eq!(cluster.stats(2).sync_records, before);
 }

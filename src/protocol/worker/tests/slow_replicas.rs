@@ -2,10 +2,6 @@
 
 use super::*;
 
-fn is_written(cluster: &Cluster, ticket: Ticket) -> bool {
-    matches!(cluster.replies.get(&ticket), Some(Outcome::Written(_)))
-}
-
 #[test]
 fn a_write_waits_for_replicas_that_were_silent_when_it_began() {
     for consistency in [Consistency::Quorum, Consistency::All] {
@@ -19,7 +15,7 @@ fn a_write_waits_for_replicas_that_were_silent_when_it_began() {
         assert_eq!(cluster.replies.get(&ticket), None, "the deadline is 5 s");
         cluster.nodes.iter_mut().for_each(|node| node.down = false);
         cluster.pass(SECOND);
-        assert!(is_written(&cluster, ticket), "{:?}", cluster.replies);
+        cluster.assert_written(ticket);
         cluster.assert_over();
     }
 }
@@ -33,7 +29,7 @@ fn a_write_waits_for_slow_disks_until_a_long_deadline() {
     cluster.pass(25 * SECOND);
     assert_eq!(cluster.replies.get(&ticket), None);
     cluster.release(1);
-    assert!(is_written(&cluster, ticket));
+    cluster.assert_written(ticket);
 }
 
 #[test]
@@ -48,7 +44,7 @@ fn a_write_that_backlogged_replicas_dropped_is_sent_again() {
     cluster.pass(SECOND);
     [1, 2].into_iter().for_each(|peer| cluster.release(peer));
     cluster.pass(SECOND);
-    assert!(is_written(&cluster, ticket), "{:?}", cluster.replies);
+    cluster.assert_written(ticket);
 }
 
 #[test]
@@ -63,25 +59,13 @@ fn a_replica_with_a_backlogged_disk_forwards_writes() {
 
 #[test]
 fn a_scan_waits_for_slow_replicas() {
-    let mut cluster = Cluster::new(3, 3);
-    let key = key("k");
-    cluster.set(0, &key, "v");
+    let (mut cluster, key) = Cluster::new(3, 3).with_value("v");
     cluster.nodes[1].late_scans = Some(vec![]);
     cluster.nodes[2].late_scans = Some(vec![]);
-    let scan = Input::ScanPage {
-        ticket: Ticket(0),
-        partition: key.partition(64),
-        after: Bytes::new(),
-        bytes_max: 1 << 20,
-        consistency: Consistency::Quorum,
-        deadline: cluster.now.mono.after_micros(5 * SECOND),
-    };
-    cluster.input(0, scan);
+    cluster.submit_scan(0, key.partition(64), Consistency::Quorum, 5 * SECOND);
     cluster.pass(3 * SECOND);
     assert_eq!(cluster.pages, []);
-    for page in cluster.nodes[1].late_scans.take().unwrap() {
-        cluster.input(1, page);
-    }
+    cluster.answer_scans(1);
     cluster.deliver();
     assert_eq!(cluster.pages.pop().unwrap().unwrap().entries[0].0, key);
 }
@@ -91,9 +75,7 @@ fn a_write_that_full_replicas_refuse_names_the_disk_and_the_nodes() {
     let mut cluster = Cluster::new(3, 3);
     cluster.nodes[1].refuses = true;
     cluster.nodes[2].refuses = true;
-    let Outcome::Failed(failure) = cluster.run(0, put(&key("k"), "v", None, None)) else {
-        panic!("only one disk has room")
-    };
+    let failure = failed(cluster.run(0, put(&key("k"), "v", None, None)));
     assert!(failure.reason.to_string().contains("storage.min_free"), "{failure:?}");
     assert_eq!(BTreeSet::from_iter(failure.missing), BTreeSet::from([name(1), name(2)]));
 }

@@ -1,10 +1,7 @@
 //! Homes compare what they hold: what it costs, what it mends, what it refuses.
 
 use super::*;
-use crate::protocol::message::{
-    Envelope, Message, SyncAnswer, SyncAsk, SyncDifference, WriteRequest,
-};
-use crate::protocol::record::{Content, Sibling};
+use crate::protocol::message::{Envelope, Message, SyncAnswer, SyncDifference};
 use crate::types::{Actor, CommitNumber};
 
 /// From one round to the next.
@@ -14,42 +11,11 @@ pub(super) const ROUND: u64 = 4 * SECOND;
 pub(super) fn record(value: &str) -> Record {
     let stamp = Stamp(value.len() as u64 + 1);
     let dot = Dot::new(Actor(xxhash_rust::xxh3::xxh3_64(value.as_bytes())), stamp);
-    let content = Content::Value(value.to_owned().into());
-    let sibling = Sibling { dot, content, expiry: None, request: None };
-    Record::default().write(&VersionVector::default(), sibling)
+    record_at(dot, value)
 }
 
 pub(super) fn name_of(number: usize) -> Key {
     Key::new(format!("key-{number:06}")).unwrap()
-}
-
-impl Node {
-    /// A page of a disk, as a store gives it.
-    pub(super) fn page(
-        &self,
-        space: Space,
-        prefix: &Bytes,
-        after: Bytes,
-        bytes_max: usize,
-    ) -> Page {
-        let mut page = Page { entries: vec![], done: true };
-        let first = (space, after.clone().max(prefix.clone()));
-        let mut bytes = 0;
-        for ((found, key), value) in self.disk.range(first..) {
-            if *found != space || !key.starts_with(prefix) {
-                break;
-            }
-            if *key > after {
-                bytes += key.len() + value.len();
-                page.done = bytes <= bytes_max || page.entries.is_empty();
-                if !page.done {
-                    break;
-                }
-                page.entries.push((key.clone(), value.clone()));
-            }
-        }
-        page
-    }
 }
 
 impl Cluster {
@@ -77,10 +43,7 @@ impl Cluster {
 
     /// Puts a record onto a disk, as if it had been written in an earlier life.
     pub(super) fn plant(&mut self, node: usize, key: &Key, value: &str) {
-        let partition = key.partition(64);
-        let place = (Space::Records, RecordId::own(partition, key).store_key());
-        let stored = record(value).seal(partition, key).stored().clone();
-        self.nodes[node].disk.insert(place, stored);
+        self.store(node, key, &record(value));
     }
 
     /// Messages of comparisons, and their bytes with envelopes.
@@ -106,12 +69,7 @@ impl Cluster {
 
     /// A coordinator's write comes to one home only.
     fn write_at(&mut self, node: usize, key: &Key, value: &str) {
-        let partition = key.partition(64);
-        let (call, record) = (CallId(0), record(value).seal(partition, key));
-        let (key, round) = (key.clone(), RoundNumber::default());
-        let write = WriteRequest { call, key, record, hint_for: None, round, from_hint: false };
-        let (placement, message) = (self.placement.tag, DataMessage::Write(write));
-        self.says(node, id(0), placement, partition, message);
+        self.sends_write(0, node, write_request(0, key, &record(value)));
         self.deliver();
     }
 
@@ -234,7 +192,7 @@ fn a_session_that_stops_half_way_ends_and_a_later_one_mends_the_rest() {
     // It cannot be heard, and nobody says so.
     cluster.nodes[1].down = true;
     cluster.pass(3 * ROUND);
-    assert!(cluster.workers[0].stats().syncs_failed > 1);
+    assert!(cluster.stats(0).syncs_failed > 1);
     let stopped = |event: &&(usize, Event)| matches!(event.1, Event::SyncStopped(..));
     let told: Vec<_> = cluster.events.iter().filter(stopped).collect();
     assert_eq!(told, [&(0, Event::SyncStopped(id(1), "it did not answer"))]);
@@ -250,19 +208,18 @@ fn answered_with(answer: impl Fn(&SyncAsk) -> Option<SyncAnswer>) -> Cluster {
     cluster.plant(0, &key("k"), "value");
     let mut cluster = cluster.comparing();
     let until = cluster.now.mono.after_micros(3 * ROUND);
-    while cluster.now.mono < until && cluster.workers[0].stats().syncs_refused == 0 {
+    while cluster.now.mono < until && cluster.stats(0).syncs_refused == 0 {
         cluster.now.mono = cluster.now.mono.after_millis(5);
         (0..2).for_each(|node| cluster.input(node, Input::Tick));
         while let Some((from, to, partition, mut message)) = cluster.messages.pop_front() {
-            let (mut from, mut to) = (id(from), usize::try_from(to.0).unwrap() - 1);
+            let (mut from, mut to) = (id(from), index(to));
             if let DataMessage::Sync(call, ask) = &message
                 && let Some(answer) = answer(ask)
             {
                 message = DataMessage::SyncReply(*call, answer);
-                (from, to) = (id(to), usize::try_from(from.0).unwrap() - 1);
+                (from, to) = (id(to), index(from));
             }
-            let placement = cluster.placement.tag;
-            cluster.says(to, from, placement, partition, message);
+            cluster.says(to, from, cluster.placement.tag, partition, message);
         }
     }
     cluster
@@ -287,7 +244,7 @@ fn an_answer_that_makes_no_sense_ends_the_session_and_is_counted() {
         });
         let told = Event::SyncRefused(id(1), why);
         assert!(cluster.events.contains(&(0, told)), "{why}: {:?}", cluster.events);
-        assert_eq!(cluster.workers[0].stats().syncs_refused, 1);
+        assert_eq!(cluster.stats(0).syncs_refused, 1);
     }
 }
 
@@ -303,8 +260,7 @@ fn pages_that_get_ahead_and_do_not_end_are_refused_after_some_hundred() {
     });
     let told = Event::SyncRefused(id(1), "its pages do not end");
     assert!(cluster.events.contains(&(0, told)), "{:?}", cluster.events);
-    let is_page = |message: &DataMessage| matches!(message, DataMessage::Sync(_, SyncAsk::Page(_)));
-    let pages = cluster.sent.iter().filter(|(_, _, message)| is_page(message)).count();
+    let pages = cluster.pages_asked();
     assert!((200..300).contains(&pages), "{pages} pages");
 }
 
@@ -321,7 +277,7 @@ fn as_many_pages_as_large_records_need_are_taken() {
     let mut cluster = cluster.comparing_at(1 << 30);
     cluster.pass(8 * ROUND);
     let came = cluster.held(0, &keys);
-    assert_eq!((came, cluster.workers[0].stats().syncs_refused), (keys.len(), 0));
+    assert_eq!((came, cluster.stats(0).syncs_refused), (keys.len(), 0));
 }
 
 #[test]

@@ -3,7 +3,6 @@
 use super::ring::{joining, moved};
 use super::sync::ROUND;
 use super::*;
-use crate::protocol::message::SyncAsk;
 
 /// The old homes have records that node 3 gains, and a round of comparisons passes, in which the others have acknowledged the
 /// version at this place. By a seeded defect nothing is transferred: what node 3 holds, comparisons have brought.
@@ -39,7 +38,7 @@ fn a_transfer_keeps_its_rate_while_clients_write() {
     let keys = moved(&new, 300);
     keys.iter().for_each(|key| (0..3).for_each(|node| cluster.plant(node, key, "v")));
     cluster.live(&[&old, &new], 0, 0);
-    (0..3).for_each(|node| cluster.restart(node));
+    cluster.restart_all(0..3);
     cluster.pass(SECOND);
     cluster.live(&[&old, &new], 0, 1);
     for _ in 0..30 {
@@ -54,12 +53,10 @@ fn a_node_that_was_killed_does_not_go_again_through_what_all_homes_have() {
     let (mut cluster, old, new) = joining(None);
     cluster.live(&[&old, &new], 0, 0);
     moved(&new, 300).iter().for_each(|key| drop(cluster.set(0, key, "v")));
-    cluster.kill(0);
-    cluster.restart(0);
+    cluster.reboot(0);
     cluster.sent.clear();
     cluster.live(&[&old, &new], 0, 1);
     cluster.pass(10 * SECOND);
     assert_eq!(cluster.progress[0].synced, new.tag);
-    let is_page = |message: &DataMessage| matches!(message, DataMessage::Sync(_, SyncAsk::Page(_)));
-    assert_eq!(cluster.sent.iter().filter(|sent| is_page(&sent.2)).count(), 0);
+    assert_eq!(cluster.pages_asked(), 0);
 }

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use super::ring::{joining, members};
+use super::ring::joining;
 use super::sync::{ROUND, name_of};
 use super::*;
 use crate::protocol::tree::Tree;
@@ -19,7 +19,7 @@ impl Cluster {
     fn tree_of_disk(&self, node: usize, partition: Partition) -> Tree {
         let mut tree = Tree::default();
         let prefix = Bytes::copy_from_slice(&partition.0.to_be_bytes());
-        let page = self.nodes[node].page(Space::Records, &prefix, Bytes::new(), usize::MAX);
+        let page = page(&self.nodes[node].disk, Space::Records, &prefix, Bytes::new(), usize::MAX);
         for (stored_key, stored) in page.entries {
             let key = Key::new(stored_key.slice(2..)).unwrap();
             tree.change(&key, None, Some(Sealed::from_stored(stored).unwrap().hash()));
@@ -70,11 +70,6 @@ fn come_one(cluster: &mut Cluster) {
     cluster.input(0, answer);
 }
 
-fn come(cluster: &mut Cluster) {
-    let late = cluster.nodes[0].late_scans.take().unwrap_or_default();
-    late.into_iter().for_each(|answer| cluster.input(0, answer));
-}
-
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
@@ -96,18 +91,18 @@ proptest! {
                 }
                 Step::Commit(_) => {}
                 Step::Late(true) => _ = cluster.nodes[0].late_scans.get_or_insert_default(),
-                Step::Late(false) => come(&mut cluster),
+                Step::Late(false) => _ = cluster.answer_scans(0),
                 Step::Pass => cluster.pass(50_000),
                 Step::Scrub(partition) => {
                     cluster.scrub(0, Partition(partition));
                 }
             }
         }
-        come(&mut cluster);
+        cluster.answer_scans(0);
         cluster.release(0);
         cluster.pass(SECOND);
         cluster.assert_trees_are_true(0);
-        prop_assert_eq!(cluster.workers[0].stats().trees_rebuilt, 0);
+        prop_assert_eq!(cluster.stats(0).trees_rebuilt, 0);
     }
 }
 
@@ -139,8 +134,9 @@ fn after_a_start_only_partitions_that_were_written_since_are_read() {
     cluster.set(0, &name_of(1), "after the trees were saved");
     cluster.kill(0);
     cluster.nodes[0].late_scans = Some(vec![]);
-    let mut cluster = cluster.revived();
-    let known = |cluster: &Cluster| 64 - cluster.workers[0].stats().trees_unknown;
+    cluster.nodes[0].down = false;
+    let mut cluster = cluster.comparing();
+    let known = |cluster: &Cluster| 64 - cluster.stats(0).trees_unknown;
     // Hints, lost records, lost partitions and markers are looked through before it serves.
     while !cluster.workers[0].serves() {
         come_one(&mut cluster);
@@ -149,7 +145,7 @@ fn after_a_start_only_partitions_that_were_written_since_are_read() {
     // Saved trees are one page; then what is read are partitions.
     come_one(&mut cluster);
     assert_eq!(known(&cluster), 63);
-    come(&mut cluster);
+    cluster.answer_scans(0);
     cluster.assert_trees_are_true(0);
 }
 
@@ -169,7 +165,7 @@ fn a_scrub_finds_what_is_damaged_and_what_a_tree_does_not_know() {
     cluster.pass(4 * ROUND);
     assert_eq!(cluster.stored(0, &k), cluster.stored(1, &k));
     assert!(cluster.events.contains(&(0, Event::RecordLost(k.partition(64), k))));
-    assert!(cluster.workers[0].stats().trees_rebuilt > 0);
+    assert!(cluster.stats(0).trees_rebuilt > 0);
     assert!(cluster.stored(1, &name_of(3)).is_some(), "what was found was not exchanged");
     cluster.assert_trees_are_true(0);
 }
@@ -187,16 +183,8 @@ fn a_scrub_that_takes_longer_than_it_is_to_the_next_one_comes_to_its_end() {
     cluster.nodes[0].late_scans = Some(vec![]);
     cluster.pass(10 * SECOND);
     assert!(before > 0 && scrubbed(&cluster) == before);
-    come(&mut cluster);
+    cluster.answer_scans(0);
     assert_eq!(scrubbed(&cluster), before + 1);
-}
-
-impl Cluster {
-    /// A node that was killed is there again, and compares as before.
-    fn revived(mut self) -> Self {
-        self.nodes.iter_mut().for_each(|node| node.down = false);
-        self.comparing()
-    }
 }
 
 #[test]
@@ -207,7 +195,7 @@ fn a_block_that_cannot_be_read_keeps_no_other_partition_from_being_known() {
     cluster.nodes[0].unreadable = Some(name_of(0).partition(64));
     cluster.restart(0);
     cluster.pass(ROUND);
-    assert_eq!(cluster.workers[0].stats().trees_unknown, 1);
+    assert_eq!(cluster.stats(0).trees_unknown, 1);
     cluster.nodes[0].unreadable = None;
     cluster.pass(ROUND);
     cluster.assert_trees_are_true(0);
@@ -221,9 +209,9 @@ fn a_block_that_cannot_be_read_keeps_no_other_partition_from_being_scrubbed() {
     (0..20).for_each(|number| drop(cluster.set(0, &name_of(number), "value")));
     cluster.nodes[0].unreadable = Some(name_of(0).partition(64));
     cluster.pass(400 * SECOND);
-    let before = cluster.workers[0].stats().records_scrubbed;
+    let before = cluster.stats(0).records_scrubbed;
     cluster.pass(400 * SECOND);
-    assert!(cluster.workers[0].stats().records_scrubbed >= before + 15);
+    assert!(cluster.stats(0).records_scrubbed >= before + 15);
 }
 
 /// A lane was compared only once all of its trees were known.
@@ -240,7 +228,7 @@ fn a_block_that_cannot_be_read_keeps_no_other_partition_of_its_lane_from_being_c
     cluster.restart(0);
     let mut cluster = cluster.comparing();
     cluster.pass(3 * ROUND);
-    assert_eq!((cluster.workers[0].stats().trees_unknown, cluster.records_exchanged()), (1, 1));
+    assert_eq!((cluster.stats(0).trees_unknown, cluster.records_exchanged()), (1, 1));
 }
 
 /// Everything was read again.
@@ -257,8 +245,8 @@ fn saved_trees_count_though_the_ring_moves_while_they_are_loaded() {
         come_one(&mut cluster);
     }
     cluster.live(&[&old, &new], 0, 0);
-    assert!(cluster.workers[0].stats().trees_unknown > 0, "nothing is left to be loaded");
-    come(&mut cluster);
-    assert_eq!(cluster.workers[0].stats().trees_unknown, 0);
+    assert!(cluster.stats(0).trees_unknown > 0, "nothing is left to be loaded");
+    cluster.answer_scans(0);
+    assert_eq!(cluster.stats(0).trees_unknown, 0);
     cluster.assert_trees_are_true(0);
 }
