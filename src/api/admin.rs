@@ -16,24 +16,18 @@ use crate::proto::admin_server::Admin;
 use crate::protocol::control::{ChangeReport, GaveWay, Order, Waits};
 use crate::protocol::op::{Action, Failure, Reason};
 use crate::protocol::placement::{Placement, View};
-use crate::protocol::step::{ReadFailed, RepairReport, Stats};
+use crate::protocol::step::{RepairReport, Stats};
 use crate::types::Key;
 
 /// Hints are counted for so long at most, and no longer than the caller waits: a count that takes longer is told as incomplete.
 const COUNT_FOR: Duration = Duration::from_secs(2);
 
-pub(super) struct AdminService<B> {
-    backend: B,
-}
+pub(super) struct AdminService<B>(pub(super) B);
 
 impl<B: Backend> AdminService<B> {
-    pub(super) fn new(backend: B) -> Self {
-        Self { backend }
-    }
-
     fn view(&self) -> Result<Arc<View>, Status> {
         let not_founded = || error::failed(&Failure::before(Reason::NotFounded), &Action::Get);
-        self.backend.view().ok_or_else(not_founded)
+        self.0.view().ok_or_else(not_founded)
     }
 }
 
@@ -43,14 +37,14 @@ impl<B: Backend> Admin for AdminService<B> {
         &self,
         _: Request<proto::StatusRequest>,
     ) -> Result<Response<proto::StatusResponse>, Status> {
-        Ok(Response::new(status(self.backend.status())))
+        Ok(Response::new(status(self.0.status())))
     }
 
     async fn members(
         &self,
         _: Request<proto::MembersRequest>,
     ) -> Result<Response<proto::MembersResponse>, Status> {
-        let status = self.backend.status();
+        let status = self.0.status();
         let members = status.members.into_iter().map(member).collect();
         Ok(Response::new(proto::MembersResponse { name: status.name, members }))
     }
@@ -59,7 +53,7 @@ impl<B: Backend> Admin for AdminService<B> {
         &self,
         _: Request<proto::RepairRequest>,
     ) -> Result<Response<proto::RepairResponse>, Status> {
-        let status = self.backend.status();
+        let status = self.0.status();
         Ok(Response::new(proto::RepairResponse {
             name: status.name,
             repair: Some(repair(&status.repair)),
@@ -80,7 +74,7 @@ impl<B: Backend> Admin for AdminService<B> {
         request: Request<proto::PlanRequest>,
     ) -> Result<Response<proto::PlanResponse>, Status> {
         let view = self.view()?;
-        let told = changes::plan(request.into_inner(), &view, &self.backend.status())?;
+        let told = changes::plan(request.into_inner(), &view, &self.0.status())?;
         Ok(Response::new(told))
     }
 
@@ -90,8 +84,8 @@ impl<B: Backend> Admin for AdminService<B> {
     ) -> Result<Response<proto::OrderResponse>, Status> {
         let view = self.view()?;
         let within = timeout(request.metadata(), orders::ANSWER_WITHIN);
-        let order = changes::apply(request.into_inner(), &view, &self.backend.status())?;
-        orders::give(&self.backend, order, within).await.map(Response::new)
+        let order = changes::apply(request.into_inner(), &view, &self.0.status())?;
+        orders::give(&self.0, order, within).await.map(Response::new)
     }
 
     async fn decommission(
@@ -100,7 +94,7 @@ impl<B: Backend> Admin for AdminService<B> {
     ) -> Result<Response<proto::OrderResponse>, Status> {
         let within = timeout(request.metadata(), orders::ANSWER_WITHIN);
         let order = Order::Decommission(orders::name(&request.into_inner().name)?);
-        orders::give(&self.backend, order, within).await.map(Response::new)
+        orders::give(&self.0, order, within).await.map(Response::new)
     }
 
     async fn remove(
@@ -110,7 +104,7 @@ impl<B: Backend> Admin for AdminService<B> {
         let within = timeout(request.metadata(), orders::ANSWER_WITHIN);
         let proto::RemoveRequest { name, force, accept_loss } = request.into_inner();
         let order = Order::Remove { name: orders::name(&name)?, force, accept_loss };
-        orders::give(&self.backend, order, within).await.map(Response::new)
+        orders::give(&self.0, order, within).await.map(Response::new)
     }
 
     async fn locate(
@@ -119,7 +113,7 @@ impl<B: Backend> Admin for AdminService<B> {
     ) -> Result<Response<proto::LocateResponse>, Status> {
         let key = key(request.into_inner().key)?;
         let view = self.view()?;
-        Ok(Response::new(locate(&view, &key, &self.backend.status())))
+        Ok(Response::new(locate(&view, &key, &self.0.status())))
     }
 
     async fn inspect(
@@ -128,8 +122,8 @@ impl<B: Backend> Admin for AdminService<B> {
     ) -> Result<Response<proto::InspectResponse>, Status> {
         let key = key(request.into_inner().key)?;
         let view = self.view()?;
-        let found = self.backend.inspect(view.clone(), key).await.map_err(unread)?;
-        Ok(inspection::told(&view, found, self.backend.expiry_time()))
+        let found = self.0.inspect(view.clone(), key).await.map_err(error::unread)?;
+        Ok(inspection::told(&view, found, self.0.expiry_time()))
     }
 
     async fn hints(
@@ -137,8 +131,8 @@ impl<B: Backend> Admin for AdminService<B> {
         request: Request<proto::HintsRequest>,
     ) -> Result<Response<proto::HintsResponse>, Status> {
         let within = timeout(request.metadata(), COUNT_FOR);
-        let held = self.backend.hints(within).await.map_err(unread)?;
-        Ok(Response::new(hints(self.backend.status(), held)))
+        let held = self.0.hints(within).await.map_err(error::unread)?;
+        Ok(Response::new(hints(self.0.status(), held)))
     }
 }
 
@@ -146,10 +140,6 @@ pub(super) fn key(bytes: bytes::Bytes) -> Result<Key, Status> {
     let mut fields = Fields::default();
     let key = fields.key(bytes);
     key.ok_or_else(|| fields.into_status())
-}
-
-fn unread(_: ReadFailed) -> Status {
-    error::unread("this node could not read its store; see its log")
 }
 
 fn ring(name: String, placement: &Placement) -> proto::RingResponse {

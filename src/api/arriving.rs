@@ -53,10 +53,6 @@ impl Room {
 }
 
 impl Reservation {
-    fn new(room: Arc<Room>) -> Self {
-        Self { room, held: AtomicUsize::new(0) }
-    }
-
     /// Grows to `bytes` in total, unless it is that large already.
     pub(super) fn grow_to(&self, bytes: usize) -> Result<(), Status> {
         self.grow(bytes.saturating_sub(self.held.load(Ordering::Relaxed)))
@@ -82,7 +78,8 @@ impl Drop for Reservation {
 
 impl Arriving {
     pub(super) fn new(body: Body, room: Arc<Room>) -> Self {
-        Self { body, reservation: Arc::new(Reservation::new(room)), late: None }
+        let reservation = Arc::new(Reservation { room, held: AtomicUsize::new(0) });
+        Self { body, reservation, late: None }
     }
 
     pub(super) fn reservation(&self) -> Arc<Reservation> {

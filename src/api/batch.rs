@@ -22,7 +22,7 @@ use super::convert::{self, Answering};
 use super::error;
 use super::request::Fields;
 use crate::proto;
-use crate::protocol::op::{Action, Op, Outcome};
+use crate::protocol::op::{Op, Outcome};
 use crate::types::ClusterId;
 
 /// Keys of a batch: more would save no more, and keep others waiting.
@@ -77,11 +77,6 @@ pub(super) fn bytes_of(entry: &proto::BatchSetEntry) -> usize {
     entry.key.len() + entry.value.len() + entry.context.len()
 }
 
-/// Refuses a batch of reads that is too large.
-pub(super) fn check_gets(fields: &mut Fields, keys: &[Bytes]) -> Option<()> {
-    check_count(fields, "keys", keys.len())
-}
-
 /// Refuses a batch of writes that is too large, or that names a key twice.
 pub(super) fn check_sets(
     fields: &mut Fields,
@@ -111,7 +106,8 @@ pub(super) fn check_sets(
     Some(())
 }
 
-fn check_count(fields: &mut Fields, field: &str, count: usize) -> Option<()> {
+/// Refuses a batch that has too many keys.
+pub(super) fn check_count(fields: &mut Fields, field: &str, count: usize) -> Option<()> {
     if count <= KEYS_MAX {
         return Some(());
     }
@@ -123,7 +119,7 @@ fn check_count(fields: &mut Fields, field: &str, count: usize) -> Option<()> {
 
 impl Batch {
     pub(super) fn of_gets(keys: Vec<Bytes>, common: Common) -> Self {
-        Self::of(keys.into_iter().map(|key| get(key, common)))
+        Self::of(keys.into_iter().map(|key| convert::get(key, common.consistency, common.strict)))
     }
 
     pub(super) fn of_sets(entries: Vec<proto::BatchSetEntry>, common: Common) -> Self {
@@ -199,14 +195,6 @@ impl Batch {
             answer(asked, outcomes.next().ok_or_else(&unanswered)?)
         })
     }
-}
-
-fn get(key: Bytes, common: Common) -> Result<Op, Status> {
-    let mut fields = Fields::default();
-    let parsed = (fields.key(key), fields.consistency(common.consistency));
-    let (Some(key), Some(consistency)) = parsed else { return Err(fields.into_status()) };
-    let strict = common.strict;
-    Ok(Op { key, consistency, strict, action: Action::Get })
 }
 
 fn put(entry: proto::BatchSetEntry, common: Common) -> Result<Op, Status> {

@@ -97,7 +97,7 @@ impl Calls {
     }
 
     /// Times a call of a method until it is answered.
-    pub(super) fn time<A: Answer>(self: &Arc<Self>, method: usize, answer: A) -> Timed<A> {
+    pub(super) fn time<A>(self: &Arc<Self>, method: usize, answer: A) -> Timed<A> {
         Timed { calls: self.clone(), method, began: Instant::now(), answer, ended: false }
     }
 
@@ -123,16 +123,8 @@ impl Calls {
     }
 }
 
-/// What becomes an answer.
-pub(super) trait Answer:
-    Future<Output = Result<http::Response<Body>, Infallible>> + Unpin
-{
-}
-
-impl<F: Future<Output = Result<http::Response<Body>, Infallible>> + Unpin> Answer for F {}
-
 /// A call under way.
-pub(super) struct Timed<A: Answer> {
+pub(super) struct Timed<A> {
     calls: Arc<Calls>,
     method: usize,
     began: Instant,
@@ -140,14 +132,14 @@ pub(super) struct Timed<A: Answer> {
     ended: bool,
 }
 
-impl<A: Answer> Timed<A> {
+impl<A> Timed<A> {
     fn end(&mut self, code: Code) {
         self.ended = true;
         self.calls.methods[self.method].durations[code as usize].record_time(self.began.elapsed());
     }
 }
 
-impl<A: Answer> Future for Timed<A> {
+impl<A: Future<Output = Result<http::Response<Body>, Infallible>> + Unpin> Future for Timed<A> {
     type Output = Result<http::Response<Body>, Infallible>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
@@ -162,7 +154,7 @@ impl<A: Answer> Future for Timed<A> {
     }
 }
 
-impl<A: Answer> Drop for Timed<A> {
+impl<A> Drop for Timed<A> {
     fn drop(&mut self) {
         if !self.ended {
             self.end(Code::Cancelled);

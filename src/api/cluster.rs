@@ -32,7 +32,7 @@ impl<B: Backend> ClusterService<B> {
         // The ring is read first, so that a version made during the call shows as a change.
         let mut ring = None;
         if request.ring {
-            let admin = AdminService::new(self.0.clone());
+            let admin = AdminService(self.0.clone());
             ring = Some(admin.ring(Request::new(proto::RingRequest {})).await?.into_inner());
         }
         let view = self.0.cluster_view(request, max_age).await;
@@ -82,7 +82,7 @@ pub(crate) async fn report<B: Backend>(
     request: CollectRequest,
 ) -> Result<NodeReport, String> {
     let reason = |status: Status| status.message().to_owned();
-    let (admin, upgrade) = (AdminService::new(backend.clone()), UpgradeService(backend.clone()));
+    let (admin, upgrade) = (AdminService(backend.clone()), UpgradeService(backend.clone()));
     let mut report = NodeReport { wall_ms: health::now_ms(), ..NodeReport::default() };
     if request.hints {
         let mut request = Request::new(proto::HintsRequest {});

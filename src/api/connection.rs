@@ -245,16 +245,13 @@ mod tests {
         let more = tokio::time::timeout(within * 4, theirs.read(&mut [0; 8])).await;
         assert!(more.is_err(), "the connection may be silent now");
 
-        let (mut ours, mut theirs) = pair(Patience::FirstWord(within)).await;
-        ours.write_all(b"P").await.unwrap();
-        assert_eq!(theirs.read(&mut [0; 8]).await.unwrap(), 1);
-        let read = theirs.read(&mut [0; 8]).await;
-        assert_eq!(read.unwrap_err().kind(), io::ErrorKind::TimedOut, "half a word");
-
-        let (mut ours, mut theirs) = pair(Patience::EveryWord(within)).await;
-        ours.write_all(b"x").await.unwrap();
-        assert_eq!(theirs.read(&mut [0; 8]).await.unwrap(), 1);
-        let read = theirs.read(&mut [0; 8]).await;
-        assert_eq!(read.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        // One byte is half a preface, or a word after which the wait begins again.
+        for patience in [Patience::FirstWord(within), Patience::EveryWord(within)] {
+            let (mut ours, mut theirs) = pair(patience).await;
+            ours.write_all(b"P").await.unwrap();
+            assert_eq!(theirs.read(&mut [0; 8]).await.unwrap(), 1);
+            let read = theirs.read(&mut [0; 8]).await;
+            assert_eq!(read.unwrap_err().kind(), io::ErrorKind::TimedOut, "{patience:?}");
+        }
     }
 }

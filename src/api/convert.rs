@@ -38,6 +38,13 @@ impl Answering {
     }
 }
 
+pub(super) fn get(key: Bytes, consistency: i32, strict: bool) -> Result<Op, Status> {
+    let mut fields = Fields::default();
+    let parsed = (fields.key(key), fields.consistency(consistency));
+    let (Some(key), Some(consistency)) = parsed else { return Err(fields.into_status()) };
+    Ok(Op { key, consistency, strict, action: Action::Get })
+}
+
 /// The op of a write, with its consistency and whether it is strict. Its context is looked at only once everything else is valid, for that needs
 /// the cluster.
 pub(super) fn put(

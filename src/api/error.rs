@@ -20,6 +20,7 @@ use crate::proto::ERROR_DOMAIN;
 use crate::protocol::context::ContextError;
 use crate::protocol::op::{Action, Failure, Reason};
 use crate::protocol::placement::PlanRefused;
+use crate::protocol::step::ReadFailed;
 use crate::types::NodeName;
 
 /// What can be told of a reason alone.
@@ -39,12 +40,8 @@ pub(super) fn failed(failure: &Failure, action: &Action) -> Status {
         (_, code) => code,
     };
     let safe = failure.retry_is_safe(action);
-    let mut details = ErrorDetails::new();
-    details.set_error_info(told.name, ERROR_DOMAIN, metadata(failure, safe));
-    if let Some(delay) = told.retry_after.filter(|_| safe) {
-        details.set_retry_info(Some(delay));
-    }
-    Status::with_error_details(code, sentence(failure, safe), details)
+    let delay = told.retry_after.filter(|_| safe);
+    status(told.name, code, sentence(failure, safe), metadata(failure, safe), delay)
 }
 
 /// The status of a request with fields that are not valid; nothing was begun.
@@ -58,30 +55,24 @@ pub(super) fn invalid(violations: Vec<FieldViolation>) -> Status {
 
 /// A status that says no more than its reason and its message: nothing was begun.
 pub(super) fn not_begun(reason: &str, code: Code, message: impl Into<String>) -> Status {
-    let mut details = ErrorDetails::new();
-    details.set_error_info(reason, ERROR_DOMAIN, nothing_begun());
-    Status::with_error_details(code, message, details)
+    status(reason, code, message.into(), nothing_begun(), None)
 }
 
 /// The status of a request that was turned away because too much is under way.
 pub(super) fn too_much(what: &str, limit: usize) -> Status {
     let told = told(Reason::Overloaded);
-    let mut details = ErrorDetails::with_retry_info(told.retry_after);
-    details.set_error_info(told.name, ERROR_DOMAIN, nothing_begun());
     let message = format!(
         "this node is at its limit of {limit} {what} at a time; the request was not started"
     );
-    Status::with_error_details(told.code, message, details)
+    status(told.name, told.code, message, nothing_begun(), told.retry_after)
 }
 
 /// The status of a key for which the answer to its batch had no room.
 pub(super) fn answer_full(bytes_max: usize) -> Status {
-    let mut details = ErrorDetails::with_retry_info(Some(Duration::ZERO));
-    details.set_error_info("ANSWER_FULL", ERROR_DOMAIN, nothing_begun());
     let message = format!(
         "a batch response is limited to {bytes_max} bytes; request this key in another batch"
     );
-    Status::with_error_details(Code::ResourceExhausted, message, details)
+    status("ANSWER_FULL", Code::ResourceExhausted, message, nothing_begun(), Some(Duration::ZERO))
 }
 
 /// The status of a request that is too large to be read at all; nothing was begun.
@@ -125,16 +116,14 @@ pub(super) fn not_read(patience: Duration) -> Status {
 
 /// The status of a request to a node that knows its cluster, and does not serve it now; nothing was begun.
 pub(super) fn not_serving(because: &str) -> Status {
-    let mut details = ErrorDetails::with_retry_info(Some(Duration::ZERO));
-    details.set_error_info("NOT_SERVING", ERROR_DOMAIN, nothing_begun());
     let message = format!("this node is not ready: {because}; try another node");
-    Status::with_error_details(Code::Unavailable, message, details)
+    status("NOT_SERVING", Code::Unavailable, message, nothing_begun(), Some(Duration::ZERO))
 }
 
 /// The status of a look at what is stored that failed: nothing is known, least of all that
 /// nothing is there.
-pub(super) fn unread(message: &str) -> Status {
-    not_begun("STORE_UNREADABLE", Code::Internal, message)
+pub(super) fn unread(_: ReadFailed) -> Status {
+    not_begun("STORE_UNREADABLE", Code::Internal, "this node could not read its store; see its log")
 }
 
 /// The status of a change of the ring that cannot be made as the ring is; nothing was begun.
@@ -145,33 +134,37 @@ pub(super) fn plan_refused(refused: &PlanRefused) -> Status {
 /// The status of an operator's order that may have been carried out, or may yet be. Given once more, it is
 /// refused where it was.
 pub(super) fn order_unknown(message: &str) -> Status {
-    let mut details = ErrorDetails::new();
-    let metadata = HashMap::from([
-        ("outcome".to_owned(), "unknown".to_owned()),
-        ("retry".to_owned(), "safe".to_owned()),
-    ]);
-    details.set_error_info("NO_ANSWER", ERROR_DOMAIN, metadata);
     let message = format!("{message}; outcome unknown: the command may still take effect");
-    Status::with_error_details(Code::DeadlineExceeded, message, details)
+    status("NO_ANSWER", Code::DeadlineExceeded, message, verdict("unknown", "safe"), None)
 }
 
 /// The status of an answer that does not fit its question: a defect of this node.
 pub(super) fn defect(what: &str) -> Status {
     tracing::error!(what, "internal error while handling a request");
-    let mut details = ErrorDetails::new();
-    let metadata = HashMap::from([
-        ("outcome".to_owned(), "unknown".to_owned()),
-        ("retry".to_owned(), "unsafe".to_owned()),
-    ]);
-    details.set_error_info("DEFECT", ERROR_DOMAIN, metadata);
-    Status::with_error_details(Code::Internal, format!("internal error: {what}"), details)
+    let message = format!("internal error: {what}");
+    status("DEFECT", Code::Internal, message, verdict("unknown", "unsafe"), None)
+}
+
+fn status(
+    reason: &str,
+    code: Code,
+    message: String,
+    metadata: HashMap<String, String>,
+    retry_after: Option<Duration>,
+) -> Status {
+    let mut details = ErrorDetails::with_error_info(reason, ERROR_DOMAIN, metadata);
+    if retry_after.is_some() {
+        details.set_retry_info(retry_after);
+    }
+    Status::with_error_details(code, message, details)
 }
 
 fn nothing_begun() -> HashMap<String, String> {
-    HashMap::from([
-        ("outcome".to_owned(), "known".to_owned()),
-        ("retry".to_owned(), "safe".to_owned()),
-    ])
+    verdict("known", "safe")
+}
+
+fn verdict(outcome: &str, retry: &str) -> HashMap<String, String> {
+    [("outcome".into(), outcome.into()), ("retry".into(), retry.into())].into()
 }
 
 fn metadata(failure: &Failure, safe: bool) -> HashMap<String, String> {

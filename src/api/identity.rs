@@ -24,8 +24,8 @@ use crate::protocol::placement::View;
 /// Checks the expectations of each call, and then passes the call to `inner`.
 #[derive(Clone)]
 pub(super) struct IdentityCheck<B, S> {
-    backend: B,
-    inner: S,
+    pub(super) backend: B,
+    pub(super) inner: S,
 }
 
 /// The response to a checked call.
@@ -36,10 +36,6 @@ pub(super) enum Checked<F> {
 }
 
 impl<B: Backend, S> IdentityCheck<B, S> {
-    pub(super) fn new(backend: B, inner: S) -> Self {
-        Self { backend, inner }
-    }
-
     /// Returns the cluster's fingerprint if the client asks for it.
     fn check(&self, request: &Request<Body>) -> Result<Option<HeaderValue>, Status> {
         let headers = request.headers();

@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 
 use super::backend::{Backend, Reply};
 use super::batch::{self, Batch};
-use super::convert::{Answering, PutParts, put, shown, written};
+use super::convert::{Answering, PutParts, get, put, shown, written};
 use super::error;
 use super::gate::{Gate, Place};
 use super::request::{self, Fields};
@@ -93,11 +93,8 @@ impl<B: Backend> KvService<B> {
         message: proto::GetRequest,
     ) -> Result<proto::GetResponse, Status> {
         let _place = Gate::enter(&self.requests, 1)?;
-        let mut fields = Fields::default();
-        let parsed = (fields.key(message.key), fields.consistency(message.consistency));
-        let (Some(key), Some(consistency)) = parsed else { return Err(fields.into_status()) };
+        let op = get(message.key, message.consistency, message.strict)?;
         let (cluster, _) = self.cluster()?;
-        let op = Op { key, consistency, strict: message.strict, action: Action::Get };
         let asked = Answering::of(&op);
         let outcome = self.backend.run(op, call.timeout, call.traced.context()).await;
         shown(outcome, cluster, &asked, message.all_siblings)
@@ -129,7 +126,7 @@ impl<B: Backend> KvService<B> {
         message: proto::BatchGetRequest,
     ) -> Result<proto::BatchGetResponse, Status> {
         let mut fields = Fields::default();
-        let fits = batch::check_gets(&mut fields, &message.keys);
+        let fits = batch::check_count(&mut fields, "keys", message.keys.len());
         let consistency = fields.consistency(message.consistency);
         let (Some(()), Some(_)) = (fits, consistency) else {
             return Err(fields.into_status());

@@ -110,7 +110,8 @@ pub async fn serve<B: Backend>(
     let patience = Patience::FirstWord(FIRST_WORD_WITHIN);
     let incoming = Incoming::new(listener, settings.connections_max, patience);
     let grace = settings.grace;
-    let service = IdentityCheck::new(backend.clone(), Dispatch::new(backend, settings));
+    let service =
+        IdentityCheck { backend: backend.clone(), inner: Dispatch::new(backend, settings) };
     let stopping = tokio::sync::Notify::new();
     let signal = async {
         shutdown.await;
@@ -147,6 +148,7 @@ fn server() -> Server {
 }
 
 /// Sends calls of keys straight to their service, and the rest through a router.
+#[derive(Clone)]
 struct Dispatch<B: Backend> {
     kv: KvServer<KvService<B>>,
     kv_bytes_max: usize,
@@ -155,23 +157,11 @@ struct Dispatch<B: Backend> {
     room: Arc<Room>,
 }
 
-impl<B: Backend> Clone for Dispatch<B> {
-    fn clone(&self) -> Self {
-        Self {
-            kv: self.kv.clone(),
-            kv_bytes_max: self.kv_bytes_max,
-            rest: self.rest.clone(),
-            calls: self.calls.clone(),
-            room: self.room.clone(),
-        }
-    }
-}
-
 impl<B: Backend> Dispatch<B> {
     fn new(backend: B, settings: Settings) -> Self {
         let (kv_bytes_max, calls) = (settings.request_bytes_max(), backend.calls());
         let room = Arc::new(Room::new(kv::bytes_max(&settings), settings.request_timeout));
-        let admin = AdminServer::new(AdminService::new(backend.clone()));
+        let admin = AdminServer::new(AdminService(backend.clone()));
         let rest = Routes::new(admin.max_decoding_message_size(ORDER_BYTES_MAX))
             .add_service(UpgradeServer::new(UpgradeService(backend.clone())))
             .add_service(ClusterServer::new(ClusterService(backend.clone())))

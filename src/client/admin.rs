@@ -84,7 +84,8 @@ impl Client {
         address: &str,
         message: proto::ApplyRequest,
     ) -> Result<proto::OrderResponse, Error> {
-        self.order(address, message, async |mut admin, request| admin.apply(request).await).await
+        let rpc = async |mut admin: AdminClient<Channel>, request| admin.apply(request).await;
+        self.ask_one(address, message, Effect::Writes, rpc).await
     }
 
     /// Takes a live member out of the ring, with all that it holds. That has begun when this returns.
@@ -97,8 +98,9 @@ impl Client {
         name: impl Into<String>,
     ) -> Result<proto::OrderResponse, Error> {
         let message = proto::DecommissionRequest { name: name.into() };
-        self.order(address, message, async |mut admin, request| admin.decommission(request).await)
-            .await
+        let rpc =
+            async |mut admin: AdminClient<Channel>, request| admin.decommission(request).await;
+        self.ask_one(address, message, Effect::Writes, rpc).await
     }
 
     /// Gives up a dead member, with its disk. It has no place any more when this returns.
@@ -110,7 +112,8 @@ impl Client {
         address: &str,
         message: proto::RemoveRequest,
     ) -> Result<proto::OrderResponse, Error> {
-        self.order(address, message, async |mut admin, request| admin.remove(request).await).await
+        let rpc = async |mut admin: AdminClient<Channel>, request| admin.remove(request).await;
+        self.ask_one(address, message, Effect::Writes, rpc).await
     }
 
     /// Where a key belongs, as the node at `address` knows it.
@@ -244,19 +247,7 @@ impl Client {
         self.ask_one(address, message, Effect::Reads, rpc).await
     }
 
-    /// Gives an order, once: its outcome may be unknown.
-    async fn order<M, Called>(
-        &self,
-        address: &str,
-        message: M,
-        rpc: impl FnOnce(AdminClient<Channel>, Request<M>) -> Called,
-    ) -> Result<proto::OrderResponse, Error>
-    where
-        Called: Future<Output = Result<Response<proto::OrderResponse>, Status>>,
-    {
-        self.ask_one(address, message, Effect::Writes, rpc).await
-    }
-
+    /// Calls one node, once: the outcome of a command may be unknown.
     async fn ask_one<M, R, Called>(
         &self,
         address: &str,

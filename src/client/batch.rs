@@ -25,7 +25,6 @@ use super::call::{self, Tried};
 use super::error::Error;
 use super::kv::{Client, Got, Reading, Written, millis, request_id};
 use super::options::BatchOptions;
-use super::trace::Method;
 use super::transport::Effect;
 use crate::proto;
 use crate::proto::kv_client::KvClient;
@@ -87,9 +86,10 @@ impl SetEntry {
 /// A kind of batches.
 trait Kind: Clone + Send + Sync + 'static {
     type Entry: Clone + Send + Sync + 'static;
-    type Request: Clone + Send + Method;
+    type Request: Clone + Send + prost::Message;
     type Answer: Send + 'static;
 
+    const METHOD: &'static str;
     const EFFECT: Effect;
 
     fn bytes(entry: &Self::Entry) -> usize;
@@ -250,7 +250,8 @@ async fn run<K: Kind>(
     let (mut rounds, mut asked) = (0, Vec::new());
     while !open.is_empty() {
         let request = kind.request(open.iter().map(|open| open.entry.clone()).collect());
-        let tried = call::run(&client.shared, &asked, request, K::EFFECT, until, &K::send).await;
+        let tried =
+            call::run(&client.shared, &asked, K::METHOD, request, K::EFFECT, until, &K::send).await;
         rounds += 1;
         let pause = PAUSE * (1 << (rounds - 1).min(5));
         let again = rounds < client.shared.options.attempts && Instant::now() + pause < until;
@@ -341,6 +342,7 @@ impl Kind for Gets {
     type Request = proto::BatchGetRequest;
     type Answer = Reading;
 
+    const METHOD: &'static str = "coterie.v1.Kv/BatchGet";
     const EFFECT: Effect = Effect::Reads;
 
     fn bytes(entry: &Bytes) -> usize {
@@ -372,6 +374,7 @@ impl Kind for Sets {
     type Request = proto::BatchSetRequest;
     type Answer = Written;
 
+    const METHOD: &'static str = "coterie.v1.Kv/BatchSet";
     const EFFECT: Effect = Effect::Writes;
 
     fn bytes(entry: &proto::BatchSetEntry) -> usize {

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 use super::error::Error;
 use super::follow::{self, Shared};
 use super::nodes::{Node, pause_before_attempt};
-use super::trace::{Attempt, Method};
+use super::trace::Attempt;
 use super::transport::{Effect, is_cut_off, silent};
 use crate::proto::kv_client::KvClient;
 
@@ -39,13 +39,14 @@ pub(super) struct Tried<R> {
 pub(super) async fn run<M, R, F, Called>(
     shared: &Arc<Shared>,
     asked: &[Arc<Node>],
+    method: &'static str,
     message: M,
     effect: Effect,
     until: Instant,
     send: &F,
 ) -> Tried<R>
 where
-    M: Clone + Method,
+    M: Clone + prost::Message,
     F: Fn(KvClient<Channel>, Request<M>) -> Called,
     Called: Future<Output = Result<Response<R>, Status>>,
 {
@@ -73,7 +74,7 @@ where
         let attempts = u32::try_from(so_far - unsent).unwrap_or(u32::MAX);
         let last = attempts >= options.attempts;
         let end = attempt_end(until, all.len(), patience, last);
-        let error = match attempt(&node, message.clone(), end, send).await {
+        let error = match attempt(&node, method, message.clone(), end, send).await {
             Ok(answer) => {
                 if node.broke() {
                     // By now its address may be another's.
@@ -109,12 +110,12 @@ where
 
 async fn attempt<M, R, F, Called>(
     node: &Node,
+    method: &'static str,
     message: M,
     end: Instant,
     send: &F,
 ) -> Result<R, Status>
 where
-    M: Method,
     F: Fn(KvClient<Channel>, Request<M>) -> Called,
     Called: Future<Output = Result<Response<R>, Status>>,
 {
@@ -122,12 +123,12 @@ where
     let mut request = Request::new(message);
     request.set_timeout(limit);
     node.expect(request.metadata_mut());
-    let attempt = Attempt::begin::<M>(&node.address);
+    let attempt = Attempt::begin(method, &node.address);
     attempt.tell(request.metadata_mut());
     let answer = match timeout_at(end, send(node.kv(), request)).await {
         Ok(Ok(answer)) => {
             node.answered();
-            node.learn(answer.metadata());
+            node.cluster.learn(answer.metadata());
             Ok(answer.into_inner())
         }
         Ok(Err(status)) if is_cut_off(&status) => Err(silent(limit)),

@@ -64,16 +64,9 @@ enum Teller {
 }
 
 /// The source of the status of an attempt that brought nothing in time.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("the node did not respond in time")]
 pub(super) struct Silent;
-
-impl fmt::Display for Silent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the node did not respond in time")
-    }
-}
-
-impl std::error::Error for Silent {}
 
 impl Error {
     /// What kind of failure it is.

@@ -12,7 +12,6 @@ use super::error::Error;
 use super::follow::{Follow, Shared};
 use super::nodes::Nodes;
 use super::options::{Options, ReadOptions, WriteOptions};
-use super::trace;
 use super::transport::Effect;
 use crate::proto::kv_client::KvClient;
 use crate::proto::{self, UNCHECKED};
@@ -150,8 +149,9 @@ impl Client {
             strict: options.strict.unwrap_or(self.shared.options.strict),
             all_siblings: options.all_siblings,
         };
+        let method = "coterie.v1.Kv/Get";
         let answer = self
-            .call(message, Effect::Reads, options.timeout, |mut kv, request| async move {
+            .call(method, message, Effect::Reads, options.timeout, |mut kv, request| async move {
                 kv.get(request).await
             })
             .await?;
@@ -202,7 +202,8 @@ impl Client {
             ttl_ms: options.ttl.map_or(0, millis),
             request_id: request_id(options.request_id),
         };
-        self.call(message, Effect::Writes, options.timeout, |mut kv, request| async move {
+        let method = "coterie.v1.Kv/Set";
+        self.call(method, message, Effect::Writes, options.timeout, |mut kv, request| async move {
             Ok(write_reply(kv.set(request).await?, Written::from))
         })
         .await
@@ -244,7 +245,8 @@ impl Client {
             strict: options.strict.unwrap_or(self.shared.options.strict),
             request_id: request_id(options.request_id),
         };
-        self.call(message, Effect::Writes, options.timeout, |mut kv, request| async move {
+        let method = "coterie.v1.Kv/Delete";
+        self.call(method, message, Effect::Writes, options.timeout, |mut kv, request| async move {
             Ok(write_reply(kv.delete(request).await?, |answer| Written {
                 context: answer.context,
                 receipt: answer.receipt.unwrap_or_default(),
@@ -260,18 +262,19 @@ impl Client {
     /// Runs a call against one node after the other until one answers it.
     async fn call<M, R, F, Called>(
         &self,
+        method: &'static str,
         message: M,
         effect: Effect,
         limit: Option<Duration>,
         send: F,
     ) -> Result<R, Error>
     where
-        M: Clone + trace::Method,
+        M: Clone + prost::Message,
         F: Fn(KvClient<Channel>, Request<M>) -> Called,
         Called: Future<Output = Result<Response<R>, Status>>,
     {
         let until = within(limit.unwrap_or(self.shared.options.timeout));
-        call::run(&self.shared, &[], message, effect, until, &send).await.answer
+        call::run(&self.shared, &[], method, message, effect, until, &send).await.answer
     }
 }
 

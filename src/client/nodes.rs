@@ -48,7 +48,7 @@ pub(super) struct Node {
     pub(super) given: bool,
     /// Once it has said it.
     id: RwLock<Option<AsciiMetadataValue>>,
-    cluster: Arc<ClusterIdentity>,
+    pub(super) cluster: Arc<ClusterIdentity>,
     channels: Vec<Channel>,
     turn: AtomicUsize,
     /// Milliseconds since `Nodes::started` until which the node is left out; 0: it is well.
@@ -194,11 +194,6 @@ impl Node {
         } else {
             self.expect(metadata);
         }
-    }
-
-    /// Takes what a response says about the cluster.
-    pub(super) fn learn(&self, response: &MetadataMap) {
-        self.cluster.learn(response);
     }
 
     pub(super) fn channel(&self) -> Channel {

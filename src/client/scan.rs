@@ -159,12 +159,12 @@ impl Scan {
                     };
                     let mut request = Request::new(message);
                     node.expect(request.metadata_mut());
-                    let attempt = Attempt::begin::<proto::ScanRequest>(&node.address);
+                    let attempt = Attempt::begin("coterie.v1.Kv/Scan", &node.address);
                     attempt.tell(request.metadata_mut());
                     let answer = node.kv().scan(request).await;
                     attempt.end(&answer);
                     let answer = answer?;
-                    node.learn(answer.metadata());
+                    node.cluster.learn(answer.metadata());
                     &mut absent.insert((node.clone(), answer.into_inner())).1
                 }
             };

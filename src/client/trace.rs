@@ -11,53 +11,21 @@ use opentelemetry::{Context, KeyValue};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::proto;
-
-/// A request that a node is sent.
-pub(super) trait Method: prost::Message {
-    /// Service and method.
-    const NAME: &'static str;
-}
-
-impl Method for proto::GetRequest {
-    const NAME: &'static str = "coterie.v1.Kv/Get";
-}
-
-impl Method for proto::SetRequest {
-    const NAME: &'static str = "coterie.v1.Kv/Set";
-}
-
-impl Method for proto::DeleteRequest {
-    const NAME: &'static str = "coterie.v1.Kv/Delete";
-}
-
-impl Method for proto::BatchGetRequest {
-    const NAME: &'static str = "coterie.v1.Kv/BatchGet";
-}
-
-impl Method for proto::BatchSetRequest {
-    const NAME: &'static str = "coterie.v1.Kv/BatchSet";
-}
-
-impl Method for proto::ScanRequest {
-    const NAME: &'static str = "coterie.v1.Kv/Scan";
-}
-
 /// An attempt at a node. Its span, if it has one, ends when this is dropped.
 pub(super) struct Attempt(Option<BoxedSpan>);
 
 impl Attempt {
     /// Begins an attempt, within the present span if there is one.
-    pub(super) fn begin<M: Method>(address: &str) -> Self {
+    pub(super) fn begin(method: &'static str, address: &str) -> Self {
         Self(Context::map_current(|context| {
             if !context.has_active_span() {
                 return None;
             }
             let tracer = global::tracer("coterie");
-            let builder = tracer.span_builder(M::NAME).with_kind(SpanKind::Client);
+            let builder = tracer.span_builder(method).with_kind(SpanKind::Client);
             let builder = builder.with_attributes([
                 KeyValue::new("rpc.system.name", "grpc"),
-                KeyValue::new("rpc.method", M::NAME),
+                KeyValue::new("rpc.method", method),
                 KeyValue::new("server.address", address.to_owned()),
             ]);
             Some(builder.start_with_context(&tracer, context))

@@ -40,13 +40,8 @@ pub(super) struct Layers {
 }
 
 /// The defaults by key.
-static DEFAULT_VALUES: LazyLock<BTreeMap<String, Raw>> = LazyLock::new(|| {
-    let mut layers =
-        Layers { settings: BTreeMap::new(), problems: vec![], names: Names::default() };
-    layers.collect(DEFAULTS, "the defaults", |_, _| Origin::Default, |_| true);
-    assert!(layers.problems.is_empty(), "config/coterie.toml: {:?}", layers.problems);
-    layers.settings.into_iter().map(|(key, setting)| (key, setting.raw)).collect()
-});
+static DEFAULT_VALUES: LazyLock<BTreeMap<String, Raw>> =
+    LazyLock::new(|| values_of(DEFAULTS).expect("config/coterie.toml is valid TOML"));
 
 /// The default of a key.
 pub(super) fn default_of(key: &str) -> &'static Raw {
@@ -84,8 +79,15 @@ impl Layers {
 
     /// Adds the text of a file of this name.
     pub(super) fn add_text(&mut self, text: &str, name: &str) {
-        let origin = |key: &str, name: &str| Origin::File(name.to_owned(), line_of(text, key));
-        self.collect(text, name, origin, |key| DEFAULT_VALUES.contains_key(key));
+        match values_of(text) {
+            Ok(values) => {
+                for (key, raw) in values {
+                    let origin = Origin::File(name.to_owned(), line_of(text, &key));
+                    self.set(key, raw, origin);
+                }
+            }
+            Err(source) => self.problems.push(Problem::Syntax { path: name.to_owned(), source }),
+        }
     }
 
     /// Adds the variables that are ours.
@@ -187,36 +189,15 @@ impl Layers {
             self.problems.push(Problem::UnknownKey { key, origin, advice });
         }
     }
+}
 
-    fn collect(
-        &mut self,
-        text: &str,
-        name: &str,
-        origin: impl Fn(&str, &str) -> Origin,
-        is_known: impl Fn(&str) -> bool,
-    ) {
-        let file = config::File::from_str(text, FileFormat::Toml);
-        let table = match file.collect() {
-            Ok(table) => table,
-            Err(source) => {
-                self.problems.push(Problem::Syntax { path: name.to_owned(), source });
-                return;
-            }
-        };
-        let mut flat = BTreeMap::new();
-        for (key, value) in table {
-            flatten(key, value, &mut flat);
-        }
-        for (key, raw) in flat {
-            let origin = origin(&key, name);
-            if is_known(&key) {
-                self.settings.insert(key, Setting { raw, origin });
-            } else {
-                let advice = advice(&key);
-                self.problems.push(Problem::UnknownKey { key, origin, advice });
-            }
-        }
+/// The values in the text of a file, by `section.key`.
+fn values_of(text: &str) -> Result<BTreeMap<String, Raw>, config::ConfigError> {
+    let mut flat = BTreeMap::new();
+    for (key, value) in config::File::from_str(text, FileFormat::Toml).collect()? {
+        flatten(key, value, &mut flat);
     }
+    Ok(flat)
 }
 
 fn flatten(key: String, value: Value, flat: &mut BTreeMap<String, Raw>) {

@@ -273,10 +273,9 @@ pub enum Seed {
 impl Parse for Seed {
     const ALLOWED: &'static str = "\"host:port\" or \"dns:///name:port\"";
     fn parse(raw: &Raw) -> Option<Self> {
-        let part = |text: &str| HostPort::parse(&Raw::Text(text.to_owned()));
         match raw.text()?.strip_prefix("dns:///") {
-            Some(name) => part(name).map(Self::Dns),
-            None => part(raw.text()?).map(Self::Host),
+            Some(name) => HostPort::new(name).map(Self::Dns),
+            None => HostPort::new(raw.text()?).map(Self::Host),
         }
     }
 }
@@ -284,11 +283,7 @@ impl Parse for Seed {
 impl Parse for Durability {
     const ALLOWED: &'static str = "\"fsync\" or \"buffered\"";
     fn parse(raw: &Raw) -> Option<Self> {
-        match raw.text()? {
-            "fsync" => Some(Self::Fsync),
-            "buffered" => Some(Self::Buffered),
-            _ => None,
-        }
+        [Self::Fsync, Self::Buffered].into_iter().find(|it| raw.text() == Some(it.name()))
     }
 }
 

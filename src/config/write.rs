@@ -6,7 +6,6 @@ use std::fmt::Write;
 use super::layers::default_of;
 use super::settings::{Settings, derived_founders};
 use super::values::{LogFormat, duration_text, quoted, size_text};
-use crate::store::Durability;
 
 /// How many founders are expected if nobody says otherwise; `config/coterie.toml` agrees.
 const EXPECT: usize = 3;
@@ -40,6 +39,7 @@ impl Settings {
     /// Every key, section by section, with its value as TOML writes it.
     pub(super) fn literals(&self) -> Vec<(&'static str, String)> {
         let (node, limits, listen) = (&self.node, &self.limits, &self.listen);
+        let size = |bytes| quoted(&size_text(bytes));
         let mut all = vec![
             ("node.name", quoted(node.name.as_str())),
             ("node.data", quoted(&node.data.to_string_lossy())),
@@ -58,31 +58,28 @@ impl Settings {
             ("membership.settle", quoted(&duration_text(self.membership.settle))),
             ("replication.replicas", self.replication.replicas.to_string()),
             ("replication.partitions", self.replication.partitions.to_string()),
-            ("storage.durability", quoted(durability(self.storage.durability))),
-            ("storage.min_free", quoted(&size_text(self.storage.min_free))),
-            ("storage.cache", quoted(&size_text(self.storage.cache))),
-            ("storage.record_cache", quoted(&size_text(self.storage.record_cache))),
-            ("limits.value_bytes", quoted(&size_text(limits.value_bytes as u64))),
+            ("storage.durability", quoted(self.storage.durability.name())),
+            ("storage.min_free", size(self.storage.min_free)),
+            ("storage.cache", size(self.storage.cache)),
+            ("storage.record_cache", size(self.storage.record_cache)),
+            ("limits.value_bytes", size(limits.value_bytes as u64)),
             ("limits.siblings", limits.siblings.to_string()),
-            ("limits.record_bytes", quoted(&size_text(limits.record_bytes as u64))),
+            ("limits.record_bytes", size(limits.record_bytes as u64)),
             ("limits.in_flight", limits.in_flight.to_string()),
             ("clock.max_skew", quoted(&duration_text(self.clock.max_skew))),
             ("timeouts.request", quoted(&duration_text(self.timeouts.request))),
             ("timeouts.replica", quoted(&duration_text(self.timeouts.replica))),
             ("timeouts.hedge", quoted(&duration_text(self.timeouts.hedge))),
-            ("hints.max_bytes", quoted(&size_text(self.hints.max_bytes))),
+            ("hints.max_bytes", size(self.hints.max_bytes)),
             ("hints.replay_window", self.hints.replay_window.to_string()),
             ("anti_entropy.interval", quoted(&duration_text(self.anti_entropy.interval))),
-            (
-                "anti_entropy.bytes_per_second",
-                quoted(&size_text(self.anti_entropy.bytes_per_second)),
-            ),
+            ("anti_entropy.bytes_per_second", size(self.anti_entropy.bytes_per_second)),
             (
                 "anti_entropy.rebuild_bytes_per_second",
-                quoted(&size_text(self.anti_entropy.rebuild_bytes_per_second)),
+                size(self.anti_entropy.rebuild_bytes_per_second),
             ),
             ("scrub.interval", quoted(&duration_text(self.scrub.interval))),
-            ("scrub.bytes_per_second", quoted(&size_text(self.scrub.bytes_per_second))),
+            ("scrub.bytes_per_second", size(self.scrub.bytes_per_second)),
             ("collection.interval", quoted(&duration_text(self.collection.interval))),
             ("collection.rest", quoted(&duration_text(self.collection.rest))),
             ("runtime.threads", self.runtime.threads.to_string()),
@@ -134,13 +131,6 @@ impl Settings {
             ("bootstrap.founders", list(names)),
             ("bootstrap.seeds", list(seeds)),
         ])
-    }
-}
-
-fn durability(durability: Durability) -> &'static str {
-    match durability {
-        Durability::Fsync => "fsync",
-        Durability::Buffered => "buffered",
     }
 }
 

@@ -192,45 +192,32 @@ struct Driver<C> {
     quiet: Quiet,
 }
 
-/// What woke the loop.
-enum Event {
-    Due,
-    Mail(Mail),
-    Datagram(SocketAddr, usize),
-    Failed(std::io::Error),
-    End,
-}
-
 impl<C: ControlCore> Driver<C> {
     async fn run(mut self, stop: CancellationToken) {
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         loop {
             let next = self.turn_timers();
-            let event = tokio::select! {
+            tokio::select! {
                 biased;
-                () = stop.cancelled() => Event::End,
-                () = tokio::time::sleep_until(self.clock.instant(next)) => Event::Due,
-                mail = self.letters.next() => mail.map_or(Event::End, Event::Mail),
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep_until(self.clock.instant(next)) => self.note_lag(next),
+                mail = self.letters.next() => {
+                    let Some(mail) = mail else { return };
+                    self.open(mail);
+                }
                 received = self.socket.recv_from(&mut buffer) => match received {
-                    Ok((length, from)) => Event::Datagram(from, length),
-                    Err(error) => Event::Failed(error),
+                    Ok((length, from)) => {
+                        let counters = &self.letters.counters;
+                        counters.datagrams_in.fetch_add(1, Ordering::Relaxed);
+                        counters.datagram_bytes_in.fetch_add(length as u64, Ordering::Relaxed);
+                        let bytes = Bytes::copy_from_slice(&buffer[..length]);
+                        self.step(ControlInput::Datagram(from, bytes));
+                    }
+                    Err(error) => {
+                        self.warn(format_args!("receiving on the gossip socket failed: {error}"));
+                        tokio::time::sleep(ERROR_PAUSE).await;
+                    }
                 },
-            };
-            match event {
-                Event::Due => self.note_lag(next),
-                Event::Mail(mail) => self.open(mail),
-                Event::Datagram(from, length) => {
-                    let counters = &self.letters.counters;
-                    counters.datagrams_in.fetch_add(1, Ordering::Relaxed);
-                    counters.datagram_bytes_in.fetch_add(length as u64, Ordering::Relaxed);
-                    let bytes = Bytes::copy_from_slice(&buffer[..length]);
-                    self.step(ControlInput::Datagram(from, bytes));
-                }
-                Event::Failed(error) => {
-                    self.warn(format_args!("receiving on the gossip socket failed: {error}"));
-                    tokio::time::sleep(ERROR_PAUSE).await;
-                }
-                Event::End => return,
             }
         }
     }

@@ -1,25 +1,21 @@
-use std::collections::BTreeMap;
-
 use super::judge::tolerance;
 use super::{Grade, Health};
 use crate::proto::{
     Change, ClusterView, Counters, Left, MemberStatus, NodeReport, Repair, StatusResponse, Wait,
 };
 
-/// By name, the status of each node that answers.
-type Answers = BTreeMap<String, Option<StatusResponse>>;
-
-fn view(asked: &StatusResponse, answers: &Answers) -> ClusterView {
-    let mut view = ClusterView::pending(asked.clone());
+/// The view of the first node, if only these nodes answer.
+fn view(answers: &[StatusResponse]) -> ClusterView {
+    let mut view = ClusterView::pending(answers[0].clone());
     for node in &mut view.nodes {
-        let status = answers.get(&node.member().name).cloned().flatten();
+        let status = answers.iter().find(|it| it.name == node.member().name).cloned();
         node.report = status.map(|it| NodeReport { status: Some(it), ..NodeReport::default() });
     }
     view
 }
 
-fn judge(asked: &StatusResponse, answers: &Answers) -> Health {
-    super::judge(view(asked, answers)).into()
+fn judge(answers: &[StatusResponse]) -> Health {
+    super::judge(view(answers)).into()
 }
 
 fn member(name: &str) -> MemberStatus {
@@ -49,21 +45,16 @@ fn cluster() -> Vec<StatusResponse> {
     names.iter().map(status).collect()
 }
 
-fn answers(statuses: &[StatusResponse]) -> Answers {
-    statuses.iter().map(|status| (status.name.clone(), Some(status.clone()))).collect()
-}
-
 #[test]
 fn who_rebuilds_its_copies_counts_as_out() {
     let mut cluster = cluster();
     cluster[2].repair = Some(Repair { partitions: 64, rebuilding: 3, ..Repair::default() });
-    assert!(!judge(&cluster[0], &answers(&cluster)).can_lose_another);
+    assert!(!judge(&cluster).can_lose_another);
 }
 
 #[test]
 fn a_whole_cluster_is_fine_and_can_lose_a_node() {
-    let cluster = cluster();
-    let health = judge(&cluster[0], &answers(&cluster));
+    let health = judge(&cluster());
     assert!(health.fine && health.can_lose_another, "{health:?}");
     assert!(health.summary.starts_with("OK"));
     let json = serde_json::to_value(&health).unwrap();
@@ -77,9 +68,7 @@ fn a_silent_node_is_down_comes_first_and_no_other_can_be_lost() {
     for status in &mut cluster {
         status.members[2].reachable = false;
     }
-    let mut answers = answers(&cluster);
-    answers.insert("node-2".to_owned(), None);
-    let health = judge(&cluster[0], &answers);
+    let health = judge(&cluster[..2]);
     assert!(!health.fine && !health.can_lose_another);
     assert_eq!(health.members[0].name, "node-2");
     assert_eq!(health.members[0].grade, Grade::Down);
@@ -87,11 +76,15 @@ fn a_silent_node_is_down_comes_first_and_no_other_can_be_lost() {
     assert!(health.summary.contains("node-2"));
 }
 
-/// One of the nodes says this of itself.
-fn counting(counters: Counters) -> Health {
+/// The health of a cluster whose second node reports this change.
+fn with_node_1(change: impl FnOnce(&mut StatusResponse)) -> Health {
     let mut cluster = cluster();
-    cluster[1].counters = Some(counters);
-    judge(&cluster[0], &answers(&cluster))
+    change(&mut cluster[1]);
+    judge(&cluster)
+}
+
+fn counting(counters: Counters) -> Health {
+    with_node_1(|status| status.counters = Some(counters))
 }
 
 #[test]
@@ -109,25 +102,19 @@ fn hints_and_unreadiness_are_degraded() {
     assert!(!health.fine && health.can_lose_another);
     assert_eq!(health.members[0].grade, Grade::Impaired);
 
-    let mut cluster = cluster();
     let waits_for = vec!["node-0".to_owned(), "node-2".to_owned()];
-    cluster[1].repair =
-        Some(Repair { partitions: 64, rebuilding: 12, waits_for, ..Repair::default() });
-    let health = judge(&cluster[0], &answers(&cluster));
+    let repair = Repair { partitions: 64, rebuilding: 12, waits_for, ..Repair::default() };
+    let health = with_node_1(|status| status.repair = Some(repair));
     let told = "is rebuilding 12 of 64 partitions, waiting for node-0, node-2";
     assert_eq!(health.members[0].troubles, [told]);
 
-    let mut cluster = self::cluster();
-    cluster[1].ready = false;
-    let health = judge(&cluster[0], &answers(&cluster));
+    let health = with_node_1(|status| status.ready = false);
     assert!(!health.fine && !health.can_lose_another);
 }
 
 #[test]
 fn a_link_that_only_one_node_sees_broken_is_told() {
-    let mut cluster = cluster();
-    cluster[1].members[2].reachable = false;
-    let health = judge(&cluster[0], &answers(&cluster));
+    let health = with_node_1(|status| status.members[2].reachable = false);
     assert!(!health.fine);
     assert_eq!(health.members[0].troubles, ["node-1 cannot reach it"]);
 }
@@ -136,7 +123,7 @@ fn a_link_that_only_one_node_sees_broken_is_told() {
 fn before_the_founding_nothing_is_fine() {
     let mut cluster = cluster();
     cluster[0].placement_number = 0;
-    let health = judge(&cluster[0], &answers(&cluster));
+    let health = judge(&cluster);
     assert!(!health.fine && health.summary.starts_with("NOT BOOTSTRAPPED"));
 }
 
@@ -157,7 +144,7 @@ fn a_change_under_way_is_not_fine_and_tells_who_holds_it_up() {
         let waits = vec![wait("node-1", true), wait("node-2", false)];
         status.change = Some(Change { live, waits, left, ..Change::default() });
     }
-    let health = judge(&cluster[0], &answers(&cluster));
+    let health = judge(&cluster);
     assert!(!health.fine && health.can_lose_another, "{health:?}");
     assert!(health.summary.starts_with("CHANGING"), "{}", health.summary);
     assert!(health.summary.ends_with("from version 1 to 2"), "{}", health.summary);
@@ -175,7 +162,7 @@ fn who_was_removed_counts_as_out_until_the_ring_has_changed() {
         status.change =
             Some(Change { live: live.clone(), members: 4, replicas: 3, ..Change::default() });
     }
-    let health = judge(&cluster[0], &answers(&cluster));
+    let health = judge(&cluster);
     assert!(!health.can_lose_another, "{health:?}");
 }
 
@@ -184,7 +171,7 @@ fn while_n_grows_no_more_can_be_lost_than_before() {
     let mut cluster = cluster();
     cluster[0].replicas = 5;
     cluster[0].change = Some(Change { replicas: 3, members: 3, ..Change::default() });
-    let health = judge(&cluster[0], &answers(&cluster));
+    let health = judge(&cluster);
     assert!(health.tolerance.contains("one more node"), "{}", health.tolerance);
 }
 
@@ -194,11 +181,11 @@ fn who_is_no_member_and_does_not_live_is_not_missed() {
     let mut stranger = member("node-9");
     (stranger.home, stranger.state, stranger.reachable) = (false, "down".to_owned(), false);
     cluster[0].members.push(stranger);
-    let health = judge(&cluster[0], &answers(&cluster));
+    let health = judge(&cluster);
     assert!(health.fine && health.members.len() == 3, "{health:?}");
     // It is about to join: it is looked at, and nothing that is stored depends on it.
     cluster[0].members[3].state = "alive".to_owned();
-    let health = judge(&cluster[0], &answers(&cluster));
+    let health = judge(&cluster);
     assert!(!health.fine && health.can_lose_another, "{health:?}");
 }
 
@@ -207,7 +194,7 @@ fn a_lost_disk_is_told_once() {
     let mut cluster = cluster();
     cluster[1].rebuilding = "12 partitions are being rebuilt".to_owned();
     cluster[1].repair = Some(Repair { rebuilding: 12, ..Repair::default() });
-    let health = judge(&cluster[0], &answers(&cluster));
+    let health = judge(&cluster);
     assert_eq!(health.members[0].troubles, ["12 partitions are being rebuilt"]);
 }
 
@@ -249,7 +236,7 @@ fn no_stage_of_a_normal_join_is_degraded() {
     joining[1].placement_hash = "older".to_owned();
     joining[1].change = waiting[1].change.clone();
     for cluster in [waiting, joining] {
-        let health = judge(&cluster[0], &answers(&cluster));
+        let health = judge(&cluster);
         assert!(health.summary.starts_with("CHANGING"), "{health:?}");
         assert!(!health.fine && health.can_lose_another, "{health:?}");
         assert_eq!(health.members[3].note, cluster[3].not_ready_because);
@@ -260,7 +247,7 @@ fn no_stage_of_a_normal_join_is_degraded() {
 fn hints_are_no_warning_during_a_ring_change_and_shortly_after_it() {
     let summary = |mut cluster: Vec<StatusResponse>, since_change_ms| {
         cluster[1].counters = Some(Counters { hints_held: 1, ..Counters::default() });
-        let view = ClusterView { since_change_ms, ..view(&cluster[0], &answers(&cluster)) };
+        let view = ClusterView { since_change_ms, ..view(&cluster) };
         let health = super::judge(view);
         assert!(!health.healthy);
         health.summary
@@ -273,14 +260,14 @@ fn hints_are_no_warning_during_a_ring_change_and_shortly_after_it() {
 #[test]
 fn a_joining_node_that_fails_is_degraded() {
     let cluster = with_newcomer(true, "storage is rejecting writes");
-    assert_eq!(judge(&cluster[0], &answers(&cluster)).summary, "DEGRADED: warnings on node-3");
-    assert_eq!(judge(&cluster[0], &answers(&cluster[..3])).summary, "DEGRADED: down: node-3");
+    assert_eq!(judge(&cluster).summary, "DEGRADED: warnings on node-3");
+    assert_eq!(judge(&cluster[..3]).summary, "DEGRADED: down: node-3");
 }
 
 #[test]
 fn a_connected_node_that_cannot_be_queried_is_neither_down_nor_counted() {
     let cluster = cluster();
-    let mut view = view(&cluster[0], &answers(&cluster[..1]));
+    let mut view = view(&cluster[..1]);
     view.nodes.iter_mut().for_each(|node| node.direct = true);
     let health = super::judge(view);
     assert_eq!(health.summary, "DEGRADED: warnings on node-1, node-2");
@@ -292,14 +279,14 @@ fn a_connected_node_that_cannot_be_queried_is_neither_down_nor_counted() {
 fn a_node_that_answers_but_that_no_member_reaches_counts_as_out() {
     let mut cluster = cluster();
     cluster[..2].iter_mut().for_each(|status| status.members[2].reachable = false);
-    assert!(!judge(&cluster[0], &answers(&cluster)).can_lose_another);
+    assert!(!judge(&cluster).can_lose_another);
 }
 
 #[test]
 fn the_wrong_clock_is_named_whichever_node_is_asked() {
     let cluster = cluster();
     let judged = |offsets: [i64; 3]| {
-        let mut view = view(&cluster[0], &answers(&cluster));
+        let mut view = view(&cluster);
         view.max_skew_ms = 60_000;
         for (node, offset) in view.nodes.iter_mut().zip(offsets) {
             node.clock_offset_ms = Some(offset);

@@ -8,7 +8,7 @@ use crate::proto::{ClusterView, NodeView, StatusResponse, Wait};
 use crate::text::{coarse, grouped};
 
 /// A change that is under way.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct UnderWay {
     /// The live versions as `number:hash`, oldest first.
     live: Vec<String>,
@@ -66,11 +66,8 @@ impl UnderWay {
             acked: change.acked,
             synced: change.synced,
             reading: change.reading,
-            operations_left: 0,
-            reads_left: 0,
-            partitions_left: 0,
-            hints_left: 0,
             waits: change.waits.into_iter().map(Held::from).collect(),
+            ..Self::default()
         };
         let others = members.into_iter().filter(|other| other.name != asked.name);
         for told in others.chain([asked]) {

@@ -72,25 +72,13 @@ fn line(out: &mut String, name: &str, suffix: &str, labels: &[(&str, &str)], val
     out.push_str(suffix);
     for (at, (label, value)) in labels.iter().enumerate() {
         out.push(if at == 0 { '{' } else { ',' });
-        let _ = write!(out, "{label}=\"");
-        escape(value, out);
-        out.push('"');
+        let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+        let _ = write!(out, "{label}=\"{value}\"");
     }
     if !labels.is_empty() {
         out.push('}');
     }
     let _ = writeln!(out, " {value}");
-}
-
-fn escape(value: &str, out: &mut String) {
-    for c in value.chars() {
-        match c {
-            '\\' => out.push_str("\\\\"),
-            '"' => out.push_str("\\\""),
-            '\n' => out.push_str("\\n"),
-            other => out.push(other),
-        }
-    }
 }
 
 impl Display for Number {

@@ -36,11 +36,10 @@ fn all_settings(folder: &Path) -> Vec<Settings> {
     internal.iter().enumerate().map(one).collect()
 }
 
-fn start(settings: &Settings) -> Node<Worker, Control> {
+pub(super) fn start_node<C: Cores>(settings: &Settings, cores: &C) -> Node<C::Worker, C::Control> {
     let ports = Ports::bind(&settings.listen).unwrap();
     let prepared = Prepared::open(settings).unwrap();
-    Node::start(settings, prepared, ports.internal, ports.gossip, &RealCores, Traces::default())
-        .unwrap()
+    Node::start(settings, prepared, ports.internal, ports.gossip, cores, Traces::default()).unwrap()
 }
 
 async fn until(what: &str, handles: &[&Handle], is: impl Fn(&Handle) -> bool) {
@@ -69,7 +68,7 @@ async fn get(handle: &Handle, key: &str) -> Option<Bytes> {
 async fn three_nodes_find_each_other_serve_lose_one_and_take_it_back() {
     let folder = tempfile::tempdir().unwrap();
     let settings = all_settings(folder.path());
-    let [a, b, c] = [0, 1, 2].map(|i| start(&settings[i]));
+    let [a, b, c] = [0, 1, 2].map(|i| start_node(&settings[i], &RealCores));
     let ready = |handle: &Handle| handle.not_ready().is_none();
     until("ready", &[&a.handle, &b.handle, &c.handle], ready).await;
     for i in 0..50 {
@@ -95,7 +94,7 @@ async fn three_nodes_find_each_other_serve_lose_one_and_take_it_back() {
     }
     until("hints", &[&b.handle], |handle| handle.status().stats.hints_held > 0).await;
 
-    let c = start(&settings[2]);
+    let c = start_node(&settings[2], &RealCores);
     until("ready again", &[&c.handle], ready).await;
     let no_hints = |handle: &Handle| handle.status().stats.hints_held == 0;
     until("hints replayed", &[&a.handle, &b.handle, &c.handle], no_hints).await;

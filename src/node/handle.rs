@@ -19,16 +19,16 @@ use crate::config::Settings;
 use crate::gossip::{ControlCore, Outlet};
 use crate::metrics::{Limit, Page, process};
 use crate::proto::{ClusterView, CollectRequest};
-use crate::protocol::control::{Agreed, ChangeReport, FeatureReport, Identity, Order, Refusal};
+use crate::protocol::control::{Agreed, ChangeReport, FeatureReport, Order, Refusal};
 use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::View;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::step::{MergedPage, ReadFailed};
 use crate::protocol::worker::inspect::Inspection;
-use crate::store::{Beat, Durability, Store};
+use crate::store::{Beat, Store};
 use crate::sync::lock;
 use crate::telemetry::Traces;
-use crate::types::{ClusterId, Key, Mono, NodeId, NodeName, Now, Partition, TraceContext, Wall};
+use crate::types::{ClusterId, Key, Mono, NodeId, Now, Partition, TraceContext, Wall};
 
 /// A loop that has not turned for so long is stuck: whoever watches the process should end it.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
@@ -72,27 +72,6 @@ pub trait Reports {
     fn gossip_report(&self, now: Now) -> serde_json::Value;
 }
 
-/// What never changes.
-pub(super) struct About {
-    id: NodeId,
-    name: NodeName,
-    cluster_name: String,
-    durability: Durability,
-    sync_bytes_per_second: u64,
-}
-
-impl About {
-    pub(super) fn new(identity: &Identity, settings: &Settings) -> Self {
-        Self {
-            id: identity.id,
-            name: identity.name.clone(),
-            cluster_name: settings.cluster.name.clone(),
-            durability: settings.storage.durability,
-            sync_bytes_per_second: settings.anti_entropy.bytes_per_second,
-        }
-    }
-}
-
 /// When each loop turned last, in microseconds of the node's clock.
 pub(super) struct Beats {
     pub(super) data: Arc<AtomicU64>,
@@ -100,7 +79,7 @@ pub(super) struct Beats {
 }
 
 struct Shared<W, K> {
-    about: About,
+    settings: Settings,
     node: Arc<Switchboard<W, K>>,
     completions: Arc<Completions>,
     beats: Beats,
@@ -123,15 +102,23 @@ impl<W, K> Clone for NodeHandle<W, K> {
 
 impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
     pub(super) fn new(
-        about: About,
+        settings: Settings,
         node: Arc<Switchboard<W, K>>,
         completions: Arc<Completions>,
         beats: Beats,
-        meters: Meters,
         store: Arc<dyn Store>,
     ) -> Self {
-        let (counting, writes) = (tokio::sync::Mutex::default(), WriteWindow::default());
-        Self(Arc::new(Shared { about, node, completions, beats, meters, store, counting, writes }))
+        let (meters, counting, writes) = Default::default();
+        Self(Arc::new(Shared {
+            settings,
+            node,
+            completions,
+            beats,
+            meters,
+            store,
+            counting,
+            writes,
+        }))
     }
 
     /// Requests under way.
@@ -289,24 +276,21 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         let placement = view.as_ref().map(|view| &view.newest().placement);
         let tables = shared.store.space().map_or(0, |space| space.tables);
         NodeStatus {
-            node_id: shared.about.id.to_string(),
-            name: shared.about.name.to_string(),
+            node_id: shared.node.me.to_string(),
+            name: shared.settings.node.name.to_string(),
             cluster_id: view.as_ref().map(|view| view.cluster.to_string()).unwrap_or_default(),
-            cluster_name: shared.about.cluster_name.clone(),
+            cluster_name: shared.settings.cluster.name.clone(),
             placement_number: placement.map_or(0, |placement| placement.tag.number),
             placement_hash: placement.map_or_else(String::new, |p| format!("{:016x}", p.tag.hash)),
             replicas: placement.map_or(0, |placement| placement.replicas.into()),
             partitions: placement.map_or(0, |placement| placement.partitions.into()),
             not_ready,
             rebuilding,
-            durability: match shared.about.durability {
-                Durability::Fsync => "fsync".into(),
-                Durability::Buffered => "buffered".into(),
-            },
+            durability: shared.settings.storage.durability.name().into(),
             members,
             stats,
             partition_bytes: partition_bytes(tables, repair.partitions),
-            sync_bytes_per_second: shared.about.sync_bytes_per_second,
+            sync_bytes_per_second: shared.settings.anti_entropy.bytes_per_second,
             repair,
             change,
             synced: shared.node.committer.synced().0,

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use tokio::task::JoinHandle;
 
 use super::ending::Ending;
 use super::host::{Commits, DataCore, Host, Surroundings};
@@ -19,9 +20,9 @@ use crate::protocol::placement::{Member, Placement, View};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::VersionVector;
 use crate::protocol::step::{
-    Change, CommitId, Effect, Input, MergedPage, Page, RepairReport, Space, Stats, Ticket, Token,
+    Change, CommitId, Effect, Input, MergedPage, RepairReport, Space, Stats, Ticket, Token,
 };
-use crate::store::{Durability, Store, StoreError};
+use crate::store::MemoryStore;
 use crate::telemetry::Traces;
 use crate::types::{
     Actor, Boot, ClusterId, CommitNumber, Dot, Key, Mono, NodeId, NodeName, Now, Partition, Stamp,
@@ -130,23 +131,6 @@ impl DataCore for Toy {
     }
 }
 
-struct Empty;
-
-impl Store for Empty {
-    fn get(&self, _: Space, _: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(None)
-    }
-    fn scan(&self, _: Space, _: &[u8], _: &[u8], _: usize) -> Result<Page, StoreError> {
-        Ok(Page { entries: vec![], done: true })
-    }
-    fn commit(&self, _: &[Change], _: Durability) -> Result<(), StoreError> {
-        Ok(())
-    }
-    fn sync(&self) -> Result<(), StoreError> {
-        Ok(())
-    }
-}
-
 /// Remembers what was submitted.
 #[derive(Default)]
 struct Queue(Mutex<Vec<(usize, u64, Stamp)>>, AtomicU64, AtomicU64);
@@ -181,7 +165,7 @@ fn rig(workers: usize) -> (Host<Toy>, Arc<Queue>, Ending) {
     let around = Surroundings {
         me: NodeId(1),
         clock: SystemClock::start(),
-        store: Arc::new(Empty),
+        store: Arc::new(MemoryStore::new()),
         commits: commits.clone(),
         peers: Peers::new(Limits::default(), runtime.clone()),
         control: Mailbox::new().0,
@@ -200,6 +184,16 @@ pub(super) fn set() -> Op {
     Op::set(Key::new("k").unwrap(), Bytes::new(), Consistency::One)
 }
 
+fn spawn_run(host: &Host<Toy>, op: Op, timeout_micros: u64) -> JoinHandle<Outcome> {
+    let host = host.clone();
+    tokio::spawn(async move { host.run(op, timeout_micros, None).await })
+}
+
+fn spawn_many(host: &Host<Toy>, ops: Vec<Op>) -> JoinHandle<Vec<Outcome>> {
+    let host = host.clone();
+    tokio::spawn(async move { host.run_many(ops, SECOND, None).await })
+}
+
 const SECOND: u64 = 1_000_000;
 const PARTITIONS: u16 = 64;
 
@@ -212,12 +206,7 @@ async fn a_read_of_the_store_is_answered_in_the_same_turn_and_may_lead_to_anothe
 #[tokio::test]
 async fn a_write_is_answered_when_its_commit_is_reported_and_not_before() {
     let (host, commits, _) = rig(1);
-    let writers: Vec<_> = (0..3)
-        .map(|_| {
-            let host = host.clone();
-            tokio::spawn(async move { host.run(set(), SECOND, None).await })
-        })
-        .collect();
+    let writers: Vec<_> = (0..3).map(|_| spawn_run(&host, set(), SECOND)).collect();
     commits.until(3).await;
     assert!(writers.iter().all(|writer| !writer.is_finished()));
     host.committed(0, [Input::Refused(CommitId(2)), Input::Committed(CommitId(3))]);
@@ -248,10 +237,7 @@ async fn the_ops_of_a_batch_share_turns_and_their_outcomes_come_in_their_order()
     let ops: Vec<Op> = (0..100).map(op).collect();
     let worker = |op: &Op| op.partition(PARTITIONS).worker(4);
     let workers: Vec<usize> = ops.iter().map(worker).collect();
-    let batch = tokio::spawn({
-        let host = host.clone();
-        async move { host.run_many(ops, SECOND, None).await }
-    });
+    let batch = spawn_many(&host, ops);
     commits.until(100).await;
     assert_eq!(commits.2.load(Ordering::SeqCst), 4, "one turn for each worker");
     // The last op of worker 2 is refused, and it alone.
@@ -272,10 +258,7 @@ async fn the_ops_of_a_batch_share_turns_and_their_outcomes_come_in_their_order()
 async fn a_large_batch_leaves_room_for_others_and_a_failed_node_answers_all_of_it() {
     let (host, commits, ending) = founded(1);
     let ops = vec![set(); 300];
-    let batch = tokio::spawn({
-        let (host, ops) = (host.clone(), ops.clone());
-        async move { host.run_many(ops, SECOND, None).await }
-    });
+    let batch = spawn_many(&host, ops.clone());
     commits.until(300).await;
     assert_eq!(commits.2.load(Ordering::SeqCst), 3, "turns of 128 ops");
     host.committed(0, [Input::Committed(CommitId(300))]);
@@ -317,10 +300,7 @@ async fn a_deadline_is_kept_and_an_idle_worker_is_left_alone() {
     let time = tokio::spawn(host.clone().keep_time());
     let start = Instant::now();
     // A later timer first: the earlier one must still be noticed.
-    let late = tokio::spawn({
-        let host = host.clone();
-        async move { host.run(set(), 60 * SECOND, None).await }
-    });
+    let late = spawn_run(&host, set(), 60 * SECOND);
     commits.until(1).await;
     assert_eq!(host.run(set(), 30_000, None).await, failed(Reason::QuorumNotReached));
     let took = start.elapsed();
@@ -367,14 +347,10 @@ async fn messages_go_to_the_worker_of_their_partition_and_others_are_left() {
 #[tokio::test]
 async fn a_worker_that_panics_ends_the_node_and_releases_everyone() {
     let (host, commits, ending) = rig(1);
-    let waiting = tokio::spawn({
-        let host = host.clone();
-        async move { host.run(set(), SECOND, None).await }
-    });
+    let waiting = spawn_run(&host, set(), SECOND);
     commits.until(1).await;
     let op = Op::get(Key::new("panic").unwrap(), Consistency::One);
-    let panics = host.clone();
-    assert!(tokio::spawn(async move { panics.run(op, SECOND, None).await }).await.is_err());
+    assert!(spawn_run(&host, op, SECOND).await.is_err());
     let Outcome::Failed(failure) = host.run(set(), SECOND, None).await else { panic!("served") };
     assert!(failure.maybe_applied);
     ending.failed().await;
@@ -387,10 +363,7 @@ async fn a_worker_that_panics_ends_the_node_and_releases_everyone() {
 #[tokio::test]
 async fn a_failed_node_acknowledges_nothing_any_more() {
     let (host, commits, ending) = rig(1);
-    let waiting = tokio::spawn({
-        let host = host.clone();
-        async move { host.run(set(), SECOND, None).await }
-    });
+    let waiting = spawn_run(&host, set(), SECOND);
     commits.until(1).await;
     ending.fail("the disk is gone");
     host.committed(0, [Input::Committed(CommitId(1))]);

@@ -21,6 +21,7 @@ use crate::types::Wall;
 const STATES: [&str; 4] = ["alive", "suspect", "down", "unknown"];
 
 /// What is counted where it happens, and what is asked for at a scrape.
+#[derive(Default)]
 pub(super) struct Meters {
     pub(super) calls: Arc<Calls>,
     pub(super) oldest_hint: OldestHint,

@@ -153,7 +153,9 @@ async fn live<C: Cores>(
         let handle = node.handle.clone();
         admin.spawn(metrics.send(move || handle.metrics(), close.clone()))
     });
-    let watch = admin.spawn(look_after_disk(node.handle.clone(), node.ending().clone()));
+    let (handle, ending) = (node.handle.clone(), node.ending().clone());
+    let watch =
+        admin.spawn(async move { tokio::join!(tidy_store(&handle), watch_disk(&handle, &ending)) });
     let admin = spawn(admin.handle(), "admin", services.admin, admin_port);
     let grpc = spawn(&Handle::current(), "client", services.grpc, client_port);
     until_told(&node, shutdown).await;
@@ -208,14 +210,6 @@ async fn until_told<W: DataCore, K: ControlCore + Reports>(
             () = node.ending().failed() => {}
         }
     }
-}
-
-/// Looks after the store, and sees whether its disk hangs.
-async fn look_after_disk<W: DataCore, K: ControlCore + Reports>(
-    handle: NodeHandle<W, K>,
-    ending: Ending,
-) {
-    tokio::join!(tidy_store(&handle), watch_disk(&handle, &ending));
 }
 
 async fn tidy_store<W: DataCore, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {

@@ -37,6 +37,7 @@ const FORGOTTEN_AFTER_MS: u64 = 30_000;
 const REMEMBERED_MAX: usize = 4096;
 
 /// The spans of one worker.
+#[derive(Default)]
 pub(super) struct Spans {
     traces: Traces,
     /// The span that the present input is about.
@@ -63,15 +64,7 @@ enum Part {
 
 impl Spans {
     pub(super) fn new(traces: Traces) -> Self {
-        Self {
-            traces,
-            current: None,
-            asked: Table::default(),
-            serving: Table::default(),
-            commits: VecDeque::new(),
-            sent: Remembered::default(),
-            hinted: Remembered::default(),
-        }
+        Self { traces, ..Self::default() }
     }
 
     /// A peer says something: the context that the core is to be told.
@@ -106,7 +99,7 @@ impl Spans {
                     if within.is_none()
                         && let DataMessage::WriteReply(_, WriteAnswer::Stored(hash)) = message
                     {
-                        self.hinted.remove(hash);
+                        self.hinted.writes.remove(hash);
                     }
                 }
                 trace
@@ -209,12 +202,12 @@ impl Spans {
     }
 
     fn remember_hint(&mut self, change: &Change) {
-        if self.current.is_none() && self.sent.is_empty() {
+        if self.current.is_none() && self.sent.writes.is_empty() {
             return;
         }
         let Some(Ok(record)) = change.value.clone().map(Sealed::from_stored) else { return };
         let hash = record.hash();
-        if let Some(write) = self.current.or_else(|| self.sent.get(&hash)) {
+        if let Some(write) = self.current.or_else(|| self.sent.writes.get(&hash).copied()) {
             self.hinted.insert(hash, write);
         }
     }
@@ -222,10 +215,10 @@ impl Spans {
     /// The write whose hint this message replays, if it is known.
     fn replayed(&self, message: &DataMessage) -> Option<TraceContext> {
         let DataMessage::Write(write) = message else { return None };
-        if self.hinted.is_empty() || write.hint_for.is_some() {
+        if self.hinted.writes.is_empty() || write.hint_for.is_some() {
             return None;
         }
-        self.hinted.get(&write.record.hash())
+        self.hinted.writes.get(&write.record.hash()).copied()
     }
 }
 
@@ -277,18 +270,6 @@ impl Remembered {
         {
             self.writes.remove(&oldest);
         }
-    }
-
-    fn get(&self, record: &RecordHash) -> Option<TraceContext> {
-        self.writes.get(record).copied()
-    }
-
-    fn remove(&mut self, record: &RecordHash) {
-        self.writes.remove(record);
-    }
-
-    fn is_empty(&self) -> bool {
-        self.writes.is_empty()
     }
 }
 

@@ -10,9 +10,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::collector::Collector;
 use super::ending::Ending;
-use super::handle::{About, Beats, NodeHandle, Reports};
+use super::handle::{Beats, NodeHandle, Reports};
 use super::host::{DataCore, Host, Surroundings};
-use super::metrics::{Meters, OldestHint};
 use super::orders::Orders;
 use super::wires::{Completions, News, Switchboard, tell_news};
 use crate::config::{Seed as ConfiguredSeed, Settings};
@@ -102,9 +101,7 @@ impl Prepared {
         };
         let (node, name) = (&settings.node, &settings.node.name);
         let (mut opened, loss) = store::open_anew(&node.data, name, &options, &begin)?;
-        let prefix = control::META_PREFIX;
-        let meta =
-            store::scan_meta(&*opened.store, prefix).context("reading the data directory")?;
+        let meta = control_meta(&opened)?;
         if control::was_removed(&meta, opened.folder.id()) {
             return Self::begin_empty(settings, opened, &options, &begin);
         }
@@ -130,9 +127,7 @@ impl Prepared {
         if opened.folder.id() == before {
             opened.folder.become_disk(NodeId(rand::random()))?;
         }
-        let prefix = control::META_PREFIX;
-        let meta =
-            store::scan_meta(&*opened.store, prefix).context("reading the data directory")?;
+        let meta = control_meta(&opened)?;
         tracing::warn!(
             "node ID {before} was removed from the cluster; its data is quarantined in {} and no \
              longer used; this node starts empty with the new ID {}",
@@ -147,6 +142,10 @@ impl Prepared {
     pub fn node_id(&self) -> NodeId {
         self.opened.folder.id()
     }
+}
+
+fn control_meta(opened: &Opened) -> anyhow::Result<Vec<(bytes::Bytes, bytes::Bytes)>> {
+    store::scan_meta(&*opened.store, control::META_PREFIX).context("reading the data directory")
 }
 
 /// On so many processors one thread serves requests: the committer, the gossip and the engine's
@@ -198,7 +197,6 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
             recovered: recovered.number,
         };
         let me = identity.id;
-        let about = About::new(&identity, settings);
         let workers = threads(settings).next_power_of_two().min(usize::from(LANES));
         let now = clock.now();
         let start = Start { settings, identity, workers, clock: recovered.clock, meta, now };
@@ -214,7 +212,6 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         });
         let committer = Arc::new(committer.context("starting the committer")?);
         let peers = Peers::new(Limits::default(), runtime.clone());
-        let meters = Meters { calls: Arc::default(), oldest_hint: OldestHint::default() };
         let around = Surroundings {
             me,
             clock,
@@ -245,7 +242,7 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         let tasks = CancellationToken::new();
         let data_beat = spawn_tasks(&tasks, &switchboard, &completions, news_of_control);
         let note = note_cluster(switchboard.host.clone(), settings.clone());
-        Spawn { tasks: &tasks, ending: &switchboard.ending }.task("the cluster's name", note);
+        spawn(&tasks, &switchboard.ending, "the cluster's name", note);
 
         let inbox: Arc<dyn Inbox> = switchboard.clone();
         let listener = tokio::net::TcpListener::from_std(internal)?;
@@ -255,7 +252,8 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         let gossip = Gossip::start(core, (mailbox, letters), outlet, options)
             .context("starting the gossip thread")?;
         let beats = Beats { data: data_beat, gossip: gossip.beat_cell() };
-        let handle = NodeHandle::new(about, switchboard.clone(), completions, beats, meters, store);
+        let handle =
+            NodeHandle::new(settings.clone(), switchboard.clone(), completions, beats, store);
         Ok(Self { handle, switchboard, gossip, tasks, _folder: folder })
     }
 
@@ -302,13 +300,12 @@ fn spawn_tasks<W: DataCore, K: ControlCore>(
 ) -> Arc<AtomicU64> {
     let Switchboard { host, synced, mailbox, clock, ending, .. } = switchboard;
     let beat = Arc::new(AtomicU64::new(clock.mono().0));
-    let spawn = Spawn { tasks, ending };
-    spawn.task("timers", host.clone().keep_time());
-    spawn.task("commits", host.clone().keep_committing());
-    spawn.task("commit reports", completions.clone().deliver(host.clone()));
-    spawn.task("news", tell_news(host.clone(), news));
-    spawn.task("synced numbers", synced.clone().tell(mailbox.clone()));
-    spawn.task("the beat", keep_beat(*clock, beat.clone()));
+    spawn(tasks, ending, "timers", host.clone().keep_time());
+    spawn(tasks, ending, "commits", host.clone().keep_committing());
+    spawn(tasks, ending, "commit reports", completions.clone().deliver(host.clone()));
+    spawn(tasks, ending, "news", tell_news(host.clone(), news));
+    spawn(tasks, ending, "synced numbers", synced.clone().tell(mailbox.clone()));
+    spawn(tasks, ending, "the beat", keep_beat(*clock, beat.clone()));
     beat
 }
 
@@ -332,22 +329,20 @@ async fn note_cluster<W: DataCore>(host: Host<W>, settings: Settings) {
     }
 }
 
-/// Starts tasks that must not end before the node does.
-struct Spawn<'a> {
-    tasks: &'a CancellationToken,
-    ending: &'a Ending,
-}
-
-impl Spawn<'_> {
-    fn task(&self, what: &'static str, work: impl Future<Output = ()> + Send + 'static) {
-        let (tasks, ending) = (self.tasks.clone(), self.ending.clone());
-        let work = tokio::spawn(tasks.run_until_cancelled_owned(work));
-        tokio::spawn(async move {
-            if work.await.is_err_and(|error| error.is_panic()) {
-                ending.defect(&format!("the task for {what} panicked"));
-            }
-        });
-    }
+/// Starts a task that must not end before the node does.
+fn spawn(
+    tasks: &CancellationToken,
+    ending: &Ending,
+    what: &'static str,
+    work: impl Future<Output = ()> + Send + 'static,
+) {
+    let (tasks, ending) = (tasks.clone(), ending.clone());
+    let work = tokio::spawn(tasks.run_until_cancelled_owned(work));
+    tokio::spawn(async move {
+        if work.await.is_err_and(|error| error.is_panic()) {
+            ending.defect(&format!("the task for {what} panicked"));
+        }
+    });
 }
 
 fn seeds(settings: &Settings) -> Vec<Seed> {

@@ -1,13 +1,14 @@
 //! Whole nodes with toys for cores, on real folders, ports and threads.
 
+use std::io::Write;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
 
+use super::cluster_tests::start_node;
 use super::host_tests::{Toy, seen, set};
 use super::*;
 use crate::api::backend::{Backend, MemberStatus};
@@ -16,7 +17,6 @@ use crate::gossip::ControlCore;
 use crate::peers::free_ports::free_address;
 use crate::protocol::control::{ControlEffect, ControlInput};
 use crate::protocol::step::{Change, Conditions, Space};
-use crate::telemetry::Traces;
 use crate::types::{Mono, Now};
 
 /// Stores one entry at the start, is ready once that is durable, and drains when told to.
@@ -136,34 +136,35 @@ fn admin(handle: &Handle) -> axum::Router {
 
 /// A node that runs on a thread of its own until told to stop.
 struct Running {
-    thread: Option<std::thread::JoinHandle<anyhow::Result<()>>>,
-    stop: Option<oneshot::Sender<()>>,
+    thread: std::thread::JoinHandle<anyhow::Result<()>>,
+    stop: oneshot::Sender<()>,
     admin: SocketAddr,
 }
 
 fn start(settings: &Settings) -> Running {
+    start_and(settings, || ())
+}
+
+/// Calls `when_bound` once the ports are bound, which is when the shutdown future is first polled.
+fn start_and(settings: &Settings, when_bound: impl FnOnce() + Send + 'static) -> Running {
     let (stop, stopped) = oneshot::channel();
     let admin = settings.listen.admin;
     let settings = settings.clone();
     let thread = std::thread::spawn(move || {
         run(&settings, &Toys, &services(), async {
+            when_bound();
             let _ = stopped.await;
         })
     });
-    Running { thread: Some(thread), stop: Some(stop), admin }
+    Running { thread, stop, admin }
 }
 
 impl Running {
     fn get(&self, path: &str) -> Option<String> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(async {
-            let mut stream = tokio::net::TcpStream::connect(self.admin).await.ok()?;
-            let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
-            stream.write_all(request.as_bytes()).await.ok()?;
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).await.ok()?;
-            Some(answer)
-        })
+        let mut stream = std::net::TcpStream::connect(self.admin).ok()?;
+        let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).ok()?;
+        std::io::read_to_string(stream).ok()
     }
 
     fn until(&self, path: &str, text: &str) -> String {
@@ -177,13 +178,13 @@ impl Running {
         }
     }
 
-    fn end(&mut self) -> anyhow::Result<()> {
-        self.thread.take().unwrap().join().unwrap()
+    fn end(self) -> anyhow::Result<()> {
+        self.thread.join().unwrap()
     }
 
-    fn stop(mut self) -> anyhow::Result<()> {
-        let _ = self.stop.take().unwrap().send(());
-        self.end()
+    fn stop(self) -> anyhow::Result<()> {
+        let _ = self.stop.send(());
+        self.thread.join().unwrap()
     }
 }
 
@@ -206,17 +207,7 @@ fn a_node_serves_stops_and_finds_what_it_stored_when_it_starts_again() {
     let settings = settings(&folder.path().join("data"), "");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let found = runtime.block_on(async {
-        let ports = Ports::bind(&settings.listen).unwrap();
-        let prepared = Prepared::open(&settings).unwrap();
-        let node = Node::start(
-            &settings,
-            prepared,
-            ports.internal,
-            ports.gossip,
-            &Toys,
-            Traces::default(),
-        )
-        .unwrap();
+        let node = start_node(&settings, &Toys);
         let found = node.handle.gossip()["found"].as_u64();
         node.stop();
         found
@@ -242,16 +233,8 @@ fn a_node_refuses_connections_while_it_opens_its_directory() {
     // The start waits for as long as a process in another container seems to hold the lock.
     let held = crate::store::DataFolder::open(&settings.node.data, &settings.node.name).unwrap();
     std::fs::write(settings.node.data.join("LOCK"), "1\n").unwrap();
-    let ((stop, stopped), (bound, is_bound)) = (oneshot::channel(), std::sync::mpsc::channel());
-    let listen = settings.listen.clone();
-    let thread = std::thread::spawn(move || {
-        // This future is first polled after the ports are bound.
-        run(&settings, &Toys, &services(), async {
-            bound.send(()).unwrap();
-            let _ = stopped.await;
-        })
-    });
-    let node = Running { thread: Some(thread), stop: Some(stop), admin: listen.admin };
+    let ((bound, is_bound), listen) = (std::sync::mpsc::channel(), &settings.listen);
+    let node = start_and(&settings, move || bound.send(()).unwrap());
     is_bound.recv().unwrap();
     for port in [listen.client, listen.internal, listen.admin] {
         let refused = std::net::TcpStream::connect(port).map(drop).map_err(|error| error.kind());
@@ -285,7 +268,7 @@ fn a_second_node_on_one_folder_is_refused() {
 fn a_control_core_that_says_stop_stops_the_node_with_its_reason() {
     let folder = tempfile::tempdir().unwrap();
     let settings = settings(&folder.path().join("data"), "");
-    let mut node = start(&settings);
+    let node = start(&settings);
     node.until("/status", "\"not_ready\":null");
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.send_to(b"stop", settings.listen.internal).unwrap();

@@ -79,16 +79,11 @@ pub struct Report {
     pub refused: u64,
 }
 
-/// The control core's verdict on a hello.
-enum Verdict {
-    Accepted(NodeId),
-    Rejected(String),
-}
-
 /// A stream whose hello is with the control core.
 struct Pending {
     link: Arc<Link>,
-    verdict: oneshot::Sender<Verdict>,
+    /// The peer, or why the hello is rejected.
+    verdict: oneshot::Sender<Result<NodeId, String>>,
 }
 
 /// The streams by what has become of their hellos.
@@ -174,14 +169,14 @@ impl Peers {
         streams.accepted.insert(conn, (peer, link));
         self.route(&streams, peer);
         // If its task is gone, so is the stream: the task's guard has yet to say so.
-        let _ = verdict.send(Verdict::Accepted(peer));
+        let _ = verdict.send(Ok(peer));
     }
 
     /// The hello of a stream was refused, or the stream is not wanted any more.
     pub fn reject(&self, conn: ConnId, reason: String) {
         let mut streams = self.streams();
         if let Some(pending) = streams.pending.remove(&conn) {
-            let _ = pending.verdict.send(Verdict::Rejected(reason));
+            let _ = pending.verdict.send(Err(reason));
         } else if let Some((peer, link)) = streams.accepted.get(&conn) {
             let (peer, link) = (*peer, link.clone());
             drop(streams);
@@ -287,10 +282,7 @@ impl Peers {
                 // Nobody answered, or not as a node does.
                 _ => self.tell(ControlInput::DialFailed(address)),
             }
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(jittered(backoff)) => {}
-            }
+            stop.run_until_cancelled(tokio::time::sleep(jittered(backoff))).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
@@ -426,11 +418,7 @@ impl Peers {
             let (verdict, answer) = oneshot::channel();
             self.streams().pending.insert(link.id, Pending { link: link.clone(), verdict });
             inbox.control(ControlInput::Hello(link.id, link.remote, hello));
-            match answer.await {
-                Ok(Verdict::Accepted(peer)) => Ok(peer),
-                Ok(Verdict::Rejected(reason)) => Err(Ended::Rejected(reason)),
-                Err(_) => Err(Ended::Here),
-            }
+            answer.await.map_err(|_| Ended::Here)?.map_err(Ended::Rejected)
         };
         let result = tokio::select! {
             () = link.closing.cancelled() => Err(Ended::Here),

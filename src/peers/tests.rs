@@ -93,11 +93,7 @@ impl Toy {
     }
 
     fn send(&self, to: u128, bytes: impl Into<Bytes>) {
-        let message = Message::Control(bytes.into());
-        let (placement, synced) = (PlacementTag::default(), CommitNumber(0));
-        let (from, confirmed) = (self.me, false);
-        let envelope = Envelope { from, placement, synced, confirmed, trace: None, message };
-        if let Some(wake) = self.peers.send(NodeId(to), &envelope) {
+        if let Some(wake) = self.peers.send(NodeId(to), &envelope(self.me, bytes.into())) {
             wake.wake();
         }
     }
@@ -105,6 +101,12 @@ impl Toy {
     fn has_news(&self, is: impl Fn(&ControlInput) -> bool) -> Option<Instant> {
         self.news.lock().unwrap().iter().find(|(_, news)| is(news)).map(|(at, _)| *at)
     }
+}
+
+fn envelope(from: NodeId, bytes: Bytes) -> Envelope {
+    let (placement, synced) = (PlacementTag::default(), CommitNumber(0));
+    let message = Message::Control(bytes);
+    Envelope { from, placement, synced, confirmed: false, trace: None, message }
 }
 
 async fn until(what: &str, done: impl Fn() -> bool) {
@@ -269,10 +271,7 @@ async fn a_peer_that_names_another_sender_is_disconnected() {
     let mut bytes = bytes::BytesMut::new();
     frame::encode_hello(&mut bytes, &7u128.to_le_bytes());
     for from in [7, 8] {
-        let message = Message::Control("x".into());
-        let placement = PlacementTag::default();
-        let (from, synced, confirmed) = (NodeId(from), CommitNumber(0), false);
-        let envelope = Envelope { from, placement, synced, confirmed, trace: None, message };
+        let envelope = envelope(NodeId(from), "x".into());
         frame::encode_message(&mut bytes, |out| envelope.encode(out)).unwrap();
     }
     say(a.address, &bytes).await;
@@ -316,9 +315,8 @@ async fn messages_of_an_unknown_format_are_counted_and_told_once_and_the_stream_
     for _ in 0..3 {
         frame::encode_message(&mut bytes, |out| out.extend_from_slice(&[0xff; 64])).unwrap();
     }
-    let (message, placement) = (Message::Control("x".into()), PlacementTag::default());
-    let (from, synced, confirmed) = (NodeId(7), CommitNumber(0), false);
-    let envelope = Envelope { from, placement, synced, confirmed, trace: None, message };
+    let from = NodeId(7);
+    let envelope = envelope(from, "x".into());
     frame::encode_message(&mut bytes, |out| envelope.encode(out)).unwrap();
     let mut stream = TcpStream::connect(a.address).await.unwrap();
     stream.write_all(&bytes).await.unwrap();

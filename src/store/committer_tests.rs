@@ -72,16 +72,6 @@ impl Store for Watched {
     }
 }
 
-fn start_committer(
-    store: Arc<dyn Store>,
-    durability: Durability,
-    mark: Mark,
-    start: CommitPoint,
-    complete: impl FnMut(&[Completion]) + Send + 'static,
-) -> Committer {
-    Committer::start(store, durability, mark, (start, SECRET), complete).unwrap()
-}
-
 struct Rig {
     committer: Committer,
     store: Arc<Watched>,
@@ -95,14 +85,31 @@ impl Rig {
     }
 
     fn starting(durability: Durability, start: CommitPoint) -> Self {
+        Self::with(durability, start, |mark| mark, || ())
+    }
+
+    /// A committer whose callback panics.
+    fn panicking(durability: Durability) -> Self {
+        Self::with(durability, CommitPoint::default(), |mark| mark, || panic!("on purpose"))
+    }
+
+    fn with(
+        durability: Durability,
+        start: CommitPoint,
+        adapt: fn(Mark) -> Mark,
+        before_report: fn(),
+    ) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let mark = Mark::create(&folder.path().join("MARK"), CommitPoint::default()).unwrap();
         let store = Arc::new(Watched::default());
         let (report, reports) = channel();
-        let complete = move |done: &[Completion]| drop(report.send(done.to_vec()));
-        let shared: Arc<dyn Store> = Arc::<Watched>::clone(&store);
-        let committer = start_committer(shared, durability, mark, start, complete);
-        Self { committer, store, reports, folder }
+        let complete = move |done: &[Completion]| {
+            before_report();
+            drop(report.send(done.to_vec()));
+        };
+        let committer =
+            Committer::start(store.clone(), durability, adapt(mark), (start, SECRET), complete);
+        Self { committer: committer.unwrap(), store, reports, folder }
     }
 
     fn submit(&self, source: u32, id: u64) {
@@ -111,6 +118,32 @@ impl Rig {
 
     fn report(&self) -> Vec<Completion> {
         self.reports.recv_timeout(WAIT).expect("a report")
+    }
+
+    /// Submits, and waits for the next report.
+    fn commit(&self, source: u32, id: u64) -> Vec<Completion> {
+        self.submit(source, id);
+        self.report()
+    }
+
+    /// Blocks the committer in the commit of this submission.
+    fn hold_at(&self, id: u64) {
+        self.store.hold(true);
+        self.submit(0, id);
+        until("it is taken", || lock(&self.committer.shared.queue).submissions.is_empty());
+    }
+
+    /// Waits for the submissions 1 to 500 of four sources.
+    fn assert_four_sources_in_order(&self) {
+        let mut through = [0; 4];
+        while through != [500; 4] {
+            for done in self.report() {
+                let Completion::Done { source, through: now } = done else { panic!("{done:?}") };
+                let before = std::mem::replace(&mut through[source as usize], now);
+                assert!(before < now, "{source}: {before}, then {now}");
+            }
+        }
+        assert_eq!(self.store.records().len(), 2000);
     }
 
     fn mark(&self) -> CommitPoint {
@@ -135,9 +168,7 @@ fn until(claim: &str, holds: impl Fn() -> bool) {
 #[test]
 fn what_queues_up_behind_a_commit_becomes_one_batch_and_one_report() {
     let rig = Rig::new(Durability::Fsync);
-    rig.store.hold(true);
-    rig.submit(0, 1);
-    until("the first is taken", || lock(&rig.committer.shared.queue).submissions.is_empty());
+    rig.hold_at(1);
     for id in 2..=50 {
         rig.submit(0, id);
         rig.submit(7, id);
@@ -169,9 +200,7 @@ fn a_report_comes_only_after_the_commit() {
 #[test]
 fn a_batch_is_bounded_by_bytes_and_by_count_and_one_large_submission_goes_in_whole() {
     let rig = Rig::new(Durability::Fsync);
-    rig.store.hold(true);
-    rig.submit(0, 1);
-    until("the first is taken", || lock(&rig.committer.shared.queue).submissions.is_empty());
+    rig.hold_at(1);
     let large = |id| {
         let mut large = submission(1, id, id);
         large.changes[0].value = Some(vec![0; BATCH_BYTES_MAX / 2].into());
@@ -205,29 +234,15 @@ fn submissions_of_many_threads_go_in_each_in_its_order() {
             scope.spawn(move || (1..=500).for_each(|id| rig.submit(submission(source, id, id))));
         }
     });
-    let mut through = [0; 4];
-    while through != [500; 4] {
-        for completion in rig.report() {
-            let Completion::Done { source, through: id } = completion else {
-                panic!("{completion:?}")
-            };
-            let last = &mut through[source as usize];
-            assert!(id > *last, "source {source}: {id} after {last}");
-            *last = id;
-        }
-    }
-    assert_eq!(rig.store.records().len(), 2000);
+    rig.assert_four_sources_in_order();
 }
 
 #[test]
 fn a_full_disk_refuses_a_batch_whole_and_the_next_goes_in_under_its_number() {
     let rig = Rig::new(Durability::Fsync);
-    rig.submit(0, 1);
-    rig.report();
+    rig.commit(0, 1);
     rig.store.memory.set_full(true);
-    rig.store.hold(true);
-    rig.submit(0, 2);
-    until("the second is taken", || lock(&rig.committer.shared.queue).submissions.is_empty());
+    rig.hold_at(2);
     rig.submit(0, 3);
     rig.submit(1, 3);
     rig.store.hold(false);
@@ -236,8 +251,7 @@ fn a_full_disk_refuses_a_batch_whole_and_the_next_goes_in_under_its_number() {
     assert_eq!(rig.report(), [refused(0, 3), refused(1, 3)]);
     assert_eq!(rig.committer.synced(), CommitNumber(1));
     rig.store.memory.set_full(false);
-    rig.submit(0, 4);
-    assert_eq!(rig.report(), [Completion::Done { source: 0, through: 4 }]);
+    assert_eq!(rig.commit(0, 4), [Completion::Done { source: 0, through: 4 }]);
     assert_eq!(rig.store.records(), ["0/00001", "0/00004"]);
     assert_eq!(rig.store.point().number, CommitNumber(2));
 }
@@ -253,12 +267,9 @@ fn a_full_disk_takes_what_the_node_itself_has_to_remember() {
     };
     note(1);
     assert_eq!(rig.report(), [Completion::Done { source: 7, through: 1 }]);
-    rig.submit(0, 1);
-    assert_eq!(rig.report(), [Completion::Refused { source: 0, id: 1 }]);
+    assert_eq!(rig.commit(0, 1), [Completion::Refused { source: 0, id: 1 }]);
     // From now on it goes by itself.
-    rig.store.hold(true);
-    rig.submit(0, 2);
-    until("it is taken", || lock(&rig.committer.shared.queue).submissions.is_empty());
+    rig.hold_at(2);
     rig.submit(0, 3);
     note(2);
     rig.store.hold(false);
@@ -270,11 +281,9 @@ fn a_full_disk_takes_what_the_node_itself_has_to_remember() {
 #[test]
 fn after_a_failed_write_nothing_is_acknowledged_ever() {
     let rig = Rig::new(Durability::Fsync);
-    rig.submit(0, 1);
-    rig.report();
+    rig.commit(0, 1);
     rig.store.memory.fail_next();
-    rig.submit(0, 2);
-    let report = rig.report();
+    let report = rig.commit(0, 2);
     assert!(
         matches!(&report[..], [Completion::Failed(text)] if text.contains("injected fault")),
         "{report:?}"
@@ -291,15 +300,8 @@ fn after_a_failed_write_nothing_is_acknowledged_ever() {
 
 #[test]
 fn a_mark_that_cannot_be_written_stops_the_committer() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("MARK");
-    drop(Mark::create(&path, CommitPoint::default()).unwrap());
-    let mark = Mark::open(&path).unwrap().unwrap().read_only();
-    let (report, reports) = channel();
-    let complete = move |done: &[Completion]| drop(report.send(done.to_vec()));
-    let store = Arc::new(MemoryStore::new());
-    let committer =
-        start_committer(store, Durability::Fsync, mark, CommitPoint::default(), complete);
+    let rig = Rig::with(Durability::Fsync, CommitPoint::default(), Mark::read_only, || ());
+    let Rig { committer, reports, .. } = &rig;
     committer.submit(submission(0, 1, 1));
     assert_eq!(reports.recv_timeout(WAIT).unwrap(), [Completion::Done { source: 0, through: 1 }]);
     let failed = reports.recv_timeout(WAIT).unwrap();
@@ -317,8 +319,7 @@ fn the_mark_is_never_ahead_and_not_written_at_every_commit() {
     let mut marks = std::collections::BTreeSet::new();
     while start.elapsed() < Duration::from_millis(400) {
         id += 1;
-        rig.submit(0, id);
-        rig.report();
+        rig.commit(0, id);
         let mark = rig.mark().number;
         assert!(mark <= rig.committer.synced());
         marks.insert(mark);
@@ -333,8 +334,7 @@ fn the_mark_follows_within_100_ms_and_rests_when_nothing_changes() {
     // A loaded machine may be late now and then, but not each time.
     let followed = (1..=10).any(|id| {
         let begun = Instant::now();
-        rig.submit(0, id);
-        rig.report();
+        rig.commit(0, id);
         let synced = Instant::now();
         // The mark is synced, too, and that may take as long.
         let sync = synced - begun;
@@ -354,8 +354,7 @@ fn buffered_commits_are_synced_within_a_second_and_not_counted_before() {
     let rig = Rig::new(Durability::Buffered);
     let start = Instant::now();
     for id in 1..=3 {
-        rig.submit(0, id);
-        rig.report();
+        rig.commit(0, id);
     }
     let (synced, mark) = (rig.committer.synced(), rig.mark().number);
     if start.elapsed() < SYNC_EVERY {
@@ -395,14 +394,11 @@ fn hints_and_what_a_node_says_of_itself_are_synced_even_where_records_are_not() 
 fn notes_alone_do_not_move_the_number_that_peers_are_told() {
     for durability in [Durability::Fsync, Durability::Buffered] {
         let rig = Rig::new(durability);
-        rig.submit(0, 1);
-        rig.report();
-        rig.submit(NOTES, 1);
-        rig.report();
+        rig.commit(0, 1);
+        rig.commit(NOTES, 1);
         until("both are synced", || rig.committer.synced() == CommitNumber(2));
         assert_eq!(rig.committer.announced(), CommitNumber(1));
-        rig.submit(0, 2);
-        rig.report();
+        rig.commit(0, 2);
         until("the third is told", || rig.committer.announced() == CommitNumber(3));
     }
 }
@@ -432,11 +428,9 @@ fn numbers_and_the_clock_go_on_from_where_the_store_was() {
     let start = CommitPoint { number: CommitNumber(41), clock: Stamp(900) };
     let rig = Rig::starting(Durability::Fsync, start);
     assert_eq!(rig.committer.synced(), CommitNumber(41));
-    rig.submit(0, 1);
-    rig.report();
+    rig.commit(0, 1);
     assert_eq!(rig.store.point(), CommitPoint { number: CommitNumber(42), clock: Stamp(900) });
-    rig.submit(0, 1000);
-    rig.report();
+    rig.commit(0, 1000);
     assert_eq!(rig.store.point().clock, Stamp(1000));
 }
 
@@ -461,12 +455,7 @@ fn a_beat_tells_idle_from_busy_from_stuck() {
 
 #[test]
 fn a_panic_in_the_callback_ends_the_committer_visibly() {
-    let folder = tempfile::tempdir().unwrap();
-    let mark = Mark::create(&folder.path().join("MARK"), CommitPoint::default()).unwrap();
-    let store = Arc::new(MemoryStore::new());
-    let complete = |_: &[Completion]| panic!("a callback's own mistake");
-    let committer =
-        start_committer(store, Durability::Fsync, mark, CommitPoint::default(), complete);
+    let Rig { committer, .. } = &Rig::panicking(Durability::Fsync);
     committer.submit(submission(0, 1, 1));
     until("ended", || committer.beat() == Beat::Ended);
     committer.stop();
@@ -501,28 +490,25 @@ fn a_buffered_commit_is_carried_out_by_whoever_asks_and_synced_by_the_thread() {
 
 #[test]
 fn what_must_be_synced_or_is_large_or_would_wait_is_left_to_the_thread() {
+    let is_left = |rig: &Rig, submission| {
+        rig.committer.queue(submission);
+        rig.committer.commit_here();
+        rig.report();
+        !was_here(rig)
+    };
     let rig = Rig::new(Durability::Buffered);
     let mut hint = submission(0, 1, 1);
     hint.changes[0].space = Space::Hints;
     let mut large = submission(0, 2, 2);
     large.changes[0].value = Some(vec![0; HERE_BYTES_MAX].into());
     for left in [hint, large] {
-        rig.committer.queue(left);
-        rig.committer.commit_here();
-        rig.report();
-        assert!(!was_here(&rig));
+        assert!(is_left(&rig, left));
     }
     rig.store.busy.store(true, Ordering::SeqCst);
-    rig.committer.queue(submission(0, 3, 3));
-    rig.committer.commit_here();
-    rig.report();
-    assert!(!was_here(&rig));
+    assert!(is_left(&rig, submission(0, 3, 3)));
 
     let rig = Rig::new(Durability::Fsync);
-    rig.committer.queue(submission(0, 1, 1));
-    rig.committer.commit_here();
-    rig.report();
-    assert!(!was_here(&rig));
+    assert!(is_left(&rig, submission(0, 1, 1)));
 }
 
 #[test]
@@ -540,15 +526,7 @@ fn commits_here_and_on_the_thread_keep_the_order_of_each_source() {
             });
         }
     });
-    let mut through = [0; 4];
-    while through != [500; 4] {
-        for done in rig.report() {
-            let Completion::Done { source, through: now } = done else { panic!("{done:?}") };
-            let before = std::mem::replace(&mut through[source as usize], now);
-            assert!(before < now, "{source}: {before}, then {now}");
-        }
-    }
-    assert_eq!(rig.store.records().len(), 2000);
+    rig.assert_four_sources_in_order();
 }
 
 #[test]
@@ -568,13 +546,8 @@ fn a_write_that_fails_here_ends_the_committer() {
 
 #[test]
 fn a_panic_here_ends_the_committer_visibly() {
-    let folder = tempfile::tempdir().unwrap();
-    let mark = Mark::create(&folder.path().join("MARK"), CommitPoint::default()).unwrap();
-    let store = Arc::new(MemoryStore::default());
-    let complete = |_: &[Completion]| panic!("on purpose");
-    let start = CommitPoint::default();
-    let committer = start_committer(store, Durability::Buffered, mark, start, complete);
-    until_asleep(&committer);
+    let Rig { committer, .. } = &Rig::panicking(Durability::Buffered);
+    until_asleep(committer);
     committer.queue(submission(0, 1, 1));
     let here = std::panic::AssertUnwindSafe(|| committer.commit_here());
     assert!(std::panic::catch_unwind(here).is_err());

@@ -18,6 +18,16 @@ pub enum Durability {
     Buffered,
 }
 
+impl Durability {
+    /// The value of `storage.durability`.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Fsync => "fsync",
+            Self::Buffered => "buffered",
+        }
+    }
+}
+
 /// Why a store did not do what was asked.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {

@@ -23,8 +23,8 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes};
 
-use super::point::Secret;
-use crate::protocol::codec::{DecodeError, Reader, Write};
+use super::point::{Secret, seal, unseal};
+use crate::protocol::codec::{DecodeError, Write};
 use crate::protocol::feature::FeatureLevel;
 use crate::types::{Generation, NodeId, NodeName};
 
@@ -536,16 +536,16 @@ fn raise_generation(folder: &Path) -> Result<Generation, FolderError> {
     Ok(Generation(number))
 }
 
-fn encode_identity(id: NodeId, name: &NodeName, secret: Secret) -> Vec<u8> {
+fn encode_identity(id: NodeId, name: &NodeName, secret: Secret) -> Bytes {
     let mut out = vec![FILE_FORMAT];
     out.put_u128_le(id.0);
     Write::bytes(&mut out, name.as_str().as_bytes());
     out.put_u64_le(secret.0);
-    seal(out, IDENTITY)
+    seal(out, IDENTITY, None)
 }
 
 fn decode_identity(bytes: &Bytes) -> Result<(NodeId, NodeName, Secret), DecodeError> {
-    let mut reader = unseal(bytes, IDENTITY)?;
+    let mut reader = unseal(bytes, FILE_FORMAT, IDENTITY, None)?;
     let id = NodeId(reader.u128()?);
     let name = NodeName::new(&reader.text()?).map_err(|_| DecodeError::Malformed("node name"))?;
     let secret = reader.rest();
@@ -559,46 +559,17 @@ fn decode_identity(bytes: &Bytes) -> Result<(NodeId, NodeName, Secret), DecodeEr
     Ok((id, name, secret))
 }
 
-fn encode_generation(generation: Generation) -> Vec<u8> {
+fn encode_generation(generation: Generation) -> Bytes {
     let mut out = vec![FILE_FORMAT];
     out.put_u64_le(generation.0);
-    seal(out, GENERATION)
+    seal(out, GENERATION, None)
 }
 
 fn decode_generation(bytes: &Bytes) -> Result<Generation, DecodeError> {
-    let mut reader = unseal(bytes, GENERATION)?;
+    let mut reader = unseal(bytes, FILE_FORMAT, GENERATION, None)?;
     let generation = Generation(reader.u64()?);
     reader.end()?;
     Ok(generation)
-}
-
-/// Adds the checksum, which begins with the file's name.
-fn seal(mut body: Vec<u8>, file: &str) -> Vec<u8> {
-    let checksum = checksum(&body, file);
-    body.put_u32_le(checksum);
-    body
-}
-
-/// Checks and takes off the checksum and the format version.
-fn unseal(bytes: &Bytes, file: &str) -> Result<Reader, DecodeError> {
-    let body = bytes.len().checked_sub(4).ok_or(DecodeError::Truncated)?;
-    let expected = Reader::new(bytes.slice(body..)).u32()?;
-    let body = bytes.slice(..body);
-    if checksum(&body, file) != expected {
-        return Err(DecodeError::Checksum);
-    }
-    let mut reader = Reader::new(body);
-    match reader.u8()? {
-        FILE_FORMAT => Ok(reader),
-        other => Err(DecodeError::Version(other)),
-    }
-}
-
-fn checksum(body: &[u8], file: &str) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(file.as_bytes());
-    hasher.update(body);
-    hasher.finalize()
 }
 
 /// A small file's bytes; none if there is no such file.

@@ -111,7 +111,7 @@ fn an_older_format_is_taken_over() {
     let mut identity = vec![FILE_FORMAT];
     identity.put_u128_le(first.0);
     Write::bytes(&mut identity, b"node-0");
-    std::fs::write(folder.path().join(IDENTITY), seal(identity, IDENTITY)).unwrap();
+    std::fs::write(folder.path().join(IDENTITY), seal(identity, IDENTITY, None)).unwrap();
     for older in 1..FORMAT_VERSION {
         std::fs::write(&format, format!("{FORMAT_TEXT}{older}\n")).unwrap();
         let again = DataFolder::open(folder.path(), &name("node-0")).unwrap();

@@ -228,17 +228,18 @@ fn number(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
+/// The entries of a directory; none if it does not exist.
+pub(super) fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    match std::fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries?.map(|entry| Ok(entry?.path())).collect(),
+    }
+}
+
 /// The journals of an engine's folder, oldest first.
 fn journals(engine: &Path) -> Result<Vec<PathBuf>, JournalError> {
-    let failed = |error| failure("find", engine, error);
-    let entries = match std::fs::read_dir(engine) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(failed(error)),
-    };
     let mut found = Vec::new();
-    for entry in entries {
-        let path = entry.map_err(failed)?.path();
+    for path in entries(engine).map_err(|error| failure("find", engine, error))? {
         let id = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".jnl"));
         if let Some(Ok(id)) = id.map(str::parse::<u64>) {
             found.push((id, path));

@@ -15,11 +15,11 @@
 //! keyspace was whole on disk once. Their numbers say nothing: the engine begins at 1, or behind what it finds.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::journal::JournalError;
+use super::journal::{JournalError, entries};
 use super::loss::Loss;
 
 /// How many there are: the engine's own and ours.
@@ -37,7 +37,8 @@ const CURRENT_BYTES: usize = 8 + 16 + 1;
 pub(super) fn check(engine: &Path, is_marked: bool) -> Result<Option<Loss>, JournalError> {
     let damaged = |path: &Path, how| Loss::DamagedManifest { path: path.into(), how };
     let keyspaces = engine.join(FOLDER);
-    let folders = folders(&keyspaces)?;
+    let mut folders = entries(&keyspaces).map_err(|source| unreadable(&keyspaces, source))?;
+    folders.sort_unstable();
     if is_marked && folders.len() < KEYSPACES {
         return Ok(Some(damaged(&keyspaces, "are incomplete")));
     }
@@ -61,22 +62,6 @@ pub(super) fn check(engine: &Path, is_marked: bool) -> Result<Option<Loss>, Jour
         }
     }
     Ok(None)
-}
-
-/// What lies in the folder of the keyspaces, in order; nothing if there is none.
-fn folders(keyspaces: &Path) -> Result<Vec<PathBuf>, JournalError> {
-    let read = std::fs::read_dir(keyspaces).and_then(|entries| {
-        let paths = entries.map(|entry| entry.map(|entry| entry.path()));
-        paths.collect::<io::Result<Vec<PathBuf>>>()
-    });
-    match read {
-        Ok(mut folders) => {
-            folders.sort_unstable();
-            Ok(folders)
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(vec![]),
-        Err(source) => Err(unreadable(keyspaces, source)),
-    }
 }
 
 /// The version that a file `current` names, and its checksum.

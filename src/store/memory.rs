@@ -38,9 +38,8 @@ pub struct MemoryStore {
 #[derive(Clone, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent faults, any of which may be on")]
 struct Disk {
-    records: Map,
-    hints: Map,
-    meta: Map,
+    /// One for each space.
+    maps: [Map; 3],
     /// The batches that a power cut may take, oldest first.
     unsynced: Vec<Undo>,
     full: bool,
@@ -111,7 +110,7 @@ impl MemoryStore {
     /// How many keys a space has.
     #[must_use]
     pub fn len(&self, space: Space) -> usize {
-        self.disk().map(space).len()
+        self.disk().maps[space as usize].len()
     }
 
     /// Whether a space has no key.
@@ -143,7 +142,9 @@ impl MemoryStore {
     /// Flips one random bit of a stored value, behind everyone's back. False if there is none.
     pub fn flip_bit(&self, space: Space, key: &[u8], rng: &mut impl Rng) -> bool {
         let mut disk = self.disk();
-        let Some(value) = Arc::make_mut(disk.map_mut(space)).get_mut(key) else { return false };
+        let Some(value) = Arc::make_mut(&mut disk.maps[space as usize]).get_mut(key) else {
+            return false;
+        };
         if value.is_empty() {
             return false;
         }
@@ -167,25 +168,9 @@ impl MemoryStore {
 }
 
 impl Disk {
-    fn map(&self, space: Space) -> &Map {
-        match space {
-            Space::Records => &self.records,
-            Space::Hints => &self.hints,
-            Space::Meta => &self.meta,
-        }
-    }
-
-    fn map_mut(&mut self, space: Space) -> &mut Map {
-        match space {
-            Space::Records => &mut self.records,
-            Space::Hints => &mut self.hints,
-            Space::Meta => &mut self.meta,
-        }
-    }
-
     /// Sets a key and returns what it held.
     fn put(&mut self, space: Space, key: Bytes, value: Option<Bytes>) -> Option<Bytes> {
-        let map = Arc::make_mut(self.map_mut(space));
+        let map = Arc::make_mut(&mut self.maps[space as usize]);
         match value {
             Some(value) => map.insert(key, value),
             None => map.remove(&key),
@@ -225,7 +210,7 @@ impl Store for MemoryStore {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let disk = self.disk();
         disk.readable()?;
-        Ok(disk.map(space).get(key).cloned())
+        Ok(disk.maps[space as usize].get(key).cloned())
     }
 
     fn scan(
@@ -238,7 +223,7 @@ impl Store for MemoryStore {
         let disk = self.disk();
         disk.readable()?;
         let start = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
-        let entries = disk.map(space).range::<[u8], _>((start, Bound::Unbounded));
+        let entries = disk.maps[space as usize].range::<[u8], _>((start, Bound::Unbounded));
         let mut page = Page::default();
         let mut bytes = 0;
         for (key, value) in entries.take_while(|(key, _)| key.starts_with(prefix)) {

@@ -114,6 +114,36 @@ fn position(journal: &[u8], id: u64) -> usize {
     journal.windows(key.len()).position(|window| *window == *key).unwrap()
 }
 
+/// Flips bits of the journal at `offset` from the key of a submission. Returns the damaged journal.
+fn spoil(folder: &Path, id: u64, offset: isize, bits: u8) -> (PathBuf, Vec<u8>) {
+    let (path, mut bytes) = journal(folder);
+    let at = position(&bytes, id).checked_add_signed(offset).unwrap();
+    bytes[at] ^= bits;
+    fs::write(&path, &bytes).unwrap();
+    (path, bytes)
+}
+
+fn point(id: u64) -> CommitPoint {
+    CommitPoint { number: CommitNumber(id), clock: Stamp(id) }
+}
+
+fn set_mark(folder: &Path, id: u64) {
+    Mark::create(&folder.join("MARK"), point(id)).unwrap();
+}
+
+/// Writes batch `id` as the committer would when it has synced up to `synced`.
+fn commit_buffered(opened: &Opened, id: u64, synced: u64, value: Bytes) {
+    let batch = BatchPoint { point: point(id), synced: CommitNumber(synced) };
+    let record = Change { space: Space::Records, key: key(id), value: Some(value) };
+    let value = Some(batch.encode(opened.folder.secret()));
+    let point = Change { space: Space::Meta, key: COMMIT_KEY.into(), value };
+    opened.store.commit(&[record, point], Durability::Buffered).unwrap();
+}
+
+fn records(store: &FjallStore) -> usize {
+    store.scan(Space::Records, b"", b"", usize::MAX).unwrap().entries.len()
+}
+
 fn loss(folder: &Path) -> Loss {
     match reopen(folder) {
         Err(OpenError::Amnesia(amnesia)) => amnesia.loss,
@@ -124,8 +154,7 @@ fn loss(folder: &Path) -> Loss {
 
 fn recovered(folder: &Path) -> (u64, usize) {
     let opened = reopen(folder).unwrap();
-    let page = opened.store.scan(Space::Records, b"", b"", usize::MAX).unwrap();
-    (opened.recovered.number.0, page.entries.len())
+    (opened.recovered.number.0, records(&opened.store))
 }
 
 #[test]
@@ -134,8 +163,7 @@ fn what_was_acknowledged_is_there_after_a_kill_whatever_the_durability() {
         let node = Node::with(25, durability);
         let copy = node.killed();
         let opened = reopen(copy.path()).unwrap();
-        let point = CommitPoint { number: CommitNumber(25), clock: Stamp(25) };
-        assert_eq!(opened.recovered, point);
+        assert_eq!(opened.recovered, point(25));
         for id in 1..=25 {
             let found = opened.store.get(Space::Records, &key(id)).unwrap();
             assert_eq!(found.as_deref(), Some(&value(id)[..]));
@@ -180,11 +208,7 @@ fn a_torn_last_write_that_nobody_was_promised_is_dropped() {
     // The last commit's acknowledgement is taken back: its mark and its end.
     for torn in [bytes.len() - 1, bytes.len() - 20, position(&bytes, 8)] {
         let folder = node.killed();
-        Mark::create(
-            &folder.path().join("MARK"),
-            CommitPoint { number: CommitNumber(7), clock: Stamp(7) },
-        )
-        .unwrap();
+        set_mark(folder.path(), 7);
         fs::write(folder.path().join("engine").join(path.file_name().unwrap()), &bytes[..torn])
             .unwrap();
         assert_eq!(recovered(folder.path()), (7, 7), "torn at {torn} of {}", bytes.len());
@@ -196,12 +220,8 @@ fn a_torn_last_write_that_nobody_was_promised_is_dropped() {
 fn a_torn_last_write_that_looks_whole_is_set_aside_and_does_not_keep_the_node_down() {
     let node = Node::with(8, Durability::Fsync);
     let folder = node.killed();
-    let (path, mut bytes) = journal(folder.path());
-    let spoilt = position(&bytes, 8) + 40;
-    bytes[spoilt] ^= 0xff;
-    fs::write(&path, &bytes).unwrap();
-    let at = CommitPoint { number: CommitNumber(7), clock: Stamp(7) };
-    Mark::create(&folder.path().join("MARK"), at).unwrap();
+    let (_, bytes) = spoil(folder.path(), 8, 40, 0xff);
+    set_mark(folder.path(), 7);
     assert_eq!(recovered(folder.path()), (7, 7));
     let aside = fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap());
     let aside: Vec<_> =
@@ -216,12 +236,8 @@ fn damage_in_the_middle_of_the_journal_is_amnesia_even_before_the_mark_has_follo
     let node = Node::with(20, Durability::Fsync);
     for (offset, damage) in [(0, 0x40), (40, 0xff), (-20, 0xff)] {
         let folder = node.killed();
-        let low = CommitPoint { number: CommitNumber(3), clock: Stamp(3) };
-        Mark::create(&folder.path().join("MARK"), low).unwrap();
-        let (path, mut bytes) = journal(folder.path());
-        let spoilt = position(&bytes, 10).checked_add_signed(offset).unwrap();
-        bytes[spoilt] ^= damage;
-        fs::write(&path, &bytes).unwrap();
+        set_mark(folder.path(), 3);
+        let (path, bytes) = spoil(folder.path(), 10, offset, damage);
         let found = loss(folder.path());
         assert!(matches!(found, Loss::DamagedJournal { .. }), "{found}");
         assert_eq!(fs::read(&path).unwrap(), bytes, "the evidence was changed");
@@ -235,10 +251,7 @@ fn a_damaged_order_of_batches_is_noticed_although_their_checksums_fit() {
     // The sequence number's lowest and highest byte lie 29 and 22 bytes before the key.
     for (id, before, flip) in [(10, 29, 0x40), (10, 22, 0x01), (20, 22, 0x77)] {
         let folder = node.killed_later();
-        let (path, mut bytes) = journal(folder.path());
-        let spoilt = position(&bytes, id) - before;
-        bytes[spoilt] ^= flip;
-        fs::write(&path, &bytes).unwrap();
+        spoil(folder.path(), id, -before, flip);
         let found = loss(folder.path());
         assert!(matches!(found, Loss::DisorderedJournal { .. }), "{found}");
     }
@@ -250,11 +263,7 @@ fn what_looks_like_commits_in_a_value_does_not_make_a_torn_write_a_loss() {
     let fake = journal(Node::with(60, Durability::Fsync).killed().path()).1;
     let folder = Node::with(3, Durability::Fsync).killed();
     let opened = reopen(folder.path()).unwrap();
-    let point = CommitPoint { number: CommitNumber(4), clock: Stamp(4) };
-    let point = BatchPoint { point, synced: CommitNumber(3) }.encode(opened.folder.secret());
-    let record = Change { space: Space::Records, key: key(4), value: Some(fake.clone().into()) };
-    let point = Change { space: Space::Meta, key: COMMIT_KEY.into(), value: Some(point) };
-    opened.store.commit(&[record, point], Durability::Buffered).unwrap();
+    commit_buffered(&opened, 4, 3, fake.clone().into());
     drop(opened);
     let (path, bytes) = journal(folder.path());
     assert!(bytes.windows(fake.len()).any(|window| window == fake), "it lies there as it is");
@@ -268,11 +277,7 @@ fn a_hole_in_buffered_writes_is_no_amnesia_for_none_of_them_was_promised() {
     let opened = reopen(folder.path()).unwrap();
     // As the committer would before its first sync, however long that takes.
     for id in 1..=20 {
-        let point = CommitPoint { number: CommitNumber(id), clock: Stamp(id) };
-        let point = BatchPoint { point, synced: CommitNumber(0) }.encode(opened.folder.secret());
-        let record = Change { space: Space::Records, key: key(id), value: Some(value(id)) };
-        let point = Change { space: Space::Meta, key: COMMIT_KEY.into(), value: Some(point) };
-        opened.store.commit(&[record, point], Durability::Buffered).unwrap();
+        commit_buffered(&opened, id, 0, value(id));
     }
     drop(opened);
     let (path, mut bytes) = journal(folder.path());
@@ -386,15 +391,7 @@ const DAMAGES: [Damage; 4] = [
     (|folder| fs::remove_dir_all(folder.join("engine")).unwrap(), 0),
     (|folder| fs::remove_file(folder.join("MARK")).unwrap(), 12),
     (|folder| fs::write(folder.join("MARK"), [7; 9000]).unwrap(), 12),
-    (
-        |folder| {
-            let (path, mut bytes) = journal(folder);
-            let spoilt = position(&bytes, 6);
-            bytes[spoilt] ^= 0x40;
-            fs::write(&path, &bytes).unwrap();
-        },
-        0,
-    ),
+    (|folder| drop(spoil(folder, 6, 0, 0x40)), 0),
 ];
 
 #[test]
@@ -415,8 +412,7 @@ fn a_folder_that_lost_writes_goes_on_as_another_disk_with_what_is_left() {
         let (opened, loss) = open_anew(folder.path(), &name(), &OPTIONS, &begin).unwrap();
         assert!(loss.is_none(), "damage {at}: {loss:?}");
         assert_eq!((opened.folder.id(), opened.recovered), (NEXT, at_start));
-        let page = opened.store.scan(Space::Records, b"", b"", usize::MAX).unwrap();
-        assert_eq!(page.entries.len(), left, "damage {at}");
+        assert_eq!(records(&opened.store), left, "damage {at}");
     }
 }
 
@@ -426,11 +422,11 @@ fn a_folder_that_is_set_aside_keeps_its_records_and_goes_on_as_an_empty_disk() {
     let folder = node.killed_later();
     let aside = set_aside(reopen(folder.path()).unwrap()).unwrap();
     let kept = FjallStore::open(&aside, &OPTIONS).unwrap();
-    assert_eq!(kept.scan(Space::Records, b"", b"", usize::MAX).unwrap().entries.len(), 12);
+    assert_eq!(records(&kept), 12);
     let (opened, loss) = open_anew(folder.path(), &name(), &OPTIONS, &begin).unwrap();
     assert!(loss.is_some());
     assert_eq!(opened.folder.id(), NEXT);
-    assert!(opened.store.scan(Space::Records, b"", b"", usize::MAX).unwrap().entries.is_empty());
+    assert_eq!(records(&opened.store), 0);
 }
 
 #[test]

@@ -16,9 +16,9 @@ pub const COMMIT_KEY: &[u8] = b"commit";
 /// The layouts above.
 const FORMAT: u8 = 1;
 /// What the checksum of a point in a batch begins with.
-const IN_BATCH: &[u8] = b"coterie commit";
+const IN_BATCH: &str = "coterie commit";
 /// What the checksum of a point in the mark begins with.
-const IN_MARK: &[u8] = b"coterie mark";
+const IN_MARK: &str = "coterie mark";
 
 /// Bytes of an encoded [`CommitPoint`].
 pub(super) const POINT_BYTES: usize = 21;
@@ -54,7 +54,7 @@ impl CommitPoint {
 
     /// Reads a slot of the mark.
     pub(super) fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
-        let mut reader = unseal(bytes, IN_MARK, None)?;
+        let mut reader = unseal(bytes, FORMAT, IN_MARK, None)?;
         let point = Self::read(&mut reader)?;
         reader.end()?;
         Ok(point)
@@ -83,7 +83,7 @@ impl BatchPoint {
 
     /// Reads the value under [`COMMIT_KEY`].
     pub(super) fn decode(bytes: &Bytes, secret: Secret) -> Result<Self, DecodeError> {
-        let mut reader = unseal(bytes, IN_BATCH, Some(secret))?;
+        let mut reader = unseal(bytes, FORMAT, IN_BATCH, Some(secret))?;
         let point = CommitPoint::read(&mut reader)?;
         let synced = CommitNumber(reader.u64()?);
         reader.end()?;
@@ -91,14 +91,20 @@ impl BatchPoint {
     }
 }
 
-fn seal(mut body: Vec<u8>, place: &[u8], secret: Option<Secret>) -> Bytes {
+/// Adds a checksum that begins with `place`, what the bytes are written for.
+pub(super) fn seal(mut body: Vec<u8>, place: &str, secret: Option<Secret>) -> Bytes {
     let checksum = checksum(place, secret, &body);
     body.put_u32_le(checksum);
     body.into()
 }
 
 /// Checks the checksum and the format; what is left are the fields.
-fn unseal(bytes: &Bytes, place: &[u8], secret: Option<Secret>) -> Result<Reader, DecodeError> {
+pub(super) fn unseal(
+    bytes: &Bytes,
+    format: u8,
+    place: &str,
+    secret: Option<Secret>,
+) -> Result<Reader, DecodeError> {
     let end = bytes.len().checked_sub(4).ok_or(DecodeError::Truncated)?;
     let expected = Reader::new(bytes.slice(end..)).u32()?;
     let body = bytes.slice(..end);
@@ -107,14 +113,14 @@ fn unseal(bytes: &Bytes, place: &[u8], secret: Option<Secret>) -> Result<Reader,
     }
     let mut reader = Reader::new(body);
     match reader.u8()? {
-        FORMAT => Ok(reader),
+        found if found == format => Ok(reader),
         other => Err(DecodeError::Version(other)),
     }
 }
 
-fn checksum(place: &[u8], secret: Option<Secret>, body: &[u8]) -> u32 {
+fn checksum(place: &str, secret: Option<Secret>, body: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(place);
+    hasher.update(place.as_bytes());
     // The folders of older builds have none.
     if let Some(Secret(secret @ 1..)) = secret {
         hasher.update(&secret.to_le_bytes());

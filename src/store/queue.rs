@@ -190,15 +190,10 @@ impl Shared {
     pub fn keep_mark(&self, mut mark: Mark) {
         let mut task = lock(&self.mark);
         loop {
-            while task.due.number <= mark.at().number && !task.stop {
-                task = self.mark_work.wait(task).unwrap_or_else(PoisonError::into_inner);
-            }
-            let before = Instant::now();
-            while !task.stop && before.elapsed() < MARK_AFTER {
-                let left = MARK_AFTER.saturating_sub(before.elapsed());
-                let woken = self.mark_work.wait_timeout(task, left);
-                task = woken.unwrap_or_else(PoisonError::into_inner).0;
-            }
+            let idle = |task: &mut MarkTask| task.due.number <= mark.at().number && !task.stop;
+            task = self.mark_work.wait_while(task, idle).unwrap_or_else(PoisonError::into_inner);
+            let woken = self.mark_work.wait_timeout_while(task, MARK_AFTER, |task| !task.stop);
+            task = woken.unwrap_or_else(PoisonError::into_inner).0;
             let (point, stop) = (task.due, task.stop);
             drop(task);
             if point.number > mark.at().number

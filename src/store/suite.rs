@@ -24,18 +24,16 @@ trait Engine {
     fn reopen(&mut self);
 }
 
-struct Memory(MemoryStore);
-
-impl Engine for Memory {
+impl Engine for MemoryStore {
     const CASES: u32 = 256;
     fn new() -> Self {
-        Self(MemoryStore::new())
+        Self::default()
     }
     fn store(&self) -> &dyn Store {
-        &self.0
+        self
     }
     fn reopen(&mut self) {
-        self.0.crash_kill();
+        self.crash_kill();
     }
 }
 
@@ -44,17 +42,13 @@ struct Fjall {
     store: Option<FjallStore>,
 }
 
-impl Fjall {
-    fn options() -> StoreOptions {
-        StoreOptions { cache_bytes: 1 << 20, min_free: 0 }
-    }
-}
+const OPTIONS: StoreOptions = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
 
 impl Engine for Fjall {
     const CASES: u32 = 12;
     fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let store = FjallStore::open(folder.path(), &Self::options()).unwrap();
+        let store = FjallStore::open(folder.path(), &OPTIONS).unwrap();
         Self { folder, store: Some(store) }
     }
     fn store(&self) -> &dyn Store {
@@ -62,7 +56,7 @@ impl Engine for Fjall {
     }
     fn reopen(&mut self) {
         self.store = None;
-        self.store = Some(FjallStore::open(self.folder.path(), &Self::options()).unwrap());
+        self.store = Some(FjallStore::open(self.folder.path(), &OPTIONS).unwrap());
     }
 }
 
@@ -323,10 +317,7 @@ fn check_scan(store: &dyn Store, model: &Model, step: (usize, &[u8], &[u8], usiz
     assert_eq!(page.done, count == expected.len());
     assert_eq!(page.entries.len(), count);
     for ((key, value), (key_expected, value_expected)) in page.entries.iter().zip(expected) {
-        assert_eq!(
-            (key, value),
-            (&Bytes::from(key_expected.clone()), &Bytes::from(value_expected.clone()))
-        );
+        assert_eq!((&key[..], &value[..]), (&key_expected[..], &value_expected[..]));
     }
 }
 
@@ -376,7 +367,7 @@ fn random_histories_are_those_of_a_naive_model<E: Engine>() {
 macro_rules! suite {
     ($($claim:ident)*) => {
         mod memory {
-            $(#[test] fn $claim() { super::$claim::<super::Memory>(); })*
+            $(#[test] fn $claim() { super::$claim::<super::MemoryStore>(); })*
         }
         mod fjall {
             $(#[test] fn $claim() { super::$claim::<super::Fjall>(); })*

@@ -3,6 +3,7 @@
 //!
 //! Source: <https://opentelemetry.io/docs/specs/otel/metrics/data-model/>.
 
+use std::mem::replace;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
@@ -101,11 +102,7 @@ fn histogram(sample: &Sample, span: Span) -> Option<HistogramDataPoint> {
     };
     // Each bucket alone, where a page has all up to a bound.
     let up_to_each = up_to.iter().map(|(_, up_to)| *up_to).chain([*count]);
-    let bucket_counts = up_to_each.scan(0, |before, up_to| {
-        let own = up_to - *before;
-        *before = up_to;
-        Some(own)
-    });
+    let bucket_counts = up_to_each.scan(0, |before, up_to| Some(up_to - replace(before, up_to)));
     Some(HistogramDataPoint {
         attributes: attributes(&sample.labels),
         start_time_unix_nano: span.since,

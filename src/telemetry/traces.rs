@@ -77,20 +77,17 @@ impl Traces {
         let tracer = self.0.as_ref()?;
         let mut builder = tracer.span_builder(name).with_kind(kind);
         builder.start_time = at;
-        let mut before = Context::new();
-        match origin {
-            Origin::Root => {}
-            Origin::Called(Caller { context, state }) => {
-                before = before.with_remote_span_context(remote(context, state));
-            }
-            Origin::Within(parent) => {
-                before = before.with_remote_span_context(remote(parent, TraceState::default()));
-            }
+        let below = |parent, state| Context::new().with_remote_span_context(remote(parent, state));
+        let before = match origin {
+            Origin::Root => Context::new(),
+            Origin::Called(Caller { context, state }) => below(context, state),
+            Origin::Within(parent) => below(parent, TraceState::default()),
             Origin::After(cause) => {
                 let cause = remote(cause, TraceState::default());
                 builder = builder.with_links(vec![Link::new(cause, Vec::new(), 0)]);
+                Context::new()
             }
-        }
+        };
         Some(OpenSpan(builder.start_with_context(tracer, &before)))
     }
 }
