@@ -49,7 +49,7 @@ impl Worker {
             }
             DataMessage::Round(message) => {
                 self.with_gc(|gc, data, cx| {
-                    gc.on_peer_message(sender, partition, message, data, cx)
+                    gc.on_peer_message(sender, partition, message, data, cx);
                 });
             }
             DataMessage::ReadReply(call, round, answer) => {
@@ -79,7 +79,7 @@ impl Worker {
             }
             DataMessage::SyncReply(call, answer) => match answered(call) {
                 Some(Purpose::Sync { session }) => {
-                    anti_entropy.on_reply(session, answer, trees, cx)
+                    anti_entropy.on_reply(session, answer, trees, cx);
                 }
                 Some(Purpose::Rebuild(id)) => self.rebuild.records.on_reply(id, from, answer, cx),
                 _ => {}
