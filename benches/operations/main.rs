@@ -13,6 +13,9 @@
 #[path = "../../tests/processes/cluster.rs"]
 mod cluster;
 #[allow(dead_code)]
+#[path = "../../tests/common/mod.rs"]
+mod common;
+#[allow(dead_code)]
 #[path = "../../tests/processes/process.rs"]
 mod process;
 #[allow(dead_code)]
