@@ -18,6 +18,9 @@ mod changes;
 #[path = "../processes/cluster.rs"]
 #[expect(dead_code, reason = "shared with the tests of processes, which use the rest")]
 mod cluster;
+#[path = "../common/mod.rs"]
+#[expect(dead_code, reason = "shared with the tests of processes, which use the rest")]
+mod common;
 mod coverage;
 mod first_steps;
 mod help;
