@@ -151,7 +151,7 @@ impl Forwarder {
         }
     }
 
-    pub fn awaits_session(&self, node: NodeId, lane: u16) -> bool {
+    pub fn is_opening_session(&self, node: NodeId, lane: u16) -> bool {
         self.outbound.is_requested((node, lane))
     }
 
@@ -375,7 +375,7 @@ fn better_coordinators(partition: Partition, key: &Key, cx: &mut Context) -> Vec
     let Some(route) = cx.env.route(partition) else { return vec![] };
     let (me, env, peers) = (route.view.me, &cx.env, &cx.rpc.peers);
     let in_sync =
-        route.own.is_some() && !cx.is_rebuilding(partition, key) && !cx.awaits_gc_state(partition);
+        route.own.is_some() && !cx.is_rebuilding(partition, key) && !cx.lacks_gc_state(partition);
     let is_clock_off = env.conditions.clock_suspect || env.expiry_clock().has_stepped(env.now);
     if in_sync && !is_clock_off && !cx.store.is_backlogged(env) {
         return vec![];
@@ -396,7 +396,7 @@ fn can_coordinate(partition: Partition, write: &ClientWrite, cx: &mut Context) -
         && cx.env.key_belongs_to(partition, &write.key)
         && cx.env.now.mono < write.deadline
         && !cx.store.is_backlogged(&cx.env)
-        && !cx.awaits_gc_state(partition)
+        && !cx.lacks_gc_state(partition)
         && (!cx.is_rebuilding(partition, &write.key)
             || better_coordinators(partition, &write.key, cx).is_empty())
 }

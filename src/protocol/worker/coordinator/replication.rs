@@ -274,7 +274,7 @@ impl Replication {
             self.mark_stale(ask, &mut cx.env);
             self.send(ask, cx);
         } else {
-            self.await_view(ask, cx);
+            self.wait_for_view(ask, cx);
         }
     }
 
@@ -293,7 +293,7 @@ impl Replication {
             cx.env.arm(due, Timer::RetryReplica(self.plan.op, ask));
             self.mark_stale(ask, &mut cx.env);
         } else if is_awaited && !wanted.contains(view.live().len() - 1) {
-            self.await_view(ask, cx);
+            self.wait_for_view(ask, cx);
         } else {
             self.on_failed(ask, cx);
         }
@@ -301,7 +301,7 @@ impl Replication {
 
     /// Once this node has caught up with the replica's view, the replica either accepts the record
     /// or is not needed.
-    fn await_view(&mut self, ask: usize, cx: &mut Context) {
+    fn wait_for_view(&mut self, ask: usize, cx: &mut Context) {
         if self.acks[ask].overdue {
             return self.on_failed(ask, cx);
         }

@@ -86,7 +86,7 @@ impl Coordinator {
         if cx.store.is_backlogged(&cx.env) {
             return origin.reject(Reason::Overloaded, &mut cx.env);
         }
-        if cx.awaits_gc_state(partition) {
+        if cx.lacks_gc_state(partition) {
             cx.ask_members_for_gc_state(partition);
             return origin.reject(Reason::RoundsUnknown, &mut cx.env);
         }

@@ -188,7 +188,7 @@ impl Worker {
             if cx.store.is_durable(id) || cx.env.has(Defect::AckEqualMergeEarly) {
                 return self.notify(waiter, Some(id), true);
             }
-            return cx.store.await_durable(id, waiter);
+            return cx.store.add_waiter(id, waiter);
         };
         self.hints.on_change(id, update.hint, cx);
         let value = update.stored.clone();

@@ -165,7 +165,7 @@ impl HintedHandoff {
     }
 
     pub fn on_replay_timer(&mut self, target: &NodeName, cx: &mut Context) {
-        let is_needed = self.ledger.has_hints(target) || self.transfer.awaits(target);
+        let is_needed = self.ledger.has_hints(target) || self.transfer.waits_for(target);
         let starts = is_needed && self.can_replay(target, cx);
         let Some(replay) = self.replays.get_mut(target).filter(|it| it.is_waiting()) else {
             return;
@@ -223,7 +223,7 @@ impl HintedHandoff {
     fn can_replay(&self, target: &NodeName, cx: &Context) -> bool {
         cx.env.view().is_some_and(|view| {
             view.ids.get(target).is_some_and(|&node| cx.rpc.peers.is_reachable(node))
-                || self.transfer.awaits(target)
+                || self.transfer.waits_for(target)
                 || view.versions_of(target).is_empty()
                 || view.is_removed(target)
         })
@@ -269,7 +269,7 @@ impl HintedHandoff {
     /// Schedules the passes that the transfer still waits for, and returns their number.
     pub fn continue_transfer(&mut self, cx: &mut Context) -> u64 {
         let mut targets = self.targets();
-        targets.retain(|target| self.transfer.awaits(target));
+        targets.retain(|target| self.transfer.waits_for(target));
         for target in &targets {
             self.schedule(target, cx);
         }

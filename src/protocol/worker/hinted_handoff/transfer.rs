@@ -38,7 +38,7 @@ impl HintTransfer {
     }
 
     /// Whether the transfer waits for a pass over the hints for `target`.
-    pub fn awaits(&self, target: &NodeName) -> bool {
+    pub fn waits_for(&self, target: &NodeName) -> bool {
         self.done.as_ref().is_some_and(|done| !done.contains(target))
     }
 

@@ -69,7 +69,7 @@ impl PartitionRebuild {
         }
         match unmerged(partition, cx) {
             Some(nodes) if nodes.is_empty() => self.complete(partition, sync, trees, cx),
-            Some(_) if cx.awaits_gc_state(partition) => {}
+            Some(_) if cx.lacks_gc_state(partition) => {}
             Some(nodes) => {
                 for node in nodes.into_iter().flatten() {
                     sync.request(Goal::Rebuild(partition), node, cx);

@@ -25,7 +25,7 @@ enum DiskOrigin {
 impl Context {
     /// Whether a record of `round` may be stored, in the local replica or as a hint.
     pub fn accepts(&self, partition: Partition, key: &Key, hint: bool, round: RoundNumber) -> bool {
-        if self.gc.is_late(partition) || self.awaits_gc_state(partition) {
+        if self.gc.is_late(partition) || self.lacks_gc_state(partition) {
             return false;
         }
         if hint {
@@ -67,7 +67,7 @@ impl Context {
 
     /// Whether this disk is new or has forgotten the partition's GC state, and has yet to learn it
     /// from a peer. Until then it accepts nothing for the partition.
-    pub fn awaits_gc_state(&self, partition: Partition) -> bool {
+    pub fn lacks_gc_state(&self, partition: Partition) -> bool {
         let lacks = match self.disk_origin() {
             DiskOrigin::Existing => self.losses.has_forgotten_rounds(partition),
             DiskOrigin::Empty => self.gc.get(partition).is_none(),
@@ -104,7 +104,7 @@ impl Context {
         let is_behind = self.gc.is_late(partition)
             || self.losses.has_forgotten_rounds(partition) && !self.has_learned_gc_state(partition)
             || has_forgotten && self.losses.is_lost(partition);
-        !self.awaits_gc_state(partition) && !is_behind
+        !self.lacks_gc_state(partition) && !is_behind
     }
 
     /// False for a message that would teach this node its GC state, if the sender has not been
@@ -118,7 +118,7 @@ impl Context {
         let teaches = match message {
             // This node asked about every partition that the reply names.
             DataMessage::Round(RoundMessage::There(_)) => true,
-            DataMessage::Round(_) => self.awaits_gc_state(partition),
+            DataMessage::Round(_) => self.lacks_gc_state(partition),
             _ => false,
         };
         sender.confirmed || !teaches
@@ -164,7 +164,7 @@ impl Context {
 
     /// Asks a node that sent data for the GC state, if this node still awaits it.
     pub fn ask_sender_for_gc_state(&mut self, from: NodeId, partition: Partition) {
-        if self.awaits_gc_state(partition) {
+        if self.lacks_gc_state(partition) {
             self.ask_for_gc_state(from, vec![partition]);
         }
     }

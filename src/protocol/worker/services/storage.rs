@@ -307,7 +307,7 @@ impl Storage {
     }
 
     /// Adds a waiter to the newest pending commit of a loaded record.
-    pub fn await_durable(&mut self, id: &RecordId, waiter: Waiter) {
+    pub fn add_waiter(&mut self, id: &RecordId, waiter: Waiter) {
         if let Some(at) = self.loaded(id).and_then(|loaded| self.position(loaded.last_commit)) {
             self.commits[at].1.waiters.push(waiter);
         }

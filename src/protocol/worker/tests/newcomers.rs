@@ -236,10 +236,10 @@ fn a_newcomer_is_not_told_by_a_disk_that_may_have_been_set_back() {
     let (mut cluster, partition) = joined_alone();
     cluster.unconfirmed = true;
     cluster.tell(3, partition, 4, 4);
-    assert!(cluster.workers[3].cx.awaits_gc_state(partition));
+    assert!(cluster.workers[3].cx.lacks_gc_state(partition));
     cluster.unconfirmed = false;
     cluster.tell(3, partition, 4, 4);
-    assert!(!cluster.workers[3].cx.awaits_gc_state(partition));
+    assert!(!cluster.workers[3].cx.lacks_gc_state(partition));
 }
 
 /// After a restart it could be told of a later round, and would take what it holds for what is of that.
@@ -248,10 +248,10 @@ fn a_newcomer_takes_nothing_before_it_durably_knows_where_the_rounds_are() {
     let (mut cluster, partition) = joined_alone();
     cluster.nodes[3].refuses = true;
     cluster.tell(3, partition, 4, 4);
-    assert!(cluster.workers[3].cx.awaits_gc_state(partition));
+    assert!(cluster.workers[3].cx.lacks_gc_state(partition));
     cluster.nodes[3].refuses = false;
     cluster.tell(3, partition, 4, 4);
-    assert!(!cluster.workers[3].cx.awaits_gc_state(partition));
+    assert!(!cluster.workers[3].cx.lacks_gc_state(partition));
 }
 
 /// All had opened the round when it was told of it. What it was brought it does not know any more after a restart.
@@ -457,5 +457,5 @@ fn a_disk_that_was_set_back_hears_of_the_rounds_before_it_is_a_home() {
     // It knows them for good, also where it had missed none.
     cluster.kill_all(0..4);
     cluster.restart(2);
-    assert!((0..64).all(|partition| !cluster.workers[2].cx.awaits_gc_state(Partition(partition))));
+    assert!((0..64).all(|partition| !cluster.workers[2].cx.lacks_gc_state(Partition(partition))));
 }

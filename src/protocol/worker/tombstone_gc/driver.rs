@@ -81,7 +81,7 @@ impl Driver {
             let is_eligible = |partition| {
                 let is_unsettled = is_ring_changing(cx) || cx.is_any_rebuilding(partition);
                 (!is_unsettled || self.abandoned.contains(&partition))
-                    && !cx.awaits_gc_state(partition)
+                    && !cx.lacks_gc_state(partition)
                     && !self.rounds.contains_key(&partition)
                     && is_driver(partition, cx)
             };
@@ -105,7 +105,7 @@ impl Driver {
     /// A replica waits for the next round, because only some members opened round `number`. Its
     /// driver may no longer be a replica, so an empty round starts here unless one is running.
     pub fn on_round_wanted(&mut self, partition: Partition, number: RoundNumber, cx: &mut Context) {
-        let may_drive = is_driver(partition, cx) && !cx.awaits_gc_state(partition);
+        let may_drive = is_driver(partition, cx) && !cx.lacks_gc_state(partition);
         let is_needed = number > cx.gc.closed(partition) && !self.is_driving(partition);
         // `ROUNDS_MAX` does not apply: those rounds may wait for a ring change that waits for this.
         if may_drive && is_needed && all_reachable(cx) {

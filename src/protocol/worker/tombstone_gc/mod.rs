@@ -344,7 +344,7 @@ impl TombstoneGc {
     }
 
     fn can_learn(&self, partition: Partition, cx: &Context) -> bool {
-        cx.awaits_gc_state(partition) && !self.participant.is_busy(partition, cx)
+        cx.lacks_gc_state(partition) && !self.participant.is_busy(partition, cx)
     }
 
     /// If this node awaits the GC state, learns that round `number` may be open and that round

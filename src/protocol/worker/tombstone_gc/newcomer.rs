@@ -3,7 +3,7 @@
 //! Rounds have closed without a newcomer, and another may be about to. Catch-up works only while
 //! the replicas remember those rounds' cuts. So a newcomer coordinates no write and stores no
 //! record or hint of a partition until a member has told it the GC state
-//! ([`Context::awaits_gc_state`]). It asks the replicas as soon as it reaches them, and any node
+//! ([`Context::lacks_gc_state`]). It asks the replicas as soon as it reaches them, and any node
 //! that sends it data. A member that lacks the state itself says so. If every member does, the
 //! newcomer starts from round zero.
 //!
@@ -36,7 +36,7 @@ impl StateQueries {
         let Some(view) = cx.env.view().cloned() else { return };
         let owned = (0..view.partitions()).map(Partition).filter(|&it| cx.env.owns(it));
         let unknown: Vec<_> =
-            owned.filter(|&it| cx.awaits_gc_state(it) && view.is_home(it)).collect();
+            owned.filter(|&it| cx.lacks_gc_state(it) && view.is_home(it)).collect();
         // A joining node asks about thousands of partitions, so each lane shares one message.
         let mut queries: BTreeMap<(NodeId, u16), Vec<Partition>> = BTreeMap::new();
         for &partition in &unknown {

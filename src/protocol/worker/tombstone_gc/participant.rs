@@ -109,7 +109,7 @@ impl Participant {
         if self.is_busy(partition, cx) || !is_replica && data.has_leftovers(partition) {
             return None;
         }
-        if cx.awaits_gc_state(partition) {
+        if cx.lacks_gc_state(partition) {
             cx.ask_sender_for_gc_state(from, partition);
             return None;
         }
@@ -159,7 +159,7 @@ impl Participant {
                 }
             }
             // The replica that opened the round was quarantined, so this node will never drain it.
-            Verdict::Behind if !cx.awaits_gc_state(partition) => request.reply_with_state(cx),
+            Verdict::Behind if !cx.lacks_gc_state(partition) => request.reply_with_state(cx),
             Verdict::CloseFirst | Verdict::Behind | Verdict::Late => {}
         }
     }
