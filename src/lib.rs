@@ -4,6 +4,7 @@
 //!     cli, main              flags, printing, exit codes
 //!     harness                local cluster launcher, load generator, bench and demo
 //!     node                   wires everything: start, shutdown, background drivers
+//!     backup                 the backup format; backup, salvage and restore
 //!     api · http · client    gRPC services · admin HTTP · the Rust client
 //!     gossip · peers · store drivers: UDP and foca, streams between nodes, fjall
 //!     config · telemetry     settings · logs; traces and metrics for a collector
@@ -17,6 +18,7 @@
 //! Imports point downwards only. `ARCHITECTURE.md` is the map.
 
 pub mod api;
+mod backup;
 pub mod cli;
 pub mod client;
 pub mod config;

@@ -11,7 +11,7 @@ const LAYERS: &[&[&str]] = &[
     &["protocol"],
     &["metrics", "health"],
     &["store", "peers", "gossip", "sim", "api", "http", "telemetry", "client", "config"],
-    &["node", "term"],
+    &["node", "term", "backup"],
     &["harness"],
     &["cli"],
     &["main"],

@@ -22,6 +22,7 @@ mod process;
 #[path = "../../tests/processes/turn.rs"]
 mod turn;
 
+mod backup;
 mod goals;
 mod load;
 mod records;
@@ -66,6 +67,8 @@ enum Part {
     Hints,
     /// Grow from three nodes to six and back under load, killing one node during each change
     Ring,
+    /// Compare backup with export and restore with import, with 100,000 and a million records
+    Backup,
 }
 
 // The load runs on the worker thread, because starting and killing processes blocks this one.
@@ -77,6 +80,7 @@ async fn main() -> ExitCode {
         match part {
             Part::Rebuild => repair::start_and_rebuild(&mut goals).await,
             Part::Hints => repair::hints(&mut goals).await,
+            Part::Backup => backup::backup_and_restore(args.value_bytes, &mut goals).await,
             Part::Ring => {
                 let records = Records { count: args.records, value_bytes: args.value_bytes };
                 ring::grow_and_shrink(records, args.rate, args.timeline, &mut goals).await;

@@ -16,6 +16,7 @@
 
 mod address_book;
 mod args;
+mod backup;
 mod balance;
 mod bench;
 mod can_restart;
@@ -32,6 +33,7 @@ mod nodes;
 mod orders;
 mod plan;
 mod repair;
+mod restore;
 mod ring;
 mod runtime;
 mod scan;
@@ -90,6 +92,8 @@ enum Command {
     Scan(scan::ScanArgs),
     Import(transfer::ImportArgs),
     Export(transfer::ExportArgs),
+    Backup(backup::BackupArgs),
+    Restore(restore::RestoreArgs),
     Status(status::StatusArgs),
     Members(status::MembersArgs),
     Ring(ring::RingArgs),
@@ -154,6 +158,8 @@ fn run(cli: Cli) -> anyhow::Result<Exit> {
         Command::Scan(args) => on_one_thread(scan::scan(args)),
         Command::Import(args) => on_one_thread(transfer::import(args)),
         Command::Export(args) => on_one_thread(transfer::export(args)),
+        Command::Backup(args) => on_one_thread(backup::backup(args)),
+        Command::Restore(args) => on_one_thread(restore::restore(args)),
         Command::Status(args) => on_one_thread(status::status(args)),
         Command::Members(args) => on_one_thread(status::members(args)),
         Command::Ring(args) => on_one_thread(ring::ring(args)),

@@ -14,6 +14,7 @@
 // The snapshots contain fixed ports, so each cluster needs a loopback address of its own.
 #![cfg(target_os = "linux")]
 
+mod backup;
 mod changes;
 #[path = "../processes/cluster.rs"]
 #[expect(dead_code, reason = "shared with the tests of processes, which use the rest")]

@@ -1,0 +1,112 @@
+//! Finds data in a cluster that is not in a backup.
+//!
+//! A cluster that holds only part of the backup is safe to restore into: an earlier restore was
+//! interrupted. The scan and the backup both ascend by ranges of the key hash, whatever their
+//! numbers of partitions. The comparison therefore holds hashes of about one partition at a time.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use tokio::sync::mpsc;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::entry::{Entry, Value};
+use super::online::FullScan;
+use super::reader::Backup;
+use crate::client::Client;
+use crate::types::{Key, Partition};
+
+/// The part of a backup around the position of a scan.
+struct Window {
+    batches: mpsc::Receiver<anyhow::Result<Vec<Entry>>>,
+    backup_partitions: u16,
+    cluster_partitions: u16,
+    /// The backup's partition of the last entry that was read.
+    reached: Option<Partition>,
+    /// The cluster's partition and the fingerprint of each value.
+    values: BTreeSet<(Partition, u64)>,
+}
+
+/// Returns the first key with a value that the backup lacks. `progress` receives the partitions
+/// that are done.
+pub async fn find_other_data(
+    client: &Client,
+    cluster_partitions: u16,
+    backup: &Backup,
+    patience: Duration,
+    mut progress: impl FnMut(u32),
+) -> anyhow::Result<Option<Key>> {
+    let mut scan = FullScan::new(client, &[], patience);
+    let mut window = Window::new(backup, cluster_partitions);
+    while let Some(page) = scan.next().await.context("cannot check that the cluster is empty")? {
+        for entry in page.entries {
+            let entry = Entry::of_scan(entry)?;
+            if !window.contains(&entry).await? {
+                return Ok(Some(entry.key));
+            }
+        }
+        progress(page.partitions_done);
+    }
+    Ok(None)
+}
+
+impl Window {
+    fn new(backup: &Backup, cluster_partitions: u16) -> Self {
+        Self {
+            batches: backup.batches(),
+            backup_partitions: backup.manifest().source.partitions,
+            cluster_partitions,
+            reached: None,
+            values: BTreeSet::new(),
+        }
+    }
+
+    /// Whether the backup has every value of `entry`. Entries must come in the cluster's order.
+    async fn contains(&mut self, entry: &Entry) -> anyhow::Result<bool> {
+        let partition = entry.key.partition(self.cluster_partitions);
+        while self.reached <= Some(entry.key.partition(self.backup_partitions))
+            && let Some(batch) = self.batches.recv().await
+        {
+            for Entry { key, values } in batch? {
+                self.reached = Some(key.partition(self.backup_partitions));
+                let place = key.partition(self.cluster_partitions);
+                self.values.extend(values.iter().map(|value| (place, fingerprint(&key, value))));
+            }
+            self.values = self.values.split_off(&(partition, 0));
+        }
+        let is_known = |value| self.values.contains(&(partition, fingerprint(&entry.key, value)));
+        Ok(entry.values.iter().all(is_known))
+    }
+}
+
+/// Covers whether the value expires, but not when: a restore shifts the expiry slightly.
+fn fingerprint(key: &Key, value: &Value) -> u64 {
+    xxh3_64_with_seed(&value.bytes, key.hash()) ^ u64::from(value.expires_ms.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::format_tests::{PARTITIONS, entries, write};
+
+    #[tokio::test]
+    async fn a_backup_is_recognized_with_any_number_of_partitions() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut entries = entries(5_000, 10);
+        write(dir.path(), &entries);
+        let backup = Backup::open(dir.path()).unwrap();
+        for partitions in [1, 7, PARTITIONS, 4_096] {
+            entries.sort_by_key(|entry| (entry.key.partition(partitions), entry.key.clone()));
+            let (mut window, mut held_max) = (Window::new(&backup, partitions), 0);
+            for entry in entries.iter().step_by(3) {
+                assert!(window.contains(entry).await.unwrap(), "{entry:?} of {partitions}");
+                let mut changed = entry.clone();
+                changed.values.push(Value::new("other".into(), 0));
+                assert!(!window.contains(&changed).await.unwrap());
+                held_max = held_max.max(window.values.len());
+            }
+            assert!(partitions < PARTITIONS || held_max < 1_000, "{held_max}");
+        }
+    }
+}

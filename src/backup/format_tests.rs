@@ -1,0 +1,191 @@
+//! Tests of the writer and the reader together.
+
+use std::fs;
+use std::path::Path;
+
+use rand::rngs::ChaCha8Rng;
+use rand::{Rng as _, SeedableRng as _};
+
+use super::entry::{Entry, Value};
+use super::manifest::{self, Incomplete, MANIFEST, Manifest, Method, Source};
+use super::reader::Backup;
+use super::writer::Writer;
+use crate::types::Key;
+
+pub(super) const PARTITIONS: u16 = 64;
+
+pub(super) fn source(node_id: &str) -> Source {
+    Source {
+        method: Method::Online,
+        cluster_name: "test".to_owned(),
+        cluster_id: "1".to_owned(),
+        partitions: PARTITIONS,
+        node_ids: vec![node_id.to_owned()],
+    }
+}
+
+/// Entries in backup order, with binary keys, random values, and some siblings and expiries.
+pub(super) fn entries(count: u32, value_bytes: usize) -> Vec<Entry> {
+    let mut random = ChaCha8Rng::seed_from_u64(1);
+    let entry = |number: u32| {
+        let mut bytes = vec![0; value_bytes];
+        random.fill_bytes(&mut bytes);
+        let mut values = vec![Value::new(bytes.into(), (number % 3).into())];
+        values.extend(number.is_multiple_of(10).then(|| Value::new("".into(), u64::MAX)));
+        Entry { key: Key::new(number.to_le_bytes().to_vec()).unwrap(), values }
+    };
+    let mut entries: Vec<Entry> = (0..count).map(entry).collect();
+    entries.sort_by_key(|entry| (entry.key.partition(PARTITIONS), entry.key.clone()));
+    entries
+}
+
+/// Adds entries from `first` on, with the number of added entries as the position.
+fn add(writer: &mut Writer, entries: &[Entry], first: usize) {
+    for (index, entry) in entries.iter().enumerate().skip(first) {
+        writer.add(entry).unwrap();
+        writer.advance(&(index + 1).to_le_bytes()).unwrap();
+    }
+}
+
+pub(super) fn write(dir: &Path, entries: &[Entry]) -> Manifest {
+    let mut writer = Writer::create(dir, source("a")).unwrap();
+    add(&mut writer, entries, 0);
+    writer.finish(Incomplete::default()).unwrap()
+}
+
+fn read(dir: &Path) -> Result<Vec<Entry>, String> {
+    let entries = Backup::open(dir).and_then(|backup| backup.entries().collect());
+    entries.map_err(|error| format!("{error:#}"))
+}
+
+#[track_caller]
+fn assert_unreadable(dir: &Path, cause: &str) {
+    let error = read(dir).map(|entries| entries.len()).unwrap_err();
+    assert!(error.contains(cause), "{error}");
+}
+
+#[track_caller]
+fn assert_refused(dir: &Path, source: Source, cause: &str) {
+    let error = format!("{:#}", Writer::create(dir, source).map(drop).unwrap_err());
+    assert!(error.contains(cause), "{error}");
+}
+
+#[test]
+fn entries_of_any_size_are_read_back() {
+    for (count, value_bytes, files) in [(0, 0, 0), (50, 0, 1), (2_500, 1_000, 3), (2, 2 << 20, 2)] {
+        let (dir, entries) = (tempfile::tempdir().unwrap(), entries(count, value_bytes));
+        let manifest = write(dir.path(), &entries);
+        assert_eq!((manifest.totals.keys, manifest.files.len()), (count.into(), files));
+        assert!(read(dir.path()).unwrap() == entries);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), files + 1);
+    }
+}
+
+#[test]
+fn text_is_compressed() {
+    let (dir, mut entries) = (tempfile::tempdir().unwrap(), entries(3_000, 0));
+    entries.iter_mut().for_each(|entry| entry.values[0].bytes = "some text ".repeat(50).into());
+    let manifest = write(dir.path(), &entries);
+    assert!(manifest.stored_bytes() < manifest.totals.bytes / 10);
+    assert!(read(dir.path()).unwrap() == entries);
+}
+
+#[test]
+fn every_flipped_bit_and_every_truncation_is_found() {
+    let dir = tempfile::tempdir().unwrap();
+    write(dir.path(), &entries(3, 4));
+    for name in [MANIFEST, "data-000001.bin"] {
+        let path = dir.path().join(name);
+        let intact = fs::read(&path).unwrap();
+        for at in 0..intact.len() {
+            let mut flipped = intact.clone();
+            flipped[at] ^= 1 << (at % 8);
+            for damaged in [&flipped[..], &intact[..at]] {
+                fs::write(&path, damaged).unwrap();
+                assert_unreadable(dir.path(), name);
+            }
+        }
+        fs::remove_file(&path).unwrap();
+        assert_unreadable(dir.path(), &format!("{name} is missing"));
+        fs::write(&path, intact).unwrap();
+    }
+    assert_eq!(read(dir.path()).unwrap().len(), 3);
+}
+
+#[test]
+fn swapped_files_are_found() {
+    let dir = tempfile::tempdir().unwrap();
+    write(dir.path(), &entries(2_500, 1_000));
+    for (from, to) in [("1", "x"), ("2", "1"), ("x", "2")] {
+        let path = |number| dir.path().join(format!("data-00000{number}.bin"));
+        fs::rename(path(from), path(to)).unwrap();
+    }
+    assert_unreadable(dir.path(), "replaced");
+}
+
+#[test]
+fn a_newer_format_is_not_reported_as_damage() {
+    let dir = tempfile::tempdir().unwrap();
+    manifest::store(dir.path(), MANIFEST, &serde_json::json!({ "format": 2 })).unwrap();
+    assert_unreadable(dir.path(), "backup format 2");
+}
+
+#[test]
+fn a_killed_backup_resumes_at_its_checkpoint_and_only_for_its_cluster() {
+    let (dir, entries) = (tempfile::tempdir().unwrap(), entries(2_500, 1_000));
+    let mut writer = Writer::create(dir.path(), source("a")).unwrap();
+    let id = writer.manifest().id.clone();
+    add(&mut writer, &entries[..1_800], 0);
+    assert_refused(dir.path(), source("a"), "another process");
+    drop(writer);
+    assert_unreadable(dir.path(), "unfinished");
+    assert_refused(dir.path(), source("b"), "another cluster");
+    assert_refused(dir.path(), Source { method: Method::Salvage, ..source("a") }, "unfinished");
+
+    let mut writer = Writer::create(dir.path(), source("a")).unwrap();
+    let position = usize::from_le_bytes(writer.position().try_into().unwrap());
+    assert!((1_000..1_100).contains(&position), "{position}");
+    add(&mut writer, &entries, position);
+    assert_eq!(writer.finish(Incomplete::default()).unwrap().id, id);
+    assert!(read(dir.path()).unwrap() == entries);
+    assert_refused(dir.path(), source("a"), "already holds a backup");
+}
+
+#[test]
+fn a_backup_does_not_resume_after_a_damaged_file() {
+    let dir = tempfile::tempdir().unwrap();
+    add(&mut Writer::create(dir.path(), source("a")).unwrap(), &entries(1_500, 1_000), 0);
+    fs::write(dir.path().join("data-000001.bin"), "").unwrap();
+    assert_refused(dir.path(), source("a"), "cannot be resumed");
+}
+
+#[test]
+fn a_directory_with_other_files_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join("lost+found")).unwrap();
+    fs::write(dir.path().join("notes"), "").unwrap();
+    assert_refused(dir.path(), source("a"), "contains notes");
+    assert_refused(&dir.path().join("notes"), source("a"), "is a file");
+    fs::remove_file(dir.path().join("notes")).unwrap();
+    write(dir.path(), &[]);
+}
+
+#[test]
+fn a_repeated_salvage_starts_again_and_keeps_its_incomplete_partitions() {
+    let (dir, salvage) = (tempfile::tempdir().unwrap(), Method::Salvage);
+    let create = || Writer::create(dir.path(), Source { method: salvage, ..source("a") }).unwrap();
+    add(&mut create(), &entries(2_500, 1_000), 0);
+    create().finish(Incomplete { minority: vec![0, 1, 2, 7], missing: vec![9] }).unwrap();
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    let warnings = Backup::open(dir.path()).unwrap().manifest().all_warnings();
+    assert!(warnings[0].starts_with("4 of 64 partitions (0-2, 7): read from fewer"));
+    assert!(warnings[1].starts_with("1 of 64 partitions (9): no replica"));
+}
+
+#[test]
+fn keys_out_of_order_are_refused() {
+    let (dir, entries) = (tempfile::tempdir().unwrap(), entries(2, 1));
+    let mut writer = Writer::create(dir.path(), source("a")).unwrap();
+    writer.add(&entries[1]).unwrap();
+    assert!(entries.iter().all(|entry| writer.add(entry).is_err()));
+}

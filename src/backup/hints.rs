@@ -1,0 +1,158 @@
+//! Decides which hints a backup waits for.
+//!
+//! A write that a sloppy quorum acknowledged may be on only one replica, and a quorum scan can miss
+//! it until its hint is delivered. The backup therefore waits for the hints that existed when it
+//! began. It does not wait for newer hints, or for hints whose target is down.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::proto::{ClusterView, HintsResponse, NodeView, TargetHints};
+use crate::text::count;
+
+/// Tracks the hints that existed when a backup began.
+#[derive(Debug)]
+pub struct HintWait {
+    /// By the fastest clock in the cluster.
+    began_ms: u64,
+    /// For each node that has counted all its hints: the targets that it still has old hints for.
+    targets: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// The old hints that one view of the cluster shows.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Pending {
+    /// Hints whose target is up.
+    pub deliverable: u64,
+    /// Hints whose target is down.
+    blocked: u64,
+    /// Nodes that did not respond.
+    down: Vec<String>,
+}
+
+impl HintWait {
+    /// Starts from the first view, which was collected at `now_ms` by the local clock.
+    pub fn new(view: &ClusterView, now_ms: u64) -> Self {
+        let clocks = view.nodes.iter().filter_map(|node| Some(node.report.as_ref()?.wall_ms));
+        let began_ms = clocks.filter(|&wall_ms| wall_ms > 0).max().unwrap_or(now_ms);
+        Self { began_ms, targets: BTreeMap::new() }
+    }
+
+    /// Returns what is still pending according to `view`.
+    pub fn observe(&mut self, view: &ClusterView) -> Pending {
+        let is_down = |name: &str| view.ring_member(name).is_some_and(|it| hints_of(it).is_none());
+        let mut pending = Pending::default();
+        for node in &view.nodes {
+            let name = &node.member().name;
+            let Some(hints) = hints_of(node) else {
+                pending.down.extend(node.member().home.then(|| name.clone()));
+                continue;
+            };
+            let earlier = self.targets.get(name);
+            let is_old = |held: &&TargetHints| {
+                held.hints > held.damaged
+                    && held.oldest_write_ms <= self.began_ms
+                    && earlier.is_none_or(|targets| targets.contains(&held.target))
+            };
+            let old: Vec<&TargetHints> = hints.targets.iter().filter(is_old).collect();
+            for held in &old {
+                if is_down(&held.target) {
+                    pending.blocked += held.hints;
+                } else {
+                    pending.deliverable += held.hints;
+                }
+            }
+            if hints.complete {
+                let targets = old.iter().map(|held| held.target.clone()).collect();
+                self.targets.insert(name.clone(), targets);
+            } else {
+                // The hints that were not counted in time may be old and deliverable.
+                let stored = node.status().and_then(|status| status.counters.as_ref());
+                let counted: u64 = hints.targets.iter().map(|held| held.hints).sum();
+                let stored = stored.map_or(0, |counters| counters.hints_held);
+                pending.deliverable += stored.saturating_sub(counted).max(1);
+            }
+        }
+        pending
+    }
+}
+
+impl Pending {
+    /// The warning for a backup that proceeds now, if it needs one.
+    pub fn warning(&self) -> Option<String> {
+        let mut causes = Vec::new();
+        if !self.down.is_empty() {
+            causes.push(format!("{} did not respond", self.down.join(", ")));
+        }
+        match self.deliverable + self.blocked {
+            0 => {}
+            1 => causes.push("1 hint was not delivered".to_owned()),
+            hints => causes.push(format!("{} were not delivered", count(hints, "hint"))),
+        }
+        let effect = "the backup has every write that a majority of replicas stored, but may lack \
+                      writes that needed a hint to reach their quorum";
+        (!causes.is_empty()).then(|| format!("{}; {effect}", causes.join(" and ")))
+    }
+}
+
+fn hints_of(node: &NodeView) -> Option<&HintsResponse> {
+    node.report.as_ref()?.hints.as_ref()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::{MemberStatus, NodeReport};
+
+    const BEGAN_MS: u64 = 1_000;
+
+    /// Node `a` stores `hints` for node `b`.
+    fn view(hints: u64, oldest_write_ms: u64, b_is_up: bool) -> ClusterView {
+        let node = |name: &str, targets: Option<Vec<TargetHints>>| NodeView {
+            member: Some(MemberStatus { name: name.to_owned(), home: true, ..Default::default() }),
+            report: targets.map(|targets| NodeReport {
+                hints: Some(HintsResponse { targets, complete: true, ..Default::default() }),
+                wall_ms: BEGAN_MS,
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let held = TargetHints { target: "b".into(), hints, oldest_write_ms, ..Default::default() };
+        let targets = if hints == 0 { vec![] } else { vec![held] };
+        let nodes = vec![node("a", Some(targets)), node("b", b_is_up.then(Vec::new))];
+        ClusterView { nodes, ..Default::default() }
+    }
+
+    fn observe(views: &[ClusterView]) -> Vec<Pending> {
+        let mut wait = HintWait::new(&views[0], 0);
+        views.iter().map(|view| wait.observe(view)).collect()
+    }
+
+    #[test]
+    fn old_hints_are_awaited_and_hints_from_continuing_load_are_not() {
+        let seen = observe(&[view(9, 500, true), view(4, 900, true), view(7, 1_001, true)]);
+        assert_eq!(seen.iter().map(|it| it.deliverable).collect::<Vec<_>>(), [9, 4, 0]);
+        assert!(seen[1].warning().unwrap().starts_with("4 hints were not delivered; "));
+        assert_eq!(seen[2].warning(), None);
+    }
+
+    #[test]
+    fn a_new_hint_with_an_old_sibling_is_not_awaited() {
+        assert_eq!(observe(&[view(0, 0, true), view(3, 500, true)])[1], Pending::default());
+    }
+
+    #[test]
+    fn hints_for_a_node_that_is_down_are_awaited_only_once_it_is_back() {
+        let seen = observe(&[view(9, 500, false), view(9, 500, true)]);
+        assert_eq!((seen[0].deliverable, seen[1].deliverable), (0, 9));
+        let warning = seen[0].warning().unwrap();
+        assert!(warning.starts_with("b did not respond and 9 hints were not"), "{warning}");
+    }
+
+    #[test]
+    fn a_count_that_timed_out_does_not_pass_for_none() {
+        let mut slow = view(0, 0, true);
+        slow.nodes[0].report.as_mut().unwrap().hints.as_mut().unwrap().complete = false;
+        let seen = observe(&[slow, view(5, 500, true)]);
+        assert_eq!((seen[0].deliverable, seen[1].deliverable), (1, 5));
+    }
+}

@@ -1,0 +1,240 @@
+//! The manifest, which describes a backup, and the checkpoint, which describes an unfinished one.
+//!
+//! Both are JSON documents whose second line holds a checksum of everything after it.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _, Write as _};
+use std::path::Path;
+
+use anyhow::{Context as _, bail, ensure};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{Xxh3, xxh3_128};
+
+use super::entry::Entry;
+use crate::text::{count, grouped};
+
+pub(super) const MANIFEST: &str = "manifest.json";
+pub(super) const CHECKPOINT: &str = "checkpoint.json";
+/// A document has this name until it is durable.
+const TEMPORARY: &str = ".document.tmp";
+/// The format that this build writes, and the only one that it reads.
+pub(super) const FORMAT: u32 = 1;
+/// Partition ranges that a warning names. The manifest lists all of them.
+const RANGES_NAMED_MAX: usize = 8;
+
+/// Describes a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    pub format: u32,
+    /// Random. Restore derives its request IDs from it.
+    pub id: String,
+    pub source: Source,
+    pub began_ms: u64,
+    /// 0 in a checkpoint.
+    pub finished_ms: u64,
+    pub totals: Totals,
+    pub incomplete: Incomplete,
+    /// Other reasons why writes may be missing.
+    pub warnings: Vec<String>,
+    pub files: Vec<DataFile>,
+}
+
+/// Where the data came from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Source {
+    pub method: Method,
+    /// Empty if it is unknown.
+    pub cluster_name: String,
+    pub cluster_id: String,
+    pub partitions: u16,
+    /// Tells apart clusters that share an ID because they have the same configuration.
+    pub node_ids: Vec<String>,
+}
+
+/// How a backup was made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Method {
+    /// By a quorum scan of a running cluster.
+    Online,
+    /// From data directories.
+    Salvage,
+}
+
+/// What a backup holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Totals {
+    pub keys: u64,
+    pub values: u64,
+    pub keys_with_siblings: u64,
+    pub expiring_values: u64,
+    /// Keys and values, before compression.
+    pub bytes: u64,
+}
+
+/// The partitions that were not read from a majority of their replicas, in ascending order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Incomplete {
+    /// Read from fewer replicas, so writes and deletes may be missing.
+    pub minority: Vec<u16>,
+    /// Read from no replica.
+    pub missing: Vec<u16>,
+}
+
+/// One data file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataFile {
+    pub name: String,
+    pub bytes: u64,
+    pub checksum: String,
+}
+
+/// The durable part of an unfinished backup.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Checkpoint {
+    #[serde(flatten)]
+    pub(super) manifest: Manifest,
+    /// The scan's page token after the last file, in base64.
+    pub(super) position: String,
+}
+
+impl Manifest {
+    /// The size of the data files.
+    pub fn stored_bytes(&self) -> u64 {
+        self.files.iter().map(|file| file.bytes).sum()
+    }
+
+    /// Every reason why the backup may lack acknowledged writes.
+    pub fn all_warnings(&self) -> Vec<String> {
+        let minority = "read from fewer than a majority of replicas, so writes may be missing and \
+                        deleted keys may return";
+        let missing = "no replica survived, so the data is lost";
+        let total = count(self.source.partitions.into(), "partition");
+        let kinds = [(&self.incomplete.minority, minority), (&self.incomplete.missing, missing)];
+        let kinds = kinds.into_iter().filter(|(partitions, _)| !partitions.is_empty());
+        let described = kinds.map(|(partitions, effect)| {
+            let number = grouped(partitions.len() as u64);
+            format!("{number} of {total} ({}): {effect}", ranges(partitions))
+        });
+        described.chain(self.warnings.iter().cloned()).collect()
+    }
+}
+
+impl Source {
+    pub(super) fn is_same_cluster(&self, other: &Self) -> bool {
+        self.cluster_id == other.cluster_id
+            && self.node_ids.iter().any(|id| other.node_ids.contains(id))
+    }
+}
+
+impl Totals {
+    pub(super) fn add(&mut self, entry: &Entry) {
+        let expiring = entry.values.iter().filter(|value| value.expires_ms.is_some());
+        self.keys += 1;
+        self.values += entry.values.len() as u64;
+        self.keys_with_siblings += u64::from(entry.values.len() > 1);
+        self.expiring_values += expiring.count() as u64;
+        self.bytes += entry.bytes() as u64;
+    }
+}
+
+impl DataFile {
+    /// The name of the data file at `index` in the manifest.
+    pub(super) fn name_at(index: usize) -> String {
+        format!("data-{:06}.bin", index + 1)
+    }
+
+    pub(super) fn is_name(name: &str) -> bool {
+        name.starts_with("data-")
+    }
+
+    /// Opens the file after checking its size and checksum.
+    pub(super) fn open_checked(&self, dir: &Path) -> anyhow::Result<File> {
+        let name = &self.name;
+        let unreadable = || format!("cannot read {name}");
+        let mut file = match File::open(dir.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => bail!("{name} is missing"),
+            opened => opened.with_context(unreadable)?,
+        };
+        let size = file.metadata().with_context(unreadable)?.len();
+        ensure!(
+            size == self.bytes,
+            "{name} was truncated or replaced: it has {} instead of {}",
+            count(size, "byte"),
+            grouped(self.bytes)
+        );
+        let (mut hasher, mut buffer) = (Xxh3::new(), vec![0; 64 << 10]);
+        while let read @ 1.. = file.read(&mut buffer).with_context(unreadable)? {
+            hasher.update(&buffer[..read]);
+        }
+        let is_intact = hex(hasher.digest128()) == self.checksum;
+        ensure!(is_intact, "{name} is damaged or was replaced: its checksum does not match");
+        file.rewind().with_context(unreadable)?;
+        Ok(file)
+    }
+}
+
+pub(super) fn hex(number: u128) -> String {
+    format!("{number:032x}")
+}
+
+/// Replaces a document atomically and durably.
+pub(super) fn store(dir: &Path, name: &str, document: &impl Serialize) -> io::Result<()> {
+    let json = serde_json::to_string_pretty(document)? + "\n";
+    let body = json.strip_prefix("{\n").expect("a document is a JSON object").as_bytes();
+    let temporary = dir.join(TEMPORARY);
+    let mut file = File::create(&temporary)?;
+    file.write_all(&[header(body).as_bytes(), body].concat())?;
+    file.sync_all()?;
+    // The data files that the document lists must have durable names first.
+    sync_directory(dir)?;
+    fs::rename(temporary, dir.join(name))?;
+    sync_directory(dir)
+}
+
+/// Reads a document. Returns `None` if it does not exist.
+pub(super) fn load<T: DeserializeOwned>(dir: &Path, name: &str) -> anyhow::Result<Option<T>> {
+    #[derive(Deserialize)]
+    struct Versioned {
+        format: u32,
+    }
+    let text = match fs::read(dir.join(name)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read.with_context(|| format!("cannot read {name}"))?,
+    };
+    let body = text.splitn(3, |&byte| byte == b'\n').nth(2).unwrap_or_default();
+    let is_intact = text.starts_with(header(body).as_bytes());
+    ensure!(is_intact, "{name} is damaged or truncated: its checksum does not match");
+    let invalid = || format!("{name} is invalid");
+    let Versioned { format } = serde_json::from_slice(&text).with_context(invalid)?;
+    ensure!(
+        format == FORMAT,
+        "it has backup format {format}, and this build reads format {FORMAT}; use a newer release"
+    );
+    serde_json::from_slice(&text).map(Some).with_context(invalid)
+}
+
+pub(super) fn sync_directory(dir: &Path) -> io::Result<()> {
+    match File::open(dir)?.sync_all() {
+        // Some network file systems cannot sync a directory.
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
+        synced => synced,
+    }
+}
+
+/// The first two lines of a document.
+fn header(body: &[u8]) -> String {
+    format!("{{\n  \"checksum\": \"{}\",\n", hex(xxh3_128(body)))
+}
+
+/// Formats ascending numbers as `0-3, 7`.
+fn ranges(numbers: &[u16]) -> String {
+    let runs = numbers.chunk_by(|a, b| a.checked_add(1) == Some(*b));
+    let named = runs.take(RANGES_NAMED_MAX + 1).enumerate().map(|(index, run)| match run {
+        [first, .., last] if index < RANGES_NAMED_MAX => format!("{first}-{last}"),
+        [only] if index < RANGES_NAMED_MAX => only.to_string(),
+        _ => format!("and more, listed in {MANIFEST}"),
+    });
+    named.collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,26 @@
+//! Backups: the file format, and moving data between a backup and a cluster.
+//!
+//! ```text
+//!   cluster ── hints, online ──▶ writer ──▶ DIR ──▶ reader ── compare, restore ──▶ cluster
+//! ```
+//!
+//! Backup and restore use only the client API. `docs/backup.md` specifies the format.
+
+pub(crate) mod compare;
+pub(crate) mod entry;
+pub(crate) mod hints;
+pub(crate) mod manifest;
+pub(crate) mod online;
+pub(crate) mod reader;
+pub(crate) mod restore;
+pub(crate) mod series;
+pub(crate) mod writer;
+
+mod block;
+#[cfg(test)]
+mod format_tests;
+
+pub(crate) use self::entry::{Entry, Value};
+pub(crate) use self::manifest::{Incomplete, Manifest, Method, Source};
+pub(crate) use self::reader::Backup;
+pub(crate) use self::writer::Writer;

@@ -1,0 +1,143 @@
+//! Reads and verifies a backup.
+
+use std::fs::File;
+use std::io::BufReader;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context as _, bail, ensure};
+use tokio::sync::mpsc;
+
+use super::block::read_block;
+use super::entry::Entry;
+use super::manifest::{self, CHECKPOINT, DataFile, MANIFEST, Manifest, Totals};
+use crate::types::{Key, Partition};
+
+/// A batch ends at this many keys or bytes. Larger ones write no faster.
+const BATCH_KEYS: usize = 128;
+const BATCH_BYTES: usize = 512 << 10;
+
+/// A finished backup whose manifest is intact.
+#[derive(Clone, Debug)]
+pub struct Backup {
+    dir: PathBuf,
+    manifest: Arc<Manifest>,
+}
+
+/// The entries of a backup, in order. No entry is returned before its file's checksum has matched.
+struct Entries {
+    backup: Backup,
+    /// Files that have been opened.
+    opened: usize,
+    file: Option<BufReader<File>>,
+    block: std::vec::IntoIter<Entry>,
+    last: Option<(Partition, Key)>,
+    totals: Totals,
+}
+
+impl Backup {
+    /// Reads the manifest. The data files are checked as they are read.
+    pub fn open(dir: &Path) -> anyhow::Result<Self> {
+        let manifest = read_manifest(dir).with_context(|| unusable(dir))?;
+        Ok(Self { dir: dir.to_owned(), manifest: Arc::new(manifest) })
+    }
+
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    pub fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    /// Every entry. The backup is intact if this ends without an error.
+    pub fn entries(&self) -> impl Iterator<Item = anyhow::Result<Entry>> + use<> {
+        let mut entries = Some(Entries {
+            backup: self.clone(),
+            opened: 0,
+            file: None,
+            block: Vec::new().into_iter(),
+            last: None,
+            totals: Totals::default(),
+        });
+        std::iter::from_fn(move || match entries.as_mut()?.read() {
+            Ok(entry) => entry.map(Ok),
+            Err(error) => Some(Err(error.context(unusable(&entries.take()?.backup.dir)))),
+        })
+    }
+
+    /// Reads the entries in batches on a blocking thread, which ends with the receiver.
+    pub(super) fn batches(&self) -> mpsc::Receiver<anyhow::Result<Vec<Entry>>> {
+        let (sender, receiver) = mpsc::channel(2);
+        let mut entries = self.entries();
+        tokio::task::spawn_blocking(move || {
+            while let Some(batch) = next_batch(&mut entries).transpose()
+                && sender.blocking_send(batch).is_ok()
+            {}
+        });
+        receiver
+    }
+}
+
+impl Entries {
+    fn read(&mut self) -> anyhow::Result<Option<Entry>> {
+        let Backup { dir, manifest } = &self.backup;
+        loop {
+            if let Some(entry) = self.block.next() {
+                let place = (entry.key.partition(manifest.source.partitions), entry.key.clone());
+                let previous = self.last.replace(place);
+                ensure!(previous < self.last, "the key {:?} is out of order", entry.key);
+                self.totals.add(&entry);
+                return Ok(Some(entry));
+            }
+            if let Some(file) = &mut self.file {
+                let unreadable = || format!("cannot read {}", manifest.files[self.opened - 1].name);
+                match read_block(file).with_context(unreadable)? {
+                    Some(block) => self.block = block.into_iter(),
+                    None => self.file = None,
+                }
+            } else if let Some(next) = manifest.files.get(self.opened) {
+                self.file = Some(BufReader::with_capacity(64 << 10, next.open_checked(dir)?));
+                self.opened += 1;
+            } else {
+                ensure!(self.totals == manifest.totals, "the data does not match {MANIFEST}");
+                return Ok(None);
+            }
+        }
+    }
+}
+
+fn read_manifest(dir: &Path) -> anyhow::Result<Manifest> {
+    ensure!(
+        std::fs::metadata(dir)?.is_dir(),
+        "it is not a directory; to load a file from `coterie export`, use `coterie import`"
+    );
+    let Some(manifest) = manifest::load::<Manifest>(dir, MANIFEST)? else {
+        if dir.join(CHECKPOINT).exists() {
+            bail!("it is unfinished; run the command that began it again");
+        }
+        bail!("{MANIFEST} is missing, so this is not a backup or not all of one");
+    };
+    let mut files = manifest.files.iter().enumerate();
+    let has_standard_names = files.all(|(index, file)| file.name == DataFile::name_at(index));
+    ensure!(has_standard_names && manifest.finished_ms > 0, "{MANIFEST} is invalid");
+    Ok(manifest)
+}
+
+fn next_batch(
+    entries: &mut impl Iterator<Item = anyhow::Result<Entry>>,
+) -> anyhow::Result<Option<Vec<Entry>>> {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    while batch.len() < BATCH_KEYS
+        && bytes < BATCH_BYTES
+        && let Some(entry) = entries.next().transpose()?
+    {
+        bytes += entry.bytes();
+        batch.push(entry);
+    }
+    Ok((!batch.is_empty()).then_some(batch))
+}
+
+fn unusable(dir: &Path) -> String {
+    format!("cannot use the backup in {}", dir.display())
+}

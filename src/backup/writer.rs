@@ -1,0 +1,240 @@
+//! Writes a backup.
+//!
+//! Invariant: a checkpoint or manifest lists only data files that are durable and never change
+//! again. After a crash, only the file after the last listed one can be partial.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::block::BlockEncoder;
+use super::entry::Entry;
+use super::manifest::{
+    self, CHECKPOINT, Checkpoint, DataFile, FORMAT, Incomplete, MANIFEST, Manifest, Method, Source,
+    Totals,
+};
+use crate::health::now_ms;
+use crate::types::{Key, Partition};
+
+/// A file holds a quarter as much data as all files before it, within these bounds. A kill then
+/// loses little work, and a large backup has few files.
+const FILE_BYTES_MIN: u64 = 1 << 20;
+const FILE_BYTES_MAX: u64 = 256 << 20;
+
+/// A backup that is being written.
+pub struct Writer {
+    dir: PathBuf,
+    /// Held until the writer is dropped.
+    _lock: File,
+    manifest: Manifest,
+    /// Where the source stood at the last checkpoint.
+    position: Vec<u8>,
+    /// `manifest.totals.bytes` at the last checkpoint.
+    durable_bytes: u64,
+    last: Option<(Partition, Key)>,
+    block: BlockEncoder,
+    file: Option<OpenFile>,
+}
+
+struct OpenFile {
+    file: File,
+    hasher: Box<Xxh3>,
+    bytes: u64,
+}
+
+impl Writer {
+    /// Starts a backup in `dir`, or resumes the unfinished online backup of the same cluster that
+    /// is there. Refuses a directory with anything else, except an unfinished salvage for a salvage.
+    pub fn create(dir: &Path, source: Source) -> anyhow::Result<Self> {
+        Self::open(dir, source).with_context(|| format!("cannot back up to {}", dir.display()))
+    }
+
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// The manifest so far.
+    pub fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    /// Where a resumed backup continues. Empty for a new one.
+    pub fn position(&self) -> &[u8] {
+        &self.position
+    }
+
+    /// Records a reason why writes may be missing.
+    pub fn warn(&mut self, warning: String) {
+        self.manifest.warnings.push(warning);
+    }
+
+    /// Adds a key. Keys must ascend by partition, and then by key.
+    pub fn add(&mut self, entry: &Entry) -> anyhow::Result<()> {
+        let place = Some((entry.key.partition(self.manifest.source.partitions), entry.key.clone()));
+        ensure!(self.last < place, "the key {:?} is out of order", entry.key);
+        ensure!(!entry.values.is_empty(), "the key {:?} has no value", entry.key);
+        self.last = place;
+        self.manifest.totals.add(entry);
+        self.block.add(entry);
+        if self.block.is_full() {
+            self.write_block().with_context(|| self.unwritable())?;
+        }
+        Ok(())
+    }
+
+    /// Notes that every key up to `position` was added, and writes a checkpoint if one is due.
+    pub fn advance(&mut self, position: &[u8]) -> anyhow::Result<()> {
+        let due = (self.durable_bytes / 4).clamp(FILE_BYTES_MIN, FILE_BYTES_MAX);
+        if self.manifest.totals.bytes - self.durable_bytes < due {
+            return Ok(());
+        }
+        self.checkpoint(position)
+    }
+
+    /// Makes every added key durable, so that the backup can resume at `position`.
+    pub(super) fn checkpoint(&mut self, position: &[u8]) -> anyhow::Result<()> {
+        self.close_file().with_context(|| self.unwritable())?;
+        self.position = position.to_vec();
+        self.durable_bytes = self.manifest.totals.bytes;
+        self.store_checkpoint().with_context(|| self.unwritable())
+    }
+
+    /// Completes the backup.
+    pub fn finish(mut self, incomplete: Incomplete) -> anyhow::Result<Manifest> {
+        self.close_file().with_context(|| self.unwritable())?;
+        self.manifest.incomplete = incomplete;
+        self.manifest.finished_ms = now_ms();
+        manifest::store(&self.dir, MANIFEST, &self.manifest)
+            .and_then(|()| fs::remove_file(self.dir.join(CHECKPOINT)))
+            .with_context(|| self.unwritable())?;
+        Ok(self.manifest)
+    }
+
+    fn open(dir: &Path, source: Source) -> anyhow::Result<Self> {
+        ensure!(!dir.is_file(), "it is a file; a backup needs a directory");
+        create_directory(dir)?;
+        let lock = File::open(dir)?;
+        ensure!(!is_locked(&lock), "another process is writing a backup there");
+        let (manifest, position) = match resumable(dir, &source)? {
+            Some(checkpoint) => (checkpoint.manifest, STANDARD.decode(checkpoint.position)?),
+            None => (new_manifest(source), Vec::new()),
+        };
+        let writer = Self {
+            dir: dir.to_owned(),
+            _lock: lock,
+            durable_bytes: manifest.totals.bytes,
+            manifest,
+            position,
+            last: None,
+            block: BlockEncoder::default(),
+            file: None,
+        };
+        writer.store_checkpoint()?;
+        let unlisted = (writer.manifest.files.len()..usize::MAX).map(DataFile::name_at);
+        for path in unlisted.map(|name| dir.join(name)).take_while(|path| path.exists()) {
+            fs::remove_file(path)?;
+        }
+        Ok(writer)
+    }
+
+    fn write_block(&mut self) -> io::Result<()> {
+        let block = self.block.take()?;
+        let open = match &mut self.file {
+            Some(open) => open,
+            none => {
+                let name = DataFile::name_at(self.manifest.files.len());
+                let file = File::create(self.dir.join(name))?;
+                none.insert(OpenFile { file, hasher: Box::default(), bytes: 0 })
+            }
+        };
+        open.hasher.update(&block);
+        open.bytes += block.len() as u64;
+        open.file.write_all(&block)
+    }
+
+    fn close_file(&mut self) -> io::Result<()> {
+        if !self.block.is_empty() {
+            self.write_block()?;
+        }
+        if let Some(OpenFile { file, hasher, bytes }) = self.file.take() {
+            file.sync_all()?;
+            let name = DataFile::name_at(self.manifest.files.len());
+            let checksum = manifest::hex(hasher.digest128());
+            self.manifest.files.push(DataFile { name, bytes, checksum });
+        }
+        Ok(())
+    }
+
+    fn store_checkpoint(&self) -> io::Result<()> {
+        let (manifest, position) = (self.manifest.clone(), STANDARD.encode(&self.position));
+        manifest::store(&self.dir, CHECKPOINT, &Checkpoint { manifest, position })
+    }
+
+    fn unwritable(&self) -> String {
+        format!("cannot write to {}", self.dir.display())
+    }
+}
+
+/// Whether another writer has locked a directory. If not, `dir` holds the lock from now on, unless
+/// the file system has no locks.
+pub(super) fn is_locked(dir: &File) -> bool {
+    matches!(dir.try_lock(), Err(TryLockError::WouldBlock))
+}
+
+/// Creates a directory and its parents durably.
+fn create_directory(dir: &Path) -> io::Result<()> {
+    let dir = std::path::absolute(dir)?;
+    let new = dir.ancestors().take_while(|ancestor| !ancestor.exists()).count();
+    fs::create_dir_all(&dir)?;
+    dir.ancestors().skip(1).take(new).try_for_each(manifest::sync_directory)
+}
+
+/// The checkpoint to resume from, or `None` if a new backup may begin in `dir`.
+fn resumable(dir: &Path, source: &Source) -> anyhow::Result<Option<Checkpoint>> {
+    const START_AGAIN: &str = "the unfinished backup there cannot be resumed; use a new directory";
+    ensure!(!dir.join(MANIFEST).exists(), "it already holds a backup; use a new directory");
+    let Some(checkpoint) = manifest::load::<Checkpoint>(dir, CHECKPOINT).context(START_AGAIN)?
+    else {
+        for entry in fs::read_dir(dir)? {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            // The root of a volume has such entries.
+            let is_harmless = name.starts_with('.') || name == "lost+found";
+            ensure!(is_harmless, "it is not empty (it contains {name}); use a new directory");
+        }
+        return Ok(None);
+    };
+    let earlier = &checkpoint.manifest.source;
+    match (earlier.method, source.method) {
+        (Method::Salvage, Method::Salvage) => return Ok(None),
+        (Method::Online, Method::Online) if earlier.is_same_cluster(source) => {}
+        (Method::Online, Method::Online) => {
+            bail!("it holds an unfinished backup of another cluster; use a new directory")
+        }
+        (Method::Online, Method::Salvage) | (Method::Salvage, Method::Online) => {
+            bail!("it holds an unfinished backup from another command; use a new directory")
+        }
+    }
+    for file in &checkpoint.manifest.files {
+        file.open_checked(dir).context(START_AGAIN)?;
+    }
+    Ok((!checkpoint.position.is_empty()).then_some(checkpoint))
+}
+
+fn new_manifest(source: Source) -> Manifest {
+    Manifest {
+        format: FORMAT,
+        id: manifest::hex(rand::random()),
+        source,
+        began_ms: now_ms(),
+        finished_ms: 0,
+        totals: Totals::default(),
+        incomplete: Incomplete::default(),
+        warnings: Vec::new(),
+        files: Vec::new(),
+    }
+}

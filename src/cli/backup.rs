@@ -1,0 +1,298 @@
+//! `backup`: takes or verifies a backup.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use clap::Args;
+use serde::Serialize;
+
+use super::args::{self, Target};
+use super::cluster_view;
+use super::exit::{self, Coded, Exit};
+use crate::backup::hints::HintWait;
+use crate::backup::manifest::Totals;
+use crate::backup::{Backup, Entry, Manifest, Method, Source, Writer, online, series};
+use crate::client::{Client, Options};
+use crate::proto::{ClusterView, CollectRequest};
+use crate::term::{self, Output, Progress};
+
+/// The longest that one call may take. A call that fails is retried until `--timeout`.
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// A load balancer may send the first calls to a node that has just failed.
+const FIRST_CONTACT_ATTEMPTS: u32 = 4;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Verification updates its progress once per this many keys.
+const PROGRESS_KEYS: u64 = 256;
+
+/// Back up a running cluster to a directory, or verify a backup
+#[derive(Args, Debug)]
+#[command(after_help = "\
+The backup is compressed and checksummed, and keeps siblings and expiry times. It has every write
+that a majority of replicas stored before it began, or a later write of the same key. It first
+waits for existing hints, except those for nodes that are down.
+
+DIR must be new or empty. If a backup is interrupted, run the same command again to resume it.
+
+With --keep, DIR holds a series of backups, each in a subdirectory named by its start time. Given
+such a DIR, --verify and `coterie restore` use the newest finished backup.
+
+Exit codes: 0 success, 1 an error or a damaged backup, 4 the cluster is unavailable.
+
+Examples:
+  coterie backup /backups/monday
+  coterie backup --verify /backups/monday      needs no cluster
+  coterie backup /backups/nightly --keep 7
+  coterie restore /backups/monday --addr new-cluster:7400")]
+pub struct BackupArgs {
+    /// Directory of the backup
+    dir: PathBuf,
+    /// Check every file of an existing backup instead of taking one
+    #[arg(long)]
+    verify: bool,
+    /// Back up to a new subdirectory of DIR, then delete all but the newest N backups there
+    #[arg(long, value_name = "N", conflicts_with = "verify")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
+    /// Stop waiting for hints after this long without progress; 0s does not wait
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = args::duration)]
+    hints_timeout: Duration,
+    /// Give up after this long without progress
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = args::some_time)]
+    timeout: Duration,
+    /// Output format of the summary
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Output,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// A backup, as `-o json` describes it.
+#[derive(Serialize)]
+pub(super) struct Summary<'a> {
+    id: &'a str,
+    method: Method,
+    cluster_name: &'a str,
+    cluster_id: &'a str,
+    began_ms: u64,
+    finished_ms: u64,
+    #[serde(flatten)]
+    totals: Totals,
+    stored_bytes: u64,
+    files: usize,
+    partitions: u16,
+    /// Whether every partition was read from a majority of its replicas.
+    complete: bool,
+    minority_partitions: &'a [u16],
+    missing_partitions: &'a [u16],
+    warnings: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct Document<'a> {
+    directory: String,
+    #[serde(flatten)]
+    summary: Summary<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    resumed: Option<bool>,
+    seconds: f64,
+}
+
+impl<'a> Summary<'a> {
+    pub(super) fn of(manifest: &'a Manifest) -> Self {
+        let Manifest { source, incomplete, .. } = manifest;
+        Self {
+            id: &manifest.id,
+            method: source.method,
+            cluster_name: &source.cluster_name,
+            cluster_id: &source.cluster_id,
+            began_ms: manifest.began_ms,
+            finished_ms: manifest.finished_ms,
+            totals: manifest.totals,
+            stored_bytes: manifest.stored_bytes(),
+            files: manifest.files.len(),
+            partitions: source.partitions,
+            complete: incomplete.minority.is_empty() && incomplete.missing.is_empty(),
+            minority_partitions: &incomplete.minority,
+            missing_partitions: &incomplete.missing,
+            warnings: manifest.all_warnings(),
+        }
+    }
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// If the cluster cannot be read, the directory cannot be used, or the backup is damaged.
+pub async fn backup(args: BackupArgs) -> anyhow::Result<Exit> {
+    let started = Instant::now();
+    let (dir, manifest, resumed) = if args.verify {
+        let backup = verify(&args.dir, |_| ())?;
+        (backup.dir().to_owned(), backup.manifest().clone(), None)
+    } else {
+        let (dir, manifest, resumed) = take(&args).await?;
+        (dir, manifest, Some(resumed))
+    };
+    let took = started.elapsed();
+    print_warnings(&manifest);
+    if let Some(keep) = args.keep {
+        match series::prune(&args.dir, &manifest.source, keep) {
+            Ok(0) => {}
+            Ok(deleted) => {
+                term::note(format_args!("deleted {}", term::count(deleted, "old backup")))
+            }
+            Err(error) => term::note(format_args!("warning: {error:#}")),
+        }
+    }
+    exit::told(match args.output {
+        Output::Json => term::json(&Document {
+            directory: dir.display().to_string(),
+            summary: Summary::of(&manifest),
+            resumed,
+            seconds: took.as_secs_f64(),
+        }),
+        Output::Text => {
+            print(if args.verify { "verified" } else { "backed up" }, &dir, &manifest, took)
+        }
+    })?;
+    Ok(Exit::Ok)
+}
+
+/// Reads the whole backup in `dir`, or the newest one of a series, and shows each entry to `visit`.
+pub(super) fn verify(dir: &Path, mut visit: impl FnMut(&Entry)) -> anyhow::Result<Backup> {
+    let backup = Backup::open(dir).or_else(|error| match series::finished(dir)?.split_last() {
+        None => Err(error),
+        Some((newest, older)) => {
+            term::note(format_args!("using the newest backup, {}", newest.display()));
+            for older in older.iter().rev() {
+                term::note(format_args!("  older: {}", older.display()));
+            }
+            Backup::open(newest)
+        }
+    })?;
+    let progress = Progress::start("verify", Some(backup.manifest().totals.keys), "keys");
+    let read = (1_u64..).zip(backup.entries()).try_for_each(|(keys, entry)| {
+        if keys.is_multiple_of(PROGRESS_KEYS) {
+            progress.set(keys);
+        }
+        entry.map(|entry| visit(&entry))
+    });
+    progress.finish();
+    read.map(|()| backup)
+}
+
+pub(super) fn print_warnings(manifest: &Manifest) {
+    for warning in manifest.all_warnings() {
+        term::note(format_args!("warning: {warning}"));
+    }
+}
+
+/// A client for a long transfer that gives up after `timeout` without progress.
+pub(super) fn client(target: &Target, timeout: Duration) -> anyhow::Result<Client> {
+    let timeout = timeout.min(CALL_TIMEOUT);
+    target.client(Options { timeout, attempts: 10, channels_per_node: 2, ..Options::default() })
+}
+
+/// The first view of a cluster, which must have bootstrapped.
+pub(super) async fn first_view(
+    client: &Client,
+    request: CollectRequest,
+) -> anyhow::Result<ClusterView> {
+    let collect = async || {
+        let view = cluster_view::collect(client, request.clone()).await?;
+        if view.asked().cluster_id.is_empty() {
+            return Err(Coded::error(Exit::Degraded, "the cluster has not bootstrapped yet"));
+        }
+        Ok(view)
+    };
+    for _ in 1..FIRST_CONTACT_ATTEMPTS {
+        if let Ok(view) = collect().await {
+            return Ok(view);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    collect().await
+}
+
+/// Returns the directory and manifest of the finished backup, and whether it was resumed.
+async fn take(args: &BackupArgs) -> anyhow::Result<(PathBuf, Manifest, bool)> {
+    let client = client(&args.target, args.timeout)?;
+    let view = first_view(&client, CollectRequest::default()).await?;
+    let status = view.asked();
+    let members = status.members.iter().filter(|member| member.home && !member.node_id.is_empty());
+    let source = Source {
+        method: Method::Online,
+        cluster_name: status.cluster_name.clone(),
+        cluster_id: status.cluster_id.clone(),
+        partitions: status.partitions.try_into()?,
+        node_ids: members.map(|member| member.node_id.clone()).collect(),
+    };
+    let create = if args.keep.is_some() { series::next } else { Writer::create };
+    let mut writer = create(&args.dir, source)?;
+    let (dir, resumed) = (writer.dir().to_owned(), !writer.position().is_empty());
+    if resumed {
+        let Manifest { began_ms, totals, .. } = writer.manifest();
+        let (began, keys) = (timestamp(*began_ms), term::count(totals.keys, "key"));
+        term::note(format_args!("resuming the backup that began at {began}, after {keys}"));
+    } else if let Some(warning) = wait_for_hints(&client, args.hints_timeout).await? {
+        writer.warn(warning);
+    }
+    let progress = Progress::start("backup", Some(status.partitions.into()), "partitions");
+    let show = |partitions: u32, keys| {
+        progress.show(partitions.into(), &format!("partitions, {}", term::count(keys, "key")));
+    };
+    let finished = online::back_up(&client, writer, args.timeout, show).await;
+    progress.finish();
+    Ok((dir, finished?, resumed))
+}
+
+/// Returns a warning if some hints may not have been delivered.
+async fn wait_for_hints(client: &Client, patience: Duration) -> anyhow::Result<Option<String>> {
+    let request = CollectRequest { hints: true, ..CollectRequest::default() };
+    let view = first_view(client, request.clone()).await?;
+    let mut wait = HintWait::new(&view, term::now_ms());
+    let mut pending = wait.observe(&view);
+    let (mut fewest, mut progressed) = (pending.deliverable, Instant::now());
+    let progress = Progress::start("waiting for hints", None, "hints");
+    while pending.deliverable > 0 && progressed.elapsed() < patience {
+        progress.show(pending.deliverable, "left");
+        tokio::time::sleep(POLL_INTERVAL).await;
+        // If the cluster stays unavailable, the scan reports that.
+        if let Ok(view) = cluster_view::collect(client, request.clone()).await {
+            pending = wait.observe(&view);
+        }
+        if pending.deliverable < fewest {
+            (fewest, progressed) = (pending.deliverable, Instant::now());
+        }
+    }
+    progress.finish();
+    Ok(pending.warning())
+}
+
+fn print(verb: &str, dir: &Path, manifest: &Manifest, took: Duration) -> anyhow::Result<()> {
+    let Manifest { source, totals, .. } = manifest;
+    term::line(format_args!(
+        "{verb} {} ({}, {} stored) in {}",
+        term::count(totals.keys, "key"),
+        term::count(totals.bytes, "byte"),
+        term::grouped(manifest.stored_bytes()),
+        term::span(took),
+    ))?;
+    term::line(format_args!(
+        "{} with siblings, {} with an expiry time",
+        term::count(totals.keys_with_siblings, "key"),
+        term::count(totals.expiring_values, "value"),
+    ))?;
+    let method = match source.method {
+        Method::Online => "online backup",
+        Method::Salvage => "salvage",
+    };
+    let name =
+        if source.cluster_name.is_empty() { &source.cluster_id } else { &source.cluster_name };
+    let (dir, began) = (dir.display(), timestamp(manifest.began_ms));
+    term::line(format_args!("{dir}: {method} of cluster {name}, begun {began}"))?;
+    Ok(())
+}
+
+fn timestamp(unix_ms: u64) -> humantime::Rfc3339Timestamp {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms))
+}

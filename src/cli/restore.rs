@@ -1,0 +1,189 @@
+//! `restore`: writes a backup to a cluster.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use serde::Serialize;
+
+use super::args::{self, Target};
+use super::backup::{Summary, client, first_view, print_warnings, verify};
+use super::exit::{self, Coded, Exit};
+use crate::backup::Backup;
+use crate::backup::compare::find_other_data;
+use crate::backup::restore::{Extremes, Restore, Restored};
+use crate::client::Client;
+use crate::proto::{ClusterView, CollectRequest};
+use crate::term::{self, Output, Progress};
+
+/// Restore a backup into a cluster
+#[derive(Args, Debug)]
+#[command(after_help = "\
+The cluster can have any number of nodes and partitions. The whole backup is verified before
+anything is written. Siblings and expiry times are kept, and values that have expired are skipped.
+
+The cluster must be empty, or hold only data from this backup. If a restore is interrupted, run
+the same command again.
+
+Exit codes: 0 success, 1 an error, a damaged backup or a cluster with other data, 4 the cluster is
+unavailable.
+
+Examples:
+  coterie restore /backups/monday --addr new-cluster:7400
+  coterie restore /backups/monday --overwrite      undo later changes to the keys in the backup")]
+pub struct RestoreArgs {
+    /// Directory written by `coterie backup` or `coterie salvage`
+    dir: PathBuf,
+    /// Restore into a cluster that holds other data; keys that are not in the backup are kept
+    #[arg(long)]
+    overwrite: bool,
+    /// Skip keys that exceed the cluster's size limits instead of stopping
+    #[arg(long)]
+    skip_oversized: bool,
+    /// Give up after this long without progress
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = args::some_time)]
+    timeout: Duration,
+    /// Output format of the summary
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Output,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Serialize)]
+struct Document<'a> {
+    keys: u64,
+    values: u64,
+    expired_values: u64,
+    oversized_keys: u64,
+    seconds: f64,
+    backup: Summary<'a>,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// If the backup is damaged, or the cluster holds other data, refuses a key or is unavailable.
+pub async fn restore(args: RestoreArgs) -> anyhow::Result<Exit> {
+    let started = Instant::now();
+    let (mut extremes, now_ms) = (Extremes::default(), term::now_ms());
+    let backup = verify(&args.dir, |entry| extremes.observe(entry, now_ms))?;
+    print_warnings(backup.manifest());
+    let restored = write(&args, &backup, &extremes).await.map_err(without_unknown_outcome)?;
+    if restored.oversized_keys > 0 {
+        let keys = term::count(restored.oversized_keys, "oversized key");
+        term::note(format_args!("warning: skipped {keys}, including:"));
+        for (key, error) in &restored.oversized {
+            term::note(format_args!("  {}: {}", key.bytes().escape_ascii(), error.message()));
+        }
+    }
+    exit::told(match args.output {
+        Output::Json => term::json(&Document {
+            keys: restored.keys,
+            values: restored.values,
+            expired_values: restored.expired_values,
+            oversized_keys: restored.oversized_keys,
+            seconds: started.elapsed().as_secs_f64(),
+            backup: Summary::of(backup.manifest()),
+        }),
+        Output::Text => print(&restored, started.elapsed()),
+    })?;
+    Ok(Exit::Ok)
+}
+
+async fn write(
+    args: &RestoreArgs,
+    backup: &Backup,
+    extremes: &Extremes,
+) -> anyhow::Result<Restored> {
+    let client = client(&args.target, args.timeout)?;
+    let sent_ms = term::now_ms();
+    let view = first_view(&client, CollectRequest::default()).await?;
+    let clock_offset_ms = clock_offset_ms(&view, sent_ms, term::now_ms());
+    if !args.overwrite {
+        refuse_other_data(&client, &view, backup, args.timeout).await?;
+    }
+    let restore = Restore {
+        client,
+        cluster: view.asked().cluster_id.parse()?,
+        clock_offset_ms,
+        patience: args.timeout,
+        skip_oversized: args.skip_oversized,
+    };
+    let progress = Progress::start("restore", Some(backup.manifest().totals.keys), "keys");
+    let restored = restore.run(backup, extremes, |so_far| progress.set(so_far.processed)).await;
+    progress.finish();
+    restored
+}
+
+async fn refuse_other_data(
+    client: &Client,
+    view: &ClusterView,
+    backup: &Backup,
+    patience: Duration,
+) -> anyhow::Result<()> {
+    let status = view.asked();
+    let progress = Progress::start("checking the cluster", Some(status.partitions.into()), "");
+    let show = |done: u32| progress.show(done.into(), "partitions");
+    let other =
+        find_other_data(client, status.partitions.try_into()?, backup, patience, show).await;
+    progress.finish();
+    let Some(key) = other? else { return Ok(()) };
+    anyhow::bail!(
+        "the cluster {} holds data that is not in this backup, such as the value of `{}`; nothing \
+         was written. Restore into an empty cluster, or use --overwrite to replace the keys that \
+         are in the backup",
+        status.cluster_name,
+        key.bytes().escape_ascii(),
+    )
+}
+
+/// How far the nodes' median clock is ahead of the local one, beyond what the call's duration explains.
+fn clock_offset_ms(view: &ClusterView, sent_ms: u64, received_ms: u64) -> i64 {
+    let clocks = view.nodes.iter().filter_map(|node| Some(node.report.as_ref()?.wall_ms));
+    let mut clocks: Vec<u64> = clocks.filter(|&wall_ms| wall_ms > 0).collect();
+    clocks.sort_unstable();
+    clocks.get(clocks.len() / 2).map_or(0, |&wall_ms| {
+        wall_ms.cast_signed() - wall_ms.max(sent_ms).min(received_ms).cast_signed()
+    })
+}
+
+/// A restore can always be repeated, so the outcome of its last write does not matter.
+fn without_unknown_outcome(error: anyhow::Error) -> anyhow::Error {
+    if exit::of_error(&error) != Exit::Unknown {
+        return error;
+    }
+    Coded { exit: Exit::Degraded, message: error.to_string(), source: Some(error.into()) }.into()
+}
+
+fn print(restored: &Restored, took: Duration) -> anyhow::Result<()> {
+    let (keys, values) = (term::count(restored.keys, "key"), term::count(restored.values, "value"));
+    term::line(format_args!("restored {keys} with {values} in {}", term::span(took)))?;
+    if restored.expired_values > 0 {
+        let expired = term::count(restored.expired_values, "expired value");
+        term::line(format_args!("skipped {expired}"))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::{NodeReport, NodeView};
+
+    #[test]
+    fn expiry_follows_the_median_clock_of_the_cluster() {
+        let offset = |clocks: &[u64]| {
+            let node = |&wall_ms: &u64| NodeView {
+                report: Some(NodeReport { wall_ms, ..NodeReport::default() }),
+                ..NodeView::default()
+            };
+            let nodes = clocks.iter().map(node).collect();
+            clock_offset_ms(&ClusterView { nodes, ..ClusterView::default() }, 1_000, 1_100)
+        };
+        assert_eq!(offset(&[1_050, 9_000, 1_060]), 0);
+        assert_eq!(offset(&[5_100, 5_100, 1]), 4_000);
+        assert_eq!(offset(&[400]), -600);
+        assert_eq!(offset(&[0, 0]), 0, "older builds report no clock");
+    }
+}

@@ -1,0 +1,43 @@
+//! `backup` and `restore`.
+
+use crate::cluster::Cluster;
+use crate::session::Session;
+
+const FILTERS: &[(&str, &str)] = &[
+    (r"(?m)^2> +(backup|verify|restore|checking the cluster): \d.*\n", ""),
+    (r"\d{4}-\d\d-\d\dT[\d:]+Z", "[date]"),
+    (r"\d{8}T\d{6}Z", "[date]"),
+];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_is_taken_verified_and_restored() {
+    let mut cluster = Cluster::start(1).await;
+    let mut session = Session::of(&cluster);
+    for line in [
+        "coterie set greeting hello",
+        "coterie backup monday",
+        "coterie backup monday",
+        "coterie backup tuesday --hints-timeout 0s -o json",
+        "coterie backup --verify monday",
+        "coterie backup nightly --keep 1",
+        "coterie backup nightly --keep 1",
+        "coterie backup --verify nightly",
+        "coterie set greeting goodbye",
+        "coterie restore monday",
+        "coterie restore monday --overwrite --skip-oversized",
+        "coterie get greeting",
+        "coterie restore monday -o json",
+        ": > tuesday/data-000001.bin",
+        "coterie backup --verify tuesday -o json",
+        "coterie restore tuesday -o json",
+        "coterie restore .",
+    ] {
+        session.run(line).await;
+    }
+    cluster.assert_running();
+    cluster.kill(0);
+    session.note("the node is stopped");
+    session.run("coterie backup wednesday").await;
+    session.run("coterie restore monday").await;
+    session.filtered_is("backup", FILTERS);
+}
