@@ -55,7 +55,7 @@ impl AddressBook {
     /// If it cannot be read, or says something that cannot be meant.
     pub fn load() -> anyhow::Result<Self> {
         let Some(path) = path(|name| std::env::var_os(name)) else { return Ok(Self::default()) };
-        match std::fs::read_to_string(&path) {
+        match crate::config::file::read(&path) {
             Ok(text) => Self::read(&path, &text),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 Ok(Self { path: Some(path), ..Self::default() })

@@ -5,11 +5,12 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use clap::{Args, ValueEnum};
+use clap::{Arg, Args, Command, ValueEnum};
 
 use super::address_book::AddressBook;
 pub use super::address_book::address;
 use super::exit::{Coded, Exit};
+use crate::config::units;
 use crate::term::Output;
 use crate::{client, proto};
 
@@ -108,24 +109,33 @@ impl From<Consistency> for client::Consistency {
     }
 }
 
-/// A duration such as `250ms`, `10s`, `5m`, `2h` or `7d`; a fraction is allowed.
+/// Makes every argument that has a list of possible values accept them in any case.
+pub fn ignoring_case(command: Command) -> Command {
+    let relaxed = |arg: Arg| {
+        let is_enum = arg.get_action().takes_values() && !arg.get_possible_values().is_empty();
+        arg.ignore_case(is_enum)
+    };
+    command.mut_args(relaxed).mut_subcommands(ignoring_case)
+}
+
+/// A duration such as `250ms`, `1.5s` or `1h30m`, as in the configuration.
 ///
 /// # Errors
 /// A sentence, if it is none.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("`{text}` is not a duration (such as 250ms, 10s, 5m, 2h, 7d)");
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(wrong)?;
-    let (number, unit) = text.split_at(digits);
-    let number: f64 = number.parse().map_err(|_| wrong())?;
-    let seconds = match unit.trim_start() {
-        "ms" => 0.001,
-        "s" => 1.0,
-        "m" | "min" => 60.0,
-        "h" => 3_600.0,
-        "d" => 86_400.0,
-        _ => return Err(wrong()),
-    };
-    Duration::try_from_secs_f64(number * seconds).map_err(|_| wrong())
+    units::duration(text)
+        .ok_or_else(|| format!("`{text}` is not a duration (such as 250ms, 10s, 5m, 2h, 7d)"))
+}
+
+/// A size such as `4096` or `4KiB`, as in the configuration, from `LOW` to `HIGH` bytes.
+///
+/// # Errors
+/// A sentence, if it is not a size or is out of range.
+pub fn size_within<const LOW: u32, const HIGH: u32>(text: &str) -> Result<u32, String> {
+    let bytes = units::size(text);
+    let bytes = bytes.ok_or_else(|| format!("`{text}` is not a size (such as 128, 4KiB, 1MB)"))?;
+    let within = u32::try_from(bytes).ok().filter(|bytes| (LOW..=HIGH).contains(bytes));
+    within.ok_or_else(|| format!("the size must be from {LOW} to {HIGH} bytes, but is {bytes}"))
 }
 
 /// Base64, as `-o json` prints contexts.
@@ -172,8 +182,16 @@ mod tests {
         assert_eq!(duration("250ms"), Ok(Duration::from_millis(250)));
         assert_eq!(duration("1.5s"), Ok(Duration::from_millis(1500)));
         assert_eq!(duration("2h"), Ok(Duration::from_secs(7200)));
-        for wrong in ["", "10", "s", "-1s", "1 week", "1e999s", "99999999999999999999999d"] {
+        for wrong in ["", "10", "s", "-1s", "1 fortnight", "1e999s", "99999999999999999999999d"] {
             assert!(duration(wrong).is_err(), "accepted {wrong}");
+        }
+    }
+
+    #[test]
+    fn sizes_are_checked_against_their_range() {
+        assert_eq!(size_within::<16, 4096>("4KiB"), Ok(4096));
+        for wrong in ["15", "4097", "4GiB", "large"] {
+            assert!(size_within::<16, 4096>(wrong).is_err(), "accepted {wrong}");
         }
     }
 }

@@ -4,6 +4,7 @@
 //! programs, if they have asked for JSON, one object on one line: standard output holds documents
 //! of the described form only, so that a `jq` behind it meets none that is not.
 
+use std::borrow::Cow;
 use std::ffi::OsString;
 
 use serde::Serialize;
@@ -64,8 +65,10 @@ fn is_zero(number: &u32) -> bool {
 pub fn asks_for_json(words: &[OsString]) -> bool {
     let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
     let words = words.split(|word| word == "--").next().unwrap_or_default();
-    let one = |word: &str| ["-ojson", "-o=json", "--output=json"].contains(&word);
-    let two = |pair: &[_]| matches!(pair, [flag, word] if (flag == "-o" || flag == "--output") && word == "json");
+    let is_json = |value: &str| value.eq_ignore_ascii_case("json");
+    let joined = ["-o", "-o=", "--output="];
+    let one = |word: &str| joined.iter().any(|flag| word.strip_prefix(flag).is_some_and(is_json));
+    let two = |pair: &[Cow<str>]| (pair[0] == "-o" || pair[0] == "--output") && is_json(&pair[1]);
     words.iter().any(|word| one(word)) || words.windows(2).any(two)
 }
 
@@ -195,6 +198,7 @@ mod tests {
         for line in ["get k -o json", "get k -ojson", "get --output=json", "get --output json k"] {
             assert!(of(line), "{line}");
         }
+        assert!(of("get k -o JSON") && of("get k -o=Json"));
         for line in ["get k", "get json -o raw", "get -- -o json", "get -o", "scan -o tsv json"] {
             assert!(!of(line), "{line}");
         }

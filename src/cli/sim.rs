@@ -83,7 +83,7 @@ fn ops(window: &str) -> Result<Range<usize>, String> {
 }
 
 fn faults(list: &str) -> Result<Faults, String> {
-    if list == "none" {
+    if list.eq_ignore_ascii_case("none") {
         return Ok(Faults(Vec::new()));
     }
     let number = |word: &str| word.parse().map_err(|_| format!("`{word}` is not a fault number"));

@@ -9,6 +9,7 @@ use std::sync::LazyLock;
 use config::{FileFormat, Source, Value, ValueKind};
 
 use super::error::{Origin, Problem};
+use super::file;
 use super::names::{Address, Names};
 use super::values::{Parse, Raw};
 use crate::protocol::spelling::distance;
@@ -71,7 +72,7 @@ impl Layers {
 
     pub(super) fn add_file(&mut self, path: &Path) {
         let name = path.display().to_string();
-        match std::fs::read_to_string(path) {
+        match file::read(path) {
             Ok(text) => self.add_text(&text, &name),
             Err(source) => self.problems.push(Problem::Unreadable { path: name, source }),
         }
@@ -79,6 +80,7 @@ impl Layers {
 
     /// Adds the text of a file of this name.
     pub(super) fn add_text(&mut self, text: &str, name: &str) {
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         match values_of(text) {
             Ok(values) => {
                 for (key, raw) in values {
@@ -157,6 +159,12 @@ impl Layers {
         let Setting { raw, origin } = self.settings[key].clone();
         let value = raw.to_string();
         self.problems.push(Problem::Invalid { key, value, origin, why });
+    }
+
+    /// Whether a file could not be read or parsed.
+    pub(super) fn lacks_a_file(&self) -> bool {
+        let mut problems = self.problems.iter();
+        problems.any(|it| matches!(it, Problem::Unreadable { .. } | Problem::Syntax { .. }))
     }
 
     /// Whether a problem with this key is known already.

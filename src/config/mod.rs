@@ -12,9 +12,11 @@
 //! `config/coterie.toml` is both the default layer and the reference of all settings.
 
 mod error;
+pub(crate) mod file;
 mod layers;
 mod names;
 mod settings;
+pub(crate) mod units;
 mod values;
 mod write;
 
@@ -122,6 +124,10 @@ impl Settings {
     }
 
     fn of(layers: &mut Layers) -> Result<Self, ConfigError> {
+        // Without a file's settings, the checks below would report errors that do not exist.
+        if layers.lacks_a_file() {
+            return Err(ConfigError { problems: std::mem::take(&mut layers.problems) });
+        }
         let node = NodeSettings::of(layers);
         let listen = Listen::of(layers);
         let advertise = Advertise::of(layers, &listen);

@@ -114,10 +114,10 @@ fn an_unknown_key_names_the_nearest_and_where_it_came_from() {
 
 #[test]
 fn a_wrong_value_is_named_with_its_origin_and_what_is_allowed() {
-    let flags = ["node.name=node-0".to_owned(), "limits.value_bytes=16Mib".to_owned()];
+    let flags = ["node.name=node-0".to_owned(), "limits.value_bytes=16Mbit".to_owned()];
     let text = Settings::load(&[], [], &flags).unwrap_err().to_string();
-    assert!(text.contains("limits.value_bytes = \"16Mib\""), "{text}");
-    assert!(text.contains("from the flag --set limits.value_bytes=16Mib"), "{text}");
+    assert!(text.contains("limits.value_bytes = \"16Mbit\""), "{text}");
+    assert!(text.contains("from the flag --set limits.value_bytes=16Mbit"), "{text}");
     assert!(text.contains("expected a size such as"), "{text}");
 
     for (line, allowed) in [
@@ -173,6 +173,60 @@ fn a_file_that_is_missing_or_no_toml_is_named() {
     let flags = ["node.name".to_owned()];
     let text = Settings::load(&[], [], &flags).unwrap_err().to_string();
     assert!(text.contains("write it as section.key=value"), "{text}");
+}
+
+/// Loads a file with this content.
+fn load(bytes: &[u8]) -> Result<Settings, ConfigError> {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("node.toml");
+    std::fs::write(&file, bytes).unwrap();
+    Settings::load(&[file], [], &[])
+}
+
+#[test]
+fn a_byte_order_mark_and_crlf_change_neither_values_nor_line_numbers() {
+    let windows = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n")).into_bytes();
+    assert_eq!(load(&windows(NAMED)).unwrap(), settings(NAMED));
+    let error = load(&windows(&format!("{NAMED}weight = 0\n"))).unwrap_err().to_string();
+    assert!(error.contains("node.toml:3"), "{error}");
+}
+
+#[test]
+fn a_file_that_cannot_be_parsed_causes_one_error() {
+    let utf16 =
+        |text: &str, order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect();
+    let marked = format!("\u{feff}{NAMED}");
+    for (bytes, cause) in [
+        (format!("{NAMED}[membership]\nsettle = 10s\n").into_bytes(), "line 4"),
+        (format!("{NAMED}name = \"node-2\"\n").into_bytes(), "duplicate key"),
+        (utf16(&marked, u16::to_le_bytes), "is UTF-16"),
+        (utf16(&marked, u16::to_be_bytes), "is UTF-16"),
+        (utf16(NAMED, u16::to_le_bytes), "is UTF-16"),
+        ([NAMED.as_bytes(), b"# Z\xfcrich\n"].concat(), "line 3 uses another encoding"),
+    ] {
+        let error = load(&bytes).unwrap_err();
+        assert!(error.problems.len() == 1 && error.to_string().contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn other_spellings_of_a_value_give_the_same_settings() {
+    for (key, typed, plain) in [
+        ("scrub.interval", "1h30m", "5400s"),
+        ("collection.interval", "0", "0s"),
+        ("collection.interval", "1ns", "1us"),
+        ("storage.cache", "512mb", "512000000"),
+        ("storage.durability", "Buffered", "buffered"),
+        ("log.format", "JSON", "json"),
+        ("membership.auto_join", "False", "false"),
+        ("upgrade.max_feature_level", "NEWEST", "newest"),
+    ] {
+        let of = |value| settings(&format!("{key} = \"{value}\"\n{NAMED}"));
+        assert_eq!(of(typed), of(plain), "{key}");
+    }
+    let level = settings(&format!("log.level = \"WARN,coterie::gossip=Debug\"\n{NAMED}")).log.level;
+    let filter = tracing_subscriber::EnvFilter::new(level).to_string();
+    assert_eq!(filter, "coterie::gossip=debug,warn");
 }
 
 #[test]

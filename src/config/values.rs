@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::units;
 use crate::store::Durability;
 use crate::types::{NAME_BYTES_MAX, NodeName};
 
@@ -59,22 +60,9 @@ pub(super) struct Label(pub String);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LevelLimit(pub Option<u16>);
 
-/// Units of size, longest suffix first.
-const SIZES: [(&str, u64); 9] = [
-    ("KiB", 1 << 10),
-    ("MiB", 1 << 20),
-    ("GiB", 1 << 30),
-    ("TiB", 1 << 40),
-    ("kB", 1000),
-    ("MB", 1000 * 1000),
-    ("GB", 1000 * 1000 * 1000),
-    ("TB", 1000 * 1000 * 1000 * 1000),
-    ("B", 1),
-];
-
-/// Units of time in microseconds, longest suffix first.
-const TIMES: [(&str, u64); 5] =
-    [("us", 1), ("ms", 1000), ("min", 60_000_000), ("s", 1_000_000), ("h", 3_600_000_000)];
+/// The units in which sizes are written, smallest first.
+const SIZES: [(&str, u64); 4] =
+    [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
 
 impl Raw {
     fn text(&self) -> Option<&str> {
@@ -84,6 +72,11 @@ impl Raw {
                 None
             }
         }
+    }
+
+    /// The text of a value that is one of a few words, in lower case.
+    fn keyword(&self) -> Option<String> {
+        self.text().map(str::to_ascii_lowercase)
     }
 }
 
@@ -125,7 +118,7 @@ pub(super) fn quoted(text: &str) -> String {
 
 /// A number of bytes in its largest whole unit.
 pub(super) fn size_text(bytes: u64) -> String {
-    let unit = SIZES[..4].iter().rev().find(|(_, unit)| bytes > 0 && bytes.is_multiple_of(*unit));
+    let unit = SIZES.iter().rev().find(|(_, unit)| bytes > 0 && bytes.is_multiple_of(*unit));
     unit.map_or_else(|| format!("{bytes}B"), |(name, unit)| format!("{}{name}", bytes / unit))
 }
 
@@ -139,31 +132,26 @@ pub(super) fn duration_text(duration: Duration) -> String {
     }
 }
 
-/// A number and its unit.
-fn with_unit(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().ok()?;
-    let (_, unit) = units.iter().find(|known| known.0 == unit.trim_start())?;
-    number.checked_mul(*unit)
-}
-
 impl Parse for Size {
-    const ALLOWED: &'static str = "a size such as 4096, \"64KiB\", \"1MiB\" or \"4GiB\"";
+    const ALLOWED: &'static str = "a size such as 4096, \"64KiB\", \"512MB\" or \"1.5GiB\"";
     fn parse(raw: &Raw) -> Option<Self> {
         if let Raw::Integer(bytes) = raw {
             return u64::try_from(*bytes).ok().map(Self);
         }
-        let text = raw.text()?;
-        text.parse().ok().or_else(|| with_unit(text, &SIZES)).map(Self)
+        units::size(raw.text()?).map(Self)
     }
 }
 
 impl Parse for Duration {
     const ALLOWED: &'static str =
-        "a duration such as \"500us\", \"250ms\", \"5s\", \"10min\" or \"1h\"";
+        "a duration such as \"250ms\", \"5s\", \"10m\", \"1h30m\" or \"7d\"";
     fn parse(raw: &Raw) -> Option<Self> {
-        with_unit(raw.text()?, &TIMES).map(Self::from_micros)
+        if *raw == Raw::Integer(0) {
+            return Some(Self::ZERO);
+        }
+        // Nodes count microseconds. Rounding down could yield zero, which disables some settings.
+        let micros = units::duration(raw.text()?)?.as_nanos().div_ceil(1000);
+        micros.try_into().ok().map(Self::from_micros)
     }
 }
 
@@ -180,7 +168,7 @@ impl Parse for u64 {
 impl Parse for LevelLimit {
     const ALLOWED: &'static str = "\"newest\", or a feature level such as 0";
     fn parse(raw: &Raw) -> Option<Self> {
-        if raw.text() == Some("newest") {
+        if raw.keyword().as_deref() == Some("newest") {
             return Some(Self(None));
         }
         Some(Self(Some(u64::parse(raw)?.try_into().ok()?)))
@@ -192,7 +180,7 @@ impl Parse for bool {
     fn parse(raw: &Raw) -> Option<Self> {
         match raw {
             Raw::Bool(flag) => Some(*flag),
-            other => other.text()?.parse().ok(),
+            other => other.keyword()?.parse().ok(),
         }
     }
 }
@@ -299,7 +287,7 @@ pub enum LogFormat {
 impl Parse for LogFormat {
     const ALLOWED: &'static str = "\"text\" or \"json\"";
     fn parse(raw: &Raw) -> Option<Self> {
-        match raw.text()? {
+        match raw.keyword()?.as_str() {
             "text" => Some(Self::Text),
             "json" => Some(Self::Json),
             _ => None,
@@ -316,7 +304,8 @@ impl Parse for Filter {
         // A mistyped level would pass for the name of a module, and silence everything.
         let is_known = |part: &str| {
             let levels = ["off", "error", "warn", "info", "debug", "trace"];
-            part.contains('=') || part.contains("::") || levels.contains(&part.trim())
+            let is_level = levels.iter().any(|level| level.eq_ignore_ascii_case(part.trim()));
+            part.contains('=') || part.contains("::") || is_level
         };
         (sound && text.split(',').all(is_known)).then(|| Self(text.to_owned()))
     }

@@ -96,7 +96,8 @@ fn seed_kind(seeds: &[Seed]) -> SeedKind {
 #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
 pub(crate) fn seeded_defect() -> Option<Defect> {
     let name = std::env::var("COTERIE_SEEDED_DEFECT").ok()?;
-    let found = Defect::ALL.into_iter().find(|defect| format!("{defect:?}") == name);
+    let found =
+        Defect::ALL.into_iter().find(|defect| format!("{defect:?}").eq_ignore_ascii_case(&name));
     Some(found.unwrap_or_else(|| panic!("there is no defect `{name}`")))
 }
 

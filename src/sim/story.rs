@@ -106,7 +106,7 @@ impl FromStr for Story {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let known = Self::ALL.map(Self::name).join(", ");
-        let story = Self::ALL.into_iter().find(|story| story.name() == text);
+        let story = Self::ALL.into_iter().find(|story| story.name().eq_ignore_ascii_case(text));
         story.ok_or_else(|| format!("unknown story; the stories are: {known}"))
     }
 }

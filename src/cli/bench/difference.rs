@@ -50,21 +50,21 @@ impl std::str::FromStr for Difference {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text == "echo" {
+        if text.eq_ignore_ascii_case("echo") {
             return Ok(Self::Echo { threads: None });
         }
         let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE or echo")?;
         let number = || value.parse::<u32>().map_err(|error| format!("{value}: {error}"));
         let positive =
             || number().and_then(|n| if n > 0 { Ok(n) } else { Err("must be at least 1".into()) });
-        match key {
+        match key.to_ascii_lowercase().as_str() {
             "workload" => Workload::from_str(value, true).map(Self::Workload),
             "consistency" => args::Consistency::from_str(value, true).map(Self::Consistency),
             "durability" => Durability::from_str(value, true).map(Self::Durability),
             "distribution" => Distribution::from_str(value, true).map(Self::Distribution),
             "clients" => positive().map(Self::Clients),
             "connections" => positive().map(Self::Connections),
-            "value-bytes" => number().map(Self::ValueBytes),
+            "value-bytes" => args::size_within::<0, { u32::MAX }>(value).map(Self::ValueBytes),
             "batch" => positive().map(Self::Batch),
             "rate" => rate(value).map(Self::Rate),
             "addr" => {

@@ -110,10 +110,10 @@ pub struct BenchArgs {
     #[arg(long, value_enum, default_value_t)]
     distribution: Distribution,
     /// Key size in bytes
-    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(16..=4096))]
+    #[arg(long, default_value_t = 16, value_parser = args::size_within::<16, 4096>)]
     key_bytes: u32,
-    /// Value size in bytes
-    #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u32).range(0..=1_048_576))]
+    /// Value size in bytes, or with a unit such as 4KiB
+    #[arg(long, default_value_t = 128, value_parser = args::size_within::<0, 1_048_576>)]
     value_bytes: u32,
     /// Keys per request (`BatchGet`, `BatchSet`); rates and CPU times are then reported per key
     #[arg(
