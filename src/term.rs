@@ -3,6 +3,10 @@
 //! Data goes to standard output, everything else to standard error. Nothing here panics if the
 //! other end has gone: a failed write to standard output is returned (and ends the command
 //! quietly), one to standard error is nobody's problem.
+//!
+//! Every function here escapes control characters if its stream is a terminal.
+
+mod escape;
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -12,6 +16,8 @@ use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
 
+pub(crate) use self::escape::Escaping;
+use self::escape::{Layout, escape};
 pub(crate) use crate::health::now_ms;
 pub(crate) use crate::text::{coarse, count, grouped};
 
@@ -48,17 +54,17 @@ pub fn yes_no(yes: bool) -> &'static str {
 /// # Errors
 /// If standard output is closed.
 pub fn line(text: impl Display) -> io::Result<()> {
-    writeln!(io::stdout().lock(), "{text}")
+    writeln!(Escaping::new(io::stdout().lock()), "{text}")
 }
 
-/// Prints bytes of data as they are; a terminal gets a line feed after them.
+/// Prints bytes of data. A pipe gets them unchanged; a terminal gets a line feed after them.
 ///
 /// # Errors
 /// If standard output is closed.
 pub fn raw(bytes: &[u8]) -> io::Result<()> {
-    let mut out = io::stdout().lock();
+    let mut out = Escaping::new(io::stdout().lock());
     out.write_all(bytes)?;
-    if out.is_terminal() && bytes.last() != Some(&b'\n') {
+    if io::stdout().is_terminal() && bytes.last() != Some(&b'\n') {
         out.write_all(b"\n")?;
     }
     out.flush()
@@ -75,7 +81,17 @@ pub fn json(value: &impl serde::Serialize) -> anyhow::Result<()> {
 
 /// Tells whoever watches.
 pub fn note(text: impl Display) {
-    let _ = writeln!(io::stderr().lock(), "{text}");
+    let _ = writeln!(Escaping::new(io::stderr().lock()), "{text}");
+}
+
+/// A key or value as part of a message on standard error. On a terminal, it stays on one line.
+#[must_use]
+pub fn shown(bytes: &[u8]) -> String {
+    if is_watched() {
+        escape(bytes, Layout::Escape)
+    } else {
+        String::from_utf8_lossy(bytes).into_owned()
+    }
 }
 
 /// Whether what is told goes to a terminal.

@@ -385,7 +385,7 @@ pub fn key_of(text: &OsString) -> anyhow::Result<Bytes> {
 }
 
 fn shown(key: &OsString) -> String {
-    let text = key.to_string_lossy();
+    let text = term::shown(key.as_encoded_bytes());
     match text.char_indices().nth(60) {
         Some((end, _)) => format!("`{}…`", &text[..end]),
         None => format!("`{text}`"),

@@ -48,7 +48,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue};
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::term;
 use exit::Exit;
@@ -120,12 +120,13 @@ enum Command {
 pub fn main() -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
     let json = failure::asks_for_json(&words);
-    let cli = match Cli::try_parse_from(&words).map_err(suggest_delete_for_rm) {
+    let cli = match parse(&words) {
         Ok(cli) => cli,
         Err(error) if json && error.use_stderr() => {
             term::note(failure::usage_json(&error));
             return Exit::Usage.into();
         }
+        Err(error) if error.use_stderr() => return usage_error(error, &words),
         Err(error) => error.exit(),
     };
     let exit = match run(cli) {
@@ -137,6 +138,25 @@ pub fn main() -> ExitCode {
         }
     };
     exit.into()
+}
+
+fn parse(words: &[OsString]) -> Result<Cli, clap::Error> {
+    let mut command = args::ignoring_case(Cli::command());
+    let matches = command.try_get_matches_from_mut(words).map_err(suggest_delete_for_rm)?;
+    Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
+}
+
+/// Prints a usage error. It quotes arguments, which may be keys with control characters.
+fn usage_error(error: clap::Error, words: &[OsString]) -> ExitCode {
+    let shown = |word: &OsString| term::shown(word.as_encoded_bytes()).into();
+    let shown: Vec<OsString> = words.iter().map(shown).collect();
+    if !term::is_watched() || shown == words {
+        error.exit();
+    }
+    // clap mixes its own colour codes with the arguments, so let it quote the escaped ones.
+    let escaped = parse(&shown).err().filter(|escaped| escaped.kind() == error.kind());
+    term::note(escaped.unwrap_or(error).to_string().trim_end());
+    Exit::Usage.into()
 }
 
 /// By spelling, `rm` is closest to `remove`, which removes a node. The user wants to delete a key.
@@ -187,7 +207,34 @@ mod tests {
 
     #[test]
     fn the_flags_are_consistent() {
-        Cli::command().debug_assert();
+        args::ignoring_case(Cli::command()).debug_assert();
+    }
+
+    #[test]
+    fn values_of_flags_ignore_case_and_take_units() {
+        let parsed = |line: &str| {
+            let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            format!("{:?}", parse(&words).unwrap())
+        };
+        for (typed, plain) in [
+            ("get Key --consistency ALL -o Json", "get Key --consistency all -o json"),
+            ("set k v --ttl 1H30m", "set k v --ttl 5400s"),
+            ("export --format TSV", "export --format tsv"),
+            ("config show -oJSON", "config show -ojson"),
+            ("completions Bash", "completions bash"),
+            (
+                "sim --seed 1 --story RIAK-1754 --faults None",
+                "sim --seed 1 --story riak-1754 --faults none",
+            ),
+            ("bench --workload GET,Set --compare ECHO", "bench --workload get,set --compare echo"),
+            (
+                "bench --value-bytes 4KiB --key-bytes 1k",
+                "bench --value-bytes 4096 --key-bytes 1000",
+            ),
+            ("bench --compare Value-Bytes=1Ki", "bench --compare value-bytes=1024"),
+        ] {
+            assert_eq!(parsed(&format!("coterie {typed}")), parsed(&format!("coterie {plain}")));
+        }
     }
 
     #[test]

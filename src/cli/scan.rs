@@ -111,7 +111,7 @@ pub async fn scan(args: ScanArgs) -> anyhow::Result<Exit> {
     // Lines on a terminal are progress enough, and would run through the bar; without a terminal
     // nobody watches.
     let bar = !out.is_terminal() && io::stderr().is_terminal();
-    let mut out = BufWriter::with_capacity(1 << 16, out.lock());
+    let mut out = BufWriter::with_capacity(1 << 16, term::Escaping::new(out.lock()));
     let shown = run(scan, printer, args.limit.unwrap_or(u64::MAX), &mut out, bar).await?;
     if shown.keys == 0 {
         return Err(Coded::error(Exit::NotFound, "no keys found"));

@@ -49,6 +49,8 @@ mod shared_channel;
 mod shutdown;
 mod startup;
 mod stored_data;
+#[cfg(target_os = "linux")]
+mod terminal;
 /// The example is a test, too.
 #[path = "../../examples/tour.rs"]
 #[expect(dead_code, reason = "its main is for people")]
