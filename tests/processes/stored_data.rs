@@ -66,13 +66,17 @@ impl Fixture {
             let read: Value = read.unwrap_or_else(|_| panic!("{key}: {said:?}"));
             assert!(includes(&read, &expected), "{key}: expected {expected}, got {read}");
         }
-        self.assert_exported_by(cluster, node).await;
+        assert_eq!(export(cluster, node).await, self.export_with_expiry());
     }
 
-    async fn assert_exported_by(&self, cluster: &Cluster, node: usize) {
-        let said =
-            coterie(&["export", "--addr", &cluster.address(node), "--pinned"]).await.exits(0);
-        assert_eq!(said.out, std::fs::read_to_string(self.export()).unwrap());
+    /// The fixture's export, with the expiry that its build left out.
+    fn export_with_expiry(&self) -> String {
+        let mut text = std::fs::read_to_string(self.export()).unwrap();
+        for (key, read) in self.reads().iter().filter(|(key, _)| key.ends_with("/expiring")) {
+            let start = format!(r#"{{"key":"{key}","value":"for 90 years""#);
+            text = text.replace(&start, &format!(r#"{start},"expires_ms":{}"#, read["expires_ms"]));
+        }
+        text
     }
 
     /// Starts the nodes, checks their data, and returns the running cluster.
@@ -121,6 +125,10 @@ impl Fixture {
             assert_eq!((&got.value[..], got.siblings), (&b"merged"[..], 0));
         }
     }
+}
+
+async fn export(cluster: &Cluster, node: usize) -> String {
+    coterie(&["export", "--addr", &cluster.address(node), "--pinned"]).await.exits(0).out
 }
 
 /// Whether `actual` has everything in `expected`. Later builds may add JSON fields.
@@ -177,7 +185,7 @@ async fn an_export_of_22ef933_can_be_imported() {
     let cluster = Cluster::start(1).await;
     let file = fixture.export();
     coterie(&["import", file.to_str().unwrap(), "--addr", &cluster.address(0)]).await.exits(0);
-    fixture.assert_exported_by(&cluster, 0).await;
+    assert_eq!(export(&cluster, 0).await, std::fs::read_to_string(file).unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

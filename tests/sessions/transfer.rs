@@ -25,6 +25,32 @@ async fn records_come_and_go_as_lines() {
     cluster.assert_running();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn files_from_other_programs_are_imported_and_losses_are_counted() {
+    let mut cluster = Cluster::start(1).await;
+    let mut session = Session::of(&cluster);
+    for line in [
+        r"printf 'Users\r\nKey;Value\r\nusers/1;=1+1\r\n' | gzip | coterie import -",
+        "coterie export users.csv.gz && gzip -dc users.csv.gz",
+        "head -c 30 users.csv.gz > cut.csv.gz; coterie import cut.csv.gz",
+        "coterie import users.csv.gz && coterie scan",
+        r"printf 'key\tvalue\npath\tC:\\temp\n' > paths.tsv; coterie import paths.tsv",
+        "coterie import paths.tsv --header --literal && coterie get path -o json | grep value",
+        r"printf 'id,name,mail\n1,Ada,ada@example.com\n' > wide.csv; coterie import wide.csv",
+        "coterie import wide.csv --key-column id --value-column mail",
+        "coterie import paths.tsv --format tsv --delimiter ';'",
+        "coterie import .",
+        r#"echo '[{"key":"ttl/old","value":1,"expires_ms":1000}]' | coterie import -"#,
+        "coterie set ttl/new v --ttl 1h && coterie export ttl.ndjson --prefix ttl/",
+        "coterie delete ttl/new && coterie import ttl.ndjson",
+        "coterie export --prefix ttl/ --format tsv",
+    ] {
+        session.run(line).await;
+    }
+    session.is("transfer-formats");
+    cluster.assert_running();
+}
+
 /// Two writers who read nothing, over one context: both values stay.
 const SIBLINGS: &str = "coterie set cart '' && \
     context=$(coterie get cart -o json | sed -n 's/.*\"context\": \"\\(.*\\)\",/\\1/p') && \

@@ -5,13 +5,14 @@ use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use clap::Args;
-use serde::Serialize;
+use flate2::Compression;
+use flate2::write::GzEncoder;
 
-use super::format::Format;
-use super::record::Record;
+use super::format::{self, Format};
+use super::sink::{Sink, Summary};
 use crate::cli::args::{self, Consistency, Target};
 use crate::cli::exit::Exit;
 use crate::client::{Options, Scan, ScanOptions};
@@ -21,23 +22,28 @@ use crate::term::{self, Output, Progress};
 const FAILURES_MAX: u32 = 5;
 /// The pause after a failure.
 const PAUSE: Duration = Duration::from_millis(500);
+/// Higher levels take several times as long and save little.
+const GZIP_LEVEL: u32 = 3;
 
 /// Export records to a file
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Records are ordered by partition, then by key. To sort by key, pipe the output through `LC_ALL=C
-sort`. For a key with concurrent values, only the latest is exported, and the summary counts such
-keys. The file appears only when the export is complete.
+sort`. The file appears only when the export is complete. A file named *.gz is compressed.
+
+Only NDJSON keeps expiry, and every format holds only the latest of a key's concurrent values. A
+warning counts the affected keys. To keep everything, use `coterie backup`.
 
 Examples:
   coterie export all.ndjson
   coterie export --format tsv | LC_ALL=C sort > all.tsv
-  coterie export users.tsv --prefix users/")]
+  coterie export users.tsv --prefix users/
+  coterie export all.csv.gz")]
 pub struct ExportArgs {
     /// Output file, or `-` for standard output
     #[arg(default_value = "-")]
     file: PathBuf,
-    /// File format; by default, TSV for *.tsv and NDJSON otherwise
+    /// File format; by default, TSV for *.tsv, CSV for *.csv, and NDJSON otherwise
     #[arg(long, value_enum)]
     format: Option<Format>,
     /// Export only keys with this prefix
@@ -54,17 +60,6 @@ pub struct ExportArgs {
     timeout: Duration,
     #[command(flatten)]
     target: Target,
-}
-
-/// What was done.
-#[derive(Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Summary {
-    /// Records written.
-    pub records: u64,
-    /// Bytes written.
-    pub bytes: u64,
-    /// Keys with concurrent values that were left out.
-    pub with_siblings: u64,
 }
 
 /// Runs the command.
@@ -85,7 +80,8 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
         let out = io::stdout();
         // Lines on a terminal would run through the bar.
         let bar = !out.is_terminal();
-        run(scan, format, &mut BufWriter::with_capacity(1 << 16, out.lock()), bar).await?
+        let out = term::Escaping::new(out.lock());
+        run(scan, format, &mut BufWriter::with_capacity(1 << 16, out), bar).await?
     } else {
         to_file(scan, format, &args.file).await?
     };
@@ -99,12 +95,8 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
         term::grouped(summary.bytes),
         term::span(started.elapsed()),
     ));
-    if summary.with_siblings > 0 {
-        let keys = term::count(summary.with_siblings, "key");
-        term::note(format_args!(
-            "note: {keys} with concurrent values; only the latest value was exported (see all \
-             with `coterie get KEY --all-siblings`)"
-        ));
+    for warning in summary.warnings() {
+        term::note(format_args!("warning: {warning}"));
     }
     Ok(Exit::Ok)
 }
@@ -116,7 +108,9 @@ async fn to_file(scan: Scan, format: Format, path: &Path) -> anyhow::Result<Summ
     if std::fs::symlink_metadata(path).is_ok_and(|there| !there.is_file()) {
         let file = std::fs::OpenOptions::new().write(true).truncate(true).open(path);
         let file = file.with_context(|| format!("cannot write {}", path.display()))?;
-        return run(scan, format, &mut BufWriter::with_capacity(1 << 18, file), true).await;
+        let garbled = file.is_terminal() && format::is_gzip_name(path);
+        ensure!(!garbled, "cannot write compressed data to a terminal");
+        return write(scan, format, term::Escaping::new(file), path).await;
     }
     // Another export to the same file may be under way.
     let mut name = path.as_os_str().to_owned();
@@ -143,10 +137,25 @@ async fn to_new_file(
 ) -> anyhow::Result<Summary> {
     let context = || format!("cannot write {}", path.display());
     let file = File::create(partial).with_context(context)?;
-    let mut out = BufWriter::with_capacity(1 << 18, file);
-    let summary = run(scan, format, &mut out, true).await?;
-    let file = out.into_inner().map_err(io::IntoInnerError::into_error);
-    file.and_then(|file| file.sync_all()).with_context(context)?;
+    let summary = write(scan, format, &file, path).await?;
+    file.sync_all().with_context(context)?;
+    Ok(summary)
+}
+
+/// Writes the content of the file `path`, compressed if its name says so.
+async fn write(
+    scan: Scan,
+    format: Format,
+    out: impl Write,
+    path: &Path,
+) -> anyhow::Result<Summary> {
+    if !format::is_gzip_name(path) {
+        return run(scan, format, &mut BufWriter::with_capacity(1 << 18, out), true).await;
+    }
+    let mut gzip = GzEncoder::new(out, Compression::new(GZIP_LEVEL));
+    let summary =
+        run(scan, format, &mut BufWriter::with_capacity(1 << 18, &mut gzip), true).await?;
+    gzip.finish().context("cannot write the records")?;
     Ok(summary)
 }
 
@@ -160,10 +169,9 @@ pub async fn run(
     out: &mut impl Write,
     bar: bool,
 ) -> anyhow::Result<Summary> {
-    let mut summary = Summary::default();
+    let mut sink = Sink::new(out, format);
     let mut progress = None;
     let (mut begun, mut failures) = (false, 0);
-    let mut buffer = Vec::new();
     loop {
         let page = match scan.next().await {
             Ok(Some(page)) => page,
@@ -180,23 +188,17 @@ pub async fn run(
         };
         (begun, failures) = (true, 0);
         for entry in page.entries {
-            let record = Record { key: entry.key.into(), value: entry.value.into() };
-            buffer.clear();
-            format.encode(&record, &mut buffer);
-            out.write_all(&buffer).context("cannot write the records")?;
-            summary.records += 1;
-            summary.bytes += buffer.len() as u64;
-            summary.with_siblings += u64::from(entry.siblings > 0);
+            sink.push(entry).context("cannot write the records")?;
         }
         if bar {
             let total = page.partitions_total.into();
             let progress =
                 progress.get_or_insert_with(|| Progress::start("export", Some(total), ""));
-            let records = term::count(summary.records, "record");
+            let records = term::count(sink.records(), "record");
             progress.show(page.partitions_done.into(), &format!("partitions, {records}"));
         }
     }
-    out.flush().context("cannot write the records")?;
+    let summary = sink.finish().context("cannot write the records")?;
     if let Some(progress) = progress {
         progress.finish();
     }
@@ -205,6 +207,9 @@ pub async fn run(
 
 #[cfg(test)]
 mod tests {
+    use super::super::options::InputOptions;
+    use super::super::reader::Reader;
+    use super::super::record::Record;
     use super::*;
     use crate::client::Client;
     use crate::harness::fake::FakeCluster;
@@ -213,16 +218,17 @@ mod tests {
     async fn the_sorted_export_of_what_was_imported_is_the_sorted_input() {
         let fake = FakeCluster::start(2).await;
         let client = Client::connect(fake.addresses(), Options::default()).unwrap();
-        for format in [Format::Tsv, Format::Ndjson] {
+        for (format, name) in [(Format::Tsv, "a.tsv"), (Format::Ndjson, "-")] {
             fake.clear();
             let mut input = Vec::new();
             for i in 0..1000u16 {
                 let key = format!("key {i}\t\\\n").into_bytes();
                 let value = vec![b'\r', 0xff, i.to_be_bytes()[1], b'\n'];
-                format.encode(&Record { key, value }, &mut input);
+                format.encode(&Record::new(key, value), &mut input);
             }
-            let reader = Box::new(io::Cursor::new(input.clone()));
-            let imported = super::super::import::run(client.clone(), reader, format, 16, 1);
+            let source = io::Cursor::new(input.clone());
+            let reader = Reader::open(source, Path::new(name), &InputOptions::default()).unwrap();
+            let imported = super::super::import::run(client.clone(), reader, 16, 1);
             assert_eq!(imported.await.unwrap().written, 1000);
             let mut output = Vec::new();
             let scan = client.scan(ScanOptions::default());

@@ -1,27 +1,40 @@
-//! Chooses between the line formats.
+//! The formats that export writes, and what a file's name says about its format.
 
 use std::path::Path;
 
 use clap::ValueEnum;
 
-use super::record::{LineError, Record};
-use super::{ndjson, tsv};
+use super::record::Record;
+use super::{csv, ndjson, tsv};
 
 /// How records are written in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// One JSON object per line.
+    /// One JSON object per line. Keeps expiry.
     Ndjson,
-    /// Key, tab, value.
+    /// Key, tab, value, with backslash escapes.
     Tsv,
+    /// Comma-separated, with a header row. No cell runs as a formula in a spreadsheet.
+    Csv,
 }
 
 impl Format {
     /// The format that was asked for, else the one that the file's name ends in, else NDJSON.
     #[must_use]
     pub fn choose(asked: Option<Self>, file: &Path) -> Self {
-        let tsv = || file.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("tsv"));
-        asked.unwrap_or_else(|| if tsv() { Self::Tsv } else { Self::Ndjson })
+        asked.or_else(|| Self::of_name(file)).unwrap_or(Self::Ndjson)
+    }
+
+    /// The format that the file's extension names, before any `.gz`.
+    #[must_use]
+    pub fn of_name(file: &Path) -> Option<Self> {
+        let name = if is_gzip_name(file) { Path::new(file.file_stem()?) } else { file };
+        match name.extension()?.to_ascii_lowercase().to_str()? {
+            "ndjson" | "jsonl" | "json" => Some(Self::Ndjson),
+            "tsv" => Some(Self::Tsv),
+            "csv" => Some(Self::Csv),
+            _ => None,
+        }
     }
 
     /// Appends the record's line, line feed included.
@@ -29,19 +42,14 @@ impl Format {
         match self {
             Self::Ndjson => ndjson::encode(record, out),
             Self::Tsv => tsv::encode(record, out),
+            Self::Csv => csv::encode(record, out),
         }
     }
+}
 
-    /// Reads a line, given without its line feed.
-    ///
-    /// # Errors
-    /// [`LineError`] if it is not a record.
-    pub fn decode(self, line: &[u8]) -> Result<Record, LineError> {
-        match self {
-            Self::Ndjson => ndjson::decode(line),
-            Self::Tsv => tsv::decode(line),
-        }
-    }
+/// Whether the file's name ends in `.gz`.
+pub fn is_gzip_name(file: &Path) -> bool {
+    file.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("gz"))
 }
 
 #[cfg(test)]
@@ -52,6 +60,8 @@ mod tests {
     fn the_format_follows_the_files_name_unless_asked_otherwise() {
         assert_eq!(Format::choose(None, Path::new("a.TSV")), Format::Tsv);
         assert_eq!(Format::choose(None, Path::new("a.json")), Format::Ndjson);
+        assert_eq!(Format::choose(None, Path::new("a.Csv.GZ")), Format::Csv);
+        assert_eq!(Format::choose(None, Path::new("a.gz")), Format::Ndjson);
         assert_eq!(Format::choose(None, Path::new("-")), Format::Ndjson);
         assert_eq!(Format::choose(Some(Format::Ndjson), Path::new("a.tsv")), Format::Ndjson);
     }

@@ -10,21 +10,22 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::fs::File;
-use std::io::{BufRead, BufReader};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use clap::Args;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::format::Format;
-use super::lines::{self, Next};
-use super::record::Record;
+use super::encoding;
+use super::options::{InputFormat, InputOptions};
+use super::reader::Reader;
+use super::record::{Place, Record};
 use crate::cli::args::{self, Consistency, Target};
 use crate::cli::exit::{self, Coded, Exit};
 use crate::client::{Client, Options, SetEntry};
@@ -34,27 +35,33 @@ use crate::term::{self, Output, Progress};
 const LANES: usize = 8;
 /// Failures that are named at the end; all are counted.
 const NAMED_MAX: usize = 10;
+/// The reader pauses while this many bytes of records are unwritten, however few records that is.
+const PENDING_BYTES_MAX: u64 = 64 << 20;
 
 /// Import records from a file
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Each line is one record, in one of these formats:
-  NDJSON   {\"key\":\"…\",\"value\":\"…\"}; use key_b64 and value_b64 for data that is not UTF-8
+The format is detected, as are gzip, UTF-16, a byte order mark and the line endings:
+  NDJSON   {\"key\":\"…\",\"value\":\"…\"} on each line, or a JSON array of such objects; use
+           key_b64 and value_b64 for data that is not UTF-8, and expires_ms for an expiry
   TSV      key, tab, value; escape tab, newline, carriage return and backslash as \\t \\n \\r \\\\
+  CSV      the columns named key and value, or two columns without a header
 
+Records that have already expired are skipped.
 If a key appears more than once, its last line wins. It is safe to import a file again.
 
 Exit codes: 0 every record was written, 1 otherwise.
 
 Examples:
   coterie import records.tsv --addr 127.0.0.1:7400,127.0.0.1:7410
-  zcat dump.ndjson.gz | coterie import -")]
+  coterie import dump.ndjson.gz
+  coterie import users.csv --key-column id --value-column email
+  coterie scan users/ -o json --context old | coterie import - --context new")]
 pub struct ImportArgs {
     /// Input file, or `-` for standard input
     file: PathBuf,
-    /// File format; by default, TSV for *.tsv and NDJSON otherwise
-    #[arg(long, value_enum)]
-    format: Option<Format>,
+    #[command(flatten)]
+    input: InputOptions,
     /// Number of concurrent writes, sent in up to 8 batches
     #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u16).range(1..=8192))]
     in_flight: u16,
@@ -81,6 +88,8 @@ pub struct Summary {
     pub written: u64,
     /// Records that were not, lines that are no records among them.
     pub failed: u64,
+    /// Records that were skipped because they had expired.
+    pub expired: u64,
     /// Bytes of keys and values acknowledged.
     pub bytes: u64,
     /// From the first to the last.
@@ -91,11 +100,20 @@ pub struct Summary {
     /// The first failures: the line and why.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<String>,
+    /// Where the input may have been meant differently, and the flag for that.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 struct Numbered {
-    line: u64,
+    place: Place,
     record: Record,
+}
+
+impl Numbered {
+    fn bytes(&self) -> u64 {
+        (self.record.key.len() + self.record.value.len()) as u64
+    }
 }
 
 /// What waits for a lane.
@@ -113,7 +131,10 @@ struct Counts {
     written: AtomicU64,
     bytes: AtomicU64,
     failed: AtomicU64,
-    failures: std::sync::Mutex<Vec<(u64, String)>>,
+    expired: AtomicU64,
+    /// Bytes that were read and have no result yet.
+    pending: AtomicU64,
+    failures: std::sync::Mutex<Vec<(Place, String)>>,
 }
 
 /// Runs the command.
@@ -121,8 +142,11 @@ struct Counts {
 /// # Errors
 /// If the file cannot be read or standard output is closed. Failed records are an exit code.
 pub async fn import(args: ImportArgs) -> anyhow::Result<Exit> {
-    let format = Format::choose(args.format, &args.file);
-    let input = open(&args.file)?;
+    let is_csv = matches!(args.input.format, None | Some(InputFormat::Csv));
+    if args.input.delimiter.is_some() && !is_csv {
+        return Err(Coded::error(Exit::Usage, "--delimiter applies only to --format csv"));
+    }
+    let source = open(&args.file)?;
     let options = Options {
         timeout: args.timeout,
         attempts: 10,
@@ -131,7 +155,8 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<Exit> {
         ..Options::default()
     };
     let client = args.target.client(options)?;
-    let summary = run(client, input, format, args.in_flight, args.failures_max).await?;
+    let reader = Reader::open(source, &args.file, &args.input)?;
+    let summary = run(client, reader, args.in_flight, args.failures_max).await?;
     exit::told(match args.output {
         Output::Json => term::json(&summary),
         Output::Text => print(&summary),
@@ -139,13 +164,18 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<Exit> {
     Ok(if summary.failed == 0 && summary.stopped.is_none() { Exit::Ok } else { Exit::Error })
 }
 
-fn open(file: &Path) -> anyhow::Result<Box<dyn BufRead + Send>> {
-    if file == Path::new("-") {
-        return Ok(Box::new(BufReader::new(std::io::stdin())));
+fn open(path: &Path) -> anyhow::Result<Box<dyn Read + Send>> {
+    if path == Path::new("-") {
+        return Ok(Box::new(std::io::stdin()));
     }
-    let opened = File::open(file);
-    let opened = opened.with_context(|| format!("cannot open {}", file.display()))?;
-    Ok(Box::new(BufReader::with_capacity(1 << 18, opened)))
+    let name = path.display();
+    let mut file = File::open(path).with_context(|| format!("cannot open {name}"))?;
+    ensure!(!path.is_dir(), "{name} is a directory; to load a backup, use `coterie restore`");
+    if path.is_file() {
+        encoding::verify_gzip(&mut file)
+            .with_context(|| format!("cannot read {name}; nothing was imported"))?;
+    }
+    Ok(Box::new(file))
 }
 
 /// Writes every record of `input`.
@@ -154,8 +184,7 @@ fn open(file: &Path) -> anyhow::Result<Box<dyn BufRead + Send>> {
 /// If the input cannot be read.
 pub async fn run(
     client: Client,
-    input: Box<dyn BufRead + Send>,
-    format: Format,
+    mut input: Reader,
     in_flight: u16,
     failures_max: u64,
 ) -> anyhow::Result<Summary> {
@@ -176,7 +205,7 @@ pub async fn run(
         let counts = counts.clone();
         std::thread::Builder::new()
             .name("import".to_owned())
-            .spawn(move || read(input, format, &lanes, &counts, failures_max))
+            .spawn(move || (read(&mut input, &lanes, &counts, failures_max), input.into_warnings()))
             .context("cannot start a thread")?
     };
     let progress = Progress::start("import", None, "records");
@@ -191,50 +220,49 @@ pub async fn run(
         }
     }
     progress.finish();
-    let stopped = reader.join().unwrap_or_else(|_| Some("reading failed".to_owned()));
-    Ok(counts.summary(started.elapsed(), stopped))
+    let (stopped, warnings) =
+        reader.join().unwrap_or_else(|_| (Some("reading failed".to_owned()), Vec::new()));
+    Ok(Summary { warnings, ..counts.summary(started.elapsed(), stopped) })
 }
 
 /// Reads to the end, or says why not.
 fn read(
-    mut input: Box<dyn BufRead + Send>,
-    format: Format,
+    input: &mut Reader,
     lanes: &[mpsc::Sender<Numbered>],
     counts: &Counts,
     failures_max: u64,
 ) -> Option<String> {
-    for line in 1.. {
-        if counts.failed.load(Relaxed) >= failures_max {
-            let lines = line - 1;
-            return Some(format!("stopped after line {lines}: too many failures"));
-        }
-        let bytes = match lines::next(&mut input) {
-            Ok(Next::Line(bytes)) => bytes,
-            Ok(Next::End) => return None,
-            Ok(Next::TooLong) => {
-                return Some(format!(
-                    "stopped at line {line}: the line is longer than {} bytes",
-                    lines::LINE_BYTES_MAX
-                ));
+    while counts.failed.load(Relaxed) < failures_max {
+        let (next, place) = (input.next(), input.place());
+        let record = match next {
+            Ok(Some(Ok(record))) => record,
+            Ok(Some(Err(error))) => {
+                counts.fail(place, error.to_string());
+                continue;
             }
-            Err(error) => return Some(format!("stopped at line {line}: cannot read: {error}")),
+            Ok(None) => return None,
+            Err(error) => return Some(format!("stopped at {place}: {error}")),
         };
-        if format == Format::Ndjson && bytes.trim_ascii().is_empty() {
-            continue;
+        let lane = xxhash_rust::xxh3::xxh3_64(&record.key) % lanes.len() as u64;
+        #[expect(clippy::cast_possible_truncation, reason = "less than the lanes")]
+        let lane = &lanes[lane as usize];
+        while counts.pending.load(Relaxed) > PENDING_BYTES_MAX && !lane.is_closed() {
+            std::thread::sleep(Duration::from_millis(1));
         }
-        match format.decode(&bytes) {
-            Err(error) => counts.fail(line, error.to_string()),
-            Ok(record) => {
-                let lane = xxhash_rust::xxh3::xxh3_64(&record.key) % lanes.len() as u64;
-                #[expect(clippy::cast_possible_truncation, reason = "less than the lanes")]
-                let lane = &lanes[lane as usize];
-                if lane.blocking_send(Numbered { line, record }).is_err() {
-                    return Some(format!("stopped at line {line}: the import has ended"));
-                }
-            }
+        let numbered = Numbered { place, record };
+        counts.pending.fetch_add(numbered.bytes(), Relaxed);
+        if lane.blocking_send(numbered).is_err() {
+            return Some(format!("stopped at {place}: the import has ended"));
         }
     }
-    None
+    Some(format!("stopped after {}: too many failures", input.place()))
+}
+
+/// The write for a record, unless the record has expired.
+fn entry(record: Record, now_ms: u64) -> Option<SetEntry> {
+    let ttl = record.expires_ms.map(|at| Duration::from_millis(at.saturating_sub(now_ms)));
+    (ttl != Some(Duration::ZERO))
+        .then(|| SetEntry { ttl, ..SetEntry::set(record.key, record.value) })
 }
 
 impl Lane {
@@ -245,18 +273,25 @@ impl Lane {
                 return;
             }
             let (mut about, mut entries) = (Vec::new(), Vec::new());
-            for Numbered { line, record: Record { key, value } } in batch {
-                about.push((line, (key.len() + value.len()) as u64));
-                entries.push(SetEntry::set(key, value));
+            let (pending, now_ms) = (batch.iter().map(Numbered::bytes).sum(), term::now_ms());
+            for numbered in batch {
+                let (place, bytes) = (numbered.place, numbered.bytes());
+                if let Some(entry) = entry(numbered.record, now_ms) {
+                    about.push((place, bytes));
+                    entries.push(entry);
+                } else {
+                    counts.expired.fetch_add(1, Relaxed);
+                }
             }
             let results = client.set_many(entries).await;
-            for ((line, bytes), result) in about.into_iter().zip(results) {
+            counts.pending.fetch_sub(pending, Relaxed);
+            for ((place, bytes), result) in about.into_iter().zip(results) {
                 match result {
                     Ok(_) => {
                         counts.written.fetch_add(1, Relaxed);
                         counts.bytes.fetch_add(bytes, Relaxed);
                     }
-                    Err(error) => counts.fail(line, error.to_string()),
+                    Err(error) => counts.fail(place, error.to_string()),
                 }
             }
         }
@@ -282,12 +317,12 @@ impl Lane {
 }
 
 impl Counts {
-    fn fail(&self, line: u64, why: String) {
+    fn fail(&self, place: Place, why: String) {
         self.failed.fetch_add(1, Relaxed);
         if let Ok(mut failures) = self.failures.lock()
             && failures.len() < NAMED_MAX
         {
-            failures.push((line, why));
+            failures.push((place, why));
         }
     }
 
@@ -298,10 +333,12 @@ impl Counts {
         Summary {
             written: self.written.load(Relaxed),
             failed: self.failed.load(Relaxed),
+            expired: self.expired.load(Relaxed),
             bytes: self.bytes.load(Relaxed),
             seconds: took.as_secs_f64(),
             stopped,
-            failures: failures.iter().map(|(line, why)| format!("line {line}: {why}")).collect(),
+            failures: failures.iter().map(|(place, why)| format!("{place}: {why}")).collect(),
+            warnings: Vec::new(),
         }
     }
 }
@@ -314,6 +351,13 @@ fn print(summary: &Summary) -> anyhow::Result<()> {
         term::grouped(summary.bytes),
         summary.seconds,
     ))?;
+    if summary.expired > 0 {
+        let records = term::count(summary.expired, "record");
+        term::note(format_args!("skipped {records} that had already expired"));
+    }
+    for warning in &summary.warnings {
+        term::note(format_args!("warning: {warning}"));
+    }
     if let Some(stopped) = &summary.stopped {
         term::note(stopped);
     }
@@ -327,7 +371,7 @@ fn print(summary: &Summary) -> anyhow::Result<()> {
             term::note(format_args!("  and {} more", term::grouped(more)));
         }
     }
-    if summary.written == 0 && summary.failed == 0 && summary.stopped.is_none() {
+    if summary.written + summary.failed + summary.expired == 0 && summary.stopped.is_none() {
         return Err(Coded::error(Exit::Error, "the input contains no records"));
     }
     Ok(())
@@ -339,17 +383,28 @@ mod tests {
     use crate::harness::fake::FakeCluster;
     use std::io::Cursor;
 
-    async fn import_text(fake: &FakeCluster, text: &str, format: Format) -> Summary {
+    async fn import_text(fake: &FakeCluster, text: &str, format: InputFormat) -> Summary {
         let client = Client::connect(fake.addresses(), Options::default()).unwrap();
-        let input = Box::new(Cursor::new(text.to_owned().into_bytes()));
-        run(client, input, format, 8, 3).await.unwrap()
+        let options = InputOptions { format: Some(format), ..InputOptions::default() };
+        let input = Reader::open(Cursor::new(text.to_owned()), Path::new("-"), &options).unwrap();
+        run(client, input, 8, 3).await.unwrap()
+    }
+
+    #[test]
+    fn a_record_is_written_with_the_time_that_it_has_left() {
+        let ttl = |expires_ms| {
+            entry(Record { expires_ms, ..Record::new("k", "v") }, 1000).map(|entry| entry.ttl)
+        };
+        assert_eq!(ttl(None), Some(None));
+        assert_eq!(ttl(Some(1001)), Some(Some(Duration::from_millis(1))));
+        assert_eq!((ttl(Some(1000)), ttl(Some(999))), (None, None));
     }
 
     #[tokio::test]
     async fn the_last_line_of_a_key_wins() {
         let fake = FakeCluster::start(1).await;
         let lines: Vec<String> = (0..500).map(|i| format!("k{}\tv{i}", i % 10)).collect();
-        let summary = import_text(&fake, &lines.join("\n"), Format::Tsv).await;
+        let summary = import_text(&fake, &lines.join("\n"), InputFormat::Tsv).await;
         assert_eq!((summary.written, summary.failed), (500, 0));
         for key in 0..10 {
             let value = fake.value(format!("k{key}").as_bytes()).unwrap();
@@ -360,7 +415,7 @@ mod tests {
     #[tokio::test]
     async fn a_record_that_the_cluster_refuses_is_named_by_its_line_and_the_others_are_written() {
         let fake = FakeCluster::start(1).await;
-        let summary = import_text(&fake, "a\t1\n\tno key\nb\t2\n", Format::Tsv).await;
+        let summary = import_text(&fake, "a\t1\n\tno key\nb\t2\n", InputFormat::Tsv).await;
         assert_eq!((summary.written, summary.failed), (2, 1));
         let told = &summary.failures[0];
         assert!(told.starts_with("line 2: key: a key must be 1 to 4096 bytes"), "{told}");
@@ -369,7 +424,7 @@ mod tests {
     #[tokio::test]
     async fn bad_lines_are_named_and_do_not_stop_the_good_ones() {
         let fake = FakeCluster::start(1).await;
-        let summary = import_text(&fake, "a\t1\nbad\nb\t2\n", Format::Tsv).await;
+        let summary = import_text(&fake, "a\t1\nbad\nb\t2\n", InputFormat::Tsv).await;
         assert_eq!((summary.written, summary.failed), (2, 1));
         assert!(summary.failures[0].starts_with("line 2: "), "{:?}", summary.failures);
         assert_eq!(summary.stopped, None);
@@ -378,7 +433,7 @@ mod tests {
     #[tokio::test]
     async fn too_many_failures_stop_the_import() {
         let fake = FakeCluster::start(1).await;
-        let summary = import_text(&fake, &"bad\n".repeat(1000), Format::Ndjson).await;
+        let summary = import_text(&fake, &"bad\n".repeat(1000), InputFormat::Ndjson).await;
         assert_eq!(summary.failed, 3);
         assert!(summary.stopped.unwrap().contains("line 3"));
     }

@@ -1,17 +1,32 @@
-//! Getting records in and out: `import` and `export`, and their two line formats.
+//! Getting records in and out: `import` and `export`, and their file formats.
 //!
 //! ```text
-//!   file ─ lines ─▶ Format::decode ─▶ lanes by key ─▶ client ─▶ any node
-//!   file ◀─ lines ─ Format::encode ◀─ pages ◀─ Scan ◀─ any node
+//!   file ─▶ encoding ─▶ reader ─┬─ json ──────────┬─▶ lanes by key ─▶ client ─▶ any node
+//!           gzip, UTF-16        └─ rows ─▶ table ─┘
+//!
+//!   file ◀─ gzip ◀─ sink ◀─ Format::encode ◀─ pages ◀─ Scan ◀─ any node
 //! ```
 
+mod csv;
+mod encoding;
 mod export;
 mod format;
 mod import;
+mod input;
+mod json;
+mod layout;
 mod lines;
 pub mod ndjson;
+mod options;
+mod reader;
+#[cfg(test)]
+mod reader_tests;
 mod record;
+mod rows;
+mod sink;
+mod table;
 pub mod tsv;
+mod warnings;
 
 pub use export::{ExportArgs, export};
 pub use import::{ImportArgs, import};

@@ -1,17 +1,22 @@
 //! One JSON object a line: `{"key":"…","value":"…"}`.
 //!
 //! A field that is not UTF-8 is written in base64 under the name `key_b64` or `value_b64`. Both
-//! names are read whatever the bytes are, so that a producer may use base64 throughout.
+//! names are read whatever the bytes are, so that a producer may use base64 throughout. A value
+//! with a TTL has `expires_ms`, in Unix milliseconds.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
-use super::record::{LineError, Record};
+use super::record::{LineError, Record, excerpt};
+
+/// A parser's message can quote a whole value.
+const MESSAGE_CHARS_MAX: usize = 200;
 
 /// A record as a line has it: at most one of the two names of each field is there.
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Serialize)]
 pub struct Line {
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
@@ -21,6 +26,27 @@ pub struct Line {
     value: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_b64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_ms: Option<u64>,
+}
+
+/// What `export` and `scan -o json` write. Any other field is refused, because ignoring one such
+/// as `ttl` would change the data.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Fields<'a> {
+    #[serde(borrow)]
+    key: Option<&'a RawValue>,
+    key_b64: Option<String>,
+    #[serde(borrow)]
+    value: Option<&'a RawValue>,
+    value_b64: Option<String>,
+    #[serde(borrow)]
+    expires_ms: Option<&'a RawValue>,
+    siblings: Option<u64>,
+    /// Only valid in the cluster that issued it.
+    #[serde(rename = "context")]
+    _context: Option<IgnoredAny>,
 }
 
 impl Line {
@@ -29,28 +55,45 @@ impl Line {
     pub fn of(key: &[u8], value: Option<&[u8]>) -> Self {
         let (key, key_b64) = text_or_base64(key);
         let (value, value_b64) = value.map_or((None, None), text_or_base64);
-        Self { key, key_b64, value, value_b64 }
+        Self { key, key_b64, value, value_b64, expires_ms: None }
     }
 }
 
 /// Appends the record's line, line feed included.
 pub fn encode(record: &Record, out: &mut Vec<u8>) {
-    let line = Line::of(&record.key, Some(&record.value));
+    let line = Line { expires_ms: record.expires_ms, ..Line::of(&record.key, Some(&record.value)) };
     // Strings under fixed names always serialise, and a Vec takes every write.
     let _ = serde_json::to_writer(&mut *out, &line);
     out.push(b'\n');
 }
 
-/// Reads a line, given without its line feed.
+/// Reads one JSON object. Returns its record, and the number of siblings that it leaves out.
 ///
 /// # Errors
 /// [`LineError`] if it is not an object with one key and one value.
-pub fn decode(line: &[u8]) -> Result<Record, LineError> {
-    let line: Line = serde_json::from_slice(line)
-        .map_err(|error| LineError(format!("invalid record: {error}")))?;
-    let key = bytes_of("key", line.key, line.key_b64)?;
-    let value = bytes_of("value", line.value, line.value_b64)?;
-    Ok(Record { key, value })
+pub fn decode(text: &[u8]) -> Result<(Record, u64), LineError> {
+    if !text.trim_ascii_start().starts_with(b"{") {
+        return Err(LineError(format!(
+            "expected a JSON object with `key` and `value`, but found {}; for CSV or TSV, use \
+             --format",
+            excerpt(text)
+        )));
+    }
+    let text = str::from_utf8(text).map_err(|_| {
+        LineError::new("the JSON is not UTF-8; use --encoding, such as --encoding windows-1252")
+    })?;
+    let fields: Fields = serde_json::from_str(text).map_err(|error| invalid(&error))?;
+    if fields.key.is_some_and(|key| key.get().starts_with(['{', '['])) {
+        return Err(LineError::new("`key` must be a string or a number"));
+    }
+    let key = bytes_of("key", fields.key, fields.key_b64)?;
+    let value = bytes_of("value", fields.value, fields.value_b64)?;
+    let expires_ms = fields.expires_ms.map(|raw| raw.get().parse::<u64>()).transpose();
+    let expires_ms = expires_ms
+        .map_err(|_| LineError::new("`expires_ms` must be a whole number of Unix milliseconds"))?;
+    // As in the API, 0 means no expiry.
+    let expires_ms = expires_ms.filter(|&expires_ms| expires_ms != 0);
+    Ok((Record { key, value, expires_ms }, fields.siblings.unwrap_or(0)))
 }
 
 /// The bytes as text if they are UTF-8, else in base64.
@@ -62,17 +105,48 @@ pub fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
     }
 }
 
+fn invalid(error: &serde_json::Error) -> LineError {
+    // The parser counts lines from the start of the record, not of the file.
+    let message = error.to_string();
+    let message = message.rsplit_once(" at line ").map_or(&*message, |(message, _)| message);
+    let message: String = message.chars().take(MESSAGE_CHARS_MAX).collect();
+    let column = (error.line() == 1).then(|| format!(" (byte {} of the record)", error.column()));
+    LineError(format!("invalid record: {message}{}", column.unwrap_or_default()))
+}
+
+/// The content of a string, or the text of any other value without its white space. Numbers keep
+/// their digits, and objects keep their order.
+fn text_of(name: &str, json: &str) -> Result<Vec<u8>, LineError> {
+    if let Some(string) = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+        if !string.contains('\\') {
+            return Ok(string.into());
+        }
+        return serde_json::from_str(json).map(String::into_bytes).map_err(|_| {
+            LineError(format!("`{name}` has an unpaired surrogate; use `{name}_b64` for any bytes"))
+        });
+    }
+    let (mut in_string, mut escaped) = (false, false);
+    let is_kept = |&byte: &u8| {
+        in_string ^= byte == b'"' && !escaped;
+        escaped = byte == b'\\' && !escaped;
+        in_string || !byte.is_ascii_whitespace()
+    };
+    Ok(json.bytes().filter(is_kept).collect())
+}
+
 fn bytes_of(
     name: &str,
-    text: Option<String>,
+    json: Option<&RawValue>,
     base64: Option<String>,
 ) -> Result<Vec<u8>, LineError> {
-    match (text, base64) {
-        (Some(text), None) => Ok(text.into_bytes()),
+    match (json, base64) {
+        (Some(json), None) => text_of(name, json.get()),
         (None, Some(base64)) => STANDARD
             .decode(base64)
             .map_err(|error| LineError(format!("`{name}_b64` is not valid base64: {error}"))),
-        (None, None) => Err(LineError(format!("the record needs `{name}` or `{name}_b64`"))),
+        (None, None) => Err(LineError(format!(
+            "`{name}` is missing or null; give the record a `{name}` or `{name}_b64`"
+        ))),
         (Some(_), Some(_)) => {
             Err(LineError(format!("the record has both `{name}` and `{name}_b64`")))
         }
@@ -86,7 +160,7 @@ mod tests {
 
     fn encoded(key: &[u8], value: &[u8]) -> String {
         let mut line = Vec::new();
-        encode(&Record { key: key.to_vec(), value: value.to_vec() }, &mut line);
+        encode(&Record::new(key, value), &mut line);
         String::from_utf8(line).unwrap()
     }
 
@@ -103,7 +177,9 @@ mod tests {
             "{}",
             "[]",
             "{\"key\":\"k\"}",
-            "{\"key\":\"k\",\"value\":1}",
+            "{\"key\":\"k\",\"value\":null}",
+            "{\"key\":[],\"value\":1}",
+            "{\"key\":\"k\",\"value\":1,\"expires_ms\":-1}",
             "{\"key\":\"k\",\"key_b64\":\"aw==\",\"value\":\"\"}",
             "{\"key\":\"k\",\"value_b64\":\"?\"}",
             "{\"key\":\"k\",\"value\":\"v\",\"ttl\":1}",
@@ -115,20 +191,23 @@ mod tests {
 
     #[test]
     fn base64_is_read_for_text_too() {
-        let record = decode(b"{\"key_b64\":\"aw==\",\"value_b64\":\"\"}").unwrap();
-        assert_eq!(record, Record { key: b"k".to_vec(), value: Vec::new() });
+        let (record, _) = decode(b"{\"key_b64\":\"aw==\",\"value_b64\":\"\"}").unwrap();
+        assert_eq!(record, Record::new("k", ""));
     }
 
     proptest! {
         #[test]
-        fn a_record_survives_the_way_through_a_line(key: Vec<u8>, value: Vec<u8>, text: String) {
+        fn a_record_survives_the_way_through_a_line(
+            key: Vec<u8>, value: Vec<u8>, text: String, expires_ms: Option<u64>,
+        ) {
+            let expires_ms = expires_ms.filter(|&expires_ms| expires_ms != 0);
             for value in [value, text.into_bytes()] {
-                let record = Record { key: key.clone(), value };
+                let record = Record { key: key.clone(), value, expires_ms };
                 let mut line = Vec::new();
                 encode(&record, &mut line);
                 prop_assert_eq!(line.pop(), Some(b'\n'));
                 prop_assert!(!line.contains(&b'\n'));
-                prop_assert_eq!(decode(&line), Ok(record));
+                prop_assert_eq!(decode(&line), Ok((record, 0)));
             }
         }
 

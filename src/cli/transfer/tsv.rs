@@ -5,11 +5,10 @@
 //! written:  \t    \n   \r    \\      everything else stands for itself
 //! ```
 //!
-//! *One text a record.* Every record has exactly one encoding and every accepted line is the
-//! encoding of its record: a sorted export of what was imported equals the sorted input, byte for
-//! byte. That is why an unescaped carriage return or a needless escape is refused and not
-//! tolerated.
+//! Every record has exactly one encoding: a sorted export of what was imported equals the sorted
+//! input, byte for byte. That is why a needless escape is refused and not tolerated.
 
+use super::input::Sample;
 use super::record::{LineError, Record};
 
 /// Appends the record's line, line feed included.
@@ -20,26 +19,16 @@ pub fn encode(record: &Record, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-/// Reads a line, given without its line feed.
-///
-/// # Errors
-/// [`LineError`] for anything that [`encode`] does not write.
-pub fn decode(line: &[u8]) -> Result<Record, LineError> {
-    if line.contains(&b'\r') {
-        return Err(LineError::new(
-            "unescaped carriage return; write it as \\r, or convert CRLF line endings with tr -d \
-             '\\r'",
-        ));
-    }
-    let mut fields = line.split(|&byte| byte == b'\t');
-    let (Some(key), Some(value), None) = (fields.next(), fields.next(), fields.next()) else {
-        let tabs = line.split(|&byte| byte == b'\t').count() - 1;
-        return Err(LineError(format!(
-            "expected one tab between key and value, but found {tabs}; write a tab inside a field \
-             as \\t"
-        )));
-    };
-    Ok(Record { key: unescape(key)?, value: unescape(value)? })
+/// Whether the sample has the exact shape of the lines that [`encode`] writes.
+pub(super) fn could_be_export(sample: Sample) -> bool {
+    let bytes = sample.bytes.strip_prefix(b"\n").unwrap_or(sample.bytes);
+    let mut lines = bytes.split(|&byte| byte == b'\n');
+    let rest = lines.next_back().unwrap_or_default();
+    let tabs = |line: &[u8]| line.split(|&byte| byte == b'\t').count() - 1;
+    bytes.contains(&b'\t')
+        && !bytes.contains(&b'\r')
+        && (if sample.whole { rest.is_empty() } else { tabs(rest) <= 1 })
+        && lines.all(|line| tabs(line) == 1 && unescape(line).is_ok())
 }
 
 /// Appends a field as it is written.
@@ -55,7 +44,11 @@ pub fn escape(field: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-fn unescape(field: &[u8]) -> Result<Vec<u8>, LineError> {
+/// The bytes of a field.
+///
+/// # Errors
+/// [`LineError`] for an escape that [`escape`] does not write.
+pub(super) fn unescape(field: &[u8]) -> Result<Vec<u8>, LineError> {
     let mut out = Vec::with_capacity(field.len());
     let mut bytes = field.iter();
     while let Some(&byte) = bytes.next() {
@@ -71,12 +64,14 @@ fn unescape(field: &[u8]) -> Result<Vec<u8>, LineError> {
             Some(&other) => {
                 let shown = other.escape_ascii();
                 return Err(LineError(format!(
-                    "unknown escape sequence \\{shown}; write a backslash as \\\\"
+                    "unknown escape sequence \\{shown}; write a backslash as \\\\, or use --literal \
+                     to keep backslashes"
                 )));
             }
             None => {
                 return Err(LineError::new(
-                    "a field ends with an unescaped backslash; write a backslash as \\\\",
+                    "a field ends with an unescaped backslash; write a backslash as \\\\, or use \
+                     --literal to keep backslashes",
                 ));
             }
         });
@@ -91,43 +86,19 @@ mod tests {
 
     #[test]
     fn the_four_special_bytes_are_escaped_and_others_are_not() {
-        let record = Record { key: b"a\tb".to_vec(), value: b"\\ \r\n \xff\0".to_vec() };
+        let record = Record::new(b"a\tb", b"\\ \r\n \xff\0");
         let mut line = Vec::new();
         encode(&record, &mut line);
         assert_eq!(line, b"a\\tb\t\\\\ \\r\\n \xff\0\n");
     }
 
-    #[test]
-    fn lines_that_no_record_has_are_refused() {
-        for line in ["", "key", "a\tb\tc", "a\tb\\x", "a\tb\\", "a\tb\r"] {
-            assert!(decode(line.as_bytes()).is_err(), "accepted {line:?}");
-        }
-    }
-
     proptest! {
         #[test]
-        fn a_record_survives_the_way_through_a_line(key: Vec<u8>, value: Vec<u8>) {
-            let record = Record { key, value };
-            let mut line = Vec::new();
-            encode(&record, &mut line);
-            prop_assert_eq!(line.pop(), Some(b'\n'));
-            prop_assert!(!line.contains(&b'\n'));
-            prop_assert_eq!(decode(&line), Ok(record));
-        }
-
-        #[test]
-        fn an_accepted_line_is_the_encoding_of_its_record(
-            line in proptest::collection::vec(
-                prop_oneof![Just(b'\\'), Just(b'\t'), Just(b'\r'), Just(b't'), Just(b'n'), any::<u8>()],
-                0..12,
-            ),
-        ) {
-            prop_assume!(!line.contains(&b'\n'));
-            if let Ok(record) = decode(&line) {
+        fn an_accepted_field_is_the_encoding_of_its_bytes(field in r"[\\tnrx]{0,12}") {
+            if let Ok(bytes) = unescape(field.as_bytes()) {
                 let mut again = Vec::new();
-                encode(&record, &mut again);
-                again.pop();
-                prop_assert_eq!(again, line);
+                escape(&bytes, &mut again);
+                prop_assert_eq!(again, field.into_bytes());
             }
         }
     }

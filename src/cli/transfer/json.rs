@@ -1,0 +1,152 @@
+//! Splits JSON input into the texts of its records, holding one at a time.
+
+use std::io::{self, BufRead as _};
+
+use serde::de::IgnoredAny;
+
+use super::encoding::BOM;
+use super::input::Input;
+use super::lines::{self, RECORD_BYTES_MAX};
+use super::ndjson;
+use super::record::{Parsed, Place};
+use super::warnings::{Doubt, Warnings};
+
+/// The records of NDJSON, of JSON arrays, or of objects that span lines.
+pub struct Json {
+    input: Input,
+    /// Whether each line is a record. Only then can reading continue after a syntax error.
+    by_line: bool,
+    line_end: u8,
+    /// Lines that have been read to their end.
+    lines: u64,
+    /// The number of elements so far, while inside an array.
+    elements: Option<u64>,
+    place: Place,
+    text: Vec<u8>,
+}
+
+impl Json {
+    pub fn open(mut input: Input) -> Self {
+        let line_end = lines::line_end(&mut input);
+        let head = input.head().bytes.trim_ascii();
+        let by_line = !matches!(head, [b'[', ..] | [b'{'] | [b'{', b'\r', ..]);
+        let place = Place::default();
+        Self { input, by_line, line_end, lines: 0, elements: None, place, text: Vec::new() }
+    }
+
+    /// Where the last record, or the last error, was found.
+    pub fn place(&self) -> Place {
+        self.place
+    }
+
+    /// The next record.
+    ///
+    /// # Errors
+    /// If reading cannot continue.
+    pub fn next(&mut self, warnings: &mut Warnings) -> io::Result<Option<Parsed>> {
+        if !(if self.by_line { self.read_line()? } else { self.read_value()? }) {
+            return Ok(None);
+        }
+        // Concatenated files have a byte order mark each.
+        match ndjson::decode(self.text.strip_prefix(BOM).unwrap_or(&self.text)) {
+            Ok((record, siblings)) => {
+                if siblings > 0 {
+                    warnings.count(Doubt::Siblings, self.place);
+                }
+                Ok(Some(Ok(record)))
+            }
+            // The split may be wrong from here on, and take part of a value for a record.
+            Err(error)
+                if !self.by_line && serde_json::from_slice::<IgnoredAny>(&self.text).is_err() =>
+            {
+                Err(io::Error::other(error))
+            }
+            Err(error) => Ok(Some(Err(error))),
+        }
+    }
+
+    fn read_line(&mut self) -> io::Result<bool> {
+        loop {
+            self.lines += 1;
+            self.place = Place::line(self.lines);
+            if !lines::read(&mut self.input, self.line_end, &mut self.text)? {
+                return Ok(false);
+            }
+            if !self.text.trim_ascii().is_empty() {
+                return Ok(true);
+            }
+        }
+    }
+
+    fn read_value(&mut self) -> io::Result<bool> {
+        loop {
+            let between = |byte: u8| byte.is_ascii_whitespace() || byte == b',';
+            let (skipped, next) = lines::skip(&mut self.input, self.line_end, between)?;
+            self.lines += skipped;
+            self.place = Place::line(self.lines + 1);
+            self.elements = match (next, self.elements) {
+                (None, None) => return Ok(false),
+                (None, Some(_)) => return Err(truncated()),
+                (Some(b'['), None) => Some(0),
+                (Some(b']'), Some(_)) => None,
+                (Some(_), _) => break,
+            };
+            self.input.consume(1);
+        }
+        self.elements = self.elements.map(|elements| elements + 1);
+        self.place.element = self.elements;
+        self.text.clear();
+        let mut extent = Extent::default();
+        loop {
+            let bytes = self.input.fill_buf()?;
+            if bytes.is_empty() {
+                return Err(truncated());
+            }
+            let end = extent.find_end(bytes);
+            let length = end.unwrap_or(bytes.len());
+            if self.text.len() + length > RECORD_BYTES_MAX {
+                return Err(lines::too_long("record"));
+            }
+            self.text.extend_from_slice(&bytes[..length]);
+            self.input.consume(length);
+            if end.is_some() {
+                self.lines += lines::count(&self.text, self.line_end);
+                return Ok(true);
+            }
+        }
+    }
+}
+
+fn truncated() -> io::Error {
+    io::Error::other("the JSON ends inside an array or a record; the input may be truncated")
+}
+
+/// Finds where a JSON value ends, without validating it.
+#[derive(Default)]
+struct Extent {
+    depth: u64,
+    in_string: bool,
+    escaped: bool,
+}
+
+impl Extent {
+    /// How many of these bytes complete the value.
+    fn find_end(&mut self, bytes: &[u8]) -> Option<usize> {
+        for (at, &byte) in bytes.iter().enumerate() {
+            match byte {
+                _ if self.escaped => self.escaped = false,
+                b'\\' if self.in_string => self.escaped = true,
+                // No valid string holds a line break, so a missing quote is found on its own line.
+                b'\n' if self.in_string => return Some(at),
+                b'"' => self.in_string = !self.in_string,
+                _ if self.in_string => {}
+                b'{' | b'[' => self.depth += 1,
+                b',' | b']' | b'}' | b'\n' if self.depth == 0 => return Some(at),
+                b']' | b'}' if self.depth == 1 => return Some(at + 1),
+                b']' | b'}' => self.depth -= 1,
+                _ => {}
+            }
+        }
+        None
+    }
+}

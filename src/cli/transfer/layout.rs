@@ -1,0 +1,242 @@
+//! Finds a table's delimiter, header row and columns from its first rows.
+//!
+//! A choice that could change the data is either reported or refused with the flag that settles it.
+
+use anyhow::bail;
+
+use super::input::Sample;
+use super::options::InputOptions;
+use super::record::excerpt;
+use super::rows::{Dialect, Row, Rows};
+use super::warnings::Warnings;
+use crate::term;
+
+/// Rows that are inspected. A title block is shorter than this.
+const ROWS_MAX: usize = 50;
+/// Delimiters that are recognized by a header row. The first three are also guessed without one.
+const DELIMITERS: [u8; 4] = *b",;\t|";
+/// Common headers of a key column and of a value column.
+const USUAL_NAMES: [&[&str]; 2] = [
+    &["key", "keys", "id", "name", "setting", "property", "parameter"],
+    &["value", "values", "val", "data", "name", "content", "text"],
+];
+
+/// Where the records are in a table.
+#[derive(Clone, Copy, Debug)]
+pub struct Layout {
+    /// Rows that start on or before this line are not records.
+    pub header_line: u64,
+    /// The key's column and the value's column.
+    pub columns: [usize; 2],
+    /// Cells beyond this many must be empty.
+    pub width: usize,
+}
+
+impl Layout {
+    /// Key and value, without a header.
+    pub const PAIRS: Self = Self { header_line: 0, columns: [0, 1], width: 2 };
+
+    /// The layout of the table that starts with `rows`.
+    ///
+    /// # Errors
+    /// If the table is ambiguous, or lacks a column that the user named.
+    pub fn find(
+        rows: &[Row],
+        dialect: Dialect,
+        options: &InputOptions,
+        warnings: &mut Warnings,
+    ) -> anyhow::Result<Self> {
+        let Some(first) = rows.iter().position(|row| !is_title(row)) else {
+            return headerless(rows.first(), dialect, options, warnings);
+        };
+        let named = find_header(rows, options).filter(|_| !options.no_header);
+        let (index, columns) = match named {
+            Some(header) if options.has_header() => header,
+            // `key` is a valid key, and a TSV export has no header.
+            Some((index, _)) if !dialect.quoted && rows[..=index].iter().all(is_pair) => {
+                return Ok(Self::PAIRS);
+            }
+            Some((index, _)) if index > first => bail!(
+                "line {} looks like a header row, but line {} above it looks like a record; use \
+                 --header to skip everything above the header, or --no-header to import every row",
+                rows[index].line,
+                rows[first].line
+            ),
+            Some(header) => header,
+            None if !options.has_header() => {
+                return headerless(Some(&rows[first]), dialect, options, warnings);
+            }
+            None if !options.names_columns() && rows[first].used_width() == 2 => (first, [0, 1]),
+            None => bail!(missing_columns(&rows[first], options)),
+        };
+        let header = &rows[index];
+        for column in columns {
+            let name = header.cell(column).trim_ascii();
+            if header.cells().filter(|cell| is_named(cell, name)).count() > 1 && named.is_some() {
+                bail!("line {}: several columns are named {}", header.line, excerpt(name));
+            }
+        }
+        if index > 0 {
+            let (skipped, line) = (term::count(index as u64, "row"), header.line);
+            warnings.add(format!(
+                "skipped {skipped} above the header row in line {line}; use --no-header to import \
+                 every row"
+            ));
+        }
+        let others = (0..header.used_width()).filter(|column| !columns.contains(column));
+        let others: Vec<_> = others.map(|column| header.cell(column)).collect();
+        if !others.is_empty() && !options.names_columns() {
+            let count = term::count(others.len() as u64, "other column");
+            warnings.add(format!("ignored {count}: {}", list(others.into_iter())));
+        }
+        Ok(Self { header_line: header.line, columns, width: header.used_width() })
+    }
+}
+
+/// The first rows of a sample.
+pub fn first_rows(sample: Sample, dialect: Dialect) -> Vec<Row> {
+    let (mut source, mut row, mut rows) =
+        (Rows::new(sample.bytes, dialect), Row::default(), vec![]);
+    while rows.len() < ROWS_MAX && source.read(&mut row).unwrap_or(false) {
+        rows.push(row.clone());
+    }
+    // The end of the sample may have cut the last row short.
+    if !sample.whole && rows.len() < ROWS_MAX {
+        match &mut rows[..] {
+            [only] => only.fault = None,
+            _ => drop(rows.pop()),
+        }
+    }
+    rows
+}
+
+/// The delimiter with which the sample has a header row.
+pub fn header_delimiter(sample: Sample, dialect: Dialect, options: &InputOptions) -> Option<u8> {
+    let headers = DELIMITERS.into_iter().filter_map(|delimiter| {
+        let rows = first_rows(sample, Dialect { delimiter, trim: true, ..dialect });
+        find_header(&rows, options).map(|(index, _)| (rows[index].line, delimiter))
+    });
+    headers.min().map(|(_, delimiter)| delimiter)
+}
+
+/// The delimiter that splits the most rows, or a comma if none splits any.
+///
+/// # Errors
+/// If two delimiters fit equally well.
+pub fn guess_delimiter(sample: Sample, dialect: Dialect) -> anyhow::Result<u8> {
+    let score = |&delimiter: &u8| {
+        let mut rows = first_rows(sample, Dialect { delimiter, ..dialect });
+        rows.retain(|row| row.fault.is_none() && row.width() > 1);
+        // The wrong delimiter leaves quotes in the middle of cells.
+        let is_clean = |row: &&Row| {
+            row.cells().enumerate().all(|(at, cell)| row.is_quoted(at) || !cell.contains(&b'"'))
+        };
+        ((rows.len(), rows.iter().filter(is_clean).count()), delimiter)
+    };
+    let mut scores: Vec<_> = DELIMITERS[..3].iter().map(score).collect();
+    scores.sort_by_key(|&(score, _)| std::cmp::Reverse(score));
+    let ((best, delimiter), (second, other)) = (scores[0], scores[1]);
+    if best.0 > 0 && best == second {
+        let (one, other) = (delimiter_flag(delimiter), delimiter_flag(other));
+        bail!("the delimiter is ambiguous; use {one} or {other}");
+    }
+    Ok(delimiter)
+}
+
+/// Whether the header row has a space after each delimiter, which makes such spaces padding.
+pub fn is_padded(sample: Sample, dialect: Dialect, options: &InputOptions) -> bool {
+    let trimmed = first_rows(sample, Dialect { trim: true, ..dialect });
+    let Some((index, _)) = find_header(&trimmed, options) else { return false };
+    let rows = first_rows(sample, dialect);
+    let header = rows.iter().find(|row| row.line == trimmed[index].line);
+    header.is_some_and(|row| (1..row.used_width().max(2)).all(|at| row.cell(at).starts_with(b" ")))
+}
+
+/// Whether a record consists of column names. Only a first row is suspected of other names than
+/// `key` and `value`.
+pub fn looks_like_header(key: &[u8], value: &[u8], first: bool) -> bool {
+    let is_among = |cell, names: &[&str]| {
+        let names = if first { names } else { &names[..1] };
+        names.iter().any(|name| is_named(cell, name.as_bytes()))
+    };
+    let [keys, values] = USUAL_NAMES;
+    (is_among(key, keys) && is_among(value, values))
+        || (is_named(key, b"value") && is_named(value, b"key"))
+}
+
+/// Whether a row could be a line of a TSV export.
+pub fn is_pair(row: &Row) -> bool {
+    row.width() == 2 && !row.cell(0).is_empty()
+}
+
+/// Whether a row could be a title or a comment above a table.
+pub fn is_title(row: &Row) -> bool {
+    row.cells().filter(|cell| !cell.is_empty()).count() < 2 || row.cell(0).starts_with(b"#")
+}
+
+fn headerless(
+    first: Option<&Row>,
+    dialect: Dialect,
+    options: &InputOptions,
+    warnings: &mut Warnings,
+) -> anyhow::Result<Layout> {
+    let Some(row) = first else { return Ok(Layout::PAIRS) };
+    if options.has_header() {
+        bail!(missing_columns(row, options));
+    }
+    if !dialect.quoted || options.no_header {
+        return Ok(Layout::PAIRS);
+    }
+    if row.used_width() > 2 {
+        bail!(missing_columns(row, options));
+    }
+    if looks_like_header(row.cell(0), row.cell(1), true) {
+        bail!(
+            "line {} looks like a header row ({}); use --header to skip it, or --no-header to \
+             import it",
+            row.line,
+            list(row.cells())
+        );
+    }
+    warnings.add(
+        "found no header row with `key` and `value`, so every row was read as a record; use \
+         --header to skip the first row, or --no-header to confirm",
+    );
+    Ok(Layout::PAIRS)
+}
+
+/// The index of the row that names both columns, and those columns.
+fn find_header(rows: &[Row], options: &InputOptions) -> Option<(usize, [usize; 2])> {
+    let [key, value] = options.column_names();
+    rows.iter().enumerate().find_map(|(index, row)| {
+        let column = |name: &str| row.cells().position(|cell| is_named(cell, name.as_bytes()));
+        Some((index, [column(key)?, column(value)?]))
+    })
+}
+
+fn is_named(cell: &[u8], name: &[u8]) -> bool {
+    cell.trim_ascii().eq_ignore_ascii_case(name.trim_ascii())
+}
+
+fn missing_columns(row: &Row, options: &InputOptions) -> String {
+    let [key, value] = options.column_names();
+    format!(
+        "found no header row with the columns `{key}` and `{value}`; line {} has {}. Name two \
+         columns with --key-column and --value-column",
+        row.line,
+        list(row.cells())
+    )
+}
+
+fn list<'a>(mut cells: impl Iterator<Item = &'a [u8]>) -> String {
+    let mut shown: Vec<String> = cells.by_ref().take(8).map(excerpt).collect();
+    shown.extend(cells.next().map(|_| "…".to_owned()));
+    shown.join(", ")
+}
+
+fn delimiter_flag(delimiter: u8) -> String {
+    match delimiter {
+        b'\t' => "--delimiter tab".to_owned(),
+        other => format!("--delimiter '{}'", char::from(other)),
+    }
+}

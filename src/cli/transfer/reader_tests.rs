@@ -1,0 +1,382 @@
+//! Files as people save them, and files as export writes them.
+
+use std::io::{self, Cursor, Read, Write as _};
+use std::path::Path;
+
+use clap::Parser;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use proptest::prelude::*;
+
+use super::format::Format;
+use super::options::InputOptions;
+use super::reader::Reader;
+use super::record::Record;
+use super::sink::Sink;
+use crate::client::Entry;
+
+#[derive(Parser)]
+struct Command {
+    name: String,
+    #[command(flatten)]
+    options: InputOptions,
+}
+
+#[derive(Debug, Default, PartialEq)]
+struct Outcome {
+    records: Vec<Record>,
+    errors: Vec<String>,
+    warnings: Vec<String>,
+}
+
+/// A pipe that delivers one byte at a time.
+struct Trickle(Cursor<Vec<u8>>);
+
+impl Read for Trickle {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        self.0.read(&mut out[..1])
+    }
+}
+
+/// `command` is the file's name and the flags.
+fn open(command: &str, source: impl Read + Send + 'static) -> anyhow::Result<Reader> {
+    let Command { name, options } = Command::parse_from(format!("import {command}").split(' '));
+    Reader::open(source, Path::new(&name), &options)
+}
+
+fn read_from(command: &str, source: impl Read + Send + 'static) -> Outcome {
+    let mut outcome = Outcome::default();
+    let mut reader = match open(command, source) {
+        Ok(reader) => reader,
+        Err(error) => return Outcome { errors: vec![format!("refused: {error}")], ..outcome },
+    };
+    loop {
+        match reader.next() {
+            Ok(Some(Ok(record))) => outcome.records.push(record),
+            Ok(Some(Err(error))) => outcome.errors.push(format!("{}: {error}", reader.place())),
+            Ok(None) => break,
+            Err(error) => {
+                outcome.errors.push(format!("stopped at {}: {error}", reader.place()));
+                break;
+            }
+        }
+    }
+    Outcome { warnings: reader.into_warnings(), ..outcome }
+}
+
+fn read(command: &str, bytes: impl AsRef<[u8]>) -> Outcome {
+    let source = || Cursor::new(bytes.as_ref().to_vec());
+    let outcome = read_from(command, source());
+    assert_eq!(read_from(command, Trickle(source())), outcome, "a pipe reads differently");
+    outcome
+}
+
+fn records(pairs: &[(&str, &str)]) -> Vec<Record> {
+    pairs.iter().map(|&(key, value)| Record::new(key, value)).collect()
+}
+
+/// Checks the records, and that the only message contains `message`, or that there is none.
+#[track_caller]
+fn assert_reads(command: &str, text: &str, pairs: &[(&str, &str)], message: &str) {
+    let outcome = read(command, text);
+    assert_eq!(outcome.records, records(pairs), "{outcome:?}");
+    let messages = [outcome.errors, outcome.warnings].concat();
+    assert_eq!(messages.len(), usize::from(!message.is_empty()), "{messages:?}");
+    assert!(messages.iter().all(|said| said.contains(message)), "{messages:?}");
+}
+
+fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
+    gzip.write_all(bytes).unwrap();
+    gzip.finish().unwrap()
+}
+
+fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    text.encode_utf16().flat_map(unit).collect()
+}
+
+fn export(format: Format, records: &[Record]) -> Vec<u8> {
+    let mut out = Vec::new();
+    let mut sink = Sink::new(&mut out, format);
+    for Record { key, value, expires_ms } in records.iter().cloned() {
+        let (key, value, expires_ms) = (key.into(), value.into(), expires_ms.unwrap_or(0));
+        sink.push(Entry { key, value, expires_ms, ..Entry::default() }).unwrap();
+    }
+    assert_eq!(sink.finish().unwrap().bytes, out.len() as u64);
+    out
+}
+
+#[test]
+fn every_format_reads_the_same_in_every_encoding_with_every_line_ending() {
+    let expected = records(&[("user/1", "Ada"), ("user/2", "Zoë 上😀")]);
+    let (ada, zoe) =
+        (r#"{"key":"user/1","value":"Ada"}"#, r#"{"value":"Zoë 上😀","key":"user/2"}"#);
+    let files = [
+        ("a.tsv", "user/1\tAda\nuser/2\tZoë 上😀".to_owned()),
+        ("a.tsv", "\nuser/1\tAda\t\n  \n\t\nuser/2\tZoë 上😀\t".to_owned()),
+        ("a.tsv", "Report\n\nValue\tKey\nAda\tuser/1\nZoë 上😀\tuser/2".to_owned()),
+        ("a.csv", "key,value\nuser/1,Ada\nuser/2,Zoë 上😀".to_owned()),
+        ("a.csv", "user/1;Ada\nuser/2;Zoë 上😀".to_owned()),
+        ("a.csv", "sep=;\n\"user/1\";\"Ada\"\n\"user/2\";\"Zoë 上😀\"".to_owned()),
+        ("a.csv", "\"key\", \"value\"\nuser/1, Ada\n \n\"user/2\", \"Zoë 上😀\"".to_owned()),
+        (
+            "a.csv",
+            "Users;;\n;;\n# a;b\nVALUE ;n;Key\nAda;1;user/1\nZoë 上😀;;user/2\n;;".to_owned(),
+        ),
+        ("a.ndjson", format!("{ada}\n\n{zoe}")),
+        ("a.json", format!("[{ada},{zoe}]")),
+        ("a.json", format!("[\n\t{ada},\n\t{zoe}\n]")),
+        ("a.json", format!("{ada}\n{zoe}").replace('{', "{\n  ")),
+    ];
+    for (name, text) in files {
+        let endings = ["\n", "\r\n", "\r"].into_iter().flat_map(|end| [(end, ""), (end, end)]);
+        for text in endings.map(|(end, last)| text.replace('\n', end) + last) {
+            let marked = format!("\u{feff}{text}");
+            for text in [&text, &marked] {
+                let [little, big] = [u16::to_le_bytes, u16::to_be_bytes].map(|to| utf16(text, to));
+                for bytes in [text.clone().into_bytes(), little, big] {
+                    for (name, bytes) in [(name, &bytes), ("-", &bytes), ("-", &gzip(&bytes))] {
+                        let outcome = read(name, bytes);
+                        let shown = bytes.escape_ascii();
+                        assert_eq!(outcome.errors, [""; 0], "{name}: {shown}");
+                        assert_eq!(outcome.records, expected, "{name}: {shown}");
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn ambiguous_tsv_is_read_as_an_export_with_a_warning_that_names_the_flag() {
+    let path = "p\tC:\\temp\\new\n";
+    assert_reads("a.tsv", path, &[("p", "C:\temp\new")], "--literal");
+    assert_reads("a.tsv --literal", path, &[("p", "C:\\temp\\new")], "");
+    let header = "key\tvalue\na\t1\n";
+    assert_reads("a.tsv", header, &[("key", "value"), ("a", "1")], "--header");
+    assert_reads("a.tsv --header", header, &[("a", "1")], "");
+    assert_reads("a.tsv --no-header", header, &[("key", "value"), ("a", "1")], "");
+    assert_reads("a.tsv", "a\t\nkey\tvalue\n", &[("a", ""), ("key", "value")], "(line 2)");
+    let quoted = "q\t\"say \"\"hi\"\", Ada\"\n";
+    assert_reads("a.tsv", quoted, &[("q", "\"say \"\"hi\"\", Ada\"")], "--format tsv-quoted");
+    assert_reads("- --format tsv-quoted --no-header", quoted, &[("q", "say \"hi\", Ada")], "");
+    assert_reads("a.tsv", "\u{feff}a\t1\n", &[("a", "1")], "--encoding bytes");
+    assert_reads("a.tsv --encoding bytes", "\u{feff}a\t1\n", &[("\u{feff}a", "1")], "");
+    assert_reads("a.tsv", "a\t1\n\u{feff}b\t2\n", &[("a", "1"), ("\u{feff}b", "2")], "mark");
+    assert_reads("-", "{user}:1\ta,b\n", &[("{user}:1", "a,b")], "");
+}
+
+#[test]
+fn tsv_lines_that_are_not_records_are_refused() {
+    for line in ["key", "a\tb\tc", "a\tb\\x", "a\tb\\", "a\tb\rc"] {
+        assert_reads("a.tsv", &format!("k\tv\n{line}\n"), &[("k", "v")], "line 2: ");
+    }
+}
+
+#[test]
+fn bytes_that_are_not_utf8_are_counted_or_converted() {
+    let text = b"caf\xe9\t1\nb\t2\nc\t\x80\n";
+    let kept = read("a.tsv", text);
+    assert_eq!(kept.records[0].key, b"caf\xe9");
+    assert!(kept.warnings[0].starts_with("2 records with bytes that are not UTF-8"), "{kept:?}");
+    let converted = read("a.tsv --encoding windows-1252", text);
+    assert_eq!(converted.records, records(&[("café", "1"), ("b", "2"), ("c", "€")]));
+    assert!(read("-", b"{\"key\":\"\xe9\",\"value\":1}").errors[0].contains("--encoding"));
+}
+
+#[test]
+fn ambiguous_csv_is_refused_or_reported_with_the_flag_that_settles_it() {
+    assert_reads("a.csv", "a;1,5\n", &[], "refused: the delimiter is ambiguous");
+    assert_reads("- --delimiter ; --no-header", "a;1,5\n", &[("a", "1,5")], "");
+    assert_reads("a.csv", "a,1\n", &[("a", "1")], "--no-header");
+    assert_reads("a.csv", "id,name\n1,Ada\n", &[], "use --header");
+    assert_reads("a.csv --header", "Users\nid,name\n1,Ada\n", &[("1", "Ada")], "skipped 1 row");
+    let wide = "id,name,mail\n1,Ada,a@b\n";
+    assert_reads("-", wide, &[], "--key-column");
+    assert_reads("- --key-column id --value-column mail", wide, &[("1", "a@b")], "");
+    assert_reads("a.csv", "key,value,ttl\na,1,5\n", &[("a", "1")], "`ttl`");
+    assert_reads("a.csv", "key,value,value\na,1,2\n", &[], "several columns");
+    assert_reads("a.csv", "a,1\nkey,value\nb,2\n", &[], "line 2 looks like a header");
+    assert_reads("a.csv", "key,value\na, 1\n", &[("a", " 1")], "--trim");
+    assert_reads("a.csv --trim", "key,value\n a ,\" 1\"\n", &[("a", " 1")], "");
+    assert_reads("a.csv", "key,value\n'tis,'=1\n", &[("'tis", "=1")], "--literal");
+    assert_reads("a.csv --literal", "key,value\na,'=1\n", &[("a", "'=1")], "");
+}
+
+#[test]
+fn malformed_csv_rows_are_not_imported() {
+    for (row, message) in [
+        ("b,1,5\n", "line 4: expected 2 fields, but found 3"),
+        ("b\n", "line 4: expected 2 fields, but found 1"),
+        ("b,\"Hi\" she said\n", "line 4: a quoted field"),
+        ("b,\"x\"y\n", "line 4: a quoted field"),
+        ("b,\"cut\"\"", "line 4: a quoted field"),
+        ("b,\"open\nc,\"x\nd,1\n", "stopped at line 4: a quoted field"),
+    ] {
+        assert_reads(
+            "a.csv",
+            &format!("key,value\na,\"1\r\n2\"\n{row}"),
+            &[("a", "1\r\n2")],
+            message,
+        );
+    }
+}
+
+#[test]
+fn json_values_of_any_type_are_stored_as_their_text() {
+    for (json, stored) in [
+        ("true", "true"),
+        ("12345678901234567890123.10", "12345678901234567890123.10"),
+        (r#"{ "z": [1, "]} \" \\"], "a": null }"#, r#"{"z":[1,"]} \" \\"],"a":null}"#),
+    ] {
+        let record = format!("{{\"key\":7,\"value\":{json}}}");
+        assert_reads("-", &record, &[("7", stored)], "");
+        assert_reads("-", &format!("[{record}]"), &[("7", stored)], "");
+    }
+}
+
+#[test]
+fn the_json_output_of_scan_is_read_with_its_expiry() {
+    let outcome =
+        read("-", r#"{"key":"k","value":"v","siblings":1,"expires_ms":9,"context":"AA"}"#);
+    assert_eq!(outcome.records, [Record { expires_ms: Some(9), ..Record::new("k", "v") }]);
+    assert!(outcome.warnings[0].starts_with("1 record with concurrent values"), "{outcome:?}");
+}
+
+#[test]
+fn errors_in_json_name_their_place() {
+    let (good, pair) = (r#"{"key":"k","value":"v"}"#, ("k", "v"));
+    assert_reads("-", &format!("[{good},7,{good}]"), &[pair, pair], "line 1, element 2: ");
+    assert_reads("-", &format!("// a,b\n{good}\n"), &[pair], "line 1: expected a JSON object");
+    assert_reads("-", &format!("[{good},\n{{\"key\" 1}},{good}]"), &[pair], "stopped at line 2");
+    assert_reads("-", &format!("[{good}}}]"), &[pair], "stopped at line 1");
+    assert_reads("-", &format!("[{good},"), &[pair], "truncated");
+    assert_reads("-", &format!("[{good},{{\"key\""), &[pair], "truncated");
+}
+
+#[test]
+fn a_truncated_stream_never_yields_its_partial_record() {
+    let text = "key,value\na,1\nb,22222222";
+    let (compressed, wide) = (gzip(text.as_bytes()), utf16(text, u16::to_le_bytes));
+    for bytes in [&compressed[..compressed.len() - 9], &wide[..wide.len() - 1]] {
+        let outcome = read("a.csv", bytes);
+        assert_eq!(outcome.records, records(&[("a", "1")]));
+        assert!(outcome.errors[0].contains("truncated"), "{outcome:?}");
+    }
+    assert_eq!(read("-", [gzip(b"a\t1\n"), gzip(b"b\t2\n")].concat()).records.len(), 2);
+    assert!(read("a.xlsx", b"PK\x03\x04\x14\0").errors[0].contains("save it as CSV"));
+}
+
+#[test]
+fn a_record_without_end_is_refused_and_not_buffered() {
+    for (name, start) in [("a.tsv", ""), ("-", "[{\"key\":\""), ("a.csv", "key,value\na,\"")] {
+        let outcome = read_from(name, start.as_bytes().chain(io::repeat(b'x')));
+        assert!(outcome.errors[0].contains("is longer than"), "{outcome:?}");
+    }
+}
+
+#[test]
+fn the_first_record_of_a_pipe_is_read_without_waiting_for_more() {
+    struct Stalled;
+    impl Read for Stalled {
+        fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+            panic!("the reader waits for more input");
+        }
+    }
+    for (command, line) in
+        [("- --format tsv", "k\tv\n"), ("-", "{\"key\":\"k\",\"value\":\"v\"}\n")]
+    {
+        let mut reader = open(command, line.as_bytes().chain(Stalled)).unwrap();
+        assert_eq!(reader.next().unwrap(), Some(Ok(Record::new("k", "v"))));
+    }
+}
+
+#[test]
+fn ndjson_that_earlier_releases_exported_under_other_names_is_still_read() {
+    for name in ["a.csv", "a.gz", "a.tsv.gz", "a.txt"] {
+        assert_reads(name, "{\"key\":\"a\",\"value\":\"b\"}\n", &[("a", "b")], "");
+    }
+}
+
+#[test]
+fn a_first_record_that_is_longer_than_the_sample_is_read() {
+    let long = [Record::new("k", "a, \"b\"\n".repeat(20_000))];
+    for format in [Format::Ndjson, Format::Tsv, Format::Csv] {
+        assert_eq!(read_from("-", Cursor::new(export(format, &long))).records, long, "{format:?}");
+    }
+}
+
+/// Fields made of the pieces that detection and quoting react to.
+fn field(pieces: std::ops::Range<usize>) -> impl Strategy<Value = Vec<u8>> {
+    let special: &[&[u8]] = &[
+        b"\xef\xbb\xbf",
+        b"\xff\xfe",
+        b"\xfe\xff",
+        b"\x1f\x8b\x08",
+        b"PK\x03\x04",
+        b"key",
+        b"value",
+        b"sep=",
+        b"base64:",
+        b"{\"",
+        b"[",
+        b"\"",
+        b"'",
+        b"=",
+        b"#",
+        b",",
+        b";",
+        b" ",
+        b"\t",
+        b"\r",
+        b"\n",
+        b"\\",
+        b"\0",
+        b"a",
+    ];
+    let piece = prop_oneof![
+        9 => proptest::sample::select(special).prop_map(<[u8]>::to_vec),
+        1 => any::<u8>().prop_map(|byte| vec![byte]),
+    ];
+    proptest::collection::vec(piece, pieces).prop_map(|pieces| pieces.concat())
+}
+
+fn any_records() -> impl Strategy<Value = Vec<Record>> {
+    let record = (field(1..4), field(0..4)).prop_map(|(key, value)| Record::new(key, value));
+    proptest::collection::vec(record, 0..4)
+}
+
+proptest! {
+    #[test]
+    fn every_export_is_imported_exactly(records in any_records()) {
+        for (format, name) in [
+            (Format::Ndjson, "-"),
+            (Format::Tsv, "a.tsv"),
+            (Format::Csv, "a.csv"),
+            (Format::Csv, "-"),
+        ] {
+            let bytes = export(format, &records);
+            for outcome in [read(name, &bytes), read(name, gzip(&bytes))] {
+                prop_assert_eq!(&outcome.records, &records, "{:?}: {:?}", format, outcome.errors);
+                prop_assert!(outcome.errors.is_empty());
+            }
+        }
+    }
+
+    #[test]
+    fn tsv_exports_of_earlier_releases_are_imported_exactly(records in any_records()) {
+        let mut bytes = Vec::new();
+        records.iter().for_each(|record| Format::Tsv.encode(record, &mut bytes));
+        prop_assert_eq!(&read("a.tsv --encoding bytes", &bytes).records, &records);
+        let outcome = read("a.tsv", &bytes);
+        let warned = outcome.warnings.iter().any(|said| said.contains("--encoding bytes"));
+        prop_assert!(warned || outcome.records == records, "{:?}", outcome);
+    }
+
+    #[test]
+    fn arbitrary_input_is_read_or_refused(bytes in field(0..16)) {
+        for name in ["-", "a.tsv", "a.csv", "a.json", "a.csv --trim --header"] {
+            read(name, &bytes);
+        }
+    }
+}

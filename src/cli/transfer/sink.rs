@@ -1,0 +1,110 @@
+//! Writes the entries of a scan in a format, and counts what the format cannot hold.
+
+use std::io::{self, Write};
+
+use serde::Serialize;
+
+use super::format::Format;
+use super::record::Record;
+use super::{csv, encoding};
+use crate::client::Entry;
+use crate::term;
+
+/// What was done.
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Summary {
+    /// Records written.
+    pub records: u64,
+    /// Bytes written, before compression.
+    pub bytes: u64,
+    /// Keys with concurrent values that were left out.
+    pub with_siblings: u64,
+    /// Records that were written without their expiry.
+    pub expiry_dropped: u64,
+}
+
+impl Summary {
+    /// What the file lacks.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.expiry_dropped > 0 {
+            warnings.push(format!(
+                "{} with a TTL; this format cannot hold expiry, so imported values will not \
+                 expire (NDJSON and `coterie backup` keep it)",
+                term::count(self.expiry_dropped, "key")
+            ));
+        }
+        if self.with_siblings > 0 {
+            warnings.push(format!(
+                "{} with concurrent values; only the latest value was exported (`coterie backup` \
+                 keeps all siblings)",
+                term::count(self.with_siblings, "key")
+            ));
+        }
+        warnings
+    }
+}
+
+/// An export in progress.
+pub struct Sink<W> {
+    out: W,
+    format: Format,
+    line: Vec<u8>,
+    summary: Summary,
+}
+
+impl<W: Write> Sink<W> {
+    pub fn new(out: W, format: Format) -> Self {
+        Self { out, format, line: Vec::new(), summary: Summary::default() }
+    }
+
+    /// The number of records so far.
+    pub fn records(&self) -> u64 {
+        self.summary.records
+    }
+
+    /// Writes an entry.
+    ///
+    /// # Errors
+    /// If writing fails.
+    pub fn push(&mut self, entry: Entry) -> io::Result<()> {
+        let expires_ms = (entry.expires_ms != 0).then_some(entry.expires_ms);
+        self.line.clear();
+        self.format
+            .encode(&Record { expires_ms, ..Record::new(entry.key, entry.value) }, &mut self.line);
+        if self.summary.records == 0 {
+            self.start()?;
+        }
+        self.out.write_all(&self.line)?;
+        self.summary.records += 1;
+        self.summary.bytes += self.line.len() as u64;
+        self.summary.with_siblings += u64::from(entry.siblings > 0);
+        self.summary.expiry_dropped +=
+            u64::from(expires_ms.is_some() && self.format != Format::Ndjson);
+        Ok(())
+    }
+
+    /// Flushes the output.
+    ///
+    /// # Errors
+    /// If writing fails.
+    pub fn finish(mut self) -> io::Result<Summary> {
+        if self.summary.records == 0 {
+            self.start()?;
+        }
+        self.out.flush()?;
+        Ok(self.summary)
+    }
+
+    /// Writes what precedes the first line.
+    fn start(&mut self) -> io::Result<()> {
+        let start: &[u8] = match self.format {
+            Format::Csv => csv::HEADER,
+            // Import skips a blank line, and then does not take the key for a byte order mark.
+            Format::Tsv if encoding::would_be_decoded(&self.line) => b"\n",
+            Format::Tsv | Format::Ndjson => b"",
+        };
+        self.summary.bytes += start.len() as u64;
+        self.out.write_all(start)
+    }
+}

@@ -1,0 +1,174 @@
+//! Reads the rows of CSV and TSV as records.
+
+use std::io;
+
+use super::encoding::{BOM, Encoding};
+use super::input::Input;
+use super::layout::{self, Layout};
+use super::options::{InputFormat, InputOptions};
+use super::record::{LineError, Parsed, Place, Record};
+use super::rows::{Dialect, Fault, Row, Rows};
+use super::warnings::{Doubt, Warnings};
+use super::{csv, lines, tsv};
+
+const BAD_QUOTE: &str =
+    "a quoted field does not end with a quote; write a quote inside a field as \"\"";
+
+/// The records of a table.
+pub struct Table {
+    rows: Rows<Input>,
+    row: Row,
+    format: InputFormat,
+    layout: Layout,
+    options: InputOptions,
+    first: bool,
+}
+
+impl Table {
+    /// Inspects the start of the table.
+    ///
+    /// # Errors
+    /// If the table is ambiguous.
+    pub fn open(
+        mut input: Input,
+        format: InputFormat,
+        options: &InputOptions,
+        warnings: &mut Warnings,
+    ) -> anyhow::Result<Self> {
+        let (quoted, line_end) = (format != InputFormat::Tsv, lines::line_end(&mut input));
+        let mut dialect = Dialect { delimiter: b'\t', quoted, trim: options.trim, line_end };
+        let hint = sep_line(input.head().bytes).filter(|_| format == InputFormat::Csv);
+        if format == InputFormat::Csv {
+            let sample = input.sample();
+            let known = options.delimiter.or(hint);
+            dialect.delimiter =
+                match known.or_else(|| layout::header_delimiter(sample, dialect, options)) {
+                    Some(delimiter) => delimiter,
+                    None => layout::guess_delimiter(sample, dialect)?,
+                };
+            dialect.trim |= !options.no_header && layout::is_padded(sample, dialect, options);
+        }
+        // TSV that starts with a record needs no sample, so a slow producer is not kept waiting.
+        let starts_with_record = !quoted && !options.has_header() && {
+            let head = layout::first_rows(input.head(), dialect);
+            head.first().is_some_and(|row| layout::is_pair(row) && !layout::is_title(row))
+        };
+        let mut layout = Layout::PAIRS;
+        if !starts_with_record {
+            let mut rows = layout::first_rows(input.sample(), dialect);
+            rows.retain(|row| hint.is_none() || row.line > 1);
+            layout = Layout::find(&rows, dialect, options, warnings)?;
+            layout.header_line = layout.header_line.max(hint.is_some().into());
+        }
+        let (rows, row) = (Rows::new(input, dialect), Row::default());
+        let first = layout.header_line == 0;
+        Ok(Self { rows, row, format, layout, options: options.clone(), first })
+    }
+
+    /// Where the last record, or the last error, was found.
+    pub fn place(&self) -> Place {
+        Place::line(self.row.line)
+    }
+
+    /// The next row's record.
+    ///
+    /// # Errors
+    /// If reading cannot continue.
+    pub fn next(&mut self, warnings: &mut Warnings) -> io::Result<Option<Parsed>> {
+        while self.rows.read(&mut self.row)? {
+            if self.row.fault == Some(Fault::RunawayQuote) {
+                return Err(io::Error::other(BAD_QUOTE));
+            }
+            if self.row.line > self.layout.header_line {
+                let parsed = self.check().and_then(|()| self.record(warnings));
+                self.first &= parsed.is_err();
+                return Ok(Some(parsed));
+            }
+        }
+        Ok(None)
+    }
+
+    fn check(&self) -> Result<(), LineError> {
+        let (row, Layout { header_line, columns: [key, value], width }) = (&self.row, self.layout);
+        let found = row.width();
+        Err(LineError(match row.fault {
+            Some(Fault::LineBreak) => {
+                "a line break inside a field; write it as \\r or \\n, or use \
+                                       --format tsv-quoted if the field is quoted"
+                    .to_owned()
+            }
+            Some(Fault::Quote | Fault::RunawayQuote) => BAD_QUOTE.to_owned(),
+            Some(Fault::TooManyCells) => format!("the row has more than {found} fields"),
+            None if found > key.max(value) && row.used_width() <= width => return Ok(()),
+            None if self.format != InputFormat::Tsv => format!(
+                "expected {width} fields, but found {found}; {}",
+                if found > width {
+                    "put quotes around a field that contains the delimiter"
+                } else {
+                    "if the delimiter was not detected, use --delimiter"
+                }
+            ),
+            None if header_line > 0 => format!("expected {width} fields, but found {found}"),
+            None => format!(
+                "expected one tab between key and value, but found {}; {}",
+                found - 1,
+                if found > width {
+                    "write a tab inside a field as \\t, use --format tsv-quoted if the field is \
+                     quoted, or choose columns with --key-column and --value-column"
+                } else {
+                    "for commas or semicolons, use --format csv"
+                }
+            ),
+        }))
+    }
+
+    fn record(&self, warnings: &mut Warnings) -> Parsed {
+        let (row, options) = (&self.row, &self.options);
+        let cells @ [key, value] = self.layout.columns.map(|column| row.cell(column));
+        let decoded = [self.decode(key)?, self.decode(value)?];
+        let is_tsv = self.format == InputFormat::Tsv;
+        let detects = options.encoding != Some(Encoding::Bytes);
+        let is_padded = |&column: &usize| {
+            let cell = row.cell(column);
+            !row.is_quoted(column) && (cell.starts_with(b" ") || cell.ends_with(b" "))
+        };
+        let doubts = [
+            (
+                Doubt::Header,
+                !options.no_header && layout::looks_like_header(key, value, self.first),
+            ),
+            (
+                if is_tsv { Doubt::Escapes } else { Doubt::Apostrophe },
+                decoded.iter().any(Option::is_some),
+            ),
+            (Doubt::Quotes, is_tsv && cells.iter().any(|cell| cell.starts_with(b"\""))),
+            (Doubt::Spaces, !is_tsv && self.layout.columns.iter().any(is_padded)),
+            (Doubt::NotUtf8, detects && cells.iter().any(|cell| str::from_utf8(cell).is_err())),
+            (Doubt::Bom, detects && key.starts_with(BOM)),
+        ];
+        for (doubt, _) in doubts.into_iter().filter(|(_, applies)| *applies) {
+            warnings.count(doubt, self.place());
+        }
+        let [decoded_key, decoded_value] = decoded;
+        let key = decoded_key.unwrap_or_else(|| key.to_vec());
+        Ok(Record::new(key, decoded_value.unwrap_or_else(|| value.to_vec())))
+    }
+
+    /// The bytes that a cell stands for, if they differ from it.
+    fn decode(&self, cell: &[u8]) -> Result<Option<Vec<u8>>, LineError> {
+        match self.format {
+            _ if self.options.literal => Ok(None),
+            InputFormat::Tsv if cell.contains(&b'\\') => tsv::unescape(cell).map(Some),
+            InputFormat::Csv => Ok(csv::unprotect(cell)),
+            InputFormat::Tsv | InputFormat::TsvQuoted | InputFormat::Ndjson => Ok(None),
+        }
+    }
+}
+
+/// The delimiter that a first line such as `sep=;` announces to Excel.
+pub fn sep_line(head: &[u8]) -> Option<u8> {
+    match *head.strip_prefix(b"sep=")? {
+        [delimiter, b'\r' | b'\n', ..] => Some(delimiter),
+        _ => None,
+    }
+}

@@ -1,0 +1,85 @@
+//! What an import tells the user about input that has more than one reading.
+
+use std::collections::BTreeMap;
+
+use super::record::Place;
+use crate::term;
+
+/// A reason to doubt that a record was stored as its author meant it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Doubt {
+    Header,
+    Escapes,
+    Quotes,
+    Apostrophe,
+    Spaces,
+    NotUtf8,
+    Bom,
+    Siblings,
+}
+
+impl Doubt {
+    /// What the records have, and what was done with them.
+    fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Header => (
+                "with column names",
+                "imported as data; use --header to skip a header row, or --no-header if it is data",
+            ),
+            Self::Escapes => (
+                "with backslash escapes",
+                "\\t, \\n, \\r and \\\\ were decoded; use --literal to keep backslashes",
+            ),
+            Self::Quotes => (
+                "with a quoted field",
+                "the quotes were stored; use --format tsv-quoted for a file from a spreadsheet",
+            ),
+            Self::Apostrophe => (
+                "with a protective apostrophe",
+                "decoded as `coterie export` writes it; use --literal to keep the text",
+            ),
+            Self::Spaces => {
+                ("with spaces around a field", "the spaces were stored; use --trim to remove them")
+            }
+            Self::NotUtf8 => (
+                "with bytes that are not UTF-8",
+                "stored unchanged; to convert text, use --encoding, such as --encoding windows-1252",
+            ),
+            Self::Bom => (
+                "with a byte order mark in the key",
+                "the mark was stored; if files were concatenated, import them one by one",
+            ),
+            Self::Siblings => (
+                "with concurrent values",
+                "the input holds only the latest value; `coterie backup` keeps all siblings",
+            ),
+        }
+    }
+}
+
+/// Warnings about the file as a whole, and a count for each [`Doubt`].
+#[derive(Debug, Default)]
+pub struct Warnings {
+    file: Vec<String>,
+    /// The first place, and the number of records.
+    records: BTreeMap<Doubt, (Place, u64)>,
+}
+
+impl Warnings {
+    pub fn add(&mut self, sentence: impl Into<String>) {
+        self.file.push(sentence.into());
+    }
+
+    pub fn count(&mut self, doubt: Doubt, place: Place) {
+        self.records.entry(doubt).or_insert((place, 0)).1 += 1;
+    }
+
+    pub fn into_sentences(self) -> Vec<String> {
+        let counted = self.records.into_iter().map(|(doubt, (place, count))| {
+            let ((what, done), records) = (doubt.words(), term::count(count, "record"));
+            let first = if count > 1 { "first at " } else { "" };
+            format!("{records} {what} ({first}{place}): {done}")
+        });
+        self.file.into_iter().chain(counted).collect()
+    }
+}
