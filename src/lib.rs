@@ -54,6 +54,9 @@ pub mod proto {
     /// The response metadata that reports unchecked writes: `true` for one, a count for a batch.
     pub(crate) const UNCHECKED: &str = "coterie-unchecked";
 
+    /// The request metadata that asks for a partial scan. A node that supports those echoes it.
+    pub(crate) const ALLOW_PARTIAL: &str = "coterie-allow-partial";
+
     /// The metadata by which a client states whom it expects at an address.
     pub(crate) mod identity {
         /// Request metadata: the ID of the node that the call is meant for.

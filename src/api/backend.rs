@@ -67,6 +67,19 @@ pub trait Backend: Clone + Send + Sync + 'static {
         timeout: Duration,
     ) -> impl Future<Output = Result<MergedPage, Failure>> + Send;
 
+    /// Like [`Backend::scan`], but settles for the replicas that answer, and also says whether they
+    /// were R. By default it does not settle for fewer.
+    fn scan_partial(
+        &self,
+        partition: Partition,
+        after: Bytes,
+        bytes_max: u32,
+        consistency: Consistency,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<(MergedPage, bool), Failure>> + Send {
+        async move { Ok((self.scan(partition, after, bytes_max, consistency, timeout).await?, true)) }
+    }
+
     /// The cluster and its number of partitions, once this node knows that it is founded.
     fn cluster(&self) -> Option<(ClusterId, u16)>;
 

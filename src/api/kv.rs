@@ -19,7 +19,7 @@ use super::settings::Settings;
 use super::trace::{Sampling, Traced};
 use crate::metrics::Limit;
 use crate::proto::kv_server::Kv;
-use crate::proto::{self, UNCHECKED};
+use crate::proto::{self, ALLOW_PARTIAL, UNCHECKED};
 use crate::protocol::op::{Action, Failure, Op, Outcome, Reason};
 use crate::types::ClusterId;
 
@@ -268,7 +268,15 @@ impl<B: Backend> Kv for KvService<B> {
         match self.walk(&call, message) {
             // It ends with its last answer.
             Ok((walk, place)) => {
-                Ok(Response::new(walk.start(self.backend.clone(), place, call.traced)))
+                let is_partial = walk.is_partial();
+                let mut response =
+                    Response::new(walk.start(self.backend.clone(), place, call.traced));
+                if is_partial {
+                    response
+                        .metadata_mut()
+                        .insert(ALLOW_PARTIAL, MetadataValue::from_static("true"));
+                }
+                Ok(response)
             }
             Err(status) => call.end(Err(status)),
         }

@@ -47,7 +47,9 @@ const MESSAGE_BYTES: usize = 256 << 10;
 const MESSAGE_WITHIN: Duration = Duration::from_millis(250);
 
 type Sender = mpsc::Sender<Result<proto::ScanResponse, Status>>;
-type Ahead = VecDeque<JoinHandle<Result<MergedPage, Failure>>>;
+/// A page, and whether R replicas contributed to it.
+type Read = Result<(MergedPage, bool), Failure>;
+type Ahead = VecDeque<JoinHandle<Read>>;
 
 /// A walk, and where it stands.
 pub(super) struct Walk {
@@ -66,6 +68,8 @@ pub(super) struct Walk {
     patience: Duration,
     /// When the client's own deadline is, if it has set one.
     until: Option<Instant>,
+    /// In a partial scan, the gaps since the last message.
+    gaps: Option<proto::PartialScanPage>,
 }
 
 /// What is shown of each key, beside its name.
@@ -122,6 +126,7 @@ impl Walk {
             all_siblings: message.all_siblings,
             contexts: message.contexts.then_some(cluster),
         };
+        let is_partial = metadata.get(proto::ALLOW_PARTIAL).is_some_and(|value| value == "true");
         let told = (at, after.clone());
         let (limit, patience) = (settings.request_timeout, settings.scan_patience);
         Ok(Self {
@@ -136,7 +141,12 @@ impl Walk {
             limit,
             patience,
             until,
+            gaps: is_partial.then(proto::PartialScanPage::default),
         })
+    }
+
+    pub(super) fn is_partial(&self) -> bool {
+        self.gaps.is_some()
     }
 
     /// Walks in a task of its own, which ends when the client goes, or takes nothing any more.
@@ -210,7 +220,7 @@ impl Walk {
     async fn partition<B: Backend>(
         &mut self,
         backend: &B,
-        first: Result<MergedPage, Failure>,
+        first: Read,
         gathered: &mut Gathered,
         sender: &Sender,
     ) -> Result<(), End> {
@@ -220,8 +230,13 @@ impl Walk {
                 return Err(End::Failed(error::out_of_time("scan")));
             }
             let MergedPage { entries, next } =
-                page.map_err(|failure| End::Failed(refused(backend, &failure)))?;
-            gathered.add(entries, &self.prefix, self.show, backend.expiry_time());
+                self.note_gap(page).map_err(|failure| End::Failed(refused(backend, &failure)))?;
+            let now = match backend.expiry_time() {
+                // A lone survivor has nobody to verify its clock with.
+                Wall(0) if self.is_partial() => Wall(crate::health::now_ms()),
+                now => now,
+            };
+            gathered.add(entries, &self.prefix, self.show, now);
             let Some(next) = next else { return Ok(()) };
             // A page that does not advance would be walked for ever.
             if next.bytes() <= &self.after {
@@ -235,14 +250,37 @@ impl Walk {
         }
     }
 
+    /// In a partial scan, records a page that too few replicas served. If none did, the partition ends.
+    fn note_gap(&mut self, read: Read) -> Result<MergedPage, Failure> {
+        let Some(gaps) = &mut self.gaps else { return Ok(read?.0) };
+        let (page, list) = match read {
+            Ok((page, true)) => return Ok(page),
+            Ok((page, false)) => (page, &mut gaps.incomplete),
+            Err(failure) if failure.reason != Reason::QuorumNotReached => return Err(failure),
+            Err(_) if self.after.is_empty() => (MergedPage::default(), &mut gaps.missing),
+            Err(_) => (MergedPage::default(), &mut gaps.incomplete),
+        };
+        list.push(self.at.0.into());
+        list.dedup();
+        Ok(page)
+    }
+
     fn page<B: Backend>(
         &self,
         backend: &B,
         partition: Partition,
         after: Bytes,
-    ) -> impl Future<Output = Result<MergedPage, Failure>> + Send + use<B> {
+    ) -> impl Future<Output = Read> + Send + use<B> {
         let (backend, consistency, limit) = (backend.clone(), self.consistency, self.limit);
-        async move { backend.scan(partition, after, PAGE_BYTES, consistency, limit).await }
+        let is_partial = self.is_partial();
+        async move {
+            if is_partial {
+                return backend
+                    .scan_partial(partition, after, PAGE_BYTES, consistency, limit)
+                    .await;
+            }
+            Ok((backend.scan(partition, after, PAGE_BYTES, consistency, limit).await?, true))
+        }
     }
 
     /// Sends what was gathered, with the token of where the walk stands.
@@ -254,9 +292,13 @@ impl Walk {
             partition: self.at,
             after: self.after.clone(),
         };
+        let mut page_token = if ended { Bytes::new() } else { token.encode() };
+        if let Some(gaps) = self.gaps.as_mut().map(std::mem::take) {
+            page_token = proto::PartialScanPage { page_token, ..gaps }.encode_to_vec().into();
+        }
         let message = proto::ScanResponse {
             entries: std::mem::take(&mut gathered.entries),
-            page_token: if ended { Bytes::new() } else { token.encode() },
+            page_token,
             partitions_done: u32::from(self.at.0),
             partitions_total: u32::from(self.partitions),
         };

@@ -115,7 +115,7 @@ impl Manifest {
         let kinds = kinds.into_iter().filter(|(partitions, _)| !partitions.is_empty());
         let described = kinds.map(|(partitions, effect)| {
             let number = grouped(partitions.len() as u64);
-            format!("{number} of {total} ({}): {effect}", ranges(partitions))
+            format!("{number} of {total} ({}): {effect}", ranges(partitions, MANIFEST))
         });
         described.chain(self.warnings.iter().cloned()).collect()
     }
@@ -229,12 +229,12 @@ fn header(body: &[u8]) -> String {
 }
 
 /// Formats ascending numbers as `0-3, 7`.
-fn ranges(numbers: &[u16]) -> String {
+pub(crate) fn ranges(numbers: &[u16], listed_in: &str) -> String {
     let runs = numbers.chunk_by(|a, b| a.checked_add(1) == Some(*b));
     let named = runs.take(RANGES_NAMED_MAX + 1).enumerate().map(|(index, run)| match run {
         [first, .., last] if index < RANGES_NAMED_MAX => format!("{first}-{last}"),
         [only] if index < RANGES_NAMED_MAX => only.to_string(),
-        _ => format!("and more, listed in {MANIFEST}"),
+        _ => format!("and more, listed in {listed_in}"),
     });
     named.collect::<Vec<_>>().join(", ")
 }

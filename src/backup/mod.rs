@@ -13,6 +13,7 @@ pub(crate) mod manifest;
 pub(crate) mod online;
 pub(crate) mod reader;
 pub(crate) mod restore;
+pub(crate) mod salvage;
 pub(crate) mod series;
 pub(crate) mod writer;
 
@@ -21,6 +22,6 @@ mod block;
 mod format_tests;
 
 pub(crate) use self::entry::{Entry, Value};
-pub(crate) use self::manifest::{Incomplete, Manifest, Method, Source};
+pub(crate) use self::manifest::{Incomplete, Manifest, Method, Source, ranges};
 pub(crate) use self::reader::Backup;
 pub(crate) use self::writer::Writer;

@@ -36,6 +36,7 @@ mod repair;
 mod restore;
 mod ring;
 mod runtime;
+mod salvage;
 mod scan;
 mod serve;
 mod settings;
@@ -94,6 +95,7 @@ enum Command {
     Export(transfer::ExportArgs),
     Backup(backup::BackupArgs),
     Restore(restore::RestoreArgs),
+    Salvage(salvage::SalvageArgs),
     Status(status::StatusArgs),
     Members(status::MembersArgs),
     Ring(ring::RingArgs),
@@ -180,6 +182,7 @@ fn run(cli: Cli) -> anyhow::Result<Exit> {
         Command::Export(args) => on_one_thread(transfer::export(args)),
         Command::Backup(args) => on_one_thread(backup::backup(args)),
         Command::Restore(args) => on_one_thread(restore::restore(args)),
+        Command::Salvage(args) => salvage::salvage(&args),
         Command::Status(args) => on_one_thread(status::status(args)),
         Command::Members(args) => on_one_thread(status::members(args)),
         Command::Ring(args) => on_one_thread(ring::ring(args)),

@@ -1,6 +1,6 @@
 //! Walking all keys.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use super::error::Error;
 use super::follow;
 use super::kv::Client;
 use super::nodes::{Node, pause_before_attempt};
+use super::partial::{Gaps, Partial};
 use super::trace::Attempt;
 use super::transport::silent;
 use crate::proto;
@@ -52,6 +53,7 @@ pub struct Scan {
     failures: u32,
     stalled: Option<Instant>,
     ended: bool,
+    partial: Option<Partial>,
 }
 
 impl Client {
@@ -66,6 +68,7 @@ impl Client {
             failures: 0,
             stalled: None,
             ended: false,
+            partial: None,
         }
     }
 }
@@ -85,7 +88,7 @@ impl Scan {
         let all = shared.nodes.all();
         shared.nodes.choose_cluster(&all, &shared.options, within(self.limit())).await?;
         let (mut tried, mut told) = (Vec::new(), None);
-        let stalled = *self.stalled.get_or_insert_with(Instant::now);
+        let mut stalled = *self.stalled.get_or_insert_with(Instant::now);
         loop {
             let node = match &self.stream {
                 Some((node, _)) => node.clone(),
@@ -103,6 +106,11 @@ impl Scan {
                 Err(error) => error,
             };
             self.stream = None;
+            if self.partial.as_mut().is_some_and(|partial| partial.falls_back(&error)) {
+                self.options.consistency = Some(Consistency::One);
+                stalled = *self.stalled.insert(Instant::now());
+                continue;
+            }
             // Who takes no connection was not asked, while there are others.
             let counts = tried.len() >= all.len() || !error.was_turned_away();
             self.failures += u32::from(counts);
@@ -127,6 +135,12 @@ impl Scan {
     #[must_use]
     pub fn page_token(&self) -> &Bytes {
         &self.options.page_token
+    }
+
+    /// Makes the scan settle for the replicas that answer, and skip partitions that have none. Call
+    /// it before the first page. The result grows with each page.
+    pub(crate) fn allow_partial(&mut self) -> Arc<Mutex<Gaps>> {
+        self.partial.get_or_insert_default().gaps.clone()
     }
 
     fn advance(&mut self, page: &ScanPage) {
@@ -159,20 +173,30 @@ impl Scan {
                     };
                     let mut request = Request::new(message);
                     node.expect(request.metadata_mut());
+                    if let Some(partial) = &mut self.partial {
+                        partial.on_request(request.metadata_mut());
+                    }
                     let attempt = Attempt::begin("coterie.v1.Kv/Scan", &node.address);
                     attempt.tell(request.metadata_mut());
                     let answer = node.kv().scan(request).await;
                     attempt.end(&answer);
                     let answer = answer?;
                     node.cluster.learn(answer.metadata());
+                    if let Some(partial) = &mut self.partial {
+                        partial.on_response(answer.metadata());
+                    }
                     &mut absent.insert((node.clone(), answer.into_inner())).1
                 }
             };
             // The last page says that it is the last.
-            stream
+            let mut page = stream
                 .message()
                 .await?
-                .ok_or_else(|| Status::unavailable("the scan ended before its last page"))
+                .ok_or_else(|| Status::unavailable("the scan ended before its last page"))?;
+            if let Some(partial) = &mut self.partial {
+                partial.on_page(&mut page)?;
+            }
+            Ok(page)
         };
         let page = timeout_at(until, page).await.unwrap_or_else(|_| Err(silent(limit)));
         if page.is_ok() {

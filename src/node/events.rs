@@ -18,8 +18,8 @@ pub(super) fn log(event: &Event, name_of: impl Fn(NodeId) -> String) {
         Event::PassedAgain(_) => {
             tracing::debug!("forwarding a write again: the first replica is gone");
         }
-        // The client is told, and a metric counts it.
-        Event::WriteUnchecked(_) => {}
+        // The client is told.
+        Event::WriteUnchecked(_) | Event::ScanIncomplete(_) => {}
         Event::HintUnknown { from, name, target } => {
             let peer = name.as_ref().map_or_else(|| from.to_string(), ToString::to_string);
             tracing::warn!(peer, %target, "a peer sent a hint for a node that is not a member");

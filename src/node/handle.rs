@@ -23,7 +23,7 @@ use crate::protocol::control::{Agreed, ChangeReport, FeatureReport, Order, Refus
 use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::View;
 use crate::protocol::quorum::Consistency;
-use crate::protocol::step::{MergedPage, ReadFailed};
+use crate::protocol::step::{Input, MergedPage, ReadFailed};
 use crate::protocol::worker::inspect::Inspection;
 use crate::store::{Beat, Store};
 use crate::sync::lock;
@@ -229,6 +229,25 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         timeout: Duration,
     ) -> Result<MergedPage, Failure> {
         self.0.node.host.scan(partition, after, bytes_max, consistency, micros(timeout)).await
+    }
+
+    async fn scan_partial(
+        &self,
+        partition: Partition,
+        after: Bytes,
+        bytes_max: u32,
+        consistency: Consistency,
+        timeout: Duration,
+    ) -> Result<(MergedPage, bool), Failure> {
+        let input = |ticket, deadline| Input::PartialScanPage {
+            ticket,
+            partition,
+            after,
+            bytes_max,
+            consistency,
+            deadline,
+        };
+        self.0.node.host.page(partition, micros(timeout), input).await
     }
 
     fn view(&self) -> Option<Arc<View>> {

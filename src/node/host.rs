@@ -152,7 +152,7 @@ struct State<C> {
 /// Who waits for an answer.
 enum Waiter {
     Op { answer: oneshot::Sender<Reply>, unchecked: bool },
-    Scan(oneshot::Sender<Result<MergedPage, Failure>>),
+    Scan { answer: oneshot::Sender<Result<(MergedPage, bool), Failure>>, is_complete: bool },
 }
 
 const NEVER: u64 = u64::MAX;
@@ -309,13 +309,30 @@ impl<C: DataCore> Host<C> {
         consistency: Consistency,
         timeout_micros: u64,
     ) -> Result<MergedPage, Failure> {
+        let input = |ticket, deadline| Input::ScanPage {
+            ticket,
+            partition,
+            after,
+            bytes_max,
+            consistency,
+            deadline,
+        };
+        Ok(self.page(partition, timeout_micros, input).await?.0)
+    }
+
+    /// Gives a partition's worker the scan that `input` makes of a ticket and a deadline. Returns the
+    /// page, and whether R replicas contributed to it.
+    pub(super) async fn page(
+        &self,
+        partition: Partition,
+        timeout_micros: u64,
+        input: impl FnOnce(Ticket, Mono) -> Input,
+    ) -> Result<(MergedPage, bool), Failure> {
         let (answer, answered) = oneshot::channel();
         self.turn(self.index(partition), |turn| {
             let deadline = turn.now.mono.after_micros(timeout_micros);
-            let ticket = turn.state.expect(Waiter::Scan(answer));
-            let page =
-                Input::ScanPage { ticket, partition, after, bytes_max, consistency, deadline };
-            turn.input(page);
+            let ticket = turn.state.expect(Waiter::Scan { answer, is_complete: true });
+            turn.input(input(ticket, deadline));
         });
         answered.await.unwrap_or_else(|_| Err(cut_off(false)))
     }
@@ -596,12 +613,20 @@ impl<C: DataCore> Turn<'_, C> {
                     *unchecked = true;
                 }
             }
+            Effect::Event(Event::ScanIncomplete(ticket)) => {
+                if let Some(Waiter::Scan { is_complete, .. }) = self.state.waiting.get_mut(&ticket)
+                {
+                    *is_complete = false;
+                }
+            }
             Effect::ScanReply(ticket, page) => {
                 if let Err(failure) = &page {
                     count_overload(failure);
                 }
-                if let Some(Waiter::Scan(answer)) = self.state.waiting.remove(&ticket) {
-                    let _ = answer.send(page);
+                if let Some(Waiter::Scan { answer, is_complete }) =
+                    self.state.waiting.remove(&ticket)
+                {
+                    let _ = answer.send(page.map(|page| (page, is_complete)));
                 }
             }
             Effect::Reachable(peer, reachable) => {

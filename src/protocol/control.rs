@@ -34,6 +34,7 @@ mod persistence;
 mod recovery;
 mod rejection;
 mod report;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -57,6 +58,7 @@ pub use self::persistence::META_PREFIX;
 pub use self::recovery::fencing::{forget, goes_on_as, was_removed};
 pub use self::rejection::Stranger;
 pub use self::report::{GossipReport, MemberReport, Queued, TrackersReport};
+pub(crate) use self::stored::StoredCluster;
 pub use self::topology::report::{ChangeReport, GaveWay, Waits};
 pub use self::upgrade::FeatureReport;
 pub(crate) use self::upgrade::level_to_store;

@@ -101,6 +101,22 @@ pub enum Input {
         /// When to give up.
         deadline: Mono,
     },
+    /// Like [`Input::ScanPage`], but only reachable replicas are asked. If fewer than R answer, the
+    /// page has what they hold, and [`Event::ScanIncomplete`] precedes it.
+    PartialScanPage {
+        /// For the answer.
+        ticket: Ticket,
+        /// The partition.
+        partition: Partition,
+        /// Entries after this key; empty: from the start.
+        after: Bytes,
+        /// About how many bytes of records the page may have.
+        bytes_max: u32,
+        /// R.
+        consistency: Consistency,
+        /// When to settle for the replicas that have answered.
+        deadline: Mono,
+    },
     /// A peer says something.
     Message {
         /// The peer, as its stream has proven.
@@ -295,6 +311,8 @@ pub enum Event {
     /// The reply that follows for this ticket acknowledges a write without a context that did not
     /// read, or was not stored by, a majority of its replicas.
     WriteUnchecked(Ticket),
+    /// The page that follows for this ticket was merged from fewer than R replicas.
+    ScanIncomplete(Ticket),
 }
 
 /// What a worker has done since its start.

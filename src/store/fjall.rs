@@ -40,7 +40,8 @@ use crate::sync::lock;
 /// Each space's keyspace and the size at which its memtable goes to disk. Records get most:
 /// larger memtables are rewritten less often, and at least two exist under load. Hints and names
 /// are few; but each batch writes its point into `meta`, so that one must not be tiny.
-const KEYSPACES: [(&str, u64); 3] = [("records", 16 << 20), ("hints", 4 << 20), ("meta", 4 << 20)];
+pub(super) const KEYSPACES: [(&str, u64); 3] =
+    [("records", 16 << 20), ("hints", 4 << 20), ("meta", 4 << 20)];
 /// Where the engine keeps them.
 const KEYSPACES_FOLDER: &str = "keyspaces";
 /// Bytes of journals before the slowest keyspace is made to let go of the oldest one. This is
@@ -371,7 +372,7 @@ fn last_of_each(changes: &[Change]) -> Vec<&Change> {
     last
 }
 
-fn index(space: Space) -> usize {
+pub(super) fn index(space: Space) -> usize {
     match space {
         Space::Records => 0,
         Space::Hints => 1,
@@ -379,7 +380,7 @@ fn index(space: Space) -> usize {
     }
 }
 
-fn to_bytes(slice: Slice) -> Bytes {
+pub(super) fn to_bytes(slice: Slice) -> Bytes {
     if slice.len() <= COPIED_BYTES_MAX {
         Bytes::copy_from_slice(&slice)
     } else {
@@ -392,7 +393,7 @@ fn read_failed(error: EngineError) -> StoreError {
 }
 
 /// The first key behind all that start with `prefix`; none if there is no such key.
-fn behind_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn behind_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
     let mut end = prefix[..=last].to_vec();
     end[last] += 1;

@@ -28,13 +28,15 @@ use crate::protocol::codec::{DecodeError, Write};
 use crate::protocol::feature::FeatureLevel;
 use crate::types::{Generation, NodeId, NodeName};
 
-const LOCK: &str = "LOCK";
-const FORMAT: &str = "FORMAT";
-const IDENTITY: &str = "IDENTITY";
+pub(super) const LOCK: &str = "LOCK";
+pub(super) const FORMAT: &str = "FORMAT";
+pub(super) const IDENTITY: &str = "IDENTITY";
 const GENERATION: &str = "GENERATION";
-const MARK: &str = "MARK";
+pub(super) const MARK: &str = "MARK";
 const CLUSTER: &str = "CLUSTER";
-const ENGINE: &str = "engine";
+pub(super) const ENGINE: &str = "engine";
+/// What the name of a quarantined engine starts with.
+pub(super) const QUARANTINED: &str = "forgotten-";
 
 /// The version of everything in the folder; older builds refuse a newer one. Since 2, a round of collection may list records that
 /// live: builds of 1 would remove them. Since 3, the identity has a secret, which the commits in the journal are checked with. Since 4, the
@@ -270,7 +272,7 @@ impl DataFolder {
 
     /// Where a damaged engine is set aside at this opening.
     pub(super) fn aside(&self) -> PathBuf {
-        self.path.join(format!("forgotten-{}", self.generation.0))
+        self.path.join(format!("{QUARANTINED}{}", self.generation.0))
     }
 
     /// The node's name.
@@ -323,6 +325,19 @@ pub(super) fn raise_format(path: &Path, level: FeatureLevel) -> Result<(), Folde
         return Ok(());
     }
     write(&file, format!("{FORMAT_TEXT}{format}\n").as_bytes())
+}
+
+/// Fails only if the directory says that it has a newer format than this build reads.
+pub(super) fn check_not_newer(path: &Path) -> Result<(), FolderError> {
+    match recognise(path) {
+        Err(newer @ FolderError::Newer { .. }) => Err(newer),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// The identity of the directory at `path`, if it is readable.
+pub(super) fn stored_identity(path: &Path) -> Option<(NodeId, NodeName, Secret)> {
+    decode_identity(&read(&path.join(IDENTITY)).ok()??).ok()
 }
 
 /// Replaces a file by `bytes`, whole or not at all, durably.

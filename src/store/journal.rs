@@ -39,13 +39,14 @@ use super::loss::Loss;
 use super::point::{BatchPoint, COMMIT_KEY, Secret};
 use crate::types::CommitNumber;
 
-const START: u8 = 1;
+pub(super) const START: u8 = 1;
 const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
 const MAGIC: &[u8] = b"FJL\x03";
 /// A removal, a plain value and the like; 3 is not used.
 const VALUE_TYPES: [u8; 4] = [0, 1, 2, 4];
+const PLAIN_VALUE: u8 = 0;
 /// None and LZ4.
 const COMPRESSIONS: [u8; 2] = [0, 1];
 
@@ -114,30 +115,49 @@ pub(super) fn check(engine: &Path, secret: Secret) -> Result<Option<Loss>, Journ
 
 /// Why no batch begins here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
-    /// The journal ends, or the batch is torn: the engine drops it.
+pub(super) enum Fault {
+    /// The bytes end before the batch does: the engine drops it.
+    Short,
+    /// The batch is torn: the engine drops it.
     Torn,
     /// It has a beginning and an end, but is not what was written: the engine does not open.
     LooksWhole,
 }
 
 /// A batch whose checksum fits.
-struct Batch {
-    len: usize,
+pub(super) struct Batch {
+    pub(super) len: usize,
     /// Decides between two writes of one key; rises from batch to batch. Not under the checksum.
-    sequence: u64,
+    pub(super) sequence: u64,
     /// What it says of itself, if the committer wrote it.
-    point: Option<BatchPoint>,
+    pub(super) point: Option<BatchPoint>,
+}
+
+/// One write of a batch.
+pub(super) struct Item<'a> {
+    pub(super) keyspace: u64,
+    pub(super) key: &'a [u8],
+    /// `None` removes the key.
+    pub(super) value: Option<&'a [u8]>,
+}
+
+impl Item<'_> {
+    /// What the item says of its batch, if it is the commit's point.
+    fn point(&self, secret: Secret) -> Option<BatchPoint> {
+        // A record may have this key, too; its value does not have this checksum.
+        let value = self.value.filter(|_| self.key == COMMIT_KEY)?;
+        BatchPoint::decode(&Bytes::copy_from_slice(value), secret).ok()
+    }
 }
 
 /// Whether a batch may follow the one before it. The engine takes any number as it comes; a
 /// damaged one would let an old write win over newer ones.
-fn in_order(before: Option<u64>, sequence: u64) -> bool {
+pub(super) fn in_order(before: Option<u64>, sequence: u64) -> bool {
     before.is_none_or(|before| sequence > before && sequence - before <= SEQUENCE_GAP_MAX)
 }
 
 /// Whether a batch shows that something between it and `newest` was durable, and is gone.
-fn lost_before(batch: Option<BatchPoint>, newest: Option<CommitNumber>) -> bool {
+pub(super) fn lost_before(batch: Option<BatchPoint>, newest: Option<CommitNumber>) -> bool {
     match (batch, newest) {
         (Some(batch), Some(newest)) => batch.synced > newest,
         // The oldest journal may begin with any number: those before it are in tables.
@@ -167,7 +187,7 @@ fn promised_behind(
 }
 
 /// Reads the batch that `bytes` begin with.
-fn parse(bytes: &[u8], secret: Secret) -> Result<Batch, Fault> {
+pub(super) fn parse(bytes: &[u8], secret: Secret) -> Result<Batch, Fault> {
     let mut rest = bytes;
     if take(&mut rest, 1)? != [START] {
         return Err(Fault::Torn);
@@ -179,7 +199,7 @@ fn parse(bytes: &[u8], secret: Secret) -> Result<Batch, Fault> {
     loop {
         let entry = rest;
         match take(&mut rest, 1)?[0] {
-            ITEM => point = item(&mut rest, secret)?.or(point),
+            ITEM => point = item(&mut rest)?.point(secret).or(point),
             CLEAR => drop(take(&mut rest, 8)?),
             END => {
                 let checksum = number(take(&mut rest, 8)?);
@@ -198,27 +218,33 @@ fn parse(bytes: &[u8], secret: Secret) -> Result<Batch, Fault> {
     }
 }
 
-/// Reads an item behind its tag; returns what it says of the batch, if it is the commit's point.
-fn item(rest: &mut &[u8], secret: Secret) -> Result<Option<BatchPoint>, Fault> {
+/// The items of a batch that [`parse`] has accepted. The store never clears a keyspace, so every
+/// entry is one.
+pub(super) fn items(batch: &[u8]) -> impl Iterator<Item = Item<'_>> {
+    let mut rest = &batch[HEAD_BYTES..];
+    std::iter::from_fn(move || {
+        take(&mut rest, 1).ok().filter(|tag| tag[0] == ITEM)?;
+        item(&mut rest).ok()
+    })
+}
+
+/// Reads an item behind its tag.
+fn item<'a>(rest: &mut &'a [u8]) -> Result<Item<'a>, Fault> {
     let head = take(rest, 2)?;
     if !VALUE_TYPES.contains(&head[0]) || !COMPRESSIONS.contains(&head[1]) {
         return Err(Fault::Torn);
     }
-    let _keyspace = take(rest, 8)?;
+    let keyspace = number(take(rest, 8)?);
     let key = number(take(rest, 2)?);
     let _unpacked = take(rest, 4)?;
     let value = number(take(rest, 4)?);
     let key = take(rest, usize::try_from(key).map_err(|_| Fault::Torn)?)?;
     let value = take(rest, usize::try_from(value).map_err(|_| Fault::Torn)?)?;
-    if key != COMMIT_KEY {
-        return Ok(None);
-    }
-    // A record may have this key, too; its value does not have this checksum.
-    Ok(BatchPoint::decode(&Bytes::copy_from_slice(value), secret).ok())
+    Ok(Item { keyspace, key, value: (head[0] == PLAIN_VALUE).then_some(value) })
 }
 
 fn take<'a>(rest: &mut &'a [u8], len: usize) -> Result<&'a [u8], Fault> {
-    let (taken, left) = rest.split_at_checked(len).ok_or(Fault::Torn)?;
+    let (taken, left) = rest.split_at_checked(len).ok_or(Fault::Short)?;
     *rest = left;
     Ok(taken)
 }
@@ -237,7 +263,7 @@ pub(super) fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// The journals of an engine's folder, oldest first.
-fn journals(engine: &Path) -> Result<Vec<PathBuf>, JournalError> {
+pub(super) fn journals(engine: &Path) -> Result<Vec<PathBuf>, JournalError> {
     let mut found = Vec::new();
     for path in entries(engine).map_err(|error| failure("find", engine, error))? {
         let id = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".jnl"));

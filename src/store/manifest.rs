@@ -17,10 +17,12 @@
 use std::io;
 use std::path::Path;
 
+use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::journal::{JournalError, entries};
 use super::loss::Loss;
+use crate::protocol::codec::Reader;
 
 /// How many there are: the engine's own and ours.
 const KEYSPACES: usize = 4;
@@ -62,6 +64,29 @@ pub(super) fn check(engine: &Path, is_marked: bool) -> Result<Option<Loss>, Jour
         }
     }
     Ok(None)
+}
+
+/// The IDs of a keyspace's tables, or `None` if its list is missing or damaged.
+///
+/// The list has a byte for the number of levels. A level has a byte for its number of runs, and a run
+/// four bytes for its number of tables.
+pub(super) fn tables(keyspace: &Path) -> Option<Vec<u64>> {
+    let (version, checksum) = decode(&std::fs::read(keyspace.join(CURRENT)).ok()?)?;
+    let file = std::fs::read(keyspace.join(format!("v{version}"))).ok();
+    let file = Bytes::from(file.filter(|file| xxh3_128(file) == checksum)?);
+    let sections = sfa::Reader::from_reader(&mut io::Cursor::new(&file)).ok()?;
+    let start = usize::try_from(sections.toc().section(b"tables")?.pos()).ok()?;
+    let mut list = Reader::new(file.slice_ref(file.get(start..)?));
+    let mut ids = Vec::new();
+    for _level in 0..list.u8().ok()? {
+        for _run in 0..list.u8().ok()? {
+            for _table in 0..list.u32().ok()? {
+                ids.push(list.u64().ok()?);
+                let _checksum_and_offset = (list.u8().ok()?, list.u128().ok()?, list.u64().ok()?);
+            }
+        }
+    }
+    Some(ids)
 }
 
 /// The version that a file `current` names, and its checksum.

@@ -143,6 +143,12 @@ impl Mark {
     }
 }
 
+/// Where the mark at `path` stands, if it has a valid slot. The file is opened read-only.
+pub(super) fn read(path: &Path) -> Option<CommitPoint> {
+    let bytes = std::fs::read(path).ok()?;
+    [0, 1].into_iter().filter_map(|index| slot(&bytes, index).ok()).max_by_key(|point| point.number)
+}
+
 /// The point in one slot of the file's bytes.
 fn slot(bytes: &[u8], index: usize) -> Result<CommitPoint, DecodeError> {
     let start = index * SLOT_BYTES;

@@ -32,6 +32,7 @@ mod manifest;
 mod mark;
 mod memory;
 mod memtables;
+pub(crate) mod offline;
 mod open;
 mod point;
 mod queue;

@@ -37,6 +37,7 @@ mod load;
 mod log_pipe;
 mod logs;
 mod lost_disks;
+mod lost_majority;
 mod membership_log;
 mod metrics;
 mod notice;

@@ -31,6 +31,7 @@ mod offline;
 #[path = "../processes/process.rs"]
 #[expect(dead_code, reason = "shared with the tests of processes, which use the rest")]
 mod process;
+mod recovery;
 mod session;
 mod transfer;
 #[path = "../processes/turn.rs"]

@@ -10,8 +10,10 @@ use bytes::Bytes;
 use clap::Args;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use serde::Serialize;
 
 use super::format::{self, Format};
+use super::partial::{self, Report};
 use super::sink::{Sink, Summary};
 use crate::cli::args::{self, Consistency, Target};
 use crate::cli::exit::Exit;
@@ -34,11 +36,15 @@ sort`. The file appears only when the export is complete. A file named *.gz is c
 Only NDJSON keeps expiry, and every format holds only the latest of a key's concurrent values. A
 warning counts the affected keys. To keep everything, use `coterie backup`.
 
+Exit codes: with --allow-partial, 0 the export is complete, 4 it was written but is partial, 1 it
+failed.
+
 Examples:
   coterie export all.ndjson
   coterie export --format tsv | LC_ALL=C sort > all.tsv
   coterie export users.tsv --prefix users/
-  coterie export all.csv.gz")]
+  coterie export all.csv.gz
+  coterie export rescue.ndjson --allow-partial")]
 pub struct ExportArgs {
     /// Output file, or `-` for standard output
     #[arg(default_value = "-")]
@@ -52,6 +58,9 @@ pub struct ExportArgs {
     /// Consistency level: how many replicas must respond
     #[arg(long, value_enum, default_value = "quorum")]
     consistency: Consistency,
+    /// Export what is readable even if too few replicas respond, and report the affected partitions
+    #[arg(long)]
+    allow_partial: bool,
     /// Output format of the summary, which goes to standard error
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
@@ -60,6 +69,14 @@ pub struct ExportArgs {
     timeout: Duration,
     #[command(flatten)]
     target: Target,
+}
+
+#[derive(Serialize)]
+struct Document {
+    #[serde(flatten)]
+    summary: Summary,
+    #[serde(flatten)]
+    report: Option<Report>,
 }
 
 /// Runs the command.
@@ -71,23 +88,27 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
     let started = Instant::now();
     let options = Options { timeout: args.timeout, attempts: 10, ..Options::default() };
     let client = args.target.client(options)?;
-    let scan = client.scan(ScanOptions {
+    let mut scan = client.scan(ScanOptions {
         prefix: Bytes::from(args.prefix.into_bytes()),
         consistency: Some(args.consistency.into()),
         ..ScanOptions::default()
     });
+    let gaps = args.allow_partial.then(|| scan.allow_partial());
     let summary = if args.file == Path::new("-") {
         let out = io::stdout();
         // Lines on a terminal would run through the bar.
         let bar = !out.is_terminal();
         let out = term::Escaping::new(out.lock());
-        run(scan, format, &mut BufWriter::with_capacity(1 << 16, out), bar).await?
+        run(scan, format, &mut BufWriter::with_capacity(1 << 16, out), bar).await
     } else {
-        to_file(scan, format, &args.file).await?
+        to_file(scan, format, &args.file).await
     };
+    let summary = summary.map_err(|error| partial::failure(error, args.allow_partial))?;
+    let report = gaps.as_deref().map(Report::of);
+    let exit = report.as_ref().map_or(Exit::Ok, Report::exit);
     if args.output == Output::Json {
-        term::note(serde_json::to_string(&summary)?);
-        return Ok(Exit::Ok);
+        term::note(serde_json::to_string(&Document { summary, report })?);
+        return Ok(exit);
     }
     term::note(format_args!(
         "exported {} ({} bytes) in {}",
@@ -98,7 +119,8 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
     for warning in summary.warnings() {
         term::note(format_args!("warning: {warning}"));
     }
-    Ok(Exit::Ok)
+    report.iter().for_each(Report::warn);
+    Ok(exit)
 }
 
 /// Writes to a file. One that is new, or a plain file that is there, gets its name or its new

@@ -18,6 +18,7 @@ mod layout;
 mod lines;
 pub mod ndjson;
 mod options;
+mod partial;
 mod reader;
 #[cfg(test)]
 mod reader_tests;

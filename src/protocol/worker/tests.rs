@@ -6,6 +6,7 @@ mod gc;
 mod hints;
 mod lost;
 mod newcomers;
+mod partial_scans;
 mod passing;
 mod recent;
 mod refusals;

@@ -262,6 +262,7 @@ pub(crate) fn event(event: &Event, nodes: &[SimNode]) -> String {
         Event::HintUnknown { from, target, .. } => {
             format!("receives a hint from {} for {target}, which is not a member", name(*from))
         }
+        Event::ScanIncomplete(_) => "answers a scan from too few replicas".to_owned(),
         Event::WriteUnchecked(_) => "acknowledges a write without a majority check".to_owned(),
         Event::HintsFull => "has full hint storage".to_owned(),
         Event::ReplayStarted(target) => format!("begins to replay hints to {}", name(*target)),

@@ -60,6 +60,17 @@ impl StoredRing {
         Some(true)
     }
 
+    /// The live versions, oldest first, and the number of the one that this node reads from.
+    pub(crate) fn live(
+        self,
+        cluster: &Cluster,
+        name: &NodeName,
+        id: NodeId,
+    ) -> Option<(Vec<Arc<Placement>>, u32)> {
+        let ring = self.ring(cluster, name, id)?;
+        Some((ring.chain.live().to_vec(), ring.own.sync_ack.number))
+    }
+
     /// The ring of a cluster as this disk knows it; none if its oldest version is missing. Versions that
     /// do not descend from that one were let go.
     fn ring(self, cluster: &Cluster, name: &NodeName, id: NodeId) -> Option<Ring> {

@@ -122,7 +122,7 @@ impl Coordinator {
         self.update(op, cx, |request, cx| match request {
             Request::Get(get) => get.on_timer(cx),
             Request::Put(put) => put.on_timer(cx),
-            Request::Scan(scan) => scan.fail(&mut cx.env),
+            Request::Scan(scan) => scan.give_up(cx),
         });
     }
 }

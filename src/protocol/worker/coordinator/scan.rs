@@ -3,6 +3,9 @@
 //! The merged page ends where the shortest unfinished page ends, so every key in it reflects R
 //! replicas. Copies are compared in their stored form, and only one of equal copies is decoded. A
 //! replica with a corrupt copy does not count, and another is asked.
+//!
+//! A *partial* scan asks only reachable replicas, and settles for fewer than R. Before it does, it adds
+//! what is readable of a local copy that could not count, because that may be the last one.
 
 use std::sync::Arc;
 
@@ -14,7 +17,7 @@ use crate::protocol::message::{DataMessage, ScanAnswer, ScanRequest};
 use crate::protocol::op::{Failure, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sealed};
-use crate::protocol::step::{Effect, MergedPage, Page, ReadFailed, Ticket};
+use crate::protocol::step::{Effect, Event, MergedPage, Page, ReadFailed, Ticket};
 use crate::protocol::worker::continuation::{OpId, Purpose, Reading, RecordId};
 use crate::protocol::worker::services::{Context, Env, Route, page_as_stored};
 use crate::types::{Key, Mono, NodeId, Partition, RoundNumber};
@@ -29,6 +32,8 @@ pub struct ScanQuery {
     pub after: Bytes,
     pub bytes_max: u32,
     pub consistency: Consistency,
+    /// Whether fewer than R replicas will do.
+    pub partial: bool,
 }
 
 /// A scan of one page in progress.
@@ -49,6 +54,8 @@ pub struct PageScan {
     /// Replicas that have timed out. Another is asked as well, and their pages still count.
     late: Vec<NodeId>,
     pages: Vec<ReplicaPage>,
+    /// Whether the local copy has been asked although it does not count toward R.
+    is_last_resort: bool,
 }
 
 #[derive(Debug)]
@@ -80,6 +87,7 @@ impl PageScan {
         let own = route.own.filter(|_| !cx.is_any_rebuilding(route.partition)).map(|_| me);
         let others = route.slots.iter().filter_map(|slot| slot.1).filter(|&node| node != me);
         let (up, down): (Vec<_>, Vec<_>) = others.partition(|&it| cx.rpc.peers.is_reachable(it));
+        let down = if query.partial { vec![] } else { down };
         let replicas = if cx.env.has(Defect::ScanFirstHome) { 1 } else { route.slots.len() };
         Self {
             op,
@@ -93,6 +101,7 @@ impl PageScan {
             outstanding: vec![],
             late: vec![],
             pages: vec![],
+            is_last_resort: false,
         }
     }
 
@@ -114,8 +123,9 @@ impl PageScan {
 
     /// Asks as many replicas as are needed. Replies once enough have answered, or none is left.
     pub fn advance(&mut self, cx: &mut Context) -> Status {
-        while self.pages.len() >= self.needed {
+        while self.pages.len() >= self.needed && !self.is_last_resort {
             match merge_pages(self.route.partition, &self.pages) {
+                Ok(page) if self.query.partial => return self.reply(Ok(page), &mut cx.env),
                 Ok(page) => return self.reply(check_expiry(page, &cx.env), &mut cx.env),
                 Err(corrupt) => self.discard(corrupt, cx),
             }
@@ -124,8 +134,8 @@ impl PageScan {
         {
             self.ask_next(cx);
         }
-        if self.outstanding.is_empty() && self.late.is_empty() {
-            return self.fail(&mut cx.env);
+        if self.outstanding.is_empty() && self.late.is_empty() && !self.ask_last_resort(cx) {
+            return self.give_up(cx);
         }
         Status::Running
     }
@@ -133,9 +143,20 @@ impl PageScan {
     pub fn on_local_page(&mut self, result: Result<Page, ReadFailed>) {
         let from = self.route.view.me;
         self.stop_awaiting(from);
-        if let Some((entries, done)) = result.ok().and_then(page_as_stored) {
-            self.pages.push(ReplicaPage { entries, done, from });
+        let Some((mut entries, done)) = result.ok().and_then(page_as_stored) else { return };
+        if self.is_last_resort {
+            if entries.is_empty() {
+                return;
+            }
+            // A corrupt record keeps its key, so that the page still ends where it did.
+            let partition = self.route.partition;
+            for (key, copy) in &mut entries {
+                if copy.open(partition, key).is_err() {
+                    *copy = Record::default().seal(partition, key);
+                }
+            }
         }
+        self.pages.push(ReplicaPage { entries, done, from });
     }
 
     pub fn on_reply(&mut self, from: NodeId, answer: ScanAnswer, cx: &mut Context) {
@@ -162,7 +183,36 @@ impl PageScan {
     }
 
     /// The deadline has passed, or nobody is left to ask.
-    pub fn fail(&self, env: &mut Env) -> Status {
+    pub fn give_up(&mut self, cx: &mut Context) -> Status {
+        while self.query.partial && !self.pages.is_empty() {
+            match merge_pages(self.route.partition, &self.pages) {
+                Ok(page) => {
+                    cx.env.event(Event::ScanIncomplete(self.ticket));
+                    return self.reply(Ok(page), &mut cx.env);
+                }
+                Err(corrupt) => self.discard(corrupt, cx),
+            }
+        }
+        self.fail(&mut cx.env)
+    }
+
+    /// Starts to read the local copy, if this is a partial scan that lacks it. Returns whether it did.
+    fn ask_last_resort(&mut self, cx: &mut Context) -> bool {
+        let (me, partition) = (self.route.view.me, self.route.partition);
+        // A copy that missed a GC round may hold deleted values, so any other copy is better.
+        let is_useful = cx.env.is_replica(partition)
+            && self.pages.iter().all(|page| page.from != me)
+            && (self.pages.is_empty() || !cx.gc.is_late(partition));
+        if !self.query.partial || self.is_last_resort || !is_useful {
+            return false;
+        }
+        self.is_last_resort = true;
+        self.candidates.push(me);
+        self.ask_next(cx);
+        true
+    }
+
+    fn fail(&self, env: &mut Env) -> Status {
         let mut failure = Failure::before(Reason::QuorumNotReached);
         failure.needed = u32::try_from(self.needed).unwrap_or(u32::MAX);
         let names = self.route.view.reads().home_names(self.route.partition);

@@ -95,7 +95,18 @@ impl Worker {
                 forwarder.on_request(ticket, op, deadline, trace, coordinator, cx);
             }
             Input::ScanPage { ticket, partition, after, bytes_max, consistency, deadline } => {
-                let query = ScanQuery { partition, after, bytes_max, consistency };
+                let query = ScanQuery { partition, after, bytes_max, consistency, partial: false };
+                coordinator.scan(ticket, query, deadline, forwarder.in_flight(), cx);
+            }
+            Input::PartialScanPage {
+                ticket,
+                partition,
+                after,
+                bytes_max,
+                consistency,
+                deadline,
+            } => {
+                let query = ScanQuery { partition, after, bytes_max, consistency, partial: true };
                 coordinator.scan(ticket, query, deadline, forwarder.in_flight(), cx);
             }
             Input::Message { from, placement, confirmed, trace, partition, message } => {

@@ -33,10 +33,11 @@ pub use self::local_data::LocalData;
 pub use self::look::inspect;
 use self::newcomer::StateQueries;
 use self::participant::{MissedRound, Participant, Request};
+pub use self::quarantine::QUARANTINE_PREFIX;
 use self::round::{Ack, Stage};
 #[cfg(test)]
 pub use self::stored::past_change;
-pub use self::stored::{load, on_past_cut_read};
+pub use self::stored::{CUTS_PREFIX, load, on_past_cut_read};
 use super::continuation::{AfterCommit, Durable, Incoming, LookId, RecordId, Sender, Waiter};
 use super::services::{Context, Env};
 use crate::protocol::message::{Reached, RoundMessage};

@@ -17,7 +17,7 @@ use crate::protocol::worker::services::{Context, stored_name};
 use crate::types::{NodeName, Partition, RoundNumber};
 
 /// Metadata keys that hold quarantined data: `prefix ‖ round (8 bytes, big-endian) ‖ r or h ‖ key`.
-const QUARANTINE_PREFIX: &[u8] = b"aside/";
+pub const QUARANTINE_PREFIX: &[u8] = b"aside/";
 /// Bytes moved in one commit.
 const PAGE_BYTES: usize = 1 << 20;
 

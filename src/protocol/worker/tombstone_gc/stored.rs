@@ -12,7 +12,7 @@ use crate::protocol::worker::services::{Context, Joined, ROUNDS_PREFIX, put_hint
 use crate::types::{NodeName, Partition, RoundNumber};
 
 /// Metadata keys that hold the ghosts of a cut: `prefix ‖ partition ‖ round (8 bytes, big-endian)`.
-const CUTS_PREFIX: &[u8] = b"cuts/";
+pub const CUTS_PREFIX: &[u8] = b"cuts/";
 /// Follows [`ROUNDS_PREFIX`] in the key of the join marker. It cannot be mistaken for a partition,
 /// which takes two bytes.
 const JOINED: &[u8] = b"joined";

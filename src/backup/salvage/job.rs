@@ -1,0 +1,291 @@
+//! The two passes over the partitions, and the report.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+
+use serde::Serialize;
+
+use super::coverage::{Coverage, Facts, Use, judge};
+use super::membership::{self, Membership};
+use super::merge::Merge;
+use super::source::{Kind, PartitionState, Source};
+use crate::backup::entry::Entry;
+use crate::backup::manifest::{self, Incomplete, Method};
+use crate::backup::writer::Writer;
+use crate::protocol::rounds::Verdict;
+use crate::store::offline::OfflineStore;
+use crate::text::count;
+use crate::types::{Partition, RoundNumber, Wall};
+
+/// The surviving directories of one cluster.
+pub(crate) struct Salvage {
+    sources: Vec<Source>,
+    membership: Membership,
+    warnings: Vec<String>,
+    /// One for each source.
+    tallies: Vec<Tally>,
+    /// One for each partition that has been surveyed.
+    plans: Vec<Plan>,
+}
+
+/// What one directory, or one quarantined engine, contributes.
+#[derive(Debug, Serialize)]
+pub(crate) struct DirectoryReport {
+    pub(crate) path: String,
+    pub(crate) node: Option<String>,
+    /// Intact records, including tombstones.
+    pub(crate) records: u64,
+    pub(crate) hints: u64,
+    /// The partitions for which it counts toward a majority.
+    pub(crate) complete_partitions: u64,
+}
+
+/// What the survey found in one source. All but the first three fields count partitions.
+#[derive(Clone, Default)]
+struct Tally {
+    records: u64,
+    hints: u64,
+    corrupt: u64,
+    complete: u64,
+    damaged: u64,
+    rebuilding: u64,
+    late: u64,
+    doubtful: u64,
+    skipped: u64,
+}
+
+struct Plan {
+    coverage: Coverage,
+    /// The copies to merge.
+    copies: Vec<Part>,
+    /// Whether one of them may hold ghosts.
+    needs_cuts: bool,
+}
+
+/// One stream of one source, within a partition.
+struct Part {
+    source: usize,
+    stream: usize,
+    records: u64,
+    is_damaged: bool,
+}
+
+impl Salvage {
+    /// Opens the directories, read-only, and checks that they belong to one cluster.
+    pub(crate) fn open(paths: &[PathBuf]) -> anyhow::Result<Self> {
+        let (mut sources, mut warnings, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+        for path in paths {
+            if std::fs::metadata(path).is_ok_and(|it| !seen.insert((it.dev(), it.ino()))) {
+                warnings.push(format!("{} was given twice, and is read once", path.display()));
+                continue;
+            }
+            sources.extend(OfflineStore::open_all(path)?.into_iter().map(Source::new));
+        }
+        warnings.extend(membership::select(&mut sources)?);
+        let membership = Membership::new(&sources);
+        let tallies = vec![Tally::default(); sources.len()];
+        Ok(Self { sources, membership, warnings, tallies, plans: Vec::new() })
+    }
+
+    pub(crate) fn partitions(&self) -> u16 {
+        self.membership.partitions
+    }
+
+    /// The origin of the backup, for its manifest.
+    pub(crate) fn origin(&self) -> manifest::Source {
+        let cluster = self.membership.cluster.as_ref();
+        let ids = cluster.into_iter().flat_map(|cluster| cluster.ids.values());
+        manifest::Source {
+            method: Method::Salvage,
+            cluster_name: cluster.map(|cluster| cluster.name.clone()).unwrap_or_default(),
+            cluster_id: cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default(),
+            partitions: self.partitions(),
+            node_ids: ids.map(ToString::to_string).collect(),
+        }
+    }
+
+    /// The first pass: verifies every record. `progress` gets the number of finished partitions.
+    pub(crate) fn survey(&mut self, mut progress: impl FnMut(u16)) {
+        for partition in 0..self.partitions() {
+            let plan = self.survey_partition(Partition(partition));
+            self.plans.push(plan);
+            progress(partition + 1);
+        }
+    }
+
+    /// The second pass: writes the keys that a read at `now` would find. A disk that fails between
+    /// the passes can add to [`Self::incomplete`].
+    pub(crate) fn write(
+        &mut self,
+        writer: &mut Writer,
+        now: Wall,
+        mut progress: impl FnMut(u16),
+    ) -> anyhow::Result<()> {
+        let (sources, partitions) = (&self.sources, self.membership.partitions);
+        for (partition, plan) in (0..partitions).map(Partition).zip(&mut self.plans) {
+            let copies = plan.copies.iter().map(|part| {
+                let source = &sources[part.source];
+                source.records(&source.streams[part.stream], partition, partitions)
+            });
+            let with_cuts = if plan.needs_cuts { &sources[..] } else { &[] };
+            let cuts = with_cuts.iter().flat_map(|source| source.cuts(partition).0);
+            let mut merge = Merge::new(partition, copies, cuts);
+            for (key, record) in merge.by_ref() {
+                if let Some(entry) = Entry::of_record(key, &record, now) {
+                    writer.add(&entry)?;
+                }
+            }
+            for (part, is_damaged) in plan.copies.iter().zip(merge.damage()) {
+                if is_damaged && !part.is_damaged {
+                    self.tallies[part.source].damaged += 1;
+                    if plan.coverage == Coverage::Majority {
+                        plan.coverage = Coverage::Minority;
+                    }
+                }
+            }
+            writer.advance(&[])?;
+            progress(partition.0 + 1);
+        }
+        Ok(())
+    }
+
+    /// The surveyed partitions that lack a majority of complete copies.
+    pub(crate) fn incomplete(&self) -> Incomplete {
+        let with = |coverage| {
+            let plans = self.plans.iter().zip(0..self.partitions());
+            plans.filter(|(plan, _)| plan.coverage == coverage).map(|(_, number)| number).collect()
+        };
+        Incomplete { minority: with(Coverage::Minority), missing: with(Coverage::Missing) }
+    }
+
+    /// The members that no directory stands for.
+    pub(crate) fn absent_members(&self) -> Vec<String> {
+        let Membership { cluster, standings, .. } = &self.membership;
+        let members = cluster.iter().flat_map(|cluster| cluster.ids.keys());
+        let absent = members.filter(|name| !standings.iter().flatten().any(|it| it == *name));
+        absent.map(ToString::to_string).collect()
+    }
+
+    pub(crate) fn directories(&self) -> Vec<DirectoryReport> {
+        let report = |(source, tally): (&Source, &Tally)| DirectoryReport {
+            path: source.store.path.display().to_string(),
+            node: source.store.node.as_ref().map(|(_, name)| name.to_string()),
+            records: tally.records,
+            hints: tally.hints,
+            complete_partitions: tally.complete,
+        };
+        self.sources.iter().zip(&self.tallies).map(report).collect()
+    }
+
+    /// Everything that is wrong with the directories, as sentences.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.warnings.clone();
+        let standings = &self.membership.standings;
+        for (at, (source, tally)) in self.sources.iter().zip(&self.tallies).enumerate() {
+            let mut problems = source.store.problems.clone();
+            if source.has_damaged_hints && problems.is_empty() {
+                problems.push("some hints are unreadable".to_owned());
+            }
+            problems.extend(tally.problems());
+            match &standings[at] {
+                Err(why) => problems.push(format!("it does not count as a replica: {why}")),
+                Ok(name) if standings[..at].contains(&standings[at]) => {
+                    problems.push(format!("it is another copy of {name}, which counts once"));
+                }
+                Ok(_) => {}
+            }
+            let path = source.store.path.display();
+            warnings.extend(problems.iter().map(|problem| format!("{path}: {problem}")));
+        }
+        warnings
+    }
+
+    fn survey_partition(&mut self, partition: Partition) -> Plan {
+        let states: Vec<_> = self.sources.iter().map(|source| source.state(partition)).collect();
+        let closed = states.iter().map(|state| state.rounds.closed).max().unwrap_or_default();
+        let (mut parts, mut facts) = (Vec::new(), Vec::new());
+        for (at, (source, state)) in self.sources.iter().zip(&states).enumerate() {
+            let tally = &mut self.tallies[at];
+            let is_late = state.rounds.judge_news(closed) == Some(Verdict::Late);
+            for (index, stream) in source.streams.iter().enumerate() {
+                let mut found = source.records(stream, partition, self.membership.partitions);
+                let records = found.by_ref().count() as u64;
+                let is_damaged = found.is_damaged() || state.is_damaged;
+                let is_replica = stream.kind == Kind::Replica;
+                tally.corrupt += found.corrupt;
+                *if stream.kind == Kind::Hints { &mut tally.hints } else { &mut tally.records } +=
+                    records;
+                if is_replica {
+                    tally.damaged += u64::from(is_damaged);
+                    tally.rebuilding += u64::from(state.is_rebuilding || state.lacks_records);
+                    tally.late += u64::from(is_late);
+                }
+                let member = self.membership.standings[at].as_ref().ok();
+                parts.push(Part { source: at, stream: index, records, is_damaged });
+                facts.push(Facts {
+                    member: member.filter(|_| is_replica && !state.is_rebuilding),
+                    has_records: records > 0 && stream.kind != Kind::Hints,
+                    lacks_records: state.lacks_records,
+                    is_damaged,
+                    missed_after: match stream.kind {
+                        Kind::Quarantined => Some(RoundNumber(0)),
+                        Kind::Replica | Kind::Hints => is_late.then_some(state.rounds.closed),
+                    },
+                });
+            }
+        }
+        let is_suspect = |(facts, part): (&Facts, &Part)| {
+            part.records > 0 && (facts.is_damaged || facts.missed_after.is_some())
+        };
+        let needs_cuts = facts.iter().zip(&parts).any(is_suspect);
+        let with_cuts = if needs_cuts { &self.sources[..] } else { &[] };
+        let known = with_cuts.iter().zip(&states);
+        let known =
+            known.filter_map(|(source, it)| ghosts_known_after(source, it, partition, closed));
+        let known_after = known.min().unwrap_or(closed);
+        let (coverage, uses) = judge(&facts, &self.membership.replicas(partition), known_after);
+        for (at, tally) in self.tallies.iter_mut().enumerate() {
+            let has = |wanted: Use| {
+                let mut own = parts.iter().zip(&uses).filter(|(part, _)| part.source == at);
+                own.any(|(part, it)| *it == wanted && (part.records > 0 || *it == Use::Complete))
+            };
+            tally.complete += u64::from(has(Use::Complete));
+            tally.doubtful += u64::from(has(Use::Doubtful));
+            tally.skipped += u64::from(has(Use::Skipped));
+        }
+        let merged = parts.into_iter().zip(uses);
+        let merged = merged.filter(|(part, it)| part.records > 0 && *it != Use::Skipped);
+        Plan { coverage, copies: merged.map(|(part, _)| part).collect(), needs_cuts }
+    }
+}
+
+impl Tally {
+    fn problems(&self) -> impl Iterator<Item = String> {
+        let findings = [
+            (self.corrupt, "record", "failed the checksum"),
+            (self.damaged, "partition", "may lack records because of damage"),
+            (self.rebuilding, "partition", "had not been rebuilt yet"),
+            (self.late, "partition", "had missed tombstone GC rounds"),
+            (self.skipped, "partition", "could revive deleted keys, so other copies were used"),
+            (self.doubtful, "partition", "may revive deleted keys, but had no better copy"),
+        ];
+        let found = findings.into_iter().filter(|(number, ..)| *number > 0);
+        found.map(|(number, noun, finding)| format!("{} {finding}", count(number, noun)))
+    }
+}
+
+/// The round after which a source knows the ghosts of every round up to `closed`.
+fn ghosts_known_after(
+    source: &Source,
+    state: &PartitionState,
+    partition: Partition,
+    closed: RoundNumber,
+) -> Option<RoundNumber> {
+    let since = match state.rounds.judge_news(closed) {
+        None => state.rounds.past.since,
+        Some(Verdict::CloseFirst) => state.rounds.after_closing().past.since,
+        Some(Verdict::Go | Verdict::Done | Verdict::Behind | Verdict::Late) => return None,
+    };
+    (!state.is_damaged && source.cuts(partition).1).then_some(since.min(closed))
+}

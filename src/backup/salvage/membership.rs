@@ -1,0 +1,143 @@
+//! Combines what the directories know of their cluster, and decides which of them count as replicas.
+
+use std::sync::Arc;
+
+use anyhow::bail;
+
+use super::source::Source;
+use crate::protocol::control::StoredCluster;
+use crate::protocol::placement::Placement;
+use crate::types::{NodeName, Partition};
+
+pub(super) struct Membership {
+    /// The description with the longest membership log. `None` if no directory has one.
+    pub(super) cluster: Option<StoredCluster>,
+    pub(super) partitions: u16,
+    /// The placement versions that may have been the oldest live one when the cluster stopped. Only
+    /// that one is sure to have received every write, so a partition needs a majority in each.
+    versions: Vec<Arc<Placement>>,
+    /// For each source, the member whose replicas it holds, or why it does not count as one.
+    pub(super) standings: Vec<Result<NodeName, String>>,
+}
+
+/// Drops the sources that have nothing to add, and returns a warning for each.
+///
+/// # Errors
+/// If the directories may belong to different clusters, or none is left.
+pub(super) fn select(sources: &mut Vec<Source>) -> anyhow::Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    let current_first = sources.iter().filter(|it| it.cluster.is_some());
+    let first = current_first.min_by_key(|source| source.store.is_quarantined);
+    let first = first.and_then(|it| Some((it.store.path.clone(), it.cluster.clone()?)));
+    let clusters = sources.iter().filter_map(|source| source.cluster.as_ref());
+    let known_ids: Vec<_> =
+        clusters.flat_map(|it| it.ids.values().chain(&it.fenced)).copied().collect();
+    for source in std::mem::take(sources) {
+        let path = source.store.path.display();
+        let is_known = source.store.node.as_ref().is_some_and(|(id, _)| known_ids.contains(id));
+        match (&source.cluster, &first) {
+            (Some(own), Some((other, cluster))) if own.fingerprint != cluster.fingerprint => {
+                if !source.store.is_quarantined {
+                    bail!(
+                        "{} and {path} belong to different clusters ({} and {}): salvage each \
+                         cluster separately",
+                        other.display(),
+                        describe(cluster),
+                        describe(own),
+                    );
+                }
+                warnings.push(format!("{path} was skipped: it belongs to another cluster"));
+            }
+            (None, _) if !source.has_data() => {
+                let problems = source.store.problems.iter().map(|it| format!("; {it}"));
+                let problems: String = problems.collect();
+                warnings.push(format!("{path} was skipped: it has no readable data{problems}"));
+            }
+            (None, Some((other, _))) if !is_known && !source.store.is_quarantined => bail!(
+                "cannot tell whether {path} belongs to the same cluster as {}, because its \
+                 metadata is damaged: salvage it separately",
+                other.display(),
+            ),
+            _ => sources.push(source),
+        }
+    }
+    if sources.is_empty() {
+        bail!("there is nothing to salvage: {}", warnings.join("; "));
+    }
+    Ok(warnings)
+}
+
+impl Membership {
+    /// Combines sources that [`select`] has accepted.
+    pub(super) fn new(sources: &[Source]) -> Self {
+        let clusters = || sources.iter().filter_map(|source| source.cluster.as_ref());
+        let cluster = clusters().max_by_key(|cluster| cluster.admissions).cloned();
+        let partitions = match &cluster {
+            Some(cluster) => cluster.partitions,
+            None => {
+                let largest = sources.iter().max_by_key(|source| source.store.last_commit);
+                largest.map_or(1, Source::infer_partitions)
+            }
+        };
+        let standings: Vec<_> =
+            sources.iter().map(|source| standing(source, cluster.as_ref(), sources)).collect();
+        let number = |version: &Arc<Placement>| version.tag.number;
+        let newest =
+            clusters().max_by_key(|it| (it.versions.first().map(number), it.versions.len()));
+        let mut versions = newest.map(|cluster| cluster.versions.clone()).unwrap_or_default();
+        // A version cannot have retired unless each of its members had started to read a later one.
+        let holds_back = |version: &Arc<Placement>| {
+            sources.iter().zip(&standings).any(|(source, standing)| {
+                standing.as_ref().is_ok_and(|name| version.member(name).is_some())
+                    && source.store.problems.is_empty()
+                    && source.cluster.as_ref().is_some_and(|it| it.read_version <= number(version))
+            })
+        };
+        if let Some(last) = versions.iter().position(holds_back) {
+            versions.truncate(last + 1);
+        }
+        Self { cluster, partitions, versions, standings }
+    }
+
+    /// The replicas of a partition in each placement version that matters.
+    pub(super) fn replicas(&self, partition: Partition) -> Vec<Vec<&NodeName>> {
+        let names = self.versions.iter().map(|version| {
+            let replicas = version.homes(partition).iter();
+            replicas.map(|&member| &version.members[usize::from(member)].name).collect()
+        });
+        names.collect()
+    }
+}
+
+fn standing(
+    source: &Source,
+    cluster: Option<&StoredCluster>,
+    sources: &[Source],
+) -> Result<NodeName, String> {
+    if source.store.is_quarantined {
+        return Err("the node had quarantined this engine".to_owned());
+    }
+    let (id, name) = source.store.node.as_ref().ok_or("its node is unknown")?;
+    let cluster = cluster.ok_or("the cluster's membership is unreadable")?;
+    if cluster.fenced.contains(id) {
+        return Err("its node ID was replaced or removed".to_owned());
+    }
+    if cluster.ids.get(name) != Some(id) {
+        return Err("its node had not been admitted to the cluster".to_owned());
+    }
+    let remembers_more = |other: &&Source| {
+        let heard = other.cluster.as_ref().and_then(|cluster| cluster.commits.get(id));
+        heard.is_some_and(|heard| *heard > source.store.last_commit)
+    };
+    match sources.iter().find(remembers_more) {
+        Some(other) => Err(format!(
+            "it lacks later writes of {name} that {} knows of",
+            other.store.path.display()
+        )),
+        None => Ok(name.clone()),
+    }
+}
+
+fn describe(cluster: &StoredCluster) -> String {
+    format!("`{}` with fingerprint {:032x}", cluster.name, cluster.fingerprint)
+}

@@ -1,0 +1,195 @@
+//! One engine of a surviving node, as sorted streams of records.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::protocol::control::{META_PREFIX, StoredCluster};
+use crate::protocol::lost::{Mark, lost_marker};
+use crate::protocol::meta::partition_key;
+use crate::protocol::record::Sealed;
+use crate::protocol::rounds::{PastCut, Rounds};
+use crate::protocol::worker::{CUTS_PREFIX, LOST_RECORD_PREFIX, QUARANTINE_PREFIX, ROUNDS_PREFIX};
+use crate::store::Space;
+use crate::store::offline::{Entries, OfflineStore};
+use crate::types::{Key, Partition};
+
+/// The default, which is assumed if the records fit it and no directory names the cluster.
+const USUAL_PARTITIONS: u16 = 4096;
+
+pub(super) struct Source {
+    pub(super) store: OfflineStore,
+    /// `None` if the node never joined a cluster, or its metadata is damaged.
+    pub(super) cluster: Option<StoredCluster>,
+    pub(super) streams: Vec<Stream>,
+    /// Whether hints may have been lost to damage.
+    pub(super) has_damaged_hints: bool,
+}
+
+/// The records under the keys `prefix ‖ partition ‖ key`.
+pub(super) struct Stream {
+    pub(super) kind: Kind,
+    prefix: Bytes,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// The node's own copies.
+    Replica,
+    /// The hints for one other node.
+    Hints,
+    /// Records or hints that the node quarantined because it had missed tombstone GC rounds.
+    Quarantined,
+}
+
+/// The metadata that a source has for one partition.
+pub(super) struct PartitionState {
+    pub(super) rounds: Rounds,
+    /// The whole copy was being rebuilt.
+    pub(super) is_rebuilding: bool,
+    /// Single records were being rebuilt.
+    pub(super) lacks_records: bool,
+    /// Some of this could not be read.
+    pub(super) is_damaged: bool,
+}
+
+/// The intact records that one stream has for one partition, in key order.
+pub(super) struct Records<'a> {
+    entries: Entries<'a>,
+    key_at: usize,
+    partition: Partition,
+    partitions: u16,
+    /// How many failed their checksum so far.
+    pub(super) corrupt: u64,
+}
+
+impl Source {
+    pub(super) fn new(store: OfflineStore) -> Self {
+        let control: Vec<_> = store.scan(Space::Meta, META_PREFIX).collect();
+        let cluster = StoredCluster::read(&control, store.node.as_ref());
+        let mut hints = store.scan(Space::Hints, b"");
+        let targets: BTreeSet<_> =
+            hints.by_ref().filter_map(|(key, _)| hint_prefix(&key, 0)).collect();
+        let has_damaged_hints = hints.is_damaged();
+        drop(hints);
+        let quarantined = store.scan(Space::Meta, QUARANTINE_PREFIX);
+        let quarantined: BTreeSet<_> =
+            quarantined.filter_map(|(key, _)| quarantine_prefix(&key)).collect();
+        let mut streams = vec![Stream { kind: Kind::Replica, prefix: Bytes::new() }];
+        for (kind, prefixes) in [(Kind::Hints, targets), (Kind::Quarantined, quarantined)] {
+            streams.extend(prefixes.into_iter().map(|prefix| Stream { kind, prefix }));
+        }
+        Self { store, cluster, streams, has_damaged_hints }
+    }
+
+    pub(super) fn has_data(&self) -> bool {
+        self.streams.len() > 1 || self.store.scan(Space::Records, b"").next().is_some()
+    }
+
+    /// A number of partitions that puts the records where they are stored.
+    pub(super) fn infer_partitions(&self) -> u16 {
+        let mut counts: Vec<u16> = (1..=u16::MAX).collect();
+        for (stored, value) in self.store.scan(Space::Records, b"") {
+            let Some(&partition) = stored.first_chunk() else { continue };
+            let partition = Partition(u16::from_be_bytes(partition));
+            if let Some((key, _)) = verified(partition, stored.slice(2..), value) {
+                counts.retain(|&count| key.partition(count) == partition);
+            }
+            if counts.len() <= 1 {
+                break;
+            }
+        }
+        let unusual = counts.first().filter(|_| !counts.contains(&USUAL_PARTITIONS));
+        unusual.copied().unwrap_or(USUAL_PARTITIONS)
+    }
+
+    pub(super) fn records(
+        &self,
+        stream: &Stream,
+        partition: Partition,
+        partitions: u16,
+    ) -> Records<'_> {
+        let space = match stream.kind {
+            Kind::Replica => Space::Records,
+            Kind::Hints => Space::Hints,
+            Kind::Quarantined => Space::Meta,
+        };
+        let prefix = partition_key(&stream.prefix, partition);
+        let entries = self.store.scan(space, &prefix);
+        Records { entries, key_at: prefix.len(), partition, partitions, corrupt: 0 }
+    }
+
+    pub(super) fn state(&self, partition: Partition) -> PartitionState {
+        let mut is_damaged = false;
+        let mut first = |prefix: &[u8]| {
+            let mut entries = self.store.scan(Space::Meta, prefix);
+            let first = entries.next();
+            is_damaged |= entries.is_damaged();
+            first
+        };
+        let key = partition_key(ROUNDS_PREFIX, partition);
+        let rounds = first(&key).filter(|(found, _)| *found == key);
+        let rounds = rounds.map_or_else(|| Ok(Rounds::default()), |(_, it)| Rounds::decode(it));
+        let is_rebuilding =
+            first(&lost_marker(partition)).is_some_and(|(_, it)| Mark::is_loss(&it));
+        let lacks_records = first(&partition_key(LOST_RECORD_PREFIX, partition)).is_some();
+        let is_damaged = is_damaged || rounds.is_err();
+        PartitionState {
+            rounds: rounds.unwrap_or_default(),
+            is_rebuilding,
+            lacks_records,
+            is_damaged,
+        }
+    }
+
+    /// What the recent tombstone GC rounds of a partition removed, and whether all of it was readable.
+    pub(super) fn cuts(&self, partition: Partition) -> (Vec<PastCut>, bool) {
+        let mut entries = self.store.scan(Space::Meta, &partition_key(CUTS_PREFIX, partition));
+        let cuts: Vec<_> = entries.by_ref().map(|(_, cut)| PastCut::from_stored(cut)).collect();
+        let is_intact = !entries.is_damaged() && cuts.iter().all(Result::is_ok);
+        (cuts.into_iter().flatten().collect(), is_intact)
+    }
+}
+
+impl Records<'_> {
+    /// Whether a record so far may be missing or out of date.
+    pub(super) fn is_damaged(&self) -> bool {
+        self.corrupt > 0 || self.entries.is_damaged()
+    }
+}
+
+impl Iterator for Records<'_> {
+    type Item = (Key, Sealed);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            let (key, value) = self.entries.next()?;
+            match verified(self.partition, key.slice(self.key_at..), value) {
+                Some(record) if record.0.partition(self.partitions) == self.partition => {
+                    return Some(record);
+                }
+                _ => self.corrupt += 1,
+            }
+        }
+    }
+}
+
+fn verified(partition: Partition, key: Bytes, value: Bytes) -> Option<(Key, Sealed)> {
+    let (key, sealed) = (Key::new(key).ok()?, Sealed::from_stored(value).ok()?);
+    sealed.verify(partition, &key).ok()?;
+    Some((key, sealed))
+}
+
+/// A key up to the end of the hint's target, whose length is at `at`.
+fn hint_prefix(key: &[u8], at: usize) -> Option<Bytes> {
+    key.get(..=at + usize::from(*key.get(at)?)).map(Bytes::copy_from_slice)
+}
+
+/// The part before the partition in `prefix ‖ round (8 bytes) ‖ r or h ‖ original key`.
+fn quarantine_prefix(key: &[u8]) -> Option<Bytes> {
+    let kind = QUARANTINE_PREFIX.len() + 8;
+    match key.get(kind)? {
+        b'h' => hint_prefix(key, kind + 1),
+        _ => Some(Bytes::copy_from_slice(&key[..=kind])),
+    }
+}

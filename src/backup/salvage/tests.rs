@@ -1,0 +1,152 @@
+//! Salvages the data directories in `tests/fixtures`. In those, node-0 was stopped, node-1 was
+//! killed, and node-2 missed the keys under `hinted/`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use bytes::Bytes;
+use tempfile::TempDir;
+
+use super::job::Salvage;
+use crate::backup::reader::Backup;
+use crate::backup::writer::Writer;
+use crate::protocol::meta::partition_key;
+use crate::protocol::record::{Content, Record, Sealed, Sibling};
+use crate::protocol::rounds::{Cut, Ghosts, Past, PastCut, Rounds};
+use crate::protocol::worker::{CUTS_PREFIX, ROUNDS_PREFIX};
+use crate::store::{Change, Durability, Space, Store as _, StoreOptions};
+use crate::types::{Actor, Dot, Key, NodeName, RoundNumber, Stamp, Wall};
+
+const PARTITIONS: u16 = 4096;
+
+struct Fixture(TempDir);
+
+struct Salvaged {
+    /// The values of each key, newest first.
+    values: BTreeMap<String, Vec<Bytes>>,
+    minority: Vec<u16>,
+    warnings: String,
+}
+
+impl Fixture {
+    fn unpack(name: &str) -> Self {
+        let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name);
+        let directory = tempfile::tempdir().unwrap();
+        let mut tar = Command::new("tar");
+        tar.arg("-xzf").arg(archive.join("data.tar.gz")).arg("-C").arg(directory.path());
+        assert!(tar.status().unwrap().success());
+        Self(directory)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn salvage(&self, nodes: &[&str]) -> Salvaged {
+        let paths: Vec<_> = nodes.iter().map(|node| self.path(node)).collect();
+        let (mut salvage, to) = (Salvage::open(&paths).unwrap(), tempfile::tempdir().unwrap());
+        salvage.survey(|_| {});
+        let mut writer = Writer::create(to.path(), salvage.origin()).unwrap();
+        salvage.write(&mut writer, Wall(crate::health::now_ms()), |_| {}).unwrap();
+        writer.finish(salvage.incomplete()).unwrap();
+        let backup = Backup::open(to.path()).unwrap();
+        let values = backup.entries().map(Result::unwrap).map(|entry| {
+            let key = String::from_utf8(entry.key.bytes().to_vec()).unwrap();
+            (key, entry.values.into_iter().map(|value| value.bytes).collect())
+        });
+        let (minority, warnings) = (salvage.incomplete().minority, salvage.warnings().join("\n"));
+        Salvaged { values: values.collect(), minority, warnings }
+    }
+
+    /// Commits what `change` makes of a key's stored record.
+    fn change(&self, node: &str, key: &Key, change: impl FnOnce(Record) -> Vec<Change>) {
+        let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
+        let name = NodeName::new(node).unwrap();
+        let store = crate::store::open(&self.path(node), &name, &options).unwrap().store;
+        let stored = store.get(Space::Records, &put(key, None).key).unwrap().unwrap();
+        let record = Sealed::from_stored(stored).unwrap().open(key.partition(PARTITIONS), key);
+        store.commit(&change(record.unwrap()), Durability::Fsync).unwrap();
+    }
+}
+
+fn put(key: &Key, value: Option<Bytes>) -> Change {
+    let stored = [&key.partition(PARTITIONS).0.to_be_bytes()[..], key.bytes()].concat();
+    Change { space: Space::Records, key: stored.into(), value }
+}
+
+/// Deletes `record` and collects its tombstone in GC round 1, whose ghosts may be `forgotten`.
+fn collect(key: &Key, record: &Record, forgotten: bool) -> Vec<Change> {
+    let (partition, round) = (key.partition(PARTITIONS), RoundNumber(1));
+    let dot = Dot::new(Actor(1), Stamp(record.seen().highest().0 + 1));
+    let tombstone = Sibling { dot, content: Content::Tombstone, expiry: None, request: None };
+    let deleted = record.write(record.seen(), tombstone);
+    let cut = Cut::new(vec![(key.clone(), deleted.seal(partition, key).hash())]).unwrap();
+    let opened = Rounds::default().after_opening(round, cut.id(), Some(cut));
+    let mut rounds = opened.after_draining().after_closing().after_applying().without_cut();
+    let meta = |key, value| Change { space: Space::Meta, key, value };
+    let ghosts = PastCut(vec![(key.clone(), Ghosts::of(&deleted))]).stored();
+    if forgotten {
+        rounds.past = Past::forgotten(round);
+    }
+    let cut_key = [&partition_key(CUTS_PREFIX, partition)[..], &round.0.to_be_bytes()].concat();
+    vec![
+        put(key, None),
+        meta(partition_key(ROUNDS_PREFIX, partition), Some(rounds.encode())),
+        meta(cut_key.into(), (!forgotten).then_some(ghosts)),
+    ]
+}
+
+#[test]
+fn a_stale_majority_gives_what_the_cluster_served_in_both_formats() {
+    for format in ["22ef933", "format-5"] {
+        let Salvaged { values, minority, warnings } =
+            Fixture::unpack(format).salvage(&["node-2", "node-1"]);
+        assert_eq!((minority, &*warnings, values.len()), (vec![], "", 3 * 7), "{format}");
+        for prefix in ["table", "journal", "hinted"] {
+            let of = |name| values.get(&format!("{prefix}/{name}")).cloned().unwrap_or_default();
+            assert_eq!(of("overwritten"), ["second"]);
+            assert_eq!(of("siblings"), ["right", "left"]);
+            assert_eq!(of("beside-tombstone"), ["kept"]);
+            assert!(of("deleted").is_empty() && of("expired").is_empty());
+        }
+    }
+}
+
+#[test]
+fn a_copy_that_missed_a_gc_round_does_not_revive_a_deleted_key() {
+    let fixture = Fixture::unpack("format-5");
+    let [remembered, forgotten] = ["table/value", "journal/value"].map(|it| Key::new(it).unwrap());
+    fixture.change("node-0", &remembered, |record| collect(&remembered, &record, false));
+    fixture.change("node-0", &forgotten, |record| collect(&forgotten, &record, true));
+    let Salvaged { values, minority, warnings } = fixture.salvage(&["node-2", "node-0"]);
+    assert!(!values.contains_key("table/value") && !values.contains_key("journal/value"));
+    assert_eq!((values.len(), minority.len()), (3 * 7 - 2, 2));
+    assert!(warnings.contains("2 partitions had missed tombstone GC rounds"), "{warnings}");
+    assert!(warnings.contains("1 partition could revive deleted keys"), "{warnings}");
+}
+
+#[test]
+fn a_hint_replaces_a_corrupt_record() {
+    let (fixture, key) = (Fixture::unpack("format-5"), Key::new("hinted/value").unwrap());
+    fixture.change("node-0", &key, |_| vec![put(&key, Some("garbage".into()))]);
+    let Salvaged { values, minority, warnings } = fixture.salvage(&["node-0", "node-2"]);
+    assert_eq!(values["hinted/value"], ["hello, wörld"]);
+    assert_eq!(minority, [key.partition(PARTITIONS).0]);
+    assert!(warnings.contains("1 record failed the checksum"), "{warnings}");
+}
+
+#[test]
+fn a_quarantined_engine_is_merged_but_does_not_count() {
+    let fixture = Fixture::unpack("format-5");
+    std::fs::rename(fixture.path("node-1/engine"), fixture.path("node-1/forgotten-2")).unwrap();
+    let Salvaged { values, minority, .. } = fixture.salvage(&["node-1", "node-2", "node-2/."]);
+    assert_eq!((values.len(), minority.len()), (3 * 7, PARTITIONS.into()));
+}
+
+#[test]
+fn clusters_with_the_same_name_and_configuration_are_not_mixed() {
+    let fixtures = ["22ef933", "format-5"].map(Fixture::unpack);
+    let error = Salvage::open(&[fixtures[0].path("node-0"), fixtures[1].path("node-1")]).err();
+    assert!(error.unwrap().to_string().contains("belong to different clusters"));
+}

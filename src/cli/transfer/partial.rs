@@ -1,0 +1,76 @@
+//! `export --allow-partial`: the report of what could not be read, and the exit code.
+
+use std::sync::Mutex;
+
+use serde::Serialize;
+
+use crate::backup::ranges;
+use crate::cli::exit::{self, Coded, Exit};
+use crate::client::{Error as CallError, Gaps};
+use crate::sync::lock;
+use crate::term;
+
+/// How much of the ring a finished export covers.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub struct Report {
+    complete: bool,
+    partitions: u32,
+    /// Read from fewer replicas than the consistency level asks for, or only in part.
+    incomplete_partitions: Vec<u16>,
+    missing_partitions: Vec<u16>,
+}
+
+impl Report {
+    pub fn of(gaps: &Mutex<Gaps>) -> Self {
+        let Gaps { partitions, incomplete, missing } = &*lock(gaps);
+        let number = |partition: &u32| u16::try_from(*partition).ok();
+        Self {
+            complete: incomplete.is_empty() && missing.is_empty(),
+            partitions: *partitions,
+            incomplete_partitions: incomplete.iter().filter_map(number).collect(),
+            missing_partitions: missing.iter().filter_map(number).collect(),
+        }
+    }
+
+    pub fn exit(&self) -> Exit {
+        if self.complete { Exit::Ok } else { Exit::Degraded }
+    }
+
+    /// Prints a warning for each kind of gap.
+    pub fn warn(&self) {
+        let too_few = "read from too few replicas, so writes and deletes may be missing";
+        for (numbers, state, meaning) in [
+            (&self.incomplete_partitions, "incomplete", too_few),
+            (&self.missing_partitions, "missing", "no replica could be read"),
+        ] {
+            if !numbers.is_empty() {
+                term::note(format_args!(
+                    "warning: {state}: {} of {} ({meaning}): {}",
+                    term::grouped(numbers.len() as u64),
+                    term::count(self.partitions.into(), "partition"),
+                    ranges(numbers, "the output of -o json"),
+                ));
+            }
+        }
+    }
+}
+
+/// Explains a failed export. With `--allow-partial`, exit code 4 means that the export was written,
+/// so a failure must not have it.
+pub fn failure(error: anyhow::Error, allow_partial: bool) -> anyhow::Error {
+    let mut calls = error.chain().filter_map(|cause| cause.downcast_ref::<CallError>());
+    let lacks_replicas = calls.any(|call| call.reason() == "QUORUM_NOT_REACHED");
+    let message = match (allow_partial, lacks_replicas) {
+        (false, true) => "too few replicas are up; --allow-partial exports what is still readable",
+        (true, true) => {
+            "this node's release cannot skip partitions that have no replica; stop the surviving \
+             nodes and use `coterie salvage`"
+        }
+        (true, false) if exit::of_error(&error) == Exit::Degraded => {
+            "no node could serve the export; if none will start, use `coterie salvage`"
+        }
+        (_, false) => return error,
+    };
+    let exit = if allow_partial { Exit::Error } else { Exit::Degraded };
+    Coded { exit, message: message.to_owned(), source: Some(error.into()) }.into()
+}

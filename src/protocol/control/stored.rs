@@ -1,0 +1,78 @@
+//! What a stopped node knew of its cluster, decoded from its stored control entries.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::admission::paxos::ADMISSION_PREFIX;
+use super::cluster::{Cluster, FOUNDED_KEY};
+use super::recovery::marks::{MARK_PREFIX, Marks};
+use super::topology::state::StoredRing;
+use super::wire::admission::Admission;
+use super::wire::encoding::whole;
+use crate::protocol::placement::Placement;
+use crate::types::{ClusterId, CommitNumber, NodeId, NodeName};
+
+/// A cluster as one data directory describes it.
+#[derive(Clone, Debug)]
+pub(crate) struct StoredCluster {
+    pub(crate) name: String,
+    pub(crate) id: ClusterId,
+    /// Tells apart clusters that were bootstrapped from the same configuration.
+    pub(crate) fingerprint: u128,
+    pub(crate) partitions: u16,
+    /// The length of the membership log.
+    pub(crate) admissions: usize,
+    /// The current node ID of each member.
+    pub(crate) ids: BTreeMap<NodeName, NodeId>,
+    /// Node IDs that were replaced or removed.
+    pub(crate) fenced: BTreeSet<NodeId>,
+    /// The live placement versions, oldest first. Empty if they are unreadable.
+    pub(crate) versions: Vec<Arc<Placement>>,
+    /// The number of the newest version that this node had started to read from, or 0. No older
+    /// version retires before every member has.
+    pub(crate) read_version: u32,
+    /// The highest commit that this node had heard of from each member.
+    pub(crate) commits: BTreeMap<NodeId, CommitNumber>,
+}
+
+impl StoredCluster {
+    /// Decodes the entries under [`META_PREFIX`](super::persistence::META_PREFIX), skipping damaged
+    /// ones. Returns `None` without a bootstrap record.
+    pub(crate) fn read(
+        entries: &[(Bytes, Bytes)],
+        node: Option<&(NodeId, NodeName)>,
+    ) -> Option<Self> {
+        let (_, founded) = entries.iter().find(|(key, _)| key == FOUNDED_KEY)?;
+        let (name, record) = Cluster::decode_stored(founded)?;
+        let mut cluster = Cluster::read(record, &name)?;
+        let (mut ring, mut marks) = (StoredRing::default(), Marks::default());
+        for (key, value) in entries {
+            if key.starts_with(ADMISSION_PREFIX) {
+                if let Some(admission) = whole(value, Admission::decode) {
+                    cluster.admit(admission);
+                }
+            } else if key.starts_with(MARK_PREFIX) {
+                marks.restore(key, value);
+            } else {
+                ring.read(key, value);
+            }
+        }
+        let nobody = (NodeId(0), cluster.first.members[0].name.clone());
+        let (id, node) = node.unwrap_or(&nobody);
+        let (versions, read_version) = ring.live(&cluster, node, *id).unwrap_or_default();
+        Some(Self {
+            name,
+            id: cluster.id,
+            fingerprint: cluster.fingerprint(),
+            partitions: cluster.first.partitions,
+            admissions: cluster.admissions.len(),
+            fenced: cluster.fenced.keys().copied().collect(),
+            versions,
+            read_version,
+            commits: cluster.ids.values().map(|&id| (id, marks.of(id).number)).collect(),
+            ids: cluster.ids,
+        })
+    }
+}

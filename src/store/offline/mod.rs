@@ -1,0 +1,22 @@
+//! Reads the data directory of a stopped node without writing to it.
+//!
+//! The storage engine cannot do this: when it opens, it truncates journals, deletes files and starts
+//! compactions, and it gives up at the first damage. This module reads the engine's files directly:
+//!
+//! ```text
+//!   tables (on disk, block by block) ─┐
+//!                                     ├─▶ the newest version of each key, in key order
+//!   unflushed writes of the journals ─┘
+//! ```
+//!
+//! Invariants: every file is opened read-only; data that fails a checksum is skipped, and every scan
+//! that may have missed an entry says so; memory holds only the unflushed writes and a block cache.
+
+mod directory;
+mod keyspace;
+mod replay;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::directory::OfflineStore;
+pub(crate) use self::keyspace::Entries;
