@@ -189,3 +189,21 @@ fn keys_out_of_order_are_refused() {
     writer.add(&entries[1]).unwrap();
     assert!(entries.iter().all(|entry| writer.add(entry).is_err()));
 }
+
+#[test]
+fn the_fixture_of_format_1_is_read() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/backup-1");
+    let mut entries = read(&dir).unwrap();
+    entries.sort_by_key(|entry| entry.key.clone());
+    let entry = |key: &'static [u8], values: &[(&[u8], u64)]| Entry {
+        key: Key::new(key).unwrap(),
+        values: values.iter().map(|it| Value::new(it.0.to_vec().into(), it.1)).collect(),
+    };
+    let expected = [
+        entry(b"binary\xff", &[(b"\x00\xfe\n", 0)]),
+        entry(b"cart", &[(b"pears", 0), (b"apples", 4_563_055_698_900)]),
+        entry(b"empty", &[(b"", 0)]),
+        entry(b"long", &[(&[b'x'; 2_000], 0)]),
+    ];
+    assert_eq!(entries, expected);
+}
