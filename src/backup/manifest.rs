@@ -115,7 +115,7 @@ impl Manifest {
         let kinds = kinds.into_iter().filter(|(partitions, _)| !partitions.is_empty());
         let described = kinds.map(|(partitions, effect)| {
             let number = grouped(partitions.len() as u64);
-            format!("{number} of {total} ({}): {effect}", ranges(partitions, MANIFEST))
+            format!("{number} of {total} ({}): {effect}", ranges(partitions, Some(MANIFEST)))
         });
         described.chain(self.warnings.iter().cloned()).collect()
     }
@@ -228,13 +228,14 @@ fn header(body: &[u8]) -> String {
     format!("{{\n  \"checksum\": \"{}\",\n", hex(xxh3_128(body)))
 }
 
-/// Formats ascending numbers as `0-3, 7`.
-pub(crate) fn ranges(numbers: &[u16], listed_in: &str) -> String {
+/// Formats ascending numbers as `0-3, 7`. The list is shortened if it is also `listed_in` some place.
+pub(crate) fn ranges(numbers: &[u16], listed_in: Option<&str>) -> String {
+    let most = listed_in.map_or(numbers.len(), |_| RANGES_NAMED_MAX);
     let runs = numbers.chunk_by(|a, b| a.checked_add(1) == Some(*b));
-    let named = runs.take(RANGES_NAMED_MAX + 1).enumerate().map(|(index, run)| match run {
-        [first, .., last] if index < RANGES_NAMED_MAX => format!("{first}-{last}"),
-        [only] if index < RANGES_NAMED_MAX => only.to_string(),
-        _ => format!("and more, listed in {listed_in}"),
+    let named = runs.take(most + 1).enumerate().map(|(index, run)| match run {
+        [first, .., last] if index < most => format!("{first}-{last}"),
+        [only] if index < most => only.to_string(),
+        _ => format!("and more, listed in {}", listed_in.unwrap_or_default()),
     });
     named.collect::<Vec<_>>().join(", ")
 }

@@ -209,7 +209,7 @@ fn print(
             let count = partitions(numbers.len());
             term::line(format_args!(
                 "{label}: {count} {meaning}: {}",
-                ranges(&numbers, "the output of -o json")
+                ranges(&numbers, term::is_watched().then_some("the output of -o json"))
             ))?;
         }
     }

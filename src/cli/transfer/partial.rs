@@ -48,7 +48,7 @@ impl Report {
                     "warning: {state}: {} of {} ({meaning}): {}",
                     term::grouped(numbers.len() as u64),
                     term::count(self.partitions.into(), "partition"),
-                    ranges(numbers, "the output of -o json"),
+                    ranges(numbers, term::is_watched().then_some("the output of -o json")),
                 ));
             }
         }

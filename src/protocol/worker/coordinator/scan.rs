@@ -144,17 +144,22 @@ impl PageScan {
         let from = self.route.view.me;
         self.stop_awaiting(from);
         let Some((mut entries, done)) = result.ok().and_then(page_as_stored) else { return };
+        let partition = self.route.partition;
         if self.is_last_resort {
             if entries.is_empty() {
                 return;
             }
             // A corrupt record keeps its key, so that the page still ends where it did.
-            let partition = self.route.partition;
             for (key, copy) in &mut entries {
                 if copy.open(partition, key).is_err() {
                     *copy = Record::default().seal(partition, key);
                 }
             }
+        } else if self.query.partial
+            && entries.iter().any(|(key, copy)| copy.verify(partition, key).is_err())
+        {
+            // Other replicas go first. The rest of this page remains the last resort.
+            return;
         }
         self.pages.push(ReplicaPage { entries, done, from });
     }
