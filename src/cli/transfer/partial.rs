@@ -67,7 +67,7 @@ pub fn failure(error: anyhow::Error, allow_partial: bool) -> anyhow::Error {
              nodes and use `coterie salvage`"
         }
         (true, false) if exit::of_error(&error) == Exit::Degraded => {
-            "no node could serve the export; if none will start, use `coterie salvage`"
+            "no node could serve the export; give the address of a survivor, or use `coterie salvage`"
         }
         (_, false) => return error,
     };
