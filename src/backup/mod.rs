@@ -21,7 +21,7 @@ mod block;
 #[cfg(test)]
 mod format_tests;
 
-pub(crate) use self::entry::{Entry, Value};
+pub(crate) use self::entry::Entry;
 pub(crate) use self::manifest::{Incomplete, Manifest, Method, Source, ranges};
 pub(crate) use self::reader::Backup;
 pub(crate) use self::writer::Writer;

@@ -28,6 +28,8 @@ pub fn next(root: &Path, source: Source) -> anyhow::Result<Writer> {
         // Names must ascend even if the clock does not.
         time = time.max(newest_time + Duration::from_secs(1));
     }
+    // Abandoned backups could fill the volume for good. The pruning after the backup reports errors.
+    let _ = prune(root, &source, u32::MAX);
     let name = humantime::format_rfc3339_seconds(time).to_string().replace(['-', ':'], "");
     Writer::create(&root.join(name), source)
 }
@@ -143,9 +145,10 @@ mod tests {
         fs::create_dir(&unrelated).unwrap();
         let (_old, abandoned, foreign) = (finish(root, "a"), interrupt(root), finish(root, "b"));
         let running = next(root, source("a")).unwrap();
+        assert!(!abandoned.exists());
         let kept = [foreign, finish(root, "a"), finish(root, "a")];
-        assert_eq!(prune(root, &source("a"), 2).unwrap(), 2);
+        assert_eq!(prune(root, &source("a"), 2).unwrap(), 1);
         assert_eq!(finished(root).unwrap(), kept);
-        assert!(unrelated.exists() && running.dir().exists() && !abandoned.exists());
+        assert!(unrelated.exists() && running.dir().exists());
     }
 }
