@@ -78,7 +78,7 @@ struct RunArgs {
     #[arg(long, value_name = "FILE", default_value = "chaos-history.ndjson")]
     history: PathBuf,
     /// Override where the nodes run
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, ignore_case = true)]
     target: Option<TargetKind>,
     /// Override the number of nodes
     #[arg(long)]

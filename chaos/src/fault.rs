@@ -32,6 +32,8 @@ pub enum Fault {
     Join,
     /// A member is told to leave, and ends by itself once it has handed over what it holds.
     Leave,
+    /// A backup, during which a node is killed. It happens once, and is restored after the run.
+    Backup,
 }
 
 impl fmt::Display for Fault {
@@ -49,6 +51,7 @@ impl fmt::Display for Fault {
             Self::Upgrade => "upgrade",
             Self::Join => "join",
             Self::Leave => "leave",
+            Self::Backup => "backup",
         })
     }
 }

@@ -5,6 +5,7 @@
 //!                      ├─▶ nemesis     faults, each of which must be seen to take effect
 //!                      ├─▶ workload    clients, by way of the store's own API
 //!                      ├─▶ settle      heal, wait, read every key back and look at every copy
+//!                      ├─▶ restore     after a backup: destroy the cluster, restore, read again
 //!                      │        │
 //!                      │     history   what was asked, answered and done, as it happens (NDJSON)
 //!                      ▼        ▼
@@ -24,9 +25,11 @@ mod history;
 mod nemesis;
 mod partition;
 mod report;
+mod restore;
 mod run;
 mod scenario;
 mod settle;
+mod spelling;
 mod stock;
 mod target;
 mod verdict;

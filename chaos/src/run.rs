@@ -11,6 +11,7 @@ use crate::caller::Nodes;
 use crate::fault::Fault;
 use crate::history::{Event, Header, History, Recorder, say};
 use crate::nemesis::{Director, Health, Watch};
+use crate::restore;
 use crate::scenario::{Scenario, TargetKind};
 use crate::settle::Settle;
 use crate::target::{Docker, Kubernetes, Local, Plan, Target};
@@ -174,8 +175,15 @@ async fn on(job: &Job, target: &mut impl Target) -> anyhow::Result<()> {
         settled.unknown = Some(format!("cannot check for unexpected exits: {error:#}"));
     }
     settled.unsettled.extend(crashes.into_iter().chain(target.unasked_ends()));
-    recorder.record(&Event::Settled(settled));
     say(recorder.now_us(), "inspected every replica and read back every key");
+    if history.backup_window().is_some() {
+        match restore::run(target, scenario.nodes, &settle, &history).await {
+            Ok(failure) => settled.unsettled.extend(failure),
+            Err(error) => settled.unknown = Some(format!("cannot test the restore: {error:#}")),
+        }
+        settled.unsettled.extend(target.unasked_ends());
+    }
+    recorder.record(&Event::Settled(settled));
     recorder.finish()
 }
 

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::ValueEnum;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 
 use crate::fault::Fault;
 use crate::partition::Shape;
+use crate::spelling::{keyword, some_keyword, span, weights};
 
 /// The most replicas that a key has.
 pub const REPLICAS: usize = 3;
@@ -35,6 +36,7 @@ pub struct Scenario {
     /// One sentence for `list` and for the report.
     pub about: String,
     /// Where the nodes run.
+    #[serde(deserialize_with = "keyword")]
     pub target: TargetKind,
     /// How many nodes.
     pub nodes: usize,
@@ -53,10 +55,10 @@ pub struct Scenario {
     #[serde(default = "default_threads")]
     pub threads: Vec<u16>,
     /// Which workloads, and how often each relative to the others.
-    #[serde(default = "default_workloads")]
+    #[serde(default = "default_workloads", deserialize_with = "weights")]
     pub workloads: BTreeMap<WorkloadKind, u32>,
     /// Whether the faults come in the order given, round and round, or each time in another one.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "keyword")]
     pub order: Order,
     /// The network that the nodes have all the time.
     #[serde(default)]
@@ -74,6 +76,7 @@ pub struct Scenario {
 #[serde(deny_unknown_fields)]
 pub struct Nemesis {
     /// What goes wrong.
+    #[serde(deserialize_with = "keyword")]
     pub fault: Fault,
     /// How many nodes it strikes at once, where it strikes nodes.
     #[serde(default = "default_struck")]
@@ -85,7 +88,7 @@ pub struct Nemesis {
     #[serde(default = "default_pause", deserialize_with = "span")]
     pub pause: Duration,
     /// For `partition`: who is cut off from whom. None: another shape each time.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "some_keyword")]
     pub shape: Option<Shape>,
     /// For `network`: what happens to each packet.
     #[serde(default)]
@@ -181,8 +184,13 @@ impl Scenario {
     /// # Errors
     /// If it cannot be read, or makes no sense.
     pub fn read(path: &Path) -> anyhow::Result<Self> {
-        let text = std::fs::read_to_string(path);
-        let text = text.with_context(|| format!("cannot read {}", path.display()))?;
+        let bytes = std::fs::read(path);
+        let bytes = bytes.with_context(|| format!("cannot read {}", path.display()))?;
+        if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) {
+            bail!("{} is UTF-16: save it as UTF-8", path.display());
+        }
+        let text = String::from_utf8(bytes);
+        let text = text.with_context(|| format!("{} is not UTF-8", path.display()))?;
         text.parse().with_context(|| format!("{} is not a valid scenario", path.display()))
     }
 
@@ -256,8 +264,8 @@ impl Nemesis {
         if *fault == Fault::Upgrade && (nodes < 2 || all > nodes) {
             bail!("an upgrade requires at least two nodes and no spares");
         }
-        if *fault == Fault::Partition && nodes < 3 {
-            bail!("a partition requires at least three nodes");
+        if matches!(fault, Fault::Partition | Fault::Backup) && nodes < 3 {
+            bail!("a {fault} requires at least three nodes");
         }
         if (*network == Network::default()) == (*fault == Fault::Network) {
             bail!(
@@ -369,26 +377,6 @@ fn default_silence() -> Duration {
     Duration::from_secs(10)
 }
 
-/// A number with `ms`, `s` or `min`.
-pub fn parse_span(text: &str) -> Result<Duration, String> {
-    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match &text[number.len()..] {
-        "ms" => 0.001,
-        "s" => 1.0,
-        "min" => 60.0,
-        _ => return Err(format!("`{text}` is not a duration: use a number with ms, s or min")),
-    };
-    let seconds =
-        number.trim().parse::<f64>().map_err(|_| format!("`{text}` is not a duration"))?;
-    Duration::try_from_secs_f64(seconds * unit).map_err(|_| format!("`{text}` is not a duration"))
-}
-
-/// For fields that are times.
-pub fn span<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-    let text = String::deserialize(from)?;
-    parse_span(&text).map_err(serde::de::Error::custom)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -411,6 +399,7 @@ mod tests {
             ("threads = [1, 257]", "threads"),
             ("[workloads]\nset = 0", "workload"),
             ("[workloads]\nsett = 1", "sett"),
+            ("[workloads]\nset = 1\nSet = 2", "listed twice"),
             ("[[nemesis]]\nfault = 'kill'\nfor = '5'", "not a duration"),
             ("[[nemesis]]\nfault = 'kill'\nnodes = 4", "4"),
             ("[[nemesis]]\nfault = 'kil'", "kil"),
@@ -448,10 +437,15 @@ mod tests {
     }
 
     #[test]
-    fn times_have_units() {
-        assert_eq!(parse_span("1.5s"), Ok(Duration::from_millis(1500)));
-        assert_eq!(parse_span("2min"), Ok(Duration::from_secs(120)));
-        assert!(parse_span("5").is_err() && parse_span("s").is_err() && parse_span("-1s").is_err());
+    fn case_a_byte_order_mark_and_crlf_do_not_change_a_scenario() {
+        let plain = "about = 'x'\ntarget = 'netns'\nnodes = 3\nseconds = 10\norder = 'random'\n\
+                     workloads = { cart = 1 }\n[[nemesis]]\nfault = 'partition'\nshape = 'one-way'\n";
+        let mut typed = format!("\u{feff}{}", plain.replace('\n', "\r\n"));
+        for word in ["netns", "random", "cart", "partition", "one-way"] {
+            typed = typed.replace(word, &word.to_uppercase());
+        }
+        let read = |text: &str| format!("{:?}", text.parse::<Scenario>().unwrap());
+        assert_eq!(read(&typed), read(plain));
     }
 
     #[test]

@@ -57,8 +57,7 @@ impl Settle {
             unsettled.push(error.to_string());
         }
         self.without_hints(&mut unsettled).await;
-        let ops = history.ops.iter().filter(|op| op.writes());
-        let keys: BTreeSet<String> = ops.map(|op| op.invoke.key.clone()).collect();
+        let keys = written_keys(history);
         // A write that failed may have reached one home only. Nobody has read it since: what makes
         // its copies equal is the store's own anti-entropy, and no repair of a read of ours.
         for copies in self.equal_copies(&keys).await.into_values() {
@@ -66,12 +65,21 @@ impl Settle {
         }
         // Every TTL must have expired, so that a value hidden behind one would surface.
         tokio::time::sleep_until((began + Duration::from_millis(2 * TTL_MS)).into()).await;
-        self.each(&keys, |this, key| async move { this.read(key).await }).await;
+        self.read_back(history, Event::Final).await;
         let after_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         for node in self.nodes.members() {
             self.recorder.record(&Event::Node(self.state(node).await));
         }
         Settled { after_ms, unsettled, unknown: None }
+    }
+
+    /// Reads every key that a client wrote, and records each result as `event`.
+    pub async fn read_back(&self, history: &History, event: fn(Final) -> Event) {
+        let read = |this: Self, key| async move {
+            let read = this.read(key).await;
+            this.recorder.record(&event(read));
+        };
+        self.each(&written_keys(history), read).await;
     }
 
     async fn without_hints(&self, unsettled: &mut Vec<String>) {
@@ -135,7 +143,7 @@ impl Settle {
         done
     }
 
-    async fn read(&self, key: String) {
+    async fn read(&self, key: String) -> Final {
         let options = |strict| ReadOptions {
             all_siblings: true,
             strict: Some(strict),
@@ -159,7 +167,7 @@ impl Settle {
                 tokio::time::sleep(READ_AGAIN * 2_u32.pow(attempt)).await;
             }
         }
-        self.recorder.record(&Event::Final(read));
+        read
     }
 
     /// Looks at every disk, until all copies are equal or time is up.
@@ -216,6 +224,10 @@ impl Settle {
         }
         told
     }
+}
+
+fn written_keys(history: &History) -> BTreeSet<String> {
+    history.ops.iter().filter(|op| op.writes()).map(|op| op.invoke.key.clone()).collect()
 }
 
 /// How long copies may differ, if homes compare them so often.

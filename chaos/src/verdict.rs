@@ -149,6 +149,8 @@ fn untested(history: &History, judgements: &[Judgement]) -> Vec<String> {
         {
             let (id, name) = (judgement.id, kind.name());
             why.push(format!("{id} checked nothing, although the `{name}` workload ran"));
+        } else if judgement.id == "B1" {
+            why.push("B1 checked nothing, although the scenario has a backup".to_owned());
         }
     }
     why

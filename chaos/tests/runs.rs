@@ -200,6 +200,31 @@ fn a_store_that_loses_writes_fails_and_the_keys_are_named() {
 }
 
 #[test]
+fn a_backup_taken_during_a_kill_restores_every_earlier_write() {
+    let run = Run::new();
+    let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 3\nclients = 20\nrate = 300\n\
+                 [[nemesis]]\nfault = 'backup'\nfor = '0s'\npause = '0s'\n";
+    let output = run.scenario(short, &coterie(), &[]);
+    let text = said(&output);
+    assert_eq!(output.status.code(), Some(0), "{text}");
+    assert!(text.contains("SIGKILL during the backup") && text.contains("B1  held"), "{text}");
+
+    // The same history fails if the restore lacks the new keys.
+    let history = run.read("history.ndjson");
+    let lacking = history.lines().map(|line| {
+        let mut event: serde_json::Value = serde_json::from_str(line).unwrap();
+        if event["event"] == "restored" && line.contains("\"set/") {
+            event["values"] = serde_json::json!([]);
+        }
+        format!("{event}\n")
+    });
+    std::fs::write(run.path("history.ndjson"), lacking.collect::<String>()).unwrap();
+    let lost = run.check();
+    let text = said(&lost);
+    assert!(lost.status.code() == Some(1) && text.contains("B1  VIOLATED"), "{text}");
+}
+
+#[test]
 fn what_an_earlier_run_has_left_in_a_cluster_is_not_taken_for_this_ones() {
     let cluster = Kept::new();
     for run in ["first", "second"] {

@@ -7,6 +7,7 @@
 //! the store must recognise it, and so what a checker may excuse.
 
 mod availability;
+mod backup;
 mod causal;
 mod convergence;
 mod deletes;
@@ -25,7 +26,7 @@ use crate::history::History;
 
 /// Runs every checker.
 pub fn judge(history: &History) -> Vec<Judgement> {
-    vec![
+    let mut judgements = vec![
         set::judge(history),
         causal::judge(history),
         dots::judge(history),
@@ -36,5 +37,9 @@ pub fn judge(history: &History) -> Vec<Judgement> {
         sessions::judge(history),
         sequence::judge(history),
         availability::judge(history),
-    ]
+    ];
+    if history.header.nemeses.contains("backup") {
+        judgements.push(backup::judge(history));
+    }
+    judgements
 }

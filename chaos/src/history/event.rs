@@ -27,6 +27,8 @@ pub enum Event {
     Fault(FaultEvent),
     /// What a key reads as when all is over.
     Final(Final),
+    /// What a key reads as in a new cluster into which the backup was restored.
+    Restored(Final),
     /// What the disks of its homes hold of a key when all is over.
     Copies(Copies),
     /// How a node is when all is over.

@@ -8,6 +8,7 @@
 //!   invoke ─▶ ok | fail | unknown     of one operation, joined by `op`; one without an end is unknown
 //!   fault                     began, held, ended: with what was seen of its effect
 //!   final · copies · node     after all faults: what each key reads as, what each disk holds
+//!   restored                  after a backup: what each key reads as in a new cluster
 //!   settled                   whether the cluster came to rest
 //! ```
 
@@ -15,6 +16,7 @@ mod event;
 mod recorder;
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -59,6 +61,8 @@ pub struct History {
     pub faults: Vec<FaultEvent>,
     /// What each key reads as when all is over.
     pub finals: BTreeMap<String, Final>,
+    /// What each key reads as after the backup was restored.
+    pub restored: BTreeMap<String, Final>,
     /// What is stored of each key when all is over.
     pub copies: BTreeMap<String, Copies>,
     /// How each node is when all is over.
@@ -153,6 +157,7 @@ impl History {
                 }
                 Event::Fault(fault) => history.faults.push(fault),
                 Event::Final(read) => drop(history.finals.insert(read.key.clone(), read)),
+                Event::Restored(read) => drop(history.restored.insert(read.key.clone(), read)),
                 Event::Copies(copies) => drop(history.copies.insert(copies.key.clone(), copies)),
                 Event::Node(node) => history.nodes.push(node),
                 Event::Settled(settled) => history.settled = Some(settled),
@@ -170,6 +175,13 @@ impl History {
     /// The operations of a workload.
     pub fn of(&self, workload: WorkloadKind) -> impl Iterator<Item = &Op> {
         self.ops.iter().filter(move |op| op.invoke.workload == workload)
+    }
+
+    /// From just before the backup began until after it had finished. None unless it succeeded.
+    pub fn backup_window(&self) -> Option<Range<u64>> {
+        let of = |phase| self.faults.iter().find(|it| it.kind == "backup" && it.phase == phase);
+        let finished = of(Phase::Held).filter(|held| held.unseen.is_none())?;
+        Some(of(Phase::Begin)?.t_us..finished.t_us)
     }
 
     /// What a key reads as when all is over; none if nobody could read it.

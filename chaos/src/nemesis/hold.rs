@@ -45,6 +45,7 @@ impl<T: Target> Director<'_, T> {
             Fault::ClockJump => self.hold_clock(number, strike).await,
             Fault::RollingRestart => self.hold_restart(strike).await,
             Fault::Upgrade => self.hold_upgrade(strike).await,
+            Fault::Backup => self.hold_backup(nodes[0], until).await,
             Fault::Join => self.hold_join(nodes[0], until).await,
             Fault::Leave => self.hold_leave(nodes[0], until).await,
         }

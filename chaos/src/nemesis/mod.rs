@@ -5,6 +5,7 @@
 //!                       └── seen? if not, the run is invalid
 //! ```
 
+mod backup;
 mod clock;
 mod hold;
 mod upgrade;
@@ -35,7 +36,10 @@ impl Fault {
 
     /// Whether another process runs afterwards on every node that it strikes.
     fn restarts(self) -> bool {
-        matches!(self, Self::Kill | Self::Wipe | Self::RollingRestart | Self::Upgrade)
+        matches!(
+            self,
+            Self::Kill | Self::Wipe | Self::RollingRestart | Self::Upgrade | Self::Backup
+        )
     }
 
     /// How well the cluster must be again after it.
@@ -50,7 +54,8 @@ impl Fault {
             | Self::SlowDisk
             | Self::ClockJump
             | Self::RollingRestart
-            | Self::Upgrade => Health::Ready,
+            | Self::Upgrade
+            | Self::Backup => Health::Ready,
         }
     }
 }
@@ -67,6 +72,8 @@ pub struct Director<'a, T> {
     next_fault: u32,
     /// When the upgrade ended, whether or not it succeeded.
     pub upgraded_at: Option<Instant>,
+    /// Whether the backup was attempted.
+    has_backed_up: bool,
     /// The network that the nodes have when nothing is wrong with it.
     network: Option<Network>,
     /// Nodes that ended without having been asked to, and other misbehaviour that fails the run.
@@ -106,6 +113,7 @@ impl<'a, T: Target> Director<'a, T> {
             replicas,
             next_fault,
             upgraded_at: None,
+            has_backed_up: false,
             network,
             crashes,
         }
@@ -143,6 +151,7 @@ impl<'a, T: Target> Director<'a, T> {
         match fault {
             Fault::Join => members < self.nodes.len(),
             Fault::Upgrade => self.upgraded_at.is_none(),
+            Fault::Backup => !self.has_backed_up,
             Fault::Leave => members > self.replicas,
             Fault::Kill
             | Fault::Pause
@@ -208,9 +217,12 @@ impl<'a, T: Target> Director<'a, T> {
         let in_order = self.target.come_and_go_in_order();
         let (mut wires, mut jump_s) = (Vec::new(), 0);
         let impaired = match nemesis.fault {
-            Fault::Kill | Fault::Pause | Fault::FullDisk | Fault::SlowDisk | Fault::Wipe => {
-                nodes.clone()
-            }
+            Fault::Kill
+            | Fault::Pause
+            | Fault::FullDisk
+            | Fault::SlowDisk
+            | Fault::Wipe
+            | Fault::Backup => nodes.clone(),
             Fault::Partition => {
                 let shape = nemesis
                     .shape
@@ -286,6 +298,7 @@ impl<'a, T: Target> Director<'a, T> {
             | Fault::SlowDisk
             | Fault::RollingRestart
             | Fault::Upgrade
+            | Fault::Backup
             | Fault::Join
             | Fault::Leave => Ok(()),
         }

@@ -67,7 +67,7 @@ impl<T: Target> Director<'_, T> {
     }
 
     /// Makes the run fail, and not merely be invalid.
-    fn violated(&mut self, what: String) -> String {
+    pub(super) fn violated(&mut self, what: String) -> String {
         self.crashes.push(what.clone());
         what
     }

@@ -3,9 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::backup_tool::BackupTool;
 use crate::fault::Fault;
 use crate::partition::Wire;
-use crate::scenario::{Network, parse_span};
+use crate::scenario::Network;
+use crate::spelling::parse_span;
 
 /// How often homes compare what they hold: often, so that a run need not wait for it.
 pub const ANTI_ENTROPY: &str = "2s";
@@ -113,6 +115,11 @@ pub trait Target {
     /// Where a node serves its metrics.
     fn admin_address(&self, _: usize) -> anyhow::Result<String> {
         not_here("upgrade")
+    }
+
+    /// Runs `coterie backup` and `coterie restore` against these nodes.
+    fn backup_tool(&self) -> anyhow::Result<BackupTool> {
+        not_here("backup")
     }
 
     /// Freezes a node. Answers with what was seen of that.

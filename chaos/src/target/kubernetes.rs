@@ -23,7 +23,7 @@ use tokio::task::JoinHandle;
 use super::command::run;
 use super::interface::{Plan, Target};
 use crate::fault::Fault;
-use crate::scenario::parse_span;
+use crate::spelling::parse_span;
 
 /// How long the `StatefulSet` may take to make a pod again.
 const POD_WITHIN: Duration = Duration::from_secs(120);
@@ -280,6 +280,7 @@ impl Target for Kubernetes {
             }
             Fault::Pause
             | Fault::Upgrade
+            | Fault::Backup
             | Fault::Partition
             | Fault::Network
             | Fault::FullDisk

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::backup_tool::BackupTool;
 use super::disk::disks_can_be_made;
 use super::interface::{Build, Plan, Target, not_here};
 use super::netns::Netns;
@@ -62,6 +63,7 @@ impl Target for Local {
             | Fault::Pause
             | Fault::RollingRestart
             | Fault::Upgrade
+            | Fault::Backup
             | Fault::Wipe
             | Fault::Join
             | Fault::Leave => Ok(()),
@@ -104,6 +106,10 @@ impl Target for Local {
 
     fn admin_address(&self, node: usize) -> anyhow::Result<String> {
         Ok(self.processes.admin_address(node))
+    }
+
+    fn backup_tool(&self) -> anyhow::Result<BackupTool> {
+        Ok(self.processes.backup_tool())
     }
 
     async fn pause(&mut self, node: usize) -> anyhow::Result<String> {

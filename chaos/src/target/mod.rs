@@ -3,6 +3,7 @@
 //! What a target does to a node it also looks at: a fault that it cannot see take effect is told as
 //! an error, and makes the run invalid.
 
+mod backup_tool;
 mod command;
 mod disk;
 mod docker;

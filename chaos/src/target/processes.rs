@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use tokio::process::{Child, ChildStdin, Command};
 
+use super::backup_tool::BackupTool;
 use super::command;
 use super::disk::OwnDisk;
 use super::interface::{ANTI_ENTROPY, Build, COLLECTION, LEFT_WITHIN, Plan, SETTLE, linux_only};
@@ -183,6 +184,11 @@ impl Processes {
     /// Where a node serves its metrics.
     pub fn admin_address(&self, number: usize) -> String {
         self.nodes[number].place.admin()
+    }
+
+    /// Keeps its backup beside the nodes' data directories.
+    pub fn backup_tool(&self) -> BackupTool {
+        BackupTool::new(&self.plan.program, &self.plan.dir)
     }
 
     /// Starts a node that does not run.
