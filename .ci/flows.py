@@ -20,6 +20,7 @@ SELECTED = {
     ("NetworkPolicy", "otel-collector"): "otel-collector",
     ("Service", "jaeger"): "jaeger",
     ("NetworkPolicy", "jaeger"): "jaeger",
+    ("NetworkPolicy", "coterie-backup"): "coterie-backup",
 }
 # What every cluster of nodes has to have: without a selector, it would not be missed above.
 NEEDED = {
@@ -29,6 +30,7 @@ NEEDED = {
     ("NetworkPolicy", "coterie"),
 }
 NAMESPACE = "coterie"
+WORKLOADS = ("StatefulSet", "Deployment", "CronJob")
 
 
 class Pod(NamedTuple):
@@ -58,6 +60,11 @@ ALWAYS = {
 # What comes on top with a workload, or an object of a kind.
 WITH_COLLECTOR = {("coterie", "otel-collector", "otlp"), ("otel-collector", "jaeger", "otlp")}
 WITH_PROMETHEUS = {("prometheus", "coterie", "admin")}
+WITH_BACKUP = {
+    ("coterie-backup", "coterie", "client"),
+    ("coterie-backup", "names", "dns"),
+    ("coterie-backup", "names", "dns-tcp"),
+}
 
 
 class Wrong(Exception):
@@ -78,21 +85,39 @@ def matches(selector, labels):
     return selector.get("matchLabels", {}).items() <= labels.items()
 
 
+def template_of(workload):
+    """The pod template of a workload."""
+    spec = workload["spec"]
+    return (spec["jobTemplate"]["spec"] if workload["kind"] == "CronJob" else spec)["template"]
+
+
 def pods_of(documents):
     """One pod of each workload, whose own selectors have to find just it."""
     pods = []
     for document in documents:
-        if document["kind"] not in ("StatefulSet", "Deployment"):
+        if document["kind"] not in WORKLOADS:
             continue
-        name, spec = document["metadata"]["name"], document["spec"]
-        labels, pod = spec["template"]["metadata"]["labels"], spec["template"]["spec"]
+        name, template = document["metadata"]["name"], template_of(document)
+        labels, pod = template["metadata"]["labels"], template["spec"]
         spread = pod.get("topologySpreadConstraints", [])
-        for selector in [spec["selector"], *(one["labelSelector"] for one in spread)]:
+        # Kubernetes generates the selector of a Job.
+        own = [] if document["kind"] == "CronJob" else [document["spec"]["selector"]]
+        for selector in [*own, *(one["labelSelector"] for one in spread)]:
             demand(selector and matches(selector, labels), f"{name} does not select its own pods")
         ports = [port for container in pod["containers"] for port in container.get("ports", [])]
         ports = {port["name"]: (port["containerPort"], port["protocol"]) for port in ports}
         pods.append(Pod(name, document["metadata"]["namespace"], labels, ports))
     return pods
+
+
+def check_anti_affinity(documents, pods):
+    """A required anti-affinity works both ways: another pod that it selects may find no host."""
+    for workload in (document for document in documents if document["kind"] in WORKLOADS):
+        name, affinity = workload["metadata"]["name"], template_of(workload)["spec"].get("affinity", {})
+        anti = affinity.get("podAntiAffinity", {})
+        for term in anti.get("requiredDuringSchedulingIgnoredDuringExecution", []):
+            repelled = {pod.name for pod in pods if matches(term["labelSelector"], pod.labels)}
+            demand(repelled == {name}, f"the anti-affinity of {name} selects {sorted(repelled)}")
 
 
 def selector_of(document):
@@ -176,13 +201,13 @@ def lets(policies, direction, own, other, port, ports):
 
 
 def check_flows(documents, pods):
-    """Every connection to a pod of ours, and every one from a node."""
+    """Every connection to a pod of ours, and every one from a node or a backup."""
     policies = [document for document in documents if document["kind"] == "NetworkPolicy"]
     ours, all_pods = {pod.name for pod in pods}, [*pods, *OTHERS]
     open_flows = {
         (source.name, target.name, port)
         for source, target in product(all_pods, all_pods)
-        if target.name in ours or source.name == "coterie"
+        if target.name in ours or source.name in ("coterie", "coterie-backup")
         for port in target.ports
         if lets(policies, "Egress", source, target, port, target.ports)
         and lets(policies, "Ingress", target, source, port, target.ports)
@@ -190,6 +215,8 @@ def check_flows(documents, pods):
     expected = set(ALWAYS)
     if "otel-collector" in ours:
         expected |= WITH_COLLECTOR
+    if "coterie-backup" in ours:
+        expected |= WITH_BACKUP
     if any(document["kind"] == "ServiceMonitor" for document in documents):
         expected |= WITH_PROMETHEUS
     demand(open_flows >= expected, f"shut out: {sorted(expected - open_flows)}")
@@ -199,5 +226,6 @@ def check_flows(documents, pods):
 def check(documents):
     pods = pods_of(documents)
     check_selectors(documents, pods)
+    check_anti_affinity(documents, pods)
     check_monitors(documents)
     check_flows(documents, pods)

@@ -131,10 +131,35 @@ def check_node(stateful_set):
         demand(container[probe]["httpGet"]["path"] == path, f"{probe} does not ask {path}")
 
 
+def check_backup(cron_job, documents):
+    """The command must work without a shell, night after night, on a volume that outlives the pod."""
+    named = {(d["kind"], d["metadata"]["name"]): d for d in documents}
+    job = cron_job["spec"]["jobTemplate"]["spec"]
+    demand(cron_job["spec"]["concurrencyPolicy"] == "Forbid", "two backups may run at once")
+    demand(job["activeDeadlineSeconds"] < 86_400, "a stuck Job would block the next day's")
+    pod = job["template"]["spec"]
+    (container,) = pod["containers"]
+    node = flows.template_of(named["StatefulSet", "coterie"])["spec"]["containers"][0]
+    demand(container["image"] == node["image"], "its image is not that of the nodes")
+    demand("command" not in container, "the image has no program but its entry point")
+    _, directory, *flags = container["args"]
+    flags = dict(flag.split("=", 1) for flag in flags)
+    demand("--keep" in flags, "without --keep, the second run refuses the directory")
+    service, port = flags["--addr"].split(":")
+    ports = {one["port"]: one["name"] for one in named["Service", service]["spec"]["ports"]}
+    demand(ports.get(int(port)) == "client", f"{service}:{port} is not the client port")
+    mount = {one["mountPath"]: one for one in container["volumeMounts"]}[directory]
+    volume = {one["name"]: one for one in pod["volumes"]}[mount["name"]]
+    claim = volume["persistentVolumeClaim"]["claimName"]
+    demand(("PersistentVolumeClaim", claim) in named, f"there is no claim {claim}")
+    writable = "fsGroup" in pod["securityContext"] and not mount.get("readOnly")
+    demand(writable, f"it cannot write to {directory}")
+
+
 def check_rules(document, config_maps):
     kind = document["kind"]
-    if kind in ("StatefulSet", "Deployment"):
-        check_pod(document["spec"]["template"], config_maps)
+    if kind in flows.WORKLOADS:
+        check_pod(flows.template_of(document), config_maps)
     if kind == "StatefulSet":
         check_node(document)
     if kind == "PrometheusRule":
@@ -160,6 +185,8 @@ def check_rendered(path):
         try:
             check_schema(document)
             check_rules(document, config_maps)
+            if document["kind"] == "CronJob":
+                check_backup(document, documents)
         except KeyError as error:
             raise Wrong(f"{name}: {error} is missing") from error
         except Exception as error:

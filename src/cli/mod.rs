@@ -250,6 +250,14 @@ mod tests {
     }
 
     #[test]
+    fn the_arguments_of_the_backup_cron_job_are_valid() {
+        let manifest = include_str!("../../k8s/components/backup/cron-job.yaml");
+        let list = manifest.lines().find_map(|line| line.trim().strip_prefix("args: [")).unwrap();
+        let words = ["coterie"].into_iter().chain(list.trim_end_matches(']').split(", "));
+        assert!(matches!(Cli::try_parse_from(words).unwrap().command, Command::Backup(_)));
+    }
+
+    #[test]
     fn addresses_may_be_repeated_or_comma_separated() {
         for flags in [vec!["--addr", "a:1,b:2"], vec!["--addr", "a:1", "--addr", "b:2"]] {
             let words = ["coterie", "status"].into_iter().chain(flags);

@@ -1,0 +1,7 @@
+# A nightly backup to a volume of its own. See "Back up and restore" in docs/kubernetes.md.
+apiVersion: kustomize.config.k8s.io/v1alpha1
+kind: Component
+resources:
+  - cron-job.yaml
+  - network-policy.yaml
+  - volume-claim.yaml

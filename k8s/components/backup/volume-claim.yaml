@@ -1,0 +1,12 @@
+# It must hold one backup more than --keep: the oldest is deleted only after the newest has finished.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: coterie-backups
+  labels:
+    app.kubernetes.io/name: coterie-backup
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests:
+      storage: 160Gi
