@@ -271,7 +271,8 @@ impl Parse for Seed {
 impl Parse for Durability {
     const ALLOWED: &'static str = "\"fsync\" or \"buffered\"";
     fn parse(raw: &Raw) -> Option<Self> {
-        [Self::Fsync, Self::Buffered].into_iter().find(|it| raw.text() == Some(it.name()))
+        let name = raw.keyword()?;
+        [Self::Fsync, Self::Buffered].into_iter().find(|it| it.name() == name)
     }
 }
 
