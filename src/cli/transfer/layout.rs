@@ -46,10 +46,15 @@ impl Layout {
         options: &InputOptions,
         warnings: &mut Warnings,
     ) -> anyhow::Result<Self> {
-        let Some(first) = rows.iter().position(|row| !is_title(row)) else {
-            return headerless(rows.first(), dialect, options, warnings);
-        };
+        if rows.is_empty() {
+            return Ok(Self::PAIRS);
+        }
         let named = find_header(rows, options).filter(|_| !options.no_header);
+        // A header row may start with `#`, and skipping it as a comment would cost a record.
+        let starts_table =
+            |row: &Row| if options.header { filled(row) > 1 } else { !is_title(row) };
+        let first = rows.iter().position(starts_table).or(named.map(|(index, _)| index));
+        let first = first.unwrap_or(0);
         let (index, columns) = match named {
             Some(header) if options.has_header() => header,
             // `key` is a valid key, and a TSV export has no header.
@@ -64,7 +69,14 @@ impl Layout {
             ),
             Some(header) => header,
             None if !options.has_header() => {
-                return headerless(Some(&rows[first]), dialect, options, warnings);
+                if first > 0 && is_pair(&rows[0]) && filled(&rows[0]) == 1 && !options.no_header {
+                    warnings.add(format!(
+                        "line {} has no value and may be a title, but was read as a record; use \
+                         --header to skip a title and a header row, or --no-header to confirm",
+                        rows[0].line
+                    ));
+                }
+                return headerless(&rows[first], dialect, options, warnings);
             }
             None if !options.names_columns() && rows[first].used_width() == 2 => (first, [0, 1]),
             None => bail!(missing_columns(&rows[first], options)),
@@ -171,19 +183,19 @@ pub fn is_pair(row: &Row) -> bool {
 
 /// Whether a row could be a title or a comment above a table.
 pub fn is_title(row: &Row) -> bool {
-    row.cells().filter(|cell| !cell.is_empty()).count() < 2 || row.cell(0).starts_with(b"#")
+    filled(row) < 2 || row.cell(0).starts_with(b"#")
+}
+
+fn filled(row: &Row) -> usize {
+    row.cells().filter(|cell| !cell.is_empty()).count()
 }
 
 fn headerless(
-    first: Option<&Row>,
+    row: &Row,
     dialect: Dialect,
     options: &InputOptions,
     warnings: &mut Warnings,
 ) -> anyhow::Result<Layout> {
-    let Some(row) = first else { return Ok(Layout::PAIRS) };
-    if options.has_header() {
-        bail!(missing_columns(row, options));
-    }
     if !dialect.quoted || options.no_header {
         return Ok(Layout::PAIRS);
     }
@@ -215,7 +227,8 @@ fn find_header(rows: &[Row], options: &InputOptions) -> Option<(usize, [usize; 2
 }
 
 fn is_named(cell: &[u8], name: &[u8]) -> bool {
-    cell.trim_ascii().eq_ignore_ascii_case(name.trim_ascii())
+    let matches = |cell: &[u8]| cell.trim_ascii().eq_ignore_ascii_case(name.trim_ascii());
+    matches(cell) || cell.strip_prefix(b"#").is_some_and(matches)
 }
 
 fn missing_columns(row: &Row, options: &InputOptions) -> String {

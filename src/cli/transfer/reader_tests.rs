@@ -163,6 +163,8 @@ fn ambiguous_tsv_is_read_as_an_export_with_a_warning_that_names_the_flag() {
     assert_reads("a.tsv", "\u{feff}a\t1\n", &[("a", "1")], "--encoding bytes");
     assert_reads("a.tsv --encoding bytes", "\u{feff}a\t1\n", &[("\u{feff}a", "1")], "");
     assert_reads("a.tsv", "a\t1\n\u{feff}b\t2\n", &[("a", "1"), ("\u{feff}b", "2")], "mark");
+    assert_reads("a.tsv", "Users\t\na\t1\n", &[("Users", ""), ("a", "1")], "may be a title");
+    assert_reads("a.tsv --header", "#host\tport\na\t1\n", &[("a", "1")], "");
     assert_reads("-", "{user}:1\ta,b\n", &[("{user}:1", "a,b")], "");
 }
 
@@ -191,6 +193,7 @@ fn ambiguous_csv_is_refused_or_reported_with_the_flag_that_settles_it() {
     assert_reads("a.csv", "a,1\n", &[("a", "1")], "--no-header");
     assert_reads("a.csv", "id,name\n1,Ada\n", &[], "use --header");
     assert_reads("a.csv --header", "Users\nid,name\n1,Ada\n", &[("1", "Ada")], "skipped 1 row");
+    assert_reads("a.csv", "# key,value\n#fff,white\n", &[("#fff", "white")], "");
     let wide = "id,name,mail\n1,Ada,a@b\n";
     assert_reads("-", wide, &[], "--key-column");
     assert_reads("- --key-column id --value-column mail", wide, &[("1", "a@b")], "");

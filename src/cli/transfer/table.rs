@@ -61,8 +61,7 @@ impl Table {
             layout.header_line = layout.header_line.max(hint.is_some().into());
         }
         let (rows, row) = (Rows::new(input, dialect), Row::default());
-        let first = layout.header_line == 0;
-        Ok(Self { rows, row, format, layout, options: options.clone(), first })
+        Ok(Self { rows, row, format, layout, options: options.clone(), first: true })
     }
 
     /// Where the last record, or the last error, was found.
