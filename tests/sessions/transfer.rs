@@ -40,7 +40,7 @@ async fn files_from_other_programs_are_imported_and_losses_are_counted() {
         "coterie import wide.csv --key-column id --value-column mail",
         "coterie import paths.tsv --format tsv --delimiter ';'",
         "coterie import .",
-        r#"echo '[{"key":"ttl/old","value":1,"expires_ms":1000}]' | coterie import -"#,
+        r#"echo '[{"key":"ttl/old","value":1,"expires_ms":100000000000}]' | coterie import -"#,
         "coterie set ttl/new v --ttl 1h && coterie export ttl.ndjson --prefix ttl/",
         "coterie delete ttl/new && coterie import ttl.ndjson",
         "coterie export --prefix ttl/ --format tsv",

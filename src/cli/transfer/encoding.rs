@@ -17,6 +17,8 @@ use super::warnings::Warnings;
 
 pub const BOM: &[u8] = b"\xef\xbb\xbf";
 const GZIP: &[u8] = b"\x1f\x8b\x08";
+/// Where a tar header has `ustar`.
+const TAR_MAGIC_OFFSET: usize = 257;
 
 /// Files that import cannot read: the magic number, and what to do instead.
 const UNSUPPORTED: &[(&[u8], &str)] = &[
@@ -76,7 +78,17 @@ pub fn decode(
     if let Some((_, what)) = UNSUPPORTED.iter().find(|(magic, _)| has_magic(&mut input, magic)) {
         bail!("the input is {what}");
     }
+    if is_tar(&mut input) {
+        bail!("the input is a tar archive; unpack it, and import the files one by one");
+    }
     if let Some(Encoding::Text(encoding)) = asked {
+        if ![UTF_8, UTF_16LE, UTF_16BE].contains(&encoding) && is_unmarked_utf8(input.sample()) {
+            warnings.add(format!(
+                "the input looks like UTF-8, but was read as {}; if characters are garbled, import \
+                 it again without --encoding",
+                encoding.name()
+            ));
+        }
         return Ok(Transcoder::input(input, encoding));
     }
     let head = input.head();
@@ -119,6 +131,30 @@ pub fn verify_gzip(file: &mut File) -> io::Result<()> {
 
 fn has_magic(input: &mut Input, magic: &[u8]) -> bool {
     input.head().bytes.starts_with(magic) && !could_be_export(input.sample())
+}
+
+/// A tar archive of a TSV file can have the shape of an export, but its header has no tab.
+fn is_tar(input: &mut Input) -> bool {
+    // The header pads its fields with NUL, so text does not wait for a sample.
+    input.head().bytes.contains(&0)
+        && input
+            .sample()
+            .bytes
+            .split_at_checked(TAR_MAGIC_OFFSET)
+            .is_some_and(|(fields, rest)| rest.starts_with(b"ustar") && !fields.contains(&b'\t'))
+}
+
+/// Whether the sample is UTF-8 beyond ASCII, without a byte order mark to override `--encoding`.
+fn is_unmarked_utf8(sample: Sample) -> bool {
+    let text = match str::from_utf8(sample.bytes) {
+        Ok(_) => sample.bytes,
+        // The end of the sample may have cut a character short.
+        Err(error) if !sample.whole && error.error_len().is_none() => {
+            &sample.bytes[..error.valid_up_to()]
+        }
+        Err(_) => return false,
+    };
+    !text.is_ascii() && !text.starts_with(BOM)
 }
 
 /// The byte order, if the sample is UTF-16.

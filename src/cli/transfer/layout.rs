@@ -50,9 +50,10 @@ impl Layout {
             return Ok(Self::PAIRS);
         }
         let named = find_header(rows, options).filter(|_| !options.no_header);
-        // A header row may start with `#`, and skipping it as a comment would cost a record.
+        // A header row may start with `#` or have an empty cell, and skipping it as a comment or a
+        // title would cost a record.
         let starts_table =
-            |row: &Row| if options.header { filled(row) > 1 } else { !is_title(row) };
+            |row: &Row| if options.header { row.width() > 1 } else { !is_title(row) };
         let first = rows.iter().position(starts_table).or(named.map(|(index, _)| index));
         let first = first.unwrap_or(0);
         let (index, columns) = match named {
@@ -78,7 +79,12 @@ impl Layout {
                 }
                 return headerless(&rows[first], dialect, options, warnings);
             }
-            None if !options.names_columns() && rows[first].used_width() == 2 => (first, [0, 1]),
+            None if !options.names_columns()
+                && rows[first].width() > 1
+                && rows[first].used_width() <= 2 =>
+            {
+                (first, [0, 1])
+            }
             None => bail!(missing_columns(&rows[first], options)),
         };
         let header = &rows[index];
@@ -88,8 +94,15 @@ impl Layout {
                 bail!("line {}: several columns are named {}", header.line, excerpt(name));
             }
         }
-        if index > 0 {
-            let (skipped, line) = (term::count(index as u64, "row"), header.line);
+        let (skipped, line) = (term::count(index as u64, "row"), header.line);
+        if named.is_none() && (index > 0 || filled(header) < 2) {
+            let above =
+                if index > 0 { format!(" and skipped {skipped} above it") } else { String::new() };
+            warnings.add(format!(
+                "took line {line} ({}) as the header row{above}; use --no-header to import every row",
+                list(header.cells())
+            ));
+        } else if index > 0 {
             warnings.add(format!(
                 "skipped {skipped} above the header row in line {line}; use --no-header to import \
                  every row"
@@ -101,7 +114,7 @@ impl Layout {
             let count = term::count(others.len() as u64, "other column");
             warnings.add(format!("ignored {count}: {}", list(others.into_iter())));
         }
-        Ok(Self { header_line: header.line, columns, width: header.used_width() })
+        Ok(Self { header_line: header.line, columns, width: header.used_width().max(2) })
     }
 }
 

@@ -4,6 +4,8 @@
 //! names are read whatever the bytes are, so that a producer may use base64 throughout. A value
 //! with a TTL has `expires_ms`, in Unix milliseconds.
 
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::IgnoredAny;
@@ -14,6 +16,11 @@ use super::record::{LineError, Record, excerpt};
 
 /// A parser's message can quote a whole value.
 const MESSAGE_CHARS_MAX: usize = 200;
+/// March 1973 in Unix milliseconds, and the year 5138 in Unix seconds.
+const EXPIRES_MS_MIN: u64 = 100_000_000_000;
+/// How to turn a JSON map, or the default output of pandas, into records.
+const RESHAPE: &str = "to import a map of keys to values, pipe it through `jq to_entries`; in pandas, \
+                       use `to_json(orient=\"records\")`";
 
 /// A record as a line has it: at most one of the two names of each field is there.
 #[derive(Serialize)]
@@ -35,10 +42,10 @@ pub struct Line {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Fields<'a> {
-    #[serde(borrow)]
+    #[serde(borrow, alias = "Key")]
     key: Option<&'a RawValue>,
     key_b64: Option<String>,
-    #[serde(borrow)]
+    #[serde(borrow, alias = "Value")]
     value: Option<&'a RawValue>,
     value_b64: Option<String>,
     #[serde(borrow)]
@@ -82,9 +89,27 @@ pub fn decode(text: &[u8]) -> Result<(Record, u64), LineError> {
     let text = str::from_utf8(text).map_err(|_| {
         LineError::new("the JSON is not UTF-8; use --encoding, such as --encoding windows-1252")
     })?;
+    record_of(text).map_err(|error| {
+        if lacks_key(text) {
+            LineError(format!(
+                "the object has no `key`; name the fields `key` and `value`; {RESHAPE}"
+            ))
+        } else {
+            error
+        }
+    })
+}
+
+fn lacks_key(text: &str) -> bool {
+    serde_json::from_str::<BTreeMap<String, &RawValue>>(text).is_ok_and(|object| {
+        !["key", "Key", "key_b64"].into_iter().any(|name| object.contains_key(name))
+    })
+}
+
+fn record_of(text: &str) -> Result<(Record, u64), LineError> {
     let fields: Fields = serde_json::from_str(text).map_err(|error| invalid(&error))?;
     if fields.key.is_some_and(|key| key.get().starts_with(['{', '['])) {
-        return Err(LineError::new("`key` must be a string or a number"));
+        return Err(LineError(format!("`key` must be a string or a number; {RESHAPE}")));
     }
     let key = bytes_of("key", fields.key, fields.key_b64)?;
     let value = bytes_of("value", fields.value, fields.value_b64)?;
@@ -93,6 +118,12 @@ pub fn decode(text: &[u8]) -> Result<(Record, u64), LineError> {
         .map_err(|_| LineError::new("`expires_ms` must be a whole number of Unix milliseconds"))?;
     // As in the API, 0 means no expiry.
     let expires_ms = expires_ms.filter(|&expires_ms| expires_ms != 0);
+    if let Some(small) = expires_ms.filter(|&expires_ms| expires_ms < EXPIRES_MS_MIN) {
+        return Err(LineError(format!(
+            "`expires_ms` is {small}, which looks like Unix seconds; give the time of expiry in \
+             Unix milliseconds"
+        )));
+    }
     Ok((Record { key, value, expires_ms }, fields.siblings.unwrap_or(0)))
 }
 
@@ -200,7 +231,7 @@ mod tests {
         fn a_record_survives_the_way_through_a_line(
             key: Vec<u8>, value: Vec<u8>, text: String, expires_ms: Option<u64>,
         ) {
-            let expires_ms = expires_ms.filter(|&expires_ms| expires_ms != 0);
+            let expires_ms = expires_ms.filter(|&expires_ms| expires_ms >= EXPIRES_MS_MIN);
             for value in [value, text.into_bytes()] {
                 let record = Record { key: key.clone(), value, expires_ms };
                 let mut line = Vec::new();

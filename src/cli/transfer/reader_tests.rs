@@ -207,6 +207,67 @@ fn ambiguous_csv_is_refused_or_reported_with_the_flag_that_settles_it() {
 }
 
 #[test]
+fn a_header_with_an_empty_cell_does_not_cost_a_record() {
+    assert_reads("a.csv --header", ",0\na,1\nb,2\n", &[("a", "1"), ("b", "2")], "line 1 (``, `0`)");
+    let pairs = [("a", ""), ("b", "2"), ("c", "3")];
+    assert_reads("a.csv --header", "id,\na,\nb,2\nc,3\n", &pairs, "line 1 (`id`, ``)");
+    assert_reads("a.tsv --header", "Users\nid\tn\na\t1\n", &[("a", "1")], "line 2 (`id`, `n`)");
+    assert_reads("a.csv --header", "Users,\nkey,value\na,1\n", &[("a", "1")], "skipped 1 row");
+}
+
+#[test]
+fn quoted_csv_that_is_read_as_tsv_names_the_csv_format() {
+    let text = "\"a\",\"x\ty\"\n";
+    assert_reads("-", text, &[("\"a\",\"x", "y\"")], "--format csv");
+    assert_reads("- --format csv --no-header", text, &[("a", "x\ty")], "");
+}
+
+#[test]
+fn utf8_that_is_read_in_a_legacy_encoding_is_reported() {
+    let command = "a.tsv --encoding windows-1252";
+    assert_reads(command, "a\té\n", &[("a", "Ã©")], "looks like UTF-8");
+    assert_reads(command, "a\te\n", &[("a", "e")], "");
+    assert_reads(command, "\u{feff}a\té\n", &[("a", "é")], "");
+    assert_reads("a.tsv --encoding utf-8", "a\té\n", &[("a", "é")], "");
+    assert_eq!(read(command, b"a\t\xe9\n").warnings, [""; 0]);
+}
+
+#[test]
+fn a_tar_archive_is_refused_even_with_the_shape_of_an_export() {
+    let tar = format!("{:\0<257}{:\0<255}{}", "a.tsv", "ustar", "a\t1\n".repeat(20_000));
+    for bytes in [gzip(tar.as_bytes()), tar.into_bytes()] {
+        let outcome = read_from("-", Cursor::new(bytes));
+        assert!(outcome.errors[0].starts_with("refused: the input is a tar archive"));
+    }
+    let value = format!("{:\0<255}ustar", "v");
+    assert_reads("a.tsv", &format!("k\t{value}\n"), &[("k", &value)], "");
+}
+
+#[test]
+fn an_expiry_in_unix_seconds_is_refused() {
+    let line = |expires_ms: u64| format!(r#"{{"key":"k","value":"v","expires_ms":{expires_ms}}}"#);
+    for expires_ms in [1, 1_800_000_000, 99_999_999_999] {
+        assert_reads("-", &line(expires_ms), &[], "looks like Unix seconds");
+    }
+    assert_reads("-", &line(0), &[("k", "v")], "");
+}
+
+#[test]
+fn json_of_other_programs_is_read_or_refused_with_a_remedy() {
+    assert_reads("-", r#"[{"Key":"k","Value":"v"}]"#, &[("k", "v")], "");
+    assert_reads("-", r#"{"a":1,"b":2}"#, &[], "`jq to_entries`");
+    assert_reads("-", r#"{"id":{"0":"a"}}"#, &[], "orient=\"records\"");
+    assert_reads("-", r#"{"key":{"0":"a"},"value":{"0":1}}"#, &[], "orient=\"records\"");
+    assert_reads("-", r#"{"Key":"k","Value":"v","ttl":1}"#, &[], "unknown field `ttl`");
+}
+
+#[test]
+fn an_sql_null_in_tsv_is_named() {
+    assert_reads("a.tsv", "a\t\\N\n", &[], "SQL NULL");
+    assert_reads("a.tsv", "a\tC:\\New\n", &[], "--literal");
+}
+
+#[test]
 fn malformed_csv_rows_are_not_imported() {
     for (row, message) in [
         ("b,1,5\n", "line 4: expected 2 fields, but found 3"),
@@ -240,9 +301,14 @@ fn json_values_of_any_type_are_stored_as_their_text() {
 
 #[test]
 fn the_json_output_of_scan_is_read_with_its_expiry() {
-    let outcome =
-        read("-", r#"{"key":"k","value":"v","siblings":1,"expires_ms":9,"context":"AA"}"#);
-    assert_eq!(outcome.records, [Record { expires_ms: Some(9), ..Record::new("k", "v") }]);
+    let outcome = read(
+        "-",
+        r#"{"key":"k","value":"v","siblings":1,"expires_ms":100000000000,"context":"AA"}"#,
+    );
+    assert_eq!(
+        outcome.records,
+        [Record { expires_ms: Some(100_000_000_000), ..Record::new("k", "v") }]
+    );
     assert!(outcome.warnings[0].starts_with("1 record with concurrent values"), "{outcome:?}");
 }
 

@@ -49,6 +49,12 @@ pub fn escape(field: &[u8], out: &mut Vec<u8>) {
 /// # Errors
 /// [`LineError`] for an escape that [`escape`] does not write.
 pub(super) fn unescape(field: &[u8]) -> Result<Vec<u8>, LineError> {
+    if field == b"\\N" {
+        return Err(LineError::new(
+            "\\N is an SQL NULL, which cannot be stored; leave out such rows, or replace NULL in the \
+             query with COALESCE",
+        ));
+    }
     let mut out = Vec::with_capacity(field.len());
     let mut bytes = field.iter();
     while let Some(&byte) = bytes.next() {

@@ -32,7 +32,8 @@ impl Doubt {
             ),
             Self::Quotes => (
                 "with a quoted field",
-                "the quotes were stored; use --format tsv-quoted for a file from a spreadsheet",
+                "the quotes were stored; use --format tsv-quoted for TSV from a spreadsheet, or \
+                 --format csv if commas or semicolons separate the fields",
             ),
             Self::Apostrophe => (
                 "with a protective apostrophe",
