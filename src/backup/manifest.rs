@@ -122,7 +122,7 @@ impl Manifest {
 }
 
 impl Source {
-    pub(super) fn is_same_cluster(&self, other: &Self) -> bool {
+    pub fn is_same_cluster(&self, other: &Self) -> bool {
         self.cluster_id == other.cluster_id
             && self.node_ids.iter().any(|id| other.node_ids.contains(id))
     }

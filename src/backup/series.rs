@@ -10,6 +10,7 @@ use anyhow::Context as _;
 
 use super::manifest::{self, CHECKPOINT, DataFile, MANIFEST, Manifest, Source};
 use super::writer::{Writer, is_locked};
+use crate::text::count;
 
 /// An unfinished backup is resumed if its last checkpoint is this recent. That covers a restarted
 /// job. After that, its data would be older than the name of a new backup suggests.
@@ -17,6 +18,11 @@ const RESUME_WITHIN: Duration = Duration::from_secs(15 * 60);
 
 /// Resumes the newest backup in `root` if it was just interrupted, and otherwise starts a new one.
 pub fn next(root: &Path, source: Source) -> anyhow::Result<Writer> {
+    anyhow::ensure!(
+        !root.join(MANIFEST).exists() && !root.join(CHECKPOINT).exists(),
+        "{} holds a single backup, which would hide a series: use another directory for --keep",
+        root.display()
+    );
     let mut time = SystemTime::now();
     if let Some((newest_time, newest)) = list(root)?.pop() {
         let written = fs::metadata(newest.join(CHECKPOINT)).and_then(|it| it.modified());
@@ -38,6 +44,28 @@ pub fn next(root: &Path, source: Source) -> anyhow::Result<Writer> {
 pub fn finished(root: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let dirs = list(root)?.into_iter().map(|(_, dir)| dir);
     Ok(dirs.filter(|dir| dir.join(MANIFEST).exists()).collect())
+}
+
+/// Refuses to choose the newest backup if an older one is from another cluster. After a disaster, a
+/// scheduled job may already have backed up the new, empty cluster.
+pub fn check_one_cluster(newest: &Path, older: &[PathBuf]) -> anyhow::Result<()> {
+    let load = |dir: &Path| manifest::load(dir, MANIFEST).ok().flatten();
+    let Some(ours) = load(newest) else { return Ok(()) };
+    // Node IDs change over time, so each backup is compared with the next.
+    let mut later = ours.source;
+    for (dir, theirs) in older.iter().rev().filter_map(|dir| Some((dir, load(dir)?))) {
+        anyhow::ensure!(
+            theirs.source.is_same_cluster(&later),
+            "the series has backups of more than one cluster, so name the one that you want: {} \
+             has {}, and {} has {}",
+            newest.display(),
+            count(ours.totals.keys, "key"),
+            dir.display(),
+            count(theirs.totals.keys, "key"),
+        );
+        later = theirs.source;
+    }
+    Ok(())
 }
 
 /// Deletes the cluster's abandoned backups, and all but its newest `keep` finished ones. Returns
@@ -135,6 +163,16 @@ mod tests {
         let checkpoint = File::open(stale.join(CHECKPOINT)).unwrap();
         checkpoint.set_modified(SystemTime::now() - RESUME_WITHIN).unwrap();
         assert!(stale < finish(root, "a"));
+    }
+
+    #[test]
+    fn a_series_neither_hides_behind_a_single_backup_nor_chooses_between_clusters() {
+        let root = tempfile::tempdir().unwrap();
+        let older = [finish(root.path(), "a")];
+        assert!(next(&older[0], source("a")).is_err());
+        assert!(check_one_cluster(&finish(root.path(), "a"), &older).is_ok());
+        let error = check_one_cluster(&finish(root.path(), "b"), &older).unwrap_err();
+        assert!(error.to_string().contains("more than one cluster"), "{error}");
     }
 
     #[test]

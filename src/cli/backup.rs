@@ -138,7 +138,7 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<Exit> {
         match series::prune(&args.dir, &manifest.source, keep) {
             Ok(0) => {}
             Ok(deleted) => {
-                term::note(format_args!("deleted {}", term::count(deleted, "old backup")))
+                term::note(format_args!("deleted {}", term::count(deleted, "old backup")));
             }
             Err(error) => term::note(format_args!("warning: {error:#}")),
         }
@@ -166,6 +166,7 @@ pub(super) fn verify(dir: &Path, mut visit: impl FnMut(&Entry)) -> anyhow::Resul
             for older in older.iter().rev() {
                 term::note(format_args!("  older: {}", older.display()));
             }
+            series::check_one_cluster(newest, older)?;
             Backup::open(newest)
         }
     })?;
@@ -184,6 +185,19 @@ pub(super) fn print_warnings(manifest: &Manifest) {
     for warning in manifest.all_warnings() {
         term::note(format_args!("warning: {warning}"));
     }
+}
+
+/// Identifies the running cluster.
+pub(super) fn source_of(view: &ClusterView) -> anyhow::Result<Source> {
+    let status = view.asked();
+    let members = status.members.iter().filter(|member| member.home && !member.node_id.is_empty());
+    Ok(Source {
+        method: Method::Online,
+        cluster_name: status.cluster_name.clone(),
+        cluster_id: status.cluster_id.clone(),
+        partitions: status.partitions.try_into()?,
+        node_ids: members.map(|member| member.node_id.clone()).collect(),
+    })
 }
 
 /// A client for a long transfer that gives up after `timeout` without progress.
@@ -217,15 +231,7 @@ pub(super) async fn first_view(
 async fn take(args: &BackupArgs) -> anyhow::Result<(PathBuf, Manifest, bool)> {
     let client = client(&args.target, args.timeout)?;
     let view = first_view(&client, CollectRequest::default()).await?;
-    let status = view.asked();
-    let members = status.members.iter().filter(|member| member.home && !member.node_id.is_empty());
-    let source = Source {
-        method: Method::Online,
-        cluster_name: status.cluster_name.clone(),
-        cluster_id: status.cluster_id.clone(),
-        partitions: status.partitions.try_into()?,
-        node_ids: members.map(|member| member.node_id.clone()).collect(),
-    };
+    let source = source_of(&view)?;
     let create = if args.keep.is_some() { series::next } else { Writer::create };
     let mut writer = create(&args.dir, source)?;
     let (dir, resumed) = (writer.dir().to_owned(), !writer.position().is_empty());

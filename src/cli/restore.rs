@@ -7,7 +7,7 @@ use clap::Args;
 use serde::Serialize;
 
 use super::args::{self, Target};
-use super::backup::{Summary, client, first_view, print_warnings, verify};
+use super::backup::{Summary, client, first_view, print_warnings, source_of, verify};
 use super::exit::{self, Coded, Exit};
 use crate::backup::Backup;
 use crate::backup::compare::find_other_data;
@@ -128,7 +128,15 @@ async fn refuse_other_data(
     let other =
         find_other_data(client, status.partitions.try_into()?, backup, patience, show).await;
     progress.finish();
-    let Some(key) = other? else { return Ok(()) };
+    let Some(key) = other? else {
+        // A scan does not show which keys were deleted after the backup.
+        anyhow::ensure!(
+            !backup.manifest().source.is_same_cluster(&source_of(view)?),
+            "the backup was taken from this cluster, so a restore would bring back keys that were \
+             deleted since; nothing was written. Restore into a new cluster, or use --overwrite"
+        );
+        return Ok(());
+    };
     anyhow::bail!(
         "the cluster {} holds data that is not in this backup, such as the value of `{}`; nothing \
          was written. Restore into an empty cluster, or use --overwrite to replace the keys that \

@@ -20,7 +20,7 @@ use crate::types::Wall;
 #[command(after_help = "\
 The nodes must be stopped. The directories are only read, so they can be on read-only media. Give
 every directory that you have, including damaged and old ones. Load the backup into a new cluster
-with `coterie restore`.
+with `coterie restore`. With an old copy, the result may be complete only as of its time.
 
 Exit codes: 0 the backup was written, 4 a partition lacks a majority of its copies and --accept-loss
 was not given, 1 any other error.
