@@ -60,7 +60,7 @@ impl Key<'_> {
         for value in values {
             match self.possible.iter().find(|op| op.invoke.value.as_ref() == Some(value)) {
                 None => {
-                    to.wrong(name, format!("`{value}` was not written before the backup ended"))
+                    to.wrong(name, format!("`{value}` was not written before the backup ended"));
                 }
                 // Every TTL ends before the restore begins, unless a clock was ahead.
                 Some(op) if op.invoke.ttl_ms.is_some() && !guarantee::clocks_jumped(history) => {

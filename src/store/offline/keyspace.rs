@@ -115,7 +115,7 @@ impl Keyspace {
                 is_damaged.set(is_damaged.get() || failures > 0);
                 failures < FAILURES_MAX
             });
-            runs.push(Box::new(versions.filter(Result::is_ok)));
+            runs.push(Box::new(versions.flatten().map(Ok)));
         }
         Entries { versions: Merger::new(runs), last: None, is_damaged }
     }
