@@ -49,7 +49,7 @@ pub fn finished(root: &Path) -> anyhow::Result<Vec<PathBuf>> {
 /// Refuses to choose the newest backup if an older one is from another cluster. After a disaster, a
 /// scheduled job may already have backed up the new, empty cluster.
 pub fn check_one_cluster(newest: &Path, older: &[PathBuf]) -> anyhow::Result<()> {
-    let load = |dir: &Path| manifest::load(dir, MANIFEST).ok().flatten();
+    let load = |dir: &Path| manifest::load::<Manifest>(dir, MANIFEST).ok().flatten();
     let Some(ours) = load(newest) else { return Ok(()) };
     // Node IDs change over time, so each backup is compared with the next.
     let mut later = ours.source;

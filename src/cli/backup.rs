@@ -231,7 +231,7 @@ pub(super) async fn first_view(
 async fn take(args: &BackupArgs) -> anyhow::Result<(PathBuf, Manifest, bool)> {
     let client = client(&args.target, args.timeout)?;
     let view = first_view(&client, CollectRequest::default()).await?;
-    let source = source_of(&view)?;
+    let (status, source) = (view.asked(), source_of(&view)?);
     let create = if args.keep.is_some() { series::next } else { Writer::create };
     let mut writer = create(&args.dir, source)?;
     let (dir, resumed) = (writer.dir().to_owned(), !writer.position().is_empty());
