@@ -15,6 +15,7 @@ import kubernetes_validate
 import promql_parser
 import yaml
 
+import credentials
 import flows
 from flows import Wrong, demand
 
@@ -48,6 +49,7 @@ RELABELING = closed(
     sourceLabels={"type": "array", "items": TEXT},
     targetLabel=TEXT,
 )
+SECRET_KEY = closed(["name", "key"], name=TEXT, key=TEXT)
 SPECS = {
     "PrometheusRule": closed(
         ["groups"],
@@ -66,6 +68,11 @@ SPECS = {
                 ["port"],
                 port=TEXT,
                 path=TEXT,
+                scheme={"enum": ["http", "https"]},
+                tlsConfig=closed(
+                    ["serverName", "ca"], serverName=TEXT, ca=closed(["secret"], secret=SECRET_KEY)
+                ),
+                authorization=closed(["credentials"], type=TEXT, credentials=SECRET_KEY),
                 interval=DURATION,
                 scrapeTimeout=DURATION,
                 relabelings={"type": "array", "items": RELABELING},
@@ -193,6 +200,9 @@ def check_rendered(path):
             raise Wrong(f"{name}: {getattr(error, 'message', error)}") from error
     try:
         flows.check(documents)
+        credentials.check(path.stem, documents)
+    except KeyError as error:
+        raise Wrong(f"{path.stem}: {error} is missing") from error
     except Wrong as wrong:
         raise Wrong(f"{path.stem}: {wrong}") from wrong
     return len(documents)

@@ -1,4 +1,4 @@
-# Who may speak with a node. The store asks nobody who they are: this does.
+# Who may speak with a node. Without the security component, this is the only access control.
 # Probes come from the kubelet, which no policy shuts out.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

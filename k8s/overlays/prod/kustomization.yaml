@@ -1,5 +1,6 @@
 # Machines of their own for each node, scraped by a Prometheus operator. Set the image's registry,
 # and the volumes' storage class if the default one is not on local or fast disks.
+# This overlay has no TLS and no authentication. Apply ../secure, which adds them.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: coterie

@@ -1,0 +1,21 @@
+# The stage between the prod and secure overlays. Nodes offer TLS, but still give full access to callers
+# without credentials. See "Secure a running cluster" in docs/kubernetes.md.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+resources:
+  - ../secure
+patches:
+  - target: {kind: StatefulSet, name: coterie}
+    patch: |-
+      apiVersion: apps/v1
+      kind: StatefulSet
+      metadata:
+        name: coterie
+      spec:
+        template:
+          spec:
+            containers:
+              - name: coterie
+                env:
+                  - {name: COTERIE__SECURITY__MODE, value: permissive}
+                  - {name: COTERIE__LISTEN__INSECURE, value: "true"}
