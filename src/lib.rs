@@ -8,6 +8,7 @@
 //!     api · http · client    gRPC services · admin HTTP · the Rust client
 //!     gossip · peers · store drivers: UDP and foca, streams between nodes, fjall
 //!     config · telemetry     settings · logs; traces and metrics for a collector
+//!     security               TLS, the gossip keyring, users and roles; reloads their files
 //!     health                 collects a report from every node, and judges the cluster
 //!     metrics                instruments, and the text that Prometheus reads
 //!     sim                    the core in one deterministic world
@@ -31,6 +32,7 @@ pub mod metrics;
 pub mod node;
 pub mod peers;
 pub mod protocol;
+mod security;
 pub mod sim;
 pub mod store;
 mod sync;

@@ -10,6 +10,7 @@ const LAYERS: &[&[&str]] = &[
     &["types", "text", "sync"],
     &["protocol"],
     &["metrics", "health"],
+    &["security"],
     &["store", "peers", "gossip", "sim", "api", "http", "telemetry", "client", "config"],
     &["node", "term", "backup"],
     &["harness"],

@@ -16,6 +16,7 @@ use crate::protocol::placement::View;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::step::{MergedPage, ReadFailed, RepairReport, Stats};
 use crate::protocol::worker::inspect::Inspection;
+use crate::security::Security;
 use crate::telemetry::Traces;
 use crate::types::{ClusterId, Key, NodeName, Partition, TraceContext, Wall};
 
@@ -134,6 +135,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Where the calls of clients are counted.
     fn calls(&self) -> Arc<Calls>;
+
+    /// The TLS settings and access rules that the services apply; by default none.
+    #[doc(hidden)]
+    fn security(&self) -> Option<Security> {
+        None
+    }
 
     /// Where the spans of requests go; by default nowhere.
     fn traces(&self) -> Traces {

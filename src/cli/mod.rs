@@ -38,6 +38,7 @@ mod ring;
 mod runtime;
 mod salvage;
 mod scan;
+mod security;
 mod serve;
 mod settings;
 mod shutdown;
@@ -109,6 +110,7 @@ enum Command {
     Explain(explain::ExplainArgs),
     Hints(hints::HintsArgs),
     Repair(repair::RepairArgs),
+    Security(security::SecurityArgs),
     Config(settings::ConfigArgs),
     Sim(sim::SimArgs),
     Bench(bench::BenchArgs),
@@ -196,6 +198,7 @@ fn run(cli: Cli) -> anyhow::Result<Exit> {
         Command::Explain(args) => on_one_thread(explain::explain(args)),
         Command::Hints(args) => on_one_thread(hints::hints(args)),
         Command::Repair(args) => on_one_thread(repair::repair(args)),
+        Command::Security(args) => security::security(&args),
         Command::Config(args) => settings::config(&args),
         Command::Sim(args) => sim::sim(&args),
         Command::Bench(args) => bench::bench(args),

@@ -14,6 +14,7 @@ use super::settings::Layers;
 use super::{failure, shutdown};
 use crate::config::{LogFormat, Settings};
 use crate::node::{self, Ports};
+use crate::security::{self, Security};
 use crate::store::DataFolder;
 use crate::telemetry::{self, log_queue};
 use crate::term;
@@ -56,7 +57,7 @@ pub struct ServeArgs {
     /// ./coterie-dev-data. Environment variables and --set override these settings.
     #[arg(long, conflicts_with = "config")]
     dev: bool,
-    /// Check the settings, ports and data directory, then exit without starting the node
+    /// Check the settings, security files, ports and data directory without starting the node
     ///
     /// The check writes nothing and does not open the stored data. The exit code is 2 if the node
     /// could not start.
@@ -83,7 +84,7 @@ pub fn serve(args: &ServeArgs) -> anyhow::Result<Exit> {
     // From here on SIGTERM is handled, so no thread may block on standard error.
     log_queue::capture_panics();
     let _flush = log_queue::FlushOnDrop;
-    match node::serve(&settings, asked_to_stop(args.exit_with_parent)) {
+    match node::serve(&settings, asked_to_stop(args.exit_with_parent)).map_err(as_usage_error) {
         Ok(()) => Ok(Exit::Ok),
         Err(error) if error.is::<node::ComesBack>() => Ok(report(&start_again())),
         // Its log has said so.
@@ -94,6 +95,13 @@ pub fn serve(args: &ServeArgs) -> anyhow::Result<Exit> {
         }
         Err(error) => Ok(report(&error)),
     }
+}
+
+/// A security file that cannot be used is a configuration error.
+fn as_usage_error(error: anyhow::Error) -> anyhow::Error {
+    let Some(cause) = error.downcast_ref::<security::Error>() else { return error };
+    let source = Some(cause.clone().into());
+    Coded { exit: Exit::Usage, message: error.to_string(), source }.into()
 }
 
 /// Prints the error that ends the node, and returns the exit code.
@@ -159,6 +167,11 @@ struct CheckDocument<'a> {
     seeds: Vec<String>,
     /// N, if this node founds.
     replicas: u8,
+    /// The value of `security.mode`.
+    security: &'static str,
+    /// When the node's certificate expires, in RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    certificate_expires: Option<String>,
 }
 
 /// Looks at everything that would keep the node from running, and says what would run.
@@ -168,6 +181,9 @@ fn check(settings: &Settings, output: Output) -> anyhow::Result<Exit> {
         message: format!("{} cannot start", settings.node.name),
         source: Some(error),
     };
+    let security = Security::load(&settings.security, &settings.node.name)
+        .map_err(|error| cannot(error.into()))?;
+    let expires = security.map(|security| security.current().expires());
     let disk = look(settings).map_err(cannot)?;
     drop(Ports::bind(&settings.listen).map_err(|error| cannot(error.into()))?);
     let (node, listen) = (&settings.node, &settings.listen);
@@ -182,6 +198,8 @@ fn check(settings: &Settings, output: Output) -> anyhow::Result<Exit> {
         founders: settings.bootstrap.founders.iter().map(NodeName::as_str).collect(),
         seeds: settings.bootstrap.seeds.iter().map(ToString::to_string).collect(),
         replicas: settings.replication.replicas,
+        security: settings.security.mode.name(),
+        certificate_expires: expires.map(|at| humantime::format_rfc3339_seconds(at).to_string()),
     };
     match output {
         Output::Json => term::json(&found)?,
@@ -212,13 +230,18 @@ fn print(found: &CheckDocument) -> anyhow::Result<()> {
         None => format!("{place} (will be created)"),
     };
     let seeds = if found.seeds.is_empty() { "none".to_owned() } else { found.seeds.join(", ") };
+    let (scheme, security) = match &found.certificate_expires {
+        Some(at) => ("https", format!("{} (the certificate expires at {at})", found.security)),
+        None => ("http", found.security.to_owned()),
+    };
     term::line("The node can start with these settings:")?;
     for (what, told) in [
         ("node", format!("{} in cluster {}", found.node, found.cluster)),
         ("data", data),
         ("clients", found.client.to_string()),
         ("internal", found.internal.to_string()),
-        ("admin", format!("http://{}", found.admin)),
+        ("admin", format!("{scheme}://{}", found.admin)),
+        ("security", security),
         ("bootstrap", found.founders.join(", ")),
         ("seeds", seeds),
         (

@@ -34,8 +34,11 @@ pub use self::settings::{
     Hints, Limits, Listen, Log, Membership, NodeSettings, Replication, Runtime, Scrub, Settings,
     Storage, Telemetry, Timeouts, Upgrade,
 };
-use self::values::{Filter, Label, LevelLimit, Parse, Ratio, Size, Url, duration_text, size_text};
+use self::values::{
+    Domain, Filter, Label, LevelLimit, Parse, Ratio, Size, Url, duration_text, size_text,
+};
 pub use self::values::{HostPort, LogFormat, Seed};
+pub use crate::security::{Mode as SecurityMode, SecuritySettings};
 use crate::types::NodeName;
 
 /// The largest `limits.value_bytes`.
@@ -129,7 +132,8 @@ impl Settings {
             return Err(ConfigError { problems: std::mem::take(&mut layers.problems) });
         }
         let node = NodeSettings::of(layers);
-        let listen = Listen::of(layers);
+        let security = security(layers);
+        let listen = Listen::of(layers, security.mode);
         let advertise = Advertise::of(layers, &listen);
         let bootstrap = Bootstrap::of(layers, &node.name);
         let replication = Replication::of(layers, &bootstrap);
@@ -186,10 +190,34 @@ impl Settings {
             upgrade: Upgrade {
                 max_feature_level: layers.get::<LevelLimit>("upgrade.max_feature_level").0,
             },
+            security,
         };
         let problems = std::mem::take(&mut layers.problems);
         if problems.is_empty() { Ok(settings) } else { Err(ConfigError { problems }) }
     }
+}
+
+/// The files are not read here: `config show` may run where they do not exist.
+fn security(layers: &mut Layers) -> SecuritySettings {
+    let mut security = SecuritySettings {
+        mode: layers.get("security.mode"),
+        dir: layers.get("security.dir"),
+        ca_file: layers.get("security.ca_file"),
+        cert_file: layers.get("security.cert_file"),
+        key_file: layers.get("security.key_file"),
+        gossip_keys_file: layers.get("security.gossip_keys_file"),
+        access_file: layers.get("security.access_file"),
+        node_domain: layers.get::<Domain>("security.node_domain").0,
+    };
+    let is_chosen = layers.is_set("security.mode") && !layers.has_refused("security.mode");
+    if security.names_files() && !is_chosen {
+        security.mode = SecurityMode::Enforced;
+    }
+    if let Some(why) = security.conflict() {
+        let key = if layers.is_set("security.mode") { "security.mode" } else { "security.dir" };
+        layers.refuse(key, why);
+    }
+    security
 }
 
 /// Bytes a second.
@@ -232,15 +260,16 @@ fn stand_in() -> NodeName {
 }
 
 impl Listen {
-    fn of(layers: &mut Layers) -> Self {
+    fn of(layers: &mut Layers, mode: SecurityMode) -> Self {
         let insecure: bool = layers.get("listen.insecure");
         let mut taken: Vec<(&str, SocketAddr)> = Vec::new();
         let mut listen = |key: &'static str| {
             let address = layers.get(key);
             let address = layers.resolve(address, key, None);
-            if !insecure && !is_loopback(address.ip()) {
-                let why = "this port has no TLS and no authentication: listen on 127.0.0.1, or set \
-                     listen.insecure = true if the network is trusted";
+            if !insecure && mode != SecurityMode::Enforced && !is_loopback(address.ip()) {
+                let why = "this port requires no TLS and no authentication: enforce security \
+                     (docs/security.md), listen on 127.0.0.1, or set listen.insecure = true if the \
+                     network is trusted";
                 layers.refuse(key, why.to_owned());
             }
             let same = taken.iter().find(|other| other.1.port() == address.port());

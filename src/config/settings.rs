@@ -8,6 +8,7 @@ use super::error::Origin;
 use super::values::{HostPort, LogFormat, Seed};
 use crate::protocol::control::ControlConfig;
 use crate::protocol::step::Tuning;
+use crate::security::SecuritySettings;
 use crate::store::Durability;
 use crate::types::NodeName;
 
@@ -57,6 +58,8 @@ pub struct Settings {
     pub telemetry: Telemetry,
     /// `[upgrade]`
     pub upgrade: Upgrade,
+    /// `[security]`
+    pub security: SecuritySettings,
 }
 
 /// A setting as a node runs with it.

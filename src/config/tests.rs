@@ -54,6 +54,25 @@ fn every_default_is_documented_and_written_as_the_writer_writes_it() {
 }
 
 #[test]
+fn security_files_are_never_ignored() {
+    let with = |security: &str| format!("{NAMED}[security]\n{security}\n");
+    let secured = settings(&with("dir = \"keys\"\n[listen]\nclient = \"10.0.0.1:7400\""));
+    assert_eq!(secured.security, SecuritySettings::in_dir(SecurityMode::Enforced, "keys"));
+    assert_eq!(settings(&secured.to_toml("")), secured);
+    assert!(!settings(NAMED).to_toml("").contains("security"));
+    for (security, cause) in [
+        ("mode = \"off\"\ndir = \"keys\"", "would not be used"),
+        ("mode = \"enforced\"", "set security.dir"),
+        ("ca_file = \"ca.crt\"", "security.cert_file, security.key_file"),
+        ("node_domain = \"a b\"", "a DNS domain"),
+        ("mode = \"permissive\"\ndir = \"k\"\n[listen]\nadmin = \"10.0.0.1:1\"", "listen.insecure"),
+    ] {
+        let text = problems(&with(security));
+        assert!(text.contains(cause), "{security}: {text}");
+    }
+}
+
+#[test]
 fn later_layers_win() {
     let dir = tempfile::tempdir().unwrap();
     let files = [dir.path().join("a.toml"), dir.path().join("b.toml")];

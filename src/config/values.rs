@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::units;
+use crate::security::{Mode, node_server_name};
 use crate::store::Durability;
 use crate::types::{NAME_BYTES_MAX, NodeName};
 
@@ -55,6 +56,10 @@ pub(super) struct Url(pub String);
 /// A plain text without control characters, as long as a name may be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Label(pub String);
+
+/// A DNS domain.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Domain(pub String);
 
 /// A feature level, or none for the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -215,7 +220,7 @@ impl Parse for Label {
 }
 
 impl Parse for PathBuf {
-    const ALLOWED: &'static str = "the path of a directory";
+    const ALLOWED: &'static str = "the path of a directory or file";
     fn parse(raw: &Raw) -> Option<Self> {
         let Raw::Text(text) = raw else { return None };
         (!text.trim().is_empty() && !text.contains('\0')).then(|| text.into())
@@ -276,6 +281,23 @@ impl Parse for Durability {
     }
 }
 
+impl Parse for Mode {
+    const ALLOWED: &'static str = "\"off\", \"permissive\" or \"enforced\"";
+    fn parse(raw: &Raw) -> Option<Self> {
+        let keyword = raw.keyword()?;
+        [Self::Off, Self::Permissive, Self::Enforced].into_iter().find(|it| it.name() == keyword)
+    }
+}
+
+impl Parse for Domain {
+    const ALLOWED: &'static str = "a DNS domain such as \"node.coterie\"";
+    fn parse(raw: &Raw) -> Option<Self> {
+        let domain = raw.keyword()?;
+        let is_valid = !domain.is_empty() && !domain.ends_with('.');
+        (is_valid && node_server_name("node", &domain).is_ok()).then_some(Self(domain))
+    }
+}
+
 /// For whom the log is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
@@ -317,7 +339,8 @@ impl Parse for Url {
     fn parse(raw: &Raw) -> Option<Self> {
         let text = raw.text()?;
         let uri: axum::http::Uri = text.parse().ok()?;
-        (uri.scheme_str() == Some("http") && uri.host().is_some()).then(|| Self(text.to_owned()))
+        let is_http = matches!(uri.scheme_str(), Some("http" | "https"));
+        (is_http && uri.host().is_some()).then(|| Self(text.to_owned()))
     }
 }
 

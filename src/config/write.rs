@@ -94,6 +94,18 @@ impl Settings {
         all.push(("telemetry.metrics_interval", quoted(&duration_text(every))));
         let limit = self.upgrade.max_feature_level.map(|level| level.to_string());
         all.push(("upgrade.max_feature_level", limit.unwrap_or_else(|| quoted("newest"))));
+        all.extend(self.security_literals());
+        all
+    }
+
+    fn security_literals(&self) -> Vec<(&'static str, String)> {
+        let security = &self.security;
+        let paths = [("security.dir", security.dir.as_ref())].into_iter().chain(security.files());
+        let mut all = vec![("security.mode", quoted(security.mode.name()))];
+        for (key, path) in paths {
+            all.push((key, quoted(&path.map(|path| path.to_string_lossy()).unwrap_or_default())));
+        }
+        all.push(("security.node_domain", quoted(&security.node_domain)));
         all
     }
 

@@ -25,6 +25,7 @@ use crate::protocol::placement::View;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::step::{Input, MergedPage, ReadFailed};
 use crate::protocol::worker::inspect::Inspection;
+use crate::security::Security;
 use crate::store::{Beat, Store};
 use crate::sync::lock;
 use crate::telemetry::Traces;
@@ -80,6 +81,7 @@ pub(super) struct Beats {
 
 struct Shared<W, K> {
     settings: Settings,
+    security: Option<Security>,
     node: Arc<Switchboard<W, K>>,
     completions: Arc<Completions>,
     beats: Beats,
@@ -103,6 +105,7 @@ impl<W, K> Clone for NodeHandle<W, K> {
 impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
     pub(super) fn new(
         settings: Settings,
+        security: Option<Security>,
         node: Arc<Switchboard<W, K>>,
         completions: Arc<Completions>,
         beats: Beats,
@@ -111,6 +114,7 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
         let (meters, counting, writes) = Default::default();
         Self(Arc::new(Shared {
             settings,
+            security,
             node,
             completions,
             beats,
@@ -363,6 +367,10 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         self.0.meters.calls.clone()
     }
 
+    fn security(&self) -> Option<Security> {
+        self.0.security.clone()
+    }
+
     fn traces(&self) -> Traces {
         self.0.node.host.traces()
     }
@@ -387,6 +395,7 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         metrics::streams(&node.peers.report(), &mut page);
         metrics::datagrams(&node.mailbox.report(), &mut page);
         metrics::members(&status.members, &status.node_id, &mut page);
+        metrics::security(self.0.security.as_ref(), &mut page);
         process(&mut page);
         page
     }

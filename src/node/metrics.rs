@@ -13,6 +13,7 @@ use crate::peers;
 use crate::protocol::control::ChangeReport;
 use crate::protocol::progress::Waiting;
 use crate::protocol::step::{RepairReport, Stats};
+use crate::security::{Mode, Security};
 use crate::store::{Beat, Committer, Store};
 use crate::telemetry;
 use crate::types::Wall;
@@ -71,6 +72,16 @@ pub(super) fn node(status: &NodeStatus, stuck: bool, page: &mut Page) {
     page.gauge("coterie_placement_number", help, status.placement_number);
     let help = "Log lines dropped because standard error was blocked or closed.";
     page.counter("coterie_log_lines_dropped_total", help, telemetry::log_queue::dropped_lines());
+}
+
+/// The security mode, certificate expiry and reloads.
+pub(super) fn security(security: Option<&Security>, page: &mut Page) {
+    let mode = security.map_or(Mode::Off, Security::mode);
+    let help = "1 for this node's security.mode: off, permissive or enforced.";
+    page.family("coterie_security_mode", Kind::Gauge, help).sample(&[("mode", mode.name())], 1_u8);
+    if let Some(security) = security {
+        security.write_metrics(page);
+    }
 }
 
 /// What the workers have done.

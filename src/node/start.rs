@@ -18,6 +18,7 @@ use crate::config::{Seed as ConfiguredSeed, Settings};
 use crate::gossip::{ControlCore, Gossip, Mailbox, Options, Outlet, Seed, SystemClock};
 use crate::peers::{Inbox, Limits, Peers};
 use crate::protocol::control::{self, ControlInput, Identity};
+use crate::security::Security;
 use crate::store::{self, Begin, Committer, DataFolder, Loss, Opened, Store, StoreOptions};
 use crate::telemetry::Traces;
 use crate::types::{Boot, LANES, NodeId, Now, Stamp};
@@ -70,6 +71,7 @@ pub struct Prepared {
     meta: Vec<(bytes::Bytes, bytes::Bytes)>,
     /// Acknowledged writes that the disk has lost.
     loss: Option<Loss>,
+    security: Option<Security>,
 }
 
 /// A node that runs.
@@ -84,11 +86,13 @@ pub struct Node<W, K> {
 }
 
 impl Prepared {
-    /// Opens the data folder and reads what the control core needs.
+    /// Reads the security files, then opens the data folder and reads what the control core needs.
     ///
     /// # Errors
     /// Each says what to do.
     pub fn open(settings: &Settings) -> anyhow::Result<Self> {
+        let security = Security::load(&settings.security, &settings.node.name)
+            .context("cannot use the security files")?;
         let options = StoreOptions {
             cache_bytes: settings.storage.cache,
             min_free: settings.storage.min_free,
@@ -103,13 +107,13 @@ impl Prepared {
         let (mut opened, loss) = store::open_anew(&node.data, name, &options, &begin)?;
         let meta = control_meta(&opened)?;
         if control::was_removed(&meta, opened.folder.id()) {
-            return Self::begin_empty(settings, opened, &options, &begin);
+            return Self::begin_empty(settings, opened, &options, &begin, security);
         }
         // A disk that has forgotten something says so before it is known under another id.
         if let Some(id) = control::goes_on_as(&meta).filter(|id| *id != opened.folder.id()) {
             opened.folder.become_disk(id)?;
         }
-        Ok(Self { opened, meta, loss })
+        Ok(Self { opened, meta, loss, security })
     }
 
     /// The disk was removed from its cluster: what it holds counts no more, and is set aside.
@@ -118,6 +122,7 @@ impl Prepared {
         opened: Opened,
         options: &StoreOptions,
         begin: Begin<'_>,
+        security: Option<Security>,
     ) -> anyhow::Result<Self> {
         let before = opened.folder.id();
         let aside = store::set_aside(opened)?;
@@ -134,7 +139,7 @@ impl Prepared {
             aside.display(),
             opened.folder.id()
         );
-        Ok(Self { opened, meta, loss: None })
+        Ok(Self { opened, meta, loss: None, security })
     }
 
     /// The id of the data folder's disk.
@@ -177,7 +182,12 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         traces: Traces,
     ) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Handle::current();
-        let Prepared { opened: Opened { folder, store, recovered, mark }, meta, loss } = prepared;
+        let Prepared { opened, meta, loss, security } = prepared;
+        let Opened { folder, store, recovered, mark } = opened;
+        security
+            .iter()
+            .try_for_each(Security::watch_files)
+            .context("watching the security files")?;
         if let Some(loss) = loss {
             tracing::warn!(
                 "{loss}: acknowledged writes are missing from this node's disk; it gets a new \
@@ -252,8 +262,14 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         let gossip = Gossip::start(core, (mailbox, letters), outlet, options)
             .context("starting the gossip thread")?;
         let beats = Beats { data: data_beat, gossip: gossip.beat_cell() };
-        let handle =
-            NodeHandle::new(settings.clone(), switchboard.clone(), completions, beats, store);
+        let handle = NodeHandle::new(
+            settings.clone(),
+            security,
+            switchboard.clone(),
+            completions,
+            beats,
+            store,
+        );
         Ok(Self { handle, switchboard, gossip, tasks, _folder: folder })
     }
 

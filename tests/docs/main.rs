@@ -13,9 +13,10 @@ use std::path::Path;
 use commands::Program;
 use markdown::{Page, assert_no_problems, files, pages};
 
-/// Endings that make a dotted word a file name or a protobuf package instead of a setting.
-const NOT_SETTINGS: [&str; 13] = [
-    "html", "json", "lock", "log", "md", "ndjson", "proto", "py", "rs", "sh", "toml", "v1", "yaml",
+/// Endings that make a dotted word a file name, a domain or a protobuf package instead of a setting.
+const NOT_SETTINGS: [&str; 18] = [
+    "coterie", "crt", "html", "json", "key", "keys", "lock", "log", "md", "ndjson", "proto", "py",
+    "rs", "sh", "token", "toml", "v1", "yaml",
 ];
 const METRIC_PREFIXES: [&str; 3] = ["coterie_", "process_", "rpc_server_"];
 
@@ -127,10 +128,11 @@ fn unknown_settings(page: &Page) -> Vec<String> {
         let variables = identifiers(code).filter_map(|word| word.strip_prefix("COTERIE__"));
         named.extend(variables.map(|name| name.to_lowercase().replace("__", ".")));
     }
-    // The other TOML files in the manual are chaos scenarios and the client's configuration.
+    // The other TOML files in the manual are chaos scenarios, the client's configuration and the
+    // access file.
     let blocks = page.blocks.iter().filter(|block| block.language == "toml");
     for block in blocks.filter(|_| !page.path.starts_with("chaos")) {
-        if !block.text.contains("[contexts.") {
+        if !block.text.contains("[contexts.") && !block.text.contains("[users.") {
             named.extend(toml_keys(&block.text));
         }
     }

@@ -32,6 +32,7 @@ mod offline;
 #[expect(dead_code, reason = "shared with the tests of processes, which use the rest")]
 mod process;
 mod recovery;
+mod security;
 mod session;
 mod transfer;
 #[path = "../processes/turn.rs"]

@@ -1,0 +1,591 @@
+//! The directory that `coterie security` creates and updates.
+//!
+//! ```text
+//!   ca.crt  gossip.keys  access.toml  NODE.crt  NODE.key     what nodes read
+//!   clients/USER.token  USER.crt  USER.key                   what clients read
+//!   private/ca.key  issued.txt                               what only these commands read
+//! ```
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use rustls::pki_types::UnixTime;
+use serde::Serialize;
+
+use super::access::{Access, AccessFile, User, hash_text};
+use super::authority::{Authority, CA_NAME_PREFIX, CertificateOptions, Request};
+use super::certificate::{Certificate, normal_serial};
+use super::error::{Error, Result, date};
+use super::files::{self, Batch, failed};
+use super::keyring::{Keyring, generate_key, key_in};
+use super::pem::certificates;
+use super::settings::{ACCESS_FILE, CA_FILE, KEYRING_FILE, SHARED_STEM};
+use super::token::Token;
+use crate::types::NodeName;
+
+/// In place of a node's name: one certificate for all nodes.
+pub(crate) const WILDCARD: &str = "*";
+
+const CLIENTS: &str = "clients";
+const CA_KEY: &str = "private/ca.key";
+const NEXT_CA_KEY: &str = "private/next-ca.key";
+/// The serial number and stem of every certificate, so that revocation covers earlier ones.
+const ISSUED: &str = "private/issued.txt";
+const KEYRING_HEADER: &str = "# The first key encrypts gossip. Every key decrypts it.\n";
+/// Marks the gossip key that a rotation has added but does not use yet.
+const NEXT_KEY: &str = "# next";
+const USER_NAME_MAX: usize = 64;
+
+/// A security directory. Each method either changes all of its files or fails before the first.
+#[derive(Clone, Debug)]
+pub(crate) struct Directory(PathBuf);
+
+/// A step of a rotation. Each must reach every node before the next begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Accept the new secret as well as the old one.
+    Add,
+    /// Switch to the new secret.
+    Use,
+    /// Stop accepting the old secret.
+    Remove,
+}
+
+/// What a directory contains, without secrets.
+#[derive(Debug, Serialize)]
+pub(crate) struct Inventory {
+    pub(crate) users: Vec<UserEntry>,
+    pub(crate) certificates: Vec<CertificateEntry>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct UserEntry {
+    pub(crate) name: String,
+    pub(crate) roles: Vec<String>,
+    pub(crate) tokens: usize,
+    pub(crate) common_names: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct CertificateEntry {
+    pub(crate) file: String,
+    pub(crate) common_name: String,
+    pub(crate) serial: String,
+    pub(crate) expires: String,
+    /// `valid`, `expired` or `revoked`.
+    pub(crate) state: &'static str,
+}
+
+impl Directory {
+    pub(crate) fn at(path: impl Into<PathBuf>) -> Self {
+        Self(path.into())
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    pub(crate) fn is_initialized(&self) -> bool {
+        self.0.join(ACCESS_FILE).exists()
+    }
+
+    pub(crate) fn ca_file(&self) -> PathBuf {
+        self.0.join(CA_FILE)
+    }
+
+    pub(crate) fn token_file(&self, user: &str) -> PathBuf {
+        self.0.join(format!("{}.token", client_stem(user)))
+    }
+
+    /// Where a rotation puts a user's new token until it is used.
+    pub(crate) fn next_token_file(&self, user: &str) -> PathBuf {
+        self.0.join(format!("{}.token.next", client_stem(user)))
+    }
+
+    /// The certificate and the key.
+    pub(crate) fn node_files(&self, node: &str) -> (PathBuf, PathBuf) {
+        self.pair(node_stem(node))
+    }
+
+    /// The certificate and the key.
+    pub(crate) fn client_files(&self, user: &str) -> (PathBuf, PathBuf) {
+        self.pair(&client_stem(user))
+    }
+
+    pub(crate) fn has_node(&self, node: &str) -> bool {
+        self.node_files(node).0.exists()
+    }
+
+    /// Creates a CA, a certificate for each node, a gossip key, and the user `admin` with a token.
+    pub(crate) fn init(&self, nodes: &[&str], options: &CertificateOptions) -> Result<()> {
+        let (authority, token, mut batch) =
+            (Authority::generate()?, Token::generate(), Batch::default());
+        batch.add(self.ca_file(), authority.certificate_pem()?);
+        batch.add(self.0.join(CA_KEY), authority.key_pem());
+        let nodes: BTreeSet<&str> = nodes.iter().copied().collect();
+        let requests = nodes.into_iter().map(|node| node_request(node, options));
+        self.issue(&authority, requests.collect::<Result<_>>()?, &mut batch)?;
+        batch.add(self.0.join(KEYRING_FILE), format!("{KEYRING_HEADER}{}\n", generate_key()));
+        batch.add(self.token_file("admin"), format!("{}\n", token.expose()));
+        let mut access = AccessFile::default();
+        enrol(&mut access, "admin", &["admin"])?.tokens.push(hash_text(&token.hash()));
+        self.put_access(&access, &mut batch)?;
+        files::create_directory(&self.0)?;
+        let _lock = self.lock()?;
+        if let Some(path) = batch.existing() {
+            return Err(Error::new(format!(
+                "{} already exists, and nothing was changed: choose another directory, or update \
+                 this one with the other `coterie security` commands",
+                path.display()
+            )));
+        }
+        batch.commit()
+    }
+
+    pub(crate) fn add_node(&self, node: &str, options: &CertificateOptions) -> Result<()> {
+        let (stem, request) = node_request(node, options)?;
+        let (_lock, access) = self.open()?;
+        self.check_vacant(&stem, &access, &format!("--node {node}"))?;
+        let mut batch = Batch::default();
+        self.issue(&self.authority(CA_KEY)?, vec![(stem, request)], &mut batch)?;
+        batch.commit()
+    }
+
+    /// Creates the user unless it exists.
+    pub(crate) fn add_token(&self, user: &str, roles: &[&str]) -> Result<Token> {
+        let (_lock, mut access) = self.open()?;
+        let (token, path) = (Token::generate(), self.token_file(user));
+        let entry = enrol(&mut access, user, roles)?;
+        // The file of a revoked user is useless, and may be replaced.
+        if path.exists() && !entry.tokens.is_empty() {
+            return Err(Error::new(format!(
+                "{} already exists: replace the token with `coterie security rotate-token {user} \
+                 add`",
+                path.display()
+            )));
+        }
+        entry.tokens.push(hash_text(&token.hash()));
+        let mut batch = Batch::default();
+        batch.add(path, format!("{}\n", token.expose()));
+        self.put_access(&access, &mut batch)?;
+        batch.commit().map(|()| token)
+    }
+
+    /// Creates the user unless it exists. The certificate's common name is the user's name.
+    pub(crate) fn add_client(&self, user: &str, roles: &[&str], valid_for: Duration) -> Result<()> {
+        let (_lock, mut access) = self.open()?;
+        let (common_name, stem) = (user.to_owned(), client_stem(user));
+        let names = &mut enrol(&mut access, user, roles)?.common_names;
+        if !names.contains(&common_name) {
+            names.push(common_name.clone());
+        }
+        self.check_vacant(&stem, &access, &format!("--client {user}"))?;
+        let request = Request { common_name, hosts: Vec::new(), valid_for };
+        let mut batch = Batch::default();
+        self.issue(&self.authority(CA_KEY)?, vec![(stem, request)], &mut batch)?;
+        self.put_access(&access, &mut batch)?;
+        batch.commit()
+    }
+
+    /// Replaces the keys and certificates of these nodes and clients or, if none is named, of every
+    /// node that is not revoked. Returns the certificate files.
+    pub(crate) fn renew(
+        &self,
+        nodes: &[&str],
+        clients: &[&str],
+        valid_for: Option<Duration>,
+    ) -> Result<Vec<PathBuf>> {
+        let (_lock, access) = self.open()?;
+        nodes.iter().try_for_each(|node| check_node_name(node))?;
+        clients.iter().try_for_each(|user| check_user_name(user))?;
+        let nodes = nodes.iter().map(|node| node_stem(node).to_owned());
+        let mut stems: BTreeSet<String> =
+            nodes.chain(clients.iter().map(|it| client_stem(it))).collect();
+        if stems.is_empty() {
+            stems.extend(self.in_use(&access)?.into_iter().filter(|stem| !stem.contains('/')));
+        }
+        let authority = self.authority(CA_KEY)?;
+        self.reissue(&authority, &stems, valid_for)?;
+        Ok(stems.iter().map(|stem| self.pair(stem).0).collect())
+    }
+
+    /// Removes the user, and revokes every certificate that was issued to it here.
+    pub(crate) fn revoke_user(&self, user: &str) -> Result<()> {
+        let (_lock, mut access) = self.open()?;
+        access.users.remove(user).ok_or_else(|| self.no_user(user))?;
+        self.revoke(access, self.serials(&client_stem(user))?)
+    }
+
+    /// Revokes every certificate that was issued to the node here.
+    pub(crate) fn revoke_node(&self, node: &str) -> Result<()> {
+        let (_lock, access) = self.open()?;
+        check_node_name(node)?;
+        let serials = self.serials(node_stem(node))?;
+        if serials.is_empty() {
+            let directory = self.0.display();
+            return Err(Error::new(format!("{directory} has no certificate for the node {node}")));
+        }
+        self.revoke(access, serials)
+    }
+
+    pub(crate) fn revoke_serial(&self, serial: &str) -> Result<()> {
+        let invalid = || Error::new("a serial number must be hexadecimal");
+        let serial = normal_serial(serial).ok_or_else(invalid)?;
+        let (_lock, access) = self.open()?;
+        self.revoke(access, vec![serial])
+    }
+
+    pub(crate) fn rotate_gossip_key(&self, step: Step) -> Result<()> {
+        let (_lock, path) = (self.lock()?, self.0.join(KEYRING_FILE));
+        let text = files::parse(&path, |bytes| {
+            Keyring::parse(bytes)?;
+            files::text(bytes).map(str::to_owned)
+        })?;
+        let (next, mut keys): (Vec<&str>, Vec<&str>) = text
+            .lines()
+            .filter(|line| key_in(line).is_some())
+            .partition(|line| line.trim_end().ends_with(NEXT_KEY));
+        step.check("rotate-gossip-key", !next.is_empty(), keys.len() > 1)?;
+        let new = format!("{} {NEXT_KEY}", generate_key());
+        match step {
+            Step::Add => keys.push(&new),
+            Step::Use => keys = next.into_iter().filter_map(key_in).chain(keys).collect(),
+            Step::Remove => keys.truncate(1),
+        }
+        let text = format!("{KEYRING_HEADER}{}\n", keys.join("\n"));
+        Keyring::parse(text.as_bytes())?;
+        let mut batch = Batch::default();
+        batch.add(path, text);
+        batch.commit()
+    }
+
+    /// CAs in the bundle that were not created here are left alone, and so are their certificates.
+    pub(crate) fn rotate_ca(&self, step: Step) -> Result<()> {
+        let (_lock, access) = self.open()?;
+        let (bundle, next) =
+            (files::parse(&self.ca_file(), certificates)?, self.0.join(NEXT_CA_KEY));
+        let name = self.authority(CA_KEY)?.name();
+        let is_old = |der: &[u8]| {
+            let found = Certificate::parse(der).ok().and_then(|ca| ca.common_name);
+            found.is_some_and(|found| found.starts_with(CA_NAME_PREFIX) && found != name)
+        };
+        step.check("rotate-ca", next.exists(), bundle.iter().any(|der| is_old(der)))?;
+        let mut batch = Batch::default();
+        match step {
+            Step::Add => {
+                let new = Authority::generate()?;
+                let old: String = bundle.iter().map(|der| certificate_pem(der)).collect();
+                batch.add(self.ca_file(), old + &new.certificate_pem()?);
+                batch.add(next, new.key_pem());
+            }
+            Step::Use => {
+                self.reissue(&self.authority(NEXT_CA_KEY)?, &self.in_use(&access)?, None)?;
+                fs::rename(&next, self.0.join(CA_KEY)).map_err(failed("rename", &next))?;
+            }
+            Step::Remove => {
+                let kept = bundle.iter().filter(|der| !is_old(der));
+                batch.add(self.ca_file(), kept.map(|der| certificate_pem(der)).collect());
+            }
+        }
+        batch.commit()
+    }
+
+    pub(crate) fn rotate_token(&self, user: &str, step: Step) -> Result<()> {
+        let (_lock, mut access) = self.open()?;
+        check_user_name(user)?;
+        let (current, next) = (self.token_file(user), self.next_token_file(user));
+        let hashes = &mut access.users.get_mut(user).ok_or_else(|| self.no_user(user))?.tokens;
+        let listed = |path: &Path| {
+            let hash = hash_text(&Token::from_file(path).ok()?.hash());
+            hashes.iter().any(|known| known.eq_ignore_ascii_case(&hash)).then_some(hash)
+        };
+        let (is_pending, in_use) = (listed(&next).is_some(), listed(&current));
+        step.check(&format!("rotate-token {user}"), is_pending, hashes.len() > 1)?;
+        let mut batch = Batch::default();
+        match step {
+            Step::Add => {
+                let token = Token::generate();
+                hashes.push(hash_text(&token.hash()));
+                batch.add(next, format!("{}\n", token.expose()));
+            }
+            Step::Use => return fs::rename(&next, &current).map_err(failed("rename", &next)),
+            Step::Remove => {
+                let unknown = || Error::new("the token to keep is missing").in_file(&current);
+                *hashes = vec![in_use.ok_or_else(unknown)?];
+            }
+        }
+        self.put_access(&access, &mut batch)?;
+        batch.commit()
+    }
+
+    pub(crate) fn inventory(&self) -> Result<Inventory> {
+        let (_lock, access) = self.open()?;
+        let revoked = Access::of(&access)?.revoked;
+        let mut found = Vec::new();
+        if self.ca_file().exists() {
+            for der in files::parse(&self.ca_file(), certificates)? {
+                found.push((CA_FILE.to_owned(), Certificate::parse(&der)?));
+            }
+        }
+        for stem in self.stems() {
+            found.push((format!("{stem}.crt"), self.certificate(&stem)?));
+        }
+        let certificates = found.into_iter().map(|(file, certificate)| CertificateEntry {
+            file,
+            state: match revoked.contains(&certificate.serial) {
+                true => "revoked",
+                false if certificate.not_after < UnixTime::now().as_secs() => "expired",
+                false => "valid",
+            },
+            common_name: certificate.common_name.unwrap_or_default(),
+            serial: certificate.serial,
+            expires: date(certificate.not_after),
+        });
+        let users = access.users.into_iter().map(|(name, User { roles, tokens, common_names })| {
+            UserEntry { name, roles, tokens: tokens.len(), common_names }
+        });
+        Ok(Inventory { users: users.collect(), certificates: certificates.collect() })
+    }
+
+    /// Keeps other commands out until the file is dropped.
+    fn lock(&self) -> Result<File> {
+        if !self.0.exists() {
+            return Err(Error::new(format!(
+                "{} does not exist: pass --dir, or create it with `coterie security init`",
+                self.0.display()
+            )));
+        }
+        let directory = File::open(&self.0).map_err(failed("open", &self.0))?;
+        directory.lock().map_err(failed("lock", &self.0))?;
+        Ok(directory)
+    }
+
+    /// Locks the directory and reads its access file.
+    fn open(&self) -> Result<(File, AccessFile)> {
+        let lock = self.lock()?;
+        let access = files::parse(&self.0.join(ACCESS_FILE), |bytes| {
+            let file = AccessFile::parse(bytes)?;
+            Access::of(&file).map(|_| file)
+        })?;
+        Ok((lock, access))
+    }
+
+    /// Refuses to write what a node would reject.
+    fn put_access(&self, access: &AccessFile, batch: &mut Batch) -> Result<()> {
+        let text = access.to_toml();
+        Access::parse(text.as_bytes())?;
+        batch.add(self.0.join(ACCESS_FILE), text);
+        Ok(())
+    }
+
+    fn authority(&self, key_file: &str) -> Result<Authority> {
+        let path = self.0.join(key_file);
+        if !path.exists() {
+            return Err(Error::new(format!(
+                "{} does not exist: run this where `coterie security init` created the CA, or use \
+                 the tool that manages your own CA",
+                path.display()
+            )));
+        }
+        let authority = files::parse(&path, Authority::from_pem)?;
+        let bundle = files::parse(&self.ca_file(), certificates)?;
+        let mut names = bundle.iter().filter_map(|der| Certificate::parse(der).ok()?.common_name);
+        if !names.any(|name| name == authority.name()) {
+            let why = format!("the CA of {} is not in this bundle", path.display());
+            return Err(Error::new(why).in_file(&self.ca_file()));
+        }
+        Ok(authority)
+    }
+
+    /// Each request comes with its stem: the path of its files without `.crt` or `.key`.
+    fn issue(
+        &self,
+        authority: &Authority,
+        requests: Vec<(String, Request)>,
+        batch: &mut Batch,
+    ) -> Result<()> {
+        let mut log = self.issued()?;
+        for (stem, request) in requests {
+            let (issued, (certificate, key)) = (authority.issue(&request)?, self.pair(&stem));
+            let _ = writeln!(log, "{} {stem}", issued.serial);
+            batch.add(key, issued.key);
+            batch.add(certificate, issued.certificate);
+        }
+        batch.add(self.0.join(ISSUED), log);
+        Ok(())
+    }
+
+    fn reissue(
+        &self,
+        authority: &Authority,
+        stems: &BTreeSet<String>,
+        valid_for: Option<Duration>,
+    ) -> Result<()> {
+        let mut requests = Vec::new();
+        for stem in stems {
+            requests.push((stem.clone(), Request::renewal(self.certificate(stem)?, valid_for)));
+        }
+        let mut batch = Batch::default();
+        self.issue(authority, requests, &mut batch)?;
+        batch.commit()
+    }
+
+    fn revoke(&self, mut access: AccessFile, serials: Vec<String>) -> Result<()> {
+        let mut revoked = Access::of(&access)?.revoked;
+        revoked.extend(serials);
+        access.revoked_serials = revoked.into_iter().collect();
+        let mut batch = Batch::default();
+        self.put_access(&access, &mut batch)?;
+        batch.commit()
+    }
+
+    /// Only a revoked certificate may be replaced without `renew`.
+    fn check_vacant(&self, stem: &str, access: &AccessFile, flag: &str) -> Result<()> {
+        let (revoked, (certificate, key)) = (Access::of(access)?.revoked, self.pair(stem));
+        let is_revoked = self.certificate(stem).is_ok_and(|old| revoked.contains(&old.serial));
+        match [certificate, key].iter().find(|path| path.exists()) {
+            Some(path) if !is_revoked => Err(Error::new(format!(
+                "{} already exists: replace it with `coterie security renew {flag}`",
+                path.display()
+            ))),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn issued(&self) -> Result<String> {
+        let path = self.0.join(ISSUED);
+        if !path.exists() {
+            return Ok(String::new());
+        }
+        files::parse(&path, |bytes| files::text(bytes).map(str::to_owned))
+    }
+
+    fn serials(&self, stem: &str) -> Result<Vec<String>> {
+        let log = self.issued()?;
+        let logged = log.lines().filter_map(|line| line.split_once(' '));
+        let logged = logged.filter(|entry| entry.1 == stem).filter_map(|it| normal_serial(it.0));
+        Ok(logged.chain(self.certificate(stem).ok().map(|current| current.serial)).collect())
+    }
+
+    /// The stems of the node and client certificates.
+    fn stems(&self) -> BTreeSet<String> {
+        let mut stems = BTreeSet::new();
+        for prefix in [String::new(), client_stem("")] {
+            for entry in fs::read_dir(self.0.join(&prefix)).into_iter().flatten().flatten() {
+                let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
+                stems.extend(
+                    name.strip_suffix(".crt").filter(|_| name != CA_FILE).map(str::to_owned),
+                );
+            }
+        }
+        stems
+    }
+
+    /// The stems of the certificates that were issued here and are not revoked.
+    fn in_use(&self, access: &AccessFile) -> Result<BTreeSet<String>> {
+        let (revoked, mut stems) = (Access::of(access)?.revoked, BTreeSet::new());
+        for stem in self.stems() {
+            let Certificate { issuer_name, serial, .. } = self.certificate(&stem)?;
+            let is_ours = issuer_name.is_some_and(|name| name.starts_with(CA_NAME_PREFIX));
+            if is_ours && !revoked.contains(&serial) {
+                stems.insert(stem);
+            }
+        }
+        Ok(stems)
+    }
+
+    fn certificate(&self, stem: &str) -> Result<Certificate> {
+        files::parse(&self.pair(stem).0, |pem| Ok(Certificate::parse(&certificates(pem)?[0])?))
+    }
+
+    fn pair(&self, stem: &str) -> (PathBuf, PathBuf) {
+        (self.0.join(format!("{stem}.crt")), self.0.join(format!("{stem}.key")))
+    }
+
+    fn no_user(&self, user: &str) -> Error {
+        Error::new(format!("there is no user {user:?}")).in_file(&self.0.join(ACCESS_FILE))
+    }
+}
+
+impl Step {
+    /// Refuses a step out of order. `is_pending`: a new secret was added and is not used yet.
+    fn check(self, command: &str, is_pending: bool, has_old: bool) -> Result<()> {
+        let (problem, next) = match self {
+            Self::Add | Self::Remove if is_pending => ("the new secret is not in use yet", "use"),
+            Self::Use if !is_pending => ("no new secret has been added", "add"),
+            Self::Remove if !has_old => ("there is no old secret to remove", "add"),
+            Self::Add | Self::Use | Self::Remove => return Ok(()),
+        };
+        Err(Error::new(format!("{problem}: run `coterie security {command} {next}` first")))
+    }
+}
+
+fn node_stem(node: &str) -> &str {
+    if node == WILDCARD { SHARED_STEM } else { node }
+}
+
+fn client_stem(user: &str) -> String {
+    format!("{CLIENTS}/{user}")
+}
+
+fn node_request(node: &str, options: &CertificateOptions) -> Result<(String, Request)> {
+    check_node_name(node)?;
+    Ok((node_stem(node).to_owned(), Request::node(node, options)?))
+}
+
+fn check_node_name(node: &str) -> Result<()> {
+    if node != WILDCARD && NodeName::new(node).is_err() {
+        return Err(Error::new(format!(
+            "{node:?} is not a node name: use 1 to 63 characters of a-z, 0-9, '-', '_' and '.'"
+        )));
+    }
+    if ["ca", SHARED_STEM].contains(&node) {
+        return Err(Error::new(format!("the name {node} is reserved for the file {node}.crt")));
+    }
+    Ok(())
+}
+
+/// The name becomes a file name and a common name.
+fn check_user_name(user: &str) -> Result<()> {
+    let is_plain = user.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.@".contains(&b));
+    if is_plain && (1..=USER_NAME_MAX).contains(&user.len()) && !user.starts_with('.') {
+        return Ok(());
+    }
+    Err(Error::new(format!(
+        "{user:?} is not a user name: use 1 to {USER_NAME_MAX} letters, digits, '-', '_', '.' and '@'"
+    )))
+}
+
+/// The user's entry. A new credential never changes the roles of the existing ones.
+fn enrol<'a>(access: &'a mut AccessFile, name: &str, roles: &[&str]) -> Result<&'a mut User> {
+    check_user_name(name)?;
+    let wanted: BTreeSet<&str> = roles.iter().copied().collect();
+    match access.users.get(name) {
+        None if roles.is_empty() => {
+            return Err(Error::new(format!("the new user {name} needs at least one --role")));
+        }
+        Some(user)
+            if !roles.is_empty() && wanted != user.roles.iter().map(String::as_str).collect() =>
+        {
+            return Err(Error::new(format!(
+                "the user {name} exists with the roles {:?}: omit --role, or change them in \
+                 {ACCESS_FILE}",
+                user.roles
+            )));
+        }
+        Some(_) | None => {}
+    }
+    let roles = roles.iter().map(|role| (*role).to_owned()).collect();
+    Ok(access.users.entry(name.to_owned()).or_insert(User { roles, ..User::default() }))
+}
+
+fn certificate_pem(der: &[u8]) -> String {
+    // 48 bytes make a line of 64 characters.
+    let lines: Vec<String> = der.chunks(48).map(|line| STANDARD.encode(line)).collect();
+    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+}

@@ -1,0 +1,96 @@
+//! Reads secret files, and writes them atomically for their owner only.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, fchown};
+use std::path::{Path, PathBuf};
+
+use tempfile::NamedTempFile;
+
+use super::error::{Error, Result};
+
+/// Far more than any CA bundle or access file. It keeps a wrong path from exhausting memory.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// Files to write together. All are written in full before the first replaces its predecessor.
+#[derive(Default)]
+pub(super) struct Batch(Vec<(PathBuf, String)>);
+
+pub(super) fn read(path: &Path) -> Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(failed("read", path))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(Error::new("the file is larger than 16 MiB").in_file(path));
+    }
+    Ok(bytes)
+}
+
+/// Reads and parses a file. An error names the file.
+pub(super) fn parse<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
+    parse(&read(path)?).map_err(|error| error.in_file(path))
+}
+
+/// The text of a file, without a byte order mark.
+pub(super) fn text(bytes: &[u8]) -> Result<&str> {
+    let text = str::from_utf8(bytes).map_err(|_| Error::new("the file is not UTF-8 text"))?;
+    Ok(text.trim_start_matches('\u{feff}'))
+}
+
+pub(super) fn create_directory(path: &Path) -> Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed("create", path))
+}
+
+pub(super) fn failed<'a>(verb: &'a str, path: &'a Path) -> impl Fn(io::Error) -> Error + 'a {
+    move |error| Error::new(format!("cannot {verb} {}: {error}", path.display()))
+}
+
+impl Batch {
+    pub(super) fn add(&mut self, path: PathBuf, text: String) {
+        self.0.push((path, text));
+    }
+
+    /// The first of the files that exists already.
+    pub(super) fn existing(&self) -> Option<&Path> {
+        self.0.iter().map(|(path, _)| path.as_path()).find(|path| path.symlink_metadata().is_ok())
+    }
+
+    /// Creates or replaces the files, in the order in which they were added.
+    pub(super) fn commit(self) -> Result<()> {
+        let mut staged = Vec::new();
+        for (path, text) in self.0 {
+            // A symbolic link keeps pointing at the file.
+            let path = path.canonicalize().unwrap_or(path);
+            create_directory(parent(&path))?;
+            let file = stage(&path, &text).map_err(failed("write", &path))?;
+            staged.push((file.into_temp_path(), path));
+        }
+        let mut directories = Vec::new();
+        for (file, path) in staged {
+            file.persist(&path).map_err(|error| failed("write", &path)(error.error))?;
+            directories.push(parent(&path).to_owned());
+        }
+        directories.dedup();
+        directories.iter().try_for_each(|path| {
+            File::open(path)
+                .and_then(|directory| directory.sync_all())
+                .map_err(failed("sync", path))
+        })
+    }
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// A temporary file has mode 0600 from the start.
+fn stage(path: &Path, text: &str) -> io::Result<NamedTempFile> {
+    let mut file = NamedTempFile::new_in(parent(path))?;
+    // The node must still be able to read what root has updated. Only root may give files away.
+    let owner = fs::metadata(path).or_else(|_| fs::metadata(parent(path)))?;
+    let _ = fchown(file.as_file(), Some(owner.uid()), Some(owner.gid()));
+    file.write_all(text.as_bytes())?;
+    file.as_file().sync_all()?;
+    Ok(file)
+}

@@ -1,0 +1,134 @@
+//! Everything that was loaded from the security files, at one moment.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rustls::client::Resumption;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{ClientConfig, ServerConfig};
+
+use super::access::Access;
+use super::certificate::first_expiry;
+use super::error::Result;
+use super::keyring::Keyring;
+use super::pem::{Identity, PROVIDER, Roots, client_builder};
+use super::verify::{KeyPossession, Trust};
+
+/// With `h2`, a gRPC client gets far enough to be told that it has the wrong port.
+const ADMIN_PROTOCOLS: &[&[u8]] = &[b"http/1.1", b"http/1.0", b"h2"];
+
+/// A TCP port of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Port {
+    Client,
+    Admin,
+    Peer,
+}
+
+/// The parsed files.
+#[derive(Clone, Debug)]
+pub(super) struct Material {
+    pub(super) roots: Roots,
+    pub(super) identity: Identity,
+    pub(super) keyring: Arc<Keyring>,
+    pub(super) access: Arc<Access>,
+}
+
+/// The TLS configurations, keyring and access rules that are in effect.
+#[derive(Debug)]
+pub(crate) struct Snapshot {
+    /// Counts reloads.
+    pub(super) generation: u64,
+    pub(super) material: Material,
+    pub(super) trust: Arc<Trust>,
+    /// When this node's chain expires, and the first CA of the bundle, in Unix seconds.
+    pub(super) expiry: u64,
+    pub(super) ca_expiry: u64,
+    client: Arc<ServerConfig>,
+    admin: Arc<ServerConfig>,
+    peer: Arc<ServerConfig>,
+    peer_client: Arc<ClientConfig>,
+}
+
+impl Snapshot {
+    pub(super) fn new(generation: u64, material: Material, domain: &str) -> Self {
+        let Material { roots, identity, access, .. } = &material;
+        let trust = Arc::new(Trust::new(roots.clone(), domain, access.revoked.clone()));
+        let mut peer_client = client_builder()
+            .dangerous()
+            .with_custom_certificate_verifier(trust.clone())
+            .with_client_cert_resolver(identity.resolver());
+        peer_client.resumption = Resumption::disabled();
+        let now = UnixTime::now();
+        Self {
+            generation,
+            expiry: first_expiry(identity.chain(), now).unwrap_or(0).min(identity.leaf.not_after),
+            ca_expiry: first_expiry(&roots.certificates, now).unwrap_or(0),
+            client: server(identity, Arc::new(KeyPossession), &[b"h2"]),
+            admin: server(identity, Arc::new(KeyPossession), ADMIN_PROTOCOLS),
+            peer: server(identity, trust.clone(), &[]),
+            peer_client: Arc::new(peer_client),
+            trust,
+            material,
+        }
+    }
+
+    /// Only [`Port::Peer`] validates certificates during the handshake. On the other ports,
+    /// `Security::authenticate` does.
+    pub(crate) fn server(&self, port: Port) -> Arc<ServerConfig> {
+        match port {
+            Port::Client => self.client.clone(),
+            Port::Admin => self.admin.clone(),
+            Port::Peer => self.peer.clone(),
+        }
+    }
+
+    /// Accepts any node of the cluster, whatever the server name.
+    pub(crate) fn peer_client(&self) -> Arc<ClientConfig> {
+        self.peer_client.clone()
+    }
+
+    /// Checks that `chain` is now a valid, unrevoked certificate of `node`.
+    pub(crate) fn check_peer(&self, chain: &[CertificateDer<'_>], node: &str) -> Result<()> {
+        self.trust.peer(chain, node)
+    }
+
+    pub(crate) fn keyring(&self) -> &Keyring {
+        &self.material.keyring
+    }
+
+    /// This node's own certificate chain.
+    pub(crate) fn certificate(&self) -> &[CertificateDer<'static>] {
+        self.material.identity.chain()
+    }
+
+    /// When this node's certificate expires.
+    pub(crate) fn expires(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_secs(self.expiry)
+    }
+}
+
+/// The server name for [`Snapshot::peer_client`]. An IP address is not sent in the handshake.
+pub(crate) fn any_peer() -> ServerName<'static> {
+    IpAddr::from(Ipv4Addr::UNSPECIFIED).into()
+}
+
+fn server(
+    identity: &Identity,
+    verifier: Arc<dyn ClientCertVerifier>,
+    alpn: &[&[u8]],
+) -> Arc<ServerConfig> {
+    let mut config = ServerConfig::builder_with_provider(PROVIDER.clone())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports TLS 1.2 and 1.3")
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(identity.resolver());
+    config.alpn_protocols = alpn.iter().map(|protocol| protocol.to_vec()).collect();
+    // A resumed session would skip the certificates. Connections are long-lived anyway.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Arc::new(config)
+}

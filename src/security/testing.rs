@@ -1,0 +1,28 @@
+//! A temporary security directory for tests.
+
+use tempfile::TempDir;
+
+use super::authority::CertificateOptions;
+use super::directory::Directory;
+use super::handle::Security;
+use super::settings::{Mode, SecuritySettings};
+use crate::types::NodeName;
+
+pub(crate) struct Fixture {
+    pub(crate) directory: Directory,
+    _temporary: TempDir,
+}
+
+impl Fixture {
+    pub(crate) fn new(nodes: &[&str]) -> Self {
+        let temporary = TempDir::new().unwrap();
+        let directory = Directory::at(temporary.path());
+        directory.init(nodes, &CertificateOptions::default()).unwrap();
+        Self { directory, _temporary: temporary }
+    }
+
+    pub(crate) fn load(&self, node: &str, mode: Mode) -> Security {
+        let settings = SecuritySettings::in_dir(mode, self.directory.path());
+        Security::load(&settings, &NodeName::new(node).unwrap()).unwrap().unwrap()
+    }
+}
