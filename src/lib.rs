@@ -69,6 +69,8 @@ pub mod proto {
         pub(crate) const ANY_CLUSTER: &str = "any";
         /// Response metadata: the fingerprint of the node's cluster.
         pub(crate) const FINGERPRINT: &str = "coterie-cluster";
+        /// Request metadata: the caller of `Status` needs only the nodes and their addresses.
+        pub(crate) const DISCOVERY: &str = "coterie-discovery";
         /// The error reason for a call that expected another node.
         pub(crate) const WRONG_NODE: &str = "WRONG_NODE";
         /// The error reason for a call that expected another cluster.

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use tonic::{Request, Response, Status};
 
+use super::access::Grant;
 use super::backend::{Backend, HintsHeld, MemberStatus, NodeStatus};
 use super::request::{Fields, timeout};
-use super::{changes, error, inspection, orders};
+use super::{changes, discovery, error, inspection, orders};
 use crate::proto;
 use crate::proto::admin_server::Admin;
 use crate::protocol::control::{ChangeReport, GaveWay, Order, Waits};
@@ -35,9 +36,11 @@ impl<B: Backend> AdminService<B> {
 impl<B: Backend> Admin for AdminService<B> {
     async fn status(
         &self,
-        _: Request<proto::StatusRequest>,
+        request: Request<proto::StatusRequest>,
     ) -> Result<Response<proto::StatusResponse>, Status> {
-        Ok(Response::new(status(self.0.status())))
+        let full = status(self.0.status());
+        let may_monitor = Grant::of(&request).may_monitor();
+        Ok(Response::new(if may_monitor { full } else { discovery::status(full) }))
     }
 
     async fn members(
@@ -73,6 +76,7 @@ impl<B: Backend> Admin for AdminService<B> {
         &self,
         request: Request<proto::PlanRequest>,
     ) -> Result<Response<proto::PlanResponse>, Status> {
+        Grant::of(&request).describe(request.get_ref());
         let view = self.view()?;
         let told = changes::plan(request.into_inner(), &view, &self.0.status())?;
         Ok(Response::new(told))
@@ -82,6 +86,7 @@ impl<B: Backend> Admin for AdminService<B> {
         &self,
         request: Request<proto::ApplyRequest>,
     ) -> Result<Response<proto::OrderResponse>, Status> {
+        Grant::of(&request).describe(request.get_ref());
         let view = self.view()?;
         let within = timeout(request.metadata(), orders::ANSWER_WITHIN);
         let order = changes::apply(request.into_inner(), &view, &self.0.status())?;
@@ -92,6 +97,7 @@ impl<B: Backend> Admin for AdminService<B> {
         &self,
         request: Request<proto::DecommissionRequest>,
     ) -> Result<Response<proto::OrderResponse>, Status> {
+        Grant::of(&request).describe(request.get_ref());
         let within = timeout(request.metadata(), orders::ANSWER_WITHIN);
         let order = Order::Decommission(orders::name(&request.into_inner().name)?);
         orders::give(&self.0, order, within).await.map(Response::new)
@@ -101,6 +107,7 @@ impl<B: Backend> Admin for AdminService<B> {
         &self,
         request: Request<proto::RemoveRequest>,
     ) -> Result<Response<proto::OrderResponse>, Status> {
+        Grant::of(&request).describe(request.get_ref());
         let within = timeout(request.metadata(), orders::ANSWER_WITHIN);
         let proto::RemoveRequest { name, force, accept_loss } = request.into_inner();
         let order = Order::Remove { name: orders::name(&name)?, force, accept_loss };
@@ -111,6 +118,7 @@ impl<B: Backend> Admin for AdminService<B> {
         &self,
         request: Request<proto::LocateRequest>,
     ) -> Result<Response<proto::LocateResponse>, Status> {
+        Grant::of(&request).locate(&request.get_ref().key)?;
         let key = key(request.into_inner().key)?;
         let view = self.view()?;
         Ok(Response::new(locate(&view, &key, &self.0.status())))
@@ -120,6 +128,7 @@ impl<B: Backend> Admin for AdminService<B> {
         &self,
         request: Request<proto::InspectRequest>,
     ) -> Result<Response<proto::InspectResponse>, Status> {
+        Grant::of(&request).read(&request.get_ref().key)?;
         let key = key(request.into_inner().key)?;
         let view = self.view()?;
         let found = self.0.inspect(view.clone(), key).await.map_err(error::unread)?;

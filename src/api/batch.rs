@@ -18,6 +18,7 @@ use prost::Message as _;
 use tonic::Status;
 use tonic_types::StatusExt;
 
+use super::access::Grant;
 use super::convert::{self, Answering};
 use super::error;
 use super::request::Fields;
@@ -118,12 +119,22 @@ pub(super) fn check_count(fields: &mut Fields, field: &str, count: usize) -> Opt
 }
 
 impl Batch {
-    pub(super) fn of_gets(keys: Vec<Bytes>, common: Common) -> Self {
-        Self::of(keys.into_iter().map(|key| convert::get(key, common.consistency, common.strict)))
+    pub(super) fn of_gets(keys: Vec<Bytes>, common: Common, grant: &Grant) -> Self {
+        Self::of(keys.into_iter().map(|key| {
+            grant.read(&key)?;
+            convert::get(key, common.consistency, common.strict)
+        }))
     }
 
-    pub(super) fn of_sets(entries: Vec<proto::BatchSetEntry>, common: Common) -> Self {
-        Self::of(entries.into_iter().map(|entry| put(entry, common)))
+    pub(super) fn of_sets(
+        entries: Vec<proto::BatchSetEntry>,
+        common: Common,
+        grant: &Grant,
+    ) -> Self {
+        Self::of(entries.into_iter().map(|entry| {
+            grant.write(&entry.key)?;
+            put(entry, common)
+        }))
     }
 
     fn of(parsed: impl Iterator<Item = Result<Op, Status>>) -> Self {

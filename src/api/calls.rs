@@ -13,7 +13,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::http;
 use prost::Message as _;
@@ -23,6 +23,7 @@ use tonic::body::Body;
 
 use crate::metrics::{Histogram, Kind, LATENCIES, Limit, Page};
 use crate::proto;
+use crate::security::audit;
 
 /// The name of a status of gRPC.
 pub(super) fn status_name(code: Code) -> &'static str {
@@ -101,6 +102,11 @@ impl Calls {
         Timed { calls: self.clone(), method, began: Instant::now(), answer, ended: false }
     }
 
+    /// Counts a call that was refused before it reached a service.
+    pub(super) fn count_refused(&self, path: &str, code: Code) {
+        self.methods[self.method(path)].durations[code as usize].record_time(Duration::ZERO);
+    }
+
     /// Writes what was counted. Statuses that never occurred are left out, save OK.
     pub fn write(&self, page: &mut Page) {
         let help = "Duration of client calls in seconds, by method and status. For streaming calls, the \
@@ -120,6 +126,7 @@ impl Calls {
             }
         }
         Limit::write_all(page);
+        audit::write_metrics(page);
     }
 }
 

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use tonic::{Request, Response, Status};
 
+use super::access::{Grant, Rule};
 use super::admin::{self, AdminService};
 use super::backend::Backend;
+use super::discovery;
 use super::upgrade::UpgradeService;
 use crate::health;
 use crate::proto::admin_server::Admin;
@@ -64,7 +66,15 @@ impl<B: Backend> Cluster for ClusterService<B> {
         &self,
         request: Request<CollectRequest>,
     ) -> Result<Response<ClusterView>, Status> {
-        self.view(request.into_inner(), None).await.map(Response::new)
+        let (grant, request) = (Grant::of(&request), request.into_inner());
+        if !request.key.is_empty() {
+            grant.read(&request.key)?;
+        }
+        if request.key.is_empty() || request.ring || request.hints {
+            grant.require(Rule::Monitor)?;
+        }
+        let view = self.view(request, None).await?;
+        Ok(Response::new(if grant.may_monitor() { view } else { discovery::view(view) }))
     }
 }
 

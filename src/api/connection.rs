@@ -16,12 +16,18 @@ use tokio::time::{Instant, Sleep, sleep};
 use tokio_stream::Stream;
 use tonic::transport::server::Connected;
 
+use super::remote::Remote;
+use super::strangers::Strangers;
+use super::transport::Transport;
 use super::usage::Usage;
 use crate::metrics::Limit;
 use crate::metrics::quiet::Quiet;
+use crate::security::{Port, Security};
 
 /// The pause after a failed accept: it fails while file descriptors are used up.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
+/// How often a new connection looks for room while others are being evicted.
+const PAUSE_FOR_ROOM: Duration = Duration::from_millis(1);
 
 /// The preface that a client of HTTP/2 begins with: nothing looks after a connection before it is whole.
 const FIRST_WORD_BYTES: usize = 24;
@@ -42,6 +48,11 @@ pub(crate) struct Incoming {
     patience: Patience,
     pause: Option<Pin<Box<Sleep>>>,
     quiet: Quiet,
+    security: Option<(Security, Port)>,
+    /// Only on a secured client port. The admin port evicts connections itself.
+    strangers: Option<Strangers>,
+    /// A connection that was accepted and waits for room.
+    waiting: Option<(TcpStream, SocketAddr)>,
 }
 
 /// How long a connection may say nothing before it is closed.
@@ -55,7 +66,7 @@ pub(crate) enum Patience {
 
 /// A connection that counts.
 pub(crate) struct Connection {
-    stream: TcpStream,
+    transport: Transport,
     patience: Patience,
     /// What has been said, in bytes, as far as it matters.
     said: usize,
@@ -68,7 +79,38 @@ pub(crate) struct Connection {
 impl Incoming {
     pub(crate) fn new(listener: TcpListener, connections_max: usize, patience: Patience) -> Self {
         let room = Arc::new(Semaphore::new(connections_max));
-        Self { listener, room, connections_max, patience, pause: None, quiet: Quiet::new() }
+        Self {
+            listener,
+            room,
+            connections_max,
+            patience,
+            pause: None,
+            quiet: Quiet::new(),
+            security: None,
+            strangers: None,
+            waiting: None,
+        }
+    }
+
+    /// Accepts TLS, if `security` is given.
+    pub(crate) fn secured(mut self, security: Option<Security>, port: Port) -> Self {
+        if security.is_some() && matches!(port, Port::Client) {
+            self.strangers = Some(Strangers::new(self.connections_max));
+        }
+        self.security = security.map(|security| (security, port));
+        self
+    }
+
+    fn transport(&mut self, stream: TcpStream, from: SocketAddr) -> Transport {
+        // Without it, small answers wait for the acknowledgement of earlier ones; where it cannot
+        // be set, they do.
+        let _ = stream.set_nodelay(true);
+        let Some((security, port)) = self.security.clone() else { return Transport::plain(stream) };
+        let remote = Remote::new(from);
+        if let Some(strangers) = &mut self.strangers {
+            strangers.add(&remote);
+        }
+        Transport::secured(stream, security, port, remote)
     }
 
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<(Connection, SocketAddr)> {
@@ -77,10 +119,21 @@ impl Incoming {
                 ready!(pause.as_mut().poll(cx));
                 self.pause = None;
             }
-            match ready!(self.listener.poll_accept(cx)) {
+            let accepted = match self.waiting.take() {
+                Some(waiting) => Ok(waiting),
+                None => ready!(self.listener.poll_accept(cx)),
+            };
+            match accepted {
                 Ok((stream, from)) => {
+                    let is_full = self.room.available_permits() == 0;
+                    if self.strangers.as_mut().is_some_and(|it| it.make_room(is_full)) {
+                        self.waiting = Some((stream, from));
+                        self.pause = Some(Box::pin(sleep(PAUSE_FOR_ROOM)));
+                        continue;
+                    }
                     if let Ok(room) = self.room.clone().try_acquire_owned() {
-                        let connection = Connection::new(stream, self.patience, room);
+                        let transport = self.transport(stream, from);
+                        let connection = Connection::new(transport, self.patience, room);
                         return Poll::Ready((connection, from));
                     }
                     Limit::ClientConnections.reached(self.connections_max);
@@ -121,13 +174,16 @@ impl axum::serve::Listener for Incoming {
 }
 
 impl Connection {
-    fn new(stream: TcpStream, patience: Patience, room: OwnedSemaphorePermit) -> Self {
-        // Without it, small answers wait for the acknowledgement of earlier ones; where it cannot
-        // be set, they do.
-        let _ = stream.set_nodelay(true);
+    fn new(transport: Transport, patience: Patience, room: OwnedSemaphorePermit) -> Self {
         let (Patience::FirstWord(within) | Patience::EveryWord(within)) = patience;
         let silence = Some(Box::pin(sleep(within)));
-        Self { stream, patience, said: 0, silence, usage: Usage::new(), _room: room }
+        let usage = Usage::new(transport.remote());
+        Self { transport, patience, said: 0, silence, usage, _room: room }
+    }
+
+    /// `None` unless the port is secured.
+    pub(crate) fn remote(&self) -> Option<Arc<Remote>> {
+        self.transport.remote()
     }
 }
 
@@ -155,7 +211,7 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buf.filled().len();
-        let read = Pin::new(&mut this.stream).poll_read(cx, buf);
+        let read = this.transport.poll(cx, |stream, cx| stream.poll_read(cx, buf));
         charge_budget(cx, buf.filled().len() - before);
         let Some(silence) = &mut this.silence else { return read };
         match (&read, this.patience) {
@@ -183,15 +239,21 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        outside_budget(cx, |cx| Pin::new(&mut self.stream).poll_write(cx, buf))
+        outside_budget(cx, |cx| self.transport.poll(cx, |stream, cx| stream.poll_write(cx, buf)))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        if !self.transport.is_open() {
+            return Poll::Ready(Ok(()));
+        }
+        outside_budget(cx, |cx| self.transport.poll(cx, AsyncWrite::poll_flush))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        if !self.transport.is_open() {
+            return Poll::Ready(Ok(()));
+        }
+        self.transport.poll(cx, AsyncWrite::poll_shutdown)
     }
 
     fn poll_write_vectored(
@@ -199,11 +261,13 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        outside_budget(cx, |cx| Pin::new(&mut self.stream).poll_write_vectored(cx, bufs))
+        outside_budget(cx, |cx| {
+            self.transport.poll(cx, |stream, cx| stream.poll_write_vectored(cx, bufs))
+        })
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
+        true
     }
 }
 

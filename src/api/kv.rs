@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::StreamExt as _;
+use tonic::codegen::BoxStream;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response, Status};
 
+use super::access::Grant;
 use super::backend::{Backend, Reply};
 use super::batch::{self, Batch};
 use super::convert::{Answering, PutParts, get, put, shown, written};
@@ -45,6 +47,7 @@ pub(super) struct KvService<B> {
 /// A call that has begun. Every answer ends it, a refusal like any other.
 struct Call {
     metadata: MetadataMap,
+    grant: Grant,
     /// How long it may take.
     timeout: Duration,
     traced: Traced,
@@ -81,10 +84,11 @@ impl<B: Backend> KvService<B> {
 
     /// Begins a call: before anything can refuse it.
     fn begin<M>(&self, method: &'static str, request: Request<M>) -> (Call, M) {
+        let grant = Grant::of(&request);
         let (metadata, _, message) = request.into_parts();
         let timeout = request::timeout(&metadata, self.settings.request_timeout);
         let traced = self.sampling.begin(method, request::caller(&metadata));
-        (Call { metadata, timeout, traced, unchecked: None }, message)
+        (Call { metadata, grant, timeout, traced, unchecked: None }, message)
     }
 
     async fn read(
@@ -92,6 +96,7 @@ impl<B: Backend> KvService<B> {
         call: &Call,
         message: proto::GetRequest,
     ) -> Result<proto::GetResponse, Status> {
+        call.grant.read(&message.key)?;
         let _place = Gate::enter(&self.requests, 1)?;
         let op = get(message.key, message.consistency, message.strict)?;
         let (cluster, _) = self.cluster()?;
@@ -106,6 +111,7 @@ impl<B: Backend> KvService<B> {
         parts: PutParts,
         how: (i32, bool),
     ) -> Result<(Bytes, Option<proto::Receipt>), Status> {
+        call.grant.write(&parts.key)?;
         let _place = Gate::enter(&self.requests, parts.places())?;
         let mut cluster = ClusterId(0);
         let op = put(Fields::default(), parts, how, self.settings.value_bytes_max, || {
@@ -133,7 +139,7 @@ impl<B: Backend> KvService<B> {
         };
         let _place = Gate::enter(&self.requests, message.keys.len())?;
         let common = self.common(message.consistency, message.strict)?;
-        let mut batch = Batch::of_gets(message.keys, common);
+        let mut batch = Batch::of_gets(message.keys, common, &call.grant);
         let outcomes = self.read_what_fits(call, std::mem::take(&mut batch.ops)).await;
         let results = batch.got(outcomes, common.cluster, message.all_siblings);
         Ok(proto::BatchGetResponse { results })
@@ -154,7 +160,7 @@ impl<B: Backend> KvService<B> {
         let each = message.entries.iter().map(|entry| places(batch::bytes_of(entry)));
         let _place = Gate::enter(&self.requests, each.sum())?;
         let common = self.common(message.consistency, message.strict)?;
-        let mut batch = Batch::of_sets(message.entries, common);
+        let mut batch = Batch::of_sets(message.entries, common, &call.grant);
         unless_given_up().await;
         let ops = std::mem::take(&mut batch.ops);
         let replies = self.backend.write_many(ops, call.timeout, call.traced.context()).await;
@@ -190,6 +196,7 @@ impl<B: Backend> KvService<B> {
         call: &Call,
         message: proto::ScanRequest,
     ) -> Result<(scan::Walk, Place<Arc<Gate>>), Status> {
+        call.grant.scan(&message.prefix)?;
         let place = Gate::enter(self.scans.clone(), 1)?;
         let (cluster, partitions) = self.cluster()?;
         let settings = &self.settings;
@@ -258,19 +265,25 @@ impl<B: Backend> Kv for KvService<B> {
         call.end(answer)
     }
 
-    type ScanStream = ReceiverStream<Result<proto::ScanResponse, Status>>;
+    type ScanStream = BoxStream<proto::ScanResponse>;
 
     async fn scan(
         &self,
         request: Request<proto::ScanRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
         let (call, message) = self.begin("coterie.v1.Kv/Scan", request);
+        let prefix = message.prefix.clone();
         match self.walk(&call, message) {
             // It ends with its last answer.
             Ok((walk, place)) => {
                 let is_partial = walk.is_partial();
-                let mut response =
-                    Response::new(walk.start(self.backend.clone(), place, call.traced));
+                let (grant, backend) = (call.grant, self.backend.clone());
+                // Checked as a page leaves, because it may have been read long before.
+                let pages = walk.start(backend, place, call.traced).map(move |page| {
+                    grant.renew()?.scan(&prefix)?;
+                    page
+                });
+                let mut response = Response::<Self::ScanStream>::new(Box::pin(pages));
                 if is_partial {
                     response
                         .metadata_mut()

@@ -1,10 +1,10 @@
 //! The gRPC services: requests parsed into what cannot be wrong, outcomes told without loss.
 //!
 //! ```text
-//!  connection ──▶ Dispatch ──▶ Kv     parse ─▶ Backend::run / scan ─▶ answer or error
-//!  (bounded)      (timed)
-//!                    │
-//!                    └───────▶ Admin · Cluster · Upgrade · health · reflection
+//!  connection ──▶ Guard ──▶ Dispatch ──▶ Kv     parse ─▶ Backend::run / scan ─▶ answer or error
+//!  (bounded, TLS) (roles)   (timed)
+//!                              │
+//!                              └───────▶ Admin · Cluster · Upgrade · health · reflection
 //! ```
 //!
 //! - Whatever a client sends is answered by a status that names what is wrong; nothing panics.
@@ -13,6 +13,7 @@
 //! - Connections, requests and walks under way are bounded, and so is the time that stopping takes.
 //! - A request builds no tracing span unless it is sampled.
 
+pub(crate) mod access;
 mod admin;
 mod arriving;
 pub mod backend;
@@ -25,19 +26,24 @@ pub mod codec;
 mod compat_tests;
 pub(crate) mod connection;
 mod convert;
+mod discovery;
 mod error;
 mod gate;
+mod guard;
 mod gzip;
 mod health;
 mod identity;
 mod inspection;
 mod kv;
 mod orders;
+pub(crate) mod remote;
 mod request;
 mod scan;
 mod settings;
+mod strangers;
 mod token;
 mod trace;
+mod transport;
 mod upgrade;
 mod usage;
 
@@ -62,6 +68,7 @@ use self::backend::Backend;
 use self::calls::{Calls, Timed};
 use self::cluster::ClusterService;
 use self::connection::{Incoming, Patience};
+use self::guard::Guard;
 use self::gzip::Decompressed;
 use self::health::HealthService;
 use self::identity::IdentityCheck;
@@ -75,6 +82,7 @@ use crate::proto::admin_server::AdminServer;
 use crate::proto::cluster_server::ClusterServer;
 use crate::proto::kv_server::KvServer;
 use crate::proto::upgrade_server::UpgradeServer;
+use crate::security::Port;
 
 /// Calls that a client may cancel before the server has started them. Beyond this, h2 closes the
 /// connection. A connection reads about 128 KiB before it starts its calls, and that cannot hold so
@@ -95,6 +103,8 @@ const FIRST_WORD_WITHIN: Duration = Duration::from_secs(10);
 const ORDER_BYTES_MAX: usize = 1 << 20;
 /// A reflection request names one symbol or file.
 const REFLECTION_BYTES_MAX: usize = 16 << 10;
+/// A health request names one service.
+const HEALTH_BYTES_MAX: usize = 1 << 10;
 
 /// Serves until `shutdown` completes; then no new calls are taken, and those under way may end
 /// within [`Settings::grace`].
@@ -108,10 +118,13 @@ pub async fn serve<B: Backend>(
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), tonic::transport::Error> {
     let patience = Patience::FirstWord(FIRST_WORD_WITHIN);
-    let incoming = Incoming::new(listener, settings.connections_max, patience);
+    let (security, calls) = (backend.security(), backend.calls());
+    let incoming = Incoming::new(listener, settings.connections_max, patience)
+        .secured(security.clone(), Port::Client);
     let grace = settings.grace;
     let service =
         IdentityCheck { backend: backend.clone(), inner: Dispatch::new(backend, settings) };
+    let service = Guard { security, calls, inner: service };
     let stopping = tokio::sync::Notify::new();
     let signal = async {
         shutdown.await;
@@ -155,12 +168,15 @@ struct Dispatch<B: Backend> {
     rest: Routes,
     calls: Arc<Calls>,
     room: Arc<Room>,
+    /// On a secured node, how long a health request may take to arrive.
+    probe_within: Option<Duration>,
 }
 
 impl<B: Backend> Dispatch<B> {
     fn new(backend: B, settings: Settings) -> Self {
         let (kv_bytes_max, calls) = (settings.request_bytes_max(), backend.calls());
         let room = Arc::new(Room::new(kv::bytes_max(&settings), settings.request_timeout));
+        let probe_within = backend.security().map(|_| settings.request_timeout);
         let admin = AdminServer::new(AdminService(backend.clone()));
         let rest = Routes::new(admin.max_decoding_message_size(ORDER_BYTES_MAX))
             .add_service(UpgradeServer::new(UpgradeService(backend.clone())))
@@ -169,7 +185,17 @@ impl<B: Backend> Dispatch<B> {
         let rest = with_reflection(rest);
         let kv = KvServer::new(KvService::new(backend, settings));
         let kv = kv.max_decoding_message_size(kv_bytes_max);
-        Self { kv, kv_bytes_max, rest: rest.prepare(), calls, room }
+        Self { kv, kv_bytes_max, rest: rest.prepare(), calls, room, probe_within }
+    }
+
+    /// Probes need no credentials, so they must not use up the room of authenticated calls.
+    fn room_for(&self, path: &str) -> Arc<Room> {
+        match self.probe_within {
+            Some(within) if path.starts_with("/grpc.health.") => {
+                Arc::new(Room::new(HEALTH_BYTES_MAX, within))
+            }
+            Some(_) | None => self.room.clone(),
+        }
     }
 }
 
@@ -249,6 +275,7 @@ impl<B: Backend> Service<http::Request<Body>> for Dispatch<B> {
         let (method, is_kv) = (self.calls.method(path), path.starts_with("/coterie.v1.Kv/"));
         // Who asks for descriptions may take all the time between two questions.
         let is_slow = path.starts_with("/grpc.reflection.");
+        let room = self.room_for(path);
         let usage = request.extensions().get::<Arc<Usage>>().cloned();
         let bytes_max = is_kv.then_some(self.kv_bytes_max);
         let is_gzip = gzip::take_header(request.headers_mut());
@@ -256,9 +283,9 @@ impl<B: Backend> Service<http::Request<Body>> for Dispatch<B> {
         let request = request.map(|body| match (is_slow, is_gzip) {
             (true, false) => body,
             (true, true) => Body::new(Decompressed::new(body, REFLECTION_BYTES_MAX, None)),
-            (false, false) => Body::new(Arriving::new(body, self.room.clone())),
+            (false, false) => Body::new(Arriving::new(body, room)),
             (false, true) => {
-                let body = Arriving::new(body, self.room.clone());
+                let body = Arriving::new(body, room);
                 decompressed = Some(body.reservation());
                 let limit = bytes_max.unwrap_or(ORDER_BYTES_MAX);
                 Body::new(Decompressed::new(Body::new(body), limit, decompressed.clone()))

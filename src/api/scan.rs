@@ -35,7 +35,7 @@ use crate::protocol::op::{Action, Failure, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
 use crate::protocol::step::MergedPage;
-use crate::types::{ClusterId, Key, Partition, Wall};
+use crate::types::{ClusterId, KEY_BYTES_MAX, Key, Partition, Wall};
 
 /// Partitions that are asked for ahead of the one that is being walked.
 const AHEAD: usize = 8;
@@ -242,6 +242,10 @@ impl Walk {
             if next.bytes() <= &self.after {
                 return Err(End::Failed(error::defect("a scan page made no progress")));
             }
+            // Keys are sorted, so none of the rest has the prefix.
+            if next.bytes() > &self.prefix && !next.bytes().starts_with(&self.prefix) {
+                return Ok(());
+            }
             self.after = next.bytes().clone();
             if gathered.is_due() {
                 self.send(gathered, sender).await?;
@@ -272,7 +276,7 @@ impl Walk {
         after: Bytes,
     ) -> impl Future<Output = Read> + Send + use<B> {
         let (backend, consistency, limit) = (backend.clone(), self.consistency, self.limit);
-        let is_partial = self.is_partial();
+        let (is_partial, after) = (self.is_partial(), after.max(just_before(&self.prefix)));
         async move {
             if is_partial {
                 return backend
@@ -290,7 +294,8 @@ impl Walk {
             cluster: self.cluster,
             prefix: token::prefix_hash(&self.prefix),
             partition: self.at,
-            after: self.after.clone(),
+            // The caller may have no right to see a key outside the prefix.
+            after: if self.after < self.prefix { Bytes::new() } else { self.after.clone() },
         };
         let mut page_token = if ended { Bytes::new() } else { token.encode() };
         if let Some(gaps) = self.gaps.as_mut().map(std::mem::take) {
@@ -310,6 +315,16 @@ impl Walk {
             Err(SendTimeoutError::Closed(_)) => Err(End::Gone),
         }
     }
+}
+
+/// A position before every key with `prefix`, and after nearly all smaller keys.
+fn just_before(prefix: &[u8]) -> Bytes {
+    let mut position = prefix.to_vec();
+    if let Some(smaller) = position.pop().and_then(|last| last.checked_sub(1)) {
+        position.push(smaller);
+        position.resize((position.len() + 8).min(KEY_BYTES_MAX), 0xff);
+    }
+    position.into()
 }
 
 /// Why there is no page. A walk begins only where the cluster is known: a worker that then speaks of none does not serve yet, or

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::remote::Remote;
 use crate::metrics::Limit;
 
 /// Calls that one connection may have under way: more clients than that share a node through
@@ -17,17 +18,24 @@ pub(crate) struct Usage {
     waiting_calls: AtomicUsize,
     /// One permit: the health watch that every connection is entitled to.
     own_watch: Arc<Semaphore>,
+    /// `None` unless the port is secured.
+    remote: Option<Arc<Remote>>,
 }
 
 /// A call that is waiting for its response, and so occupies a stream.
 pub(super) struct WaitingCall(Arc<Usage>);
 
 impl Usage {
-    pub(super) fn new() -> Arc<Self> {
+    pub(super) fn new(remote: Option<Arc<Remote>>) -> Arc<Self> {
         Arc::new(Self {
             waiting_calls: AtomicUsize::new(0),
             own_watch: Arc::new(Semaphore::new(1)),
+            remote,
         })
+    }
+
+    pub(super) fn remote(&self) -> Option<Arc<Remote>> {
+        self.remote.clone()
     }
 
     /// Clients queue calls beyond the stream limit without telling the server, so the limit is

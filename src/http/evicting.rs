@@ -14,7 +14,9 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep_until};
 
 use crate::api::connection::{Connection, Incoming, Patience};
+use crate::api::remote::Remote;
 use crate::metrics::Limit;
+use crate::security::{Port, Security};
 use crate::sync::lock;
 
 /// A new connection is safe from eviction for this long, so that a probe can send its request. With
@@ -41,9 +43,15 @@ struct Slot {
 }
 
 impl Evicting {
-    pub(super) fn new(listener: TcpListener, connections_max: usize, patience: Patience) -> Self {
+    pub(super) fn new(
+        listener: TcpListener,
+        connections_max: usize,
+        patience: Patience,
+        security: Option<Security>,
+    ) -> Self {
         // Eviction enforces the limit, so the inner one must never apply.
-        let incoming = Incoming::new(listener, 2 * connections_max + 1, patience);
+        let incoming = Incoming::new(listener, 2 * connections_max + 1, patience)
+            .secured(security, Port::Admin);
         Self { incoming, connections_max, open: Vec::new() }
     }
 
@@ -87,6 +95,13 @@ impl Listener for Evicting {
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.incoming.local_addr()
+    }
+}
+
+impl Evictable {
+    /// `None` unless the port is secured.
+    pub(super) fn remote(&self) -> Option<Arc<Remote>> {
+        lock(&self.0).connection.as_ref()?.remote()
     }
 }
 

@@ -10,10 +10,12 @@
 //! | `/debug/ring` | who owns what, how far a change of that is, and a rebuild: JSON, or a table |
 //! | `/debug/hints` | what this node keeps for others, counted on its disk: JSON, or a table |
 //!
+//! On a secured node, everything but the two probes needs TLS and the monitor role.
 //! Requests are small, or refused before they are read.
 
 mod debug;
 mod evicting;
+mod guard;
 mod table;
 
 use std::future::Future;
@@ -21,20 +23,23 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::{Query, Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 
 use self::evicting::Evicting;
+use self::guard::Origin;
 use crate::api::backend::Backend;
 use crate::api::connection::Patience;
 use crate::health::{Health, judge};
 use crate::metrics;
 use crate::proto::CollectRequest;
 use crate::protocol::step::ReadFailed;
+use crate::security::Security;
 
 /// Connections at a time: probes, a few people, a collector.
 const CONNECTIONS_MAX: usize = 256;
@@ -70,13 +75,15 @@ pub async fn serve<B: Backend>(
     backend: B,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
-    let incoming = Evicting::new(listener, connections_max(), Patience::EveryWord(SILENCE_MAX));
+    let patience = Patience::EveryWord(SILENCE_MAX);
+    let incoming = Evicting::new(listener, connections_max(), patience, backend.security());
     let (stopping, stopped) = tokio::sync::oneshot::channel::<()>();
     let signal = async move {
         shutdown.await;
         drop(stopping);
     };
-    let server = axum::serve(incoming, router(backend)).with_graceful_shutdown(signal);
+    let service = router(backend).into_make_service_with_connect_info::<Origin>();
+    let server = axum::serve(incoming, service).with_graceful_shutdown(signal);
     let give_up = async {
         // It ends when `stopping` is dropped: nothing is ever sent.
         let _ = stopped.await;
@@ -95,7 +102,7 @@ fn connections_max() -> usize {
     quarter.map_or(CONNECTIONS_MAX, |quarter| quarter.clamp(1, CONNECTIONS_MAX))
 }
 
-/// All endpoints.
+/// All endpoints. If security is enforced, they answer only probes unless [`serve`] runs them.
 pub fn router<B: Backend>(backend: B) -> Router {
     Router::new()
         .route("/", get(|| async { INDEX }))
@@ -107,7 +114,23 @@ pub fn router<B: Backend>(backend: B) -> Router {
         .route("/debug/ring", get(ring::<B>))
         .route("/debug/hints", get(hints::<B>))
         .fallback(not_found)
+        .layer(middleware::from_fn_with_state(backend.security(), guarded))
         .with_state(backend)
+}
+
+async fn guarded(
+    State(security): State<Option<Security>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    match security.map_or(Ok(true), |security| guard::admit(&security, &mut request)) {
+        Ok(true) => next.run(request).await,
+        Err(denial) if !is_grpc(request.headers()) => denial.into_response(),
+        Ok(false) | Err(_) => {
+            let (parts, _) = request.into_parts();
+            not_found(parts.uri, parts.headers).await
+        }
+    }
 }
 
 async fn healthz<B: Backend>(State(backend): State<B>) -> (StatusCode, String) {
@@ -196,13 +219,17 @@ fn preferred(headers: &HeaderMap) -> Format {
 }
 
 async fn not_found(uri: Uri, headers: HeaderMap) -> Response {
-    let kind = headers.get(header::CONTENT_TYPE).map(axum::http::HeaderValue::as_bytes);
-    if kind.is_some_and(|kind| kind.starts_with(b"application/grpc")) {
+    if is_grpc(&headers) {
         return no_grpc().into_response();
     }
     let path: String = uri.path().chars().take(80).collect();
     let told = format!("{path} was not found. Available pages:\n\n{INDEX}");
     (StatusCode::NOT_FOUND, told).into_response()
+}
+
+fn is_grpc(headers: &HeaderMap) -> bool {
+    let kind = headers.get(header::CONTENT_TYPE).map(axum::http::HeaderValue::as_bytes);
+    kind.is_some_and(|kind| kind.starts_with(b"application/grpc"))
 }
 
 /// A client on the wrong port is told so in its own terms: an answer of gRPC without a message.

@@ -14,6 +14,7 @@ static TALLIES: [Tally; Limit::ALL.len()] =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Limit {
     ClientConnections,
+    ClientHandshakes,
     AdminConnections,
     PeerConnections,
     PeerHandshakes,
@@ -34,8 +35,9 @@ struct Tally {
 }
 
 impl Limit {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::ClientConnections,
+        Self::ClientHandshakes,
         Self::AdminConnections,
         Self::PeerConnections,
         Self::PeerHandshakes,
@@ -68,6 +70,11 @@ impl Limit {
                 "client_connections",
                 "refused a connection: too many client connections; the limit is half of the \
                  open files limit (ulimit -n), and at most 8192",
+            ),
+            Self::ClientHandshakes => (
+                "client_handshakes",
+                "too many client connections have not finished their handshake or authenticated: \
+                 closed the oldest",
             ),
             Self::AdminConnections => (
                 "admin_connections",

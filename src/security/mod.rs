@@ -12,6 +12,7 @@
 //! - No type here shows a key or a token in its `Debug` output or in an error.
 
 mod access;
+pub(crate) mod audit;
 mod authority;
 mod caller;
 mod certificate;

@@ -25,6 +25,7 @@ use self::metrics::EXPORT_WITHIN;
 pub use self::metrics::Metrics;
 pub use self::traces::{Caller, OpenSpan, Origin, Traces};
 use crate::config::{Log, LogFormat, Telemetry};
+use crate::security::audit;
 
 /// How long the exit waits for spans that were not exported yet.
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);
@@ -79,7 +80,11 @@ pub fn init(log: &Log, telemetry: &Telemetry, node_id: &str) -> Result<Guard, Te
         (Some(endpoint), Some(every)) => Some(Metrics::new(endpoint, every)?),
         (None, _) | (_, None) => None,
     };
-    let filter = EnvFilter::try_new(&log.level)?;
+    let mut filter = EnvFilter::try_new(&log.level)?;
+    // A quieter log level must not silence the audit log by accident.
+    if !log.level.contains(audit::TARGET) {
+        filter = filter.add_directive(format!("{}=info", audit::TARGET).parse()?);
+    }
     let lines = lines(log.format).with_filter(filter);
     tracing_subscriber::registry().with(lines).try_init()?;
     Ok(Guard { provider, metrics, _log: FlushOnDrop })

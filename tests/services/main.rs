@@ -18,4 +18,5 @@ mod plans;
 mod reflection;
 mod released_api;
 mod scans;
+mod security;
 mod traces;

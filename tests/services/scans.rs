@@ -203,3 +203,27 @@ async fn a_token_goes_on_only_with_its_own_prefix() {
     }
     kv.scan(ScanRequest { page_token, ..request("a-") }).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_page_token_never_names_a_key_outside_the_prefix() {
+    let node = Fake::default();
+    let large = "x".repeat(300 << 10);
+    for i in 0..24 {
+        node.put(&format!("b{}", "-".repeat(i)), &large);
+        node.put(&format!("a-secret-{i}"), "");
+        node.put(&format!("c-secret-{i}"), "");
+    }
+    let (_server, mut kv) = node.serve_kv().await;
+    let (mut request, mut keys) = (ScanRequest { prefix: "b".into(), ..ScanRequest::default() }, 0);
+    loop {
+        let mut pages = kv.scan(request.clone()).await.unwrap().into_inner();
+        let page = pages.message().await.unwrap().unwrap();
+        assert!(!String::from_utf8_lossy(&page.page_token).contains("secret"));
+        keys += page.entries.len();
+        if page.page_token.is_empty() {
+            break;
+        }
+        request.page_token = page.page_token;
+    }
+    assert_eq!(keys, 24);
+}

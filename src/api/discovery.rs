@@ -1,0 +1,35 @@
+//! What a user without the monitor role learns about the cluster: enough to reach its nodes.
+
+use crate::proto::{ClusterView, MemberStatus, NodeReport, NodeView, StatusResponse};
+
+/// Keeps what a client needs to discover the nodes and to recognize its cluster.
+pub(super) fn status(full: StatusResponse) -> StatusResponse {
+    let StatusResponse { node_id, name, cluster_id, members, .. } = full;
+    let members = members.into_iter().map(member).collect();
+    StatusResponse { node_id, name, cluster_id, members, ..StatusResponse::default() }
+}
+
+/// Keeps what `explain` needs: each node's copy of the key.
+pub(super) fn view(full: ClusterView) -> ClusterView {
+    let report = |NodeReport { inspect, hidden, .. }| NodeReport {
+        inspect,
+        hidden,
+        ..NodeReport::default()
+    };
+    let nodes = full.nodes.into_iter().map(|node| NodeView {
+        member: node.member.map(member),
+        report: node.report.map(report),
+        error: node.error,
+        ..NodeView::default()
+    });
+    ClusterView {
+        status: full.status.map(status),
+        nodes: nodes.collect(),
+        ..ClusterView::default()
+    }
+}
+
+fn member(full: MemberStatus) -> MemberStatus {
+    let MemberStatus { name, node_id, client_address, home, relay, .. } = full;
+    MemberStatus { name, node_id, client_address, home, relay, ..MemberStatus::default() }
+}

@@ -1,0 +1,5 @@
+//! TLS, authentication and roles on the client and admin ports of one real node.
+
+mod connections;
+mod node;
+mod roles;
