@@ -4,9 +4,9 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
+use super::connection::Connection;
 use super::error::Error;
 use super::kv::Client;
 use super::transport::{self, Effect};
@@ -32,7 +32,10 @@ impl Client {
     /// See [`Error`].
     pub async fn status(&self, address: &str) -> Result<proto::StatusResponse, Error> {
         let message = proto::StatusRequest {};
-        self.ask(address, message, async |mut admin, request| admin.status(request).await).await
+        let rpc = async |mut admin: AdminClient<Connection>, request| admin.status(request).await;
+        let status = self.ask(address, message, rpc).await?;
+        self.shared.nodes.dialer.learn(&status.members);
+        Ok(status)
     }
 
     /// Every node that the node at `address` knows of.
@@ -84,7 +87,7 @@ impl Client {
         address: &str,
         message: proto::ApplyRequest,
     ) -> Result<proto::OrderResponse, Error> {
-        let rpc = async |mut admin: AdminClient<Channel>, request| admin.apply(request).await;
+        let rpc = async |mut admin: AdminClient<Connection>, request| admin.apply(request).await;
         self.ask_one(address, message, Effect::Writes, rpc).await
     }
 
@@ -99,7 +102,7 @@ impl Client {
     ) -> Result<proto::OrderResponse, Error> {
         let message = proto::DecommissionRequest { name: name.into() };
         let rpc =
-            async |mut admin: AdminClient<Channel>, request| admin.decommission(request).await;
+            async |mut admin: AdminClient<Connection>, request| admin.decommission(request).await;
         self.ask_one(address, message, Effect::Writes, rpc).await
     }
 
@@ -112,7 +115,7 @@ impl Client {
         address: &str,
         message: proto::RemoveRequest,
     ) -> Result<proto::OrderResponse, Error> {
-        let rpc = async |mut admin: AdminClient<Channel>, request| admin.remove(request).await;
+        let rpc = async |mut admin: AdminClient<Connection>, request| admin.remove(request).await;
         self.ask_one(address, message, Effect::Writes, rpc).await
     }
 
@@ -188,7 +191,7 @@ impl Client {
         &self,
         address: &str,
         message: M,
-        rpc: impl FnOnce(ClusterClient<Channel>, Request<M>) -> Called,
+        rpc: impl FnOnce(ClusterClient<Connection>, Request<M>) -> Called,
     ) -> Result<Option<R>, Error>
     where
         Called: Future<Output = Result<Response<R>, Status>>,
@@ -239,7 +242,7 @@ impl Client {
         &self,
         address: &str,
         message: M,
-        rpc: impl FnOnce(AdminClient<Channel>, Request<M>) -> Called,
+        rpc: impl FnOnce(AdminClient<Connection>, Request<M>) -> Called,
     ) -> Result<R, Error>
     where
         Called: Future<Output = Result<Response<R>, Status>>,
@@ -253,7 +256,7 @@ impl Client {
         address: &str,
         message: M,
         effect: Effect,
-        rpc: impl FnOnce(AdminClient<Channel>, Request<M>) -> Called,
+        rpc: impl FnOnce(AdminClient<Connection>, Request<M>) -> Called,
     ) -> Result<R, Error>
     where
         Called: Future<Output = Result<Response<R>, Status>>,
@@ -269,11 +272,11 @@ impl Client {
         transport::ask(channel, address, timeout, message, effect, rpc).await
     }
 
-    fn channel_to(&self, address: &str) -> Result<Channel, Error> {
+    fn channel_to(&self, address: &str) -> Result<Connection, Error> {
         let known = self.shared.nodes.all();
         match known.iter().find(|node| node.address == address) {
             Some(node) => Ok(node.channel()),
-            None => transport::channel(address, &self.shared.options),
+            None => transport::channel(&self.shared.nodes.dialer, address, &self.shared.options),
         }
     }
 }

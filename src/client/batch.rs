@@ -18,10 +18,10 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::call::{self, Tried};
+use super::connection::Connection;
 use super::error::Error;
 use super::kv::{Client, Got, Reading, Written, millis, request_id};
 use super::options::BatchOptions;
@@ -98,7 +98,7 @@ trait Kind: Clone + Send + Sync + 'static {
 
     /// Sends a request; there is a result for each entry.
     fn send(
-        kv: KvClient<Channel>,
+        kv: KvClient<Connection>,
         request: Request<Self::Request>,
     ) -> impl Future<Output = Result<Response<Vec<Outcome<Self::Answer>>>, Status>> + Send;
 }
@@ -355,7 +355,7 @@ impl Kind for Gets {
     }
 
     async fn send(
-        mut kv: KvClient<Channel>,
+        mut kv: KvClient<Connection>,
         request: Request<proto::BatchGetRequest>,
     ) -> Result<Response<Vec<Outcome<Reading>>>, Status> {
         use proto::batch_get_result::Result as Is;
@@ -387,7 +387,7 @@ impl Kind for Sets {
     }
 
     async fn send(
-        mut kv: KvClient<Channel>,
+        mut kv: KvClient<Connection>,
         request: Request<proto::BatchSetRequest>,
     ) -> Result<Response<Vec<Outcome<Written>>>, Status> {
         use proto::batch_set_result::Result as Is;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
+use super::connection::Connection;
 use super::error::Error;
 use super::follow::{self, Shared};
 use super::nodes::{Node, pause_before_attempt};
@@ -47,7 +47,7 @@ pub(super) async fn run<M, R, F, Called>(
 ) -> Tried<R>
 where
     M: Clone + prost::Message,
-    F: Fn(KvClient<Channel>, Request<M>) -> Called,
+    F: Fn(KvClient<Connection>, Request<M>) -> Called,
     Called: Future<Output = Result<Response<R>, Status>>,
 {
     let Shared { nodes, options, .. } = &**shared;
@@ -74,6 +74,7 @@ where
         let attempts = u32::try_from(so_far - unsent).unwrap_or(u32::MAX);
         let last = attempts >= options.attempts;
         let end = attempt_end(until, all.len(), patience, last);
+        let credentials = nodes.dialer.version();
         let error = match attempt(&node, method, message.clone(), end, send).await {
             Ok(answer) => {
                 if node.broke() {
@@ -90,7 +91,8 @@ where
         }
         outcome_unknown |= !error.outcome_is_known();
         let turned_away = error.was_turned_away();
-        let settled = !error.worth_another_node();
+        let settled =
+            !error.worth_another_node() && !nodes.dialer.was_outdated(credentials, &error);
         // What settles a call is its answer, whatever attempts before it have told.
         let mut error = if settled { error } else { error.or_more_telling(told.take()) };
         error.note_attempts(attempts, outcome_unknown);
@@ -116,7 +118,7 @@ async fn attempt<M, R, F, Called>(
     send: &F,
 ) -> Result<R, Status>
 where
-    F: Fn(KvClient<Channel>, Request<M>) -> Called,
+    F: Fn(KvClient<Connection>, Request<M>) -> Called,
     Called: Future<Output = Result<Response<R>, Status>>,
 {
     let limit = end.saturating_duration_since(Instant::now());

@@ -1,79 +1,80 @@
 //! Opens connections, and checks each new one before a request is sent on it.
-//!
-//! Older servers ignore the expectations in a request's metadata. So after connecting, the client
-//! asks for the node's status on a second connection. If the address changed hands between the
-//! two, the first connection is already broken.
 
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
 use tonic::codegen::Service;
-use tonic::transport::{Endpoint, Uri};
+use tonic::transport::Uri;
 
-use super::identity::{ClusterIdentity, Membership, Report};
-use super::options::Options;
+use super::tls::{TLS_WRONG_NAME, Tls};
+use crate::security::Stream;
 
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
+pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Connects to one address.
+/// Runs after connecting. If it fails, the connection is not used.
+pub(super) type Check = Arc<dyn Fn() -> BoxFuture<'static, Result<(), BoxError>> + Send + Sync>;
+
+/// Connects to one address, either always with TLS or never.
 #[derive(Clone)]
 pub(super) struct Connector {
     tcp: HttpConnector,
-    cluster: Arc<ClusterIdentity>,
-    /// An address that the caller gave is used unless it is known to be foreign. A learned one is
-    /// used only if it is known to be ours.
-    given: bool,
+    tls: Option<Arc<Tls>>,
+    /// For the TCP connection, and again for the TLS handshake.
+    timeout: Duration,
+    check: Option<Check>,
 }
 
 impl Connector {
-    pub(super) fn new(cluster: Arc<ClusterIdentity>, given: bool, options: &Options) -> Self {
+    pub(super) fn new(tls: Option<Arc<Tls>>, timeout: Duration, check: Option<Check>) -> Self {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(options.connect_timeout));
-        Self { tcp, cluster, given }
+        tcp.set_connect_timeout(Some(timeout));
+        Self { tcp, tls, timeout, check }
     }
 
-    async fn verify(self, uri: Uri) -> Result<(), BoxError> {
-        if !self.cluster.knows_members() {
-            return Ok(());
-        }
-        let address = uri.to_string();
-        let channel = Endpoint::from(uri).connect_with_connector_lazy(self.tcp);
-        let report = Report::ask(channel, &address).await;
-        match report.map_or(Membership::Unknown, |report| self.cluster.observe(&report)) {
-            Membership::Ours => Ok(()),
-            Membership::Unknown if self.given => Ok(()),
-            Membership::Unknown => {
-                Err("the node at this address did not confirm that it belongs to the cluster"
-                    .into())
+    async fn open(&mut self, uri: &Uri) -> Result<Stream, BoxError> {
+        let Some(tls) = self.tls.clone() else { return Ok(Stream::Plain(self.dial(uri).await?)) };
+        for name in tls.node_names(uri) {
+            let tcp = self.dial(uri).await?;
+            match tls.handshake(tcp, name, self.timeout).await {
+                // The cluster may use another node domain, and also name its hosts.
+                Err(error) if error.reason == TLS_WRONG_NAME => {}
+                stream => return Ok(stream?),
             }
-            Membership::Foreign => Err("this address now belongs to a different cluster than the \
-                                        one that the client first used; if the cluster was \
-                                        bootstrapped again, create a new client"
-                .into()),
         }
+        let name = tls.host_name(uri)?;
+        let tcp = self.dial(uri).await?;
+        Ok(tls.handshake(tcp, name, self.timeout).await?)
+    }
+
+    async fn dial(&mut self, uri: &Uri) -> Result<TcpStream, BoxError> {
+        Ok(self.tcp.call(uri.clone()).await?.into_inner())
     }
 }
 
 impl Service<Uri> for Connector {
-    type Response = <HttpConnector as Service<Uri>>::Response;
+    type Response = TokioIo<Stream>;
     type Error = BoxError;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, BoxError>> + Send>>;
+    type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         self.tcp.poll_ready(cx).map_err(Into::into)
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (connecting, connector) = (self.tcp.call(uri.clone()), self.clone());
+        let mut connector = self.clone();
         Box::pin(async move {
-            let connection = connecting.await?;
-            connector.verify(uri).await?;
-            Ok(connection)
+            let stream = connector.open(&uri).await?;
+            if let Some(check) = connector.check {
+                check().await?;
+            }
+            Ok(TokioIo::new(stream))
         })
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tonic::{Code, ConnectError, Status};
 use tonic_types::StatusExt;
 
+use super::tls::{TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME, TlsError};
 use crate::proto::identity::{WRONG_CLUSTER, WRONG_NODE};
 
 /// A failed call.
@@ -24,8 +25,9 @@ pub enum ErrorKind {
     /// The request is not valid, and will not be.
     Invalid,
     /// The state of key or cluster forbids it: [`Error::reason`] and the message say what to do.
+    /// Also, the credentials are missing or wrong, or the user lacks a role.
     Refused,
-    /// No node could be connected to, or the connection broke.
+    /// No node could be connected to, or the connection broke. This includes a failed TLS handshake.
     Unreachable,
     /// Too few replicas, or a node that is starting, stopping or overloaded.
     Unavailable,
@@ -88,6 +90,9 @@ impl Error {
     }
 
     /// The node's name for the failure, such as `QUORUM_NOT_REACHED`; empty if no node gave one.
+    ///
+    /// A failed TLS handshake is `TLS_UNTRUSTED_CERTIFICATE`, `TLS_WRONG_NAME`, `TLS_NOT_OFFERED` or
+    /// `TLS_HANDSHAKE_FAILED`.
     #[must_use]
     pub fn reason(&self) -> &str {
         &self.inner.reason
@@ -162,6 +167,17 @@ impl Error {
         self.inner.attempts
     }
 
+    /// Whether the call failed in the TLS handshake.
+    pub(crate) fn is_tls_failure(&self) -> bool {
+        self.inner.status.as_ref().is_some_and(|status| TlsError::among(status).is_some())
+    }
+
+    /// Whether either side rejected the other's credentials, which waiting does not change.
+    pub(crate) fn is_denial(&self) -> bool {
+        matches!(self.code(), Code::Unauthenticated | Code::PermissionDenied)
+            || [TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME].contains(&self.reason())
+    }
+
     /// A mistake that was found before anything was sent.
     pub(super) fn invalid(message: String) -> Self {
         let inner = Inner {
@@ -205,10 +221,12 @@ impl Error {
                 None => code_means_nothing_began(status.code()),
             };
         let no_node = status.message() == crate::proto::ADMIN_PORT_SPEAKS_HTTP;
+        let handshake = TlsError::among(&status).map(|failure| failure.reason);
+        let reason = handshake.or(info.map(|info| info.reason.as_str())).unwrap_or_default();
         let inner = Inner {
             kind: if no_node { ErrorKind::Unreachable } else { kind(status.code(), cause) },
             message: message(&status),
-            reason: info.map_or_else(String::new, |info| info.reason.clone()),
+            reason: reason.to_owned(),
             outcome_known,
             own_outcome_known: outcome_known,
             // Every write of this client carries a request id.
@@ -271,9 +289,10 @@ impl Error {
     }
 
     /// How much an attempt tells: what a node has said first, for it names who is missing.
-    fn tells(&self) -> (bool, bool, bool) {
+    fn tells(&self) -> (bool, bool, bool, bool) {
         let answered = self.inner.told_by == Teller::Node;
-        (answered, !self.inner.own_outcome_known, self.inner.kind == ErrorKind::Timeout)
+        let timed_out = self.inner.kind == ErrorKind::Timeout;
+        (answered, !self.inner.own_outcome_known, timed_out, self.is_tls_failure())
     }
 
     /// Whether the node itself is to be left out for a while.

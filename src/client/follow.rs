@@ -78,6 +78,8 @@ async fn refresh(shared: &Arc<Shared>) {
     if seen.members.is_empty() {
         return;
     }
+    let dialer = &shared.nodes.dialer;
+    dialer.learn(&seen.members);
     let is_member = |node: &Node| seen.members.iter().any(|m| m.client_address == node.address);
     let mut kept: Vec<Arc<Node>> =
         all.iter().filter(|node| node.given || is_member(node)).cloned().collect();
@@ -93,7 +95,7 @@ async fn refresh(shared: &Arc<Shared>) {
         };
         if !kept.iter().any(is_known)
             && can_be_asked(address)
-            && let Ok(node) = Node::new(address.clone(), false, cluster, &shared.options)
+            && let Ok(node) = Node::new(address.clone(), false, cluster, dialer, &shared.options)
         {
             asking.spawn(ask(Arc::new(node), cluster.clone()));
         }

@@ -6,19 +6,22 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
-use tonic::transport::Channel;
+use tonic::transport::Endpoint;
 
+use super::connection::{Connection, Dialer};
+use super::connector::{BoxError, Check};
 use super::error::Error;
 use super::options::Options;
 use super::transport::{self, Effect};
-use crate::proto::identity::{ANY_CLUSTER, EXPECTED_CLUSTER, FINGERPRINT};
+use crate::proto::identity::{ANY_CLUSTER, DISCOVERY, EXPECTED_CLUSTER, FINGERPRINT};
 use crate::proto::{StatusRequest, StatusResponse};
 use crate::sync::lock;
 
@@ -102,6 +105,51 @@ impl ClusterIdentity {
         Membership::Ours
     }
 
+    /// The check of each new connection to `endpoint`. An address that the caller gave is used
+    /// unless it is known to be foreign. A learned one is used only if it is known to be ours.
+    ///
+    /// Older servers ignore the expectations in a request's metadata. So after connecting, the
+    /// client asks for the node's status on a second connection. If the address changed hands
+    /// between the two, the first connection is already broken.
+    pub(super) fn check(
+        self: &Arc<Self>,
+        endpoint: Endpoint,
+        given: bool,
+        dialer: &Dialer,
+        timeout: Duration,
+    ) -> Check {
+        let (cluster, dialer) = (self.clone(), dialer.clone());
+        Arc::new(move || {
+            cluster.clone().verify(endpoint.clone(), given, dialer.clone(), timeout).boxed()
+        })
+    }
+
+    async fn verify(
+        self: Arc<Self>,
+        endpoint: Endpoint,
+        given: bool,
+        dialer: Dialer,
+        timeout: Duration,
+    ) -> Result<(), BoxError> {
+        if !self.knows_members() {
+            return Ok(());
+        }
+        let address = endpoint.uri().to_string();
+        let report = Report::ask(dialer.connection(endpoint, timeout), &address).await;
+        match report.map_or(Membership::Unknown, |report| self.observe(&report)) {
+            Membership::Ours => Ok(()),
+            Membership::Unknown if given => Ok(()),
+            Membership::Unknown => {
+                Err("the node at this address did not confirm that it belongs to the cluster"
+                    .into())
+            }
+            Membership::Foreign => Err("this address now belongs to a different cluster than the \
+                                        one that the client first used; if the cluster was \
+                                        bootstrapped again, create a new client"
+                .into()),
+        }
+    }
+
     pub(super) fn is_chosen(&self) -> bool {
         self.chosen.initialized() || self.has_fingerprint()
     }
@@ -111,20 +159,28 @@ impl ClusterIdentity {
     pub(super) async fn choose(
         &self,
         given: &[String],
+        dialer: &Dialer,
         options: &Options,
         until: Instant,
     ) -> Result<(), Error> {
         // Leaves most of a short timeout to the call itself.
         let limit = CHOOSE_WITHIN.min(until.saturating_duration_since(Instant::now()) / 8);
-        let poll = || self.poll(given, options, Instant::now() + limit);
+        let poll = || self.poll(given, dialer, options, Instant::now() + limit);
         Box::pin(self.chosen.get_or_try_init(poll)).await.copied()
     }
 
-    async fn poll(&self, given: &[String], options: &Options, until: Instant) -> Result<(), Error> {
+    async fn poll(
+        &self,
+        given: &[String],
+        dialer: &Dialer,
+        options: &Options,
+        until: Instant,
+    ) -> Result<(), Error> {
         let mut asking = JoinSet::new();
         for address in given {
             // The node's own channels must not connect before there is a cluster to check for.
-            let (channel, address) = (transport::channel(address, options)?, address.clone());
+            let (channel, address) =
+                (transport::channel(dialer, address, options)?, address.clone());
             asking.spawn(async move { (Report::ask(channel, &address).await, address) });
         }
         // One report of each cluster, and the given addresses that it answered at or lists.
@@ -166,7 +222,7 @@ fn ambiguous(given: &[String]) -> Error {
 
 impl Report {
     /// Asks whoever answers on a channel.
-    pub(super) async fn ask(channel: Channel, address: &str) -> Option<Self> {
+    pub(super) async fn ask(channel: Connection, address: &str) -> Option<Self> {
         let (message, effect) = (StatusRequest {}, Effect::Reads);
         transport::ask(
             channel,
@@ -177,6 +233,7 @@ impl Report {
             |mut admin, mut request| {
                 let any = AsciiMetadataValue::from_static(ANY_CLUSTER);
                 request.metadata_mut().insert(EXPECTED_CLUSTER, any);
+                request.metadata_mut().insert(DISCOVERY, AsciiMetadataValue::from_static("true"));
                 async move {
                     let response = admin.status(request).await?;
                     let fingerprint = response.metadata().get(FINGERPRINT).cloned();

@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::call::{self, within};
+use super::connection::Connection;
 use super::error::Error;
-use super::follow::{Follow, Shared};
-use super::nodes::Nodes;
-use super::options::{Options, ReadOptions, WriteOptions};
+use super::follow::Shared;
+use super::options::{ReadOptions, WriteOptions};
 use super::transport::Effect;
 use crate::proto::kv_client::KvClient;
 use crate::proto::{self, UNCHECKED};
@@ -65,7 +64,7 @@ pub struct WriteReply {
 
 /// A client of one cluster. Cheap to clone; clones share their connections.
 ///
-/// Unless [`Options::pinned`] says not to, it follows the cluster: now and then, and soon after a
+/// Unless [`Options::pinned`](super::Options::pinned) says not to, it follows the cluster: now and then, and soon after a
 /// node has failed, it asks one for the members. An address that it learns is used only once the
 /// node there has answered and named the same cluster, so one that cannot be reached from here
 /// costs no request anything; one that is a member no longer is forgotten. It does so beside its
@@ -106,19 +105,6 @@ impl From<proto::SetResponse> for Written {
 }
 
 impl Client {
-    /// A client of the cluster whose nodes listen for clients at `addresses` (`host:port`).
-    /// Connections are made when they are needed. Must be called within a tokio runtime.
-    ///
-    /// # Errors
-    /// [`ErrorKind::Invalid`](super::ErrorKind::Invalid) if there is no address, or one that is none.
-    pub fn connect<A: Into<String>>(
-        addresses: impl IntoIterator<Item = A>,
-        options: Options,
-    ) -> Result<Self, Error> {
-        let nodes = Nodes::new(addresses.into_iter().map(Into::into), &options)?;
-        Ok(Self { shared: Arc::new(Shared { nodes, options, follow: Follow::default() }) })
-    }
-
     /// The addresses that the client knows: those that it was given, then those that it learned.
     #[must_use]
     pub fn addresses(&self) -> Vec<String> {
@@ -270,7 +256,7 @@ impl Client {
     ) -> Result<R, Error>
     where
         M: Clone + prost::Message,
-        F: Fn(KvClient<Channel>, Request<M>) -> Called,
+        F: Fn(KvClient<Connection>, Request<M>) -> Called,
         Called: Future<Output = Result<Response<R>, Status>>,
     {
         let until = within(limit.unwrap_or(self.shared.options.timeout));

@@ -15,6 +15,7 @@
 //! - The addresses given are a beginning: the client learns those of the other members, and
 //!   uses one once that node has said that it belongs to the same cluster. One that is still joining would
 //!   only relay requests: it is asked when no other can be.
+//! - For a secured cluster, give the credentials to a [`ClientBuilder`].
 //!
 //! ```no_run
 //! use coterie::client::{Client, Options, ReadOptions, SetEntry, WriteOptions};
@@ -42,8 +43,11 @@
 
 mod admin;
 mod batch;
+mod builder;
 mod call;
+mod connection;
 mod connector;
+mod credentials;
 mod error;
 mod follow;
 mod identity;
@@ -52,14 +56,23 @@ mod nodes;
 mod options;
 mod partial;
 mod scan;
+mod tls;
+#[cfg(test)]
+mod tls_tests;
 mod trace;
 mod transport;
 
 pub use self::batch::SetEntry;
+pub use self::builder::ClientBuilder;
+pub use self::connection::Connection;
+pub(crate) use self::connection::Dialer;
 pub use self::error::{Error, ErrorKind};
 pub use self::kv::{Client, Got, Reading, WriteReply, Written};
 pub use self::options::{BatchOptions, Options, ReadOptions, WriteOptions};
 pub(crate) use self::partial::Gaps;
 pub use self::scan::{Entry, Scan, ScanOptions, ScanPage};
+pub(crate) use self::tls::{
+    TLS_HANDSHAKE_FAILED, TLS_NOT_OFFERED, TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME,
+};
 pub use self::transport::ANSWER_BYTES_MAX;
 pub use crate::protocol::quorum::Consistency;

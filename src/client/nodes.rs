@@ -13,9 +13,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
-use tonic::transport::Channel;
 
-use super::connector::Connector;
+use super::connection::{Connection, Dialer};
 use super::error::Error;
 use super::identity::ClusterIdentity;
 use super::options::Options;
@@ -38,6 +37,7 @@ pub(super) struct Nodes {
     all: RwLock<All>,
     turn: AtomicUsize,
     started: Instant,
+    pub(super) dialer: Dialer,
     pub(super) cluster: Arc<ClusterIdentity>,
 }
 
@@ -49,7 +49,7 @@ pub(super) struct Node {
     /// Once it has said it.
     id: RwLock<Option<AsciiMetadataValue>>,
     pub(super) cluster: Arc<ClusterIdentity>,
-    channels: Vec<Channel>,
+    channels: Vec<Connection>,
     turn: AtomicUsize,
     /// Milliseconds since `Nodes::started` until which the node is left out; 0: it is well.
     out_until: AtomicU64,
@@ -62,17 +62,18 @@ pub(super) struct Node {
 impl Nodes {
     pub(super) fn new(
         addresses: impl Iterator<Item = String>,
+        dialer: Dialer,
         options: &Options,
     ) -> Result<Self, Error> {
         let cluster = Arc::<ClusterIdentity>::default();
-        let node = |address| Node::new(address, true, &cluster, options).map(Arc::new);
+        let node = |address| Node::new(address, true, &cluster, &dialer, options).map(Arc::new);
         let nodes = addresses.map(node).collect::<Result<Vec<_>, _>>()?;
         if nodes.is_empty() {
             return Err(Error::invalid("no address was given".to_owned()));
         }
         // Clients that start together should not all begin with the same node.
         let turn = AtomicUsize::new(rand::random_range(0..nodes.len()));
-        Ok(Self { all: RwLock::new(nodes.into()), turn, started: Instant::now(), cluster })
+        Ok(Self { all: RwLock::new(nodes.into()), turn, started: Instant::now(), dialer, cluster })
     }
 
     pub(super) fn all(&self) -> All {
@@ -90,7 +91,7 @@ impl Nodes {
             return Ok(());
         }
         let addresses: Vec<String> = all.iter().map(|node| node.address.clone()).collect();
-        self.cluster.choose(&addresses, options, until).await
+        self.cluster.choose(&addresses, &self.dialer, options, until).await
     }
 
     /// Makes other nodes the known ones; there must be one.
@@ -149,12 +150,14 @@ impl Node {
         address: String,
         given: bool,
         cluster: &Arc<ClusterIdentity>,
+        dialer: &Dialer,
         options: &Options,
     ) -> Result<Self, Error> {
         let endpoint = endpoint(&address)?;
-        let connector = Connector::new(cluster.clone(), given, options);
+        let timeout = options.connect_timeout;
+        let check = cluster.check(endpoint.clone(), given, dialer, timeout);
         let channels = (0..options.channels_per_node.max(1))
-            .map(|_| endpoint.connect_with_connector_lazy(connector.clone()))
+            .map(|_| dialer.checked_connection(endpoint.clone(), timeout, Some(check.clone())))
             .collect();
         let (id, turn, out_until, broke, reserve) = Default::default();
         let cluster = cluster.clone();
@@ -196,7 +199,7 @@ impl Node {
         }
     }
 
-    pub(super) fn channel(&self) -> Channel {
+    pub(super) fn channel(&self) -> Connection {
         let turn = match self.channels.len() {
             1 => 0,
             count => self.turn.fetch_add(1, Ordering::Relaxed) % count,
@@ -204,7 +207,7 @@ impl Node {
         self.channels[turn].clone()
     }
 
-    pub(super) fn kv(&self) -> KvClient<Channel> {
+    pub(super) fn kv(&self) -> KvClient<Connection> {
         KvClient::new(self.channel()).max_decoding_message_size(ANSWER_BYTES_MAX)
     }
 

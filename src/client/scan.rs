@@ -49,6 +49,8 @@ pub struct Scan {
     client: Client,
     options: ScanOptions,
     stream: Option<(Arc<Node>, Streaming<ScanPage>)>,
+    /// The version of the credentials that opened the stream.
+    credentials: u64,
     /// How often it has failed since the walk last got on, and since when it has not.
     failures: u32,
     stalled: Option<Instant>,
@@ -65,6 +67,7 @@ impl Client {
             client: self.clone(),
             options,
             stream: None,
+            credentials: 0,
             failures: 0,
             stalled: None,
             ended: false,
@@ -93,6 +96,7 @@ impl Scan {
             let node = match &self.stream {
                 Some((node, _)) => node.clone(),
                 None => {
+                    self.credentials = shared.nodes.dialer.version();
                     tried.push(shared.nodes.pick(&all, &tried));
                     all[tried[tried.len() - 1]].clone()
                 }
@@ -120,7 +124,8 @@ impl Scan {
             }
             let given_up =
                 self.failures >= shared.options.attempts || stalled.elapsed() >= self.limit();
-            let settled = !error.worth_another_node();
+            let settled = !error.worth_another_node()
+                && !shared.nodes.dialer.was_outdated(self.credentials, &error);
             let error = if settled { error } else { error.or_more_telling(told.take()) };
             if given_up || settled {
                 (self.failures, self.stalled) = (0, None);

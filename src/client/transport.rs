@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
 
+use super::connection::{Connection, Dialer};
 use super::error::{self, Error};
 use super::options::Options;
 use crate::proto::admin_client::AdminClient;
@@ -18,6 +19,9 @@ const WINDOW_BYTES: u32 = 2 << 20;
 /// Requests that may wait for a connection's task.
 const BUFFERED_REQUESTS: usize = 4096;
 
+/// The scheme of an address that asks for TLS.
+pub(super) const HTTPS: &str = "https://";
+
 /// Whether a call can change anything: the outcome of one that cannot is always known.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
@@ -26,13 +30,23 @@ pub(super) enum Effect {
 }
 
 /// A channel to `address` that connects when it is needed.
-pub(super) fn channel(address: &str, options: &Options) -> Result<Channel, Error> {
-    Ok(endpoint(address)?.connect_timeout(options.connect_timeout).connect_lazy())
+pub(super) fn channel(
+    dialer: &Dialer,
+    address: &str,
+    options: &Options,
+) -> Result<Connection, Error> {
+    Ok(dialer.connection(endpoint(address)?, options.connect_timeout))
+}
+
+/// The rest of `address`, if it starts with `scheme` in any case.
+pub(super) fn without_scheme<'a>(address: &'a str, scheme: &str) -> Option<&'a str> {
+    let (start, rest) = address.split_at_checked(scheme.len())?;
+    start.eq_ignore_ascii_case(scheme).then_some(rest)
 }
 
 pub(super) fn endpoint(address: &str) -> Result<Endpoint, Error> {
-    let uri =
-        if address.contains("://") { address.to_owned() } else { format!("http://{address}") };
+    let bare = without_scheme(address, HTTPS).unwrap_or(address);
+    let uri = if bare.contains("://") { bare.to_owned() } else { format!("http://{bare}") };
     let endpoint = Endpoint::from_shared(uri)
         .ok()
         .filter(|endpoint| endpoint.uri().authority().is_some_and(|a| a.port().is_some()))
@@ -43,7 +57,6 @@ pub(super) fn endpoint(address: &str) -> Result<Endpoint, Error> {
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(3))
         .keep_alive_while_idle(true)
-        .tcp_nodelay(true)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(4 * WINDOW_BYTES)
         .buffer_size(BUFFERED_REQUESTS);
@@ -52,12 +65,12 @@ pub(super) fn endpoint(address: &str) -> Result<Endpoint, Error> {
 
 /// Asks one node, once.
 pub(super) async fn ask<M, R, Called>(
-    channel: Channel,
+    channel: Connection,
     address: &str,
     limit: Duration,
     message: M,
     effect: Effect,
-    call: impl FnOnce(AdminClient<Channel>, Request<M>) -> Called,
+    call: impl FnOnce(AdminClient<Connection>, Request<M>) -> Called,
 ) -> Result<R, Error>
 where
     Called: Future<Output = Result<Response<R>, Status>>,
