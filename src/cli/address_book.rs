@@ -5,6 +5,11 @@
 //!
 //! [contexts.dev]
 //! addr = ["127.0.0.1:7400", "127.0.0.1:7410", "127.0.0.1:7420"]
+//!
+//! [contexts.prod]
+//! addr = ["coterie.example.com:7400"]
+//! ca_file = "prod/ca.crt"               # relative to this file
+//! token_file = "prod/admin.token"
 //! ```
 //!
 //! The file is `$COTERIE_CLIENT_CONFIG`, else `coterie/client.toml` in `$XDG_CONFIG_HOME` or
@@ -18,6 +23,7 @@ use std::path::{Path, PathBuf};
 use config::{Config, File, FileFormat};
 use serde::Deserialize;
 
+use super::credentials::{Credentials, REDACTED, Secret};
 use super::exit::{Coded, Exit};
 
 /// Where commands go if nobody says anything.
@@ -30,8 +36,17 @@ pub struct AddressBook {
     pub path: Option<PathBuf>,
     /// The cluster that is used unless another one is named.
     pub current: Option<String>,
-    /// The addresses of each cluster.
-    pub all: BTreeMap<String, Vec<String>>,
+    /// Each cluster by its name.
+    pub all: BTreeMap<String, Cluster>,
+}
+
+/// How to connect to a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cluster {
+    /// Client addresses of its nodes.
+    pub addr: Vec<String>,
+    /// The credentials for these addresses.
+    pub credentials: Credentials,
 }
 
 #[derive(Deserialize)]
@@ -39,13 +54,50 @@ pub struct AddressBook {
 struct Document {
     current: Option<String>,
     #[serde(default, rename = "contexts")]
-    clusters: BTreeMap<String, Cluster>,
+    clusters: BTreeMap<String, Entry>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Cluster {
+struct Entry {
     addr: Vec<String>,
+    ca_file: Option<PathBuf>,
+    token_file: Option<PathBuf>,
+    token: Option<Secret>,
+    cert_file: Option<PathBuf>,
+    key_file: Option<PathBuf>,
+    server_name: Option<String>,
+    node_domain: Option<String>,
+    #[serde(default)]
+    allow_plaintext: bool,
+}
+
+impl Cluster {
+    /// A cluster without credentials.
+    #[must_use]
+    pub fn at(addr: Vec<String>) -> Self {
+        Self { addr, credentials: Credentials::default() }
+    }
+}
+
+impl Entry {
+    /// Paths are relative to the directory of `file`, or start with `~/`.
+    fn credentials(self, file: &Path) -> Credentials {
+        let resolve = |path: PathBuf| match (path.strip_prefix("~"), std::env::home_dir()) {
+            (Ok(rest), Some(home)) => home.join(rest),
+            _ => file.with_file_name(&path),
+        };
+        Credentials {
+            ca_file: self.ca_file.map(resolve),
+            token_file: self.token_file.map(resolve),
+            token: self.token,
+            cert_file: self.cert_file.map(resolve),
+            key_file: self.key_file.map(resolve),
+            server_name: self.server_name,
+            node_domain: self.node_domain,
+            allow_plaintext: self.allow_plaintext,
+        }
+    }
 }
 
 impl AddressBook {
@@ -67,7 +119,8 @@ impl AddressBook {
     fn read(path: &Path, text: &str) -> anyhow::Result<Self> {
         let built = Config::builder().add_source(File::from_str(text, FileFormat::Toml)).build();
         let document = built.and_then(Config::try_deserialize::<Document>);
-        let document = document.map_err(|error| wrong(path, error.to_string()))?;
+        let document =
+            document.map_err(|error| wrong(path, without_tokens(error.to_string(), text)))?;
         let mut all = BTreeMap::new();
         for (name, cluster) in document.clusters {
             if cluster.addr.is_empty() {
@@ -77,7 +130,10 @@ impl AddressBook {
                 cluster.addr.iter().map(|text| address(text)).collect();
             let addresses =
                 addresses.map_err(|why| wrong(path, format!("contexts.{name}.addr: {why}")))?;
-            all.insert(name, addresses);
+            if cluster.token.is_some() && cluster.token_file.is_some() {
+                return Err(wrong(path, format!("contexts.{name} has both token and token_file")));
+            }
+            all.insert(name, Cluster { addr: addresses, credentials: cluster.credentials(path) });
         }
         let clusters = Self { path: Some(path.to_owned()), current: document.current, all };
         if let Some(current) = &clusters.current {
@@ -86,13 +142,13 @@ impl AddressBook {
         Ok(clusters)
     }
 
-    /// The addresses of a cluster.
+    /// The cluster of this name.
     ///
     /// # Errors
     /// If there is none of this name: the error names those that there are.
-    pub fn named(&self, name: &str) -> anyhow::Result<&[String]> {
-        if let Some(addresses) = self.all.get(name) {
-            return Ok(addresses);
+    pub fn named(&self, name: &str) -> anyhow::Result<&Cluster> {
+        if let Some(cluster) = self.all.get(name) {
+            return Ok(cluster);
         }
         let place = self
             .path
@@ -107,15 +163,14 @@ impl AddressBook {
         Err(Coded::error(Exit::Usage, message))
     }
 
-    /// The addresses of the cluster that was asked for, else of the current one, else the
-    /// default.
+    /// The cluster that was asked for, else the current one, else the default.
     ///
     /// # Errors
     /// If no cluster has the name.
-    pub fn addresses(&self, asked: Option<&str>) -> anyhow::Result<Vec<String>> {
+    pub fn cluster(&self, asked: Option<&str>) -> anyhow::Result<Cluster> {
         match asked.or(self.current.as_deref()) {
-            Some(name) => Ok(self.named(name)?.to_vec()),
-            None => Ok(vec![ADDRESS.to_owned()]),
+            Some(name) => Ok(self.named(name)?.clone()),
+            None => Ok(Cluster::at(vec![ADDRESS.to_owned()])),
         }
     }
 }
@@ -134,12 +189,21 @@ fn wrong(path: &Path, why: String) -> anyhow::Error {
     Coded { exit: Exit::Usage, message, source: Some(why.into()) }.into()
 }
 
-/// `HOST:PORT`, with or without `http://` before it.
+/// The parser's errors quote the file, so remove whatever is assigned to a `token` in `text`.
+fn without_tokens(message: String, text: &str) -> String {
+    let rests = text.split("token").skip(1).map(|rest| rest.trim_start_matches(['"', ' ', '\t']));
+    let values = rests.filter_map(|rest| rest.strip_prefix(['=', ':'])?.split_whitespace().next());
+    let values = values.map(|value| value.trim_matches(['"', '\'', ',', '}']));
+    values.filter(|value| !value.is_empty()).fold(message, |it, value| it.replace(value, REDACTED))
+}
+
+/// `HOST:PORT`, with or without a scheme. `https://` is kept, because it asks for TLS.
 ///
 /// # Errors
 /// A sentence, if it is neither.
 pub fn address(text: &str) -> Result<String, String> {
-    let bare = text.trim().trim_start_matches("http://").trim_end_matches('/');
+    let kept = text.trim().trim_start_matches("http://").trim_end_matches('/');
+    let bare = kept.strip_prefix("https://").unwrap_or(kept);
     let wrong = || format!("`{text}` is not HOST:PORT (such as 127.0.0.1:7400 or [::1]:7400)");
     let (host, port) = bare.rsplit_once(':').ok_or_else(wrong)?;
     let host_is_plain = !host.is_empty() && !host.contains(['/', '@', ' ', '?', '#']);
@@ -148,7 +212,7 @@ pub fn address(text: &str) -> Result<String, String> {
         return Err(wrong());
     }
     port.parse::<u16>().map_err(|_| wrong())?;
-    Ok(bare.to_owned())
+    Ok(kept.to_owned())
 }
 
 #[cfg(test)]
@@ -165,17 +229,17 @@ mod tests {
     #[test]
     fn a_named_cluster_goes_before_the_current_one_and_that_before_the_default() {
         let clusters = read(FILE).unwrap();
-        assert_eq!(clusters.addresses(None).unwrap(), ["127.0.0.1:7400", "b:1"]);
-        assert_eq!(clusters.addresses(Some("Prod")).unwrap(), ["node-0.prod:7400"]);
-        assert_eq!(AddressBook::default().addresses(None).unwrap(), [ADDRESS]);
+        assert_eq!(clusters.cluster(None).unwrap().addr, ["127.0.0.1:7400", "b:1"]);
+        assert_eq!(clusters.cluster(Some("Prod")).unwrap().addr, ["node-0.prod:7400"]);
+        assert_eq!(AddressBook::default().cluster(None).unwrap().addr, [ADDRESS]);
     }
 
     #[test]
     fn an_unknown_cluster_is_told_the_known_ones() {
-        let error = read(FILE).unwrap().addresses(Some("test")).unwrap_err();
+        let error = read(FILE).unwrap().cluster(Some("test")).unwrap_err();
         assert_eq!(super::super::exit::of_error(&error), Exit::Usage);
         assert!(error.to_string().contains("clusters are Prod, dev"), "{error}");
-        let error = AddressBook::default().addresses(Some("dev")).unwrap_err().to_string();
+        let error = AddressBook::default().cluster(Some("dev")).unwrap_err().to_string();
         assert!(error.contains("no clusters"), "{error}");
     }
 
@@ -191,6 +255,28 @@ mod tests {
         ] {
             let error = super::super::failure::text(&read(text).unwrap_err());
             assert!(error.contains(told), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn paths_of_credentials_are_relative_to_the_file() {
+        let text = "[contexts.a]\naddr = [\"a:1\"]\nca_file = \"a/ca.crt\"\ntoken_file = \"/t\"\n";
+        let book = AddressBook::read(Path::new("/etc/coterie/client.toml"), text).unwrap();
+        let credentials = book.cluster(Some("a")).unwrap().credentials;
+        assert_eq!(credentials.ca_file, Some("/etc/coterie/a/ca.crt".into()));
+        assert_eq!(credentials.token_file, Some("/t".into()));
+    }
+
+    #[test]
+    fn an_error_in_the_file_does_not_quote_a_token() {
+        for text in [
+            "[contexts.a]\ntoken = hunter2\n",
+            "[contexts.a]\ntoken = \"hunter2\n",
+            "[contexts]\ntoken = \"hunter2\"\n",
+            "[contexts]\na = { token = 'hunter2', addr = }\n",
+        ] {
+            let error = super::super::failure::text(&read(text).unwrap_err());
+            assert!(!error.contains("hunter2"), "{error}");
         }
     }
 
@@ -212,6 +298,7 @@ mod tests {
     fn addresses_are_host_and_port_with_or_without_scheme() {
         assert_eq!(address("127.0.0.1:7400").unwrap(), "127.0.0.1:7400");
         assert_eq!(address("http://node-0.coterie:7400/").unwrap(), "node-0.coterie:7400");
+        assert_eq!(address("https://coterie:443/").unwrap(), "https://coterie:443");
         assert_eq!(address("[::1]:1").unwrap(), "[::1]:1");
         for wrong in ["", "7400", ":7400", "host", "host:", "host:0", "host:99999", "::1:7400"] {
             assert!(address(wrong).is_err(), "accepted {wrong}");

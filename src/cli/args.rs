@@ -1,5 +1,6 @@
 //! Arguments that several commands share.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -7,8 +8,9 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::{Arg, Args, Command, ValueEnum};
 
-use super::address_book::AddressBook;
 pub use super::address_book::address;
+use super::address_book::{AddressBook, Cluster};
+use super::credentials::Credentials;
 use super::exit::{Coded, Exit};
 use crate::config::units;
 use crate::term::Output;
@@ -29,6 +31,11 @@ pub struct Target {
     /// Connect only to the given addresses; do not discover other nodes
     #[arg(long)]
     pub pinned: bool,
+    #[command(flatten)]
+    credentials: Credentials,
+    /// Shared by the clients of one command: a file may be a pipe that can be read only once.
+    #[arg(skip)]
+    dialer: OnceLock<client::Dialer>,
 }
 
 /// Which nodes to ask, and how to show what they say.
@@ -46,11 +53,31 @@ impl Target {
     /// A client of these nodes.
     ///
     /// # Errors
-    /// If there is no such cluster, or an address is none.
+    /// If there is no such cluster, or an address or a credential is invalid.
     pub fn client(&self, options: client::Options) -> anyhow::Result<client::Client> {
         let pinned = self.pinned || options.pinned;
         let options = client::Options { pinned, ..options };
-        Ok(client::Client::connect(self.addresses()?, options)?)
+        Ok(client::Client::dial(self.dialer()?, self.addresses()?, options)?)
+    }
+
+    /// The loaded credentials.
+    pub(super) fn dialer(&self) -> anyhow::Result<client::Dialer> {
+        if let Some(dialer) = self.dialer.get() {
+            return Ok(dialer.clone());
+        }
+        let dialer = self.builder()?.dialer(&self.addresses()?)?;
+        Ok(self.dialer.get_or_init(|| dialer).clone())
+    }
+
+    /// Flags come first, then a context that --context names, the environment, and any other
+    /// context. A context's credentials are used only with its addresses.
+    pub(super) fn builder(&self) -> anyhow::Result<client::ClientBuilder> {
+        let (context, environment) = (self.cluster()?, Credentials::of_environment(variable)?);
+        let others = match self.context {
+            Some(_) => context.credentials.or(environment),
+            None => environment.or(context.credentials),
+        };
+        self.credentials.clone().or(others).builder()
     }
 
     /// Where to go. What a flag says comes before what the environment says.
@@ -58,18 +85,22 @@ impl Target {
     /// # Errors
     /// If there is no such context, an address is none, or the client's configuration cannot be used.
     pub fn addresses(&self) -> anyhow::Result<Vec<String>> {
+        Ok(self.cluster()?.addr)
+    }
+
+    fn cluster(&self) -> anyhow::Result<Cluster> {
         if !self.addr.is_empty() {
-            return Ok(self.addr.clone());
+            return Ok(Cluster::at(self.addr.clone()));
         }
         if self.context.is_none()
             && let Some(listed) = variable("COTERIE_ADDR")
         {
             let addresses: Result<Vec<String>, String> = listed.split(',').map(address).collect();
             let wrong = |why| Coded::error(Exit::Usage, format!("COTERIE_ADDR: {why}"));
-            return addresses.map_err(wrong);
+            return addresses.map(Cluster::at).map_err(wrong);
         }
         let named = self.context.clone().or_else(|| variable("COTERIE_CONTEXT"));
-        AddressBook::load()?.addresses(named.as_deref())
+        AddressBook::load()?.cluster(named.as_deref())
     }
 }
 

@@ -9,6 +9,7 @@ use serde::Serialize;
 use super::args::{self, Target};
 use super::cluster_view;
 use super::exit::{self, Coded, Exit};
+use super::failure;
 use crate::backup::hints::HintWait;
 use crate::backup::manifest::Totals;
 use crate::backup::{Backup, Entry, Manifest, Method, Source, Writer, online, series};
@@ -35,6 +36,8 @@ DIR must be new or empty. If a backup is interrupted, run the same command again
 
 With --keep, DIR holds a series of backups, each in a subdirectory named by its start time. Given
 such a DIR, --verify and `coterie restore` use the newest finished backup.
+
+On a secured cluster, the user needs the roles read and monitor.
 
 Exit codes: 0 success, 1 an error or a damaged backup, 4 the cluster is unavailable.
 
@@ -219,10 +222,10 @@ pub(super) async fn first_view(
         Ok(view)
     };
     for _ in 1..FIRST_CONTACT_ATTEMPTS {
-        if let Ok(view) = collect().await {
-            return Ok(view);
+        match collect().await {
+            Err(error) if !failure::is_denial(&error) => tokio::time::sleep(POLL_INTERVAL).await,
+            result => return result,
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
     collect().await
 }

@@ -10,7 +10,10 @@ use std::ffi::OsString;
 use serde::Serialize;
 
 use super::exit::{self, Exit};
-use crate::client::{Error as CallError, ErrorKind};
+use crate::client::{
+    Error as CallError, ErrorKind, TLS_HANDSHAKE_FAILED, TLS_NOT_OFFERED,
+    TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME,
+};
 
 /// What was tried with a request that has a name, as the context of its failure.
 #[derive(Debug, thiserror::Error)]
@@ -126,6 +129,11 @@ pub fn text(error: &anyhow::Error) -> String {
     text
 }
 
+/// Whether credentials were rejected, so that a command need not wait or try again.
+pub fn is_denial(error: &anyhow::Error) -> bool {
+    call_of(error).is_some_and(CallError::is_denial)
+}
+
 fn call_of(error: &anyhow::Error) -> Option<&CallError> {
     error.chain().find_map(|cause| cause.downcast_ref::<CallError>())
 }
@@ -148,8 +156,9 @@ fn causes(error: &anyhow::Error) -> Vec<String> {
 /// What to look at if nothing came of a connection: nodes usually have their three ports in a row,
 /// as those of `coterie local` do, and the wrong one of them is the commonest mistake.
 fn advice(call: &CallError) -> Option<String> {
+    let about_credentials = credentials_advice(call.reason()).map(str::to_owned);
     if call.kind() != ErrorKind::Unreachable {
-        return None;
+        return about_credentials;
     }
     let port = call.node().rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
     let kind = match port.map(|port| port % 10) {
@@ -157,12 +166,34 @@ fn advice(call: &CallError) -> Option<String> {
         Some(2) => Some(("admin", 2)),
         _ => None,
     };
-    Some(match (port, kind.filter(|_| call.was_hung_up_on())) {
+    let may_be_wrong_port =
+        call.was_hung_up_on() || [TLS_NOT_OFFERED, TLS_HANDSHAKE_FAILED].contains(&call.reason());
+    Some(match (port, kind.filter(|_| may_be_wrong_port)) {
         (Some(port), Some((kind, behind))) => format!(
             "{port} is probably a node's {kind} port. Its client port is usually {}.",
             port - behind
         ),
-        _ => "Check that the cluster is running and that this is a node's client port.".to_owned(),
+        _ => about_credentials.unwrap_or_else(|| {
+            "Check that the cluster is running and that this is a node's client port.".to_owned()
+        }),
+    })
+}
+
+fn credentials_advice(reason: &str) -> Option<&'static str> {
+    Some(match reason {
+        "TLS_REQUIRED" => {
+            "The cluster is secured. Pass --ca-file, and --token-file or --cert-file."
+        }
+        "NO_CREDENTIALS" => "Pass --token-file, or --cert-file and --key-file.",
+        TLS_UNTRUSTED_CERTIFICATE => {
+            "Check that --ca-file is this cluster's CA, and that the node's certificate is valid."
+        }
+        TLS_WRONG_NAME => "Pass one of the certificate's names as the address or as --server-name.",
+        TLS_NOT_OFFERED => {
+            "Credentials need TLS. If the cluster is not secured, remove them from the flags, the \
+             environment and the context, or pass --allow-plaintext."
+        }
+        _ => return None,
     })
 }
 

@@ -22,6 +22,7 @@ mod bench;
 mod can_restart;
 mod cluster_view;
 mod completions;
+mod credentials;
 mod demo;
 pub mod exit;
 mod explain;

@@ -65,8 +65,11 @@ where
         return Err(error.into());
     }
     let places = addresses.join(", ");
-    let answered = told.as_ref().is_some_and(Error::is_an_answer);
-    let what = if answered { "could serve the request at" } else { "responded at" };
+    let what = match &told {
+        Some(error) if error.is_an_answer() => "could serve the request at",
+        Some(error) if error.is_tls_failure() => "could be reached over TLS at",
+        Some(_) | None => "responded at",
+    };
     let message = format!("no node {what} {places}");
     Err(Coded { exit: Exit::Degraded, message, source: told.map(Into::into) }.into())
 }

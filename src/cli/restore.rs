@@ -25,6 +25,8 @@ anything is written. Siblings and expiry times are kept, and values that have ex
 The cluster must be empty, or hold only data from this backup. If a restore is interrupted, run
 the same command again.
 
+On a secured cluster, the user needs the roles read, write and monitor.
+
 Exit codes: 0 success, 1 an error, a damaged backup or a cluster with other data, 4 the cluster is
 unavailable.
 

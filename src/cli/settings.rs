@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use super::address_book::AddressBook;
+use super::credentials::Credentials;
 use super::exit::{Coded, Exit};
 use crate::config::{ConfigError, Effective, Settings};
 use crate::term::table;
@@ -78,6 +79,14 @@ coterie/client.toml in $XDG_CONFIG_HOME or ~/.config. Its format is:
   [contexts.dev]
   addr = [\"127.0.0.1:7400\", \"127.0.0.1:7410\", \"127.0.0.1:7420\"]
 
+  [contexts.prod]
+  addr = [\"coterie.example.com:7400\"]
+  ca_file = \"prod/ca.crt\"
+  token_file = \"prod/admin.token\"
+
+A context takes every credential flag, with underscores in its name. Paths are relative to the
+file. This command never shows a token.
+
 Examples:
   coterie config contexts
   coterie status --context dev")]
@@ -99,6 +108,8 @@ struct ClusterDocument<'a> {
     name: &'a str,
     current: bool,
     addr: &'a [String],
+    #[serde(flatten)]
+    credentials: &'a Credentials,
 }
 
 /// Runs the command.
@@ -198,8 +209,12 @@ fn contexts(args: &ContextsArgs) -> anyhow::Result<Exit> {
     let is_current = |name: &str| clusters.current.as_deref() == Some(name);
     if args.output == Output::Json {
         let each = clusters.all.iter();
-        let each =
-            each.map(|(name, addr)| ClusterDocument { name, current: is_current(name), addr });
+        let each = each.map(|(name, cluster)| ClusterDocument {
+            name,
+            current: is_current(name),
+            addr: &cluster.addr,
+            credentials: &cluster.credentials,
+        });
         term::json(&each.collect::<Vec<_>>())?;
         return Ok(Exit::Ok);
     }
@@ -209,10 +224,15 @@ fn contexts(args: &ContextsArgs) -> anyhow::Result<Exit> {
         term::note(format_args!("no clusters are configured ({place})"));
         return Ok(Exit::Ok);
     }
-    let mut rows = table(&["CLUSTER", "CURRENT", "ADDRESSES"]);
-    for (name, addresses) in &clusters.all {
+    let has_credentials = clusters.all.values().any(|it| it.credentials != Credentials::default());
+    let columns = if has_credentials { 4 } else { 3 };
+    let mut rows = table(&["CLUSTER", "CURRENT", "ADDRESSES", "CREDENTIALS"][..columns]);
+    for (name, cluster) in &clusters.all {
         let current = if is_current(name) { "yes" } else { "-" };
-        rows.add_row([name.clone(), current.to_owned(), addresses.join(", ")]);
+        let (addresses, credentials) = (cluster.addr.join(", "), cluster.credentials.summary());
+        rows.add_row(
+            [name.clone(), current.to_owned(), addresses, credentials][..columns].to_vec(),
+        );
     }
     term::line(rows)?;
     Ok(Exit::Ok)

@@ -290,7 +290,8 @@ impl Order<'_> {
             }
         }
         let cluster_id = self.taker.knows.cluster_id.clone();
-        Ok(Watchers { client: Client::connect(addresses, impatient())?, cluster_id, learned })
+        let client = Client::dial(target.dialer()?, addresses, impatient())?;
+        Ok(Watchers { client, cluster_id, learned })
     }
 }
 

@@ -89,7 +89,8 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<Exit> {
     let health = loop {
         let seen = cluster_view::health(&client).await.map(Health::from);
         let fine = seen.as_ref().is_ok_and(|health| health.fine);
-        if fine || !args.exit_when_healthy || Instant::now() >= until {
+        let is_denied = seen.as_ref().is_err_and(super::failure::is_denial);
+        if fine || is_denied || !args.exit_when_healthy || Instant::now() >= until {
             break seen?;
         }
         if args.show.output == Output::Text && term::is_watched() {
