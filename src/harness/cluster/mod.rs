@@ -8,9 +8,11 @@ mod place;
 mod plan;
 mod process;
 mod resize;
+mod secure;
 
 pub use nodes::{Cluster, POLL_INTERVAL};
 pub use place::Place;
 pub use plan::{Durability, Plan, temporary_dir};
 pub(crate) use plan::{this_program, threads_of};
 pub use process::{Process, Signal};
+pub(crate) use secure::SecurityFiles;

@@ -32,11 +32,16 @@ impl Cluster {
     /// A cluster in which no node is running yet.
     ///
     /// # Errors
-    /// If an address is invalid.
+    /// If an address is invalid, or the files of a secured cluster cannot be created.
     pub fn new(plan: Plan) -> anyhow::Result<Self> {
         let places = plan.places();
         let options = Options { timeout: STATUS_WITHIN, pinned: true, ..Options::default() };
-        let client = Client::connect(places.iter().map(|place| place.client.to_string()), options)?;
+        if plan.secure {
+            let names: Vec<&str> = places.iter().map(|place| place.name.as_str()).collect();
+            plan.security_files().create(&names, plan.first.ip().to_string())?;
+        }
+        let addresses = places.iter().map(|place| place.client.to_string());
+        let client = plan.client_builder().options(options).connect(addresses)?;
         Ok(Self { plan, nodes: places.into_iter().map(|place| (place, None)).collect(), client })
     }
 

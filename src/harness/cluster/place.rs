@@ -205,7 +205,9 @@ impl Place {
 fn is_overriding(variable: &str) -> bool {
     let Some(key) = variable.strip_prefix("COTERIE__") else { return false };
     let own = ["NODE__", "LISTEN__", "ADVERTISE__", "BOOTSTRAP__", "CLUSTER__", "REPLICATION__"];
-    own.iter().any(|section| key.starts_with(section)) || key == "STORAGE__DURABILITY"
+    own.iter().any(|section| key.starts_with(section))
+        || key.starts_with("SECURITY__")
+        || key == "STORAGE__DURABILITY"
 }
 
 fn last_lines(text: &str, count: usize) -> String {
@@ -236,6 +238,7 @@ mod tests {
     fn the_environment_does_not_override_what_each_node_has_of_its_own() {
         assert!(is_overriding("COTERIE__NODE__NAME"));
         assert!(is_overriding("COTERIE__STORAGE__DURABILITY"));
+        assert!(is_overriding("COTERIE__SECURITY__MODE"));
         assert!(!is_overriding("COTERIE__LOG__LEVEL"));
         assert!(!is_overriding("COTERIE_ADDR"));
     }

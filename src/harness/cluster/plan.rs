@@ -8,6 +8,9 @@ use clap::ValueEnum;
 use tempfile::TempDir;
 
 use super::place::{PORT_STEP, Place, REPLICAS};
+use super::secure::SecurityFiles;
+use crate::client::{Client, ClientBuilder};
+use crate::security::Directory;
 use crate::store::DataFolder;
 use crate::types::NodeName;
 
@@ -39,6 +42,8 @@ pub struct Plan {
     pub program: PathBuf,
     /// For all nodes.
     pub durability: Durability,
+    /// Whether the nodes require TLS and credentials.
+    pub secure: bool,
 }
 
 impl Durability {
@@ -74,21 +79,37 @@ impl Plan {
             );
         }
         let first = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        Ok(Self { nodes, dir, first, program: this_program()?, durability })
+        Ok(Self { nodes, dir, first, program: this_program()?, durability, secure: false })
     }
 
     /// All nodes, in order.
     #[must_use]
     pub fn places(&self) -> Vec<Place> {
         let alone = |index| Place::new(&self.program, &self.dir, self.first, index);
+        let security = if self.secure { self.security_files().settings() } else { String::new() };
         let member = |index| Place {
             seeds: (0..self.nodes).filter(|&i| i != index).map(|i| alone(i).internal).collect(),
             expect: self.nodes.into(),
             threads: threads_of(self.nodes),
-            more: format!("[storage]\ndurability = \"{}\"\n", self.durability.as_str()),
+            more: format!("[storage]\ndurability = \"{}\"\n{security}", self.durability.as_str()),
             ..alone(index)
         };
         (0..self.nodes).map(member).collect()
+    }
+
+    /// Where a secured cluster keeps the files of `coterie security init`.
+    #[must_use]
+    pub fn security_dir(&self) -> PathBuf {
+        self.dir.join("security")
+    }
+
+    /// A builder of clients that may do everything in this cluster.
+    pub fn client_builder(&self) -> ClientBuilder {
+        if self.secure { self.security_files().admin() } else { Client::builder() }
+    }
+
+    pub(crate) fn security_files(&self) -> SecurityFiles {
+        SecurityFiles(Directory::at(self.security_dir()))
     }
 
     /// How many replicas a key has.
