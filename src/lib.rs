@@ -67,8 +67,6 @@ pub mod proto {
         pub(crate) const EXPECTED_CLUSTER: &str = "coterie-expected-cluster";
         /// The value of [`EXPECTED_CLUSTER`] that asks for [`FINGERPRINT`].
         pub(crate) const ANY_CLUSTER: &str = "any";
-        /// Request metadata: the status is wanted only to discover the members, as any user may.
-        pub(crate) const DISCOVERY: &str = "coterie-discovery";
         /// Response metadata: the fingerprint of the node's cluster.
         pub(crate) const FINGERPRINT: &str = "coterie-cluster";
         /// Request metadata: the caller of `Status` needs only the nodes and their addresses.
