@@ -98,7 +98,8 @@ async fn a_permissive_node_admits_and_counts_anonymous_callers_but_checks_creden
     assert_says(
         &metrics,
         &[
-            "coterie_auth_permissive_requests_total{reason=\"plaintext\"} 1\n",
+            // The reader's call counts too: it was admitted before its key was checked.
+            "coterie_auth_permissive_requests_total{reason=\"plaintext\"} 2\n",
             "coterie_auth_permissive_requests_total{reason=\"no_credentials\"} 1\n",
             "coterie_auth_denials_total{reason=\"unknown_token\"} 2\n",
         ],
