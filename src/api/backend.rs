@@ -119,6 +119,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
         async { None }
     }
 
+    /// The IDs of the nodes that are known to run with `security.mode = "permissive"`.
+    fn permissive_nodes(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// The cluster feature level, and why it has not risen.
     fn features(&self) -> FeatureReport {
         FeatureReport::default()

@@ -51,7 +51,7 @@ impl<B: Backend> Cluster for ClusterService<B> {
     ) -> Result<Response<proto::ClusterHealth>, Status> {
         let max_age = Duration::from_millis(request.get_ref().max_age_ms.into()).min(AGE_MAX);
         let view = self.view(CollectRequest::default(), Some(max_age)).await?;
-        Ok(Response::new(health::judge(view)))
+        Ok(Response::new(health::flag_permissive(health::judge(view), &self.0.permissive_nodes())))
     }
 
     async fn can_restart(

@@ -22,11 +22,14 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<ClusterHealth> {
             ClusterHealthRequest::default(),
             async |mut it, request| it.health(request).await,
         );
-        let view = match answer.await? {
+        let verdict = answer.await?;
+        let permissive = verdict.as_ref().map(health::permissive_nodes).unwrap_or_default();
+        let view = match verdict {
             Some(verdict) if verdict.view.as_ref().is_some_and(is_complete) => return Ok(verdict),
             verdict => verdict.and_then(|verdict| verdict.view),
         };
-        complete(&client, &address, &CollectRequest::default(), view).await.map(health::judge)
+        let view = complete(&client, &address, &CollectRequest::default(), view).await;
+        view.map(|view| health::flag_permissive(health::judge(view), &permissive))
     };
     ask_any(client, ask).await
 }

@@ -20,6 +20,7 @@ use crate::protocol::control::{
 };
 use crate::protocol::placement::View;
 use crate::protocol::step::{Change, Conditions, Reach};
+use crate::security::gossip::Sessions;
 use crate::types::{Mono, NodeId, Now};
 
 /// The largest datagram that UDP can carry.
@@ -103,9 +104,20 @@ impl Gossip {
     /// If the system has no thread, timer or socket left.
     pub fn start<C: ControlCore>(
         core: Arc<Mutex<C>>,
+        mail: (Mailbox, Letters),
+        outlet: Arc<dyn Outlet>,
+        options: Options,
+    ) -> std::io::Result<Self> {
+        Self::start_with_sessions(core, mail, outlet, options, None)
+    }
+
+    /// Like [`Self::start`], and encrypts the datagrams if `sessions` is given.
+    pub(crate) fn start_with_sessions<C: ControlCore>(
+        core: Arc<Mutex<C>>,
         (mailbox, letters): (Mailbox, Letters),
         outlet: Arc<dyn Outlet>,
         options: Options,
+        sessions: Option<Arc<Sessions>>,
     ) -> std::io::Result<Self> {
         options.socket.set_nonblocking(true)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -129,6 +141,7 @@ impl Gossip {
                     outlet,
                     socket,
                     sender,
+                    sessions,
                     clock: options.clock,
                     beat: thread_beat,
                     persists: VecDeque::new(),
@@ -182,6 +195,8 @@ struct Driver<C> {
     socket: UdpSocket,
     /// The same socket, for sending: a runtime's would not send before its first turn.
     sender: StdUdpSocket,
+    /// Present on a secured node.
+    sessions: Option<Arc<Sessions>>,
     clock: SystemClock,
     beat: Arc<AtomicU64>,
     /// Batches that are not durable yet; the first one is with the committer, or was refused.
@@ -206,13 +221,7 @@ impl<C: ControlCore> Driver<C> {
                     self.open(mail);
                 }
                 received = self.socket.recv_from(&mut buffer) => match received {
-                    Ok((length, from)) => {
-                        let counters = &self.letters.counters;
-                        counters.datagrams_in.fetch_add(1, Ordering::Relaxed);
-                        counters.datagram_bytes_in.fetch_add(length as u64, Ordering::Relaxed);
-                        let bytes = Bytes::copy_from_slice(&buffer[..length]);
-                        self.step(ControlInput::Datagram(from, bytes));
-                    }
+                    Ok((length, from)) => self.receive_datagram(from, &buffer[..length]),
                     Err(error) => {
                         self.warn(format_args!("receiving on the gossip socket failed: {error}"));
                         tokio::time::sleep(ERROR_PAUSE).await;
@@ -275,7 +284,7 @@ impl<C: ControlCore> Driver<C> {
 
     fn carry_out(&mut self, effect: ControlEffect) {
         match effect {
-            ControlEffect::SendDatagram(to, bytes) => self.send_datagram(to, &bytes),
+            ControlEffect::SendDatagram(to, bytes) => self.send_datagram(to, bytes),
             ControlEffect::Send(to, message) => self.outlet.send(to, message),
             ControlEffect::Connect(addresses) => self.outlet.connect(&addresses),
             ControlEffect::Accept(conn, peer) => self.outlet.accept(conn, peer),
@@ -305,10 +314,28 @@ impl<C: ControlCore> Driver<C> {
         }
     }
 
-    /// Datagrams may be lost: what the kernel does not take at once is.
-    fn send_datagram(&self, to: SocketAddr, bytes: &[u8]) {
+    fn receive_datagram(&mut self, from: SocketAddr, datagram: &[u8]) {
         let counters = &self.letters.counters;
-        match self.sender.send_to(bytes, to) {
+        counters.datagrams_in.fetch_add(1, Ordering::Relaxed);
+        counters.datagram_bytes_in.fetch_add(datagram.len() as u64, Ordering::Relaxed);
+        let bytes = match &self.sessions {
+            Some(sessions) => sessions.open(from, datagram),
+            None => Some(Bytes::copy_from_slice(datagram)),
+        };
+        if let Some(bytes) = bytes {
+            self.step(ControlInput::Datagram(from, bytes));
+        }
+    }
+
+    /// Datagrams may be lost: what the kernel does not take at once is.
+    fn send_datagram(&self, to: SocketAddr, bytes: Bytes) {
+        let bytes = match &self.sessions {
+            Some(sessions) => sessions.seal(to, bytes),
+            None => Some(bytes),
+        };
+        let Some(bytes) = bytes else { return };
+        let counters = &self.letters.counters;
+        match self.sender.send_to(&bytes, to) {
             Ok(_) => {
                 counters.datagrams_out.fetch_add(1, Ordering::Relaxed);
                 counters.datagram_bytes_out.fetch_add(bytes.len() as u64, Ordering::Relaxed);

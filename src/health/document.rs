@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::builds::{Build, ClusterLevel};
+use super::permissive;
 use super::under_way::UnderWay;
 use crate::proto::{ClusterHealth, NodeHealth, NodeView, StatusResponse, node_health};
 
@@ -28,6 +29,9 @@ pub struct Health {
     pub tolerance: String,
     /// The change of the ring that is under way.
     pub change: Option<UnderWay>,
+    /// The members whose `security.mode` is permissive.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub permissive: Vec<String>,
     /// Every member, the worst first.
     pub members: Vec<Row>,
 }
@@ -131,6 +135,7 @@ impl From<ClusterHealth> for Health {
         let mut members: Vec<Row> = verdict.nodes.into_iter().zip(&view.nodes).map(row).collect();
         members.sort_by(|a, b| (a.grade, &a.name).cmp(&(b.grade, &b.name)));
         let asked = view.asked();
+        let flagged = members.iter().filter(|row| permissive::is_flagged(&row.note));
         Self {
             cluster_id: asked.cluster_id.clone(),
             cluster_name: asked.cluster_name.clone(),
@@ -145,6 +150,7 @@ impl From<ClusterHealth> for Health {
             summary: verdict.summary,
             tolerance: verdict.tolerance,
             change: UnderWay::in_view(&view),
+            permissive: flagged.map(|row| row.name.clone()).collect(),
             members,
         }
     }

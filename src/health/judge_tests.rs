@@ -301,3 +301,14 @@ fn the_wrong_clock_is_named_whichever_node_is_asked() {
     let warning = "its clock is 2h ahead of the cluster's (clock.max_skew is 60s)";
     assert_eq!(health.nodes[0].warnings, [warning]);
 }
+
+#[test]
+fn permissive_nodes_are_flagged_and_the_cluster_stays_healthy() {
+    let ids = ["node-0".to_owned(), "node-2".to_owned()];
+    let verdict = super::flag_permissive(super::judge(view(&cluster())), &ids);
+    assert_eq!(super::permissive_nodes(&verdict), ids);
+    let health = Health::from(verdict);
+    let summary = "OK: all 3 nodes are healthy; security is PERMISSIVE on node-0, node-2";
+    assert_eq!((health.fine, health.summary.as_str()), (true, summary));
+    assert_eq!(health.permissive, ids);
+}

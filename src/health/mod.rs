@@ -16,6 +16,7 @@ mod judge;
 #[cfg(test)]
 mod judge_tests;
 mod only_copy;
+mod permissive;
 mod restart;
 mod skew;
 mod under_way;
@@ -26,6 +27,7 @@ pub(crate) use collect::{ANSWER_WITHIN, Reply, check_identity, collect, now_ms};
 pub(crate) use document::{Grade, Health, Row};
 pub(crate) use judge::{has_no_room, judge};
 pub(crate) use only_copy::removal_risks;
+pub(crate) use permissive::{flag_permissive, permissive_nodes};
 pub(crate) use restart::{can_restart, not_in_sync};
 pub(crate) use skew::label as skew_label;
 pub(crate) use under_way::UnderWay;

@@ -35,7 +35,7 @@ use self::evicting::Evicting;
 use self::guard::Origin;
 use crate::api::backend::Backend;
 use crate::api::connection::Patience;
-use crate::health::{Health, judge};
+use crate::health::{Health, flag_permissive, judge};
 use crate::metrics;
 use crate::proto::CollectRequest;
 use crate::protocol::step::ReadFailed;
@@ -169,7 +169,10 @@ type AskedFormat = (Result<Query<ViewQuery>, QueryRejection>, HeaderMap);
 
 async fn cluster_status<B: Backend>(State(backend): State<B>, asked: AskedFormat) -> Response {
     match backend.cluster_view(CollectRequest::default(), Some(VIEW_AGE_MAX)).await {
-        Some(view) => written(&serde_json::json!(Health::from(judge(view))), asked),
+        Some(view) => {
+            let verdict = flag_permissive(judge(view), &backend.permissive_nodes());
+            written(&serde_json::json!(Health::from(verdict)), asked)
+        }
         None => unavailable("this node cannot query its peers\n"),
     }
 }

@@ -86,8 +86,8 @@ impl Limit {
             ),
             Self::PeerHandshakes => (
                 "peer_handshakes",
-                "refused a connection: too many connections on the internal port have not \
-                 completed their handshake",
+                "too many connections on the internal port have not completed their handshake: \
+                 closed the oldest one of the busiest address",
             ),
             Self::PeerQueue => {
                 ("peer_queue", "dropped a message: the send queue to a peer is full")

@@ -17,7 +17,7 @@ use crate::protocol::worker::Worker;
 use crate::telemetry::Traces;
 use crate::types::Key;
 
-type Handle = NodeHandle<Worker, Control>;
+pub(super) type Handle = NodeHandle<Worker, Control>;
 
 fn all_settings(folder: &Path) -> Vec<Settings> {
     let internal: [SocketAddr; 3] = std::array::from_fn(|_| free_address());
@@ -42,7 +42,7 @@ pub(super) fn start_node<C: Cores>(settings: &Settings, cores: &C) -> Node<C::Wo
     Node::start(settings, prepared, ports.internal, ports.gossip, cores, Traces::default()).unwrap()
 }
 
-async fn until(what: &str, handles: &[&Handle], is: impl Fn(&Handle) -> bool) {
+pub(super) async fn until(what: &str, handles: &[&Handle], is: impl Fn(&Handle) -> bool) {
     let start = Instant::now();
     while !handles.iter().all(|handle| is(handle)) {
         let states: Vec<_> = handles.iter().map(|handle| handle.gossip().to_string()).collect();
@@ -51,12 +51,12 @@ async fn until(what: &str, handles: &[&Handle], is: impl Fn(&Handle) -> bool) {
     }
 }
 
-async fn set(handle: &Handle, key: &str, value: &'static str) -> Outcome {
+pub(super) async fn set(handle: &Handle, key: &str, value: &'static str) -> Outcome {
     let op = Op::set(Key::new(key.to_owned()).unwrap(), value.into(), Consistency::Quorum);
     handle.run(op, Duration::from_secs(5), None).await
 }
 
-async fn get(handle: &Handle, key: &str) -> Option<Bytes> {
+pub(super) async fn get(handle: &Handle, key: &str) -> Option<Bytes> {
     let op = Op::get(Key::new(key.to_owned()).unwrap(), Consistency::Quorum);
     match handle.run(op, Duration::from_secs(5), None).await {
         Outcome::Read(read) => read.visible.last().map(|sibling| sibling.value.clone()),

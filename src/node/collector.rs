@@ -13,8 +13,10 @@ use crate::client::{Client, Options};
 use crate::config::Settings;
 use crate::gossip::Outlet;
 use crate::health::{self, ANSWER_WITHIN, Reply};
+use crate::peers::Peers;
 use crate::proto::{ClusterView, CollectRequest, MemberStatus, NodeReport};
 use crate::protocol::control::GossipReport;
+use crate::security::Mode;
 use crate::sync::lock;
 use crate::types::NodeId;
 
@@ -31,6 +33,8 @@ pub(super) trait LocalNode: Backend {
 /// What a node needs to collect views.
 pub(super) struct Collector {
     pub(super) calls: PeerCalls,
+    peers: Peers,
+    mode: Mode,
     cache: Cache,
     ring: std::sync::Mutex<RingChange>,
     max_skew_ms: u64,
@@ -49,10 +53,13 @@ enum RingChange {
 struct Cache(Mutex<Option<(Instant, ClusterView)>>);
 
 impl Collector {
-    pub(super) fn new(settings: &Settings) -> Self {
+    pub(super) fn new(settings: &Settings, peers: Peers) -> Self {
+        let mode = peers.sessions().map_or(Mode::Off, |sessions| sessions.security().mode());
         let max_skew_ms = settings.control().skew_ms_max;
         Self {
-            calls: PeerCalls::new(),
+            calls: PeerCalls::new(mode == Mode::Permissive),
+            peers,
+            mode,
             cache: Cache::default(),
             ring: RingChange::Never.into(),
             max_skew_ms,
@@ -110,6 +117,12 @@ pub(super) async fn view(
     }
 }
 
+/// Implements [`Backend::permissive_nodes`].
+pub(super) fn permissive_nodes(node: &impl LocalNode) -> Vec<String> {
+    let own = (node.collector().mode == Mode::Permissive).then(|| node.id());
+    node.collector().calls.permissive().into_iter().chain(own).map(|id| id.to_string()).collect()
+}
+
 /// Answers calls from peers until `stop` is cancelled.
 pub(super) async fn answer_peers(node: impl LocalNode, stop: CancellationToken) {
     let permits = Arc::new(Semaphore::new(ANSWERING_MAX));
@@ -122,7 +135,7 @@ pub(super) async fn answer_peers(node: impl LocalNode, stop: CancellationToken) 
                 let report = cluster::report(&node, call.request.clone());
                 // After that, the caller has given up.
                 if let Ok(report) = tokio::time::timeout(ANSWER_WITHIN, report).await {
-                    call.answer(node.outlet(), report);
+                    node.collector().calls.answer(node.outlet(), &call, report);
                 }
                 drop(permit);
             });
@@ -149,15 +162,20 @@ async fn collect(node: &impl LocalNode, request: CollectRequest) -> ClusterView 
 }
 
 async fn ask(node: impl LocalNode, member: MemberStatus, request: CollectRequest) -> Reply {
-    let calls = &node.collector().calls;
+    let Collector { calls, peers, mode, .. } = node.collector();
     match member.node_id.parse() {
         Ok(id) if node.id() == id => {
             Reply { direct: false, report: cluster::report(&node, request).await }
         }
-        Ok(id) if member.reachable && calls.is_supported(id) => {
+        // Every build that speaks TLS answers calls.
+        Ok(id) if member.reachable && (calls.is_supported(id) || peers.is_encrypted(id)) => {
             Reply { direct: false, report: calls.call(node.outlet(), id, request).await }
         }
-        _ => Reply { direct: true, report: ask_directly(&member, &request).await },
+        // This call is plaintext. A permissive node makes it only to a plaintext peer.
+        _ if *mode == Mode::Off || (*mode == Mode::Permissive && member.reachable) => {
+            Reply { direct: true, report: ask_directly(&member, &request).await }
+        }
+        _ => Reply { direct: false, report: Err("it is not connected".to_owned()) },
     }
 }
 

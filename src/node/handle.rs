@@ -329,6 +329,10 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         Some(collector::view(self, request, max_age).await)
     }
 
+    fn permissive_nodes(&self) -> Vec<String> {
+        collector::permissive_nodes(self)
+    }
+
     fn features(&self) -> FeatureReport {
         self.core().features()
     }
@@ -394,6 +398,9 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         metrics::store(&*self.0.store, &mut page);
         metrics::streams(&node.peers.report(), &mut page);
         metrics::datagrams(&node.mailbox.report(), &mut page);
+        if let Some(sessions) = node.peers.sessions() {
+            sessions.write_metrics(&mut page);
+        }
         metrics::members(&status.members, &status.node_id, &mut page);
         metrics::security(self.0.security.as_ref(), &mut page);
         process(&mut page);

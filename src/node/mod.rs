@@ -15,6 +15,8 @@
 //! once and loudly; from then on it acknowledges nothing.
 
 #[cfg(test)]
+mod capture_tests;
+#[cfg(test)]
 mod cluster_tests;
 mod collector;
 mod cores;

@@ -41,6 +41,9 @@ struct Frame {
     report: Option<NodeReport>,
     #[prost(string, tag = "4")]
     error: String,
+    /// Whether the `security.mode` of the sender is permissive.
+    #[prost(bool, tag = "5")]
+    permissive: bool,
 }
 
 /// A call from a peer.
@@ -53,6 +56,7 @@ pub(super) struct Call {
 /// The calls between this node and its peers.
 pub(super) struct PeerCalls {
     probe: Bytes,
+    is_permissive: bool,
     state: Mutex<State>,
     incoming: mpsc::Sender<Call>,
     queue: tokio::sync::Mutex<mpsc::Receiver<Call>>,
@@ -62,18 +66,30 @@ pub(super) struct PeerCalls {
 struct State {
     /// Peers that have sent a frame since their newest stream was accepted.
     supported: BTreeSet<NodeId>,
+    /// Those of them that run in permissive mode.
+    permissive: BTreeSet<NodeId>,
     waiting: BTreeMap<(NodeId, u64), oneshot::Sender<Report>>,
 }
 
 impl PeerCalls {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(is_permissive: bool) -> Self {
         let (incoming, queue) = mpsc::channel(QUEUED_MAX);
-        Self { probe: peer_call_probe(), state: Mutex::default(), incoming, queue: queue.into() }
+        Self {
+            probe: peer_call_probe(),
+            is_permissive,
+            state: Mutex::default(),
+            incoming,
+            queue: queue.into(),
+        }
     }
 
     /// Probes a peer whose stream was just accepted. It may have restarted with another build.
     pub(super) fn connected(&self, outlet: &impl Outlet, peer: NodeId) {
-        lock(&self.state).supported.remove(&peer);
+        {
+            let mut state = lock(&self.state);
+            state.supported.remove(&peer);
+            state.permissive.remove(&peer);
+        }
         outlet.send(peer, self.probe.clone());
     }
 
@@ -82,16 +98,24 @@ impl PeerCalls {
         lock(&self.state).supported.contains(&peer)
     }
 
+    /// The peers that have said that they run in permissive mode.
+    pub(super) fn permissive(&self) -> Vec<NodeId> {
+        lock(&self.state).permissive.iter().copied().collect()
+    }
+
     /// Handles a control message. Returns false if it is for the control core.
     pub(super) fn receive(&self, outlet: &impl Outlet, from: NodeId, message: &Bytes) -> bool {
         if *message == self.probe {
-            send(outlet, from, &Frame::default());
+            self.send(outlet, from, Frame::default());
             return true;
         }
         let frame = message.strip_prefix(&[TAG]).and_then(|frame| Frame::decode(frame).ok());
-        let Some(Frame { id, request, report, error }) = frame else { return false };
+        let Some(Frame { id, request, report, error, permissive }) = frame else { return false };
         let mut state = lock(&self.state);
         state.supported.insert(from);
+        if permissive {
+            state.permissive.insert(from);
+        }
         if let Some(request) = request {
             let _ = self.incoming.try_send(Call { from, id, request });
         } else if let Some(caller) = state.waiting.remove(&(from, id)) {
@@ -115,7 +139,7 @@ impl PeerCalls {
             state.waiting.retain(|_, caller| !caller.is_closed());
             state.waiting.insert((peer, id), sender);
         }
-        send(outlet, peer, &Frame { id, request: Some(request), ..Frame::default() });
+        self.send(outlet, peer, Frame { id, request: Some(request), ..Frame::default() });
         match tokio::time::timeout(ANSWER_WITHIN, receiver).await {
             Ok(Ok(report)) => report,
             _ => Err(format!("no response within {:.1} s", ANSWER_WITHIN.as_secs_f64())),
@@ -126,18 +150,18 @@ impl PeerCalls {
     pub(super) async fn next(&self) -> Option<Call> {
         self.queue.lock().await.recv().await
     }
-}
 
-impl Call {
-    pub(super) fn answer(&self, outlet: &impl Outlet, report: Report) {
+    /// Answers a call from a peer.
+    pub(super) fn answer(&self, outlet: &impl Outlet, call: &Call, report: Report) {
         let frame = match report {
-            Ok(report) => Frame { id: self.id, report: Some(report), ..Frame::default() },
-            Err(error) => Frame { id: self.id, error, ..Frame::default() },
+            Ok(report) => Frame { id: call.id, report: Some(report), ..Frame::default() },
+            Err(error) => Frame { id: call.id, error, ..Frame::default() },
         };
-        send(outlet, self.from, &frame);
+        self.send(outlet, call.from, frame);
     }
-}
 
-fn send(outlet: &impl Outlet, to: NodeId, frame: &Frame) {
-    outlet.send(to, [vec![TAG], frame.encode_to_vec()].concat().into());
+    fn send(&self, outlet: &impl Outlet, to: NodeId, frame: Frame) {
+        let frame = Frame { permissive: self.is_permissive, ..frame };
+        outlet.send(to, [vec![TAG], frame.encode_to_vec()].concat().into());
+    }
 }

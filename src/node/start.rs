@@ -221,7 +221,7 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
             reports.push(batch);
         });
         let committer = Arc::new(committer.context("starting the committer")?);
-        let peers = Peers::new(Limits::default(), runtime.clone());
+        let peers = Peers::with_security(Limits::default(), runtime.clone(), security.clone());
         let around = Surroundings {
             me,
             clock,
@@ -238,11 +238,11 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
             me,
             host: Host::new(around, made),
             core: core.clone(),
-            peers,
+            peers: peers.clone(),
             committer,
             mailbox: mailbox.clone(),
             orders: Orders::default(),
-            collector: Collector::new(settings),
+            collector: Collector::new(settings, peers.clone()),
             notes: AtomicU64::new(1),
             news,
             synced: Arc::default(),
@@ -259,8 +259,14 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         switchboard.peers.start(listener, Arc::downgrade(&inbox));
         let outlet: Arc<dyn Outlet> = switchboard.clone();
         let options = Options { socket: gossip, seeds: seeds(settings), clock };
-        let gossip = Gossip::start(core, (mailbox, letters), outlet, options)
-            .context("starting the gossip thread")?;
+        let gossip = Gossip::start_with_sessions(
+            core,
+            (mailbox, letters),
+            outlet,
+            options,
+            peers.sessions(),
+        )
+        .context("starting the gossip thread")?;
         let beats = Beats { data: data_beat, gossip: gossip.beat_cell() };
         let handle = NodeHandle::new(
             settings.clone(),

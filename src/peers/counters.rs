@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::inbox::Inbox;
-use super::quiet::{OnceByPeer, Quiet, QuietByPeer};
+use super::quiet::{OnceByPeer, Quiet, QuietByCause, QuietByPeer};
 use crate::protocol::codec::DecodeError;
 use crate::types::NodeId;
 
@@ -21,6 +21,7 @@ pub(super) struct Counters {
     quiet_unreadable: OnceByPeer,
     pub(super) quiet_ended: QuietByPeer,
     pub(super) quiet_strangers: Quiet,
+    pub(super) quiet_security: QuietByCause,
 }
 
 impl Counters {

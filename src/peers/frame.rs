@@ -98,7 +98,7 @@ impl std::fmt::Display for Stranger {
                 "it speaks HTTP/1; health checks and metrics are on the admin port, not on the \
                  internal one"
             }
-            Self::Tls => "it speaks TLS, which this port does not support",
+            Self::Tls => "it speaks TLS, but security.mode is off on this node",
             Self::Unknown => "its protocol is unknown",
         })
     }

@@ -1,10 +1,13 @@
 //! The receiver of what peer connections deliver.
 
+use std::net::SocketAddr;
+
 use bytes::Bytes;
 
-use crate::protocol::control::ControlInput;
+use crate::protocol::codec::DecodeError;
+use crate::protocol::control::{ControlInput, hello_sender};
 use crate::protocol::message::Envelope;
-use crate::types::NodeId;
+use crate::types::{NodeId, NodeName};
 
 /// Where what comes over the streams goes.
 pub trait Inbox: Send + Sync + 'static {
@@ -20,4 +23,13 @@ pub trait Inbox: Send + Sync + 'static {
 
     /// An accepted peer as people know it.
     fn name(&self, peer: NodeId) -> String;
+
+    /// The name and the gossip address that a hello claims. A secured node checks the name against
+    /// the peer's certificate.
+    ///
+    /// # Errors
+    /// If the hello cannot be decoded.
+    fn sender(&self, hello: Bytes) -> Result<(NodeName, SocketAddr), DecodeError> {
+        hello_sender(hello)
+    }
 }

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use rustls::pki_types::CertificateDer;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -17,6 +17,7 @@ use super::inbox::Inbox;
 use crate::metrics::Limit;
 use crate::protocol::control::ConnId;
 use crate::protocol::message::Envelope;
+use crate::security;
 use crate::sync::lock;
 use crate::types::NodeId;
 
@@ -30,6 +31,9 @@ const REASON_BYTES_MAX: usize = 4096;
 /// A buffer that grew beyond this in a burst is not kept.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
+pub(super) type Reader = Box<dyn AsyncRead + Send + Unpin>;
+pub(super) type Writer = Box<dyn AsyncWrite + Send + Unpin>;
+
 /// Why a stream has ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Ended {
@@ -41,7 +45,16 @@ pub(super) enum Ended {
     Here,
     /// The socket failed.
     #[error(transparent)]
-    Io(#[from] std::io::Error),
+    Io(std::io::Error),
+    /// No TCP connection was made.
+    #[error("the address is unreachable")]
+    Unreachable,
+    /// TLS failed, and why.
+    #[error("TLS failed: {0}")]
+    Tls(String),
+    /// The peer has not proved that it is the node that its hello names, and why.
+    #[error("{0}")]
+    Unauthenticated(String),
     /// The peer broke the rules of the framing.
     #[error(transparent)]
     Frame(#[from] FrameError),
@@ -65,6 +78,23 @@ pub(super) enum Ended {
     Silent,
 }
 
+impl From<std::io::Error> for Ended {
+    fn from(error: std::io::Error) -> Self {
+        match security::tls_error(&error) {
+            Some(cause) => Self::Tls(security::describe(cause)),
+            None => Self::Io(error),
+        }
+    }
+}
+
+/// The certificate that this node presented on a stream.
+#[derive(Debug)]
+pub(super) struct Presented {
+    pub(super) certificate: Vec<CertificateDer<'static>>,
+    /// Cancelled when the node has loaded another certificate.
+    pub(super) outdated: CancellationToken,
+}
+
 /// One stream, as its tasks and its senders share it.
 #[derive(Debug)]
 pub(super) struct Link {
@@ -74,6 +104,8 @@ pub(super) struct Link {
     pub(super) dialled: bool,
     /// Ends the stream's tasks.
     pub(super) closing: CancellationToken,
+    /// `None` if the stream is plaintext.
+    pub(super) presented: Option<Presented>,
     queue: Mutex<BytesMut>,
     queue_bytes_max: usize,
     ready: Notify,
@@ -81,6 +113,7 @@ pub(super) struct Link {
     /// Milliseconds from `born` until something was last heard.
     heard_ms: AtomicU64,
     silent: AtomicBool,
+    draining: AtomicBool,
 }
 
 /// Wakes the writer of a stream whose queue was empty. Many messages need one wake-up: keep this
@@ -113,19 +146,33 @@ impl Link {
         dialled: bool,
         queue_bytes_max: usize,
         closing: CancellationToken,
+        presented: Option<Presented>,
     ) -> Self {
         Self {
             id,
             remote,
             dialled,
             closing,
+            presented,
             queue: Mutex::default(),
             queue_bytes_max,
             ready: Notify::new(),
             born: Instant::now(),
             heard_ms: AtomicU64::new(0),
             silent: AtomicBool::new(false),
+            draining: AtomicBool::new(false),
         }
+    }
+
+    /// Whether the stream was opened with a certificate that this node no longer uses.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.presented.as_ref().is_some_and(|presented| presented.outdated.is_cancelled())
+    }
+
+    /// Makes the writer send what is queued, and then close its direction of the stream.
+    pub(super) fn drain(&self) {
+        self.draining.store(true, Ordering::Release);
+        self.ready.notify_one();
     }
 
     /// Puts something into the queue in front of all messages: the hello.
@@ -168,11 +215,7 @@ impl Link {
 }
 
 /// Writes what is queued until the stream ends, and pings. Closes the link when it fails.
-pub(super) async fn write_all(
-    link: Arc<Link>,
-    mut socket: OwnedWriteHalf,
-    counters: Arc<Counters>,
-) {
+pub(super) async fn write_all(link: Arc<Link>, mut socket: Writer, counters: Arc<Counters>) {
     let mut tick = tokio::time::interval(PING_EVERY);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut batch = BytesMut::new();
@@ -182,7 +225,14 @@ pub(super) async fn write_all(
         if batch.capacity() > KEPT_BYTES_MAX {
             batch = BytesMut::new();
         }
+        // Read before the queue, so that no message that was queued earlier is left behind.
+        let is_draining = link.draining.load(Ordering::Acquire);
         std::mem::swap(&mut *lock(&link.queue), &mut batch);
+        if batch.is_empty() && is_draining {
+            let shutdown = tokio::time::timeout(SILENCE_MAX, socket.shutdown());
+            link.closing.run_until_cancelled(shutdown).await;
+            return;
+        }
         if batch.is_empty() {
             tokio::select! {
                 biased;
@@ -199,7 +249,7 @@ pub(super) async fn write_all(
         }
         quiet = false;
         counters.bytes_out.fetch_add(batch.len() as u64, Ordering::Relaxed);
-        let writing = socket.write_all(&batch);
+        let writing = write(&mut socket, &batch);
         tokio::pin!(writing);
         loop {
             tokio::select! {
@@ -217,6 +267,12 @@ pub(super) async fn write_all(
     }
 }
 
+/// Writes all bytes. TLS keeps what the socket does not take at once until it is flushed.
+pub(super) async fn write(socket: &mut Writer, bytes: &[u8]) -> std::io::Result<()> {
+    socket.write_all(bytes).await?;
+    socket.flush().await
+}
+
 /// Whether the peer has been heard lately; if not, the stream is closed.
 fn check(link: &Link) -> bool {
     if link.is_silent() {
@@ -229,13 +285,13 @@ fn check(link: &Link) -> bool {
 
 /// Reads one direction of a stream.
 pub(super) struct ReadHalf {
-    socket: OwnedReadHalf,
+    socket: Reader,
     read: BytesMut,
     decoder: Decoder,
 }
 
 impl ReadHalf {
-    pub(super) fn new(socket: OwnedReadHalf) -> Self {
+    pub(super) fn new(socket: Reader) -> Self {
         Self { socket, read: BytesMut::new(), decoder: Decoder::default() }
     }
 

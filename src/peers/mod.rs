@@ -1,4 +1,4 @@
-//! The streams between nodes: plain TCP, frames with checksums, one stream dialled by each side.
+//! The streams between nodes: TCP or TLS, frames with checksums, one stream dialled by each side.
 //!
 //! ```text
 //!      dialler                                acceptor
@@ -21,6 +21,10 @@
 //!   counted. Messages may be lost, duplicated by their sender and reordered between streams; the
 //!   protocol is made for that.
 //!
+//! On a secured node, a hello reaches the control core only if the peer's certificate has the name
+//! that the hello claims. When the node's own certificate changes, it dials each peer again and then
+//! drains the older streams, so that a later revocation of the old certificate interrupts nothing.
+//!
 //! Batching needs no timer: whoever sends encodes into the queue of the stream, whose writer
 //! takes all of it at once and writes it in one go. While it writes, the next batch gathers.
 
@@ -30,11 +34,15 @@ mod counters;
 pub mod frame;
 #[cfg(test)]
 pub(crate) mod free_ports;
+mod handshakes;
 mod inbox;
 mod link;
 pub(crate) mod quiet;
 mod registry;
+mod transport;
 
+#[cfg(test)]
+mod security_tests;
 #[cfg(test)]
 mod tests;
 

@@ -28,6 +28,18 @@ impl QuietByPeer {
     }
 }
 
+/// Lets a line through now and then for each cause, so that a frequent one rarely hides another.
+/// Causes share a fixed number of limiters by their hash.
+#[derive(Debug, Default)]
+pub(crate) struct QuietByCause([Quiet; 32]);
+
+impl QuietByCause {
+    /// How many such lines were suppressed since the last one, if one may be written now.
+    pub(crate) fn allow(&self, cause: &str) -> Option<u64> {
+        self.0[crc32fast::hash(cause.as_bytes()) as usize % self.0.len()].allow()
+    }
+}
+
 /// Lets one line through for each peer.
 #[derive(Debug, Default)]
 pub(crate) struct OnceByPeer {

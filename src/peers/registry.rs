@@ -6,21 +6,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use serde::Serialize;
-use tokio::io::AsyncWriteExt;
-use tokio::net::tcp::OwnedWriteHalf;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::net::TcpListener;
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::counters::Counters;
 use super::frame::{self, FrameError};
+use super::handshakes::{Handshakes, Slot};
 use super::inbox::Inbox;
-use super::link::{self, Ended, Link, Queued, ReadHalf, Wake};
+use super::link::{self, Ended, Link, Presented, Queued, ReadHalf, Wake, Writer};
+use super::transport::{self, Socket, Tls};
 use crate::metrics::Limit;
 use crate::protocol::control::{ConnId, ControlInput};
 use crate::protocol::message::Envelope;
+use crate::security::Security;
+use crate::security::gossip::{Session, Sessions, TlsPeer};
 use crate::types::NodeId;
 
 /// From the first byte to the control core's verdict.
@@ -34,15 +36,17 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// Between attempts at last: a node that is down costs its peers one packet a second.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// An address that answers nothing at all, not even with a refusal.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long one end of a draining stream waits for the other.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Peers' certificates are checked after each reload, and this often for their expiry.
+const CHECK_CERTIFICATES_EVERY: Duration = Duration::from_secs(10);
 
 /// Bounds of what the streams may use.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// Streams that others have dialled; more are closed at once.
     pub streams_max: usize,
-    /// Of these, such as have not been accepted yet.
+    /// Of these, such as have not been accepted yet; one more evicts an older one.
     pub strangers_max: usize,
     /// Bytes queued on one stream; beyond, messages are dropped.
     pub queue_bytes_max: usize,
@@ -82,6 +86,8 @@ pub struct Report {
 /// A stream whose hello is with the control core.
 struct Pending {
     link: Arc<Link>,
+    /// Present on a secured node.
+    session: Option<Session>,
     /// The peer, or why the hello is rejected.
     verdict: oneshot::Sender<Result<NodeId, String>>,
 }
@@ -105,6 +111,22 @@ struct Inner {
     routes: RwLock<BTreeMap<NodeId, Arc<Link>>>,
     next_conn: AtomicU64,
     stop: CancellationToken,
+    /// Present on a secured node.
+    sessions: Option<Arc<Sessions>>,
+    /// Asks for a check of all certificates.
+    recheck: Notify,
+}
+
+/// How a stream was opened.
+struct Origin {
+    remote: SocketAddr,
+    dialled: bool,
+    /// See [`Link::closing`].
+    closing: CancellationToken,
+    /// See [`Presented::outdated`].
+    outdated: CancellationToken,
+    /// Held by an incoming stream until it is accepted.
+    slot: Option<Slot>,
 }
 
 /// All streams of a node. Cheap to clone.
@@ -115,6 +137,15 @@ impl Peers {
     /// No streams yet; their tasks will run on `runtime`.
     #[must_use]
     pub fn new(limits: Limits, runtime: tokio::runtime::Handle) -> Self {
+        Self::with_security(limits, runtime, None)
+    }
+
+    /// Like [`Self::new`], with mutual TLS if `security` is given.
+    pub(crate) fn with_security(
+        limits: Limits,
+        runtime: tokio::runtime::Handle,
+        security: Option<Security>,
+    ) -> Self {
         Self(Arc::new(Inner {
             limits,
             counters: Arc::default(),
@@ -124,6 +155,8 @@ impl Peers {
             routes: RwLock::default(),
             next_conn: AtomicU64::new(1),
             stop: CancellationToken::new(),
+            sessions: security.map(|security| Arc::new(Sessions::new(security))),
+            recheck: Notify::new(),
         }))
     }
 
@@ -131,6 +164,31 @@ impl Peers {
     pub fn start(&self, listener: TcpListener, inbox: Weak<dyn Inbox>) {
         assert!(self.0.inbox.set(inbox).is_ok(), "the streams are started once");
         self.0.runtime.spawn(self.clone().listen(listener));
+        if let Some(sessions) = self.sessions() {
+            let watch = self.clone().watch_certificates(sessions);
+            self.0.runtime.spawn(self.0.stop.clone().run_until_cancelled_owned(watch));
+        }
+    }
+
+    /// The gossip sessions that the streams of a secured node establish.
+    pub(crate) fn sessions(&self) -> Option<Arc<Sessions>> {
+        self.0.sessions.clone()
+    }
+
+    /// Whether messages to a peer travel over TLS.
+    pub(crate) fn is_encrypted(&self, peer: NodeId) -> bool {
+        let routes = self.0.routes.read().unwrap_or_else(PoisonError::into_inner);
+        routes.get(&peer).is_some_and(|link| link.presented.is_some())
+    }
+
+    #[cfg(test)]
+    pub(super) fn presents_only(
+        &self,
+        certificate: &[rustls::pki_types::CertificateDer<'static>],
+    ) -> bool {
+        let presents =
+            |link: &Link| link.presented.as_ref().is_some_and(|it| it.certificate == *certificate);
+        self.streams().accepted.values().all(|(_, link)| presents(link))
     }
 
     /// Closes all streams, and begins no more.
@@ -160,7 +218,9 @@ impl Peers {
     /// The hello of a stream was good: it is this peer's, and can be sent on from now.
     pub fn accept(&self, conn: ConnId, peer: NodeId) {
         let mut streams = self.streams();
-        let Some(Pending { link, verdict }) = streams.pending.remove(&conn) else { return };
+        let Some(Pending { link, session, verdict }) = streams.pending.remove(&conn) else {
+            return;
+        };
         let mut older: Vec<_> = streams.from(peer).filter(|link| !link.dialled).collect();
         older.sort_by_key(|link| link.id);
         if !link.dialled && older.len() >= STREAMS_A_PEER {
@@ -168,6 +228,10 @@ impl Peers {
         }
         streams.accepted.insert(conn, (peer, link));
         self.route(&streams, peer);
+        streams.drain_outdated(peer);
+        if let Some((sessions, session)) = self.0.sessions.as_ref().zip(session) {
+            sessions.add(session);
+        }
         // If its task is gone, so is the stream: the task's guard has yet to say so.
         let _ = verdict.send(Ok(peer));
     }
@@ -229,6 +293,10 @@ impl Peers {
         }
     }
 
+    fn security(&self) -> Option<&Security> {
+        self.0.sessions.as_deref().map(Sessions::security)
+    }
+
     fn inbox(&self) -> Option<Arc<dyn Inbox>> {
         self.0.inbox.get().and_then(Weak::upgrade)
     }
@@ -244,6 +312,15 @@ impl Peers {
     fn ended(&self, remote: SocketAddr, peer: Option<NodeId>, ended: &Ended) {
         let counters = &self.0.counters;
         match ended {
+            Ended::Unreachable => return,
+            Ended::Tls(_) | Ended::Unauthenticated(_) if peer.is_none() => {
+                counters.refused.fetch_add(1, Ordering::Relaxed);
+                let cause = format!("{} {ended}", remote.ip());
+                if let Some(others) = counters.quiet_security.allow(&cause) {
+                    tracing::warn!(%remote, others, "cannot authenticate a peer connection: {ended}");
+                }
+                return;
+            }
             Ended::Here | Ended::Closed | Ended::Io(_) => {
                 tracing::debug!(%remote, "a peer connection ended: {ended}");
                 return;
@@ -253,7 +330,12 @@ impl Peers {
                 tracing::debug!(%remote, "a peer connection was not accepted: {ended}");
                 return;
             }
-            Ended::Frame(_) | Ended::Slow(_) | Ended::Impostor(_) | Ended::Silent => {}
+            Ended::Frame(_)
+            | Ended::Slow(_)
+            | Ended::Impostor(_)
+            | Ended::Silent
+            | Ended::Tls(_)
+            | Ended::Unauthenticated(_) => {}
         }
         counters.refused.fetch_add(1, Ordering::Relaxed);
         let Some(peer) = peer else {
@@ -272,13 +354,29 @@ impl Peers {
     async fn redial(self, address: SocketAddr, stop: CancellationToken) {
         let mut backoff = BACKOFF_MIN;
         while !stop.is_cancelled() {
+            let outdated = CancellationToken::new();
+            let (closing, slot) = (stop.child_token(), None);
+            let origin = Origin {
+                remote: address,
+                dialled: true,
+                closing,
+                outdated: outdated.clone(),
+                slot,
+            };
+            let mut stream = Box::pin(self.clone().dial(origin));
             let outcome = tokio::select! {
                 () = stop.cancelled() => return,
-                outcome = self.dial(address, &stop) => outcome,
+                () = outdated.cancelled() => {
+                    // The stream carries messages until its replacement is accepted.
+                    self.0.runtime.spawn(stream);
+                    backoff = BACKOFF_MIN;
+                    continue;
+                }
+                outcome = &mut stream => outcome,
             };
             match outcome {
-                Some((Some(_), _)) => backoff = BACKOFF_MIN,
-                Some((None, Ended::Refused(_) | Ended::Rejected(_))) => {}
+                (Some(_), _) => backoff = BACKOFF_MIN,
+                (None, Ended::Refused(_) | Ended::Rejected(_)) => {}
                 // Nobody answered, or not as a node does.
                 _ => self.tell(ControlInput::DialFailed(address)),
             }
@@ -287,23 +385,38 @@ impl Peers {
         }
     }
 
-    /// Connects and runs one stream. Returns `None` if no connection was made.
-    async fn dial(
-        &self,
-        address: SocketAddr,
-        stop: &CancellationToken,
-    ) -> Option<(Option<NodeId>, Ended)> {
-        let socket =
-            tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect(address)).await.ok()?.ok()?;
-        let (peer, ended) = self.run(socket, address, true, stop.child_token(), || ()).await;
-        self.ended(address, peer, &ended);
-        Some((peer, ended))
+    /// Connects and runs one stream.
+    async fn dial(self, origin: Origin) -> (Option<NodeId>, Ended) {
+        let opening = transport::dial(origin.remote, self.security());
+        self.serve(opening, origin).await
+    }
+
+    /// Closes streams whose peers are no longer trusted, and replaces those that were opened with
+    /// an earlier certificate of this node.
+    async fn watch_certificates(self, sessions: Arc<Sessions>) {
+        let mut changes = sessions.security().changes();
+        loop {
+            let snapshot = sessions.security().current();
+            for (_, link) in self.streams().accepted.values() {
+                if let Some(presented) = &link.presented
+                    && presented.certificate != *snapshot.certificate()
+                {
+                    presented.outdated.cancel();
+                }
+            }
+            sessions.check_certificates().await;
+            tokio::select! {
+                Ok(()) = changes.changed() => {}
+                () = self.0.recheck.notified() => {}
+                () = tokio::time::sleep(CHECK_CERTIFICATES_EVERY) => {}
+            }
+        }
     }
 
     /// Takes in streams until told to stop.
     async fn listen(self, listener: TcpListener) {
         let streams = Arc::new(Semaphore::new(self.0.limits.streams_max));
-        let strangers = Arc::new(Semaphore::new(self.0.limits.strangers_max));
+        let mut handshakes = Handshakes::new(self.0.limits.strangers_max);
         loop {
             let accepted = tokio::select! {
                 () = self.0.stop.cancelled() => return,
@@ -321,102 +434,154 @@ impl Peers {
                     continue;
                 }
             };
-            let permits =
-                (streams.clone().try_acquire_owned(), strangers.clone().try_acquire_owned());
-            match &permits {
-                (Err(_), _) => Limit::PeerConnections.reached(self.0.limits.streams_max),
-                (_, Err(_)) => Limit::PeerHandshakes.reached(self.0.limits.strangers_max),
-                (Ok(_), Ok(_)) => {}
-            }
-            let (Ok(stream), Ok(stranger)) = permits else {
+            let Ok(stream) = streams.clone().try_acquire_owned() else {
+                Limit::PeerConnections.reached(self.0.limits.streams_max);
                 self.ended(remote, None, &Ended::TooMany);
                 continue;
             };
+            if let Some(evicted) = handshakes.make_room().await {
+                self.ended(evicted, None, &Ended::TooMany);
+            }
+            let (closing, outdated) = (self.0.stop.child_token(), CancellationToken::new());
+            let slot = Some(handshakes.add(remote, closing.clone()));
+            let origin = Origin { remote, dialled: false, closing, outdated, slot };
             let peers = self.clone();
             self.0.runtime.spawn(async move {
-                peers.take_in(socket, remote, stranger).await;
+                peers.serve(transport::accept(socket, peers.security()), origin).await;
                 drop(stream);
             });
         }
     }
 
-    async fn take_in(&self, socket: TcpStream, remote: SocketAddr, stranger: OwnedSemaphorePermit) {
-        let stop = self.0.stop.child_token();
-        let mut stranger = Some(stranger);
-        let (peer, ended) = self.run(socket, remote, false, stop, || drop(stranger.take())).await;
+    /// Opens a stream, runs it, and reports its end.
+    async fn serve(
+        &self,
+        opening: impl Future<Output = Result<Socket, Ended>>,
+        origin: Origin,
+    ) -> (Option<NodeId>, Ended) {
+        let (remote, _close) = (origin.remote, origin.closing.clone().drop_guard());
+        let opened = origin.closing.run_until_cancelled(Box::pin(opening)).await;
+        let (peer, ended) = match opened.unwrap_or(Err(Ended::Here)) {
+            Ok(socket) => self.run(socket, origin).await,
+            Err(ended) => (None, ended),
+        };
         self.ended(remote, peer, &ended);
+        (peer, ended)
     }
 
     /// Runs a stream to its end; its peer, if that was accepted in between.
-    async fn run(
-        &self,
-        socket: TcpStream,
-        remote: SocketAddr,
-        dialled: bool,
-        stop: CancellationToken,
-        accepted: impl FnOnce(),
-    ) -> (Option<NodeId>, Ended) {
+    async fn run(&self, socket: Socket, origin: Origin) -> (Option<NodeId>, Ended) {
         let Some(inbox) = self.inbox() else {
             return (None, Ended::Here);
         };
-        if let Err(error) = socket.set_nodelay(true) {
-            return (None, error.into());
-        }
+        let Socket { read, mut write, tls } = socket;
+        let Origin { remote, dialled, closing, outdated, slot } = origin;
+        let (presented, tls) =
+            tls.map(|Tls { own, peer }| (Presented { certificate: own, outdated }, peer)).unzip();
         let id = ConnId(self.0.next_conn.fetch_add(1, Ordering::Relaxed));
         let bytes_max = self.0.limits.queue_bytes_max;
-        let link = Arc::new(Link::new(id, remote, dialled, bytes_max, stop));
-        let (read, mut write) = socket.into_split();
+        let link = Arc::new(Link::new(id, remote, dialled, bytes_max, closing, presented));
         let mut read = ReadHalf::new(read);
         let forget = Forget { peers: self, link: &link };
         if dialled {
             inbox.control(ControlInput::Dialled(id, remote));
         }
-        let shaken = self.shake_hands(&link, &mut read, &mut write, inbox.as_ref());
+        let shaken = self.shake_hands(&link, tls, &mut read, &mut write, inbox.as_ref());
         let peer = match shaken.await {
             Ok(peer) => peer,
             Err(ended) => {
-                pass_on_refusal(inbox.as_ref(), id, &ended);
+                // A refusal affects the control core, so it needs authentication like a hello.
+                if !self.forbids(&link) {
+                    pass_on_refusal(inbox.as_ref(), id, &ended);
+                }
                 return (None, ended);
             }
         };
-        accepted();
-        let writer =
+        drop(slot);
+        let mut writer =
             self.0.runtime.spawn(link::write_all(link.clone(), write, self.0.counters.clone()));
         let reading = read.messages(&link, peer, inbox.as_ref(), &self.0.counters);
+        let drained = async {
+            let _ = (&mut writer).await;
+            tokio::time::sleep(DRAIN_TIMEOUT).await;
+        };
         let ended = tokio::select! {
             biased;
             () = link.closing.cancelled() => link.why_closed(),
             ended = reading => ended,
+            () = drained => Ended::Here,
         };
-        link.closing.cancel();
         pass_on_refusal(inbox.as_ref(), id, &ended);
         drop(forget);
+        // A peer closes a TLS stream cleanly only to drain it, and then still reads.
+        if matches!(ended, Ended::Closed) && link.presented.is_some() {
+            link.drain();
+        } else {
+            link.closing.cancel();
+        }
         // The socket is closed when its writer lets go of it.
-        let _ = writer.await;
+        if !writer.is_finished() {
+            let _ = tokio::time::timeout(DRAIN_TIMEOUT, writer).await;
+        }
         (Some(peer), ended)
+    }
+
+    /// Whether a stream is plaintext although security is enforced.
+    fn forbids(&self, link: &Link) -> bool {
+        link.presented.is_none() && self.security().is_some_and(Security::is_enforced)
+    }
+
+    /// On a secured node, checks that the peer is the node that its hello names.
+    fn authenticate(
+        &self,
+        link: &Link,
+        tls: Option<TlsPeer>,
+        hello: Bytes,
+        inbox: &dyn Inbox,
+    ) -> Result<Option<Session>, String> {
+        let Some(security) = self.security() else { return Ok(None) };
+        if self.forbids(link) {
+            return Err("plaintext is refused because security.mode is enforced: configure \
+                        [security] on the connecting node"
+                .to_owned());
+        }
+        let sender = inbox.sender(hello);
+        let (peer, address) =
+            sender.map_err(|error| format!("cannot decode its hello: {error}"))?;
+        if let Some(tls) = &tls {
+            let checked = security.current().check_peer(&tls.chain, peer.as_str());
+            checked.map_err(|error| format!("the certificate of {peer} is rejected: {error}"))?;
+        }
+        let (dialled, closing) = (link.dialled, link.closing.clone());
+        Ok(Some(Session { peer, address, dialled, closing, tls }))
     }
 
     /// Hellos both ways, and the control core's verdict on the peer's.
     async fn shake_hands(
         &self,
         link: &Arc<Link>,
+        tls: Option<TlsPeer>,
         read: &mut ReadHalf,
-        write: &mut OwnedWriteHalf,
+        write: &mut Writer,
         inbox: &dyn Inbox,
     ) -> Result<NodeId, Ended> {
+        let before = self.security().map(Security::current);
         let shaking = async {
             if link.dialled {
                 let mut hello = BytesMut::new();
                 frame::encode_hello(&mut hello, &inbox.hello());
-                write.write_all(&hello).await?;
+                link::write(write, &hello).await?;
             }
             let hello = read.hello().await?;
+            let session = self.authenticate(link, tls, hello.clone(), inbox);
+            let session = session.map_err(Ended::Unauthenticated)?;
             if !link.dialled {
                 // First in the queue, which nobody writes from before the verdict.
                 link.greet(&inbox.hello());
             }
             let (verdict, answer) = oneshot::channel();
-            self.streams().pending.insert(link.id, Pending { link: link.clone(), verdict });
+            let pending = Pending { link: link.clone(), session, verdict };
+            self.streams().pending.insert(link.id, pending);
             inbox.control(ControlInput::Hello(link.id, link.remote, hello));
             answer.await.map_err(|_| Ended::Here)?.map_err(Ended::Rejected)
         };
@@ -428,6 +593,13 @@ impl Peers {
         };
         if let Err(ended) = &result {
             farewell(link.dialled, ended, write).await;
+        } else if let Some((before, security)) = before.zip(self.security()) {
+            // The check that follows a reload misses a stream that is still in its handshake.
+            let now = security.current();
+            let is_outdated = |presented: &Presented| presented.certificate != *now.certificate();
+            if !Arc::ptr_eq(&before, &now) || link.presented.as_ref().is_some_and(is_outdated) {
+                self.0.recheck.notify_one();
+            }
         }
         result
     }
@@ -438,7 +610,8 @@ impl Peers {
 
     /// Chooses the stream to send on: the newest dialled, else the newest accepted.
     fn route(&self, streams: &Streams, peer: NodeId) {
-        let best = streams.from(peer).max_by_key(|link| (link.dialled, link.id));
+        let best =
+            streams.from(peer).max_by_key(|link| (link.dialled, !link.is_outdated(), link.id));
         let mut routes = self.0.routes.write().unwrap_or_else(PoisonError::into_inner);
         match best {
             Some(link) => routes.insert(peer, link),
@@ -451,6 +624,14 @@ impl Streams {
     fn from(&self, peer: NodeId) -> impl Iterator<Item = Arc<Link>> {
         let of_peer = move |(of, _): &&(NodeId, Arc<Link>)| *of == peer;
         self.accepted.values().filter(of_peer).map(|(_, link)| link.clone())
+    }
+
+    /// Drains the outdated streams of a peer once a dialled one replaces them. An accepted one does
+    /// not count, because the peer may still refuse it.
+    fn drain_outdated(&self, peer: NodeId) {
+        if self.from(peer).any(|link| link.dialled && !link.is_outdated()) {
+            self.from(peer).filter(|link| link.is_outdated()).for_each(|link| link.drain());
+        }
     }
 }
 
@@ -483,13 +664,19 @@ fn pass_on_refusal(inbox: &dyn Inbox, id: ConnId, ended: &Ended) {
 }
 
 /// Tells the other side why, where that may help someone who reads its log.
-async fn farewell(dialled: bool, ended: &Ended, write: &mut OwnedWriteHalf) {
+async fn farewell(dialled: bool, ended: &Ended, write: &mut Writer) {
     let foreign = matches!(ended, Ended::Frame(FrameError::Foreign(_)));
-    if foreign || matches!(ended, Ended::Closed | Ended::Here | Ended::Io(_) | Ended::Refused(_)) {
+    if foreign
+        || matches!(
+            ended,
+            Ended::Closed | Ended::Here | Ended::Io(_) | Ended::Tls(_) | Ended::Refused(_)
+        )
+    {
         return;
     }
     let reason = match ended {
         Ended::Rejected(reason) => reason.clone(),
+        Ended::Unauthenticated(reason) => format!("stranger: {reason}"),
         other => other.to_string(),
     };
     let mut bytes = BytesMut::new();
@@ -498,7 +685,7 @@ async fn farewell(dialled: bool, ended: &Ended, write: &mut OwnedWriteHalf) {
     } else {
         frame::encode_first_reject(&mut bytes, &reason);
     }
-    let _ = tokio::time::timeout(Duration::from_secs(1), write.write_all(&bytes)).await;
+    let _ = tokio::time::timeout(Duration::from_secs(1), link::write(write, &bytes)).await;
 }
 
 /// Between half and all of `backoff`, so that nodes started together do not dial in step.

@@ -11,15 +11,17 @@ use tokio::sync::mpsc;
 
 use super::free_ports::free_address;
 use super::*;
+use crate::protocol::codec::DecodeError;
 use crate::protocol::control::{ConnId, ControlInput};
 use crate::protocol::message::{Envelope, Message, PlacementTag};
-use crate::types::{CommitNumber, NodeId};
+use crate::security::Security;
+use crate::types::{CommitNumber, NodeId, NodeName};
 
 /// Accepts every hello that is sixteen bytes of node id, as a control core would.
-struct Toy {
-    me: NodeId,
-    peers: Peers,
-    address: SocketAddr,
+pub(super) struct Toy {
+    pub(super) me: NodeId,
+    pub(super) peers: Peers,
+    pub(super) address: SocketAddr,
     received: mpsc::UnboundedSender<(NodeId, Bytes)>,
     news: Mutex<Vec<(Instant, ControlInput)>>,
     accepted: AtomicUsize,
@@ -29,7 +31,7 @@ struct Toy {
     stand_still: AtomicBool,
 }
 
-type Received = mpsc::UnboundedReceiver<(NodeId, Bytes)>;
+pub(super) type Received = mpsc::UnboundedReceiver<(NodeId, Bytes)>;
 
 impl Inbox for Toy {
     fn messages(&self, from: NodeId, batch: &mut Vec<Envelope>) {
@@ -63,14 +65,33 @@ impl Inbox for Toy {
         self.named.lock().unwrap().push(peer);
         format!("node-{}", peer.0)
     }
+
+    fn sender(&self, hello: Bytes) -> Result<(NodeName, SocketAddr), DecodeError> {
+        let name = NodeName::new(&format!("node-{}", hello[0])).unwrap();
+        Ok((name, Self::advertised(NodeId(hello[0].into()))))
+    }
 }
 
 impl Toy {
-    async fn start(id: u128, bind: &str) -> (Arc<Self>, Received) {
+    /// Stands for the gossip address in a hello. Nothing is sent to it.
+    pub(super) fn advertised(id: NodeId) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 1], u16::try_from(id.0).unwrap()))
+    }
+
+    pub(super) async fn start(id: u128, bind: &str) -> (Arc<Self>, Received) {
+        Self::start_with(id, bind, None).await
+    }
+
+    pub(super) async fn start_with(
+        id: u128,
+        bind: &str,
+        security: Option<Security>,
+    ) -> (Arc<Self>, Received) {
         let listener = TcpListener::bind(bind).await.unwrap();
-        let peers = Peers::new(
+        let peers = Peers::with_security(
             Limits { queue_bytes_max: 32 << 20, ..Limits::default() },
             tokio::runtime::Handle::current(),
+            security,
         );
         let (received, receiver) = mpsc::unbounded_channel();
         let toy = Arc::new(Self {
@@ -88,17 +109,17 @@ impl Toy {
         (toy, receiver)
     }
 
-    fn dial(&self, others: &[&Self]) {
+    pub(super) fn dial(&self, others: &[&Self]) {
         self.peers.connect(&others.iter().map(|other| other.address).collect());
     }
 
-    fn send(&self, to: u128, bytes: impl Into<Bytes>) {
+    pub(super) fn send(&self, to: u128, bytes: impl Into<Bytes>) {
         if let Some(wake) = self.peers.send(NodeId(to), &envelope(self.me, bytes.into())) {
             wake.wake();
         }
     }
 
-    fn has_news(&self, is: impl Fn(&ControlInput) -> bool) -> Option<Instant> {
+    pub(super) fn has_news(&self, is: impl Fn(&ControlInput) -> bool) -> Option<Instant> {
         self.news.lock().unwrap().iter().find(|(_, news)| is(news)).map(|(at, _)| *at)
     }
 }
@@ -109,7 +130,7 @@ fn envelope(from: NodeId, bytes: Bytes) -> Envelope {
     Envelope { from, placement, synced, confirmed: false, trace: None, message }
 }
 
-async fn until(what: &str, done: impl Fn() -> bool) {
+pub(super) async fn until(what: &str, done: impl Fn() -> bool) {
     let start = Instant::now();
     while !done() {
         assert!(start.elapsed() < Duration::from_secs(20), "not in time: {what}");
@@ -117,11 +138,11 @@ async fn until(what: &str, done: impl Fn() -> bool) {
     }
 }
 
-async fn next(received: &mut Received) -> (NodeId, Bytes) {
+pub(super) async fn next(received: &mut Received) -> (NodeId, Bytes) {
     tokio::time::timeout(Duration::from_secs(20), received.recv()).await.unwrap().unwrap()
 }
 
-fn routes(toy: &Toy) -> usize {
+pub(super) fn routes(toy: &Toy) -> usize {
     toy.peers.report().peers
 }
 
@@ -212,7 +233,7 @@ async fn every_accepted_stream_is_reported_broken_exactly_once() {
 }
 
 /// What a stranger gets for what it says; empty if the stream was closed without a word.
-async fn say(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
+pub(super) async fn say(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stranger = TcpStream::connect(address).await.unwrap();
     let _ = stranger.write_all(bytes).await;
     let mut answer = Vec::new();

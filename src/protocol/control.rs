@@ -41,10 +41,13 @@ mod topology;
 mod upgrade;
 mod wire;
 
+use std::net::SocketAddr;
+
 use bytes::Bytes;
 
-use self::wire::messages::{ControlMessage, Said};
-use crate::types::{Boot, Wall};
+use self::wire::messages::{ControlMessage, Hello, Said};
+use super::codec::DecodeError;
+use crate::types::{Boot, NodeName, Wall};
 
 pub use self::command::{Agreed, Order, Refusal};
 pub(crate) use self::connections::discovery::{SeedKind, Site};
@@ -69,4 +72,9 @@ pub use self::wire::messages::{MemberState, Trackers};
 pub(crate) fn peer_call_probe() -> Bytes {
     let message = ControlMessage::Alive(Boot(u64::from_le_bytes(*b"peercall")));
     Said { boot: Boot(0), cluster: None, wall: Wall(0), message }.encode()
+}
+
+/// The name and the advertised internal address that a hello claims.
+pub(crate) fn hello_sender(hello: Bytes) -> Result<(NodeName, SocketAddr), DecodeError> {
+    Hello::decode(hello).map(|hello| (hello.record.descriptor.name, hello.record.internal))
 }

@@ -19,6 +19,7 @@ mod certificate;
 mod directory;
 mod error;
 mod files;
+pub(crate) mod gossip;
 mod handle;
 mod keyring;
 mod pem;

@@ -177,6 +177,12 @@ fn print_status(health: &Health) -> anyhow::Result<()> {
         health.durability,
         level.label(),
     ))?;
+    if !health.permissive.is_empty() {
+        term::line(
+            "\nWarning: permissive nodes accept plaintext and callers without credentials. When \
+             every node and\nclient uses TLS, set security.mode = \"enforced\".\n",
+        )?;
+    }
     if !level.blockers().is_empty() {
         let blockers = level.blockers().join("\n  ");
         term::line(format_args!("\nThe feature level cannot rise yet:\n  {blockers}\n"))?;
