@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use coterie::client::ReadOptions;
 
-use crate::cluster::{Cluster, LOOK_EVERY, http_get};
+use crate::cluster::{Cluster, LOOK_EVERY, folder, http_get};
+use crate::process::PROGRAM;
 
 /// What is seen of a cluster's changes is seen within this.
 const SEEN_WITHIN: Duration = Duration::from_secs(30);
@@ -26,6 +27,26 @@ impl Scrape {
         let (code, text) = http_get(cluster.place(node).admin, "/metrics").await.unwrap();
         assert_eq!(code, 200, "{text}");
         Self::parse(&text).unwrap_or_else(|why| panic!("{why}\n{text}"))
+    }
+
+    /// Adds the metrics that a node exports only when it has security files.
+    async fn with_security(mut self) -> Self {
+        let dir = folder();
+        let mut init = std::process::Command::new(PROGRAM);
+        let output = init.args(["security", "init", "--dir"]).arg(dir.path()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        // The caller already has a turn. A permissive node can be scraped without credentials.
+        let mut cluster = Cluster::plan(None, 1);
+        let dir_name = dir.path().display();
+        cluster.tell_all(&format!("[security]\nmode = 'permissive'\ndir = '{dir_name}'\n"));
+        let secured = Self::of(&cluster.run().await, 0).await;
+        secured.assert_names();
+        let is_security = |name: &str| {
+            name.starts_with("coterie_security_") || name.starts_with("coterie_certificate_")
+        };
+        self.samples.extend(secured.samples.into_iter().filter(|(name, _)| is_security(name)));
+        self.families.extend(secured.families.into_iter().filter(|(name, _)| is_security(name)));
+        self
     }
 
     /// Reads a page by the rules of the text exposition format 0.0.4: every family has one HELP
@@ -426,6 +447,7 @@ async fn a_node_shows_who_it_is_and_what_it_sees() {
     assert!(scrape.value("coterie_stuck").abs() < 0.5);
     assert!((scrape.value("coterie_members{state=\"alive\"}") - 3.0).abs() < 0.5);
 
+    let scrape = scrape.with_security().await;
     for (name, place) in documented() {
         assert!(scrape.families.contains_key(&name), "{place} speaks of {name}");
     }

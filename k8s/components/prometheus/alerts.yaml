@@ -57,6 +57,34 @@ spec:
           annotations:
             summary: The disk of {{ $labels.instance }} is nearly full.
             description: Below storage.min_free, the node rejects writes but still serves reads.
+        - alert: CoterieCertificateExpiryImminent
+          expr: coterie_certificate_expiry_timestamp_seconds - time() < 3 * 86400
+          for: 5m
+          labels: {severity: critical}
+          annotations:
+            summary: The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 3 days, or has expired.
+            description: Clients and other nodes reject an expired certificate. Renew it, or rotate the CA, now.
+        - alert: CoterieCertificateExpiresSoon
+          expr: coterie_certificate_expiry_timestamp_seconds - time() < 21 * 86400
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 21 days.
+            description: Run `coterie security renew` for a node certificate, or `coterie security rotate-ca` for the CA.
+        - alert: CoterieSecurityReloadFailing
+          expr: coterie_security_reload_failing == 1
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $labels.instance }} has rejected a changed security file ({{ $labels.part }})."
+            description: The previous version stays in effect, and the node could not restart with this file. Its log gives the reason.
+        - alert: CoterieSecurityPermissive
+          expr: coterie_security_mode{mode="permissive"} == 1
+          for: 1d
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $labels.instance }} has been in permissive mode for a day."
+            description: Callers without credentials have full access. Set security.mode to enforced once every client has credentials.
         - alert: CoterieHintsDoNotDrain
           expr: coterie_hints_held > 0 and on () min(coterie_peer_reachable) == 1
           for: 30m
