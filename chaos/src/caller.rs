@@ -4,22 +4,25 @@
 //! The store's own client would do that, too, but does not tell which node has answered. This one
 //! therefore keeps a client for each node and moves on by itself.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use coterie::client::{Client, Error, ErrorKind, Options, ReadOptions, Reading, WriteOptions};
 
+use crate::credentials::Credentials;
 use crate::history::{Action, Answer, Event, Failure, Invoke, Recorder};
 use crate::scenario::WorkloadKind;
-use crate::stock::{Acknowledged, AttemptError, Change, Stock};
+use crate::stock::{Acknowledged, AttemptError, Change, Stock, is_denial};
 
 /// A request ends after this, with all its attempts.
 const REQUEST_WITHIN: Duration = Duration::from_secs(5);
 /// An attempt ends after this, and another node is asked.
 const ATTEMPT_WITHIN: Duration = Duration::from_millis(1500);
+/// A node that does not answer a status request within this time counts as silent.
+const PROBE_WITHIN: Duration = Duration::from_secs(2);
 /// More attempts than this tell no more.
 const ATTEMPTS_MAX: u32 = 12;
 /// The pause before a node is asked again by the same request.
@@ -32,18 +35,30 @@ const LEFT_OUT_MS: u64 = 500;
 pub struct Nodes {
     began: Instant,
     nodes: Vec<Node>,
+    /// Set once the clients use TLS.
+    credentials: OnceLock<Credentials>,
 }
 
 #[derive(Debug)]
 struct Node {
     name: String,
     address: String,
-    client: Client,
-    stock: Stock,
+    plaintext: Clients,
+    /// Once set, these replace the plaintext clients.
+    secured: OnceLock<Clients>,
     /// Whether it belongs to the cluster, as far as clients know.
     member: AtomicBool,
     /// Milliseconds since `began` until which the node is asked last.
     out_until: AtomicU64,
+}
+
+/// The connections to one node.
+#[derive(Debug)]
+struct Clients {
+    load: Client,
+    stock: Stock,
+    /// For observing the node, apart from the load.
+    probe: Client,
 }
 
 /// One client.
@@ -69,7 +84,8 @@ pub struct Subject<'a> {
 
 impl From<Error> for AttemptError {
     fn from(error: Error) -> Self {
-        Self { kind: error.kind(), no_effect: error.outcome_is_known(), message: error.to_string() }
+        let kind = if is_denial(error.code()) { ErrorKind::Invalid } else { error.kind() };
+        Self { kind, no_effect: error.outcome_is_known(), message: error.to_string() }
     }
 }
 
@@ -107,6 +123,27 @@ struct Tried {
     errors: Vec<String>,
 }
 
+impl Clients {
+    /// The load presents the client certificate, and the others present the token.
+    fn new(address: &str, credentials: Option<&Credentials>) -> anyhow::Result<Self> {
+        let options = Options { pinned: true, attempts: 1, ..Options::default() };
+        let probing = Options { timeout: PROBE_WITHIN, ..options.clone() };
+        let load = credentials.map_or_else(Client::builder, Credentials::with_certificate);
+        let probe = credentials.map_or_else(Client::builder, Credentials::with_token);
+        Ok(Self {
+            load: load.options(options).connect([address.to_owned()])?,
+            stock: Stock::new(address, credentials)?,
+            probe: probe.options(probing).connect([address.to_owned()])?,
+        })
+    }
+}
+
+impl Node {
+    fn clients(&self) -> &Clients {
+        self.secured.get().unwrap_or(&self.plaintext)
+    }
+}
+
 impl Nodes {
     /// Nodes by name and address, of which the first `founders` are members. Must be called within a
     /// tokio runtime.
@@ -114,16 +151,36 @@ impl Nodes {
     /// # Errors
     /// If an address is none.
     pub fn new(nodes: &[(String, String)], founders: usize) -> anyhow::Result<Self> {
-        let options = Options { pinned: true, attempts: 1, ..Options::default() };
         let node = |(at, (name, address)): (usize, &(String, String))| -> anyhow::Result<Node> {
-            let client = Client::connect([address.clone()], options.clone())?;
-            let (name, address) = (name.clone(), address.clone());
-            let member = AtomicBool::new(at < founders);
-            let stock = Stock::new(&address)?;
-            Ok(Node { name, address, client, stock, member, out_until: AtomicU64::new(0) })
+            Ok(Node {
+                name: name.clone(),
+                address: address.clone(),
+                plaintext: Clients::new(address, None)?,
+                secured: OnceLock::new(),
+                member: AtomicBool::new(at < founders),
+                out_until: AtomicU64::new(0),
+            })
         };
         let nodes = nodes.iter().enumerate().map(node).collect::<Result<_, _>>()?;
-        Ok(Self { began: Instant::now(), nodes })
+        Ok(Self { began: Instant::now(), nodes, credentials: OnceLock::new() })
+    }
+
+    /// Makes every further attempt use TLS and these credentials. Only the first call has an effect.
+    ///
+    /// # Errors
+    /// If one of the files is unusable.
+    pub fn use_credentials(&self, credentials: &Credentials) -> anyhow::Result<()> {
+        let credentials = self.credentials.get_or_init(|| credentials.clone());
+        for node in &self.nodes {
+            let clients = Clients::new(&node.address, Some(credentials))?;
+            node.secured.get_or_init(|| clients);
+        }
+        Ok(())
+    }
+
+    /// The credentials in use, unless the clients use plaintext.
+    pub fn credentials(&self) -> Option<&Credentials> {
+        self.credentials.get()
     }
 
     /// How many there are and could be.
@@ -148,7 +205,12 @@ impl Nodes {
 
     /// A client of one node alone, and the address to ask it at.
     pub fn client(&self, index: usize) -> (&Client, &str) {
-        (&self.nodes[index].client, &self.nodes[index].address)
+        (&self.nodes[index].clients().load, &self.nodes[index].address)
+    }
+
+    /// Like [`Nodes::client`], with a short timeout and a connection that carries no load.
+    pub fn probe(&self, index: usize) -> (&Client, &str) {
+        (&self.nodes[index].clients().probe, &self.nodes[index].address)
     }
 
     fn now_ms(&self) -> u64 {
@@ -171,14 +233,15 @@ impl Nodes {
 
 impl Ask<'_> {
     async fn once(&self, node: &Node, timeout: Duration) -> Result<Told, AttemptError> {
+        let Clients { load: client, stock, .. } = node.clients();
         // The checkers of these workloads must know which writes were unchecked.
         if let (WorkloadKind::Sequence | WorkloadKind::Overwrite, Some(change)) =
             (self.subject.workload, self.change)
         {
-            return node.stock.write(self.subject.key, change, timeout).await.map(Told::Written);
+            return stock.write(self.subject.key, change, timeout).await.map(Told::Written);
         }
         let (key, strict) = (self.subject.key.to_owned(), Some(self.subject.strict));
-        let (client, timeout) = (&node.client, Some(timeout));
+        let timeout = Some(timeout);
         let Some(change) = self.change else {
             let options =
                 ReadOptions { strict, all_siblings: true, timeout, ..ReadOptions::default() };

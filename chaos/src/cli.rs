@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail};
 use clap::{Args, Parser, Subcommand};
 
+use crate::credentials::Credentials;
 use crate::fault::Fault;
 use crate::history::History;
 use crate::report;
@@ -92,6 +93,9 @@ struct RunArgs {
     /// Override the maximum rate, in operations per second
     #[arg(long)]
     rate: Option<u32>,
+    /// Set up the cluster with TLS and authentication (local and netns targets)
+    #[arg(long)]
+    secure: bool,
     /// The `coterie` binary to test [default: the one next to this program]
     #[arg(long, env = "COTERIE_BIN", value_name = "FILE")]
     program: Option<PathBuf>,
@@ -110,6 +114,12 @@ struct RunArgs {
     /// The label selector of the pods (kubernetes target)
     #[arg(long, default_value = SELECTOR)]
     selector: String,
+    /// The CA certificate of secured pods (kubernetes target)
+    #[arg(long, value_name = "FILE", requires = "token_file")]
+    ca_file: Option<PathBuf>,
+    /// A token with the admin role, for secured pods (kubernetes target)
+    #[arg(long, value_name = "FILE", requires = "ca_file")]
+    token_file: Option<PathBuf>,
     /// For wrapper scripts: the start of the command that the report gives for repeating the run
     #[arg(long, value_name = "COMMAND")]
     repeat_with: Option<String>,
@@ -160,7 +170,16 @@ fn job(args: &RunArgs) -> anyhow::Result<Job> {
     scenario.seconds = args.seconds.unwrap_or(scenario.seconds);
     scenario.clients = args.clients.unwrap_or(scenario.clients);
     scenario.rate = args.rate.unwrap_or(scenario.rate);
+    scenario.secure |= args.secure;
     scenario.check()?;
+    let files = args.ca_file.clone().zip(args.token_file.clone());
+    let credentials =
+        files.map(|(ca_file, token_file)| Credentials { ca_file, token_file, identity: None });
+    if credentials.is_some() && scenario.target != TargetKind::Kubernetes {
+        bail!(
+            "--ca-file and --token-file require the kubernetes target; for local or netns, pass --secure"
+        );
+    }
     let old_program = old_program(args, &scenario)?;
     // What an earlier run has left is not taken for this one's.
     for old in [&args.history, &args.report] {
@@ -184,6 +203,7 @@ fn job(args: &RunArgs) -> anyhow::Result<Job> {
         command: repeating(args, &scenario, seed),
         image: args.image.clone(),
         pods: (args.namespace.clone(), args.selector.clone()),
+        credentials,
         scenario,
     })
 }
@@ -198,6 +218,9 @@ fn repeating(args: &RunArgs, scenario: &Scenario, seed: u64) -> String {
     if let Ok(defect) = std::env::var(DEFECT) {
         command.insert_str(0, &format!("{DEFECT}={} ", quoted(&defect)));
     }
+    if args.secure {
+        command.push_str(" --secure");
+    }
     let mut say = |flag: &str, value: Option<String>| {
         if let Some(value) = value {
             for word in [" --", flag, " ", &value] {
@@ -210,7 +233,12 @@ fn repeating(args: &RunArgs, scenario: &Scenario, seed: u64) -> String {
     say("seconds", args.seconds.map(|seconds| seconds.to_string()));
     say("clients", args.clients.map(|clients| clients.to_string()));
     say("rate", args.rate.map(|rate| rate.to_string()));
-    for (flag, path) in [("program", &args.program), ("old-program", &args.old_program)] {
+    for (flag, path) in [
+        ("program", &args.program),
+        ("old-program", &args.old_program),
+        ("ca-file", &args.ca_file),
+        ("token-file", &args.token_file),
+    ] {
         say(flag, path.as_ref().map(|path| quoted(&path.display().to_string())));
     }
     let given = |value: &str, default| (value != default).then(|| quoted(value));

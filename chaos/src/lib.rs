@@ -20,6 +20,7 @@
 mod caller;
 mod checkers;
 mod cli;
+mod credentials;
 mod fault;
 mod history;
 mod nemesis;
@@ -28,6 +29,7 @@ mod report;
 mod restore;
 mod run;
 mod scenario;
+mod scrape;
 mod settle;
 mod spelling;
 mod stock;

@@ -31,13 +31,16 @@ pub async fn run(
     }
     // A client stays with the cluster that it first used, so the new cluster needs new clients.
     let nodes = Arc::new(Nodes::new(&target.nodes(), size)?);
-    let watch = Watch::new(&nodes)?;
+    if let Some(credentials) = old.nodes.credentials() {
+        nodes.use_credentials(credentials)?;
+    }
+    let watch = Watch::new(&nodes);
     watch.well(&nodes.members(), Health::Whole).await.context("the new cluster did not start")?;
     let (client, address) = nodes.client(0);
     ensure_empty(client).await?;
     say(old.recorder.now_us(), "destroyed the cluster and bootstrapped an empty one");
 
-    if let Err(error) = tool.run("restore", &[address]).await {
+    if let Err(error) = tool.run("restore", &[address], nodes.credentials()).await {
         return Ok(Some(format!("{error:#}")));
     }
     let new = Settle { nodes, watch, ..old.clone() };

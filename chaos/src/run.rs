@@ -8,6 +8,7 @@ use anyhow::{Context as _, bail};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::caller::Nodes;
+use crate::credentials::Credentials;
 use crate::fault::Fault;
 use crate::history::{Event, Header, History, Recorder, say};
 use crate::nemesis::{Director, Health, Watch};
@@ -47,6 +48,8 @@ pub struct Job {
     pub image: String,
     /// The namespace and the label selector of the pods.
     pub pods: (String, String),
+    /// For pods that are already secured.
+    pub credentials: Option<Credentials>,
 }
 
 /// Runs a job. What came of it is in the history.
@@ -121,9 +124,8 @@ async fn on(job: &Job, target: &mut impl Target) -> anyhow::Result<()> {
             );
         }
     }
-    target.start_all().await?;
-    let nodes = Arc::new(Nodes::new(&target.nodes(), scenario.nodes)?);
-    let watch = Watch::new(&nodes)?;
+    let nodes = start(job, target).await?;
+    let watch = Watch::new(&nodes);
     let up = watch.well(&nodes.members(), Health::Ready).await;
     up.context("the cluster did not start")?;
     if scenario.network.is_some() {
@@ -134,7 +136,9 @@ async fn on(job: &Job, target: &mut impl Target) -> anyhow::Result<()> {
     let recorder = Arc::new(Recorder::create(&job.history)?);
     let header = header(job, target);
     recorder.record(&Event::Run(header.clone()));
-    say(0, &format!("{} nodes, {} clients, seed {}", scenario.nodes, scenario.clients, job.seed));
+    let secured = if nodes.credentials().is_some() { "secured " } else { "" };
+    let (size, clients) = (scenario.nodes, scenario.clients);
+    say(0, &format!("{size} {secured}nodes, {clients} clients, seed {}", job.seed));
     let mix = Mix {
         run: header.run,
         clients: scenario.clients,
@@ -185,6 +189,21 @@ async fn on(job: &Job, target: &mut impl Target) -> anyhow::Result<()> {
     }
     recorder.record(&Event::Settled(settled));
     recorder.finish()
+}
+
+/// Starts the nodes, secured if the scenario says so, and creates their clients.
+async fn start(job: &Job, target: &mut impl Target) -> anyhow::Result<Arc<Nodes>> {
+    let mut credentials = job.credentials.clone();
+    if job.scenario.secure {
+        credentials = Some(target.security_tool()?.init(&target.nodes()).await?);
+        target.set_security_mode("enforced")?;
+    }
+    target.start_all().await?;
+    let nodes = Nodes::new(&target.nodes(), job.scenario.nodes)?;
+    if let Some(credentials) = &credentials {
+        nodes.use_credentials(credentials)?;
+    }
+    Ok(Arc::new(nodes))
 }
 
 async fn compares_every(target: &impl Target) -> Duration {

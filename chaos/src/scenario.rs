@@ -43,6 +43,9 @@ pub struct Scenario {
     /// How many more there is a place for, that may join.
     #[serde(default)]
     pub spares: usize,
+    /// Whether the harness sets up the cluster with TLS and authentication.
+    #[serde(default)]
+    pub secure: bool,
     /// How long the load lasts, in seconds.
     pub seconds: u32,
     /// Clients, each of which waits for one answer before it asks again.
@@ -221,7 +224,17 @@ impl Scenario {
         }
         self.network.iter().try_for_each(Network::check)?;
         self.nemesis.iter().try_for_each(|nemesis| nemesis.check(self.nodes, all))?;
+        self.check_security()?;
         self.check_ring()
+    }
+
+    fn check_security(&self) -> anyhow::Result<()> {
+        if self.secure && !matches!(self.target, TargetKind::Local | TargetKind::Netns) {
+            bail!(
+                "`secure` requires the local or netns target; for secured pods, pass --ca-file and --token-file"
+            );
+        }
+        Ok(())
     }
 
     /// Somebody must be able to come, and to go, at some time.

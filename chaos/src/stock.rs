@@ -1,6 +1,7 @@
 //! A gRPC client generated from the proto file, as an application in any language has it. Unlike
 //! the project's own client, it exposes response metadata.
 
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -8,10 +9,16 @@ use bytes::Bytes;
 use coterie::client::ErrorKind;
 use coterie::proto::kv_client::KvClient;
 use coterie::proto::{DeleteRequest, SetRequest};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+use tonic::codegen::{BoxFuture, Service};
 use tonic::metadata::MetadataMap;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, ConnectError, Request, Status};
 use tonic_types::StatusExt as _;
+
+use crate::credentials::Credentials;
 
 /// Response metadata: the write did not read a majority of replicas, or no majority stored it.
 const UNCHECKED: &str = "coterie-unchecked";
@@ -23,19 +30,48 @@ const PING_EVERY: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub struct Stock {
     kv: KvClient<Channel>,
+    credentials: Option<Credentials>,
+}
+
+/// Opens the channel's TLS connections.
+struct Connector(Credentials);
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<TlsStream<TcpStream>>;
+    type Error = anyhow::Error;
+    type Future = BoxFuture<Self::Response, Self::Error>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<anyhow::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let credentials = self.0.clone();
+        Box::pin(async move {
+            let address = uri.authority().context("the URI has no host")?;
+            Ok(TokioIo::new(credentials.connect(address.as_str(), "h2").await?))
+        })
+    }
 }
 
 impl Stock {
-    /// Connects on first use. Must be called within a tokio runtime.
+    /// Connects on first use, with TLS and the token if there are credentials. Must be called
+    /// within a tokio runtime.
     ///
     /// # Errors
     /// If `address` is not `host:port`.
-    pub fn new(address: &str) -> anyhow::Result<Self> {
+    pub fn new(address: &str, credentials: Option<&Credentials>) -> anyhow::Result<Self> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .with_context(|| format!("invalid address `{address}`"))?
             .connect_timeout(CONNECT_WITHIN)
             .http2_keep_alive_interval(PING_EVERY);
-        Ok(Self { kv: KvClient::new(endpoint.connect_lazy()) })
+        let channel = match credentials {
+            Some(credentials) => {
+                endpoint.connect_with_connector_lazy(Connector(credentials.clone()))
+            }
+            None => endpoint.connect_lazy(),
+        };
+        Ok(Self { kv: KvClient::new(channel), credentials: credentials.cloned() })
     }
 
     /// Makes one attempt at a write, at the default consistency level.
@@ -76,12 +112,14 @@ impl Stock {
                 let (value, ttl_ms) = (value.into(), change.ttl_ms.unwrap_or(0));
                 let set =
                     SetRequest { key, value, context, ttl_ms, request_id, ..Default::default() };
-                let (metadata, reply, _) = self.kv.set(request(set, deadline)).await?.into_parts();
+                let request = self.request(set, deadline)?;
+                let (metadata, reply, _) = self.kv.set(request).await?.into_parts();
                 (metadata, reply.context, reply.receipt)
             }
             None => {
                 let delete = DeleteRequest { key, context, request_id, ..Default::default() };
-                let response = self.kv.delete(request(delete, deadline)).await?;
+                let request = self.request(delete, deadline)?;
+                let response = self.kv.delete(request).await?;
                 let (metadata, reply, _) = response.into_parts();
                 (metadata, reply.context, reply.receipt)
             }
@@ -89,14 +127,25 @@ impl Stock {
         let dot = receipt.unwrap_or_default().dot;
         Ok(Acknowledged { context, dot, unchecked: Some(is_unchecked(&metadata)) })
     }
+
+    fn request<M>(&self, message: M, deadline: Option<Duration>) -> Result<Request<M>, Status> {
+        let mut request = Request::new(message);
+        if let Some(deadline) = deadline {
+            request.set_timeout(deadline);
+        }
+        if let Some(credentials) = &self.credentials {
+            let value = credentials.authorization().and_then(|text| Ok(text.parse()?));
+            let value = value.map_err(|error| Status::unauthenticated(format!("{error:#}")))?;
+            request.metadata_mut().insert("authorization", value);
+        }
+        Ok(request)
+    }
 }
 
-fn request<M>(message: M, deadline: Option<Duration>) -> Request<M> {
-    let mut request = Request::new(message);
-    if let Some(deadline) = deadline {
-        request.set_timeout(deadline);
-    }
-    request
+/// Whether a node rejected the credentials. The harness does not retry such a request, and counts it
+/// as failed.
+pub fn is_denial(code: Code) -> bool {
+    matches!(code, Code::Unauthenticated | Code::PermissionDenied)
 }
 
 fn is_unchecked(metadata: &MetadataMap) -> bool {
@@ -115,6 +164,7 @@ fn classify(status: &Status) -> AttemptError {
         _ if cause.is_some() => ErrorKind::Unreachable,
         Code::Unavailable | Code::ResourceExhausted => ErrorKind::Unavailable,
         Code::InvalidArgument | Code::OutOfRange => ErrorKind::Invalid,
+        code if is_denial(code) => ErrorKind::Invalid,
         Code::FailedPrecondition | Code::AlreadyExists | Code::Aborted => ErrorKind::Refused,
         _ => ErrorKind::Internal,
     };
@@ -174,14 +224,21 @@ mod tests {
         let address = silent.local_addr().unwrap().to_string();
         for first_byte in [0, 1] {
             let change = Change { request_id: [first_byte; 16], ..Change::default() };
-            let stock = Stock::new(&address).unwrap();
+            let stock = Stock::new(&address, None).unwrap();
             let error = stock.write("k", &change, Duration::from_millis(50)).await.unwrap_err();
             assert_eq!((error.kind, error.no_effect), (ErrorKind::Timeout, false));
         }
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let stock = Stock::new(&closed.to_string()).unwrap();
+        let stock = Stock::new(&closed.to_string(), None).unwrap();
         let error = stock.write("k", &Change::default(), Duration::from_secs(5)).await.unwrap_err();
         assert_eq!((error.kind, error.no_effect), (ErrorKind::Unreachable, true));
+    }
+
+    #[test]
+    fn a_denial_is_not_a_refusal_that_the_availability_check_ignores() {
+        for status in [Status::unauthenticated(""), Status::permission_denied("")] {
+            assert_eq!(classify(&status).kind, ErrorKind::Invalid);
+        }
     }
 
     #[test]

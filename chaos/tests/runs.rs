@@ -225,6 +225,19 @@ fn a_backup_taken_during_a_kill_restores_every_earlier_write() {
 }
 
 #[test]
+fn a_secured_cluster_loses_nothing_in_a_kill_and_a_restore() {
+    let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 3\nclients = 20\nrate = 300\n\
+                 [[nemesis]]\nfault = 'backup'\nfor = '0s'\npause = '0s'\n";
+    let output = Run::new().scenario(short, &coterie(), &["--secure"]);
+    let text = said(&output);
+    assert_eq!(output.status.code(), Some(0), "{text}");
+    for seen in ["3 secured nodes", "SIGKILL during the backup", "C9  held", "B1  held", "--secure"]
+    {
+        assert!(text.contains(seen), "`{seen}` is not in:\n{text}");
+    }
+}
+
+#[test]
 fn what_an_earlier_run_has_left_in_a_cluster_is_not_taken_for_this_ones() {
     let cluster = Kept::new();
     for run in ["first", "second"] {
@@ -294,6 +307,8 @@ fn what_cannot_be_run_is_refused_with_the_reason() {
         (upgrade, &[][..], "pass the old binary with --old-program"),
         (upgrade, &missing, "/no/such/program is not a file"),
         (partition, &missing, "requires a scenario with an upgrade fault"),
+        (partition, &["--secure", "--target", "docker"], "requires the local or netns target"),
+        (partition, &["--ca-file", "a", "--token-file", "b"], "require the kubernetes target"),
     ] {
         let output = run.scenario(text, &coterie(), flags);
         assert_eq!(output.status.code(), Some(2));

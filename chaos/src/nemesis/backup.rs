@@ -34,7 +34,7 @@ impl<T: Target> Director<'_, T> {
         let mut members = nodes.members();
         members.sort_by_key(|member| *member != node);
         let addresses: Vec<&str> = members.iter().map(|&at| nodes.client(at).1).collect();
-        let mut backup = std::pin::pin!(tool.run("backup", &addresses));
+        let mut backup = std::pin::pin!(tool.run("backup", &addresses, nodes.credentials()));
         let started = async {
             while !tool.has_started() {
                 sleep(POLL_EVERY).await;

@@ -16,7 +16,8 @@ use coterie::client::WriteOptions;
 use coterie::proto::stored_sibling::Kind;
 
 use super::Watch;
-use super::upgrade::scrape;
+use crate::credentials::Credentials;
+use crate::scrape::scrape;
 
 /// Values that are written: the node is home to some of them, and others coordinate some of those.
 const PROBES: usize = 20;
@@ -24,7 +25,6 @@ const PROBES: usize = 20;
 const AHEAD_SEEN: f64 = 0.7;
 /// How long a value lives that is to show a jump back.
 const BRIEF: Duration = Duration::from_secs(1);
-const SCRAPE_WITHIN: Duration = Duration::from_secs(10);
 
 /// What was written to see a jump.
 #[derive(Debug)]
@@ -80,8 +80,12 @@ impl Probes {
 }
 
 /// A node corrects a jump beyond `clock.max_skew`, so probes do not show it, but its metric does.
-pub async fn reported_skew(admin_address: &str, ahead_s: i64) -> Option<String> {
-    let page = tokio::time::timeout(SCRAPE_WITHIN, scrape(admin_address)).await.ok()?.ok()?;
+pub async fn reported_skew(
+    admin_address: &str,
+    credentials: Option<&Credentials>,
+    ahead_s: i64,
+) -> Option<String> {
+    let page = scrape(admin_address, credentials).await.ok()?;
     let value = page.lines().find_map(|line| line.strip_prefix("coterie_clock_skew_seconds "))?;
     let skew = Duration::try_from_secs_f64(value.parse().ok()?).ok()?;
     (skew.as_secs() * 2 >= ahead_s.unsigned_abs())

@@ -109,7 +109,8 @@ impl<T: Target> Director<'_, T> {
         let seen = match probes.seen(&self.watch, node).await {
             Ok(seen) => seen,
             Err(error) => {
-                reported_skew(&self.target.admin_address(node)?, jump_s).await.ok_or(error)?
+                let address = self.target.admin_address(node)?;
+                reported_skew(&address, self.nodes.credentials(), jump_s).await.ok_or(error)?
             }
         };
         Ok(format!("clock of {} shifted by {jump_s:+} s: {seen}", self.nodes.name(node)))

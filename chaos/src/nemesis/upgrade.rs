@@ -9,18 +9,16 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::{Director, Health, Strike};
 use crate::history::say;
+use crate::scrape::scrape;
 use crate::target::{Build, Target};
 
 const METRIC: &str = "coterie_feature_level";
 /// How long the level may take to rise once every node runs the new binary.
 const RISE_WITHIN: Duration = Duration::from_secs(60);
-const SCRAPE_WITHIN: Duration = Duration::from_secs(10);
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
 impl<T: Target> Director<'_, T> {
@@ -76,7 +74,7 @@ impl<T: Target> Director<'_, T> {
         let mut levels = Vec::new();
         for &node in nodes {
             let address = self.target.admin_address(node)?;
-            let page = async { timeout(SCRAPE_WITHIN, scrape(&address)).await? }.await;
+            let page = scrape(&address, self.nodes.credentials()).await;
             let level = page.and_then(|page| level_in(&page));
             levels.push(level.with_context(|| format!("cannot read {METRIC} from {address}"))?);
         }
@@ -89,17 +87,6 @@ fn steps(nodes: &[usize]) -> Vec<(usize, Build)> {
     let (first, last) = (nodes[0], nodes[nodes.len() - 1]);
     let others = nodes[..nodes.len() - 1].iter().map(|&node| (node, Build::New));
     others.chain([(first, Build::Old), (last, Build::New), (first, Build::New)]).collect()
-}
-
-/// The HTTP response to `GET /metrics`. HTTP/1.0 has no chunked encoding.
-pub(super) async fn scrape(address: &str) -> anyhow::Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
-    stream
-        .write_all(format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())
-        .await?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).await?;
-    Ok(response)
 }
 
 /// The first release has no such metric, and is at level 0.

@@ -4,14 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use coterie::client::{Client, Options};
+use coterie::client::Client;
 use coterie::proto::StatusResponse;
 use tokio::time::{Instant, timeout_at};
 
 use crate::caller::Nodes;
 
-/// A node answers within this, or is taken for silent.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// How long nodes may take until they are ready again.
 const READY_WITHIN: Duration = Duration::from_secs(90);
 /// How long a disk may take to be rebuilt, or the ring to change, without getting any further: all that it
@@ -37,7 +35,6 @@ pub enum Health {
 #[derive(Clone, Debug)]
 pub struct Watch {
     nodes: Arc<Nodes>,
-    clients: Vec<(Client, String)>,
 }
 
 /// Since when nothing has got better. What takes long because there is much of it does not stand still.
@@ -109,24 +106,13 @@ impl Health {
 
 impl Watch {
     /// For these nodes.
-    ///
-    /// # Errors
-    /// If an address is none.
-    pub fn new(nodes: &Arc<Nodes>) -> anyhow::Result<Self> {
-        let options =
-            Options { timeout: ANSWER_WITHIN, pinned: true, attempts: 1, ..Options::default() };
-        let client = |at| -> anyhow::Result<(Client, String)> {
-            let (_, address) = nodes.client(at);
-            Ok((Client::connect([address.to_owned()], options.clone())?, address.to_owned()))
-        };
-        let clients = (0..nodes.len()).map(client).collect::<Result<_, _>>()?;
-        Ok(Self { nodes: nodes.clone(), clients })
+    pub fn new(nodes: &Arc<Nodes>) -> Self {
+        Self { nodes: nodes.clone() }
     }
 
     /// A client of one node alone, and the address to ask it at.
     pub fn client(&self, node: usize) -> (&Client, &str) {
-        let (client, address) = &self.clients[node];
-        (client, address)
+        self.nodes.probe(node)
     }
 
     /// How a node sees itself and the cluster.

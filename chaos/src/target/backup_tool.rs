@@ -7,8 +7,20 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use tokio::process::Command;
 
+use crate::credentials::Credentials;
+
 /// Far longer than either command takes on the data of a run.
 const FINISH_WITHIN: Duration = Duration::from_secs(600);
+
+/// The user's own credentials, which are for another cluster.
+const CREDENTIAL_VARIABLES: [&str; 6] = [
+    "COTERIE_CA_FILE",
+    "COTERIE_TOKEN",
+    "COTERIE_TOKEN_FILE",
+    "COTERIE_CERT_FILE",
+    "COTERIE_KEY_FILE",
+    "COTERIE_SERVER_NAME",
+];
 
 /// The binary under test, and the directory of the run's backup.
 #[derive(Clone, Debug)]
@@ -38,9 +50,20 @@ impl BackupTool {
     ///
     /// # Errors
     /// If the command fails or hangs.
-    pub async fn run(&self, verb: &str, addresses: &[&str]) -> anyhow::Result<()> {
+    pub async fn run(
+        &self,
+        verb: &str,
+        addresses: &[&str],
+        credentials: Option<&Credentials>,
+    ) -> anyhow::Result<()> {
         let mut command = Command::new(&self.program);
         command.arg(verb).arg(&self.backup).args(["--addr", &addresses.join(",")]);
+        for name in CREDENTIAL_VARIABLES {
+            command.env_remove(name);
+        }
+        if let Some(Credentials { ca_file, token_file, .. }) = credentials {
+            command.arg("--ca-file").arg(ca_file).arg("--token-file").arg(token_file);
+        }
         let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
         let output = tokio::time::timeout(FINISH_WITHIN, output).await;
         let output = output.with_context(|| format!("`coterie {verb}` timed out"))?;

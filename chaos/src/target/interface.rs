@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::backup_tool::BackupTool;
+use super::security_tool::SecurityTool;
 use crate::fault::Fault;
 use crate::partition::Wire;
 use crate::scenario::Network;
@@ -120,6 +121,16 @@ pub trait Target {
     /// Runs `coterie backup` and `coterie restore` against these nodes.
     fn backup_tool(&self) -> anyhow::Result<BackupTool> {
         not_here("backup")
+    }
+
+    /// Runs `coterie security` on the files that these nodes read.
+    fn security_tool(&self) -> anyhow::Result<SecurityTool> {
+        not_here("security")
+    }
+
+    /// Sets `security.mode` for the next start of every node.
+    fn set_security_mode(&mut self, _: &'static str) -> anyhow::Result<()> {
+        not_here("security")
     }
 
     /// Freezes a node. Answers with what was seen of that.

@@ -8,6 +8,7 @@ use super::interface::{Build, Plan, Target, not_here};
 use super::netns::Netns;
 use super::ports::Ports;
 use super::processes::{Place, Processes, clocks_can_jump};
+use super::security_tool::SecurityTool;
 use crate::fault::Fault;
 use crate::partition::Wire;
 use crate::scenario::Network;
@@ -110,6 +111,14 @@ impl Target for Local {
 
     fn backup_tool(&self) -> anyhow::Result<BackupTool> {
         Ok(self.processes.backup_tool())
+    }
+
+    fn security_tool(&self) -> anyhow::Result<SecurityTool> {
+        Ok(self.processes.security_tool())
+    }
+
+    fn set_security_mode(&mut self, mode: &'static str) -> anyhow::Result<()> {
+        self.processes.set_security_mode(mode)
     }
 
     async fn pause(&mut self, node: usize) -> anyhow::Result<String> {

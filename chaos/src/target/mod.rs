@@ -14,6 +14,7 @@ mod local;
 mod netns;
 mod ports;
 mod processes;
+mod security_tool;
 mod wires;
 
 pub use self::docker::Docker;

@@ -17,6 +17,7 @@ use super::backup_tool::BackupTool;
 use super::command;
 use super::disk::OwnDisk;
 use super::interface::{ANTI_ENTROPY, Build, COLLECTION, LEFT_WITHIN, Plan, SETTLE, linux_only};
+use super::security_tool::SecurityTool;
 
 /// How long a node may take to stop when it is asked to.
 const STOP_WITHIN: Duration = Duration::from_secs(15);
@@ -42,6 +43,8 @@ pub struct Processes {
     plan: Plan,
     nodes: Vec<Node>,
     faketime: Option<&'static str>,
+    /// `security.mode`, unless security is off.
+    security_mode: Option<&'static str>,
     /// What is to be told of nodes that ended unasked.
     crashes: Vec<String>,
 }
@@ -109,7 +112,7 @@ impl Processes {
         };
         let faketime = if plan.own_clocks { libfaketime() } else { None };
         let nodes = places.into_iter().enumerate().map(node).collect();
-        Self { plan: plan.clone(), nodes, faketime, crashes: Vec::new() }
+        Self { plan: plan.clone(), nodes, faketime, security_mode: None, crashes: Vec::new() }
     }
 
     /// Each node's name and where clients reach it.
@@ -127,9 +130,7 @@ impl Processes {
             if self.plan.own_disks {
                 self.nodes[number].disk = Some(OwnDisk::make(&data).await?);
             }
-            let file = self.file(number, "toml");
-            std::fs::write(&file, self.config(number))
-                .with_context(|| format!("cannot write {}", file.display()))?;
+            self.write_config(number)?;
             self.set_clock(number, 0)?;
         }
         (0..self.plan.nodes).try_for_each(|number| self.start(number))
@@ -141,6 +142,12 @@ impl Processes {
 
     fn data(&self, number: usize) -> PathBuf {
         self.plan.dir.join(&self.nodes[number].name)
+    }
+
+    fn write_config(&self, number: usize) -> anyhow::Result<()> {
+        let file = self.file(number, "toml");
+        std::fs::write(&file, self.config(number))
+            .with_context(|| format!("cannot write {}", file.display()))
     }
 
     fn config(&self, number: usize) -> String {
@@ -173,7 +180,23 @@ impl Processes {
         if self.plan.own_disks {
             let _ = write!(text, "[storage]\nmin_free = \"{}MiB\"\n", OwnDisk::MIN_FREE_MIB);
         }
+        if let Some(mode) = self.security_mode {
+            let tool = self.security_tool();
+            let dir = tool.dir().to_string_lossy();
+            let _ = write!(text, "[security]\nmode = \"{mode}\"\ndir = {dir:?}\n");
+        }
         text
+    }
+
+    /// Keeps the security files beside the nodes' data directories.
+    pub fn security_tool(&self) -> SecurityTool {
+        SecurityTool::new(&self.plan.program, &self.plan.dir)
+    }
+
+    /// Sets `security.mode` for the next start of every node.
+    pub fn set_security_mode(&mut self, mode: &'static str) -> anyhow::Result<()> {
+        self.security_mode = Some(mode);
+        (0..self.nodes.len()).try_for_each(|number| self.write_config(number))
     }
 
     /// Chooses the binary for a node's next start.
