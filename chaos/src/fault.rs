@@ -34,6 +34,10 @@ pub enum Fault {
     Leave,
     /// A backup, during which a node is killed. It happens once, and is restored after the run.
     Backup,
+    /// Two rolling restarts, from plaintext through permissive to enforced mode. It happens once.
+    EnableSecurity,
+    /// The certificates, the CA, the gossip key and the token are replaced without a restart.
+    RotateSecrets,
 }
 
 impl fmt::Display for Fault {
@@ -52,6 +56,8 @@ impl fmt::Display for Fault {
             Self::Join => "join",
             Self::Leave => "leave",
             Self::Backup => "backup",
+            Self::EnableSecurity => "enable-security",
+            Self::RotateSecrets => "rotate-secrets",
         })
     }
 }

@@ -229,10 +229,19 @@ impl Scenario {
     }
 
     fn check_security(&self) -> anyhow::Result<()> {
+        let enables = self.has(Fault::EnableSecurity);
         if self.secure && !matches!(self.target, TargetKind::Local | TargetKind::Netns) {
             bail!(
                 "`secure` requires the local or netns target; for secured pods, pass --ca-file and --token-file"
             );
+        }
+        if self.secure && enables {
+            bail!(
+                "enable-security starts from a plaintext cluster, so it cannot be combined with `secure`"
+            );
+        }
+        if self.has(Fault::RotateSecrets) && !self.secure && !enables {
+            bail!("rotate-secrets requires `secure = true` or an enable-security fault");
         }
         Ok(())
     }
@@ -421,6 +430,8 @@ mod tests {
             ("[[nemesis]]\nfault = 'network'", "network"),
             ("network = { delay = '1ms', jitter = '2ms' }", "jitter"),
             ("[[nemesis]]\nfault = 'join'", "spares"),
+            ("[[nemesis]]\nfault = 'rotate-secrets'", "secure = true"),
+            ("secure = true\n[[nemesis]]\nfault = 'enable-security'", "plaintext"),
             ("[[nemesis]]\nfault = 'leave'", "leave"),
             ("spares = 1\n[[nemesis]]\nfault = 'upgrade'", "no spares"),
             ("[[nemesis]]\nfault = 'slow-disk'\nfor = '2min'", "stalls"),

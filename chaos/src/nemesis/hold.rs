@@ -46,6 +46,8 @@ impl<T: Target> Director<'_, T> {
             Fault::RollingRestart => self.hold_restart(strike).await,
             Fault::Upgrade => self.hold_upgrade(strike).await,
             Fault::Backup => self.hold_backup(nodes[0], until).await,
+            Fault::EnableSecurity => self.hold_enable_security(strike).await,
+            Fault::RotateSecrets => self.hold_rotation(strike).await,
             Fault::Join => self.hold_join(nodes[0], until).await,
             Fault::Leave => self.hold_leave(nodes[0], until).await,
         }
@@ -117,7 +119,7 @@ impl<T: Target> Director<'_, T> {
     }
 
     /// Each is down for the fault's time, and the next one goes when all are ready.
-    async fn hold_restart(&mut self, strike: &Strike<'_>) -> anyhow::Result<String> {
+    pub(super) async fn hold_restart(&mut self, strike: &Strike<'_>) -> anyhow::Result<String> {
         let mut seen = Vec::new();
         for &node in &strike.nodes {
             seen.push(self.target.stop(node).await?);

@@ -8,6 +8,7 @@
 mod backup;
 mod clock;
 mod hold;
+mod security;
 mod upgrade;
 mod watch;
 
@@ -38,7 +39,12 @@ impl Fault {
     fn restarts(self) -> bool {
         matches!(
             self,
-            Self::Kill | Self::Wipe | Self::RollingRestart | Self::Upgrade | Self::Backup
+            Self::Kill
+                | Self::Wipe
+                | Self::RollingRestart
+                | Self::Upgrade
+                | Self::Backup
+                | Self::EnableSecurity
         )
     }
 
@@ -55,7 +61,9 @@ impl Fault {
             | Self::ClockJump
             | Self::RollingRestart
             | Self::Upgrade
-            | Self::Backup => Health::Ready,
+            | Self::Backup
+            | Self::EnableSecurity
+            | Self::RotateSecrets => Health::Ready,
         }
     }
 }
@@ -74,6 +82,8 @@ pub struct Director<'a, T> {
     pub upgraded_at: Option<Instant>,
     /// Whether the backup was attempted.
     has_backed_up: bool,
+    /// Whether enabling security was attempted.
+    has_enabled_security: bool,
     /// The network that the nodes have when nothing is wrong with it.
     network: Option<Network>,
     /// Nodes that ended without having been asked to, and other misbehaviour that fails the run.
@@ -114,13 +124,14 @@ impl<'a, T: Target> Director<'a, T> {
             next_fault,
             upgraded_at: None,
             has_backed_up: false,
+            has_enabled_security: false,
             network,
             crashes,
         }
     }
 
     /// Brings faults about until `until`; one that has begun is healed first.
-    pub async fn run(&mut self, scenario: &Scenario, until: Instant) {
+    pub async fn run(&mut self, scenario: &Scenario, mut until: Instant) {
         self.network = scenario.network;
         let mut round: Vec<&Nemesis> = Vec::new();
         loop {
@@ -142,6 +153,10 @@ impl<'a, T: Target> Director<'a, T> {
             }
             self.wait(begin).await;
             self.strike(nemesis).await;
+            // The restarts must not use up the time for the faults on the secured cluster.
+            if nemesis.fault == Fault::EnableSecurity {
+                until += begin.elapsed();
+            }
         }
     }
 
@@ -152,6 +167,8 @@ impl<'a, T: Target> Director<'a, T> {
             Fault::Join => members < self.nodes.len(),
             Fault::Upgrade => self.upgraded_at.is_none(),
             Fault::Backup => !self.has_backed_up,
+            Fault::EnableSecurity => !self.has_enabled_security,
+            Fault::RotateSecrets => self.nodes.credentials().is_some(),
             Fault::Leave => members > self.replicas,
             Fault::Kill
             | Fault::Pause
@@ -232,7 +249,7 @@ impl<'a, T: Target> Director<'a, T> {
                 nodes.clone_from(&cut.apart);
                 cut.apart
             }
-            Fault::Network => {
+            Fault::Network | Fault::RotateSecrets => {
                 nodes = members;
                 Vec::new()
             }
@@ -241,7 +258,7 @@ impl<'a, T: Target> Director<'a, T> {
                 jump_s = if self.random.random_bool(0.5) { ahead } else { -ahead };
                 Vec::new()
             }
-            Fault::RollingRestart | Fault::Upgrade => {
+            Fault::RollingRestart | Fault::Upgrade | Fault::EnableSecurity => {
                 nodes = members;
                 // One at a time.
                 vec![nodes[0]]
@@ -299,6 +316,8 @@ impl<'a, T: Target> Director<'a, T> {
             | Fault::RollingRestart
             | Fault::Upgrade
             | Fault::Backup
+            | Fault::EnableSecurity
+            | Fault::RotateSecrets
             | Fault::Join
             | Fault::Leave => Ok(()),
         }

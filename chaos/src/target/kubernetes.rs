@@ -281,6 +281,8 @@ impl Target for Kubernetes {
             Fault::Pause
             | Fault::Upgrade
             | Fault::Backup
+            | Fault::EnableSecurity
+            | Fault::RotateSecrets
             | Fault::Partition
             | Fault::Network
             | Fault::FullDisk

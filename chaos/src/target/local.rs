@@ -65,6 +65,8 @@ impl Target for Local {
             | Fault::RollingRestart
             | Fault::Upgrade
             | Fault::Backup
+            | Fault::EnableSecurity
+            | Fault::RotateSecrets
             | Fault::Wipe
             | Fault::Join
             | Fault::Leave => Ok(()),

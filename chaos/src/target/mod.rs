@@ -21,3 +21,4 @@ pub use self::docker::Docker;
 pub use self::interface::{Build, Plan, Target};
 pub use self::kubernetes::Kubernetes;
 pub use self::local::Local;
+pub use self::security_tool::{CERTIFICATE_USER, TOKEN_USER};

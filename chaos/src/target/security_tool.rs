@@ -53,6 +53,20 @@ impl SecurityTool {
         command::run(&words).await.map(drop)
     }
 
+    /// Copies the token and the client certificate, so that a rotation does not replace them.
+    ///
+    /// # Errors
+    /// If a file cannot be copied.
+    pub fn copy_credentials(&self) -> std::io::Result<Credentials> {
+        let copies = self.dir.with_file_name("old-credentials");
+        std::fs::create_dir_all(&copies)?;
+        for file in std::fs::read_dir(self.dir.join("clients"))? {
+            let file = file?;
+            std::fs::copy(file.path(), copies.join(file.file_name()))?;
+        }
+        Ok(self.credentials(&copies))
+    }
+
     fn credentials(&self, clients: &Path) -> Credentials {
         let identity = |ending| clients.join(CERTIFICATE_USER).with_extension(ending);
         Credentials {
