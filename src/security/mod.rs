@@ -40,7 +40,6 @@ pub(crate) use self::caller::{AuthError, Caller};
 pub(crate) use self::directory::{Directory, Inventory, Step, WILDCARD};
 pub(crate) use self::error::{Error, describe, describe_io, is_not_tls, tls_error};
 pub use self::handle::Security;
-pub(crate) use self::keyring::Keyring;
 pub(crate) use self::pem::{Identity, Roots, client_config};
 pub use self::settings::{Mode, SecuritySettings};
 pub(crate) use self::settings::{NODE_DOMAIN, node_server_name};

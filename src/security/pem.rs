@@ -65,11 +65,6 @@ impl Roots {
         }
         Ok(Self { store: Arc::new(store), certificates: found.certs })
     }
-
-    pub(crate) fn extend(&mut self, other: &Self) {
-        Arc::make_mut(&mut self.store).roots.extend(other.store.roots.iter().cloned());
-        self.certificates.extend(other.certificates.iter().cloned());
-    }
 }
 
 impl Identity {

@@ -55,13 +55,6 @@ impl Stream {
         matches!(self, Self::Tls(_))
     }
 
-    pub(crate) fn tcp(&self) -> &TcpStream {
-        match self {
-            Self::Plain(tcp) => tcp,
-            Self::Tls(tls) => tls.get_ref().0,
-        }
-    }
-
     /// The certificates that the other side presented. See `Snapshot::server` for what is verified.
     pub(crate) fn peer_chain(&self) -> &[CertificateDer<'static>] {
         match self {

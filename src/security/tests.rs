@@ -11,6 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::access::Access;
 use super::authority::{Authority, Request};
+use super::keyring::Keyring;
 use super::testing::Fixture;
 use super::*;
 use crate::metrics::{self, Page};
