@@ -44,6 +44,8 @@ pub enum Difference {
     },
     /// `program=`: another binary, of a cluster of our own.
     Program(PathBuf),
+    /// `secure=`: whether TLS and credentials are used.
+    Secure(bool),
 }
 
 impl std::str::FromStr for Difference {
@@ -75,9 +77,13 @@ impl std::str::FromStr for Difference {
                 Ok(threads) if threads > 0 => Ok(Self::Echo { threads: Some(threads) }),
                 _ => Err(format!("{value} is not a valid number of threads")),
             },
+            "secure" => match value.to_ascii_lowercase().parse() {
+                Ok(secure) => Ok(Self::Secure(secure)),
+                Err(_) => Err("expected secure=true or secure=false".to_owned()),
+            },
             "program" => Ok(Self::Program(value.into())),
             _ => Err("unknown key; use workload, consistency, durability, distribution, clients, \
-                      connections, value-bytes, batch, rate, addr, program or echo"
+                      connections, value-bytes, batch, rate, addr, program, secure or echo"
                 .to_owned()),
         }
     }
@@ -100,6 +106,7 @@ impl fmt::Display for Difference {
             Self::Addresses(addresses) => write!(f, "addr={}", addresses.join(",")),
             Self::Echo { threads: None } => f.write_str("echo"),
             Self::Echo { threads: Some(threads) } => write!(f, "echo={threads}"),
+            Self::Secure(secure) => write!(f, "secure={secure}"),
             Self::Program(program) => write!(f, "program={}", program.display()),
         }
     }
@@ -123,6 +130,8 @@ pub fn but_for(side: &Side, differences: &[Difference]) -> Result<Side, String> 
             Difference::Rate(rate) => side.shape.rate = Some(*rate),
             Difference::Addresses(addresses) => side.who = Who::Given(addresses.clone()),
             Difference::Echo { threads } => side.who = Who::Echo { threads: *threads },
+            // It is part of the access to a side.
+            Difference::Secure(_) => {}
             Difference::Durability(durability) => {
                 own(&mut side, difference)?.durability = *durability;
             }
@@ -185,6 +194,7 @@ mod tests {
             "echo",
             "echo=1",
             "program=/bin/true",
+            "secure=true",
         ] {
             assert_eq!(text.parse::<Difference>().unwrap().to_string(), text);
         }

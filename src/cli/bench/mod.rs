@@ -18,7 +18,7 @@ use crate::harness::bench::pairs::{self, PAIRS_FOR_A_CLAIM};
 use crate::harness::bench::request::Workload;
 use crate::harness::bench::row::{self, Row};
 use crate::harness::bench::servers::Servers;
-use crate::harness::bench::side::{Own, Side, Who};
+use crate::harness::bench::side::{Access, Own, Side, Who};
 use crate::harness::bench::suite;
 use crate::harness::bench::target::Shape;
 use crate::harness::chart;
@@ -39,7 +39,8 @@ On one machine, the nodes and the load generator share the CPUs. Compare only ra
 run, as --suite and --compare print them. Rows with a different N, R, W or durability give different
 guarantees.
 
-The benchmark leaves its keys in a cluster given by --addr. They all start with `bench-`.
+The benchmark leaves its keys in a cluster given by --addr. They all start with `bench-`. On a
+secured cluster, the user needs the roles monitor, read:bench- and write:bench-.
 
 Examples:
   coterie bench --addr 127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420
@@ -50,6 +51,7 @@ Examples:
   coterie bench --echo                bare gRPC echo servers, the upper bound
   coterie bench --suite -o json       the standard workloads, with ratios to echo
   coterie bench --local 3 --workload set --compare durability=buffered
+  coterie bench --local 3 --workload get --compare secure=true      the cost of security
   coterie bench --local 3 --workload get --compare-with ./coterie-before")]
 pub struct BenchArgs {
     /// Workloads to run
@@ -74,7 +76,7 @@ pub struct BenchArgs {
     suite: bool,
     /// Compare with a second configuration that differs in this setting; may be repeated. KEY is
     /// workload, consistency, durability, distribution, clients, connections, value-bytes, batch,
-    /// rate, addr or program. Use echo or echo=THREADS to compare with echo servers
+    /// rate, addr, program or secure. Use echo or echo=THREADS to compare with echo servers
     #[arg(long, value_name = "KEY=VALUE", conflicts_with_all = ["suite", "verify"])]
     compare: Vec<Difference>,
     /// Compare with another binary: short for --compare program=PATH
@@ -86,6 +88,9 @@ pub struct BenchArgs {
     /// Durability of the cluster that --local starts
     #[arg(long, value_enum, default_value_t)]
     durability: Durability,
+    /// Make the cluster that --local starts require TLS and a token
+    #[arg(long, requires = "local", conflicts_with_all = ["echo", "suite"])]
+    secure: bool,
     /// Consistency level: how many replicas must respond
     #[arg(long, value_enum, default_value = "quorum")]
     consistency: Consistency,
@@ -206,23 +211,30 @@ async fn compared(args: &BenchArgs, differences: &[Difference]) -> anyhow::Resul
     let takes = pairs::takes(&a.shape, 2, args.pairs);
     term::note(format_args!("estimated run time: {}", term::span(takes)));
     let b = difference::but_for(&a, differences).map_err(anyhow::Error::msg)?;
+    let secure = differences.iter().rev().find_map(|difference| match difference {
+        Difference::Secure(secure) => Some(*secure),
+        _ => None,
+    });
+    let access = [args.access(&a.who, None)?, args.access(&b.who, secure)?];
     let differences = differences.iter().map(ToString::to_string).collect();
-    let comparison = compare::compare([&a, &b], differences, args.pairs).await?;
+    let comparison = compare::compare([&a, &b], &access, differences, args.pairs).await?;
     let rows = comparison.rows.to_vec();
     Ok(Report { rows, comparison: Some(comparison), verified: None })
 }
 
 async fn rows(args: &BenchArgs) -> anyhow::Result<Report> {
     let shape = args.shape(args.clients[0]);
-    let servers = Servers::start(&args.who()?, &shape).await?;
-    let target = servers.target(&shape).await?;
+    let who = args.who()?;
+    let access = args.access(&who, None)?;
+    let servers = Servers::start(&who, &shape, &access).await?;
+    let target = servers.target(&shape, &access).await?;
     let mut rows = Vec::new();
     for &workload in &args.workload {
         for &clients in &args.clients {
             let side = args.side(workload, clients)?;
             term::note(format_args!("measuring {} …", workload.name()));
             let measured = target.drive(&side.shape, workload, side.consistency).await?;
-            rows.push(Row::of(servers.conditions(&side), &[measured]));
+            rows.push(Row::of(servers.conditions(&side, &access), &[measured]));
         }
     }
     Ok(Report { rows, comparison: None, verified: target.read_back().await })
@@ -257,6 +269,23 @@ impl BenchArgs {
             (false, Some(nodes)) => Who::Own(Own { nodes, port, durability, program: None }),
             (false, None) => Who::Given(self.target.addresses()?),
         })
+    }
+
+    /// How to connect to `who`. `secure` is the value of `--compare secure=`.
+    fn access(&self, who: &Who, secure: Option<bool>) -> anyhow::Result<Access> {
+        let access = match who {
+            Who::Own(_) => Access { secure: secure.unwrap_or(self.secure), ..Access::default() },
+            Who::Given(addresses) if secure != Some(false) => {
+                let dialer = self.target.builder()?.dialer(addresses)?;
+                Access { secure: dialer.uses_tls(), dialer }
+            }
+            Who::Given(_) | Who::Echo { .. } => Access::default(),
+        };
+        if secure == Some(true) && !access.secure {
+            let why = "secure=true needs --local, or a cluster and its credentials";
+            return Err(Coded::error(Exit::Usage, why));
+        }
+        Ok(access)
     }
 
     fn differences(&self) -> Vec<Difference> {
@@ -370,6 +399,7 @@ mod tests {
             &["--rate", "100", "--clients", "5"],
             &["--suite", "--local", "3"],
             &["--duration", "0s"],
+            &["--secure"],
         ] {
             assert!(parse(flags).is_err(), "accepted {flags:?}");
         }
@@ -377,6 +407,19 @@ mod tests {
         assert_eq!(args.differences(), [Difference::Program("x".into())]);
         assert_eq!(parse(&["--clients", "1,50"]).unwrap().clients, [1, 50]);
         assert_eq!(parse(&["--rate", "1500"]).unwrap().shape(50).rate, Some(1500.0));
+    }
+
+    #[test]
+    fn either_side_of_a_comparison_can_be_the_secured_one() {
+        let is_secure = |flags: &[&str], compared| {
+            let args = parse(flags).unwrap();
+            args.access(&args.who().unwrap(), compared).map(|access| access.secure).ok()
+        };
+        assert_eq!(is_secure(&["--local", "3"], None), Some(false));
+        assert_eq!(is_secure(&["--local", "3"], Some(true)), Some(true));
+        assert_eq!(is_secure(&["--local", "3", "--secure"], None), Some(true));
+        assert_eq!(is_secure(&["--local", "3", "--secure"], Some(false)), Some(false));
+        assert_eq!(is_secure(&["--echo"], Some(true)), None);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::pairs::{self, Ratio};
 use super::row::{Conditions, Row};
 use super::servers::Servers;
-use super::side::Side;
+use super::side::{Access, Side};
 use crate::harness::load::Measured;
 
 /// What came of it.
@@ -36,21 +36,24 @@ pub struct Comparison {
 /// If servers do not start, or a run fails altogether.
 pub async fn compare(
     [a, b]: [&Side; 2],
+    [for_a, for_b]: &[Access; 2],
     differences: Vec<String>,
     count: u32,
 ) -> anyhow::Result<Comparison> {
-    let of_a = Servers::start(&a.who, &a.shape).await.context("starting A")?;
+    let of_a = Servers::start(&a.who, &a.shape, for_a).await.context("starting A")?;
     let other;
-    let of_b = if a.who == b.who {
+    let of_b = if a.who == b.who && for_a.secure == for_b.secure {
         &of_a
     } else {
-        other = Servers::start(&b.who, &b.shape).await.context("starting B")?;
+        other = Servers::start(&b.who, &b.shape, for_b).await.context("starting B")?;
         &other
     };
-    let (to_a, to_b) = (of_a.target(&a.shape).await?, of_b.target(&b.shape).await?);
+    let to_a = of_a.target(&a.shape, for_a).await?;
+    let to_b = of_b.target(&b.shape, for_b).await?;
     let cases = [("measuring A".to_owned(), &to_a, a), ("measuring B".to_owned(), &to_b, b)];
     let runs = pairs::run("compare", &cases, count).await?;
-    Ok(Comparison::of([of_a.conditions(a), of_b.conditions(b)], [&runs[0], &runs[1]], differences))
+    let conditions = [of_a.conditions(a, for_a), of_b.conditions(b, for_b)];
+    Ok(Comparison::of(conditions, [&runs[0], &runs[1]], differences))
 }
 
 impl Comparison {

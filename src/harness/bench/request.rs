@@ -6,10 +6,10 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::book::{self, Book};
+use crate::client::Connection;
 use crate::harness::load::draw::Choice;
 use crate::harness::load::{Done, Operation};
 use crate::proto::kv_client::KvClient;
@@ -20,7 +20,7 @@ const PREFIX: &str = "bench-";
 
 /// A connection's client: the generated one as it is, so that the same stack drives our nodes and
 /// the bare echo servers that they are compared with.
-pub type Kv = KvClient<Channel>;
+pub type Kv = KvClient<Connection>;
 
 /// Which requests are made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

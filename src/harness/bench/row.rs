@@ -17,7 +17,7 @@ use crate::term::table;
 pub struct Conditions {
     /// What was asked.
     pub workload: &'static str,
-    /// `cluster` or `echo`.
+    /// `cluster`, `secured cluster` or `echo`.
     pub served_by: &'static str,
     /// How many nodes or echo servers.
     pub nodes: usize,

@@ -7,9 +7,9 @@ use tempfile::TempDir;
 
 use super::echo::EchoServers;
 use super::row::Conditions;
-use super::side::{Side, Who};
+use super::side::{Access, Side, Who};
 use super::target::{Shape, Target};
-use crate::client::{Client, Options};
+use crate::client::{Client, Dialer, Options};
 use crate::harness::cluster::{Cluster, Plan, temporary_dir};
 use crate::proto::StatusResponse;
 
@@ -33,7 +33,7 @@ impl Servers {
     ///
     /// # Errors
     /// If they do not start, or cannot be reached.
-    pub async fn start(who: &Who, shape: &Shape) -> anyhow::Result<Self> {
+    pub async fn start(who: &Who, shape: &Shape, access: &Access) -> anyhow::Result<Self> {
         match who {
             Who::Echo { threads } => {
                 let echo = EchoServers::start(ECHO_SERVERS, *threads, shape.value_bytes).await?;
@@ -43,6 +43,7 @@ impl Servers {
                 let dir = temporary_dir("bench")?;
                 let mut plan = Plan::new(own.nodes, dir.path().into(), own.port, own.durability)?;
                 plan.program = own.program.clone().unwrap_or(plan.program);
+                plan.secure = access.secure;
                 let mut cluster = Cluster::start(plan.on_free_ports()?)?;
                 cluster.wait_ready(READY_WITHIN).await?;
                 let status = cluster.status_client().status(&cluster.address(0)).await;
@@ -50,9 +51,12 @@ impl Servers {
                 Ok(Self::Own(Box::new(cluster), status, dir))
             }
             Who::Given(addresses) => {
-                let client = Client::connect(addresses.iter().cloned(), Options::default())?;
-                let status = client.status(&addresses[0]).await;
-                let status = status.with_context(|| format!("cannot reach {}", addresses[0]))?;
+                let client =
+                    Client::dial(access.dialer.clone(), addresses.clone(), Options::default())?;
+                let status = client.status(&addresses[0]).await.map_err(|error| {
+                    let what = if error.is_an_answer() { "get the status of" } else { "reach" };
+                    anyhow::Error::from(error).context(format!("cannot {what} {}", addresses[0]))
+                })?;
                 Ok(Self::Given(addresses.clone(), status))
             }
         }
@@ -62,7 +66,12 @@ impl Servers {
     ///
     /// # Errors
     /// If one cannot be reached, or a write fails.
-    pub async fn target(&self, shape: &Shape) -> anyhow::Result<Target> {
+    pub async fn target(&self, shape: &Shape, access: &Access) -> anyhow::Result<Target> {
+        let dialer = match self {
+            Self::Echo(_) => Dialer::default(),
+            Self::Own(cluster, ..) => cluster.status_client().dialer().clone(),
+            Self::Given(..) => access.dialer.clone(),
+        };
         let (addresses, processes) = match self {
             Self::Echo(echo) => (echo.addresses.clone(), echo.processes()),
             Self::Own(cluster, ..) => {
@@ -70,14 +79,14 @@ impl Servers {
             }
             Self::Given(addresses, _) => (addresses.clone(), Vec::new()),
         };
-        let target = Target::connect(&addresses, processes, shape).await?;
+        let target = Target::connect(&addresses, processes, shape, &dialer).await?;
         target.preload(shape).await?;
         Ok(target)
     }
 
     /// The conditions of what is measured of them.
     #[must_use]
-    pub fn conditions(&self, side: &Side) -> Conditions {
+    pub fn conditions(&self, side: &Side, access: &Access) -> Conditions {
         let Side { workload, consistency, ref shape, .. } = *side;
         match self {
             Self::Echo(echo) => {
@@ -85,7 +94,10 @@ impl Servers {
                 Conditions::of_echo(servers, threads, workload, shape)
             }
             Self::Own(_, status, _) | Self::Given(_, status) => {
-                Conditions::of_cluster(status, workload, consistency, shape)
+                let conditions = Conditions::of_cluster(status, workload, consistency, shape);
+                let served_by =
+                    if access.secure { "secured cluster" } else { conditions.served_by };
+                Conditions { served_by, ..conditions }
             }
         }
     }

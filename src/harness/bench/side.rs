@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use super::request::Workload;
 use super::target::Shape;
+use crate::client::Dialer;
 use crate::harness::cluster::Durability;
 use crate::proto::Consistency;
 
@@ -32,6 +33,15 @@ pub struct Own {
     pub durability: Durability,
     /// The binary; none: this one.
     pub program: Option<PathBuf>,
+}
+
+/// How the benchmark connects. The default is plaintext.
+#[derive(Clone, Debug, Default)]
+pub struct Access {
+    /// Whether a cluster that is started requires TLS and a token, or a given one is sent them.
+    pub secure: bool,
+    /// The credentials for nodes that run already.
+    pub dialer: Dialer,
 }
 
 /// One way to measure.

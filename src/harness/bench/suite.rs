@@ -10,7 +10,7 @@ use super::pairs::{self, Ratio};
 use super::request::Workload;
 use super::row::Row;
 use super::servers::Servers;
-use super::side::{Own, Side, Who};
+use super::side::{Access, Own, Side, Who};
 use super::target::Shape;
 use crate::harness::cluster::{Durability, threads_of};
 use crate::proto::Consistency;
@@ -27,14 +27,14 @@ const MANY_CLIENTS: usize = 256;
 /// # Errors
 /// If servers do not start or a case fails altogether.
 pub async fn suite(shape: &Shape, port: u16, count: u32) -> anyhow::Result<Vec<Row>> {
-    let cases = cases(shape, port);
+    let (cases, access) = (cases(shape, port), Access::default());
     let (mut started, mut used) = (Vec::new(), Vec::new());
     for case in &cases {
         let known = started.iter().position(|(who, _, _)| *who == case.who);
         used.push(known.unwrap_or(started.len()));
         if known.is_none() {
-            let servers = Servers::start(&case.who, shape).await?;
-            started.push((case.who.clone(), servers.target(shape).await?, servers));
+            let servers = Servers::start(&case.who, shape, &access).await?;
+            started.push((case.who.clone(), servers.target(shape, &access).await?, servers));
         }
     }
     let labelled = cases
@@ -45,7 +45,7 @@ pub async fn suite(shape: &Shape, port: u16, count: u32) -> anyhow::Result<Vec<R
     let row = |(at, case): (usize, &Side)| Row {
         to_echo: echo_of(&cases, case)
             .and_then(|echo| Ratio::of_runs(&runs[at], &runs[echo], pairs::rate)),
-        ..Row::of(started[used[at]].2.conditions(case), &runs[at])
+        ..Row::of(started[used[at]].2.conditions(case, &access), &runs[at])
     };
     Ok(cases.iter().enumerate().map(row).collect())
 }

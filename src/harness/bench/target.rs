@@ -10,10 +10,12 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
-use tonic::transport::{Channel, Endpoint};
+use tokio::net::TcpStream;
+use tonic::transport::Endpoint;
 
 use super::book::{Book, Verified};
 use super::request::{Data, Kv, Requests, Workload};
+use crate::client::{Connection, Dialer};
 use crate::harness::load::draw::{Choice, Distribution};
 use crate::harness::load::{Load, Measured, Phases, concurrently};
 use crate::metrics::cpu_time;
@@ -21,6 +23,8 @@ use crate::proto;
 
 /// Flow-control windows that never stall small values.
 const WINDOW_BYTES: u32 = 2 << 20;
+/// For each connection.
+const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 /// Clients that write the keys before anything is measured, at least.
 const PRELOAD_CLIENTS: usize = 64;
 /// Tries to read a key back before it counts as unread.
@@ -57,7 +61,7 @@ pub struct Shape {
 
 /// Connections to the nodes, and the keys.
 pub struct Target {
-    channels: Vec<Channel>,
+    channels: Vec<Connection>,
     data: Arc<Data>,
     processes: Vec<u32>,
 }
@@ -74,20 +78,23 @@ impl Target {
         addresses: &[String],
         processes: Vec<u32>,
         shape: &Shape,
+        dialer: &Dialer,
     ) -> anyhow::Result<Self> {
-        let mut channels = Vec::new();
-        for connection in 0..shape.connections.max(1) {
-            let address = &addresses[connection % addresses.len()];
+        let mut endpoints = Vec::new();
+        for address in addresses.iter().take(shape.connections.max(1)) {
+            let address = address.trim_start_matches("https://");
+            // Channels connect lazily, and their errors do not name the address.
+            let probe = tokio::time::timeout(CONNECT_WITHIN, TcpStream::connect(address)).await;
+            probe.unwrap_or_else(|elapsed| Err(elapsed.into())).with_context(|| {
+                format!("cannot connect to {address}: is a node listening for clients there?")
+            })?;
             let endpoint = Endpoint::from_shared(format!("http://{address}"))?
-                .connect_timeout(Duration::from_secs(3))
-                .tcp_nodelay(true)
                 .initial_stream_window_size(WINDOW_BYTES)
                 .initial_connection_window_size(WINDOW_BYTES);
-            let channel = endpoint.connect().await;
-            channels.push(channel.with_context(|| {
-                format!("cannot connect to {address}: is a node listening for clients there?")
-            })?);
+            endpoints.push(endpoint);
         }
+        let endpoints = endpoints.into_iter().cycle().take(shape.connections.max(1));
+        let channels = endpoints.map(|it| dialer.connection(it, CONNECT_WITHIN)).collect();
         let choice = Choice::new(shape.distribution, shape.keys);
         let book = shape.verify.then(|| Book::new(shape.keys));
         let data = Data::new(shape.keys, shape.key_bytes, shape.value_bytes, choice, book);
@@ -205,7 +212,7 @@ pub mod tests {
 
     async fn target(fake: &FakeCluster, shape: &Shape) -> Target {
         let own = vec![std::process::id()];
-        Target::connect(&fake.addresses(), own, shape).await.unwrap()
+        Target::connect(&fake.addresses(), own, shape, &Dialer::default()).await.unwrap()
     }
 
     #[tokio::test]
