@@ -15,18 +15,17 @@ use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequ
 use opentelemetry_proto::tonic::collector::metrics::v1::metrics_service_client::MetricsServiceClient;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tokio_util::sync::CancellationToken;
-use tonic::transport::{Channel, Endpoint};
+use tonic::Request;
+use tonic::transport::Channel;
 
+use super::collector::{Collector, EXPORT_WITHIN};
 use super::points;
 use crate::metrics::Page;
-
-/// How long one export may take.
-pub(super) const EXPORT_WITHIN: Duration = Duration::from_secs(5);
 
 /// Where and how often a node's metrics are sent.
 #[derive(Clone, Debug)]
 pub struct Metrics {
-    endpoint: Endpoint,
+    collector: Collector,
     every: Duration,
     /// When everything was 0.
     since: SystemTime,
@@ -34,18 +33,14 @@ pub struct Metrics {
 
 impl Metrics {
     /// Metrics of a process that begins now.
-    ///
-    /// # Errors
-    /// If the endpoint is no URI.
-    pub(super) fn new(endpoint: &str, every: Duration) -> Result<Self, tonic::transport::Error> {
-        let endpoint = Endpoint::from_shared(endpoint.to_owned())?.connect_timeout(EXPORT_WITHIN);
-        Ok(Self { endpoint, every, since: SystemTime::now() })
+    pub(super) fn new(collector: Collector, every: Duration) -> Self {
+        Self { collector, every, since: SystemTime::now() }
     }
 
     /// Sends what `page` says until `end`, and then once more. To be run by the runtime that is to
     /// do the work.
     pub async fn send(self, page: impl Fn() -> Page + Send, end: CancellationToken) {
-        let mut client = MetricsServiceClient::new(self.endpoint.connect_lazy());
+        let mut client = MetricsServiceClient::new(self.collector.channel());
         let mut ticks = interval_at(Instant::now() + self.every, self.every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut arrive = true;
@@ -54,7 +49,8 @@ impl Metrics {
                 _ = ticks.tick() => false,
                 () = end.cancelled() => true,
             };
-            let request = points::request(&page(), self.since, SystemTime::now());
+            let mut request = Request::new(points::request(&page(), self.since, SystemTime::now()));
+            request.metadata_mut().clone_from(&self.collector.metrics_headers);
             let sent = export(&mut client, request).await;
             match &sent {
                 Ok(()) if !arrive => tracing::info!("metrics are reaching the collector again"),
@@ -77,7 +73,7 @@ impl Metrics {
 /// One call. The error is for people.
 async fn export(
     client: &mut MetricsServiceClient<Channel>,
-    request: ExportMetricsServiceRequest,
+    request: Request<ExportMetricsServiceRequest>,
 ) -> Result<(), String> {
     let answer = timeout(EXPORT_WITHIN, client.export(request)).await;
     let answer = answer.map_err(|_| format!("no response within {EXPORT_WITHIN:?}"))?;

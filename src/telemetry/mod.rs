@@ -3,6 +3,7 @@
 //! Spans are queued, and dropped when the queue is full: a collector that is slow or down costs
 //! spans, never time. Nothing but our own code begins one, so the exporter never traces itself.
 
+mod collector;
 pub(crate) mod log_queue;
 mod metrics;
 mod points;
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 use opentelemetry::KeyValue;
 use opentelemetry::trace::TracerProvider;
-use opentelemetry_otlp::{SpanExporter, WithExportConfig};
+use opentelemetry_otlp::{ExporterBuildError, SpanExporter, WithExportConfig, WithTonicConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
 use tracing_subscriber::layer::SubscriberExt;
@@ -20,8 +21,8 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, filter, fmt};
 
+use self::collector::{Collector, EXPORT_WITHIN};
 use self::log_queue::FlushOnDrop;
-use self::metrics::EXPORT_WITHIN;
 pub use self::metrics::Metrics;
 pub use self::traces::{Caller, OpenSpan, Origin, Traces};
 use crate::config::{Log, LogFormat, Telemetry};
@@ -72,14 +73,10 @@ pub fn resource(node_id: &str) -> Vec<(&'static str, String)> {
 /// # Errors
 /// See [`TelemetryError`].
 pub fn init(log: &Log, telemetry: &Telemetry, node_id: &str) -> Result<Guard, TelemetryError> {
-    let provider = match &telemetry.otlp_endpoint {
-        Some(endpoint) => Some(provider(endpoint, node_id)?),
-        None => None,
-    };
-    let metrics = match (&telemetry.otlp_endpoint, telemetry.metrics_interval) {
-        (Some(endpoint), Some(every)) => Some(Metrics::new(endpoint, every)?),
-        (None, _) | (_, None) => None,
-    };
+    let collector = telemetry.otlp_endpoint.as_deref().map(collector).transpose()?;
+    let provider = collector.as_ref().map(|collector| provider(collector, node_id)).transpose()?;
+    let metrics = collector.zip(telemetry.metrics_interval);
+    let metrics = metrics.map(|(collector, every)| Metrics::new(collector, every));
     let mut filter = EnvFilter::try_new(&log.level)?;
     // A quieter log level must not silence the audit log by accident.
     if !log.level.contains(audit::TARGET) {
@@ -138,12 +135,18 @@ where
     }
 }
 
-/// A provider whose spans go to `endpoint`. All are taken: whoever begins one has decided that it
+fn collector(endpoint: &str) -> Result<Collector, TelemetryError> {
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let collector = Collector::new(endpoint, variable);
+    collector.map_err(|why| ExporterBuildError::InvalidConfiguration(why.to_string()).into())
+}
+
+/// A provider whose spans go to `collector`. All are taken: whoever begins one has decided that it
 /// is wanted, before it was built.
-fn provider(endpoint: &str, node_id: &str) -> Result<SdkTracerProvider, TelemetryError> {
+fn provider(collector: &Collector, node_id: &str) -> Result<SdkTracerProvider, TelemetryError> {
     let exporter = SpanExporter::builder()
         .with_tonic()
-        .with_endpoint(endpoint)
+        .with_channel(collector.channel())
         .with_timeout(EXPORT_WITHIN)
         .build()?;
     let attributes = resource(node_id).into_iter().map(|(name, value)| KeyValue::new(name, value));
@@ -165,7 +168,7 @@ mod tests {
     #[tokio::test]
     async fn a_collector_that_is_down_delays_nothing() {
         // Nobody listens on the discard port of this machine.
-        let provider = provider("http://127.0.0.1:9", "id").unwrap();
+        let provider = provider(&collector("http://127.0.0.1:9").unwrap(), "id").unwrap();
         let traces = Traces::new(provider.tracer("test"));
         let started = std::time::Instant::now();
         for _ in 0..10_000 {
