@@ -4,9 +4,11 @@
 //! coterie local                        # in another terminal
 //! cargo run --example tour             # or: cargo run --example tour -- HOST:PORT …
 //! ```
+//!
+//! For `coterie local --secure`, first set the variables that it prints.
 
 use anyhow::Context as _;
-use coterie::client::{Client, Options, ReadOptions, ScanOptions, SetEntry, WriteOptions};
+use coterie::client::{Client, ReadOptions, ScanOptions, SetEntry, WriteOptions};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
@@ -14,8 +16,15 @@ async fn main() -> anyhow::Result<()> {
     if addresses.is_empty() {
         addresses.push("127.0.0.1:7400".to_owned());
     }
+    let mut builder = Client::builder();
+    if let Some(path) = std::env::var_os("COTERIE_CA_FILE") {
+        builder = builder.ca_file(path);
+    }
+    if let Some(path) = std::env::var_os("COTERIE_TOKEN_FILE") {
+        builder = builder.token_file(path);
+    }
     // One address is enough: the client learns the others.
-    tour(&Client::connect(addresses, Options::default())?).await
+    tour(&builder.connect(addresses)?).await
 }
 
 /// All of it, on any cluster.

@@ -1,9 +1,12 @@
 """Use Coterie from Python with only its proto file and grpcio.
 
     python example.py [HOST:PORT ...]        the default is 127.0.0.1:7400
+
+For a secured cluster, set COTERIE_CA_FILE and COTERIE_TOKEN_FILE.
 """
 
 import importlib
+import os
 import pathlib
 import sys
 import tempfile
@@ -34,6 +37,18 @@ def generated():
 kv, services = generated()
 
 
+def channel(address, options):
+    """Uses TLS if the environment names a CA or a token, so a token never travels in plaintext."""
+    ca, token = os.environ.get("COTERIE_CA_FILE"), os.environ.get("COTERIE_TOKEN_FILE")
+    if not ca and not token:
+        return grpc.insecure_channel(address, options)
+    credentials = grpc.ssl_channel_credentials(pathlib.Path(ca).read_bytes() if ca else None)
+    if token:
+        bearer = grpc.access_token_call_credentials(pathlib.Path(token).read_text().strip())
+        credentials = grpc.composite_channel_credentials(credentials, bearer)
+    return grpc.secure_channel(address, credentials, options)
+
+
 class Cluster:
     """Any node serves any request, so a failed one is sent again to the next node.
 
@@ -51,7 +66,7 @@ class Cluster:
     OPTIONS = (("grpc.max_receive_message_length", 64 << 20),)
 
     def __init__(self, addresses):
-        self.stubs = [services.KvStub(grpc.insecure_channel(a, self.OPTIONS)) for a in addresses]
+        self.stubs = [services.KvStub(channel(a, self.OPTIONS)) for a in addresses]
 
     def call(self, method, request, attempts=5, timeout=2.0):
         for attempt in range(attempts):

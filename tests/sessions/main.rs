@@ -23,6 +23,7 @@ mod cluster;
 #[expect(dead_code, reason = "shared with the tests of processes, which use the rest")]
 mod common;
 mod coverage;
+mod credentials;
 mod first_steps;
 mod help;
 mod keys;
