@@ -57,8 +57,8 @@ async fn commands_take_credentials_and_name_what_is_wrong_with_them() {
         session.run(line).await;
     }
     let commands = "status; members; ring; hints; locate k; explain app/greeting; scan; repair; \
-                    export all.ndjson; import all.ndjson; backup copy; restore copy; \
-                    bench --workload get --keys 10 --duration 100ms --warm-up 0s";
+                    export all.ndjson; import all.ndjson; backup copy; \
+                    restore copy --overwrite; bench --workload get --keys 10 --duration 1s";
     for command in commands.split("; ") {
         session.unrecorded(&format!("coterie {command} {ADMIN}")).await.exits(0);
     }
