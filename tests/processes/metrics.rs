@@ -42,7 +42,9 @@ impl Scrape {
         let secured = Self::of(&cluster.run().await, 0).await;
         secured.assert_names();
         let is_security = |name: &str| {
-            name.starts_with("coterie_security_") || name.starts_with("coterie_certificate_")
+            ["coterie_security_", "coterie_certificate_", "coterie_gossip_datagrams_rejected_"]
+                .iter()
+                .any(|prefix| name.starts_with(prefix))
         };
         self.samples.extend(secured.samples.into_iter().filter(|(name, _)| is_security(name)));
         self.families.extend(secured.families.into_iter().filter(|(name, _)| is_security(name)));
