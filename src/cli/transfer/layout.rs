@@ -95,7 +95,8 @@ impl Layout {
             }
         }
         let (skipped, line) = (term::count(index as u64, "row"), header.line);
-        if named.is_none() && (index > 0 || filled(header) < 2) {
+        // A blank row above this one may have been the header.
+        if named.is_none() && (line > 1 || filled(header) < 2) {
             let above =
                 if index > 0 { format!(" and skipped {skipped} above it") } else { String::new() };
             warnings.add(format!(

@@ -216,6 +216,12 @@ fn a_header_with_an_empty_cell_does_not_cost_a_record() {
 }
 
 #[test]
+fn a_header_row_below_a_blank_row_is_reported() {
+    assert_reads("a.csv --header", ",\na,1\nb,2\n", &[("b", "2")], "line 2 (`a`, `1`)");
+    assert_reads("a.csv --no-header", ",\na,1\nb,2\n", &[("a", "1"), ("b", "2")], "");
+}
+
+#[test]
 fn quoted_csv_that_is_read_as_tsv_names_the_csv_format() {
     let text = "\"a\",\"x\ty\"\n";
     assert_reads("-", text, &[("\"a\",\"x", "y\"")], "--format csv");
