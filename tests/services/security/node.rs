@@ -152,6 +152,7 @@ impl Node {
         Endpoint::from_shared(format!("http://{}", self.client)).unwrap()
     }
 
+    #[expect(deprecated, reason = "the node uses the same provider")]
     fn dialer(&self, address: SocketAddr, alpn: &[u8], identity: Option<&Identity>) -> Dialer {
         let mut roots = RootCertStore::empty();
         roots.add(self.ca.0.der().clone()).unwrap();
