@@ -29,6 +29,8 @@ pub(crate) enum AuthError {
     Certificate(String),
     #[error("the access file has no user for the client certificate's common name {0:?}")]
     UnknownCertificate(String),
+    #[error("the client certificate names no user: its subject needs exactly one common name (CN)")]
+    NoCommonName,
 }
 
 type Outcome = Result<Arc<Principal>, AuthError>;
@@ -50,7 +52,7 @@ impl AuthError {
             Self::Malformed => "malformed_credentials",
             Self::UnknownToken => "unknown_token",
             Self::Certificate(_) => "invalid_certificate",
-            Self::UnknownCertificate(_) => "unknown_certificate",
+            Self::UnknownCertificate(_) | Self::NoCommonName => "unknown_certificate",
         }
     }
 }
@@ -86,10 +88,12 @@ impl Caller {
         }
         let (until, outcome) = match snapshot.trust.client(&self.chain, now) {
             Ok(certificate) => {
-                let name = certificate.common_name.unwrap_or_default();
-                let user = snapshot.material.access.by_common_name(&name).cloned();
-                let until = first_expiry(&self.chain, now).unwrap_or(0);
-                (until, user.ok_or(AuthError::UnknownCertificate(name)))
+                let user =
+                    certificate.common_name.ok_or(AuthError::NoCommonName).and_then(|name| {
+                        let user = snapshot.material.access.by_common_name(&name).cloned();
+                        user.ok_or(AuthError::UnknownCertificate(name))
+                    });
+                (first_expiry(&self.chain, now).unwrap_or(0), user)
             }
             // It may be valid in a moment.
             Err(error) => (now.as_secs(), Err(AuthError::Certificate(error.to_string()))),

@@ -8,6 +8,8 @@ use rustls::{AlertDescription, CertificateError, InvalidMessage};
 
 /// The last second that RFC 3339 and X.509 can express.
 const END_OF_9999: u64 = 253_402_300_799;
+pub(super) const UNSUPPORTED_ALGORITHM: &str =
+    "is signed with an unsupported algorithm, such as SHA-1 or P-521";
 
 /// Why a file, certificate or credential cannot be used. It never contains a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -117,7 +119,7 @@ fn describe_certificate(error: &CertificateError) -> String {
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            "is signed with an unsupported algorithm, such as SHA-1 or P-521".to_owned()
+            UNSUPPORTED_ALGORITHM.to_owned()
         }
         // rustls has no variants for these errors of its certificate verifier.
         CertificateError::Other(other) => match other.to_string().as_str() {

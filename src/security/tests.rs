@@ -1,11 +1,13 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use rustls::ClientConfig;
-use rustls::pki_types::{ServerName, UnixTime};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -71,6 +73,86 @@ async fn handshake(
     let (dialled, accepted) = tcp_pair().await;
     let ends = tokio::join!(accept(accepted, server, port), connect(dialled, config, name));
     (ends.0.map_err(|error| describe_io(&error)), ends.1.map_err(|error| describe_io(&error)))
+}
+
+fn version_1_file(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/x509-v1").join(name)
+}
+
+fn version_1_chain(names: &[&str]) -> Vec<CertificateDer<'static>> {
+    names.iter().map(|name| CertificateDer::from_pem_file(version_1_file(name)).unwrap()).collect()
+}
+
+/// A node that also trusts `ca`, and has the user `app` for the common names "app" and "".
+fn version_1_node(ca: &str) -> (Fixture, Security) {
+    let fixture = Fixture::new(&["node-0"]);
+    let bundle = [fixture.directory.ca_file(), version_1_file(ca)].map(|it| fs::read(it).unwrap());
+    fs::write(fixture.directory.ca_file(), bundle.join(&b'\n')).unwrap();
+    let access = "[users.app]\nroles = ['read']\ncommon_names = ['app', '']";
+    fs::write(fixture.directory.path().join("access.toml"), access).unwrap();
+    let security = node(&fixture, "node-0");
+    (fixture, security)
+}
+
+#[test]
+fn a_version_1_certificate_must_be_current_unrevoked_and_signed_by_a_root() {
+    let (fixture, server) = version_1_node("ca.crt");
+    let caller = |names: &[&str]| Caller::new(&version_1_chain(names));
+    let error = |names: &[&str]| server.authenticate(&caller(names), None).unwrap_err();
+    assert_eq!(server.authenticate(&caller(&["client.crt"]), None).unwrap().name(), "app");
+    assert_contains(error(&["client-forged.crt"]), "not signed by a trusted CA");
+    assert_contains(error(&["client-indirect.crt", "client.crt"]), "trusted CA directly");
+    assert_contains(error(&["client-sha1.crt"]), "unsupported algorithm");
+    for (seconds, cause) in [(0, "is not valid until 2020"), (5_000_000_000, "expired at 2120")] {
+        let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+        let outcome = caller(&["client.crt"]).by_certificate(&server.current(), time);
+        assert_contains(outcome.unwrap_err(), cause);
+    }
+    let as_peer = server.current().check_peer(&version_1_chain(&["client.crt"]), "app");
+    assert_contains(as_peer.unwrap_err(), "X.509 version 1");
+
+    fs::write(fixture.directory.path().join("access.toml"), "revoked_serials = ['8A01']").unwrap();
+    server.reload();
+    assert_contains(error(&["client.crt"]), "is revoked");
+
+    let (_fixture, constrained) = version_1_node("ca-constrained.crt");
+    let outcome = constrained.authenticate(&caller(&["client.crt"]), None);
+    assert_contains(outcome.unwrap_err(), "has name constraints");
+}
+
+#[test]
+fn a_certificate_without_a_common_name_is_no_user() {
+    let (_fixture, server) = version_1_node("ca.crt");
+    let caller = Caller::new(&version_1_chain(&["client-nameless.crt"]));
+    assert_eq!(server.authenticate(&caller, None), Err(AuthError::NoCommonName));
+}
+
+#[tokio::test]
+async fn a_version_1_certificate_needs_its_private_key_in_both_tls_versions() {
+    let (fixture, server) = version_1_node("ca.crt");
+    let roots = Roots::from_file(&fixture.directory.ca_file()).unwrap();
+    let keys =
+        [(version_1_file("client.key"), true), (fixture.directory.node_files("node-0").1, false)];
+    for version in rustls::ALL_VERSIONS {
+        for (key, is_own) in &keys {
+            let key = PrivateKeyDer::from_pem_file(key).unwrap();
+            let key = pem::PROVIDER.key_provider.load_private_key(key).unwrap();
+            let certified = CertifiedKey::new(version_1_chain(&["client.crt"]), key);
+            let config = ClientConfig::builder_with_provider(pem::PROVIDER.clone())
+                .with_protocol_versions(&[*version])
+                .unwrap()
+                .with_root_certificates(roots.store.clone())
+                .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
+            let name = "localhost".try_into().unwrap();
+            let (accepted, _) = handshake(&server, Port::Client, Arc::new(config), name).await;
+            if *is_own {
+                let caller = Caller::new(accepted.unwrap().peer_chain());
+                assert_eq!(server.authenticate(&caller, None).unwrap().name(), "app");
+            } else {
+                assert_contains(accepted.unwrap_err(), "bad signature");
+            }
+        }
+    }
 }
 
 #[test]

@@ -17,7 +17,7 @@ use rustls::{
 };
 
 use super::certificate::{Certificate, x509};
-use super::error::{Error, Result};
+use super::error::{Error, Result, UNSUPPORTED_ALGORITHM};
 use super::pem::{PROVIDER, Roots};
 use super::settings::node_server_name;
 
@@ -114,23 +114,40 @@ impl Trust {
     fn signed_by_root(&self, leaf: &[u8], rest: &[CertificateDer<'_>]) -> Result<()> {
         let leaf = x509(leaf)?;
         let (signed, signature) = (leaf.tbs_certificate.as_ref(), &leaf.signature_value.data);
-        let is_signed = self.roots.certificates.iter().filter_map(|der| x509(der).ok()).any(|ca| {
+        let mut is_constrained = false;
+        for ca in self.roots.certificates.iter().filter_map(|der| x509(der).ok()) {
             let key = &ca.public_key().subject_public_key.data;
             let mut algorithms = algorithms().all.iter();
-            ca.subject().as_raw() == leaf.issuer().as_raw()
+            if ca.subject().as_raw() == leaf.issuer().as_raw()
                 && (ca.is_ca() || ca.extensions().is_empty())
-                && matches!(ca.name_constraints(), Ok(None))
                 && algorithms.any(|it| it.verify_signature(key, signed, signature).is_ok())
-        });
-        match (is_signed, rest) {
-            (true, _) => Ok(()),
-            (false, []) => Err(rustls::Error::from(CertificateError::UnknownIssuer).into()),
-            (false, _) => Err(Error::new(
-                "the certificate is not signed by a trusted CA directly, as X.509 version 1 must \
-                 be: issue it with extensions, such as extendedKeyUsage=clientAuth",
-            )),
+            {
+                if matches!(ca.name_constraints(), Ok(None)) {
+                    return Ok(());
+                }
+                is_constrained = true;
+            }
         }
+        let problem = if is_constrained {
+            "is X.509 version 1, but its CA has name constraints"
+        } else if !is_supported(leaf.signature_algorithm.algorithm.as_bytes()) {
+            return Err(Error::new(format!("the certificate {UNSUPPORTED_ALGORITHM}")));
+        } else if rest.is_empty() {
+            return Err(rustls::Error::from(CertificateError::UnknownIssuer).into());
+        } else {
+            "is not signed by a trusted CA directly, as X.509 version 1 must be"
+        };
+        Err(Error::new(format!(
+            "the certificate {problem}: issue it with extensions, such as \
+             extendedKeyUsage=clientAuth"
+        )))
     }
+}
+
+/// Whether a signature algorithm has this OID. In an identifier, it follows a tag and a length.
+fn is_supported(oid: &[u8]) -> bool {
+    let mut identifiers = algorithms().all.iter().map(|it| it.signature_alg_id());
+    identifiers.any(|identifier| identifier.get(2..).is_some_and(|rest| rest.starts_with(oid)))
 }
 
 fn algorithms() -> &'static WebPkiSupportedAlgorithms {
