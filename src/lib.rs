@@ -23,6 +23,8 @@ mod backup;
 pub mod cli;
 pub mod client;
 pub mod config;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 pub mod gossip;
 #[doc(hidden)]
 pub mod harness;

@@ -13,7 +13,7 @@ const LAYERS: &[&[&str]] = &[
     &["security"],
     &["store", "peers", "gossip", "sim", "api", "http", "telemetry", "client", "config"],
     &["node", "term", "backup"],
-    &["harness"],
+    &["harness", "fuzz"],
     &["cli"],
     &["main"],
 ];

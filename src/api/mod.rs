@@ -41,7 +41,7 @@ mod request;
 mod scan;
 mod settings;
 mod strangers;
-mod token;
+pub(crate) mod token;
 mod trace;
 mod transport;
 mod upgrade;

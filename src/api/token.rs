@@ -11,18 +11,18 @@ const FORMAT: u8 = 2;
 
 /// Where a walk goes on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct PageToken {
+pub(crate) struct PageToken {
     pub(super) cluster: ClusterId,
     /// The hash of the walk's prefix.
     pub(super) prefix: u64,
-    pub(super) partition: Partition,
+    pub(crate) partition: Partition,
     /// Go on behind this key; empty: from the partition's start.
     pub(super) after: Bytes,
 }
 
 /// Why a token is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum TokenError {
+pub(crate) enum TokenError {
     #[error(
         "the token is damaged or was not issued by Coterie; pass the page_token back unchanged"
     )]
@@ -36,12 +36,12 @@ pub(super) enum TokenError {
 }
 
 /// What a token says of its walk's prefix.
-pub(super) fn prefix_hash(prefix: &[u8]) -> u64 {
+pub(crate) fn prefix_hash(prefix: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(prefix)
 }
 
 impl PageToken {
-    pub(super) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(32 + self.after.len());
         out.put_u8(FORMAT);
         out.put_u128_le(self.cluster.0);
@@ -52,7 +52,7 @@ impl PageToken {
         out.freeze()
     }
 
-    pub(super) fn decode(
+    pub(crate) fn decode(
         bytes: Bytes,
         cluster: ClusterId,
         prefix: u64,

@@ -22,14 +22,14 @@ const SKIPPED_BLOCKS: u8 = 7;
 
 /// Collects entries, and encodes them as blocks.
 #[derive(Default)]
-pub(super) struct BlockEncoder {
+pub(crate) struct BlockEncoder {
     entries: u32,
     body: Vec<u8>,
     skip: u8,
 }
 
 impl BlockEncoder {
-    pub(super) fn add(&mut self, entry: &Entry) {
+    pub(crate) fn add(&mut self, entry: &Entry) {
         entry.encode(&mut self.body);
         self.entries += 1;
     }
@@ -43,7 +43,7 @@ impl BlockEncoder {
     }
 
     /// Encodes the collected entries, and starts the next block.
-    pub(super) fn take(&mut self) -> io::Result<Vec<u8>> {
+    pub(crate) fn take(&mut self) -> io::Result<Vec<u8>> {
         if self.body.len() > BYTES_MAX as usize {
             return Err(io::Error::other("a key's values exceed 1 GiB"));
         }
@@ -73,7 +73,7 @@ impl BlockEncoder {
 }
 
 /// Reads the entries of the next block. Returns `None` at the end of the input.
-pub(super) fn read_block(input: &mut impl BufRead) -> io::Result<Option<Vec<Entry>>> {
+pub(crate) fn read_block(input: &mut impl BufRead) -> io::Result<Option<Vec<Entry>>> {
     if input.fill_buf()?.is_empty() {
         return Ok(None);
     }

@@ -181,11 +181,9 @@ pub(super) fn hex(number: u128) -> String {
 
 /// Replaces a document atomically and durably.
 pub(super) fn store(dir: &Path, name: &str, document: &impl Serialize) -> io::Result<()> {
-    let json = serde_json::to_string_pretty(document)? + "\n";
-    let body = json.strip_prefix("{\n").expect("a document is a JSON object").as_bytes();
     let temporary = dir.join(TEMPORARY);
     let mut file = File::create(&temporary)?;
-    file.write_all(&[header(body).as_bytes(), body].concat())?;
+    file.write_all(&encode(document)?)?;
     file.sync_all()?;
     // The data files that the document lists must have durable names first.
     sync_directory(dir)?;
@@ -193,26 +191,38 @@ pub(super) fn store(dir: &Path, name: &str, document: &impl Serialize) -> io::Re
     sync_directory(dir)
 }
 
+/// The text of a document, with its checksum.
+pub(crate) fn encode(document: &impl Serialize) -> io::Result<Vec<u8>> {
+    let json = serde_json::to_string_pretty(document)? + "\n";
+    let body = json.strip_prefix("{\n").expect("a document is a JSON object").as_bytes();
+    Ok([header(body).as_bytes(), body].concat())
+}
+
 /// Reads a document. Returns `None` if it does not exist.
 pub(super) fn load<T: DeserializeOwned>(dir: &Path, name: &str) -> anyhow::Result<Option<T>> {
-    #[derive(Deserialize)]
-    struct Versioned {
-        format: u32,
-    }
     let text = match fs::read(dir.join(name)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read.with_context(|| format!("cannot read {name}"))?,
     };
+    parse(&text, name).map(Some)
+}
+
+/// Verifies and decodes the text of the document `name`.
+pub(crate) fn parse<T: DeserializeOwned>(text: &[u8], name: &str) -> anyhow::Result<T> {
+    #[derive(Deserialize)]
+    struct Versioned {
+        format: u32,
+    }
     let body = text.splitn(3, |&byte| byte == b'\n').nth(2).unwrap_or_default();
     let is_intact = text.starts_with(header(body).as_bytes());
     ensure!(is_intact, "{name} is damaged or truncated: its checksum does not match");
     let invalid = || format!("{name} is invalid");
-    let Versioned { format } = serde_json::from_slice(&text).with_context(invalid)?;
+    let Versioned { format } = serde_json::from_slice(text).with_context(invalid)?;
     ensure!(
         format == FORMAT,
         "it has backup format {format}, and this build reads format {FORMAT}; use a newer release"
     );
-    serde_json::from_slice(&text).map(Some).with_context(invalid)
+    serde_json::from_slice(text).with_context(invalid)
 }
 
 pub(super) fn sync_directory(dir: &Path) -> io::Result<()> {
@@ -224,7 +234,7 @@ pub(super) fn sync_directory(dir: &Path) -> io::Result<()> {
 }
 
 /// The first two lines of a document.
-fn header(body: &[u8]) -> String {
+pub(crate) fn header(body: &[u8]) -> String {
     format!("{{\n  \"checksum\": \"{}\",\n", hex(xxh3_128(body)))
 }
 

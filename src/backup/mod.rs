@@ -6,6 +6,7 @@
 //!
 //! Backup and restore use only the client API. `docs/backup.md` specifies the format.
 
+pub(crate) mod block;
 pub(crate) mod compare;
 pub(crate) mod entry;
 pub(crate) mod hints;
@@ -17,7 +18,6 @@ pub(crate) mod salvage;
 pub(crate) mod series;
 pub(crate) mod writer;
 
-mod block;
 #[cfg(test)]
 mod format_tests;
 

@@ -45,7 +45,7 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 
-use self::wire::messages::{ControlMessage, Hello, Said};
+use self::wire::messages::ControlMessage;
 use super::codec::DecodeError;
 use crate::types::{Boot, NodeName, Wall};
 
@@ -65,6 +65,7 @@ pub(crate) use self::stored::StoredCluster;
 pub use self::topology::report::{ChangeReport, GaveWay, Waits};
 pub use self::upgrade::FeatureReport;
 pub(crate) use self::upgrade::level_to_store;
+pub(crate) use self::wire::messages::{Hello, Said};
 pub use self::wire::messages::{MemberState, Trackers};
 
 /// Asks whether a peer answers calls for its report. The driver of a build that does intercepts

@@ -381,7 +381,7 @@ pub(crate) fn is_newer_format(partition: Partition, key: &Key, stored: &Bytes) -
 
 /// crc32 over partition, key and canonical record. The key is in it so that a record that was
 /// written or delivered to the wrong place does not pass for that place's own.
-fn checksum(partition: Partition, key: &Key, canonical: &[u8]) -> u32 {
+pub(crate) fn checksum(partition: Partition, key: &Key, canonical: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&partition.0.to_le_bytes());
     #[expect(clippy::cast_possible_truncation, reason = "a key has at most 4096 bytes")]

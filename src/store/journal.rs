@@ -115,7 +115,7 @@ pub(super) fn check(engine: &Path, secret: Secret) -> Result<Option<Loss>, Journ
 
 /// Why no batch begins here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     /// The bytes end before the batch does: the engine drops it.
     Short,
     /// The batch is torn: the engine drops it.
@@ -125,16 +125,16 @@ pub(super) enum Fault {
 }
 
 /// A batch whose checksum fits.
-pub(super) struct Batch {
-    pub(super) len: usize,
+pub(crate) struct Batch {
+    pub(crate) len: usize,
     /// Decides between two writes of one key; rises from batch to batch. Not under the checksum.
-    pub(super) sequence: u64,
+    pub(crate) sequence: u64,
     /// What it says of itself, if the committer wrote it.
     pub(super) point: Option<BatchPoint>,
 }
 
 /// One write of a batch.
-pub(super) struct Item<'a> {
+pub(crate) struct Item<'a> {
     pub(super) keyspace: u64,
     pub(super) key: &'a [u8],
     /// `None` removes the key.
@@ -166,7 +166,7 @@ pub(super) fn lost_before(batch: Option<BatchPoint>, newest: Option<CommitNumber
 }
 
 /// Where, behind a damaged place, a whole batch shows that what was damaged had been durable.
-fn promised_behind(
+pub(crate) fn promised_behind(
     damaged: &[u8],
     newest: Option<CommitNumber>,
     sequence: Option<u64>,
@@ -187,7 +187,7 @@ fn promised_behind(
 }
 
 /// Reads the batch that `bytes` begin with.
-pub(super) fn parse(bytes: &[u8], secret: Secret) -> Result<Batch, Fault> {
+pub(crate) fn parse(bytes: &[u8], secret: Secret) -> Result<Batch, Fault> {
     let mut rest = bytes;
     if take(&mut rest, 1)? != [START] {
         return Err(Fault::Torn);
@@ -220,7 +220,7 @@ pub(super) fn parse(bytes: &[u8], secret: Secret) -> Result<Batch, Fault> {
 
 /// The items of a batch that [`parse`] has accepted. The store never clears a keyspace, so every
 /// entry is one.
-pub(super) fn items(batch: &[u8]) -> impl Iterator<Item = Item<'_>> {
+pub(crate) fn items(batch: &[u8]) -> impl Iterator<Item = Item<'_>> {
     let mut rest = &batch[HEAD_BYTES..];
     std::iter::from_fn(move || {
         take(&mut rest, 1).ok().filter(|tag| tag[0] == ITEM)?;

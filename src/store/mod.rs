@@ -26,7 +26,7 @@ mod fjall;
 mod folder;
 mod format;
 mod free_space;
-mod journal;
+pub(crate) mod journal;
 mod loss;
 mod manifest;
 mod mark;
@@ -34,7 +34,7 @@ mod memory;
 mod memtables;
 pub(crate) mod offline;
 mod open;
-mod point;
+pub(crate) mod point;
 mod queue;
 #[cfg(test)]
 mod suite;

@@ -39,7 +39,7 @@ pub struct CommitPoint {
 
 /// What a batch says of itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct BatchPoint {
+pub(crate) struct BatchPoint {
     /// The batch.
     pub point: CommitPoint,
     /// What was on disk when the batch was written: if the batch is there, so must this be.
@@ -75,7 +75,7 @@ impl CommitPoint {
 
 impl BatchPoint {
     /// The value under [`COMMIT_KEY`].
-    pub(super) fn encode(self, secret: Secret) -> Bytes {
+    pub(crate) fn encode(self, secret: Secret) -> Bytes {
         let mut body = self.point.body();
         body.put_u64_le(self.synced.0);
         seal(body, IN_BATCH, Some(secret))
