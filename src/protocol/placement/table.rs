@@ -149,7 +149,11 @@ impl Placement {
         if number == 0 || replicas == 0 || partitions == 0 || count > MEMBERS_MAX {
             return Err(DecodeError::Malformed("placement"));
         }
-        let mut table = Vec::with_capacity(usize::from(partitions) * usize::from(replicas));
+        let entries = usize::from(partitions) * usize::from(replicas);
+        if entries * size_of::<u16>() > bytes.len() {
+            return Err(DecodeError::Truncated);
+        }
+        let mut table = Vec::with_capacity(entries);
         for _ in 0..partitions {
             let start = table.len();
             for _ in 0..replicas {

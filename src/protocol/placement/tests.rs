@@ -171,3 +171,13 @@ fn founding_by_100_nodes_takes_less_than_100_ms_unoptimised() {
     let best = (0..3).map(|_| founding()).min().unwrap();
     assert!(best.as_millis() < 100, "{best:?}");
 }
+
+#[test]
+fn a_table_longer_than_its_input_is_rejected_before_it_is_read() {
+    let mut bytes = Placement::found(plain(3), 3, 16).encode();
+    // The number of partitions, and an entry that a decoder which reads the table would report.
+    bytes[14..16].fill(0xff);
+    *bytes.last_mut().unwrap() = 0xff;
+    let error = Placement::decode(&bytes.into()).err();
+    assert_eq!(error, Some(crate::protocol::codec::DecodeError::Truncated));
+}
