@@ -207,3 +207,12 @@ fn the_fixture_of_format_1_is_read() {
     ];
     assert_eq!(entries, expected);
 }
+
+#[test]
+fn file_sizes_in_a_manifest_cannot_overflow_their_sum() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut manifest = write(dir.path(), &entries(1, 1));
+    manifest.files.push(manifest.files[0].clone());
+    manifest.files[0].bytes = u64::MAX;
+    assert_eq!(manifest.stored_bytes(), u64::MAX);
+}

@@ -102,7 +102,7 @@ pub(super) struct Checkpoint {
 impl Manifest {
     /// The size of the data files.
     pub fn stored_bytes(&self) -> u64 {
-        self.files.iter().map(|file| file.bytes).sum()
+        self.files.iter().map(|file| file.bytes).fold(0, u64::saturating_add)
     }
 
     /// Every reason why the backup may lack acknowledged writes.
