@@ -28,6 +28,6 @@ ENV COTERIE__NODE__DATA=/data/node
 EXPOSE 7400 7401/tcp 7401/udp 7402
 # Whether this node answers its clients; whether others do is for `coterie status` to say.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s --retries=3 \
-    CMD ["coterie", "members", "--pinned", "--output", "json"]
+    CMD ["coterie", "probe"]
 ENTRYPOINT ["coterie"]
 CMD ["serve"]

@@ -17,7 +17,7 @@ use crate::term::Output;
 use crate::{client, proto};
 
 /// Which nodes to talk to.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub struct Target {
     /// Client addresses of nodes, comma-separated or repeated; any node can serve any request
     ///

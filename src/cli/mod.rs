@@ -33,6 +33,7 @@ mod local;
 mod nodes;
 mod orders;
 mod plan;
+mod probe;
 mod repair;
 mod restore;
 mod ring;
@@ -100,6 +101,7 @@ enum Command {
     Salvage(salvage::SalvageArgs),
     Status(status::StatusArgs),
     Members(status::MembersArgs),
+    Probe(probe::ProbeArgs),
     Ring(ring::RingArgs),
     Balance(balance::BalanceArgs),
     Plan(plan::PlanArgs),
@@ -188,6 +190,7 @@ fn run(cli: Cli) -> anyhow::Result<Exit> {
         Command::Salvage(args) => salvage::salvage(&args),
         Command::Status(args) => on_one_thread(status::status(args)),
         Command::Members(args) => on_one_thread(status::members(args)),
+        Command::Probe(args) => on_one_thread(probe::probe(args)),
         Command::Ring(args) => on_one_thread(ring::ring(args)),
         Command::Balance(args) => balance::balance(&args),
         Command::Plan(args) => on_one_thread(plan::plan(args)),
@@ -259,6 +262,14 @@ mod tests {
         let list = manifest.lines().find_map(|line| line.trim().strip_prefix("args: [")).unwrap();
         let words = ["coterie"].into_iter().chain(list.trim_end_matches(']').split(", "));
         assert!(matches!(Cli::try_parse_from(words).unwrap().command, Command::Backup(_)));
+    }
+
+    #[test]
+    fn the_health_check_of_the_image_needs_no_credentials() {
+        let mut lines = include_str!("../../Dockerfile").lines();
+        let list = lines.find_map(|line| line.strip_prefix("    CMD ")).unwrap();
+        let words: Vec<String> = serde_json::from_str(list).unwrap();
+        assert!(matches!(Cli::try_parse_from(words).unwrap().command, Command::Probe(_)));
     }
 
     #[test]

@@ -53,6 +53,9 @@ async fn commands_take_credentials_and_name_what_is_wrong_with_them() {
         &format!("coterie set key value {ADMIN} --server-name other.example"),
         &format!("coterie set key value {ADMIN} --addr {host}:7401"),
         &format!("coterie set key value {CA} --token-file absent.token"),
+        "coterie probe",
+        "COTERIE_TOKEN_FILE=absent.token coterie probe",
+        &format!("coterie probe --addr {host}:{}", free_port()),
     ] {
         session.run(line).await;
     }
