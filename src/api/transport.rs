@@ -92,7 +92,7 @@ async fn handshake(
         if security::is_tls(&tcp).await? {
             let accepted = security::accept(tcp, &security, port).await;
             return accepted.inspect_err(|error| {
-                attempt.denied("tls_handshake", &security::describe_io(error))
+                attempt.denied("tls_handshake", &security::describe_io(error));
             });
         }
         if matches!(port, Port::Client) && security.is_enforced() && !is_http2(&tcp).await? {

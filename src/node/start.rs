@@ -153,6 +153,26 @@ fn control_meta(opened: &Opened) -> anyhow::Result<Vec<(bytes::Bytes, bytes::Byt
     store::scan_meta(&*opened.store, control::META_PREFIX).context("reading the data directory")
 }
 
+fn warn_of_loss(prepared: &Prepared) {
+    if let Some(loss) = &prepared.loss {
+        tracing::warn!(
+            "{loss}: acknowledged writes are missing from this node's disk; it gets a new \
+             node ID ({}) and is rebuilt from the other replicas",
+            prepared.opened.folder.id()
+        );
+    }
+}
+
+fn identity(Opened { folder, recovered, .. }: &Opened) -> Identity {
+    Identity {
+        id: folder.id(),
+        name: folder.name().clone(),
+        generation: folder.generation(),
+        boot: Boot(rand::random()),
+        recovered: recovered.number,
+    }
+}
+
 /// On so many processors one thread serves requests: the committer, the gossip and the engine's
 /// own threads keep the others busy, and a runtime of several threads costs more than it brings.
 const PROCESSORS_FOR_ONE: usize = 2;
@@ -182,30 +202,17 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         traces: Traces,
     ) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Handle::current();
-        let Prepared { opened, meta, loss, security } = prepared;
+        warn_of_loss(&prepared);
+        let Prepared { opened, meta, security, .. } = prepared;
+        let identity = identity(&opened);
         let Opened { folder, store, recovered, mark } = opened;
-        security
-            .iter()
-            .try_for_each(Security::watch_files)
-            .context("watching the security files")?;
-        if let Some(loss) = loss {
-            tracing::warn!(
-                "{loss}: acknowledged writes are missing from this node's disk; it gets a new \
-                 node ID ({}) and is rebuilt from the other replicas",
-                folder.id()
-            );
+        if let Some(security) = &security {
+            security.watch_files().context("watching the security files")?;
         }
         let store: Arc<dyn Store> = store;
         let (clock, ending) = (SystemClock::start(), Ending::default());
         let (mailbox, letters) = Mailbox::new();
 
-        let identity = Identity {
-            id: folder.id(),
-            name: folder.name().clone(),
-            generation: folder.generation(),
-            boot: Boot(rand::random()),
-            recovered: recovered.number,
-        };
         let me = identity.id;
         let workers = threads(settings).next_power_of_two().min(usize::from(LANES));
         let now = clock.now();
@@ -259,14 +266,9 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         switchboard.peers.start(listener, Arc::downgrade(&inbox));
         let outlet: Arc<dyn Outlet> = switchboard.clone();
         let options = Options { socket: gossip, seeds: seeds(settings), clock };
-        let gossip = Gossip::start_with_sessions(
-            core,
-            (mailbox, letters),
-            outlet,
-            options,
-            peers.sessions(),
-        )
-        .context("starting the gossip thread")?;
+        let (mail, sessions) = ((mailbox, letters), peers.sessions());
+        let gossip = Gossip::start_with_sessions(core, mail, outlet, options, sessions)
+            .context("starting the gossip thread")?;
         let beats = Beats { data: data_beat, gossip: gossip.beat_cell() };
         let handle = NodeHandle::new(
             settings.clone(),

@@ -53,6 +53,7 @@ Examples:
   coterie bench --local 3 --workload set --compare durability=buffered
   coterie bench --local 3 --workload get --compare secure=true      the cost of security
   coterie bench --local 3 --workload get --compare-with ./coterie-before")]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct BenchArgs {
     /// Workloads to run
     #[arg(long, value_enum, value_delimiter = ',', default_value = "get,set,mixed,read-mostly")]

@@ -170,7 +170,7 @@ pub(super) struct NodeCertificate {
     /// A DNS name or IP address by which clients connect, besides localhost; may be repeated
     #[arg(long, value_name = "NAME|IP", value_delimiter = ',')]
     host: Vec<String>,
-    /// The nodes' security.node_domain setting
+    /// The nodes' `security.node_domain` setting
     #[arg(long, value_name = "DOMAIN", default_value = NODE_DOMAIN)]
     node_domain: String,
     /// How long node certificates are valid
