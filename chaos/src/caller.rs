@@ -34,7 +34,7 @@ const LEFT_OUT_MS: u64 = 500;
 #[derive(Debug)]
 pub struct Nodes {
     began: Instant,
-    nodes: Vec<Node>,
+    all: Vec<Node>,
     /// Set once the clients use TLS.
     credentials: OnceLock<Credentials>,
 }
@@ -162,7 +162,7 @@ impl Nodes {
             })
         };
         let nodes = nodes.iter().enumerate().map(node).collect::<Result<_, _>>()?;
-        Ok(Self { began: Instant::now(), nodes, credentials: OnceLock::new() })
+        Ok(Self { began: Instant::now(), all: nodes, credentials: OnceLock::new() })
     }
 
     /// Makes every further attempt use TLS and these credentials. Only the first call has an effect.
@@ -171,7 +171,7 @@ impl Nodes {
     /// If one of the files is unusable.
     pub fn use_credentials(&self, credentials: &Credentials) -> anyhow::Result<()> {
         let credentials = self.credentials.get_or_init(|| credentials.clone());
-        for node in &self.nodes {
+        for node in &self.all {
             let clients = Clients::new(&node.address, Some(credentials))?;
             node.secured.get_or_init(|| clients);
         }
@@ -185,32 +185,32 @@ impl Nodes {
 
     /// How many there are and could be.
     pub fn len(&self) -> usize {
-        self.nodes.len()
+        self.all.len()
     }
 
     /// Those that belong to the cluster, as far as clients know; never none.
     pub fn members(&self) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|&at| self.nodes[at].member.load(Relaxed)).collect()
+        (0..self.all.len()).filter(|&at| self.all[at].member.load(Relaxed)).collect()
     }
 
     /// Tells clients that a node belongs to the cluster, or does not.
     pub fn set_member(&self, index: usize, member: bool) {
-        self.nodes[index].member.store(member, Relaxed);
+        self.all[index].member.store(member, Relaxed);
     }
 
     /// A node's name.
     pub fn name(&self, index: usize) -> &str {
-        &self.nodes[index].name
+        &self.all[index].name
     }
 
     /// A client of one node alone, and the address to ask it at.
     pub fn client(&self, index: usize) -> (&Client, &str) {
-        (&self.nodes[index].clients().load, &self.nodes[index].address)
+        (&self.all[index].clients().load, &self.all[index].address)
     }
 
     /// Like [`Nodes::client`], with a short timeout and a connection that carries no load.
     pub fn probe(&self, index: usize) -> (&Client, &str) {
-        (&self.nodes[index].clients().probe, &self.nodes[index].address)
+        (&self.all[index].clients().probe, &self.all[index].address)
     }
 
     fn now_ms(&self) -> u64 {
@@ -225,7 +225,7 @@ impl Nodes {
         order.rotate_left(first);
         order.sort_by_key(|&at| {
             let times = asked.iter().filter(|one| **one == at).count();
-            (times, self.nodes[at].out_until.load(Relaxed) > now)
+            (times, self.all[at].out_until.load(Relaxed) > now)
         });
         order[0]
     }
@@ -322,7 +322,7 @@ impl Caller {
             asked.push(node);
             let attempts = u32::try_from(asked.len()).unwrap_or(u32::MAX);
             let left = until.saturating_duration_since(Instant::now());
-            let answer = ask.once(&self.nodes.nodes[node], left.min(ATTEMPT_WITHIN)).await;
+            let answer = ask.once(&self.nodes.all[node], left.min(ATTEMPT_WITHIN)).await;
             let Err(error) = &answer else {
                 break Tried { answer, node, attempts, second_failed_us, unknown, errors };
             };
@@ -335,7 +335,7 @@ impl Caller {
                 ErrorKind::Invalid | ErrorKind::Refused => false,
                 ErrorKind::Unreachable | ErrorKind::Timeout | ErrorKind::Internal => {
                     let out = self.nodes.now_ms() + LEFT_OUT_MS;
-                    self.nodes.nodes[node].out_until.store(out, Relaxed);
+                    self.nodes.all[node].out_until.store(out, Relaxed);
                     true
                 }
                 ErrorKind::Unavailable => true,
@@ -407,7 +407,7 @@ mod tests {
         let nodes = Nodes::new(&[node(0), node(1), node(2), node(3)], 3).unwrap();
         let asked = [&[][..], &[1], &[1, 2], &[1, 2, 0]];
         assert_eq!(asked.map(|asked| nodes.pick(1, asked)), [1, 2, 0, 1]);
-        nodes.nodes[1].out_until.store(nodes.now_ms() + 60_000, Relaxed);
+        nodes.all[1].out_until.store(nodes.now_ms() + 60_000, Relaxed);
         let asked = [&[][..], &[2], &[2, 0]];
         assert_eq!(asked.map(|asked| nodes.pick(1, asked)), [2, 0, 1]);
         // One that fails in mid-round takes nobody's turn.

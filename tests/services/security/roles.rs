@@ -31,8 +31,10 @@ struct FirstField {
 /// Who may use a route besides the admin, or `None` if it is open to all.
 fn allowed(route: &str) -> Option<&'static [&'static str]> {
     Some(match route.trim_start_matches("/coterie.v1.") {
-        "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/Watch" => return None,
-        "/healthz" | "/readyz" => return None,
+        "/grpc.health.v1.Health/Check"
+        | "/grpc.health.v1.Health/Watch"
+        | "/healthz"
+        | "/readyz" => return None,
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
         | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" => ANY_USER,
         "Kv/Get" | "Kv/Scan" | "Admin/Inspect" => &["reader"],
