@@ -55,7 +55,7 @@ async fn commands_take_credentials_and_name_what_is_wrong_with_them() {
         &format!("coterie set key value {CA} --token-file absent.token"),
         "coterie probe",
         "COTERIE_TOKEN_FILE=absent.token coterie probe",
-        &format!("coterie probe --addr {host}:{}", free_port()),
+        &format!("coterie probe --addr {host}:7409"),
     ] {
         session.run(line).await;
     }
