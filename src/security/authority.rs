@@ -97,7 +97,7 @@ impl Request {
 
 impl Authority {
     pub(super) fn generate() -> Result<Self> {
-        Ok(Self(KeyPair::generate()?))
+        Ok(Self(generate_key()?))
     }
 
     pub(super) fn from_pem(key: &[u8]) -> Result<Self> {
@@ -133,7 +133,7 @@ impl Authority {
         if !request.hosts.is_empty() {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let certificate = params.signed_by(&key, &Issuer::new(self.params()?, &self.0))?;
         let serial = Certificate::parse(certificate.der())?.serial;
         Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem(), serial })
@@ -155,4 +155,9 @@ fn params(request: &Request, now: SystemTime) -> Result<CertificateParams> {
     params.not_before = (now - BACKDATE).into();
     params.not_after = (now + request.valid_for).into();
     Ok(params)
+}
+
+/// P-256 works with every TLS client and proxy, and is faster to use than rcgen's default, P-384.
+fn generate_key() -> Result<KeyPair> {
+    Ok(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)
 }
