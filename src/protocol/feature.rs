@@ -12,8 +12,10 @@ impl FeatureLevel {
     /// Record format 2, in which siblings name the requests that they replace, and the reply to a
     /// forwarded write that says that it was unchecked.
     pub(crate) const WRITE_HISTORY: Self = Self(1);
+    /// Messages that keep requests cheap on large data sets. docs/upgrades.md lists them.
+    pub(crate) const LARGE_DATA: Self = Self(2);
     /// The highest level that this build supports.
-    pub(crate) const NEWEST: Self = Self::WRITE_HISTORY;
+    pub(crate) const NEWEST: Self = Self::LARGE_DATA;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -86,13 +86,16 @@ impl World {
             self.config.defect.into_iter().for_each(|defect| control.make(defect));
             control
         });
-        let control = match made {
+        let mut control = match made {
             Ok(control) => control,
             Err(error) => {
                 let what = format!("node-{at} cannot start: {error}");
                 return self.observer.violate(Check::M, self.time, what);
             }
         };
+        if let Some(limit) = self.level_limit(at) {
+            control.limit_feature_level(limit);
+        }
         let mind = Mind {
             control,
             connect: BTreeSet::new(),

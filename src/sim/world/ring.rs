@@ -14,6 +14,7 @@ use std::sync::Arc;
 use rand::RngExt;
 
 use super::state::World;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{LIVE_MAX, Placement, View};
 use crate::protocol::progress::Progress;
@@ -138,6 +139,14 @@ impl World {
         let view = View::new(node.id, node.name.clone(), boot, cluster, first, ids);
         let view = view.with_live(&self.ring.live, reads, Some(acked));
         let (fenced, removed) = (self.ring.fenced.clone(), self.ring.removed.clone());
-        Arc::new(view.fencing(fenced).removing(removed))
+        let level = self.level_limit(at).unwrap_or(FeatureLevel::NEWEST);
+        Arc::new(view.fencing(fenced).removing(removed).at_feature_level(level))
+    }
+
+    /// In one run of five, node 0 is held at feature level 1 until it restarts. With control cores,
+    /// that holds the cluster. With the oracle, it is a node that has not heard of the rise.
+    pub(crate) fn level_limit(&self, at: usize) -> Option<FeatureLevel> {
+        let is_held = self.config.seed % 5 == 4 && at == 0 && self.nodes[at].starts == 1;
+        is_held.then_some(FeatureLevel::WRITE_HISTORY)
     }
 }

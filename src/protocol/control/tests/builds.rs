@@ -14,6 +14,8 @@ use crate::protocol::message::FORMAT;
 pub enum Build {
     /// The first release: it knows nothing of feature levels.
     First,
+    /// The release that supports level 1.
+    Second,
     Current,
     /// The current build with `upgrade.max_feature_level = 0`.
     Held,
@@ -34,6 +36,7 @@ impl Build {
         match self {
             Self::First if is_raised => return Err(ControlError::Config("newer format".into())),
             Self::First => control.upgrade.imitate(FeatureLevel::BASE, FORMAT),
+            Self::Second => control.upgrade.imitate(FeatureLevel::WRITE_HISTORY, FORMAT),
             Self::Current => {}
             Self::Held => control.limit_feature_level(FeatureLevel::BASE),
             Self::Next => control.upgrade.imitate(FeatureLevel(FeatureLevel::NEWEST.0 + 1), FORMAT),

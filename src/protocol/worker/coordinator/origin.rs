@@ -58,5 +58,5 @@ impl Origin {
 
 /// Whether every node of the cluster understands write history and unchecked writes.
 pub fn has_write_history(env: &Env) -> bool {
-    env.view().is_some_and(|view| view.feature_level() >= FeatureLevel::WRITE_HISTORY)
+    env.has_level(FeatureLevel::WRITE_HISTORY)
 }

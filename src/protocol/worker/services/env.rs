@@ -13,6 +13,7 @@ use super::route::Route;
 use crate::protocol::clock::Clock;
 use crate::protocol::defect::Defect;
 use crate::protocol::expiry::ExpiryClock;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::DataMessage;
 use crate::protocol::meta::partition_of;
 use crate::protocol::placement::View;
@@ -103,6 +104,11 @@ impl Env {
     /// The view of the cluster, or `None` until startup has finished.
     pub fn view(&self) -> Option<&Arc<View>> {
         self.view.as_ref()
+    }
+
+    /// Whether every node of the cluster understands the formats of `level`.
+    pub(crate) fn has_level(&self, level: FeatureLevel) -> bool {
+        self.view().is_some_and(|view| view.feature_level() >= level)
     }
 
     /// The number of views taken so far. Routes and calls carry it, so that rebalancing can wait
