@@ -45,7 +45,7 @@ impl Commits for Committer {
     }
 
     fn begin(&self) {
-        self.commit_here();
+        self.wake();
     }
 
     fn announced(&self) -> CommitNumber {

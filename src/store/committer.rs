@@ -18,9 +18,7 @@
 //! - after `Failed` nothing is acknowledged any more, ever.
 //!
 //! With [`Durability::Buffered`] batches reach the kernel only; the committer then syncs every
-//! second while there is something to sync, so that a power cut takes about a second at most. Such a
-//! commit takes less time than waking a thread for it, so whoever has queued changes may carry it out
-//! itself ([`Committer::commit_here`]): at the *desk*, where one batch at a time is made, by whoever holds it.
+//! second while there is something to sync, so that a power cut takes about a second at most.
 //! A batch that holds a hint is synced all the same: a hint is the only copy that its target will
 //! ever be given, and it counts toward W. So is what a node writes of itself in `Space::Meta`, but for notes, and
 //! for marks that go with a record: others build on what a node has once said, whatever clients have chosen for
@@ -57,14 +55,13 @@ pub enum Beat {
 #[derive(Debug)]
 pub struct Committer {
     shared: Arc<Shared>,
-    desk: Arc<Mutex<Desk>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl Committer {
     /// Starts the committer behind `start`, the point that the store was recovered to (and that
-    /// is durable), with the secret of its folder. `complete` is called once a batch, on the committer's thread or within
-    /// [`Committer::commit_here`]; it must not block for long, nor call the committer.
+    /// is durable), with the secret of its folder. `complete` is called once a batch, on the committer's thread;
+    /// it must not block for long, nor call the committer.
     ///
     /// # Errors
     /// If the system gives no thread.
@@ -77,14 +74,12 @@ impl Committer {
     ) -> io::Result<Self> {
         let shared = Arc::new(Shared::new(start));
         let desk = Desk::new(Arc::clone(&shared), store, durability, (start, secret), complete);
-        let desk = Arc::new(Mutex::new(desk));
-        let (at, threads) = (Arc::clone(&desk), Mutex::default());
-        let committer = Self { shared: Arc::clone(&shared), desk, threads };
+        let committer = Self { shared: Arc::clone(&shared), threads: Mutex::default() };
         let marker = Arc::clone(&shared);
         let spawn = std::thread::Builder::new().name("mark".into());
         lock(&committer.threads).push(spawn.spawn(move || marker.keep_mark(mark))?);
         let spawn = std::thread::Builder::new().name("commit".into());
-        lock(&committer.threads).push(spawn.spawn(move || commit_all(&shared, &at))?);
+        lock(&committer.threads).push(spawn.spawn(move || commit_all(&shared, desk))?);
         Ok(committer)
     }
 
@@ -125,19 +120,10 @@ impl Committer {
         }
     }
 
-    /// Commits what is queued on the calling thread, if it needs no sync, is not large, and the
-    /// store says that it need not wait; otherwise wakes the committer like [`Committer::wake`].
+    /// The same as [`Committer::wake`]. No commit runs on the calling thread, because even a
+    /// buffered one can wait for another thread's fsync.
     pub fn commit_here(&self) {
-        let _alarm = Alarm(&self.shared);
-        // The thread looks at the queue once more before it sleeps.
-        let Ok(mut desk) = self.desk.try_lock() else { return self.wake() };
-        let (is_done, is_news) = desk.commit_here();
-        drop(desk);
-        if is_news {
-            self.shared.tell_thread();
-        } else if !is_done {
-            self.wake();
-        }
+        self.wake();
     }
 
     /// The highest commit that a power cut leaves.
@@ -198,11 +184,9 @@ impl Drop for Committer {
 }
 
 /// The body of the committer's thread.
-fn commit_all(shared: &Arc<Shared>, at: &Mutex<Desk>) {
+fn commit_all(shared: &Arc<Shared>, mut desk: Desk) {
     let _guard = EndGuard(Arc::clone(shared));
     loop {
-        // Whoever has panicked there has left a batch half made.
-        let Ok(mut desk) = at.lock() else { return };
         let done = match desk.next() {
             Next::Batch => desk.commit_batch(),
             Next::Sync => desk.sync(),
@@ -212,10 +196,8 @@ fn commit_all(shared: &Arc<Shared>, at: &Mutex<Desk>) {
                 }
                 return;
             }
-            Next::End => return,
             Next::Fail(reason) => Err(reason),
             Next::Wait(limit) => {
-                drop(desk);
                 shared.wait(limit);
                 continue;
             }
@@ -238,17 +220,6 @@ impl Drop for EndGuard {
         drop(queue);
         lock(&self.0.mark).stop = true;
         self.0.mark_work.notify_one();
-    }
-}
-
-/// Has the committer's thread find out that a batch was left half made.
-struct Alarm<'a>(&'a Shared);
-
-impl Drop for Alarm<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            self.0.tell_thread();
-        }
     }
 }
 

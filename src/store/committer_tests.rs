@@ -1,6 +1,6 @@
 //! What the committer promises, against engines that are watched, slowed and broken.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::AtomicUsize;
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Condvar, PoisonError};
 use std::thread::ThreadId;
@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::super::desk::{BATCH_BYTES_MAX, BATCH_SUBMISSIONS_MAX, HERE_BYTES_MAX, SYNC_EVERY};
+use super::super::desk::{BATCH_BYTES_MAX, BATCH_SUBMISSIONS_MAX, SYNC_EVERY};
 use super::super::point::{BatchPoint, COMMIT_KEY};
 use super::super::{Change, MemoryStore, NOTES, Page, Space, StoreError};
 use super::*;
@@ -26,7 +26,6 @@ struct Watched {
     opened: Condvar,
     commits: AtomicUsize,
     syncs: AtomicUsize,
-    busy: AtomicBool,
     /// Who has committed last.
     by: Mutex<Option<ThreadId>>,
 }
@@ -62,9 +61,6 @@ impl Store for Watched {
         self.commits.fetch_add(1, Ordering::SeqCst);
         *lock(&self.by) = Some(std::thread::current().id());
         self.memory.commit(changes, durability)
-    }
-    fn is_busy(&self) -> bool {
-        self.busy.load(Ordering::SeqCst)
     }
     fn sync(&self) -> Result<(), StoreError> {
         self.syncs.fetch_add(1, Ordering::SeqCst);
@@ -461,95 +457,12 @@ fn a_panic_in_the_callback_ends_the_committer_visibly() {
     committer.stop();
 }
 
-/// Waits until the committer's thread has found nothing to do: what is queued before that it takes itself.
-fn until_asleep(committer: &Committer) {
-    until("the thread sleeps", || lock(&committer.shared.queue).asleep);
-}
-
-/// Whether this thread has made the newest commit.
-fn was_here(rig: &Rig) -> bool {
-    *lock(&rig.store.by) == Some(std::thread::current().id())
-}
-
 #[test]
-fn a_buffered_commit_is_carried_out_by_whoever_asks_and_synced_by_the_thread() {
+fn a_buffered_commit_does_not_wait_on_the_calling_thread() {
     let rig = Rig::new(Durability::Buffered);
-    until_asleep(&rig.committer);
-    for id in 1..=3 {
-        rig.committer.queue(submission(0, id, id));
-    }
-    rig.committer.commit_here();
-    // Reported before the call returns.
-    assert_eq!(rig.reports.try_recv(), Ok(vec![Completion::Done { source: 0, through: 3 }]));
-    assert!(was_here(&rig));
-    assert_eq!((rig.store.records().len(), rig.store.commits.load(Ordering::SeqCst)), (3, 1));
-    assert_eq!(rig.committer.synced(), CommitNumber(0));
-    until("it is synced", || rig.committer.synced() == CommitNumber(1));
-    assert_eq!(rig.store.syncs.load(Ordering::SeqCst), 1);
-}
-
-#[test]
-fn what_must_be_synced_or_is_large_or_would_wait_is_left_to_the_thread() {
-    let is_left = |rig: &Rig, submission| {
-        rig.committer.queue(submission);
-        rig.committer.commit_here();
-        rig.report();
-        !was_here(rig)
-    };
-    let rig = Rig::new(Durability::Buffered);
-    let mut hint = submission(0, 1, 1);
-    hint.changes[0].space = Space::Hints;
-    let mut large = submission(0, 2, 2);
-    large.changes[0].value = Some(vec![0; HERE_BYTES_MAX].into());
-    for left in [hint, large] {
-        assert!(is_left(&rig, left));
-    }
-    rig.store.busy.store(true, Ordering::SeqCst);
-    assert!(is_left(&rig, submission(0, 3, 3)));
-
-    let rig = Rig::new(Durability::Fsync);
-    assert!(is_left(&rig, submission(0, 1, 1)));
-}
-
-#[test]
-fn commits_here_and_on_the_thread_keep_the_order_of_each_source() {
-    let rig = Rig::new(Durability::Buffered);
-    std::thread::scope(|scope| {
-        for source in 0..4 {
-            let committer = &rig.committer;
-            scope.spawn(move || {
-                for id in 1..=500 {
-                    committer.queue(submission(source, id, id));
-                    if id % 3 == 0 { committer.wake() } else { committer.commit_here() }
-                }
-                committer.commit_here();
-            });
-        }
-    });
-    rig.assert_four_sources_in_order();
-}
-
-#[test]
-fn a_write_that_fails_here_ends_the_committer() {
-    let rig = Rig::new(Durability::Buffered);
-    until_asleep(&rig.committer);
-    rig.store.memory.fail_next();
+    until("the thread sleeps", || lock(&rig.committer.shared.queue).asleep);
     rig.committer.queue(submission(0, 1, 1));
     rig.committer.commit_here();
-    let reports = rig.reports.try_recv().unwrap();
-    assert!(matches!(&reports[..], [Completion::Failed(_)]), "{reports:?}");
-    until("the committer has ended", || rig.committer.beat() == Beat::Ended);
-    rig.committer.queue(submission(0, 2, 2));
-    rig.committer.commit_here();
-    assert!(rig.reports.recv_timeout(Duration::from_millis(50)).is_err());
-}
-
-#[test]
-fn a_panic_here_ends_the_committer_visibly() {
-    let Rig { committer, .. } = &Rig::panicking(Durability::Buffered);
-    until_asleep(committer);
-    committer.queue(submission(0, 1, 1));
-    let here = std::panic::AssertUnwindSafe(|| committer.commit_here());
-    assert!(std::panic::catch_unwind(here).is_err());
-    until("the committer has ended", || committer.beat() == Beat::Ended);
+    assert_eq!(rig.report(), [Completion::Done { source: 0, through: 1 }]);
+    assert_ne!(*lock(&rig.store.by), Some(std::thread::current().id()));
 }

@@ -1,4 +1,4 @@
-//! The committer's desk: where batches are made, one at a time, by whoever holds it.
+//! The committer's desk: where batches are made, one at a time.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,9 +19,6 @@ use crate::types::CommitNumber;
 pub(super) const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Submissions after which a batch takes no more: the wake-ups at its end are one loop.
 pub(super) const BATCH_SUBMISSIONS_MAX: usize = 8192;
-/// Bytes of a batch that is committed where it was queued: a fraction of a millisecond. For a larger
-/// one a wake-up costs little.
-pub(super) const HERE_BYTES_MAX: usize = 64 << 10;
 /// What a change costs beside its key and value.
 const CHANGE_BYTES: usize = 32;
 /// What a power cut may take of acknowledged writes where durability is buffered.
@@ -32,8 +29,6 @@ pub(super) enum Next {
     Batch,
     Sync,
     Stop,
-    /// It has been stopped already, by a failure.
-    End,
     Fail(String),
     /// Nothing, for so long at most.
     Wait(Option<Duration>),
@@ -112,9 +107,6 @@ impl Desk {
         if let Some(reason) = queue.mark_failed.take() {
             return Next::Fail(reason);
         }
-        if queue.phase == Phase::Ended {
-            return Next::End;
-        }
         let sync_in = self.unsynced_since.map(|t| SYNC_EVERY.saturating_sub(t.elapsed()));
         if sync_in == Some(Duration::ZERO) {
             return Next::Sync;
@@ -124,38 +116,6 @@ impl Desk {
             return Next::Batch;
         }
         if queue.phase == Phase::Stopping { Next::Stop } else { Next::Wait(sync_in) }
-    }
-
-    /// Commits all that is queued for whoever asks, if that needs no sync, is not much, and has nothing to
-    /// wait for. Whether it has, and whether the thread has to know of it.
-    pub fn commit_here(&mut self) -> (bool, bool) {
-        if !self.take_what_fits_here() {
-            return (false, false);
-        }
-        // It is to sync this in a second, unless it was to sync something already.
-        let first = self.unsynced_since.is_none();
-        while !self.backlog.is_empty() {
-            if let Err(reason) = self.commit_batch() {
-                self.fail(reason);
-                return (true, true);
-            }
-        }
-        (true, first && self.unsynced_since.is_some())
-    }
-
-    /// Takes in what is queued, and tells whether all of it may be committed by whoever asks.
-    fn take_what_fits_here(&mut self) -> bool {
-        let mut queue = lock(&self.shared.queue);
-        let fits = queue.phase == Phase::Open
-            && self.durability == Durability::Buffered
-            && self.backlog.is_empty()
-            && !queue.submissions.iter().any(must_sync)
-            && queue.submissions.iter().map(weight).sum::<usize>() <= HERE_BYTES_MAX
-            && !self.store.is_busy();
-        if fits {
-            self.backlog.extend(queue.submissions.drain(..));
-        }
-        fits
     }
 
     /// Commits as much of the backlog as one batch takes, and reports it.

@@ -88,8 +88,6 @@ pub(super) struct Queue {
     pub submissions: Vec<Submission>,
     /// The committer waits for `work`.
     pub asleep: bool,
-    /// Something at the desk has changed what it waits for.
-    news: bool,
     pub phase: Phase,
     /// Why the mark could not be written.
     pub mark_failed: Option<String>,
@@ -147,17 +145,11 @@ impl Shared {
         self.work.notify_one();
     }
 
-    /// Has the committer's thread look at the desk again.
-    pub fn tell_thread(&self) {
-        lock(&self.queue).news = true;
-        self.work.notify_one();
-    }
-
     /// Sleeps until there is something to do at the desk.
     pub fn wait(&self, limit: Option<Duration>) {
         let mut queue = lock(&self.queue);
         let nothing = queue.submissions.is_empty() && queue.mark_failed.is_none();
-        if nothing && !queue.news && queue.phase == Phase::Open {
+        if nothing && queue.phase == Phase::Open {
             queue.asleep = true;
             queue = match limit {
                 None => self.work.wait(queue).unwrap_or_else(PoisonError::into_inner),
@@ -168,7 +160,6 @@ impl Shared {
             };
             queue.asleep = false;
         }
-        queue.news = false;
     }
 
     /// Everything up to `point` is on disk.
