@@ -11,9 +11,11 @@
 //!
 //! `config/coterie.toml` is both the default layer and the reference of all settings.
 
+mod cgroup;
 mod error;
 pub(crate) mod file;
 mod layers;
+mod memory;
 mod names;
 mod settings;
 pub(crate) mod units;
@@ -27,6 +29,7 @@ use std::time::{Duration, Instant};
 pub use self::error::{ConfigError, Origin, Problem};
 pub use self::layers::DEFAULTS;
 use self::layers::Layers;
+pub use self::memory::Memory;
 use self::names::{Address, Names};
 use self::settings::derived_founders;
 pub use self::settings::{
@@ -35,7 +38,8 @@ pub use self::settings::{
     Storage, Telemetry, Timeouts, Upgrade,
 };
 use self::values::{
-    Domain, Filter, Label, LevelLimit, Parse, Ratio, Size, Url, duration_text, size_text,
+    AUTO, AutoSize, Domain, Filter, Label, LevelLimit, Parse, Ratio, Size, Url, duration_text,
+    size_text,
 };
 pub use self::values::{HostPort, LogFormat, Seed};
 pub use crate::security::{Mode as SecurityMode, SecuritySettings};
@@ -110,7 +114,9 @@ impl Settings {
         let literals = Self::of(&mut layers)?.literals().into_iter();
         let with_origin = |(key, value): (&'static str, String)| {
             // The output is a configuration file, so it must not pin a name to today's address.
-            let value = if layers.names.is_named(key) { layers.literal(key) } else { value };
+            // Nor may it turn a size that was given into an automatic one.
+            let is_derived = layers.names.is_named(key) || value == values::quoted(AUTO);
+            let value = if is_derived { layers.literal(key) } else { value };
             Effective { key, value, origin: layers.origin(key).clone() }
         };
         Ok(literals.map(with_origin).collect())
@@ -137,6 +143,7 @@ impl Settings {
         let advertise = Advertise::of(layers, &listen);
         let bootstrap = Bootstrap::of(layers, &node.name);
         let replication = Replication::of(layers, &bootstrap);
+        let memory = memory(layers);
         let settings = Self {
             node,
             cluster: ClusterSettings { name: layers.get::<NodeName>("cluster.name").into() },
@@ -144,12 +151,8 @@ impl Settings {
             advertise,
             bootstrap,
             replication,
-            storage: Storage {
-                durability: layers.get("storage.durability"),
-                min_free: layers.get::<Size>("storage.min_free").0,
-                cache: layers.get::<Size>("storage.cache").0,
-                record_cache: layers.get::<Size>("storage.record_cache").0,
-            },
+            storage: Storage::of(layers, &memory),
+            memory,
             limits: Limits::of(layers),
             membership: Membership {
                 auto_join: layers.get("membership.auto_join"),
@@ -218,6 +221,29 @@ fn security(layers: &mut Layers) -> SecuritySettings {
         layers.refuse(key, why);
     }
     security
+}
+
+fn memory(layers: &mut Layers) -> Memory {
+    let AutoSize(budget) = layers.get("memory.budget");
+    if budget.is_some_and(|budget| budget < memory::BUDGET_MIN) {
+        let why = format!("the minimum is {}", size_text(memory::BUDGET_MIN));
+        layers.refuse("memory.budget", why);
+    }
+    Memory { budget }
+}
+
+impl Storage {
+    fn of(layers: &mut Layers, memory: &Memory) -> Self {
+        let shares = memory.shares();
+        let (AutoSize(cache), AutoSize(record_cache)) =
+            (layers.get("storage.cache"), layers.get("storage.record_cache"));
+        Self {
+            durability: layers.get("storage.durability"),
+            min_free: layers.get::<Size>("storage.min_free").0,
+            cache: cache.unwrap_or(shares.block_cache),
+            record_cache: record_cache.unwrap_or(shares.record_cache),
+        }
+    }
 }
 
 /// Bytes a second.

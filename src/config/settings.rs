@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::error::Origin;
+use super::memory::Memory;
 use super::values::{HostPort, LogFormat, Seed};
 use crate::protocol::control::ControlConfig;
 use crate::protocol::step::Tuning;
@@ -12,9 +13,8 @@ use crate::security::SecuritySettings;
 use crate::store::Durability;
 use crate::types::NodeName;
 
-/// Bytes of records that a node has on their way to its disk, over all workers; and the least of one worker, so that some large
-/// values do not keep it from taking others.
-const COMMIT_BYTES_MAX: usize = 64 << 20;
+/// The least that one worker may have on its way to the disk, so that some large values do not keep it
+/// from taking others.
 const COMMIT_BYTES_MIN: usize = 16 << 20;
 
 /// The settings of one node.
@@ -34,6 +34,8 @@ pub struct Settings {
     pub replication: Replication,
     /// `[storage]`
     pub storage: Storage,
+    /// `[memory]`
+    pub memory: Memory,
     /// `[limits]`
     pub limits: Limits,
     /// `[membership]`
@@ -269,6 +271,7 @@ impl Settings {
     pub fn tuning(&self, workers: usize) -> Tuning {
         let workers = workers.max(1);
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        let queue = usize::try_from(self.memory.shares().queue).unwrap_or(usize::MAX);
         Tuning {
             siblings_max: self.limits.siblings,
             record_bytes_max: self.limits.record_bytes,
@@ -281,7 +284,7 @@ impl Settings {
             recent_bytes_max: usize::try_from(self.storage.record_cache).unwrap_or(usize::MAX)
                 / workers,
             in_flight_max: self.limits.in_flight.div_ceil(workers),
-            commit_bytes_max: (COMMIT_BYTES_MAX / workers).max(COMMIT_BYTES_MIN),
+            commit_bytes_max: (queue / workers).max(COMMIT_BYTES_MIN),
             sync_interval: micros(self.anti_entropy.interval),
             sync_bytes_per_second: self.anti_entropy.bytes_per_second.div_ceil(workers as u64),
             rebuild_bytes_per_second: self

@@ -19,8 +19,9 @@ const NAMED: &str = "[node]\nname = \"node-1\"\n";
 
 #[test]
 fn the_defaults_are_complete_and_agree_with_the_code() {
-    let settings = settings(NAMED);
-    let tuning = Tuning::default();
+    // The automatic budget depends on the machine.
+    let settings = settings(&format!("memory.budget = \"512MiB\"\n{NAMED}"));
+    let tuning = Tuning { recent_bytes_max: 32 << 20, ..Tuning::default() };
     let ours = settings.tuning(1);
     assert_eq!(format!("{ours:?}"), format!("{tuning:?}"));
     assert_eq!(settings.timeouts.request, Duration::from_secs(5));
@@ -51,6 +52,20 @@ fn every_default_is_documented_and_written_as_the_writer_writes_it() {
         documented = line.starts_with('#');
     }
     assert!(keys.is_empty(), "not in config/coterie.toml: {keys:?}");
+}
+
+#[test]
+fn caches_follow_the_memory_budget_unless_they_are_given() {
+    let with = |text: &str| format!("{text}\n{NAMED}");
+    let derived = settings(&with("memory.budget = \"288MiB\""));
+    assert_eq!((derived.storage.cache, derived.storage.record_cache), (32 << 20, 16 << 20));
+    assert_eq!(derived.tuning(1).commit_bytes_max, 32 << 20);
+    assert!(!derived.to_toml("").contains("cache"));
+    let given = settings(&with("memory.budget = \"288MiB\"\nstorage.record_cache = 0"));
+    assert_eq!((given.storage.cache, given.storage.record_cache), (32 << 20, 0));
+    assert_eq!(settings(&given.to_toml("")), given);
+    assert!(problems(&with("memory.budget = 512")).contains("the minimum is 128MiB"));
+    assert!(problems(&with("memory.budget = \"50%\"")).contains("or \"auto\""));
 }
 
 #[test]

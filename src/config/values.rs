@@ -41,6 +41,13 @@ pub struct HostPort {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Size(pub u64);
 
+/// A size, or none if it follows from the memory that is available.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct AutoSize(pub Option<u64>);
+
+/// How an [`AutoSize`] without a size is written.
+pub(super) const AUTO: &str = "auto";
+
 /// A part of one.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Ratio(pub f64);
@@ -167,6 +174,16 @@ impl Parse for u64 {
             Raw::Integer(number) => (*number).try_into().ok(),
             other => other.text()?.parse().ok(),
         }
+    }
+}
+
+impl Parse for AutoSize {
+    const ALLOWED: &'static str = "a size such as \"512MiB\" or \"1.5GB\", or \"auto\"";
+    fn parse(raw: &Raw) -> Option<Self> {
+        if raw.keyword().as_deref() == Some(AUTO) {
+            return Some(Self(None));
+        }
+        Some(Self(Some(Size::parse(raw)?.0)))
     }
 }
 

@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use super::layers::default_of;
 use super::settings::{Settings, derived_founders};
-use super::values::{LogFormat, duration_text, quoted, size_text};
+use super::values::{AUTO, LogFormat, duration_text, quoted, size_text};
 
 /// How many founders are expected if nobody says otherwise; `config/coterie.toml` agrees.
 const EXPECT: usize = 3;
@@ -40,6 +40,8 @@ impl Settings {
     pub(super) fn literals(&self) -> Vec<(&'static str, String)> {
         let (node, limits, listen) = (&self.node, &self.limits, &self.listen);
         let size = |bytes| quoted(&size_text(bytes));
+        let shares = self.memory.shares();
+        let unless = |share, bytes| if bytes == share { quoted(AUTO) } else { size(bytes) };
         let mut all = vec![
             ("node.name", quoted(node.name.as_str())),
             ("node.data", quoted(&node.data.to_string_lossy())),
@@ -60,8 +62,9 @@ impl Settings {
             ("replication.partitions", self.replication.partitions.to_string()),
             ("storage.durability", quoted(self.storage.durability.name())),
             ("storage.min_free", size(self.storage.min_free)),
-            ("storage.cache", size(self.storage.cache)),
-            ("storage.record_cache", size(self.storage.record_cache)),
+            ("storage.cache", unless(shares.block_cache, self.storage.cache)),
+            ("storage.record_cache", unless(shares.record_cache, self.storage.record_cache)),
+            ("memory.budget", self.memory.budget.map_or_else(|| quoted(AUTO), size)),
             ("limits.value_bytes", size(limits.value_bytes as u64)),
             ("limits.siblings", limits.siblings.to_string()),
             ("limits.record_bytes", size(limits.record_bytes as u64)),

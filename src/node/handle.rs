@@ -396,6 +396,10 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         metrics::change(&status.change, &mut page);
         metrics::committer(&node.committer, &mut page);
         metrics::store(&*self.0.store, &mut page);
+        let help = "Point reads that were not cached, and ran on a reader thread.";
+        page.counter("coterie_store_reads_deferred_total", help, node.host.deferred_reads());
+        let help = "The memory budget in effect (memory.budget), in bytes.";
+        page.gauge("coterie_memory_budget_bytes", help, self.0.settings.memory.bytes());
         metrics::streams(&node.peers.report(), &mut page);
         metrics::datagrams(&node.mailbox.report(), &mut page);
         if let Some(sessions) = node.peers.sessions() {

@@ -4,29 +4,33 @@
 //!  request ─────┐
 //!  messages ────┤   lock the worker          ┌─▶ committer (queued)
 //!  completions ─┼─▶ step, carry out what ────┼─▶ queues of the streams
-//!  timers ──────┤   it says, in order,       ├─▶ store: reads at once, scans on other threads
+//!  timers ──────┤   it says, in order,       ├─▶ store: cached reads at once, the rest elsewhere
 //!  scans ───────┘   until nothing is left    └─▶ whoever waits for an answer
 //! ```
 //!
 //! No task stands between a request and its worker: a hop costs as much as the rest of our work
-//! on it. Reads of the store come from memory or the page cache and are answered on the spot.
+//! on it. Reads that the store can answer from memory or the page cache are answered on the spot.
+//! The others go to the [readers](super::readers), and their answers come in batches, in any order.
 //!
 //! Invariants:
 //! - the effects of a step are carried out in order, before the next step of that worker, under
 //!   its lock: so commits reach the committer in the order in which they were decided;
-//! - nothing that is done under the lock waits for anything but a read of the store;
+//! - nothing that is done under the lock waits for the disk;
 //! - streams' writers are woken once for a batch of inputs, after the lock is free;
 //! - once the node has failed no worker is stepped any more: nothing is acknowledged.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
+use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, oneshot};
 
 use super::ending::Ending;
 use super::events;
+use super::readers::Readers;
 use super::spans::Spans;
 use crate::api::backend::Reply;
 use crate::gossip::{Mailbox, SystemClock};
@@ -72,7 +76,7 @@ pub trait Commits: Send + Sync + 'static {
     /// [`Commits::begin`].
     fn queue(&self, worker: usize, id: u64, changes: Vec<Change>, clock: Stamp);
 
-    /// Sees to it that what is queued is committed: at once where that is quick, or else elsewhere.
+    /// Sees to it that what is queued is committed, on another thread.
     fn begin(&self);
 
     /// The commit number that peers are told: at most the highest that a power cut leaves.
@@ -122,6 +126,7 @@ struct Inner<C> {
     rearm: Notify,
     /// Something was queued for commit.
     queued: Notify,
+    readers: Readers,
     quiet: Quiet,
     /// Writes that this node's clients were told are unchecked.
     unchecked: AtomicU64,
@@ -132,6 +137,8 @@ struct Slot<C> {
     state: Mutex<State<C>>,
     /// Its next timer, in microseconds; the maximum if it has none.
     next: AtomicU64,
+    /// Answers of the readers. While there are any, a task is about to deliver them.
+    read: Mutex<Vec<Input>>,
 }
 
 /// One worker and whatever its steps touch.
@@ -140,7 +147,7 @@ struct State<C> {
     effects: Vec<Effect>,
     /// Answers of the store that the worker has not been given yet.
     answers: VecDeque<Input>,
-    waiting: HashMap<Ticket, Waiter>,
+    waiting: FxHashMap<Ticket, Waiter>,
     next_ticket: u64,
     /// The placement that the worker knows.
     placement: PlacementTag,
@@ -170,11 +177,12 @@ impl<C: DataCore> Host<C> {
         let (traces, workers) = (around.traces.clone(), cores.len());
         let slot = |core: C| Slot {
             next: AtomicU64::new(core.next_timer().map_or(NEVER, |next| next.0)),
+            read: Mutex::default(),
             state: Mutex::new(State {
                 core,
                 effects: Vec::new(),
                 answers: VecDeque::new(),
-                waiting: HashMap::new(),
+                waiting: FxHashMap::default(),
                 next_ticket: 0,
                 placement: PlacementTag::default(),
                 confirmed: false,
@@ -189,6 +197,7 @@ impl<C: DataCore> Host<C> {
             armed: AtomicU64::new(NEVER),
             rearm: Notify::new(),
             queued: Notify::new(),
+            readers: Readers::default(),
             quiet: Quiet::default(),
             unchecked: AtomicU64::new(0),
         }))
@@ -423,6 +432,11 @@ impl<C: DataCore> Host<C> {
         self.0.unchecked.load(Ordering::Relaxed)
     }
 
+    /// How many reads were left to the readers.
+    pub(super) fn deferred_reads(&self) -> u64 {
+        self.0.readers.total()
+    }
+
     /// How whole the copies of all workers are.
     #[must_use]
     pub fn repair_report(&self) -> RepairReport {
@@ -517,9 +531,10 @@ impl<C: DataCore> Host<C> {
             state: &mut state,
             wakes: &mut wakes,
             queued: false,
+            deferred: false,
         };
         inputs(&mut turn);
-        let queued = turn.queued;
+        let (queued, deferred) = (turn.queued, turn.deferred);
         let next = state.core.next_timer().map_or(NEVER, |next| next.0);
         slot.next.store(next, Ordering::SeqCst);
         drop(state);
@@ -529,6 +544,29 @@ impl<C: DataCore> Host<C> {
         wakes.into_iter().for_each(Wake::wake);
         if queued {
             inner.queued.notify_one();
+        }
+        if deferred {
+            inner.readers.wake();
+        }
+    }
+
+    /// Reads on a reader's thread. The worker is stepped on a request thread, so that readers do not
+    /// compete for its lock.
+    fn read_and_wait(&self, index: usize, token: Token, space: Space, key: &[u8]) {
+        let around = &self.0.around;
+        let Ok(found) = catch_unwind(AssertUnwindSafe(|| around.store.get(space, key))) else {
+            return around.ending.defect("a read of the store has panicked");
+        };
+        let answer = Input::ReadDone(token, found.map_err(|error| self.read_failed(&error)));
+        let mut answers = lock(&self.0.workers[index].read);
+        answers.push(answer);
+        if answers.len() == 1 {
+            drop(answers);
+            let host = self.clone();
+            around.runtime.spawn(async move {
+                let answers = std::mem::take(&mut *lock(&host.0.workers[index].read));
+                host.turn(index, |turn| answers.into_iter().for_each(|answer| turn.input(answer)));
+            });
         }
     }
 }
@@ -552,6 +590,8 @@ struct Turn<'a, C> {
     wakes: &'a mut Vec<Wake>,
     /// Whether anything was queued for commit.
     queued: bool,
+    /// Whether a read was queued for the readers.
+    deferred: bool,
 }
 
 impl<C: DataCore> Turn<'_, C> {
@@ -580,7 +620,7 @@ impl<C: DataCore> Turn<'_, C> {
     fn carry_out(&mut self, effect: Effect) {
         let around = &self.host.0.around;
         match effect {
-            Effect::Read { token, space, key } => self.read(token, space, &key),
+            Effect::Read { token, space, key } => self.read(token, space, key),
             Effect::Scan { token, space, prefix, after, bytes_max } => {
                 self.scan(token, space, prefix, after, bytes_max);
             }
@@ -643,8 +683,19 @@ impl<C: DataCore> Turn<'_, C> {
         }
     }
 
-    fn read(&mut self, token: Token, space: Space, key: &[u8]) {
-        let found = self.host.0.around.store.get(space, key);
+    fn read(&mut self, token: Token, space: Space, key: Bytes) {
+        let found = match self.host.0.around.store.try_get(space, &key) {
+            Some(found) => found,
+            None => {
+                let (host, index) = (self.host.clone(), self.index);
+                self.deferred = true;
+                if self.host.0.readers.queue(move || host.read_and_wait(index, token, space, &key))
+                {
+                    return;
+                }
+                Err(StoreError::Read("too many reads are waiting for the disk".into()))
+            }
+        };
         let found = found.map_err(|error| self.host.read_failed(&error));
         self.state.answers.push_back(Input::ReadDone(token, found));
     }

@@ -22,7 +22,7 @@ use crate::protocol::record::VersionVector;
 use crate::protocol::step::{
     Change, CommitId, Effect, Input, MergedPage, RepairReport, Space, Stats, Ticket, Token,
 };
-use crate::store::MemoryStore;
+use crate::store::{Durability, MemoryStore, Page, Store, StoreError};
 use crate::telemetry::Traces;
 use crate::types::{
     Actor, Boot, ClusterId, CommitNumber, Dot, Key, Mono, NodeId, NodeName, Now, Partition, Stamp,
@@ -160,12 +160,16 @@ impl Queue {
 }
 
 fn rig(workers: usize) -> (Host<Toy>, Arc<Queue>, Ending) {
+    rig_on(Arc::new(MemoryStore::new()), workers)
+}
+
+fn rig_on(store: Arc<dyn Store>, workers: usize) -> (Host<Toy>, Arc<Queue>, Ending) {
     let runtime = tokio::runtime::Handle::current();
     let (commits, ending) = (Arc::<Queue>::default(), Ending::default());
     let around = Surroundings {
         me: NodeId(1),
         clock: SystemClock::start(),
-        store: Arc::new(MemoryStore::new()),
+        store,
         commits: commits.clone(),
         peers: Peers::new(Limits::default(), runtime.clone()),
         control: Mailbox::new().0,
@@ -201,6 +205,67 @@ const PARTITIONS: u16 = 64;
 async fn a_read_of_the_store_is_answered_in_the_same_turn_and_may_lead_to_another() {
     let (host, ..) = rig(1);
     assert_eq!(host.run(get(), SECOND, None).await, seen(2));
+}
+
+/// A store whose first reads are not cached. They wait while `disk` is locked.
+#[derive(Default)]
+struct Cold {
+    misses: AtomicU64,
+    waiting: AtomicU64,
+    disk: tokio::sync::RwLock<()>,
+    panics: bool,
+}
+
+impl Store for Cold {
+    fn try_get(&self, _: Space, _: &[u8]) -> Option<Result<Option<Bytes>, StoreError>> {
+        let is_cached = self.misses.fetch_add(1, Ordering::SeqCst) >= COLD_READS;
+        is_cached.then(|| Ok(Some("cached".into())))
+    }
+    fn get(&self, _: Space, _: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        assert!(!self.panics, "as told");
+        self.waiting.fetch_add(1, Ordering::SeqCst);
+        drop(self.disk.blocking_read());
+        Ok(Some("cold".into()))
+    }
+    fn scan(&self, _: Space, _: &[u8], _: &[u8], _: usize) -> Result<Page, StoreError> {
+        Ok(Page::default())
+    }
+    fn commit(&self, _: &[Change], _: Durability) -> Result<(), StoreError> {
+        Ok(())
+    }
+    fn sync(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+}
+
+const COLD_READS: u64 = 8;
+
+#[tokio::test]
+async fn cold_reads_overlap_and_do_not_delay_a_cached_one() {
+    let store = Arc::new(Cold::default());
+    let (host, ..) = rig_on(store.clone(), 1);
+    let slow = store.disk.write().await;
+    let cold: Vec<_> = (0..COLD_READS).map(|_| spawn_run(&host, get(), SECOND)).collect();
+    let start = Instant::now();
+    while store.waiting.load(Ordering::SeqCst) < COLD_READS {
+        assert!(start.elapsed() < Duration::from_secs(10), "the reads do not overlap");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    assert_eq!(host.run(get(), SECOND, None).await, seen(COLD_READS + 1));
+    assert!(cold.iter().all(|read| !read.is_finished()));
+    drop(slow);
+    for read in cold {
+        assert!(matches!(read.await.unwrap(), Outcome::Read(_)));
+    }
+    assert_eq!(host.deferred_reads(), COLD_READS);
+}
+
+#[tokio::test]
+async fn a_cold_read_that_panics_ends_the_node() {
+    let (host, _, ending) = rig_on(Arc::new(Cold { panics: true, ..Cold::default() }), 1);
+    let _read = spawn_run(&host, get(), SECOND);
+    ending.failed().await;
+    assert!(ending.reason().is_some_and(|reason| reason.contains("panicked")));
 }
 
 #[tokio::test]

@@ -247,8 +247,7 @@ pub(super) fn store(store: &dyn Store, page: &mut Page) {
         let help = "Bytes free on the file system of node.data.";
         page.gauge("coterie_store_free_bytes", help, free);
     }
-    let help =
-        "Size of the storage engine's tables in bytes, excluding the journal (at most 128 MiB).";
+    let help = "Size of the storage engine's tables in bytes, excluding the journals.";
     page.gauge("coterie_store_table_bytes", help, space.tables);
 }
 

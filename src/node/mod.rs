@@ -5,6 +5,7 @@
 //!  gossip                    UDP and the control core; nothing delays it
 //!  commit, mark              the committer and its mark
 //!  admin                     HTTP; answers even if the data path stands still
+//!  read                      point reads that wait for the disk; started on demand
 //!  a few more                scans of the store, and what operators look up there
 //! ```
 //!
@@ -34,6 +35,7 @@ mod metrics;
 mod orders;
 mod peer_calls;
 mod ports;
+mod readers;
 mod readiness;
 mod run;
 mod spans;

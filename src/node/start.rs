@@ -14,12 +14,14 @@ use super::handle::{Beats, NodeHandle, Reports};
 use super::host::{DataCore, Host, Surroundings};
 use super::orders::Orders;
 use super::wires::{Completions, News, Switchboard, tell_news};
-use crate::config::{Seed as ConfiguredSeed, Settings};
+use crate::config::{Seed as ConfiguredSeed, Settings, units};
 use crate::gossip::{ControlCore, Gossip, Mailbox, Options, Outlet, Seed, SystemClock};
 use crate::peers::{Inbox, Limits, Peers};
 use crate::protocol::control::{self, ControlInput, Identity};
 use crate::security::Security;
-use crate::store::{self, Begin, Committer, DataFolder, Loss, Opened, Store, StoreOptions};
+use crate::store::{
+    self, Begin, Committer, DataFolder, FjallStore, Loss, Opened, Store, StoreOptions,
+};
 use crate::telemetry::Traces;
 use crate::types::{Boot, LANES, NodeId, Now, Stamp};
 
@@ -30,6 +32,9 @@ const BEAT_EVERY: Duration = Duration::from_secs(1);
 /// that it answers anyway, so that operators and probes can see what it waits for.
 const WARM_UP_MAX: Duration = Duration::from_millis(500);
 const WARM_UP_CHECK_EVERY: Duration = Duration::from_millis(5);
+
+/// For tests and benchmarks: a duration for [`FjallStore::delay_reads`].
+const READ_DELAY_VARIABLE: &str = "COTERIE_READ_DELAY";
 
 /// Everything that cores start from.
 #[derive(Debug)]
@@ -209,6 +214,7 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         if let Some(security) = &security {
             security.watch_files().context("watching the security files")?;
         }
+        tune_store(&store, settings)?;
         let store: Arc<dyn Store> = store;
         let (clock, ending) = (SystemClock::start(), Ending::default());
         let (mailbox, letters) = Mailbox::new();
@@ -228,7 +234,7 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
             reports.push(batch);
         });
         let committer = Arc::new(committer.context("starting the committer")?);
-        let peers = Peers::with_security(Limits::default(), runtime.clone(), security.clone());
+        let peers = Peers::with_security(peer_limits(settings), runtime.clone(), security.clone());
         let around = Surroundings {
             me,
             clock,
@@ -313,6 +319,28 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         self.gossip.stop();
         self.tasks.cancel();
     }
+}
+
+/// Gives the store its part of the memory budget, and the read delay if one is injected.
+fn tune_store(store: &FjallStore, settings: &Settings) -> anyhow::Result<()> {
+    store.set_memtable_budget(settings.memory.shares().memtables);
+    if let Some(limit) = settings.memory.exceeded_limit() {
+        let budget = settings.memory.bytes();
+        tracing::warn!(budget, limit, "memory.budget exceeds the memory available to this process");
+    }
+    if let Ok(text) = std::env::var(READ_DELAY_VARIABLE) {
+        let delay = units::duration(&text).with_context(|| {
+            format!("{READ_DELAY_VARIABLE} is `{text}`: expected a duration such as 1ms")
+        })?;
+        tracing::warn!("{READ_DELAY_VARIABLE} is set: uncached reads are delayed by {text}");
+        store.delay_reads(delay);
+    }
+    Ok(())
+}
+
+fn peer_limits(settings: &Settings) -> Limits {
+    let queue_bytes_max = usize::try_from(settings.memory.shares().queue).unwrap_or(usize::MAX);
+    Limits { queue_bytes_max, ..Limits::default() }
 }
 
 /// Starts everything that must go on until the node ends; the last one notes that its loop turns.

@@ -64,6 +64,12 @@ pub trait Store: Send + Sync + 'static {
     /// [`StoreError::Read`].
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
+    /// Like [`Store::get`], but `None` if that would wait for the disk. A store that can wait must
+    /// override this.
+    fn try_get(&self, space: Space, key: &[u8]) -> Option<Result<Option<Bytes>, StoreError>> {
+        Some(self.get(space, key))
+    }
+
     /// The entries whose key starts with `prefix` and lies behind `after` (empty: from the
     /// start), on a snapshot, until `bytes_max` bytes of keys and values are exceeded (at least
     /// one entry, if there is one).
@@ -93,7 +99,7 @@ pub trait Store: Send + Sync + 'static {
     /// Looks after what would else pile up. To be called about once a second, on a thread that may wait for the disk.
     fn tidy(&self) {}
 
-    /// Whether a commit may have to wait for something other than its own write. Never waits itself.
+    /// Whether a commit may have to wait for something other than its own write.
     fn is_busy(&self) -> bool {
         false
     }

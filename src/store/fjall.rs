@@ -7,9 +7,9 @@
 //!
 //! Nobody reads what is not in the journal yet; with [`Durability::Fsync`] that means: on disk.
 //!
-//! Caveats. A commit may sleep in the calling thread while the background catches up: unless
-//! [`Store::is_busy`] denies that, it belongs on a thread of its own (the committer's). It also waits for the
-//! journal's mutex, which is held over a sync when a memtable is full. The journal has one mutex, so only batching makes
+//! Caveats. A commit may sleep in the calling thread while the background catches up, so it belongs on a thread of
+//! its own (the committer's). Of the other calls, only [`Store::try_get`] and [`Store::space`] never wait for the
+//! disk: see [`super::view`]. The journal has one mutex, so only batching makes
 //! many writers fast. What is read is copied, so that it keeps no block of the engine alive (4 KiB);
 //! large values are not. Closing syncs, so a test that closes proves nothing about durability.
 //!
@@ -20,13 +20,13 @@
 use std::io::ErrorKind;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
-use ::fjall::compaction::Leveled;
 use ::fjall::{
-    AbstractTree as _, CompressionType, Database, Error as EngineError, Keyspace,
-    KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Readable, Slice,
+    AbstractTree as _, CompressionType, Database, Error as EngineError, Keyspace, OwnedWriteBatch,
+    PersistMode, Readable, Slice,
 };
 use bytes::Bytes;
 use rustc_hash::{FxBuildHasher, FxHashSet};
@@ -34,14 +34,12 @@ use rustc_hash::{FxBuildHasher, FxHashSet};
 use super::engine::{Change, DiskSpace, Durability, Page, Space, Store, StoreError, assert_keys};
 use super::folder::sync_folder_of;
 use super::free_space::FreeSpace;
-use super::memtables::Memtables;
-use crate::sync::lock;
+use super::lookup::Reach;
+use super::view::Views;
+use super::{layout, memtables};
 
-/// Each space's keyspace and the size at which its memtable goes to disk. Records get most:
-/// larger memtables are rewritten less often, and at least two exist under load. Hints and names
-/// are few; but each batch writes its point into `meta`, so that one must not be tiny.
-pub(super) const KEYSPACES: [(&str, u64); 3] =
-    [("records", 16 << 20), ("hints", 4 << 20), ("meta", 4 << 20)];
+/// The name of each space's keyspace.
+pub(super) const KEYSPACES: [&str; 3] = ["records", "hints", "meta"];
 /// Where the engine keeps them.
 const KEYSPACES_FOLDER: &str = "keyspaces";
 /// Bytes of journals before the slowest keyspace is made to let go of the oldest one. This is
@@ -54,17 +52,18 @@ const BACKGROUND_THREADS: usize = 4;
 /// Were it much less, whoever waits for a lock of theirs would wait long.
 #[cfg(target_os = "linux")]
 const BACKGROUND_NICE: i32 = 8;
-/// The size of a table file. It goes to disk in one fsync, behind which the journal's wait: 30 ms for the engine's
-/// 64 MiB on a disk of 2 GB/s, 11 ms for this. The youngest sorted level is four of these, and a compaction into it
-/// rewrites no more.
-const TABLE_BYTES: u64 = 16 << 20;
-/// Table files kept open: 4 GiB without reopening, and most of the usual 1,024 descriptors are left to
+/// Table files kept open: 8 GiB without reopening, and most of the usual 1,024 descriptors are left to
 /// connections.
 const OPEN_FILES_MAX: usize = 256;
-/// Memtables that wait to be written to disk, and tables of the youngest level, with which a commit may have to
-/// wait for the background: half of what makes the engine hold writers up.
+/// The size of all memtables, until [`FjallStore::set_memtable_budget`] is called.
+const MEMTABLE_BUDGET: u64 = 48 << 20;
+/// Memtables that wait to be flushed with which a commit may have to wait: half of what makes the engine stop writers.
 const SEALED_MEMTABLES_MAX: usize = 2;
-const YOUNGEST_RUNS_MAX: usize = 10;
+/// With more runs in level 0, compaction is behind and commits are slowed down. At 30 the engine stops them until a
+/// compaction has finished, which can take longer than a request may.
+const YOUNGEST_RUNS_MAX: usize = 15;
+/// The delay of a commit for each KiB and each run beyond that: 128 MB/s at first, and 9 MB/s at last.
+const DELAY_PER_KIB: Duration = Duration::from_micros(8);
 /// Journals that there are under load: two that are full, one that waits for its tables, and the one that is written. The
 /// engine lets go of a journal once each keyspace has a *table* that is newer. One whose entries have all been deleted
 /// has no table any more, and nothing that would make one: no journal would ever go again.
@@ -95,13 +94,17 @@ impl Default for StoreOptions {
 
 /// A [`Store`] on disk.
 pub struct FjallStore {
+    /// First, so that it lets go of the tables before the engine closes.
+    views: Views,
     database: Database,
     /// By the order of [`KEYSPACES`].
     keyspaces: [Keyspace; 3],
     free_space: FreeSpace,
     /// Whether there were more journals than [`JOURNALS_MAX`] at the last look.
     journals_pile_up: AtomicBool,
-    memtables: Mutex<Memtables>,
+    memtable_budget: AtomicU64,
+    /// See [`FjallStore::delay_reads`].
+    read_delay: OnceLock<Duration>,
 }
 
 impl std::fmt::Debug for FjallStore {
@@ -142,7 +145,18 @@ impl FjallStore {
         }
     }
 
-    fn keyspace(&self, space: Space) -> &Keyspace {
+    /// Limits the size of all memtables together, including flushed ones that are not freed yet.
+    pub(crate) fn set_memtable_budget(&self, bytes: u64) {
+        self.memtable_budget.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Simulates a slow disk and an empty page cache: a point read sleeps for each block that is not
+    /// in the block cache. Only the first call counts.
+    pub(crate) fn delay_reads(&self, delay: Duration) {
+        self.read_delay.get_or_init(|| delay);
+    }
+
+    pub(super) fn keyspace(&self, space: Space) -> &Keyspace {
         &self.keyspaces[index(space)]
     }
 
@@ -157,28 +171,33 @@ impl FjallStore {
         StoreError::Write(Box::new(error))
     }
 
-    /// Frees the memtables that the engine is done with: see [`super::memtables`]. One that was begun and filled since
-    /// the last call is left to the engine; the others stay in memory until the next call.
-    fn free_memtables(&self) {
-        let mut memtables = lock(&self.memtables);
-        for keyspace in &self.keyspaces {
-            memtables.hold(keyspace.tree.active_memtable());
+    /// Slows a commit down while compaction is behind.
+    fn pace(&self, changes: &[Change]) {
+        let runs = self.keyspace(Space::Records).tree.l0_run_count();
+        if runs > YOUNGEST_RUNS_MAX {
+            let bytes: usize = changes.iter().flat_map(|it| &it.value).map(Bytes::len).sum();
+            let steps = (runs - YOUNGEST_RUNS_MAX) * (bytes >> 10);
+            std::thread::sleep(DELAY_PER_KIB * u32::try_from(steps).unwrap_or(u32::MAX));
         }
-        let unused = memtables.take_unused();
-        if !unused.is_empty() {
-            std::thread::scope(|scope| {
-                scope.spawn(|| {
-                    give_way();
-                    drop(unused);
-                });
-            });
+    }
+
+    /// Starts a flush of the records if their memtable has used up its part of the budget.
+    fn flush_if_full(&self) -> Result<(), EngineError> {
+        self.views.refresh();
+        let records = self.keyspace(Space::Records);
+        let (active, all) = (records.tree.active_memtable().size(), self.views.memtable_bytes());
+        if memtables::is_full(active, all, self.memtable_budget.load(Ordering::Relaxed)) {
+            records.rotate_memtable()?;
+            self.views.refresh();
         }
+        Ok(())
     }
 
     /// Writes all that is in memory to tables.
     #[cfg(test)]
     pub(super) fn write_tables(&self) {
         self.keyspaces.iter().for_each(|keyspace| keyspace.rotate_memtable_and_wait().unwrap());
+        self.views.refresh();
     }
 
     /// Reads everything that is stored, and says what is damaged.
@@ -236,6 +255,16 @@ fn open_or_make(folder: &Path, options: &StoreOptions) -> Result<FjallStore, Eng
         std::fs::rename(&new, folder)?;
         sync_folder_of(folder)?;
     }
+    let store = open_engine(folder, options)?;
+    if layout::is_current(&store.keyspaces) {
+        return Ok(store);
+    }
+    let ids = store.keyspaces.each_ref().map(Keyspace::id);
+    drop(store);
+    // A full disk must not keep a node from starting. The next start tries again.
+    if let Err(error) = layout::upgrade(folder, ids) {
+        tracing::warn!(%error, "failed to upgrade the options of the storage engine");
+    }
     open_engine(folder, options)
 }
 
@@ -250,18 +279,8 @@ fn open_engine(folder: &Path, options: &StoreOptions) -> Result<FjallStore, Engi
         .manual_journal_persist(true)
         .worker_threads(BACKGROUND_THREADS)
         .open()?;
-    let keyspace = |(name, memtable): (&str, u64)| {
-        let create = || {
-            KeyspaceCreateOptions::default()
-                .max_memtable_size(memtable)
-                .compaction_strategy(Arc::new(
-                    Leveled::default().with_table_target_size(TABLE_BYTES),
-                ))
-                .manual_journal_persist(true)
-        };
-        database.keyspace(name, create)
-    };
-    let [records, hints, meta] = KEYSPACES;
+    let keyspace = |space| database.keyspace(KEYSPACES[index(space)], || layout::options(space));
+    let [records, hints, meta] = layout::SPACES;
     let keyspaces = [keyspace(records)?, keyspace(hints)?, keyspace(meta)?];
     // The engine syncs what is in a keyspace's folder, but not that the folder is there: a power
     // cut could take the name of it, and all that was ever stored in it.
@@ -269,14 +288,32 @@ fn open_engine(folder: &Path, options: &StoreOptions) -> Result<FjallStore, Engi
         std::fs::File::open(names)?.sync_all()?;
     }
     let free_space = FreeSpace::new(folder, options.min_free);
-    let (journals_pile_up, memtables) = Default::default();
-    Ok(FjallStore { database, keyspaces, free_space, journals_pile_up, memtables })
+    Ok(FjallStore {
+        views: Views::new(&keyspaces)?,
+        database,
+        keyspaces,
+        free_space,
+        journals_pile_up: AtomicBool::default(),
+        memtable_budget: AtomicU64::new(MEMTABLE_BUDGET),
+        read_delay: OnceLock::new(),
+    })
 }
 
 impl Store for FjallStore {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let value = self.keyspace(space).get(key).map_err(read_failed)?;
-        Ok(value.map(to_bytes))
+        let reach = Reach::Disk(self.read_delay.get().copied().unwrap_or_default());
+        let found = match self.views.get(index(space), key, reach) {
+            Some(found) => found.map_err(EngineError::from),
+            None => self.keyspace(space).get(key),
+        };
+        Ok(found.map_err(read_failed)?.map(to_bytes))
+    }
+
+    fn try_get(&self, space: Space, key: &[u8]) -> Option<Result<Option<Bytes>, StoreError>> {
+        let reach = self.read_delay.get().map_or(Reach::PageCache, |_| Reach::BlockCache);
+        // If it is a real error, `get` meets it again and reports it.
+        let value = self.views.get(index(space), key, reach)?.ok()?;
+        Some(Ok(value.map(to_bytes)))
     }
 
     fn scan(
@@ -312,6 +349,7 @@ impl Store for FjallStore {
     fn commit(&self, changes: &[Change], durability: Durability) -> Result<(), StoreError> {
         assert_keys(changes);
         self.free_space.admit(changes)?;
+        self.pace(changes);
         let mode = match durability {
             Durability::Fsync => PersistMode::SyncData,
             Durability::Buffered => PersistMode::Buffer,
@@ -333,7 +371,7 @@ impl Store for FjallStore {
                 batch.remove(self.keyspace(space), Slice::new(NOTHING));
             }
         }
-        batch.commit().map_err(|error| self.write_failed(error))
+        batch.commit().and_then(|()| self.flush_if_full()).map_err(|error| self.write_failed(error))
     }
 
     fn sync(&self) -> Result<(), StoreError> {
@@ -341,7 +379,7 @@ impl Store for FjallStore {
     }
 
     fn tidy(&self) {
-        self.free_memtables();
+        self.views.refresh();
         // Not asked with each commit: it waits while the engine deletes a journal, which takes a busy disk long.
         let pile_up = self.database.journal_count() > JOURNALS_MAX;
         self.journals_pile_up.store(pile_up, Ordering::Relaxed);
@@ -350,14 +388,13 @@ impl Store for FjallStore {
     fn is_busy(&self) -> bool {
         self.keyspaces.iter().any(|keyspace| {
             keyspace.tree.sealed_memtable_count() >= SEALED_MEMTABLES_MAX
-                || keyspace.tree.l0_run_count() >= YOUNGEST_RUNS_MAX
+                || keyspace.tree.l0_run_count() > YOUNGEST_RUNS_MAX
         })
     }
 
     fn space(&self) -> Option<DiskSpace> {
         // The journal's size is not asked for: that waits for a commit under way.
-        let tables = self.keyspaces.iter().map(Keyspace::disk_space).sum();
-        Some(DiskSpace { free: self.free_space.ask(), tables })
+        Some(DiskSpace { free: self.free_space.ask(), tables: self.views.table_bytes() })
     }
 }
 
@@ -402,6 +439,8 @@ pub(super) fn behind_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     #[test]
@@ -409,20 +448,22 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
         let store = FjallStore::open(&folder.path().join("engine"), &options).unwrap();
+        let records = store.keyspace(Space::Records);
         let write_a_table = || {
-            let memtable = Arc::downgrade(&store.keyspace(Space::Records).tree.active_memtable());
-            let change = Change { space: Space::Records, key: "k".into(), value: Some("v".into()) };
-            store.commit(&[change], Durability::Buffered).unwrap();
-            store.write_tables();
+            let memtable = Arc::downgrade(&records.tree.active_memtable());
+            records.insert("k", "v").unwrap();
+            records.rotate_memtable_and_wait().unwrap();
             memtable
         };
-        store.tidy();
-        store.tidy();
         let (seen, unseen) = (write_a_table(), write_a_table());
-        let is_done = || unseen.strong_count() == 0 && seen.strong_count() <= 1;
+        // The view and the store each have a handle.
+        let is_done = || unseen.strong_count() == 0 && seen.strong_count() <= 2;
         (0..100).take_while(|_| !is_done()).for_each(|_| drop(write_a_table()));
-        assert_eq!((seen.strong_count(), unseen.strong_count()), (1, 0));
-        store.tidy();
+        assert_eq!((seen.strong_count(), unseen.strong_count()), (2, 0));
+        for _ in (0..3000).take_while(|_| seen.strong_count() > 0) {
+            store.tidy();
+            std::thread::sleep(Duration::from_millis(10));
+        }
         assert_eq!(seen.strong_count(), 0);
     }
 

@@ -34,6 +34,10 @@ impl Store for FormatGuard {
         self.store.get(space, key)
     }
 
+    fn try_get(&self, space: Space, key: &[u8]) -> Option<Result<Option<Bytes>, StoreError>> {
+        self.store.try_get(space, key)
+    }
+
     fn scan(
         &self,
         space: Space,

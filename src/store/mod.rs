@@ -23,10 +23,14 @@ mod committer;
 mod desk;
 mod engine;
 mod fjall;
+#[cfg(test)]
+mod fjall_tests;
 mod folder;
 mod format;
 mod free_space;
 pub(crate) mod journal;
+mod layout;
+mod lookup;
 mod loss;
 mod manifest;
 mod mark;
@@ -38,6 +42,7 @@ pub(crate) mod point;
 mod queue;
 #[cfg(test)]
 mod suite;
+mod view;
 
 pub use self::committer::{Beat, Committer};
 pub use self::engine::{

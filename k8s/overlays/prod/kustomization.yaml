@@ -21,6 +21,10 @@ patches:
         value:
           requests: {cpu: "2", memory: 4Gi}
           limits: {memory: 4Gi}
+      # The other half is left to the page cache.
+      - op: add
+        path: /spec/template/spec/containers/0/env/-
+        value: {name: COTERIE__MEMORY__BUDGET, value: 2GiB}
       - op: replace
         path: /spec/volumeClaimTemplates/0/spec/resources/requests/storage
         value: 200Gi

@@ -279,6 +279,18 @@ mod tests {
     }
 
     #[test]
+    fn writes_that_wait_for_a_read_count_toward_the_backlog() {
+        let mut cx = Context::for_test(3);
+        cx.env.config.tuning.commit_bytes_max = 1;
+        write(0, &mut cx);
+        let (id, task) = cx.store.next_task().unwrap();
+        cx.store.open(&id, task, &mut cx.env);
+        assert!(cx.store.is_backlogged(&cx.env));
+        cx.store.take_waiting(&id).unwrap();
+        assert!(!cx.store.is_backlogged(&cx.env));
+    }
+
+    #[test]
     fn a_write_that_ignores_an_acknowledged_version_is_refused() {
         let mut cx = Context::for_test(3);
         write(1, &mut cx);

@@ -145,7 +145,7 @@ fn keyspace_ids(engine: &Path, caches: &Caches) -> [u64; 3] {
     let mut ids = [1, 2, 3];
     let names = Keyspace::open(engine, 0, caches);
     for (key, name) in names.scan(b"n", false) {
-        let at = KEYSPACES.iter().position(|(known, _)| name == known.as_bytes());
+        let at = KEYSPACES.iter().position(|known| name == known.as_bytes());
         if let (Some(at), Ok(id)) = (at, key[1..].try_into()) {
             ids[at] = u64::from_be_bytes(id);
         }

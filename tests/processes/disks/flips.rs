@@ -18,6 +18,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use crate::cluster::{Cluster, LOOK_EVERY, address, folder, new_place};
 use crate::common::{assert_says, wait_until};
 use crate::process::{copy_folder, coterie, files_of};
+use crate::turn;
 
 /// Values of which some tens make the engine write tables.
 const LARGE: usize = 256 << 10;
@@ -184,7 +185,10 @@ async fn wait_for_note(data: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "soak: restarts a node for each kind of damage to each kind of file"]
 async fn a_damaged_file_of_any_kind_is_refused_or_left_to_the_other_homes_and_loses_nothing() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::plan(Some(turn::shared().await), 3);
+    // With this budget, a memtable holds 16 MiB.
+    cluster.tell_all("[memory]\nbudget = \"232MiB\"\n");
+    let mut cluster = cluster.run().await;
     let client = cluster.client_of(1);
     let mut keys: Vec<String> = (0..LARGE_KEYS).map(|number| format!("large/{number}")).collect();
     keys.extend((0..SMALL_KEYS).map(|number| format!("small/{number}")));

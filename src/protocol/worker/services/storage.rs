@@ -47,6 +47,8 @@ pub struct Storage {
     commits: VecDeque<(CommitId, Commit)>,
     /// Bytes of the records in `commits`.
     commit_bytes: usize,
+    /// Bytes of the peers' writes that wait for a read.
+    waiting_bytes: usize,
     last_commit: CommitId,
     reads: FxHashMap<Token, Reading>,
     last_token: Token,
@@ -106,6 +108,16 @@ impl Commit {
     }
 }
 
+/// Peers do not wait for a slow replica, so their writes would pile up behind its reads.
+fn peer_write_bytes(task: &Task) -> usize {
+    match task {
+        Task::Merge(Incoming { sealed: Some(sealed), .. }, Waiter::Peer(_)) => {
+            sealed.stored().len()
+        }
+        _ => 0,
+    }
+}
+
 // Reads.
 impl Storage {
     pub fn new(env: &Env) -> Self {
@@ -115,6 +127,7 @@ impl Storage {
             tasks: VecDeque::new(),
             commits: VecDeque::new(),
             commit_bytes: 0,
+            waiting_bytes: 0,
             last_commit: CommitId::default(),
             reads: FxHashMap::default(),
             last_token: Token(0),
@@ -230,6 +243,7 @@ impl Storage {
 
     /// Finds the record for a task, and reads it if it is not in memory.
     pub fn open(&mut self, id: &RecordId, task: Task, env: &mut Env) -> Opened {
+        let bytes = peer_write_bytes(&task);
         match self.records.get_mut(id) {
             Some(Entry::Loaded(_)) => return Opened::Ready(task),
             Some(Entry::Reading(waiting)) => waiting.push(task),
@@ -243,6 +257,7 @@ impl Storage {
                 self.read_record(id, Reading::Record(id.clone()), env);
             }
         }
+        self.waiting_bytes += bytes;
         Opened::Queued
     }
 
@@ -250,6 +265,7 @@ impl Storage {
     pub fn take_waiting(&mut self, id: &RecordId) -> Option<Vec<Task>> {
         let Some(Entry::Reading(waiting)) = self.records.get_mut(id) else { return None };
         let waiting = std::mem::take(waiting);
+        self.waiting_bytes -= waiting.iter().map(peer_write_bytes).sum::<usize>();
         self.records.remove(id);
         Some(waiting)
     }
@@ -349,7 +365,7 @@ impl Storage {
 
     /// Whether the disk is so far behind that no more writes may be accepted.
     pub fn is_backlogged(&self, env: &Env) -> bool {
-        self.commit_bytes >= env.config.tuning.commit_bytes_max
+        self.commit_bytes + self.waiting_bytes >= env.config.tuning.commit_bytes_max
     }
 
     /// The key and previous hash of each pending commit of a partition's records, in order.

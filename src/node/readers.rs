@@ -1,0 +1,150 @@
+//! The threads that carry out reads which must wait for the disk.
+//!
+//! At most one thread is being woken at a time, and a thread that takes a job wakes the next one if
+//! more are queued. So slow reads spread over many threads, while a few threads work off quick ones
+//! without a wake-up for each. Threads start on demand.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+
+use crate::sync::lock;
+
+/// Enough for 32,000 reads a second from a disk that takes a millisecond.
+const THREADS_MAX: usize = 32;
+/// Two seconds of work for such a disk. Peers keep sending to a slow node, so there must be a bound.
+const QUEUED_MAX: usize = 65_536;
+
+/// Must not panic.
+type Job = Box<dyn FnOnce() + Send>;
+
+/// A pool of threads that end when it is dropped.
+#[derive(Default)]
+pub(super) struct Readers(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    state: Mutex<State>,
+    work: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    jobs: VecDeque<Job>,
+    /// Jobs that were ever queued.
+    total: u64,
+    threads: usize,
+    idle: usize,
+    /// A thread was woken or started, and has not looked at the queue yet.
+    is_waking: bool,
+    is_closed: bool,
+}
+
+impl Readers {
+    /// Queues a job, which may lie until [`Self::wake`]. Returns false if the queue is full.
+    pub fn queue(&self, job: impl FnOnce() + Send + 'static) -> bool {
+        let mut state = lock(&self.0.state);
+        let has_room = state.jobs.len() < QUEUED_MAX;
+        if has_room {
+            state.total += 1;
+            state.jobs.push_back(Box::new(job));
+        }
+        has_room
+    }
+
+    /// Starts work on the queued jobs.
+    pub fn wake(&self) {
+        self.0.wake(lock(&self.0.state));
+    }
+
+    /// How many jobs were ever queued.
+    pub fn total(&self) -> u64 {
+        lock(&self.0.state).total
+    }
+}
+
+impl Drop for Readers {
+    fn drop(&mut self) {
+        lock(&self.0.state).is_closed = true;
+        self.0.work.notify_all();
+    }
+}
+
+impl Shared {
+    fn wake(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        let is_saturated = state.idle == 0 && state.threads == THREADS_MAX;
+        if state.jobs.is_empty() || state.is_waking || is_saturated {
+            return;
+        }
+        state.is_waking = true;
+        if state.idle > 0 {
+            drop(state);
+            return self.work.notify_one();
+        }
+        state.threads += 1;
+        drop(state);
+        let shared = self.clone();
+        if let Err(error) =
+            std::thread::Builder::new().name("read".into()).spawn(move || shared.run())
+        {
+            // The running threads take the jobs, and the next wake-up tries again.
+            let mut state = lock(&self.state);
+            (state.threads, state.is_waking) = (state.threads - 1, false);
+            if state.threads == 0 {
+                tracing::error!(%error, "cannot start a thread for disk reads");
+            }
+        }
+    }
+
+    fn run(self: Arc<Self>) {
+        let mut state = lock(&self.state);
+        state.is_waking = false;
+        while !state.is_closed {
+            if let Some(job) = state.jobs.pop_front() {
+                self.wake(state);
+                job();
+                state = lock(&self.state);
+            } else {
+                state.idle += 1;
+                state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);
+                state.idle -= 1;
+                state.is_waking = false;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+    use std::sync::mpsc::channel;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn one_wake_up_spreads_waiting_jobs_over_all_threads() {
+        let (readers, all) = (Readers::default(), Arc::new(Barrier::new(THREADS_MAX)));
+        let (done, finished) = channel();
+        // The second round finds the threads idle.
+        for _ in 0..2 {
+            for _ in 0..2 * THREADS_MAX {
+                let (all, done) = (all.clone(), done.clone());
+                assert!(readers.queue(move || {
+                    all.wait();
+                    done.send(()).unwrap();
+                }));
+            }
+            readers.wake();
+            for _ in 0..2 * THREADS_MAX {
+                finished.recv_timeout(Duration::from_secs(30)).unwrap();
+            }
+        }
+        assert_eq!(lock(&readers.0.state).threads, THREADS_MAX);
+    }
+
+    #[test]
+    fn the_queue_is_bounded() {
+        let readers = Readers::default();
+        assert_eq!((0..=QUEUED_MAX).filter(|_| readers.queue(|| ())).count(), QUEUED_MAX);
+    }
+}

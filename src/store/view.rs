@@ -1,0 +1,167 @@
+//! Point reads that take none of the engine's locks.
+//!
+//! Every call into the engine takes the lock on its list of memtables and tables. Flushes and
+//! compactions hold that lock across several fsyncs. Point reads therefore use a *view*: a copy of
+//! that list.
+//!
+//! A view shares the active memtable, so it sees new commits. Flushes and compactions move data
+//! without changing it, and the view keeps the old copies alive. Only a new memtable makes a view
+//! stale, and the engine counts those in an atomic that each read checks.
+//!
+//! Invariant: the contents of a keyspace change only through its active memtable.
+
+use std::io;
+use std::sync::mpsc::{Sender, channel};
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+
+use fjall::Keyspace;
+use lsm_tree::{AbstractTree as _, AnyTree, Memtable, SeqNo, Slice, Table, Tree};
+
+use super::lookup::{Lookup, Reach};
+use super::memtables::Memtables;
+use crate::sync::lock;
+
+/// Drops values on another thread: freeing a memtable is slow, and a table may delete its file.
+type Disposal = Sender<Box<dyn Send>>;
+
+/// The latest view of each keyspace.
+pub(super) struct Views {
+    keyspaces: Vec<(Tree, Mutex<Arc<View>>)>,
+    /// Locked for the whole of a refresh.
+    memtables: Mutex<Memtables>,
+    disposal: Disposal,
+    /// Last, because the thread ends only when the fields above are gone.
+    _disposer: Disposer,
+}
+
+struct View {
+    /// The active memtable, then the sealed ones from newest to oldest.
+    memtables: Vec<Arc<Memtable>>,
+    /// The ID of the next memtable. `None` if a sealed one is missing: the engine does not hand
+    /// those out, so a view has only those that it or its predecessors saw while they were active.
+    valid_until: Option<u64>,
+    /// The ID of the engine's table list.
+    version: u64,
+    /// From newest to oldest.
+    runs: Vec<Vec<Table>>,
+    disposal: Disposal,
+}
+
+/// Waits for the disposal thread, so that no file is deleted after the store is closed.
+struct Disposer(Option<JoinHandle<()>>);
+
+impl Views {
+    /// The disposal thread inherits the priority of the calling thread.
+    pub fn new(keyspaces: &[Keyspace]) -> io::Result<Self> {
+        let (disposal, disposed) = channel::<Box<dyn Send>>();
+        let thread = std::thread::Builder::new().name("disposal".into());
+        let thread = thread.spawn(move || disposed.into_iter().for_each(drop))?;
+        let mut memtables = Memtables::default();
+        let mut first_view = |keyspace: &Keyspace| {
+            let AnyTree::Standard(tree) = &keyspace.tree else {
+                unreachable!("no keyspace separates keys and values");
+            };
+            let view = View::of(tree, &[], &disposal);
+            memtables.hold(&view.memtables[0]);
+            (tree.clone(), Mutex::new(Arc::new(view)))
+        };
+        let keyspaces = keyspaces.iter().map(&mut first_view).collect();
+        let memtables = Mutex::new(memtables);
+        Ok(Self { keyspaces, memtables, disposal, _disposer: Disposer(Some(thread)) })
+    }
+
+    /// The value of a key, or `None` if the keyspace's view is stale.
+    pub fn get(
+        &self,
+        keyspace: usize,
+        key: &[u8],
+        reach: Reach,
+    ) -> Option<lsm_tree::Result<Option<Slice>>> {
+        let (tree, view) = &self.keyspaces[keyspace];
+        let view = lock(view).clone();
+        view.is_valid(tree).then(|| view.get(tree, key, reach))
+    }
+
+    /// The size of all tables at the last refresh.
+    pub fn table_bytes(&self) -> u64 {
+        let views = self.keyspaces.iter().map(|(_, view)| lock(view).clone());
+        let bytes = |view: Arc<View>| -> u64 {
+            view.runs.iter().flatten().map(|table| table.metadata.file_size).sum()
+        };
+        views.map(bytes).sum()
+    }
+
+    /// The size of all memtables that have not been freed.
+    pub fn memtable_bytes(&self) -> u64 {
+        lock(&self.memtables).bytes()
+    }
+
+    /// Catches up with the engine, and frees what is no longer used. May wait for the disk.
+    pub fn refresh(&self) {
+        let mut memtables = lock(&self.memtables);
+        for (tree, latest) in &self.keyspaces {
+            let old = lock(latest).clone();
+            if !old.is_valid(tree) || old.version != tree.current_version().id() {
+                let new = Arc::new(View::of(tree, &old.memtables, &self.disposal));
+                memtables.hold(&new.memtables[0]);
+                *lock(latest) = new;
+            }
+        }
+        let unused = memtables.take_unused();
+        if !unused.is_empty() {
+            let _ = self.disposal.send(Box::new(unused));
+        }
+    }
+}
+
+impl View {
+    fn of(tree: &Tree, known: &[Arc<Memtable>], disposal: &Disposal) -> Self {
+        // In this order, a concurrent flush can only make the tables repeat a memtable. A
+        // concurrent rotation makes the view stale from the start.
+        let active = tree.active_memtable();
+        let sealed = tree.sealed_memtable_count();
+        let version = tree.current_version();
+        // IDs are consecutive, and the oldest memtables are flushed first.
+        let sealed_ids = active.id.saturating_sub(sealed as u64)..active.id;
+        let mut memtables = vec![active];
+        memtables.extend(known.iter().filter(|known| sealed_ids.contains(&known.id)).cloned());
+        let runs = version.iter_levels().flat_map(|level| level.iter());
+        Self {
+            valid_until: (memtables.len() == 1 + sealed).then_some(sealed_ids.end + 1),
+            memtables,
+            version: version.id(),
+            runs: runs.map(|run| run.to_vec()).collect(),
+            disposal: disposal.clone(),
+        }
+    }
+
+    fn is_valid(&self, tree: &Tree) -> bool {
+        self.valid_until == Some(tree.memtable_id_counter.get())
+    }
+
+    fn get(&self, tree: &Tree, key: &[u8], reach: Reach) -> lsm_tree::Result<Option<Slice>> {
+        let mut newest = self.memtables.iter().find_map(|memtable| memtable.get(key, SeqNo::MAX));
+        if newest.is_none() {
+            let lookup = Lookup::new(tree, key, reach);
+            newest = self.runs.iter().find_map(|run| lookup.in_run(run).transpose()).transpose()?;
+        }
+        Ok(newest.filter(|entry| !entry.is_tombstone()).map(|entry| entry.value))
+    }
+}
+
+impl Drop for View {
+    /// A request thread may hold the last reference.
+    fn drop(&mut self) {
+        let contents = (std::mem::take(&mut self.memtables), std::mem::take(&mut self.runs));
+        let _ = self.disposal.send(Box::new(contents));
+    }
+}
+
+impl Drop for Disposer {
+    fn drop(&mut self) {
+        if let Some(thread) = self.0.take() {
+            let _ = thread.join();
+        }
+    }
+}
