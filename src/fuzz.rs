@@ -175,10 +175,15 @@ fn reseal_frames(input: &[u8]) -> Vec<u8> {
 }
 
 fn data_message(bytes: Bytes) -> bool {
-    let Ok(envelope) = Envelope::decode(bytes) else { return false };
-    let mut again = Vec::new();
-    envelope.encode(&mut again);
-    assert_eq!(Envelope::decode(again.into()), Ok(envelope));
+    let mut envelopes = Vec::new();
+    if Envelope::decode_all(bytes, &mut envelopes).is_err() {
+        return false;
+    }
+    for envelope in envelopes {
+        let mut again = Vec::new();
+        envelope.encode(&mut again);
+        assert_eq!(Envelope::decode(again.into()), Ok(envelope));
+    }
     true
 }
 

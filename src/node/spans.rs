@@ -229,7 +229,9 @@ fn about(span: &mut OpenSpan, peer: NodeId, partition: Partition) {
 
 fn part(message: &DataMessage) -> Part {
     match message {
-        DataMessage::Read(request) => Part::Question("peer read", request.call),
+        DataMessage::Read(request) | DataMessage::ReadDigest(request) => {
+            Part::Question("peer read", request.call)
+        }
         DataMessage::Write(request) if request.hint_for.is_some() => {
             Part::Question("peer keep hint", request.call)
         }

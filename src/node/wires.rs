@@ -24,6 +24,7 @@ use super::orders::Orders;
 use crate::gossip::{ControlCore, Mail, Mailbox, Outlet, SystemClock};
 use crate::peers::{Inbox, Peers};
 use crate::protocol::control::{Agreed, ConnId, ControlInput, OrderId, Refusal};
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{Envelope, Message};
 use crate::protocol::placement::View;
 use crate::protocol::step::{Change, CommitId, Conditions, Input, Reach};
@@ -277,6 +278,9 @@ impl<W: DataCore, K: ControlCore> Outlet for Switchboard<W, K> {
 
     fn view(&self, view: Arc<View>) {
         self.collector.note_ring(view.is_changing());
+        if view.feature_level() >= FeatureLevel::LARGE_DATA {
+            self.peers.share_frames();
+        }
         let _ = self.news.send(News::View(view));
     }
 

@@ -14,6 +14,9 @@ use crate::protocol::op::{Action, Op};
 const WINDOW_BYTES: u32 = 8 << 20;
 /// What a write costs besides its key and value, as bytes.
 const OVERHEAD_BYTES: usize = 2 << 10;
+/// What a call costs besides its writes. It keeps single writes to about a thousand: with more, a
+/// node that is short of CPU time may answer so late that its peers store hints for it.
+const CALL_BYTES: usize = 6 << 10;
 /// The most that one request counts, so that large batches still overlap.
 const REQUEST_BYTES_MAX: u32 = WINDOW_BYTES / 4;
 
@@ -36,8 +39,8 @@ impl Default for WriteWindow {
 impl WriteWindow {
     /// Waits for room, for at most half of `timeout`. The other half is left for the writes.
     pub async fn enter(&self, ops: &[Op], timeout: Duration) -> Option<Turn<'_>> {
-        let bytes = u32::try_from(ops.iter().map(cost).sum::<usize>()).unwrap_or(u32::MAX);
-        let bytes = bytes.min(REQUEST_BYTES_MAX);
+        let bytes = CALL_BYTES + ops.iter().map(cost).sum::<usize>();
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(REQUEST_BYTES_MAX);
         if let Ok(share) = self.0.try_acquire_many(bytes) {
             return Some(Turn { _share: share, time_left: timeout });
         }

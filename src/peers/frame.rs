@@ -165,9 +165,21 @@ pub fn encode_message(
     out: &mut BytesMut,
     write: impl FnOnce(&mut BytesMut),
 ) -> Result<(), MessageTooLarge> {
+    let start = begin_message(out);
+    write(out);
+    end_message(out, start)
+}
+
+/// Makes room for the header of a message, and returns where that starts.
+pub(super) fn begin_message(out: &mut BytesMut) -> usize {
     let start = out.len();
     out.put_bytes(0, HEADER);
-    write(out);
+    start
+}
+
+/// Frames all that was appended since [`begin_message`] returned `start`, or removes it if it is
+/// too large.
+pub(super) fn end_message(out: &mut BytesMut, start: usize) -> Result<(), MessageTooLarge> {
     let length = out.len() - start - HEADER;
     if length <= FRAME_BYTES_MAX {
         seal(&mut out[start..], kind::MESSAGE);

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::counters::Counters;
 use super::frame::{self, Decoder, Frame, FrameError};
 use super::inbox::Inbox;
+use super::queue::Queue;
 use crate::metrics::Limit;
 use crate::protocol::control::ConnId;
 use crate::protocol::message::Envelope;
@@ -106,7 +107,7 @@ pub(super) struct Link {
     pub(super) closing: CancellationToken,
     /// `None` if the stream is plaintext.
     pub(super) presented: Option<Presented>,
-    queue: Mutex<BytesMut>,
+    queue: Mutex<Queue>,
     queue_bytes_max: usize,
     ready: Notify,
     born: Instant,
@@ -177,18 +178,18 @@ impl Link {
 
     /// Puts something into the queue in front of all messages: the hello.
     pub(super) fn greet(&self, hello: &[u8]) {
-        frame::encode_hello(&mut lock(&self.queue), hello);
+        frame::encode_hello(lock(&self.queue).frames(), hello);
     }
 
     /// Encodes a message straight into the queue.
-    pub(super) fn send(self: &Arc<Self>, envelope: &Envelope) -> Queued {
+    pub(super) fn send(self: &Arc<Self>, envelope: &Envelope, may_share: bool) -> Queued {
         let mut queue = lock(&self.queue);
-        if queue.len() >= self.queue_bytes_max {
+        if queue.size() >= self.queue_bytes_max {
             Limit::PeerQueue.reached(self.queue_bytes_max);
             return Queued::Dropped;
         }
-        let was_empty = queue.is_empty();
-        match frame::encode_message(&mut queue, |out| envelope.encode(out)) {
+        let was_empty = queue.size() == 0;
+        match queue.push(envelope, may_share) {
             Ok(()) if was_empty => Queued::First(Wake(self.clone())),
             Ok(()) => Queued::Another,
             Err(too_large) => {
@@ -227,7 +228,7 @@ pub(super) async fn write_all(link: Arc<Link>, mut socket: Writer, counters: Arc
         }
         // Read before the queue, so that no message that was queued earlier is left behind.
         let is_draining = link.draining.load(Ordering::Acquire);
-        std::mem::swap(&mut *lock(&link.queue), &mut batch);
+        std::mem::swap(lock(&link.queue).frames(), &mut batch);
         if batch.is_empty() && is_draining {
             let shutdown = tokio::time::timeout(SILENCE_MAX, socket.shutdown());
             link.closing.run_until_cancelled(shutdown).await;
@@ -241,7 +242,7 @@ pub(super) async fn write_all(link: Arc<Link>, mut socket: Writer, counters: Arc
                 _ = tick.tick() => {
                     if !check(&link) { return }
                     if std::mem::replace(&mut quiet, true) {
-                        frame::encode_ping(&mut lock(&link.queue));
+                        frame::encode_ping(lock(&link.queue).frames());
                     }
                 }
             }
@@ -354,10 +355,17 @@ impl ReadHalf {
                 Frame::Reject(reason) => return Err(refused(&reason)),
                 Frame::Hello(_) => return Err(FrameError::OutOfPlace("a second hello").into()),
             };
-            match Envelope::decode(message) {
-                Ok(envelope) if envelope.from == peer => batch.push(envelope),
-                Ok(envelope) => return Err(Ended::Impostor(envelope.from)),
-                Err(error) => counters.unreadable(inbox, peer, &error),
+            let first = batch.len();
+            match Envelope::decode_all(message, batch).map(|()| batch[first].from) {
+                Ok(from) if from == peer => {}
+                Ok(from) => {
+                    batch.truncate(first);
+                    return Err(Ended::Impostor(from));
+                }
+                Err(error) => {
+                    batch.truncate(first);
+                    counters.unreadable(inbox, peer, &error);
+                }
             }
         }
         Ok(())

@@ -37,6 +37,7 @@ pub(crate) mod free_ports;
 mod handshakes;
 mod inbox;
 mod link;
+mod queue;
 pub(crate) mod quiet;
 mod registry;
 mod transport;

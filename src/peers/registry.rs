@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
@@ -110,6 +110,8 @@ struct Inner {
     /// The stream to send on, for each peer that has one.
     routes: RwLock<BTreeMap<NodeId, Arc<Link>>>,
     next_conn: AtomicU64,
+    /// Whether every peer reads several messages from one frame.
+    shares_frames: AtomicBool,
     stop: CancellationToken,
     /// Present on a secured node.
     sessions: Option<Arc<Sessions>>,
@@ -154,6 +156,7 @@ impl Peers {
             streams: Mutex::default(),
             routes: RwLock::default(),
             next_conn: AtomicU64::new(1),
+            shares_frames: AtomicBool::new(false),
             stop: CancellationToken::new(),
             sessions: security.map(|security| Arc::new(Sessions::new(security))),
             recheck: Notify::new(),
@@ -255,11 +258,17 @@ impl Peers {
         }
     }
 
+    /// Lets messages share frames from now on. The cluster must be at feature level 2.
+    pub(crate) fn share_frames(&self) {
+        self.0.shares_frames.store(true, Ordering::Relaxed);
+    }
+
     /// Queues a message for a peer. The writer must be woken if this says so.
     pub fn send(&self, to: NodeId, envelope: &Envelope) -> Option<Wake> {
         let routes = self.0.routes.read().unwrap_or_else(PoisonError::into_inner);
         let counters = &self.0.counters;
-        let count = match routes.get(&to).map(|link| link.send(envelope)) {
+        let may_share = self.0.shares_frames.load(Ordering::Relaxed);
+        let count = match routes.get(&to).map(|link| link.send(envelope, may_share)) {
             Some(Queued::First(wake)) => {
                 counters.sent.fetch_add(1, Ordering::Relaxed);
                 return Some(wake);

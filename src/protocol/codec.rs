@@ -144,6 +144,11 @@ impl Reader {
         }
     }
 
+    /// Whether nothing is left.
+    pub(crate) fn is_at_end(&self) -> bool {
+        self.bytes.is_empty()
+    }
+
     /// Everything that is left.
     #[must_use]
     pub fn rest(self) -> Bytes {

@@ -10,6 +10,7 @@ use super::message::{
 };
 use super::op::{Outcome, Receipt};
 use super::record::Record;
+use super::record::digest::Digest;
 use super::record::tests::histories;
 use crate::types::{CommitNumber, Dot, NodeId, RoundNumber, TraceContext};
 
@@ -38,7 +39,12 @@ fn samples(record: &Record) -> Vec<DataMessage> {
     let crc = record.seal(PARTITION, &key()).crc();
     let partial = PartialRecord::of(record, crc, &dots[dots.len() / 2..]);
     all.push(DataMessage::ReadReply(CallId(5), RoundNumber(300), ReadAnswer::Partial(partial)));
+    let digest = Digest::of(record).seal(PARTITION, &key());
+    all.push(DataMessage::ReadReply(CallId(5), RoundNumber(300), ReadAnswer::Digest(digest)));
     for message in all.clone() {
+        if let DataMessage::Read(read) = &message {
+            all.push(DataMessage::ReadDigest(read.clone()));
+        }
         if let DataMessage::PassReply(call, PassAnswer::Ended(Outcome::Written(receipt))) = message
         {
             let receipt = Receipt { hints: vec![], ..receipt };
@@ -55,6 +61,17 @@ proptest! {
             let sent = envelope(Message::Data(PARTITION, message));
             prop_assert_eq!(Envelope::decode(bytes(&sent)), Ok(sent));
         }
+    }
+
+    #[test]
+    fn messages_that_share_a_header_come_back_in_order(records in histories()) {
+        let messages = samples(&records[0]).into_iter();
+        let sent: Vec<_> = messages.map(|it| envelope(Message::Data(PARTITION, it))).collect();
+        let mut shared = bytes(&sent[0]).to_vec();
+        sent[1..].iter().for_each(|next| next.encode_next(&mut shared));
+        let mut received = vec![];
+        prop_assert_eq!(Envelope::decode_all(shared.into(), &mut received), Ok(()));
+        prop_assert_eq!(received, sent);
     }
 
     #[test]

@@ -14,6 +14,7 @@
 //! The encoding is canonical: equal records have equal bytes, so bytes are what is hashed and
 //! summed. Neither depends on the present time: an expired sibling stays what it was.
 
+pub(crate) mod digest;
 mod history;
 mod sibling;
 mod vector;
@@ -215,7 +216,7 @@ impl Record {
     }
 
     fn lineage(&self) -> Lineage<'_> {
-        Lineage { siblings: &self.siblings, histories: &self.histories }
+        Lineage { siblings: &self.siblings, histories: &self.histories, identify: Fingerprint::of }
     }
 
     /// The same record with only the siblings that `keep` accepts.

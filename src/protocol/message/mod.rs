@@ -92,6 +92,16 @@ pub struct Envelope {
     pub message: Message,
 }
 
+/// All of an envelope but its message. Data messages with equal headers can share a frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Header {
+    from: NodeId,
+    placement: PlacementTag,
+    synced: CommitNumber,
+    confirmed: bool,
+    trace: Option<TraceContext>,
+}
+
 /// What one node says to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
@@ -106,6 +116,9 @@ pub enum Message {
 pub enum DataMessage {
     /// What do you hold of this key?
     Read(ReadRequest),
+    /// The same, for a write that will supersede the record: a digest is enough. Sent from feature
+    /// level 2.
+    ReadDigest(ReadRequest),
     /// The answer, and the round that it was read in.
     ReadReply(CallId, RoundNumber, ReadAnswer),
     /// Merge this record, as yours or as a hint.
@@ -165,6 +178,8 @@ pub enum ReadAnswer {
     Record(Sealed),
     /// This, with the values left out that the asker has.
     Partial(PartialRecord),
+    /// The record with fingerprints in place of its values, for [`DataMessage::ReadDigest`].
+    Digest(Sealed),
     /// No answer: I keep no hint for that home and key. It does not count toward R.
     NoHint,
     /// No answer: I am no home of the key in the placement that I hold.

@@ -6,7 +6,7 @@ use super::fields::{
     decode_key, decode_records, decode_sealed, encode_records, encode_sealed, list, option,
 };
 use super::{
-    CallId, DataMessage, Envelope, FORMAT, Known, Message, OpenSession, PartialRecord,
+    CallId, DataMessage, Envelope, FORMAT, Header, Known, Message, OpenSession, PartialRecord,
     PartialSibling, Pass, PassAnswer, PlacementTag, ReadAnswer, ReadRequest, Refusal, RoundMessage,
     ScanAnswer, ScanRequest, Session, WriteAnswer, WriteRequest, sync,
 };
@@ -40,11 +40,26 @@ impl Envelope {
                 out.put_u8(0);
                 out.put_slice(bytes);
             }
-            Message::Data(partition, message) => {
+            Message::Data(..) => {
                 out.put_u8(1);
-                out.put_u16_le(partition.0);
-                encode_data(message, out);
+                self.encode_next(out);
             }
+        }
+    }
+
+    /// The header, if this is a data message.
+    pub(crate) fn data_header(&self) -> Option<Header> {
+        let &Self { from, placement, synced, confirmed, trace, .. } = self;
+        let is_data = matches!(self.message, Message::Data(..));
+        is_data.then_some(Header { from, placement, synced, confirmed, trace })
+    }
+
+    /// Appends a data message to the encoding of one with the same [header](Self::data_header).
+    /// Only nodes at feature level 2 can read that.
+    pub(crate) fn encode_next(&self, out: &mut impl Write) {
+        if let Message::Data(partition, message) = &self.message {
+            out.put_u16_le(partition.0);
+            encode_data(message, out);
         }
     }
 
@@ -53,6 +68,24 @@ impl Envelope {
     /// # Errors
     /// [`DecodeError`] if it is not one, or is of a newer format.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let (envelope, rest) = Self::decode_first(bytes)?;
+        rest.end().map(|()| envelope)
+    }
+
+    /// Reads an envelope and the messages that share its header, and appends them to `out`. After
+    /// an error, `out` may hold some of them.
+    pub(crate) fn decode_all(bytes: Bytes, out: &mut Vec<Self>) -> Result<(), DecodeError> {
+        let (first, mut rest) = Self::decode_first(bytes)?;
+        let Self { from, placement, synced, confirmed, trace, .. } = first;
+        out.push(first);
+        while !rest.is_at_end() {
+            let message = Message::Data(Partition(rest.u16()?), decode_data(&mut rest)?);
+            out.push(Self { from, placement, synced, confirmed, trace, message });
+        }
+        Ok(())
+    }
+
+    fn decode_first(bytes: Bytes) -> Result<(Self, Reader), DecodeError> {
         let mut r = Reader::new(bytes);
         match r.u8()? {
             FORMAT => {}
@@ -65,17 +98,12 @@ impl Envelope {
         let trace = option(&mut r, |r| {
             Ok(TraceContext { trace: r.u128()?, span: r.u64()?, flags: r.u8()? })
         })?;
-        let message = match r.u8()? {
-            0 => Message::Control(r.rest()),
-            1 => {
-                let partition = Partition(r.u16()?);
-                let message = decode_data(&mut r)?;
-                r.end()?;
-                Message::Data(partition, message)
-            }
+        let (message, rest) = match r.u8()? {
+            0 => (Message::Control(r.rest()), Reader::new(Bytes::new())),
+            1 => (Message::Data(Partition(r.u16()?), decode_data(&mut r)?), r),
             _ => return Err(DecodeError::Malformed("message")),
         };
-        Ok(Self { from, placement, synced, confirmed, trace, message })
+        Ok((Self { from, placement, synced, confirmed, trace, message }, rest))
     }
 }
 
@@ -83,6 +111,10 @@ fn encode_data(message: &DataMessage, out: &mut impl Write) {
     match message {
         DataMessage::Read(read) => {
             out.put_u8(1);
+            encode_read(read, out);
+        }
+        DataMessage::ReadDigest(read) => {
+            out.put_u8(32);
             encode_read(read, out);
         }
         DataMessage::ReadReply(call, round, answer) => {
@@ -155,6 +187,7 @@ fn encode_data(message: &DataMessage, out: &mut impl Write) {
 fn decode_data(r: &mut Reader) -> Result<DataMessage, DecodeError> {
     Ok(match r.u8()? {
         1 => DataMessage::Read(decode_read(r)?),
+        32 => DataMessage::ReadDigest(decode_read(r)?),
         2 => DataMessage::ReadReply(
             CallId(r.u64()?),
             RoundNumber(r.varint()?),
@@ -299,6 +332,10 @@ fn encode_read_answer(answer: &ReadAnswer, out: &mut impl Write) {
             out.put_u8(5);
             encode_sealed(record, out);
         }
+        ReadAnswer::Digest(digest) => {
+            out.put_u8(7);
+            encode_sealed(digest, out);
+        }
         ReadAnswer::Partial(partial) => {
             out.put_u8(6);
             out.put_u32_le(partial.crc);
@@ -337,6 +374,7 @@ fn decode_read_answer(r: &mut Reader) -> Result<ReadAnswer, DecodeError> {
                 _ => Err(DecodeError::Malformed("sibling")),
             })?,
         }),
+        7 => ReadAnswer::Digest(decode_sealed(r)?),
         _ => return Err(DecodeError::Malformed("answer to a read")),
     })
 }

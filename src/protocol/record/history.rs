@@ -26,7 +26,7 @@ const BASIS_BITS: u8 = 0xc0;
 
 /// Identifies a request by its id and its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Fingerprint(u64);
+pub(crate) struct Fingerprint(pub(super) u64);
 
 /// How a sibling was written. The default describes a sibling of record format 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -56,6 +56,8 @@ enum Basis {
 pub(super) struct Lineage<'a> {
     pub(super) siblings: &'a [Sibling],
     pub(super) histories: &'a [(Dot, History)],
+    /// The fingerprint of a sibling that has a request ID.
+    pub(super) identify: fn(&Sibling) -> Option<Fingerprint>,
 }
 
 impl Fingerprint {
@@ -65,7 +67,7 @@ impl Fingerprint {
         Self(value.map_or(id, |value| xxh3_64_with_seed(value, id)))
     }
 
-    fn of(sibling: &Sibling) -> Option<Self> {
+    pub(super) fn of(sibling: &Sibling) -> Option<Self> {
         Some(Self::new(sibling.request?, sibling.value().map(AsRef::as_ref)))
     }
 }
@@ -132,7 +134,7 @@ impl<'a> Lineage<'a> {
         let mut informed = self.siblings.iter().filter(|it| !is_doubtful(it)).peekable();
         if is_doubtful(sibling)
             && informed.peek().is_some()
-            && let Some(request) = Fingerprint::of(sibling)
+            && let Some(request) = (self.identify)(sibling)
             && informed.any(|it| {
                 it.request == sibling.request || self.history(it.dot).replaces.contains(&request)
             })
@@ -152,7 +154,7 @@ impl<'a> Lineage<'a> {
                     all.iter().flat_map(|it| self.list_of(it)).collect();
                 let is_listed = |sibling: &Sibling| {
                     !listed.is_empty()
-                        && Fingerprint::of(sibling).is_some_and(|it| listed.contains(&&it))
+                        && (self.identify)(sibling).is_some_and(|it| listed.contains(&&it))
                 };
                 let left: Vec<&Sibling> = all.iter().filter(|it| !is_listed(it)).collect();
                 if left.is_empty() { all.iter().collect() } else { left }
@@ -196,7 +198,7 @@ impl<'a> Lineage<'a> {
         let lists: Vec<_> = newest_first().map(|it| self.list_of(it)).collect();
         let inherited = merge_lists(&lists);
         let mut replaces = Vec::new();
-        for request in newest_first().filter_map(|it| Fingerprint::of(it)).chain(inherited) {
+        for request in newest_first().filter_map(|it| (self.identify)(it)).chain(inherited) {
             if replaces.len() < REPLACES_MAX && !replaces.contains(&request) {
                 replaces.push(request);
             }

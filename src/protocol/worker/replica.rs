@@ -15,6 +15,7 @@ use crate::protocol::message::{
     DataMessage, Known, PartialRecord, PlacementTag, ReadAnswer, ReadRequest, Refusal, ScanAnswer,
     ScanRequest, WriteAnswer, WriteRequest,
 };
+use crate::protocol::record::digest::Digest;
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::step::{Event, Page, ReadFailed};
 use crate::types::{NodeId, NodeName, Partition};
@@ -30,8 +31,15 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Serves a read from the record cache, or starts reading the store.
-    pub fn on_read(sender: Sender, partition: Partition, read: ReadRequest, cx: &mut Context) {
+    /// Serves a read from the record cache, or starts reading the store. A write follows a read
+    /// `as_digest`.
+    pub fn on_read(
+        sender: Sender,
+        partition: Partition,
+        read: ReadRequest,
+        as_digest: bool,
+        cx: &mut Context,
+    ) {
         let ReadRequest { call, key, hint_for, known } = read;
         let is_hint = hint_for.is_some();
         let refusal = if is_retired(sender.placement, &cx.env)
@@ -49,11 +57,11 @@ impl Replica {
         let version = cx.store.cache.version();
         let cached = if is_hint { None } else { cx.store.cache.get(&key) };
         let id = RecordId { hint_for, partition, key };
-        let read = ReplicaRead { sender, call, id, known, version, round };
+        let read = ReplicaRead { sender, call, id, known, as_digest, version, round };
         if cached.is_some() {
             return answer_read(read, Ok(cached), cx);
         }
-        cx.store.read(read.id.space(), read.id.store_key(), Reading::Replica(read), &mut cx.env);
+        cx.store.read_for_request(Reading::Replica(read), as_digest, &mut cx.env);
     }
 
     /// Answers a read for which the store has returned.
@@ -206,31 +214,37 @@ fn reply(sender: Sender, partition: Partition, message: DataMessage, cx: &mut Co
 }
 
 fn answer_read(read: ReplicaRead, result: Result<Option<Bytes>, ReadFailed>, cx: &mut Context) {
-    let ReplicaRead { sender, call, id, known, round, .. } = read;
+    let ReplicaRead { sender, call, id, known, as_digest, round, .. } = read;
     let round = round.min(cx.gc.read_round(id.partition, id.hint_for.is_some()));
     let answer = match result {
         Err(ReadFailed) => ReadAnswer::Rebuilding,
         Ok(None) if id.hint_for.is_some() => ReadAnswer::NoHint,
         Ok(None) => ReadAnswer::Absent,
-        Ok(Some(stored)) => conditional_answer(&id, stored, known, &cx.env).unwrap_or_else(|| {
-            cx.record_lost(&id);
-            ReadAnswer::Rebuilding
-        }),
+        Ok(Some(stored)) => conditional_answer(&id, stored, known, as_digest, &cx.env)
+            .unwrap_or_else(|| {
+                cx.record_lost(&id);
+                ReadAnswer::Rebuilding
+            }),
     };
     reply(sender, id.partition, DataMessage::ReadReply(call, round, answer), cx);
 }
 
-/// `Equal`, or every sibling without the values that the peer has. `None` if the record is corrupt.
+/// `Equal`, a digest, or every sibling without the values that the peer has. `None` if the record
+/// is corrupt.
 fn conditional_answer(
     id: &RecordId,
     stored: Bytes,
     known: Option<Known>,
+    as_digest: bool,
     env: &Env,
 ) -> Option<ReadAnswer> {
     let sealed = Sealed::from_stored(stored).ok()?;
+    if known.as_ref().is_some_and(|known| known.hash == sealed.hash()) {
+        return sealed.verify(id.partition, &id.key).is_ok().then_some(ReadAnswer::Equal);
+    }
     let record = sealed.open(id.partition, &id.key).ok()?;
     Some(match known {
-        Some(known) if known.hash == sealed.hash() => ReadAnswer::Equal,
+        _ if as_digest => ReadAnswer::Digest(Digest::of(&record).seal(id.partition, &id.key)),
         Some(known) if env.has(Defect::AnswerOnlyMissing) => {
             ReadAnswer::Partial(only_missing(id, &record, &known))
         }

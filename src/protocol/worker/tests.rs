@@ -1,6 +1,7 @@
 //! Workers of a few nodes on a perfect network: what each rule looks like from outside. Faults
 //! of every kind are the simulator's part.
 
+mod cost;
 mod formats;
 mod gc;
 mod hints;
@@ -59,6 +60,8 @@ struct Node {
     late_scans: Option<Vec<Input>>,
     /// Reads, while their answers are late.
     late_reads: Option<Vec<(Token, Space, Bytes)>>,
+    /// How many point reads of records it has served.
+    reads: usize,
     /// A partition in which a block of the disk cannot be read.
     unreadable: Option<Partition>,
     refuses: bool,
@@ -219,6 +222,7 @@ impl Cluster {
     fn carry_out(&mut self, node: usize, effect: Effect) -> Vec<Input> {
         match effect {
             Effect::Read { token, space, key } => {
+                self.nodes[node].reads += usize::from(space == Space::Records);
                 if let Some(late) = &mut self.nodes[node].late_reads {
                     late.push((token, space, key));
                     return vec![];

@@ -126,12 +126,17 @@ fn data_message(partition: Partition, message: &DataMessage) -> String {
             let known = if read.known.is_some() { ", unless equal" } else { "" };
             format!("Read {name}{hint}{known}, call {}", read.call.0)
         }
+        DataMessage::ReadDigest(read) => {
+            let (name, hint) = (key(&read.key), hint_for(read.hint_for.as_ref()));
+            format!("ReadDigest {name}{hint}, call {}", read.call.0)
+        }
         DataMessage::ReadReply(call, round, answer) => {
             let said = match answer {
                 ReadAnswer::Record(sealed) => {
                     format!("a record of {} bytes", sealed_len(sealed))
                 }
                 ReadAnswer::Partial(partial) => format!("partly, seen ({})", seen(&partial.seen)),
+                ReadAnswer::Digest(_) => "a digest".into(),
                 ReadAnswer::Equal
                 | ReadAnswer::Absent
                 | ReadAnswer::NoHint

@@ -53,7 +53,7 @@ const REST_MAX: Time = 30 * SECOND;
 /// Ops that a worker takes on at a time where requests come in floods.
 const IN_FLIGHT_FEW: usize = 8;
 /// Bytes that a worker has on their way to the disk there: a dozen records.
-const COMMIT_BYTES_FEW: usize = 1 << 10;
+const COMMIT_BYTES_FEW: usize = 10 << 10;
 /// Bytes of hints that a worker keeps there: as many.
 const HINT_BYTES_FEW: u64 = 1 << 10;
 /// A run has at most so many events: a core that never rests is a finding, not a hang.

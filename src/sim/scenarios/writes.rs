@@ -95,7 +95,10 @@ fn the_check_waits_for_a_link_that_is_slower_than_the_hedge_time() {
 fn a_check_that_runs_out_is_reported_also_through_a_forwarding_node() {
     for via in [0, 3] {
         let (mut s, key) = cluster_with_key(4);
-        s.tap(|_, _, it| if matches!(it, DataMessage::Read(_)) { Tap::Drop } else { Tap::Pass });
+        s.tap(|_, _, message| match message {
+            DataMessage::Read(_) | DataMessage::ReadDigest(_) => Tap::Drop,
+            _ => Tap::Pass,
+        });
         let receipt = written(&mut s, via, request(&key, 1, Some("v"), None));
         assert!(receipt.homes.len() >= 2 && s.was_unchecked(), "{receipt:?}");
     }
@@ -247,6 +250,7 @@ fn a_half_collected_tombstone_does_not_hide_a_set_whose_clock_was_set_back() {
     s.tap(|_, to, message| match message {
         DataMessage::Round(RoundMessage::Close(..) | RoundMessage::Behind(..))
         | DataMessage::Read(_)
+        | DataMessage::ReadDigest(_)
             if to == 2 =>
         {
             Tap::Drop

@@ -26,6 +26,8 @@ use crate::types::{Key, NodeId, NodeName, Partition, RecordHash, RoundNumber, Tr
 pub enum Timer {
     Request(OpId),
     Forward(OpId),
+    /// Look again for a node that can take a write.
+    Backlog(OpId),
     Call(CallId),
     Replay(NodeName),
     Probe(NodeId),

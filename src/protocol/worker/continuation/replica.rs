@@ -12,6 +12,8 @@ pub struct ReplicaRead {
     pub id: RecordId,
     /// The version of the record that the peer already has.
     pub known: Option<Known>,
+    /// Whether the peer asked for a digest.
+    pub as_digest: bool,
     pub version: CacheVersion,
     /// The GC round when the request arrived. The store may be read at any time after that.
     pub round: RoundNumber,

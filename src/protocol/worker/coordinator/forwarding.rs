@@ -1,6 +1,7 @@
 //! Admitting client requests, and forwarding writes to a better coordinator (Dynamo, section 4.5).
 //!
-//! Any node coordinates a read. A write goes to a replica that is in sync, if one is reachable.
+//! Any node coordinates a read. A write goes to a replica that is in sync, if one is reachable. If
+//! this node is backlogged and no other takes the write, it waits for up to half of its time.
 //!
 //! A write is forwarded a second time only on proof that the first receiver did not start it, or if
 //! that receiver is gone and the write has a request ID: the client would retry in the same way. The
@@ -35,7 +36,7 @@ pub struct Forwarder {
     outbound: OutboundSessions,
 }
 
-/// A write that was or will be forwarded.
+/// A write that was or will be forwarded, or that waits for a backlog to clear.
 #[derive(Debug)]
 struct ForwardedWrite {
     origin: Origin,
@@ -47,6 +48,8 @@ struct ForwardedWrite {
     sent: Option<(NodeId, CallId)>,
     /// Nodes that were sent the write and never answered. They may have started it.
     silent: Vec<NodeId>,
+    /// Until when it may wait for a backlog to clear.
+    waits_until: Mono,
     timer: TimerKey,
 }
 
@@ -77,17 +80,25 @@ impl Forwarder {
             return coordinator.get(origin, request, deadline, trace, cx);
         };
         let write = ClientWrite { key, put, consistency, strict, again: false, deadline, trace };
-        let candidates = better_coordinators(partition, &write.key, cx);
-        if candidates.is_empty() {
+        let candidates = better_coordinators(partition, &write.key, coordinator, cx);
+        if candidates.is_empty() && !coordinator.is_backlogged(cx) {
             return coordinator.put(origin, write, cx);
         }
-        cx.env.stats.passed += 1;
+        cx.env.stats.passed += u64::from(!candidates.is_empty());
         self.last_op += 1;
         let op = OpId(self.last_op);
         let timer = cx.env.timers.set(deadline, Timer::Forward(op));
-        let (sent, silent) = (None, vec![]);
-        let forwarded =
-            ForwardedWrite { origin, write, partition, candidates, sent, silent, timer };
+        let now = cx.env.now.mono;
+        let forwarded = ForwardedWrite {
+            origin,
+            write,
+            partition,
+            candidates,
+            sent: None,
+            silent: vec![],
+            waits_until: now.after_micros(deadline.micros_since(now) / 2),
+            timer,
+        };
         self.writes.insert(op, forwarded);
         self.forward(op, coordinator, cx);
     }
@@ -123,7 +134,7 @@ impl Forwarder {
             Delivery::Duplicate if !cx.env.has(Defect::RunPassedTwice) => return,
             Delivery::First | Delivery::Duplicate => {
                 let is_admitted = self.refusal(strict, coordinator, &cx.env).is_none();
-                if is_admitted && can_coordinate(partition, &write, cx) {
+                if is_admitted && can_coordinate(partition, &write, coordinator, cx) {
                     return coordinator.put(Origin::Peer { from, call, partition }, write, cx);
                 }
                 PassAnswer::NotBegun
@@ -258,22 +269,25 @@ impl Forwarder {
         }
     }
 
+    /// A write that waits for a backlog tries all coordinators again.
+    pub fn on_backlog_timer(&mut self, op: OpId, coordinator: &mut Coordinator, cx: &mut Context) {
+        let Some(waiting) = self.writes.get_mut(&op) else { return };
+        waiting.candidates =
+            better_coordinators(waiting.partition, &waiting.write.key, coordinator, cx);
+        self.forward(op, coordinator, cx);
+    }
+
     /// Why a get or put is not admitted now, if so.
     fn refusal(&self, strict: bool, coordinator: &Coordinator, env: &Env) -> Option<Reason> {
         let refusal = coordinator.refusal(self.in_flight(), env);
         refusal.or_else(|| if strict { strict_refusal(env) } else { None })
     }
 
-    /// Forwards to the first reachable candidate. If none is left, and none may have started the
-    /// write, this node coordinates it.
+    /// Forwards to the first reachable candidate.
     fn forward(&mut self, op: OpId, coordinator: &mut Coordinator, cx: &mut Context) {
         let Some(forwarded) = self.writes.get_mut(&op) else { return };
         let Some(to) = forwarded.next_candidate(cx) else {
-            return match self.remove(op, &mut cx.env) {
-                Some(it) if it.silent.is_empty() => coordinator.put(it.origin, it.write, cx),
-                Some(it) => it.fail(&mut cx.env),
-                None => {}
-            };
+            return self.coordinate_here(op, coordinator, cx);
         };
         let (partition, now) = (forwarded.partition, cx.env.now.mono);
         match self.outbound.acquire((to, partition.lane()), op, forwarded.write.deadline, now) {
@@ -306,6 +320,28 @@ impl Forwarder {
                 let due = now.after_micros(cx.env.config.tuning.replica_timeout);
                 cx.env.arm(due, Timer::ForwardSession(to, partition.lane()));
             }
+        }
+    }
+
+    /// No candidate is left. Unless one may have started the write, this node coordinates it as soon
+    /// as it is not backlogged.
+    fn coordinate_here(&mut self, op: OpId, coordinator: &mut Coordinator, cx: &mut Context) {
+        let Some(it) = self.writes.get(&op) else { return };
+        let (now, is_backlogged) = (cx.env.now.mono, coordinator.is_backlogged(cx));
+        if is_backlogged && it.silent.is_empty() && now < it.waits_until {
+            // Each attempt may send the value to every replica, so attempts must not be frequent.
+            let due = now.after_micros(cx.env.config.tuning.replica_timeout / 2);
+            return cx.env.arm(due.min(it.waits_until), Timer::Backlog(op));
+        }
+        let Some(it) = self.remove(op, &mut cx.env) else { return };
+        if !it.silent.is_empty() {
+            it.fail(&mut cx.env);
+        } else if is_backlogged {
+            it.origin.reject(Reason::Overloaded, &mut cx.env);
+        } else if let Some(reason) = strict_refusal(&cx.env).filter(|_| it.write.strict) {
+            it.origin.reject(reason, &mut cx.env);
+        } else {
+            coordinator.put(it.origin, it.write, cx);
         }
     }
 
@@ -371,13 +407,18 @@ impl ForwardedWrite {
 }
 
 /// The nodes that should coordinate a write instead of this one, best first.
-fn better_coordinators(partition: Partition, key: &Key, cx: &mut Context) -> Vec<NodeId> {
+fn better_coordinators(
+    partition: Partition,
+    key: &Key,
+    coordinator: &Coordinator,
+    cx: &mut Context,
+) -> Vec<NodeId> {
     let Some(route) = cx.env.route(partition) else { return vec![] };
     let (me, env, peers) = (route.view.me, &cx.env, &cx.rpc.peers);
     let in_sync =
         route.own.is_some() && !cx.is_rebuilding(partition, key) && !cx.lacks_gc_state(partition);
     let is_clock_off = env.conditions.clock_suspect || env.expiry_clock().has_stepped(env.now);
-    if in_sync && !is_clock_off && !cx.store.is_backlogged(env) {
+    if in_sync && !is_clock_off && !coordinator.is_backlogged(cx) {
         return vec![];
     }
     let replicas = route.slots.iter().filter_map(|slot| slot.1).filter(|&node| node != me);
@@ -391,14 +432,19 @@ fn better_coordinators(partition: Partition, key: &Key, cx: &mut Context) -> Vec
 }
 
 /// Whether this node can take a forwarded write. If not, the sender tries another node.
-fn can_coordinate(partition: Partition, write: &ClientWrite, cx: &mut Context) -> bool {
+fn can_coordinate(
+    partition: Partition,
+    write: &ClientWrite,
+    coordinator: &Coordinator,
+    cx: &mut Context,
+) -> bool {
     cx.env.view().is_some()
         && cx.env.key_belongs_to(partition, &write.key)
         && cx.env.now.mono < write.deadline
-        && !cx.store.is_backlogged(&cx.env)
+        && !coordinator.is_backlogged(cx)
         && !cx.lacks_gc_state(partition)
         && (!cx.is_rebuilding(partition, &write.key)
-            || better_coordinators(partition, &write.key, cx).is_empty())
+            || better_coordinators(partition, &write.key, coordinator, cx).is_empty())
 }
 
 /// Why this node cannot coordinate a strict request, if so.

@@ -110,7 +110,7 @@ impl GetRequest {
     /// It is time to hedge, or the deadline has passed.
     pub fn on_timer(&mut self, cx: &mut Context) -> Status {
         match (self.timer.has_expired(&cx.env), self.has_replied()) {
-            (true, true) => return Status::Expired,
+            (true, true) => return Status::Done,
             (true, false) => self.fail(&mut cx.env),
             (false, true) => self.timer.reset(self.timer.deadline(), &mut cx.env),
             (false, false) => {
@@ -138,7 +138,7 @@ impl GetRequest {
             op: self.op,
             route: route.clone(),
             key: key.clone(),
-            record: merged.into(),
+            record: merged,
             round: self.read.round(),
             consistency: Consistency::Quorum,
             strict: true,

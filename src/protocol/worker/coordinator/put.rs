@@ -12,6 +12,8 @@
 //! | is of a key that this node is rebuilding | `Reading` | whatever answers at once |
 //! | is coordinated by a node that is not a replica | `ReadingHints` | as above |
 //! | is any other | `Applying` | a majority, if its context is ahead of the local copy |
+//!
+//! A write without a context reads digests in place of the peers' records.
 
 use std::borrow::Cow;
 use std::mem;
@@ -24,8 +26,10 @@ use super::quorum_read::{QuorumRead, ReadProgress};
 use super::replication::{Replication, ReplicationPlan};
 use super::timing::{RequestTimer, SILENCE_MAX, Status, silence_ends};
 use super::write::{Applied, ClientWrite};
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::op::{Failure, Outcome, Reason, Receipt};
 use crate::protocol::quorum::Consistency;
+use crate::protocol::record::digest::Digest;
 use crate::protocol::record::{Record, VersionVector};
 use crate::protocol::worker::continuation::{Incoming, OpId, RecordId, Task, Waiter};
 use crate::protocol::worker::services::{Context, Env, Route};
@@ -47,6 +51,8 @@ pub struct PutRequest {
     has_read: bool,
     /// What the write is applied to, besides the local copy.
     base: Record,
+    /// What the peers that answered with a digest store.
+    digest: Option<Digest>,
     /// The lowest GC round of anything that the write is applied to.
     round: RoundNumber,
 }
@@ -69,6 +75,8 @@ struct ReadPolicy {
     required: bool,
     /// Until when a majority of the replicas themselves is awaited, if it is.
     majority_due: Option<Mono>,
+    /// Whether peers are asked for digests.
+    as_digest: bool,
 }
 
 /// A write that has been applied.
@@ -91,6 +99,25 @@ impl PutRequest {
         write: ClientWrite,
         cx: &mut Context,
     ) -> (Self, Status) {
+        let as_digest = write.put.context.is_none() && cx.env.has_level(FeatureLevel::LARGE_DATA);
+        Self::begin(op, Some(origin), route, write, as_digest, cx)
+    }
+
+    /// Starts over after [`Status::NeedsValues`]. Under a new `op`, it receives no late answers to
+    /// its first read.
+    pub fn restart(self, op: OpId, cx: &mut Context) -> (Self, Status) {
+        self.timer.cancel(&mut cx.env);
+        Self::begin(op, self.origin, self.route, self.write, false, cx)
+    }
+
+    fn begin(
+        op: OpId,
+        origin: Option<Origin>,
+        route: Arc<Route>,
+        write: ClientWrite,
+        as_digest: bool,
+        cx: &mut Context,
+    ) -> (Self, Status) {
         let is_far = |it: &VersionVector| cx.env.clock.is_far(cx.env.now.wall, it.highest());
         let required =
             write.strict || write.again || write.put.context.as_ref().is_some_and(is_far);
@@ -101,19 +128,19 @@ impl PutRequest {
         };
         let in_sync = route.own.is_some() && !cx.is_rebuilding(route.partition, &write.key);
         let reads_first = required || !in_sync || check != MajorityCheck::NotRequired;
-        let patience = if reads_first { cx.env.config.tuning.hedge_min } else { u64::MAX };
         let mut put = Self {
             op,
-            origin: Some(origin),
-            timer: RequestTimer::start(op, patience, write.deadline, &mut cx.env),
+            origin,
+            timer: RequestTimer::start(op, u64::MAX, write.deadline, &mut cx.env),
             round: cx.gc.own_round(route.partition),
             write,
             route,
             stage: Stage::Applying,
             check,
-            read_policy: ReadPolicy { required, majority_due },
+            read_policy: ReadPolicy { required, majority_due, as_digest },
             has_read: false,
             base: Record::default(),
+            digest: None,
         };
         let status = match put.route.own_target {
             None => put.read_local_hints(cx),
@@ -185,7 +212,8 @@ impl PutRequest {
                 Status::Running
             }
             ReadProgress::Exhausted if self.read_policy.required => {
-                self.reject(Reason::QuorumNotReached, &mut cx.env)
+                let failure = read.failure();
+                self.abort(failure, &mut cx.env)
             }
             ReadProgress::Quorum | ReadProgress::Exhausted => self.start_applying(cx),
         }
@@ -257,7 +285,11 @@ impl PutRequest {
 
     /// Fails a write that has not been applied.
     pub fn reject(&mut self, reason: Reason, env: &mut Env) -> Status {
-        self.fail(Failure::before(reason), env);
+        self.abort(Failure::before(reason), env)
+    }
+
+    fn abort(&mut self, failure: Failure, env: &mut Env) -> Status {
+        self.fail(failure, env);
         self.timer.cancel(env);
         Status::Done
     }
@@ -265,10 +297,7 @@ impl PutRequest {
     fn on_deadline(&mut self, env: &mut Env) -> Status {
         match &self.stage {
             Stage::ReadingHints(_) | Stage::Applying => self.reject(Reason::QuorumNotReached, env),
-            Stage::Reading(read) => {
-                self.fail(read.failure(), env);
-                Status::Done
-            }
+            Stage::Reading(read) => self.abort(read.failure(), env),
             Stage::Replicating(written) => {
                 self.fail(written.replication.failure(), env);
                 self.on_write_progress(env)
@@ -287,7 +316,7 @@ impl PutRequest {
 
     /// Until when reading goes on; none if the write takes whatever answers at once.
     fn reads_until(&self) -> Option<Mono> {
-        let ReadPolicy { required, majority_due } = self.read_policy;
+        let ReadPolicy { required, majority_due, .. } = self.read_policy;
         if required { Some(self.deadline()) } else { majority_due }
     }
 
@@ -297,6 +326,7 @@ impl PutRequest {
         let ClientWrite { ref key, strict, trace, .. } = self.write;
         let route = self.route.clone();
         let mut read = QuorumRead::new(self.op, route, key.clone(), needed, strict, trace, cx);
+        read.precede_write(self.read_policy.as_digest);
         if self.read_policy.majority_due.is_some() {
             read.skip_hints();
         }
@@ -304,10 +334,13 @@ impl PutRequest {
             read.skip_away(cx);
         }
         self.has_read = true;
-        // Reading the local hints may have used up the first timeout.
-        let due = cx.env.now.mono.after_micros(cx.env.config.tuning.hedge_min);
-        self.timer.reset(due, &mut cx.env);
         read.ask_enough(cx);
+        // Under load all peers are slow, and hedging every write would add to that load. The hedge
+        // must still have time to be answered.
+        let now = cx.env.now.mono;
+        let half = self.reads_until().map_or(0, |until| until.micros_since(now) / 2);
+        let delay = read.hedge_delay(cx).min(half).max(cx.env.config.tuning.hedge_min);
+        self.timer.reset(now.after_micros(delay), &mut cx.env);
         self.stage = Stage::Reading(read);
         self.on_read_progress(cx)
     }
@@ -315,9 +348,11 @@ impl PutRequest {
     /// Ends the read, if any. A replica then waits for its local copy; any other node has none.
     fn start_applying(&mut self, cx: &mut Context) -> Status {
         if let Stage::Reading(read) = mem::replace(&mut self.stage, Stage::Applying) {
-            self.base = self.base.merge(&read.merged());
             self.round = self.round.min(read.round());
             self.check = self.check.after_reading(read.has_majority());
+            let (merged, digest) = read.finish();
+            self.base = if self.base.is_empty() { merged } else { self.base.merge(&merged) };
+            self.digest = digest;
         }
         if self.route.own_target.is_none() {
             return self.apply(&Record::default(), cx);
@@ -331,7 +366,7 @@ impl PutRequest {
         if self.timer.has_expired(&cx.env) {
             return self.reject(Reason::QuorumNotReached, &mut cx.env);
         }
-        let base = if self.base.is_empty() {
+        let base = if local.contains(&self.base) {
             Cow::Borrowed(local)
         } else {
             Cow::Owned(local.merge(&self.base))
@@ -342,7 +377,12 @@ impl PutRequest {
             self.read_policy.majority_due = Some(due);
             return self.start_read(cx);
         }
-        match self.write.apply(local, &base, &self.route, &mut self.check, cx) {
+        let digest = self.digest.as_ref().filter(|digest| !digest.is_within(&base));
+        let digest = digest.map(|digest| digest.merge(&Digest::of(&base)));
+        if digest.as_ref().is_some_and(|digest| self.write.is_retry(digest)) {
+            return Status::NeedsValues;
+        }
+        match self.write.apply(local, &base, digest.as_ref(), &self.route, &mut self.check, cx) {
             Ok(applied) => self.replicate(applied, cx),
             Err(reason) => self.reject(reason, &mut cx.env),
         }
@@ -367,7 +407,7 @@ impl PutRequest {
         // A replica that has never opened a GC round takes the lowest round that was merged into it,
         // and that may have dropped since the write began.
         self.round = self.round.min(cx.gc.own_round(self.route.partition));
-        if !self.base.is_empty() {
+        if !self.base.is_empty() || self.digest.is_some() {
             cx.note_merged_round(self.route.partition, self.round);
         }
         let plan = ReplicationPlan {

@@ -4,6 +4,8 @@
 //! first. Each request carries the hash and the dots of the local copy, so a replica with the same
 //! record answers in one word. A fallback that stores a hint answers for an unreachable replica; a
 //! fallback without a hint does not count. The quorum counts distinct nodes in distinct slots.
+//!
+//! A write that supersedes every sibling asks for digests, so that no old value crosses the network.
 
 use std::sync::Arc;
 
@@ -12,7 +14,8 @@ use bytes::Bytes;
 use crate::protocol::message::{DataMessage, Known, ReadAnswer, ReadRequest};
 use crate::protocol::op::{Failure, Reason};
 use crate::protocol::quorum::{Tally, majority};
-use crate::protocol::record::Record;
+use crate::protocol::record::digest::Digest;
+use crate::protocol::record::{Record, Sealed};
 use crate::protocol::step::ReadFailed;
 use crate::protocol::worker::continuation::{OpId, Purpose, Reading, RecordId, Sender};
 use crate::protocol::worker::services::{Context, Route, stored_hash};
@@ -26,6 +29,8 @@ pub struct QuorumRead {
     key: Key,
     needed: usize,
     strict: bool,
+    precedes_write: bool,
+    as_digest: bool,
     trace: Option<TraceContext>,
     /// The lowest GC round of any answer.
     round: RoundNumber,
@@ -33,9 +38,11 @@ pub struct QuorumRead {
     candidates: Vec<Candidate>,
     answers: Vec<Answer>,
     tally: Tally,
-    merged: Option<Record>,
+    merged: Option<Arc<Record>>,
+    /// The merge of the answers that are digests. Elsewhere they count as empty records.
+    digest: Option<Digest>,
     /// This node's durable copy and its hash.
-    local: Option<(Record, RecordHash)>,
+    local: Option<(Arc<Record>, RecordHash)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +67,7 @@ enum Answer {
     /// Timed out, so another node may be asked. The answer still counts if it arrives.
     Late,
     Failed,
-    Received(Record),
+    Received(Arc<Record>),
 }
 
 impl QuorumRead {
@@ -82,12 +89,20 @@ impl QuorumRead {
             key,
             needed,
             strict,
+            precedes_write: false,
+            as_digest: false,
             trace,
             answers: Vec::new(),
             tally: Tally::default(),
             merged: None,
+            digest: None,
             local: None,
         }
+    }
+
+    /// Makes this the read before a write. Call it before anyone is asked.
+    pub fn precede_write(&mut self, as_digest: bool) {
+        (self.precedes_write, self.as_digest) = (true, as_digest);
     }
 
     /// Leaves out the peers that are away. Call it before anyone is asked.
@@ -122,8 +137,15 @@ impl QuorumRead {
     }
 
     /// The merge of all answers so far.
-    pub fn merged(&self) -> Record {
+    pub fn merged(&self) -> Arc<Record> {
         self.merged.clone().unwrap_or_default()
+    }
+
+    /// Ends the read. Returns the merge of the records that it received, and that of the digests.
+    pub fn finish(self) -> (Record, Option<Digest>) {
+        // They may share the merged record, which would then be copied.
+        drop((self.answers, self.local));
+        (self.merged.map(Arc::unwrap_or_clone).unwrap_or_default(), self.digest)
     }
 
     pub fn progress(&self) -> ReadProgress {
@@ -156,7 +178,7 @@ impl QuorumRead {
     pub fn compare(&self, record: &Record) -> (Vec<usize>, bool) {
         let (mut equal, mut divergent) = (vec![], false);
         for (who, answered) in self.received().filter(|(who, _)| !who.hint) {
-            if answered == record {
+            if **answered == *record {
                 equal.push(who.slot);
             } else {
                 divergent = true;
@@ -184,7 +206,10 @@ impl QuorumRead {
         if self.answers.len() >= self.candidates.len() || self.progress() != ReadProgress::Waiting {
             return u64::MAX;
         }
-        let slowest = self.outstanding().map(|node| cx.rpc.peers.patience(node)).max();
+        // While the local copy is being read, the peers that complete the quorum are yet to be asked.
+        let next = self.candidates.iter().take(self.needed).skip(self.answers.len());
+        let awaited = self.outstanding().chain(next.map(|who| who.node));
+        let slowest = awaited.map(|node| cx.rpc.peers.patience(node)).max();
         let tuning = &cx.env.config.tuning;
         slowest.unwrap_or(0).clamp(tuning.hedge_min, tuning.replica_timeout)
     }
@@ -215,11 +240,12 @@ impl QuorumRead {
             self.read_local(ask, RecordId { hint_for, partition, key }, cx);
             return true;
         }
-        let known = self.local.as_ref().map(|(local, hash)| Known {
-            hash: *hash,
-            dots: local.siblings().iter().map(|sibling| sibling.dot).collect(),
+        let known = self.local.as_ref().map(|(local, hash)| {
+            let reusable = if self.as_digest { &[] } else { local.siblings() };
+            Known { hash: *hash, dots: reusable.iter().map(|sibling| sibling.dot).collect() }
         });
-        let message = |call| DataMessage::Read(ReadRequest { call, key, hint_for, known });
+        let kind = if self.as_digest { DataMessage::ReadDigest } else { DataMessage::Read };
+        let message = |call| kind(ReadRequest { call, key, hint_for, known });
         let purpose = Purpose::Read { op, ask };
         cx.rpc.call(who.node, purpose, partition, self.trace, message, &mut cx.env);
         true
@@ -253,17 +279,18 @@ impl QuorumRead {
         if self.strict && !sender.confirmed {
             return self.on_failed(ask);
         }
-        let adds_data = matches!(answer, ReadAnswer::Record(_) | ReadAnswer::Partial(_));
+        let adds_data = !matches!(answer, ReadAnswer::Equal | ReadAnswer::Absent);
         let (partition, key) = (self.route.partition, &self.key);
         let local = || self.local.as_ref().map(|(record, _)| record.clone());
         let record = match answer {
             // This answer is invalid if the request carried no hash.
             ReadAnswer::Equal => local(),
-            ReadAnswer::Absent => Some(Record::default()),
-            ReadAnswer::Record(sealed) => sealed.open(partition, key).ok(),
+            ReadAnswer::Absent => Some(Arc::default()),
+            ReadAnswer::Record(sealed) => sealed.open(partition, key).ok().map(Arc::new),
             ReadAnswer::Partial(partial) => {
-                partial.fill(partition, key, &local().unwrap_or_default()).ok()
+                partial.fill(partition, key, &local().unwrap_or_default()).ok().map(Arc::new)
             }
+            ReadAnswer::Digest(sealed) => self.merge_digest(&sealed).then(Arc::default),
             ReadAnswer::NoHint | ReadAnswer::NotMine | ReadAnswer::Rebuilding => {
                 return self.on_failed(ask);
             }
@@ -313,7 +340,7 @@ impl QuorumRead {
         waiting.map(|(who, _)| who.node)
     }
 
-    fn received(&self) -> impl Iterator<Item = (&Candidate, &Record)> {
+    fn received(&self) -> impl Iterator<Item = (&Candidate, &Arc<Record>)> {
         self.asked().filter_map(|(who, answer)| match answer {
             Answer::Received(record) => Some((who, record)),
             Answer::Outstanding | Answer::Late | Answer::Failed => None,
@@ -327,9 +354,9 @@ impl QuorumRead {
         {
             return self.accept_local(ask, &id, Ok(Some(stored)), cx);
         }
-        let (space, key, version) = (id.space(), id.store_key(), cx.store.cache.version());
+        let version = cx.store.cache.version();
         let reading = Reading::QuorumRead { op: self.op, ask, id, version };
-        cx.store.read(space, key, reading, &mut cx.env);
+        cx.store.read_for_request(reading, self.precedes_write, &mut cx.env);
     }
 
     fn accept_local(
@@ -343,11 +370,11 @@ impl QuorumRead {
         let stored = match result {
             Ok(Some(stored)) => stored,
             // A replica without the key is an answer; a missing hint is not.
-            Ok(None) if is_replica => return self.accept(ask, Record::default()),
+            Ok(None) if is_replica => return self.accept(ask, Arc::default()),
             Ok(None) | Err(ReadFailed) => return self.on_failed(ask),
         };
         let hash = stored_hash(&stored);
-        let Ok(record) = id.open(stored) else {
+        let Ok(record) = id.open(stored).map(Arc::new) else {
             cx.record_lost(id);
             return self.on_failed(ask);
         };
@@ -357,13 +384,24 @@ impl QuorumRead {
         self.accept(ask, record);
     }
 
-    fn accept(&mut self, ask: usize, record: Record) {
+    /// Returns false if the digest is damaged or was not requested.
+    fn merge_digest(&mut self, sealed: &Sealed) -> bool {
+        let opened = Digest::open(sealed, self.route.partition, &self.key).ok();
+        let Some(new) = opened.filter(|_| self.as_digest) else { return false };
+        self.digest = Some(match &self.digest {
+            Some(merged) => merged.merge(&new),
+            None => new,
+        });
+        true
+    }
+
+    fn accept(&mut self, ask: usize, record: Arc<Record>) {
         let who = self.candidates[ask];
         self.tally.ack(who.slot, who.node);
         self.merged = Some(match self.merged.take() {
             None => record.clone(),
             Some(merged) if merged == record => merged,
-            Some(merged) => merged.merge(&record),
+            Some(merged) => Arc::new(merged.merge(&record)),
         });
         self.answers[ask] = Answer::Received(record);
     }

@@ -20,6 +20,9 @@ pub struct ReadRepair {
 impl ReadRepair {
     /// If any replica diverged, repairs all that are not known to store the merged record.
     pub fn repair(&mut self, read: &QuorumRead, cx: &mut Context) {
+        if read.is_unanimous() {
+            return;
+        }
         let merged = read.merged();
         let (equal, divergent) = read.compare(&merged);
         // A node that was not a member when the read began took no part in tombstone GC, so what it
@@ -37,7 +40,7 @@ impl ReadRepair {
             let Some(node) = target.node.filter(|node| !equal.contains(node)) else { continue };
             if node == route.view.me {
                 cx.env.stats.repairs_sent += 1;
-                let incoming = Incoming { round, ..merged.clone().into() };
+                let incoming = Incoming { record: merged.clone(), sealed: None, round };
                 cx.store.submit(RecordId::own(partition, key), Task::Merge(incoming, Waiter::None));
             } else if cx.rpc.peers.is_reachable(node) && self.begin(node, key) {
                 cx.env.stats.repairs_sent += 1;

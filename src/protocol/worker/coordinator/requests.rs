@@ -31,6 +31,8 @@ pub struct Coordinator {
     /// The number of puts in progress for each key. Read repair skips these keys, because their
     /// records are already on the way to the replicas.
     putting: HashMap<Key, u32, Seeded>,
+    /// The number of puts in progress, including those that have replied and still replicate.
+    puts: usize,
     read_repair: ReadRepair,
 }
 
@@ -48,6 +50,7 @@ impl Coordinator {
             requests: FxHashMap::default(),
             last_op: 0,
             putting: HashMap::with_hasher(env.hasher()),
+            puts: 0,
             read_repair: ReadRepair::default(),
         }
     }
@@ -59,6 +62,13 @@ impl Coordinator {
         }
         let is_full = self.in_flight() + forwarded >= env.config.tuning.in_flight_max;
         is_full.then_some(Reason::Overloaded)
+    }
+
+    /// Whether no more puts may start now. A put lives until its slowest replica answers, so puts
+    /// may take only half of the in-flight limit: one stalled disk must not get requests refused.
+    pub(super) fn is_backlogged(&self, cx: &Context) -> bool {
+        cx.store.is_backlogged(&cx.env)
+            || self.puts >= cx.env.config.tuning.in_flight_max.div_ceil(2)
     }
 
     pub(super) fn get(
@@ -83,15 +93,13 @@ impl Coordinator {
         let Some(route) = cx.env.route(partition) else {
             return origin.reject(Reason::NotFounded, &mut cx.env);
         };
-        if cx.store.is_backlogged(&cx.env) {
-            return origin.reject(Reason::Overloaded, &mut cx.env);
-        }
         if cx.lacks_gc_state(partition) {
             cx.ask_members_for_gc_state(partition);
             return origin.reject(Reason::RoundsUnknown, &mut cx.env);
         }
         let op = self.next_op();
         *self.putting.entry(write.key.clone()).or_default() += 1;
+        self.puts += 1;
         let (put, status) = PutRequest::start(op, origin, route, write, cx);
         self.insert(op, Request::Put(Box::new(put)), status, cx);
     }
@@ -461,16 +469,21 @@ impl Coordinator {
         }
         match self.requests.remove(&op) {
             Some(Request::Get(get)) => {
-                if status == Status::Done && !self.putting.contains_key(get.read().key()) {
+                if !self.putting.contains_key(get.read().key()) {
                     self.read_repair.repair(get.read(), cx);
                 }
             }
-            Some(Request::Put(put)) => match self.putting.get_mut(put.key()) {
-                Some(count) if *count > 1 => *count -= 1,
-                _ => {
-                    self.putting.remove(put.key());
+            Some(Request::Put(put)) if status == Status::NeedsValues => {
+                let op = self.next_op();
+                let (put, status) = put.restart(op, cx);
+                self.insert(op, Request::Put(Box::new(put)), status, cx);
+            }
+            Some(Request::Put(put)) => {
+                self.puts -= 1;
+                if let Some((key, count @ 2..)) = self.putting.remove_entry(put.key()) {
+                    self.putting.insert(key, count - 1);
                 }
-            },
+            }
             Some(Request::Scan(_)) | None => {}
         }
     }

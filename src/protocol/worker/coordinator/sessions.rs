@@ -126,7 +126,8 @@ impl OutboundSessions {
         last_sequence: u64,
         now: Mono,
     ) -> Vec<OpId> {
-        let Some(Outbound::Requested { waiting }) = self.0.remove(&link) else { return vec![] };
+        let Some(Outbound::Requested { waiting }) = self.0.get_mut(&link) else { return vec![] };
+        let waiting = std::mem::take(waiting);
         let Session { nonce, now: issued, .. } = session;
         self.0.insert(link, Outbound::Open { nonce, issued, received: now, last_sequence });
         waiting
@@ -168,6 +169,17 @@ mod tests {
         assert_eq!(sessions.receive(LINK, nonce, 1), Delivery::Duplicate);
         sessions.issue(LINK, Boot(2), || 8);
         assert_eq!(sessions.receive(LINK, nonce, u64::MAX), Delivery::UnknownSession);
+    }
+
+    #[test]
+    fn a_duplicate_session_message_leaves_the_session_open() {
+        let mut sessions = OutboundSessions::default();
+        sessions.acquire(LINK, OpId(1), Mono(500), Mono(0));
+        let session = Session { boot: Boot(1), nonce: 7, now: Mono(0) };
+        assert_eq!(sessions.open(LINK, session, 3, Mono(0)), [OpId(1)]);
+        assert!(sessions.open(LINK, session, 9, Mono(100)).is_empty());
+        let granted = Permit::Granted { session: 7, sequence: 4, deadline: Mono(500) };
+        assert_eq!(sessions.acquire(LINK, OpId(1), Mono(500), Mono(100)), granted);
     }
 
     #[test]

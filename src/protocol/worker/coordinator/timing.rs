@@ -16,8 +16,9 @@ pub enum Status {
     Running,
     /// It has replied and awaits nothing more.
     Done,
-    /// It has replied, and its deadline passed while replicas were still awaited.
-    Expired,
+    /// A put has read digests and found that it is a retry. It must start over and read the values,
+    /// because a retry replicates the record as it is.
+    NeedsValues,
 }
 
 /// The one timer of a request. It never fires later than the deadline.

@@ -8,6 +8,7 @@ use crate::protocol::defect::Defect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::op::{Put, Reason};
 use crate::protocol::quorum::Consistency;
+use crate::protocol::record::digest::Digest;
 use crate::protocol::record::{Content, Fingerprint, Record, Sibling, VersionVector};
 use crate::protocol::step::Tuning;
 use crate::protocol::worker::services::{Context, Env, Route};
@@ -41,37 +42,48 @@ impl ClientWrite {
         self.put.context.is_none() && (self.strict || self.consistency != Consistency::One)
     }
 
-    /// Applies the write to `base`, which includes `local`, this node's own copy.
+    /// Whether `digest` shows an earlier attempt of this write.
+    pub fn is_retry(&self, digest: &Digest) -> bool {
+        self.put.request.is_some_and(|id| digest.knows_request(id, self.put.value.as_deref()))
+    }
+
+    /// Applies the write to `base`, which includes `local`, this node's own copy. If more is known
+    /// than `base`, `digest` has all of it; the write then has no context and is not a retry.
     pub fn apply(
         &self,
         local: &Record,
         base: &Record,
+        digest: Option<&Digest>,
         route: &Route,
         check: &mut MajorityCheck,
         cx: &mut Context,
     ) -> Result<Applied, Reason> {
-        if let Some((dot, replaced)) = self.earlier_attempt(base, check)? {
+        if digest.is_none()
+            && let Some((dot, replaced)) = self.earlier_attempt(base, check)?
+        {
             return Ok(Applied { record: base.clone(), dot, replaced });
         }
+        let seen = digest.map_or(base.seen(), Digest::seen);
         let expiry = self.put.ttl_ms.map(|ttl| cx.env.expiry_clock().expiry(cx.env.now, ttl));
         let context = match &self.put.context {
-            None => base.seen(),
+            None => seen,
             Some(context) if is_plausible(context, base, &cx.env) => context,
             Some(_) => return Err(Reason::Context(ContextError::Ahead)),
         };
         if route.own_target.is_some() {
             cx.epochs.check_own_actor(route.partition, local.seen(), context, &mut cx.env);
-            cx.epochs.check_own_actor(route.partition, local.seen(), base.seen(), &mut cx.env);
+            cx.epochs.check_own_actor(route.partition, local.seen(), seen, &mut cx.env);
         }
-        let dot = self.new_dot(base.seen(), context, route, cx);
+        let dot = self.new_dot(seen, context, route, cx);
         let content = self.put.value.clone().map_or(Content::Tombstone, Content::Value);
         let sibling = Sibling { dot, content, expiry, request: self.put.request };
         // History in a record proves that the level has risen, even before this node hears of it.
-        let level = route.view.feature_level();
+        let (level, checked) = (route.view.feature_level(), *check == MajorityCheck::Passed);
         let record = if cx.env.has(Defect::LoseContext) {
             base.write(&VersionVector::default(), sibling)
+        } else if let Some(digest) = digest {
+            digest.overwrite(checked, sibling)
         } else if level >= FeatureLevel::WRITE_HISTORY || base.has_history() {
-            let checked = *check == MajorityCheck::Passed;
             base.write_with_history(self.put.context.as_ref(), checked, sibling)
         } else {
             base.write(context, sibling)

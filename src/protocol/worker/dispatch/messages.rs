@@ -32,7 +32,8 @@ impl Worker {
         let from = sender.from;
         let mut answered = |call| cx.rpc.on_answer(from, call, &mut cx.env);
         match message {
-            DataMessage::Read(read) => Replica::on_read(sender, partition, read, cx),
+            DataMessage::Read(read) => Replica::on_read(sender, partition, read, false, cx),
+            DataMessage::ReadDigest(read) => Replica::on_read(sender, partition, read, true, cx),
             DataMessage::Write(write) => {
                 self.replica.on_write(sender, partition, write, self.rebalance.acked(), cx);
             }

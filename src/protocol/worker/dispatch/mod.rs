@@ -132,6 +132,7 @@ impl Worker {
             _ => result,
         };
         cx.env.stats.store_reads_failed += u64::from(result.is_err());
+        cx.store.prefetch.on_read(token, &result, &cx.env);
         match reading {
             Some(Reading::Record(id)) => self.on_record_read(&id, result),
             Some(Reading::QuorumRead { op, ask, id, version }) => {
@@ -183,6 +184,7 @@ impl Worker {
             Timer::RetryReplica(op, ask) => coordinator.retry_replica(op, ask, cx),
             Timer::Overdue(op, ask) => coordinator.on_replicate_overdue(op, ask, cx),
             Timer::Forward(op) => self.forwarder.on_no_reply(op, coordinator, cx),
+            Timer::Backlog(op) => self.forwarder.on_backlog_timer(op, coordinator, cx),
             Timer::ForwardSession(node, lane) => self.on_session_timeout(node, lane),
             Timer::Call(call) => self.on_call_timeout(call),
             Timer::Probe(node) => cx.rpc.peers.probe(node, &mut cx.env),

@@ -25,7 +25,7 @@ impl Worker {
     pub(super) fn start_task(&mut self, id: &RecordId, task: Task) {
         match self.cx.store.open(id, task, &mut self.cx.env) {
             Opened::Ready(task) => self.run_task(id, task),
-            Opened::Cached(stored, task) => self.load_and_run(id, Some(stored), [task]),
+            Opened::Cached(stored, task) => self.load_and_run(id, stored, [task]),
             Opened::Queued => {}
         }
     }
@@ -199,7 +199,7 @@ impl Worker {
         });
         let waiters = if cx.env.has(Defect::AckBeforeFsync) {
             self.notify(waiter, Some(id), true);
-            vec![]
+            vec![Waiter::None]
         } else {
             vec![waiter]
         };

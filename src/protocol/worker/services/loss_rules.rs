@@ -40,6 +40,7 @@ impl Context {
     pub fn note_record_lost(&mut self, id: &RecordId) -> bool {
         let (partition, key) = (id.partition, &id.key);
         self.store.cache.forget(key);
+        self.store.prefetch.forget(&id.store_key());
         if !self.losses.add_record(partition, key) {
             return false;
         }
@@ -59,6 +60,7 @@ impl Context {
         self.losses.note_lost(partition);
         self.epochs.end(partition, "the partition was lost", &mut self.env);
         self.store.cache.clear();
+        self.store.prefetch.clear();
         self.env.signal(Signal::PartitionLost(partition));
     }
 }

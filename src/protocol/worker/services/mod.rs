@@ -9,6 +9,7 @@ mod hashing;
 mod loss_rules;
 mod losses;
 mod peers;
+mod prefetch;
 mod record_cache;
 mod route;
 mod rpc;

@@ -22,6 +22,7 @@ use rustc_hash::FxHashMap;
 
 use super::env::Env;
 use super::hashing::Seeded;
+use super::prefetch::{Prefetch, Prefetched};
 use super::record_cache::RecordCache;
 use crate::protocol::defect::Defect;
 use crate::protocol::record::{Record, Sealed};
@@ -35,11 +36,16 @@ use crate::types::{Key, Partition, RecordHash};
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Bytes of metadata that are read at a time.
 const META_PAGE_BYTES: usize = 256 << 10;
+/// About what a pending commit and its loaded record take in memory, besides the encoding.
+const COMMIT_OVERHEAD_BYTES: usize = 1 << 10;
 
 /// The reads and commits in flight.
 #[derive(Debug)]
 pub struct Storage {
     pub cache: RecordCache,
+    pub prefetch: Prefetch,
+    /// The newest commit that changes records without loading them.
+    last_bypass: CommitId,
     records: HashMap<RecordId, Entry, Seeded>,
     /// Tasks that the dispatcher has yet to start.
     tasks: VecDeque<(RecordId, Task)>,
@@ -73,8 +79,8 @@ struct Loaded {
 pub enum Opened {
     /// Nothing: the record is loaded.
     Ready(Task),
-    /// These cached bytes must be [loaded](Storage::load).
-    Cached(Bytes, Task),
+    /// These bytes must be [loaded](Storage::load). `None` is an absent record.
+    Cached(Option<Bytes>, Task),
     /// A read must return. The task is queued behind it.
     Queued,
 }
@@ -103,8 +109,14 @@ pub struct Commit {
 }
 
 impl Commit {
+    /// Its share of the backlog. Background work limits how many commits it has in flight, so only
+    /// those of requests count with their overhead. The first waiter never changes.
     fn bytes(&self) -> usize {
-        self.stored.as_ref().map_or(0, Bytes::len)
+        let overhead = match self.waiters.first() {
+            Some(Waiter::Peer(_) | Waiter::Replicate { .. }) => COMMIT_OVERHEAD_BYTES,
+            _ => 0,
+        };
+        overhead + self.stored.as_ref().map_or(0, Bytes::len)
     }
 }
 
@@ -112,7 +124,7 @@ impl Commit {
 fn peer_write_bytes(task: &Task) -> usize {
     match task {
         Task::Merge(Incoming { sealed: Some(sealed), .. }, Waiter::Peer(_)) => {
-            sealed.stored().len()
+            COMMIT_OVERHEAD_BYTES + sealed.stored().len()
         }
         _ => 0,
     }
@@ -123,6 +135,8 @@ impl Storage {
     pub fn new(env: &Env) -> Self {
         Self {
             cache: RecordCache::new(env.config.tuning.recent_bytes_max, env.hasher()),
+            prefetch: Prefetch::new(env.hasher()),
+            last_bypass: CommitId::default(),
             records: HashMap::with_hasher(env.hasher()),
             tasks: VecDeque::new(),
             commits: VecDeque::new(),
@@ -142,6 +156,24 @@ impl Storage {
     /// Reads what is stored of a record. Pending changes may be missing from the result.
     pub fn read_record(&mut self, id: &RecordId, reading: Reading, env: &mut Env) {
         self.read(id.space(), id.store_key(), reading, env);
+    }
+
+    /// Reads the record that `reading` names. If a write of it follows, the result is kept for that.
+    pub fn read_for_request(&mut self, reading: Reading, write_follows: bool, env: &mut Env) {
+        let Some(id) = reading.record() else { unreachable!("not a record: {reading:?}") };
+        let (space, key) = (id.space(), id.store_key());
+        let prefetches = write_follows && space == Space::Records && !self.may_be_changing(id);
+        let token = self.register(reading);
+        if prefetches {
+            self.prefetch.start(key.clone(), token);
+        }
+        env.emit(Effect::Read { token, space, key });
+    }
+
+    /// Whether a commit of the record may be pending.
+    fn may_be_changing(&self, id: &RecordId) -> bool {
+        self.records.contains_key(id)
+            || self.commits.front().is_some_and(|(oldest, _)| *oldest <= self.last_bypass)
     }
 
     pub fn scan(
@@ -251,10 +283,16 @@ impl Storage {
                 if id.hint_for.is_none()
                     && let Some(stored) = self.cache.get(&id.key)
                 {
+                    return Opened::Cached(Some(stored), task);
+                }
+                let (space, key) = (id.space(), id.store_key());
+                if space == Space::Records
+                    && let Some(Prefetched(stored)) = self.prefetch.take(&key, env.now.mono)
+                {
                     return Opened::Cached(stored, task);
                 }
                 self.records.insert(id.clone(), Entry::Reading(vec![task]));
-                self.read_record(id, Reading::Record(id.clone()), env);
+                self.read(space, key, Reading::Record(id.clone()), env);
             }
         }
         self.waiting_bytes += bytes;
@@ -357,6 +395,12 @@ impl Storage {
         if let Some(Entry::Loaded(loaded)) = entry {
             loaded.pending_commits += 1;
             loaded.last_commit = id;
+        }
+        for change in changes.iter().filter(|change| change.space == Space::Records) {
+            self.prefetch.forget(&change.key);
+            if commit.record.is_none() {
+                self.last_bypass = id;
+            }
         }
         self.commit_bytes += commit.bytes();
         self.commits.push_back((id, commit));

@@ -225,7 +225,7 @@ fn a_write_that_began_before_its_copy_was_late_is_not_formed() {
     (1..3).for_each(|node| cluster.nodes[node].down = true);
     let ticket = cluster.start(0, strict(put(&key, "v", None, None)));
     let asked = cluster.sent.iter().rev().find_map(|(_, to, message)| match message {
-        DataMessage::Read(read) => Some((*to, read.call)),
+        DataMessage::ReadDigest(read) => Some((*to, read.call)),
         _ => None,
     });
     let (from, call) = asked.expect("nobody was asked");

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::protocol::message::{ReadAnswer, ScanAnswer, SyncAnswer};
+use crate::protocol::record::digest::Digest;
 
 fn damaged(sealed: &Sealed) -> Sealed {
     let mut bytes = sealed.stored().to_vec();
@@ -107,6 +108,30 @@ fn a_write_fails_for_the_coordinators_own_store_where_that_has_refused_it() {
         let failure = failed(cluster.run(0, put(&key("k"), "v", None, None)));
         assert_eq!((failure.reason, failure.maybe_applied), (reason, true));
     }
+}
+
+#[test]
+fn a_write_whose_required_read_runs_out_of_replicas_names_them() {
+    let mut cluster = Cluster::new(3, 3);
+    cluster.unconfirmed = true;
+    let ticket = cluster.start(0, strict(put(&key("k"), "v", None, None)));
+    let failure = failed(cluster.replies.remove(&ticket).expect("it fails at once"));
+    assert_eq!((failure.needed, failure.reached, failure.maybe_applied), (2, vec![name(0)], false));
+    assert_eq!(BTreeSet::from_iter(failure.missing), BTreeSet::from([name(1), name(2)]));
+}
+
+#[test]
+fn a_digest_does_not_count_as_the_answer_to_a_get() {
+    let (mut cluster, key) = Cluster::new(3, 3).with_value("v");
+    let digest = Digest::of(&cluster.stored(1, &key).unwrap()).seal(key.partition(64), &key);
+    let ticket = cluster.submit(0, ClientOp::get(key.clone(), Consistency::All), SECOND);
+    for (_, to, partition, message) in std::mem::take(&mut cluster.messages) {
+        let DataMessage::Read(read) = message else { continue };
+        let answer = ReadAnswer::Digest(digest.clone());
+        let message = DataMessage::ReadReply(read.call, RoundNumber::MAX, answer);
+        cluster.says(0, to, cluster.placement.tag, partition, message);
+    }
+    cluster.assert_failed(ticket);
 }
 
 #[test]

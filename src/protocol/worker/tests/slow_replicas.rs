@@ -58,6 +58,47 @@ fn a_replica_with_a_backlogged_disk_forwards_writes() {
 }
 
 #[test]
+fn a_write_waits_while_every_replica_is_backlogged() {
+    let mut cluster = Cluster::new(3, 3);
+    for node in 0..3 {
+        cluster.tune(node, Tuning { commit_bytes_max: 1, ..Tuning::default() });
+        cluster.nodes[node].held = true;
+    }
+    cluster.start(0, put(&key("backlog"), "v", None, None));
+    let ticket = cluster.start(0, put(&key("k"), "v", None, None));
+    cluster.pass(2 * SECOND);
+    assert_eq!(cluster.replies.get(&ticket), None);
+    (0..3).for_each(|node| cluster.release(node));
+    cluster.pass(SECOND);
+    cluster.assert_written(ticket);
+    cluster.assert_over();
+}
+
+#[test]
+fn acknowledged_writes_that_wait_for_a_stalled_disk_get_no_request_refused() {
+    let mut cluster = Cluster::new(3, 3);
+    cluster.tune(0, Tuning { in_flight_max: 8, ..Tuning::default() });
+    cluster.nodes[0].held = true;
+    for key in numbered("k").take(20) {
+        cluster.set(0, &key, "v");
+        assert_eq!(cluster.get(0, &key, Consistency::Quorum), ["v"]);
+    }
+}
+
+#[test]
+fn a_get_repairs_at_its_deadline_if_a_replica_never_answers() {
+    let (mut cluster, key) = Cluster::new(3, 3).with_value("v");
+    cluster.erase(0, &key);
+    let ticket = cluster.submit(0, ClientOp::get(key.clone(), Consistency::Quorum), SECOND);
+    cluster.messages.clear();
+    cluster.pass(SECOND / 2);
+    assert!(matches!(cluster.replies.get(&ticket), Some(Outcome::Read(_))), "the hedge answers");
+    assert_eq!(cluster.stats(0).repairs_sent, 0);
+    cluster.pass(SECOND);
+    assert!(cluster.stats(0).repairs_sent > 0 && cluster.stored(0, &key).is_some());
+}
+
+#[test]
 fn a_scan_waits_for_slow_replicas() {
     let (mut cluster, key) = Cluster::new(3, 3).with_value("v");
     cluster.nodes[1].late_scans = Some(vec![]);
