@@ -214,17 +214,13 @@ impl QuorumRead {
         slowest.unwrap_or(0).clamp(tuning.hedge_min, tuning.replica_timeout)
     }
 
-    /// Asks enough candidates for a quorum if all of them answer. It stops after starting to read
-    /// the local copy, whose hash makes the other answers smaller.
+    /// Asks enough candidates for a quorum if all of them answer. It first waits for the local copy,
+    /// whose hash keeps the value out of the other answers.
     pub fn ask_enough(&mut self, cx: &mut Context) {
-        while self.tally.count(|_| None) + self.outstanding().count() < self.needed
+        while !self.awaits_local_copy()
+            && self.tally.count(|_| None) + self.outstanding().count() < self.needed
             && self.ask_next(cx)
-        {
-            let is_local = self.candidates[0].node == self.route.view.me;
-            if is_local && matches!(self.answers[..], [Answer::Outstanding]) {
-                return;
-            }
-        }
+        {}
     }
 
     /// Asks the next candidate. Returns false if none is left.
@@ -329,6 +325,11 @@ impl QuorumRead {
             }
         }
         any
+    }
+
+    fn awaits_local_copy(&self) -> bool {
+        matches!(self.answers[..], [Answer::Outstanding])
+            && self.candidates[0].node == self.route.view.me
     }
 
     fn asked(&self) -> impl Iterator<Item = (&Candidate, &Answer)> {
