@@ -14,6 +14,7 @@ use crate::protocol::control::{Agreed, ChangeReport, FeatureReport, Order, Refus
 use crate::protocol::op::{Failure, Op, Outcome};
 use crate::protocol::placement::View;
 use crate::protocol::quorum::Consistency;
+use crate::protocol::scan::{ProbeQuery, ScanQuery};
 use crate::protocol::step::{MergedPage, ReadFailed, RepairReport, Stats};
 use crate::protocol::worker::inspect::Inspection;
 use crate::security::Security;
@@ -79,6 +80,32 @@ pub trait Backend: Clone + Send + Sync + 'static {
         timeout: Duration,
     ) -> impl Future<Output = Result<(MergedPage, bool), Failure>> + Send {
         async move { Ok((self.scan(partition, after, bytes_max, consistency, timeout).await?, true)) }
+    }
+
+    /// Like [`Backend::scan`] or [`Backend::scan_partial`], and may leave out what the query's filter
+    /// excludes. By default it leaves out nothing.
+    fn scan_filtered(
+        &self,
+        query: ScanQuery,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<(MergedPage, bool), Failure>> + Send {
+        let ScanQuery { partition, after, bytes_max, consistency, partial, .. } = query;
+        async move {
+            if partial {
+                return self.scan_partial(partition, after, bytes_max, consistency, timeout).await;
+            }
+            Ok((self.scan(partition, after, bytes_max, consistency, timeout).await?, true))
+        }
+    }
+
+    /// Partitions in which R replicas hold no record with the query's prefix. The list may be
+    /// incomplete, and by default it is empty.
+    fn empty_partitions(
+        &self,
+        _query: ProbeQuery,
+        _timeout: Duration,
+    ) -> impl Future<Output = Vec<Partition>> + Send {
+        async { Vec::new() }
     }
 
     /// The cluster and its number of partitions, once this node knows that it is founded.

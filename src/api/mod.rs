@@ -39,6 +39,7 @@ mod orders;
 pub(crate) mod remote;
 mod request;
 mod scan;
+mod scan_plan;
 mod settings;
 mod strangers;
 pub(crate) mod token;

@@ -6,10 +6,13 @@
 //!  client ◀── one message at a time, when it wants one ◀── gathered ◀──────────┘ with the prefix
 //! ```
 //!
+//! A scan with a prefix skips the partitions that its [`Plan`] finds empty.
+//!
 //! What is held is bounded: a page for each partition that is read ahead, and two messages. So is the time for which it is
 //! held: a client that takes nothing is not waited for without end.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +29,7 @@ use super::backend::Backend;
 use super::error;
 use super::gate::{Gate, Place};
 use super::request::{self, Fields};
+use super::scan_plan::Plan;
 use super::settings::Settings;
 use super::token::{self, PageToken};
 use super::trace::Traced;
@@ -34,6 +38,7 @@ use crate::protocol::context::Context;
 use crate::protocol::op::{Action, Failure, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
+use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
 use crate::protocol::step::MergedPage;
 use crate::types::{ClusterId, KEY_BYTES_MAX, Key, Partition, Wall};
 
@@ -41,15 +46,18 @@ use crate::types::{ClusterId, KEY_BYTES_MAX, Key, Partition, Wall};
 const AHEAD: usize = 8;
 /// About how many bytes of records a page has.
 const PAGE_BYTES: u32 = 256 << 10;
-/// About how many bytes a message has.
-const MESSAGE_BYTES: usize = 256 << 10;
-/// A message is sent after this, however little there is to tell, so that progress can be shown.
-const MESSAGE_WITHIN: Duration = Duration::from_millis(250);
+/// A message is sent once it has this many bytes, or after this time so that progress can be shown.
+const MESSAGE_DUE: (usize, Duration) = (256 << 10, Duration::from_millis(250));
+/// The same for a scan with a prefix, whose few keys should arrive in one message. With one more
+/// page, that message stays below the 4 MiB that gRPC clients accept by default.
+const PREFIX_MESSAGE_DUE: (usize, Duration) = (1 << 20, Duration::from_millis(500));
+/// A keys-only scan gets smaller records whole: encoding them again would cost more than sending them.
+const SMALL_RECORD_BYTES: u32 = 512;
 
 type Sender = mpsc::Sender<Result<proto::ScanResponse, Status>>;
 /// A page, and whether R replicas contributed to it.
 type Read = Result<(MergedPage, bool), Failure>;
-type Ahead = VecDeque<JoinHandle<Read>>;
+type Ahead = VecDeque<(Partition, JoinHandle<Read>)>;
 
 /// A walk, and where it stands.
 pub(super) struct Walk {
@@ -166,7 +174,9 @@ impl Walk {
                 ended = self.walk(&backend, &mut ahead, &sender) => ended,
                 () = gone.closed() => Err(End::Gone),
             };
-            ahead.iter().for_each(JoinHandle::abort);
+            for (_, page) in &ahead {
+                page.abort();
+            }
             drop(place);
             let answer = match ended {
                 Ok(()) => Ok(()),
@@ -189,16 +199,30 @@ impl Walk {
         sender: &Sender,
     ) -> Result<(), End> {
         let mut gathered = Gathered::new();
-        let mut asked = self.at.0;
-        loop {
-            while ahead.len() < AHEAD && asked < self.partitions {
-                let after = if asked == self.at.0 { self.after.clone() } else { Bytes::new() };
-                ahead.push_back(tokio::spawn(self.page(backend, Partition(asked), after)));
-                asked += 1;
+        let mut plan = Plan::new(self.at.0..self.partitions, !self.prefix.is_empty());
+        while self.at.0 < self.partitions {
+            if self.is_due(&gathered) {
+                self.send(&mut gathered, sender).await?;
             }
-            let Some(first) = ahead.pop_front() else { break };
+            if let Some(window) = plan.due_probe().filter(|_| ahead.is_empty()) {
+                plan.note_probe(window.end, self.probe(backend, window).await);
+            }
+            while ahead.len() < AHEAD
+                && let Some(partition) = plan.next_read()
+            {
+                let after = if partition == self.at { self.after.clone() } else { Bytes::new() };
+                ahead.push_back((partition, tokio::spawn(self.page(backend, partition, after))));
+            }
+            let Some((partition, first)) = ahead.pop_front() else {
+                self.skip_to(plan.position());
+                continue;
+            };
+            self.skip_to(partition);
             let walked = match first.await {
-                Ok(first) => self.partition(backend, first, &mut gathered, sender).await,
+                Ok(first) => {
+                    plan.note_read(first.as_ref().is_ok_and(|(page, _)| page.entries.is_empty()));
+                    self.partition(backend, first, &mut gathered, sender).await
+                }
                 Err(_) => Err(End::Failed(error::defect("a scan page was never completed"))),
             };
             if let Err(end) = walked {
@@ -208,12 +232,30 @@ impl Walk {
                 }
                 return Err(end);
             }
-            (self.at, self.after) = (Partition(self.at.0 + 1), Bytes::new());
-            if gathered.is_due() && self.at.0 < self.partitions {
-                self.send(&mut gathered, sender).await?;
-            }
+            self.skip_to(ahead.front().map_or(plan.position(), |(next, _)| *next));
         }
         self.send(&mut gathered, sender).await
+    }
+
+    /// Moves to the start of a later partition.
+    fn skip_to(&mut self, partition: Partition) {
+        if partition > self.at {
+            (self.at, self.after) = (partition, Bytes::new());
+        }
+    }
+
+    /// The partitions of a window that have no key with the prefix.
+    async fn probe<B: Backend>(&self, backend: &B, partitions: Range<u16>) -> Vec<Partition> {
+        let (prefix, consistency) = (self.prefix.clone(), self.consistency);
+        // Most of the time is left for reading the partitions that the probe could not decide.
+        backend
+            .empty_partitions(ProbeQuery { partitions, prefix, consistency }, self.limit / 4)
+            .await
+    }
+
+    fn is_due(&self, gathered: &Gathered) -> bool {
+        let (bytes, time) = if self.prefix.is_empty() { MESSAGE_DUE } else { PREFIX_MESSAGE_DUE };
+        gathered.bytes >= bytes || gathered.since.elapsed() >= time
     }
 
     /// Walks the pages of one partition.
@@ -247,7 +289,7 @@ impl Walk {
                 return Ok(());
             }
             self.after = next.bytes().clone();
-            if gathered.is_due() {
+            if self.is_due(gathered) {
                 self.send(gathered, sender).await?;
             }
             page = self.page(backend, self.at, self.after.clone()).await;
@@ -275,16 +317,18 @@ impl Walk {
         partition: Partition,
         after: Bytes,
     ) -> impl Future<Output = Read> + Send + use<B> {
-        let (backend, consistency, limit) = (backend.clone(), self.consistency, self.limit);
-        let (is_partial, after) = (self.is_partial(), after.max(just_before(&self.prefix)));
-        async move {
-            if is_partial {
-                return backend
-                    .scan_partial(partition, after, PAGE_BYTES, consistency, limit)
-                    .await;
-            }
-            Ok((backend.scan(partition, after, PAGE_BYTES, consistency, limit).await?, true))
-        }
+        let omit_values_above = (!self.show.values).then_some(SMALL_RECORD_BYTES);
+        let query = ScanQuery {
+            partition,
+            // For replicas that do not apply the filter.
+            after: after.max(just_before(&self.prefix)),
+            bytes_max: PAGE_BYTES,
+            consistency: self.consistency,
+            partial: self.is_partial(),
+            filter: ScanFilter { prefix: self.prefix.clone(), omit_values_above },
+        };
+        let (backend, limit) = (backend.clone(), self.limit);
+        async move { backend.scan_filtered(query, limit).await }
     }
 
     /// Sends what was gathered, with the token of where the walk stands.
@@ -381,9 +425,5 @@ impl Gathered {
                 self.entries.push(entry);
             }
         }
-    }
-
-    fn is_due(&self) -> bool {
-        self.bytes >= MESSAGE_BYTES || self.since.elapsed() >= MESSAGE_WITHIN
     }
 }

@@ -19,7 +19,7 @@ use crate::types::Key;
 
 pub(super) type Handle = NodeHandle<Worker, Control>;
 
-fn all_settings(folder: &Path) -> Vec<Settings> {
+pub(super) fn all_settings(folder: &Path) -> Vec<Settings> {
     let internal: [SocketAddr; 3] = std::array::from_fn(|_| free_address());
     let seeds = internal.map(|address| format!("\"{address}\""));
     let one = |(i, internal): (usize, &SocketAddr)| {

@@ -23,6 +23,7 @@ use crate::protocol::control::{Agreed, ChangeReport, FeatureReport, Order, Refus
 use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::View;
 use crate::protocol::quorum::Consistency;
+use crate::protocol::scan::{ProbeQuery, ScanQuery};
 use crate::protocol::step::{Input, MergedPage, ReadFailed};
 use crate::protocol::worker::inspect::Inspection;
 use crate::security::Security;
@@ -252,6 +253,20 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
             deadline,
         };
         self.0.node.host.page(partition, micros(timeout), input).await
+    }
+
+    async fn scan_filtered(
+        &self,
+        query: ScanQuery,
+        timeout: Duration,
+    ) -> Result<(MergedPage, bool), Failure> {
+        let partition = query.partition;
+        let input = |ticket, deadline| Input::FilteredScanPage { ticket, query, deadline };
+        self.0.node.host.page(partition, micros(timeout), input).await
+    }
+
+    async fn empty_partitions(&self, query: ProbeQuery, timeout: Duration) -> Vec<Partition> {
+        self.0.node.host.probe(query, micros(timeout)).await
     }
 
     fn view(&self) -> Option<Arc<View>> {

@@ -43,6 +43,7 @@ use crate::protocol::op::{Action, Failure, Op, Outcome, Reason};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progresses;
 use crate::protocol::quorum::Consistency;
+use crate::protocol::scan::ProbeQuery;
 use crate::protocol::step::{
     Change, Conditions, Effect, Event, Input, MergedPage, Page, Reach, ReadFailed, RepairReport,
     Space, Stats, Ticket, Token,
@@ -160,6 +161,7 @@ struct State<C> {
 enum Waiter {
     Op { answer: oneshot::Sender<Reply>, unchecked: bool },
     Scan { answer: oneshot::Sender<Result<(MergedPage, bool), Failure>>, is_complete: bool },
+    Probe(oneshot::Sender<Vec<Partition>>),
 }
 
 const NEVER: u64 = u64::MAX;
@@ -344,6 +346,25 @@ impl<C: DataCore> Host<C> {
             turn.input(input(ticket, deadline));
         });
         answered.await.unwrap_or_else(|_| Err(cut_off(false)))
+    }
+
+    /// Gives every worker a prefix probe, and returns the partitions that they find empty.
+    pub(super) async fn probe(&self, query: ProbeQuery, timeout_micros: u64) -> Vec<Partition> {
+        let start = |index| {
+            let (answer, answered) = oneshot::channel();
+            self.turn(index, |turn| {
+                let deadline = turn.now.mono.after_micros(timeout_micros);
+                let ticket = turn.state.expect(Waiter::Probe(answer));
+                turn.input(Input::PrefixProbe { ticket, query: query.clone(), deadline });
+            });
+            answered
+        };
+        let answers: Vec<_> = (0..self.0.workers.len()).map(start).collect();
+        let mut empty = Vec::new();
+        for answered in answers {
+            empty.extend(answered.await.unwrap_or_default());
+        }
+        empty
     }
 
     /// Hands over the data messages of one peer; others are left in `batch`.
@@ -622,8 +643,11 @@ impl<C: DataCore> Turn<'_, C> {
         match effect {
             Effect::Read { token, space, key } => self.read(token, space, key),
             Effect::Scan { token, space, prefix, after, bytes_max } => {
-                self.scan(token, space, prefix, after, bytes_max);
+                self.scan(token, move |store| store.scan(space, &prefix, &after, bytes_max));
             }
+            Effect::Seek { token, prefixes } => self.scan(token, move |store| {
+                store.occupied(Space::Records, &prefixes).map(Page::of_prefixes)
+            }),
             Effect::Commit { id, changes, clock } => {
                 self.state.spans.committing(id, &changes);
                 around.commits.queue(self.index, id.0, changes, clock);
@@ -669,6 +693,11 @@ impl<C: DataCore> Turn<'_, C> {
                     let _ = answer.send(page.map(|page| (page, is_complete)));
                 }
             }
+            Effect::ProbeReply(ticket, empty) => {
+                if let Some(Waiter::Probe(answer)) = self.state.waiting.remove(&ticket) {
+                    let _ = answer.send(empty);
+                }
+            }
             Effect::Reachable(peer, reachable) => {
                 around.control.input(ControlInput::Answering(peer, reachable));
             }
@@ -701,10 +730,14 @@ impl<C: DataCore> Turn<'_, C> {
     }
 
     /// A scan may take long: it is carried out elsewhere, and its answer comes as an input.
-    fn scan(&self, token: Token, space: Space, prefix: Bytes, after: Bytes, bytes_max: usize) {
+    fn scan(
+        &self,
+        token: Token,
+        read: impl FnOnce(&dyn Store) -> Result<Page, StoreError> + Send + 'static,
+    ) {
         let (host, index) = (self.host.clone(), self.index);
         self.host.0.around.runtime.spawn_blocking(move || {
-            let page = host.0.around.store.scan(space, &prefix, &after, bytes_max);
+            let page = read(&*host.0.around.store);
             let page: Result<Page, ReadFailed> = page.map_err(|error| host.read_failed(&error));
             host.turn(index, |turn| turn.input(Input::Scanned(token, page)));
         });

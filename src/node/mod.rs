@@ -38,6 +38,8 @@ mod ports;
 mod readers;
 mod readiness;
 mod run;
+#[cfg(test)]
+mod scan_tests;
 mod spans;
 mod start;
 #[cfg(test)]

@@ -248,6 +248,9 @@ fn part(message: &DataMessage) -> Part {
         | DataMessage::Session(_)
         | DataMessage::Scan(_)
         | DataMessage::ScanReply(..)
+        | DataMessage::FilteredScan(..)
+        | DataMessage::Probe(..)
+        | DataMessage::ProbeReply(..)
         | DataMessage::Sync(..)
         | DataMessage::SyncReply(..)
         | DataMessage::Round(_) => Part::Other,

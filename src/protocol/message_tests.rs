@@ -6,13 +6,15 @@ use proptest::prelude::*;
 use super::codec::DecodeError;
 use super::compat_tests::{PARTITION, data_messages, key};
 use super::message::{
-    CallId, DataMessage, Envelope, Message, PartialRecord, PassAnswer, PlacementTag, ReadAnswer,
+    CallId, DataMessage, Envelope, Message, PartialRecord, PassAnswer, PlacementTag, ProbeAnswer,
+    ProbeRequest, ReadAnswer, ScanRequest,
 };
 use super::op::{Outcome, Receipt};
 use super::record::Record;
 use super::record::digest::Digest;
 use super::record::tests::histories;
-use crate::types::{CommitNumber, Dot, NodeId, RoundNumber, TraceContext};
+use super::scan::ScanFilter;
+use crate::types::{CommitNumber, Dot, NodeId, Partition, RoundNumber, TraceContext};
 
 fn envelope(message: Message) -> Envelope {
     let trace = TraceContext { trace: 1, span: 2, flags: 1 };
@@ -41,6 +43,7 @@ fn samples(record: &Record) -> Vec<DataMessage> {
     all.push(DataMessage::ReadReply(CallId(5), RoundNumber(300), ReadAnswer::Partial(partial)));
     let digest = Digest::of(record).seal(PARTITION, &key());
     all.push(DataMessage::ReadReply(CallId(5), RoundNumber(300), ReadAnswer::Digest(digest)));
+    all.extend(prefix_scans());
     for message in all.clone() {
         if let DataMessage::Read(read) = &message {
             all.push(DataMessage::ReadDigest(read.clone()));
@@ -52,6 +55,19 @@ fn samples(record: &Record) -> Vec<DataMessage> {
         }
     }
     all
+}
+
+fn prefix_scans() -> [DataMessage; 3] {
+    let (call, prefix) = (CallId(6), Bytes::from_static(b"user/"));
+    let scan = ScanRequest { call, after: "user/1".into(), bytes_max: 7 };
+    let filter = ScanFilter { prefix: prefix.clone(), omit_values_above: Some(512) };
+    let partitions = vec![Partition(1), Partition(321)];
+    let answer = ProbeAnswer { empty: partitions.clone(), occupied: vec![Partition(65)] };
+    [
+        DataMessage::FilteredScan(scan, filter),
+        DataMessage::Probe(call, ProbeRequest { prefix, partitions }),
+        DataMessage::ProbeReply(call, answer),
+    ]
 }
 
 proptest! {

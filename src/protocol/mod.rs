@@ -5,6 +5,7 @@
 //!                 worker     reads, writes, hints, repair, collection: one or more a node
 //!   interfaces    step       what goes into a machine, and what comes out
 //!                 op         a client's request and its outcome
+//!                 scan       requests for pages and prefix probes
 //!                 message    what nodes say to each other
 //!   arithmetic    clock · expiry · record · quorum · tree · rounds · placement · progress · context · timers
 //!   bytes         codec · lost (marks of lost partitions) · meta (names of what is no record)
@@ -32,6 +33,7 @@ pub mod progress;
 pub mod quorum;
 pub mod record;
 pub mod rounds;
+pub mod scan;
 pub mod spelling;
 pub mod step;
 mod timers;

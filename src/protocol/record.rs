@@ -17,6 +17,7 @@
 pub(crate) mod digest;
 mod history;
 mod sibling;
+mod stand_in;
 mod vector;
 
 use bytes::{BufMut, Bytes, BytesMut};

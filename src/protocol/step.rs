@@ -7,8 +7,8 @@
 //!   commits in particular reach the committer in that order;
 //! - a commit is reported by [`Input::Committed`] only when it is as durable as was asked for;
 //!   reports come in the order of the commits;
-//! - a [`Effect::Read`] or [`Effect::Scan`] sees every commit that was reported before it is
-//!   carried out; its answer may be delivered at any later time;
+//! - a [`Effect::Read`], [`Effect::Scan`] or [`Effect::Seek`] sees every commit that was reported
+//!   before it is carried out; its answer may be delivered at any later time;
 //! - sends may be lost, duplicated or reordered.
 
 use std::collections::BTreeMap;
@@ -23,6 +23,7 @@ use super::placement::View;
 use super::progress::Progress;
 use super::quorum::Consistency;
 use super::record::Record;
+use super::scan::{ProbeQuery, ScanQuery};
 use crate::types::{Key, Mono, NodeId, NodeName, Partition, RequestId, Stamp, TraceContext, Wall};
 
 /// One of the ordered maps of a store.
@@ -54,6 +55,13 @@ pub struct Page {
     pub entries: Vec<(Bytes, Bytes)>,
     /// Whether nothing is left behind the last entry.
     pub done: bool,
+}
+
+impl Page {
+    /// The answer to [`Effect::Seek`].
+    pub(crate) fn of_prefixes(prefixes: Vec<Bytes>) -> Self {
+        Self { entries: prefixes.into_iter().map(|it| (it, Bytes::new())).collect(), done: true }
+    }
 }
 
 /// A read of the store failed. What is stored is unknown, not absent.
@@ -117,6 +125,24 @@ pub enum Input {
         /// When to settle for the replicas that have answered.
         deadline: Mono,
     },
+    /// Like [`Input::ScanPage`] or [`Input::PartialScanPage`], with a filter that replicas apply.
+    FilteredScanPage {
+        /// For the answer.
+        ticket: Ticket,
+        /// The page that is wanted.
+        query: ScanQuery,
+        /// When to give up.
+        deadline: Mono,
+    },
+    /// A scan asks which of this worker's partitions it can skip.
+    PrefixProbe {
+        /// For the answer.
+        ticket: Ticket,
+        /// The prefix and the partitions.
+        query: ProbeQuery,
+        /// When to answer with what is known.
+        deadline: Mono,
+    },
     /// A peer says something.
     Message {
         /// The peer, as its stream has proven.
@@ -134,7 +160,7 @@ pub enum Input {
     },
     /// The answer to [`Effect::Read`].
     ReadDone(Token, Result<Option<Bytes>, ReadFailed>),
-    /// The answer to [`Effect::Scan`].
+    /// The answer to [`Effect::Scan`] or [`Effect::Seek`].
     Scanned(Token, Result<Page, ReadFailed>),
     /// Every commit up to this one is durable, save those that were reported refused.
     Committed(CommitId),
@@ -217,6 +243,14 @@ pub enum Effect {
         /// Bytes of keys and values after which the page ends.
         bytes_max: usize,
     },
+    /// Find the prefixes under which [`Space::Records`] may have a key. The answer is a page whose
+    /// keys are those prefixes, in their order.
+    Seek {
+        /// For the answer.
+        token: Token,
+        /// The prefixes, none of them empty.
+        prefixes: Vec<Bytes>,
+    },
     /// Make changes durable, whole or not at all.
     Commit {
         /// For the answer.
@@ -241,6 +275,9 @@ pub enum Effect {
     Reply(Ticket, Outcome),
     /// Answer a client's [`Input::ScanPage`].
     ScanReply(Ticket, Result<MergedPage, Failure>),
+    /// Answer an [`Input::PrefixProbe`] with the partitions in which R replicas hold no record
+    /// with the prefix.
+    ProbeReply(Ticket, Vec<Partition>),
     /// A peer has timed out several times in a row, or has answered again after that.
     Reachable(NodeId, bool),
     /// How far the worker has come in a change of the ring. Told when it has moved; every worker

@@ -84,6 +84,15 @@ pub trait Store: Send + Sync + 'static {
         bytes_max: usize,
     ) -> Result<Page, StoreError>;
 
+    /// Those of `prefixes` under which there may be a key, in their order. The result can include a
+    /// prefix whose keys were all removed. No prefix may be empty.
+    ///
+    /// # Errors
+    /// [`StoreError::Read`].
+    fn occupied(&self, space: Space, prefixes: &[Bytes]) -> Result<Vec<Bytes>, StoreError> {
+        scan_each(self, space, prefixes)
+    }
+
     /// Puts all changes in, in order, whole or not at all.
     ///
     /// # Errors
@@ -108,6 +117,21 @@ pub trait Store: Send + Sync + 'static {
     fn space(&self) -> Option<DiskSpace> {
         None
     }
+}
+
+/// [`Store::occupied`] by one scan for each prefix.
+pub(super) fn scan_each(
+    store: &(impl Store + ?Sized),
+    space: Space,
+    prefixes: &[Bytes],
+) -> Result<Vec<Bytes>, StoreError> {
+    let mut found = Vec::new();
+    for prefix in prefixes {
+        if !store.scan(space, prefix, &[], 0)?.entries.is_empty() {
+            found.push(prefix.clone());
+        }
+    }
+    Ok(found)
 }
 
 /// Engines take keys of 1 to 65,535 bytes; the core makes none that is not.

@@ -31,7 +31,9 @@ use ::fjall::{
 use bytes::Bytes;
 use rustc_hash::{FxBuildHasher, FxHashSet};
 
-use super::engine::{Change, DiskSpace, Durability, Page, Space, Store, StoreError, assert_keys};
+use super::engine::{
+    Change, DiskSpace, Durability, Page, Space, Store, StoreError, assert_keys, scan_each,
+};
 use super::folder::sync_folder_of;
 use super::free_space::FreeSpace;
 use super::lookup::Reach;
@@ -346,6 +348,13 @@ impl Store for FjallStore {
         Ok(page)
     }
 
+    fn occupied(&self, space: Space, prefixes: &[Bytes]) -> Result<Vec<Bytes>, StoreError> {
+        match self.views.occupied(index(space), prefixes) {
+            Some(found) => found.map_err(|error| read_failed(error.into())),
+            None => scan_each(self, space, prefixes),
+        }
+    }
+
     fn commit(&self, changes: &[Change], durability: Durability) -> Result<(), StoreError> {
         assert_keys(changes);
         self.free_space.admit(changes)?;
@@ -465,6 +474,44 @@ mod tests {
             std::thread::sleep(Duration::from_millis(10));
         }
         assert_eq!(seen.strong_count(), 0);
+    }
+
+    #[test]
+    fn occupied_prefixes_are_those_that_the_engine_finds_and_perhaps_removed_ones() {
+        use rand::{RngExt, SeedableRng};
+
+        let directory = tempfile::tempdir().unwrap();
+        let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
+        let open = || FjallStore::open(&directory.path().join("engine"), &options).unwrap();
+        let (mut store, mut rng) = (open(), rand::rngs::ChaCha8Rng::seed_from_u64(1));
+        let prefixes: Vec<Bytes> = (0..1_000).map(|it| format!("{it:03}").into()).collect();
+        let mut touched = FxHashSet::default();
+        for step in 0..40 {
+            let value = Bytes::from(vec![7; [10, 1_000, 5_000][step / 4 % 3]]);
+            let mut change = || {
+                let key = Bytes::from(format!("{:03}/", rng.random_range(0..1_000)));
+                touched.insert(key.slice(..3));
+                let value = (step < 12 || rng.random_ratio(3, 4)).then(|| value.clone());
+                Change { space: Space::Records, key, value }
+            };
+            let changes: Vec<Change> = (0..25).map(|_| change()).collect();
+            store.commit(&changes, Durability::Buffered).unwrap();
+            match step % 10 {
+                1 | 3 => store.write_tables(),
+                // The flush runs beside the next probe.
+                5 => _ = store.keyspace(Space::Records).rotate_memtable().unwrap(),
+                7 => store.keyspace(Space::Records).major_compact().unwrap(),
+                9 => {
+                    drop(store);
+                    store = open();
+                }
+                _ => {}
+            }
+            let found = store.occupied(Space::Records, &prefixes).unwrap();
+            let live = scan_each(&store, Space::Records, &prefixes).unwrap();
+            assert!(live.iter().all(|it| found.binary_search(it).is_ok()), "step {step}");
+            assert!(found.iter().all(|it| touched.contains(it)), "step {step}");
+        }
     }
 
     /// The engine kept every journal from then on, until the disk was full.

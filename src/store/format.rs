@@ -48,6 +48,10 @@ impl Store for FormatGuard {
         self.store.scan(space, prefix, after, bytes_max)
     }
 
+    fn occupied(&self, space: Space, prefixes: &[Bytes]) -> Result<Vec<Bytes>, StoreError> {
+        self.store.occupied(space, prefixes)
+    }
+
     fn sync(&self) -> Result<(), StoreError> {
         self.store.sync()
     }

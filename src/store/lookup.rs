@@ -37,6 +37,13 @@ pub(super) struct Lookup<'a> {
     reach: Reach,
 }
 
+/// A block that an index lists.
+pub(super) struct Listed {
+    pub handle: BlockHandle,
+    /// Whether its last key starts with the key that is looked up.
+    pub last_key_matches: bool,
+}
+
 impl<'a> Lookup<'a> {
     pub fn new(tree: &'a Tree, key: &'a [u8], reach: Reach) -> Self {
         Self { tree, key, hash: Filter::get_hash(key), reach }
@@ -55,14 +62,20 @@ impl<'a> Lookup<'a> {
         if !self.passes_filter(table)? {
             return Ok(None);
         }
-        let mut found = self.follow(table, table.regions.tli)?;
-        if let Some(partition) = found.filter(|_| table.regions.index.is_some()) {
-            found = self.follow(table, partition)?;
-        }
-        let Some(data) = found else { return Ok(None) };
+        let Some(data) = self.data_block(table)? else { return Ok(None) };
         // A key's newest version comes first, so it is in the first block that can hold the key.
-        let data = DataBlock::new(self.block(table, data, BlockType::Data)?);
+        let data = DataBlock::new(self.block(table, data.handle, BlockType::Data)?);
         Ok(data.point_read(self.key, SeqNo::MAX))
+    }
+
+    /// The first data block of a table that does not end before the key.
+    pub fn data_block(&self, table: &Table) -> Result<Option<Listed>> {
+        match self.follow(table, table.regions.tli)? {
+            Some(partition) if table.regions.index.is_some() => {
+                self.follow(table, partition.handle)
+            }
+            found => Ok(found),
+        }
     }
 
     fn passes_filter(&self, table: &Table) -> Result<bool> {
@@ -70,7 +83,7 @@ impl<'a> Lookup<'a> {
             return filter.maybe_contains_hash(self.hash);
         }
         let filter = match table.regions.filter_tli {
-            Some(index) => self.follow(table, index)?,
+            Some(index) => self.follow(table, index)?.map(|filter| filter.handle),
             None => table.regions.filter,
         };
         let Some(filter) = filter else { return Ok(true) };
@@ -79,13 +92,18 @@ impl<'a> Lookup<'a> {
     }
 
     /// The first block listed in an index that does not end before the key.
-    fn follow(&self, table: &Table, index: BlockHandle) -> Result<Option<BlockHandle>> {
+    fn follow(&self, table: &Table, index: BlockHandle) -> Result<Option<Listed>> {
         let index = IndexBlock::new(self.block(table, index, BlockType::Index)?);
         let mut entries = index.iter();
         if !entries.seek(self.key, SeqNo::MAX) {
             return Ok(None);
         }
-        Ok(entries.next().map(|entry| BlockHandle::new(entry.offset, entry.size)))
+        Ok(entries.next().map(|entry| Listed {
+            handle: BlockHandle::new(entry.offset, entry.size),
+            // Index blocks store whole keys.
+            last_key_matches: index.as_slice()[entry.end_key.0..entry.end_key.1]
+                .starts_with(self.key),
+        }))
     }
 
     fn block(&self, table: &Table, handle: BlockHandle, kind: BlockType) -> Result<Block> {
@@ -93,6 +111,19 @@ impl<'a> Lookup<'a> {
         if let Some(block) = table.cache.get_block(id, handle.offset()) {
             return Ok(block);
         }
+        let block = self.uncached_block(table, handle, kind)?;
+        table.cache.insert_block(id, handle.offset(), block.clone());
+        Ok(block)
+    }
+
+    /// Reads and verifies a block, and leaves the block cache alone.
+    pub fn uncached_block(
+        &self,
+        table: &Table,
+        handle: BlockHandle,
+        kind: BlockType,
+    ) -> Result<Block> {
+        let id = GlobalTableId::from((self.tree.id, table.id()));
         let compression = match kind {
             BlockType::Data => table.metadata.data_block_compression,
             BlockType::Index => table.metadata.index_block_compression,
@@ -103,7 +134,6 @@ impl<'a> Lookup<'a> {
         if block.header.block_type != kind {
             return Err(lsm_tree::Error::InvalidTag(("BlockType", block.header.block_type.into())));
         }
-        table.cache.insert_block(id, handle.offset(), block.clone());
         Ok(block)
     }
 

@@ -364,6 +364,18 @@ fn random_histories_are_those_of_a_naive_model<E: Engine>() {
     TestRunner::new(config).run(&history, run).unwrap();
 }
 
+fn a_prefix_is_occupied_if_a_key_of_its_space_starts_with_it<E: Engine>() {
+    let mut engine = E::new();
+    let records = ["a/1", "b", "d"].map(|key| put(Space::Records, key, ""));
+    commit(&engine, &records);
+    commit(&engine, &[put(Space::Hints, "c", "")]);
+    for _ in 0..2 {
+        let prefixes = ["a/", "a/1/", "b", "c", "e"].map(bytes);
+        assert_eq!(engine.store().occupied(Space::Records, &prefixes).unwrap(), ["a/", "b"]);
+        engine.reopen();
+    }
+}
+
 macro_rules! suite {
     ($($claim:ident)*) => {
         mod memory {
@@ -380,6 +392,7 @@ suite! {
     spaces_do_not_mix
     a_scan_is_in_order_of_bytes_and_keeps_to_its_prefix
     a_prefix_of_highest_bytes_has_an_end
+    a_prefix_is_occupied_if_a_key_of_its_space_starts_with_it
     pages_end_at_their_bytes_and_say_whether_anything_is_left
     a_page_is_a_snapshot_of_whole_batches
     what_was_committed_survives_reopening_whatever_its_durability

@@ -15,11 +15,13 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
+use bytes::Bytes;
 use fjall::Keyspace;
 use lsm_tree::{AbstractTree as _, AnyTree, Memtable, SeqNo, Slice, Table, Tree};
 
 use super::lookup::{Lookup, Reach};
 use super::memtables::Memtables;
+use super::seek;
 use crate::sync::lock;
 
 /// Drops values on another thread: freeing a memtable is slow, and a table may delete its file.
@@ -81,6 +83,17 @@ impl Views {
         let (tree, view) = &self.keyspaces[keyspace];
         let view = lock(view).clone();
         view.is_valid(tree).then(|| view.get(tree, key, reach))
+    }
+
+    /// The prefixes under which there may be a key, or `None` if the keyspace's view is stale.
+    pub fn occupied(
+        &self,
+        keyspace: usize,
+        prefixes: &[Bytes],
+    ) -> Option<lsm_tree::Result<Vec<Bytes>>> {
+        let (tree, view) = &self.keyspaces[keyspace];
+        let view = lock(view).clone();
+        view.is_valid(tree).then(|| seek::occupied(tree, &view.memtables, &view.runs, prefixes))
     }
 
     /// The size of all tables at the last refresh.

@@ -26,6 +26,7 @@
 
 mod fields;
 mod round;
+mod scan;
 mod sync;
 mod wire;
 
@@ -34,11 +35,13 @@ use std::fmt;
 use bytes::Bytes;
 
 pub use self::round::{Reached, RoundMessage};
+pub use self::scan::{ProbeAnswer, ProbeRequest};
 pub use self::sync::{SyncAnswer, SyncAsk, SyncDifference, SyncRange};
 use super::codec::DecodeError;
 use super::op::{Outcome, Put, Receipt};
 use super::quorum::Consistency;
 use super::record::{Content, Record, Sealed, Sibling, VersionVector};
+use super::scan::ScanFilter;
 use crate::types::{
     Boot, CommitNumber, Dot, Key, Mono, NodeId, NodeName, Partition, RecordHash, RoundNumber,
     TraceContext,
@@ -143,6 +146,12 @@ pub enum DataMessage {
     SyncReply(CallId, SyncAnswer),
     /// Of a round of collection.
     Round(RoundMessage),
+    /// Like [`DataMessage::Scan`], for part of the partition. Sent from feature level 2.
+    FilteredScan(ScanRequest, ScanFilter),
+    /// Which of these partitions have a record with this prefix? Sent from feature level 2.
+    Probe(CallId, ProbeRequest),
+    /// The answer.
+    ProbeReply(CallId, ProbeAnswer),
 }
 
 /// A question for what a replica holds durably of a key.

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::fields::{
     decode_key, decode_records, decode_sealed, encode_records, encode_sealed, list, option,
 };
+use super::scan::{ProbeAnswer, ProbeRequest, decode_filter, encode_filter};
 use super::{
     CallId, DataMessage, Envelope, FORMAT, Header, Known, Message, OpenSession, PartialRecord,
     PartialSibling, Pass, PassAnswer, PlacementTag, ReadAnswer, ReadRequest, Refusal, RoundMessage,
@@ -15,6 +16,7 @@ use crate::protocol::context::ContextError;
 use crate::protocol::op::{Failure, Outcome, Put, Reason, Receipt};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Sibling, VersionVector};
+use crate::protocol::scan::ScanFilter;
 use crate::types::{
     Actor, Boot, CommitNumber, Dot, Mono, NodeId, NodeName, Partition, RecordHash, RequestId,
     RoundNumber, Stamp, TraceContext,
@@ -158,9 +160,7 @@ fn encode_data(message: &DataMessage, out: &mut impl Write) {
         }
         DataMessage::Scan(scan) => {
             out.put_u8(9);
-            out.put_u64_le(scan.call.0);
-            out.bytes(&scan.after);
-            out.put_u32_le(scan.bytes_max);
+            encode_scan(scan, out);
         }
         DataMessage::ScanReply(call, answer) => {
             out.put_u8(10);
@@ -181,6 +181,9 @@ fn encode_data(message: &DataMessage, out: &mut impl Write) {
             out.put_u8(13);
             round.encode(out);
         }
+        DataMessage::FilteredScan(scan, filter) => encode_filtered_scan(scan, filter, out),
+        DataMessage::Probe(call, request) => encode_probe(*call, request, out),
+        DataMessage::ProbeReply(call, answer) => encode_probe_reply(*call, answer, out),
     }
 }
 
@@ -210,15 +213,14 @@ fn decode_data(r: &mut Reader) -> Result<DataMessage, DecodeError> {
         }),
         7 => DataMessage::Pass(decode_pass(r)?),
         8 => DataMessage::PassReply(CallId(r.u64()?), decode_pass_answer(r)?),
-        9 => DataMessage::Scan(ScanRequest {
-            call: CallId(r.u64()?),
-            after: r.bytes()?,
-            bytes_max: r.u32()?,
-        }),
+        9 => DataMessage::Scan(decode_scan(r)?),
         10 => DataMessage::ScanReply(CallId(r.u64()?), decode_scan_answer(r)?),
         11 => DataMessage::Sync(CallId(r.u64()?), sync::decode_ask(r)?),
         12 => DataMessage::SyncReply(CallId(r.u64()?), sync::decode_answer(r)?),
         13 => DataMessage::Round(RoundMessage::decode(r)?),
+        20 => DataMessage::FilteredScan(decode_scan(r)?, decode_filter(r)?),
+        21 => DataMessage::Probe(CallId(r.u64()?), ProbeRequest::decode(r)?),
+        22 => DataMessage::ProbeReply(CallId(r.u64()?), ProbeAnswer::decode(r)?),
         _ => return Err(DecodeError::Malformed("message")),
     })
 }
@@ -295,6 +297,34 @@ fn decode_pass_answer(r: &mut Reader) -> Result<PassAnswer, DecodeError> {
         4 => PassAnswer::Unchecked(decode_receipt(r)?),
         _ => return Err(DecodeError::Malformed("answer to a passed request")),
     })
+}
+
+fn encode_filtered_scan(scan: &ScanRequest, filter: &ScanFilter, out: &mut impl Write) {
+    out.put_u8(20);
+    encode_scan(scan, out);
+    encode_filter(filter, out);
+}
+
+fn encode_probe(call: CallId, request: &ProbeRequest, out: &mut impl Write) {
+    out.put_u8(21);
+    out.put_u64_le(call.0);
+    request.encode(out);
+}
+
+fn encode_probe_reply(call: CallId, answer: &ProbeAnswer, out: &mut impl Write) {
+    out.put_u8(22);
+    out.put_u64_le(call.0);
+    answer.encode(out);
+}
+
+fn encode_scan(scan: &ScanRequest, out: &mut impl Write) {
+    out.put_u64_le(scan.call.0);
+    out.bytes(&scan.after);
+    out.put_u32_le(scan.bytes_max);
+}
+
+fn decode_scan(r: &mut Reader) -> Result<ScanRequest, DecodeError> {
+    Ok(ScanRequest { call: CallId(r.u64()?), after: r.bytes()?, bytes_max: r.u32()? })
 }
 
 fn encode_scan_answer(answer: &ScanAnswer, out: &mut impl Write) {

@@ -67,6 +67,14 @@ impl Fingerprint {
         Self(value.map_or(id, |value| xxh3_64_with_seed(value, id)))
     }
 
+    pub(super) fn from_bytes(bytes: [u8; 8]) -> Self {
+        Self(u64::from_le_bytes(bytes))
+    }
+
+    pub(super) fn to_bytes(self) -> [u8; 8] {
+        self.0.to_le_bytes()
+    }
+
     pub(super) fn of(sibling: &Sibling) -> Option<Self> {
         Some(Self::new(sibling.request?, sibling.value().map(AsRef::as_ref)))
     }
@@ -74,6 +82,13 @@ impl Fingerprint {
 
 impl History {
     pub(super) const NONE: &Self = &Self { basis: Basis::Context, replaces: Vec::new() };
+
+    /// Lists `alias` too, if `request` is listed.
+    pub(super) fn add_alias(&mut self, request: Fingerprint, alias: Fingerprint) {
+        if self.replaces.contains(&request) {
+            self.replaces.push(alias);
+        }
+    }
 
     pub(super) fn encoded_len(&self) -> usize {
         1 + 8 * self.replaces.len()

@@ -1,4 +1,4 @@
-//! The replica role: serves the reads, writes and scans that coordinators on other nodes send.
+//! The replica role: serves the reads and writes that coordinators on other nodes send.
 //!
 //! A write is acknowledged only after it is durable. Reads and writes may also address a hint that
 //! this node stores for another replica.
@@ -8,16 +8,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::continuation::{Incoming, PeerWaiter, Reading, ReplicaRead, ReplicaScan, Task, Waiter};
-use super::services::{Context, Env, RecordId, Sender, page_as_stored};
+use super::continuation::{Incoming, PeerWaiter, Reading, ReplicaRead, Task, Waiter};
+use super::services::{Context, Env, RecordId, Sender};
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{
-    DataMessage, Known, PartialRecord, PlacementTag, ReadAnswer, ReadRequest, Refusal, ScanAnswer,
-    ScanRequest, WriteAnswer, WriteRequest,
+    DataMessage, Known, PartialRecord, PlacementTag, ReadAnswer, ReadRequest, Refusal, WriteAnswer,
+    WriteRequest,
 };
 use crate::protocol::record::digest::Digest;
 use crate::protocol::record::{Record, Sealed};
-use crate::protocol::step::{Event, Page, ReadFailed};
+use crate::protocol::step::{Event, ReadFailed};
 use crate::types::{NodeId, NodeName, Partition};
 
 /// The most peers that are reported for sending hints for a non-member. No cluster has as many.
@@ -118,37 +118,6 @@ impl Replica {
         cx.store.submit(RecordId { hint_for, partition, key }, Task::Merge(incoming, waiter));
     }
 
-    /// Starts reading a page of a partition for a peer.
-    pub fn on_scan(sender: Sender, partition: Partition, scan: ScanRequest, cx: &mut Context) {
-        let ScanRequest { call, after, bytes_max } = scan;
-        if is_retired(sender.placement, &cx.env)
-            || !cx.env.is_replica(partition)
-            || cx.is_any_rebuilding(partition)
-        {
-            return reply(sender, partition, DataMessage::ScanReply(call, ScanAnswer::NotMine), cx);
-        }
-        let round = cx.gc.read_round(partition, false);
-        let reading = Reading::ReplicaScan(ReplicaScan { sender, call, partition, round });
-        cx.store.scan_records(partition, &after, bytes_max, reading, &mut cx.env);
-    }
-
-    /// Answers a scan. Records are verified and sent as stored; the peer decodes them.
-    pub fn on_page_read(scan: &ReplicaScan, result: Result<Page, ReadFailed>, cx: &mut Context) {
-        let &ReplicaScan { sender, call, partition, round } = scan;
-        let round = round.min(cx.gc.read_round(partition, false));
-        let page = result.ok().and_then(page_as_stored);
-        let answer = page.map_or(ScanAnswer::NotMine, |(entries, done)| {
-            match entries.iter().find(|(key, sealed)| sealed.verify(partition, key).is_err()) {
-                None => ScanAnswer::Page { entries, done, round },
-                Some((corrupt, _)) => {
-                    cx.record_lost(&RecordId::own(partition, corrupt));
-                    ScanAnswer::NotMine
-                }
-            }
-        });
-        reply(sender, partition, DataMessage::ScanReply(call, answer), cx);
-    }
-
     /// Decodes the record of a write, if this node may store it.
     fn check_write(
         &mut self,
@@ -205,11 +174,11 @@ impl Replica {
 }
 
 /// Whether a peer reads from a placement version that this node has retired.
-fn is_retired(theirs: PlacementTag, env: &Env) -> bool {
+pub(super) fn is_retired(theirs: PlacementTag, env: &Env) -> bool {
     env.view().is_none_or(|view| theirs.number < view.oldest().tag().number)
 }
 
-fn reply(sender: Sender, partition: Partition, message: DataMessage, cx: &mut Context) {
+pub(super) fn reply(sender: Sender, partition: Partition, message: DataMessage, cx: &mut Context) {
     cx.env.send(sender.from, partition, sender.trace, message);
 }
 

@@ -9,6 +9,7 @@ mod lost;
 mod newcomers;
 mod partial_scans;
 mod passing;
+mod prefix_scans;
 mod recent;
 mod refusals;
 mod requests;
@@ -90,6 +91,8 @@ struct Cluster {
     sent: Vec<(usize, NodeId, DataMessage)>,
     replies: BTreeMap<Ticket, Outcome>,
     pages: Vec<Result<MergedPage, Failure>>,
+    /// The empty partitions of each prefix probe.
+    probes: Vec<Vec<Partition>>,
     events: Vec<(usize, Event)>,
     tickets: u64,
     progress: Vec<Progress>,
@@ -118,6 +121,7 @@ impl Cluster {
             unconfirmed: false,
             replies: BTreeMap::new(),
             pages: vec![],
+            probes: vec![],
             events: vec![],
             tickets: 0,
             progress: vec![Progress::default(); count],
@@ -240,11 +244,14 @@ impl Cluster {
             }
             Effect::Scan { token, space, prefix, after, bytes_max } => {
                 let page = page(&self.nodes[node].disk, space, &prefix, after, bytes_max);
-                let answer = Input::Scanned(token, Ok(page));
-                match &mut self.nodes[node].late_scans {
-                    Some(late) => late.push(answer),
-                    None => return vec![answer],
-                }
+                return self.answer_scan(node, token, page);
+            }
+            Effect::Seek { token, mut prefixes } => {
+                let disk = &self.nodes[node].disk;
+                prefixes.retain(|it| {
+                    !page(disk, Space::Records, it, Bytes::new(), 0).entries.is_empty()
+                });
+                return self.answer_scan(node, token, Page::of_prefixes(prefixes));
             }
             Effect::Commit { id, changes, .. } => {
                 self.nodes[node].queue.push_back((id, changes));
@@ -264,9 +271,17 @@ impl Cluster {
             }
             Effect::Event(event) => self.events.push((node, event)),
             Effect::ScanReply(_, page) => self.pages.push(page),
+            Effect::ProbeReply(_, empty) => self.probes.push(empty),
             Effect::Progress(progress) => self.progress[node] = progress,
             Effect::Reachable(peer, answers) => self.found.push((node, peer, answers)),
         }
+        vec![]
+    }
+
+    fn answer_scan(&mut self, node: usize, token: Token, page: Page) -> Vec<Input> {
+        let answer = Input::Scanned(token, Ok(page));
+        let Some(late) = &mut self.nodes[node].late_scans else { return vec![answer] };
+        late.push(answer);
         vec![]
     }
 

@@ -177,6 +177,11 @@ fn data_message(partition: Partition, message: &DataMessage) -> String {
             format!("PassReply {said}, call {}", call.0)
         }
         DataMessage::Scan(scan) => format!("Scan {partition}, call {}", scan.call.0),
+        DataMessage::FilteredScan(scan, filter) => {
+            format!("Scan {partition} {filter:?}, call {}", scan.call.0)
+        }
+        DataMessage::Probe(call, request) => format!("{request:?}, call {}", call.0),
+        DataMessage::ProbeReply(call, answer) => format!("{answer:?}, call {}", call.0),
         DataMessage::ScanReply(call, ScanAnswer::Page { entries, .. }) => {
             format!("ScanReply {} entries, call {}", entries.len(), call.0)
         }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::clock::Time;
 use crate::protocol::op::{Failure, Op, ReadOutcome, Receipt};
 use crate::protocol::quorum::Consistency;
+use crate::protocol::scan::ScanFilter;
 use crate::types::{Key, Partition};
 
 /// One thing that a client wants, with all its attempts.
@@ -45,13 +46,16 @@ pub(crate) struct Attempt {
     pub(crate) unchecked: bool,
 }
 
-/// One page that was asked for.
-#[derive(Debug)]
+/// One page or prefix probe that was asked for.
+#[derive(Clone, Debug)]
 pub(crate) struct ScanRecord {
     pub(crate) node: usize,
     pub(crate) partition: Partition,
     pub(crate) after: Bytes,
     pub(crate) bytes_max: u32,
+    pub(crate) filter: ScanFilter,
+    /// Whether it is a probe of all partitions of the worker that owns `partition`.
+    pub(crate) is_probe: bool,
     pub(crate) consistency: Consistency,
     pub(crate) invoked: Time,
     pub(crate) answered: bool,

@@ -277,7 +277,7 @@ impl Workload {
         let Some(every) = self.scans_every else { return };
         let at = world.rng.random_range(0..self.keys.len().max(1));
         if let Some(key) = self.keys.iter().nth(at) {
-            world.scan_some(key.partition(world.config.partitions));
+            world.scan_some(key);
         }
         let after = world.rng.random_range(0..=2 * every);
         world.schedule(after, Event::Planned(TURNS + SCANNER));

@@ -260,11 +260,12 @@ impl World {
             Effect::Read { token, space, key } => self.begin_read(at, worker, token, space, key),
             Effect::Scan { token, space, prefix, after, bytes_max } => {
                 let page = self.nodes[at].disk.serve_page(space, &prefix, &after, bytes_max);
-                let failed = self.read_fails(at);
-                let page = if failed { Err(ReadFailed) } else { Ok(page) };
-                let asked = self.asked(at, worker, token);
-                let after = self.read_time(at);
-                self.schedule(after, Event::Scanned { at: asked, page });
+                self.answer_scan(at, worker, token, page);
+            }
+            Effect::Seek { token, mut prefixes } => {
+                let disk = &self.nodes[at].disk;
+                prefixes.retain(|it| !disk.scan(Space::Records, it, b"", 0).entries.is_empty());
+                self.answer_scan(at, worker, token, Page::of_prefixes(prefixes));
             }
             Effect::Commit { id, changes, clock } => {
                 let recovered = self.nodes[at].process.as_ref().map_or(clock, |p| p.recovered);
@@ -277,6 +278,7 @@ impl World {
             }
             Effect::Reply(ticket, outcome) => self.reply(at, ticket, outcome),
             Effect::ScanReply(ticket, page) => self.page_leaves(at, ticket, page),
+            Effect::ProbeReply(ticket, empty) => self.probe_leaves(at, ticket, &empty),
             Effect::Reachable(peer, up) => {
                 if let Some(process) = &mut self.nodes[at].process {
                     process.todo.push_back(Todo::Reachable(peer, up));
@@ -302,6 +304,14 @@ impl World {
                 self.trace.say(self.time, Some(at), || describe::event(&event, &self.nodes));
             }
         }
+    }
+
+    /// Delivers a page of the disk after some time, or fails the read.
+    fn answer_scan(&mut self, at: usize, worker: usize, token: Token, page: Page) {
+        let page = if self.read_fails(at) { Err(ReadFailed) } else { Ok(page) };
+        let asked = self.asked(at, worker, token);
+        let after = self.read_time(at);
+        self.schedule(after, Event::Scanned { at: asked, page });
     }
 
     /// Queues a commit.

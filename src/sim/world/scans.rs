@@ -8,6 +8,9 @@
 //!   which so many homes have testified that any R homes have one of them among them. Hints are
 //!   left out of that sum: only homes answer a scan. What a home held durably it holds for ever
 //!   (D1), or knows that it has lost it and does not answer.
+//!
+//! With a prefix, the last rule covers the keys that have it. It also applies to every partition that
+//! a prefix probe calls empty.
 
 use bytes::Bytes;
 use rand::RngExt;
@@ -16,6 +19,7 @@ use super::state::World;
 use crate::protocol::op::{Action, Failure, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
+use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
 use crate::protocol::step::{Input, MergedPage, Ticket};
 use crate::sim::model::clock::Time;
 use crate::sim::model::describe;
@@ -33,46 +37,60 @@ const TIMEOUT: Time = 1_000_000;
 const PAGE_BYTES: [u32; 3] = [1, 300, 1 << 20];
 
 impl World {
-    /// The client asks some node for the first page of a partition.
-    pub(crate) fn scan_some(&mut self, partition: Partition) {
+    /// The client asks some node for the first page of a key's partition, or probes for its prefix.
+    pub(crate) fn scan_some(&mut self, key: &Key) {
         let consistency = match self.rng.random_range(0..4) {
             0 => Consistency::One,
             1 => Consistency::All,
             _ => Consistency::Quorum,
         };
-        let bytes_max = PAGE_BYTES[self.rng.random_range(0..PAGE_BYTES.len())];
-        self.ask_page(partition, Bytes::new(), bytes_max, consistency);
+        let prefix = key.bytes().slice(..self.rng.random_range(0..=key.bytes().len()));
+        let scan = ScanRecord {
+            node: 0,
+            partition: key.partition(self.config.partitions),
+            after: Bytes::new(),
+            bytes_max: PAGE_BYTES[self.rng.random_range(0..PAGE_BYTES.len())],
+            is_probe: !prefix.is_empty() && self.rng.random_ratio(1, 3),
+            filter: ScanFilter {
+                prefix,
+                omit_values_above: self.rng.random_ratio(1, 3).then_some(0),
+            },
+            consistency,
+            invoked: 0,
+            answered: false,
+        };
+        self.ask_page(scan);
     }
 
-    fn ask_page(
-        &mut self,
-        partition: Partition,
-        after: Bytes,
-        bytes_max: u32,
-        consistency: Consistency,
-    ) {
+    /// Sends a request to a random node.
+    fn ask_page(&mut self, scan: ScanRecord) {
         let node = self.rng.random_range(0..self.config.nodes);
-        let (invoked, answered) = (self.time, false);
-        let page = ScanRecord { node, partition, after, bytes_max, consistency, invoked, answered };
-        self.history.scans.push(page);
+        self.history.scans.push(ScanRecord { node, invoked: self.time, answered: false, ..scan });
         self.schedule(WAY, Event::Page { scan: self.history.scans.len() - 1 });
     }
 
     pub(crate) fn page_is_asked_for(&mut self, scan: usize) {
-        let ScanRecord { node, partition, bytes_max, consistency, .. } = self.history.scans[scan];
+        let ScanRecord { node, partition, after, bytes_max, filter, is_probe, consistency, .. } =
+            self.history.scans[scan].clone();
         if self.nodes[node].process.is_none() {
             // Connection refused: this walk ends here.
             return;
         }
-        let after = self.history.scans[scan].after.clone();
         self.trace.event(self.time, node, b'p', &partition.0.to_le_bytes());
-        let line = || format!("← scanner: {partition} after {after:?}, {consistency:?}");
-        self.trace.say(self.time, Some(node), line);
         let deadline = self.nodes[node].clock.now(self.time).mono.after_micros(TIMEOUT);
         let ticket = Ticket(scan as u64);
-        let worker = partition.worker(self.config.workers);
-        let page = Input::ScanPage { ticket, partition, after, bytes_max, consistency, deadline };
-        self.feed(node, worker, page);
+        let input = if is_probe {
+            let (partitions, prefix) = (0..self.config.partitions, filter.prefix);
+            let query = ProbeQuery { partitions, prefix, consistency };
+            self.trace.say(self.time, Some(node), || format!("← scanner: {query:?}"));
+            Input::PrefixProbe { ticket, query, deadline }
+        } else {
+            let query =
+                ScanQuery { partition, after, bytes_max, consistency, partial: false, filter };
+            self.trace.say(self.time, Some(node), || format!("← scanner: {query:?}"));
+            Input::FilteredScanPage { ticket, query, deadline }
+        };
+        self.feed(node, partition.worker(self.config.workers), input);
         self.settle(node);
     }
 
@@ -83,26 +101,45 @@ impl World {
         ticket: Ticket,
         page: Result<MergedPage, Failure>,
     ) {
-        let scan = usize::try_from(ticket.0).ok();
-        let asked = scan.and_then(|scan| self.history.scans.get_mut(scan));
-        let Some(asked) = asked.filter(|asked| asked.node == node && !asked.answered) else {
-            return self.observer.foreign_answer(self.time, node, ticket);
-        };
-        asked.answered = true;
+        let Some(scan) = self.mark_answered(node, ticket) else { return };
         let line = || match &page {
             Ok(page) => format!("→ scanner: {} keys, next {:?}", page.entries.len(), page.next),
             Err(failure) => format!("→ scanner: {:?}", failure.reason),
         };
         self.trace.say(self.time, Some(node), line);
         let Ok(page) = page else { return };
-        let scan = &self.history.scans[usize::try_from(ticket.0).unwrap_or_default()];
-        for what in self.faults_of(scan, &page) {
+        for what in self.faults_of(&scan, &page) {
             self.observer.violate(Check::S, self.time, what);
         }
-        let ScanRecord { partition, bytes_max, consistency, .. } = *scan;
         if let Some(next) = page.next {
-            self.ask_page(partition, next.bytes().clone(), bytes_max, consistency);
+            self.ask_page(ScanRecord { after: next.bytes().clone(), ..scan });
         }
+    }
+
+    /// A worker has answered a probe. Each partition that it calls empty is judged as an empty page.
+    pub(crate) fn probe_leaves(&mut self, node: usize, ticket: Ticket, empty: &[Partition]) {
+        let Some(scan) = self.mark_answered(node, ticket) else { return };
+        self.trace.say(self.time, Some(node), || format!("→ scanner: {} empty", empty.len()));
+        let is_skipped =
+            |op: &&OpRecord| empty.contains(&op.key().partition(self.config.partitions));
+        let skipped = self.history.ops.iter().filter(is_skipped);
+        let page = MergedPage::default();
+        let missed: Vec<String> = skipped.filter_map(|op| self.missed(&scan, &page, op)).collect();
+        for what in missed {
+            self.observer.violate(Check::S, self.time, format!("after a prefix probe, {what}"));
+        }
+    }
+
+    /// The request that an answer belongs to, unless it has been answered or is another node's.
+    fn mark_answered(&mut self, node: usize, ticket: Ticket) -> Option<ScanRecord> {
+        let scan = usize::try_from(ticket.0).ok();
+        let asked = scan.and_then(|scan| self.history.scans.get_mut(scan));
+        let Some(asked) = asked.filter(|asked| asked.node == node && !asked.answered) else {
+            self.observer.foreign_answer(self.time, node, ticket);
+            return None;
+        };
+        asked.answered = true;
+        Some(asked.clone())
     }
 
     fn faults_of(&self, scan: &ScanRecord, page: &MergedPage) -> Vec<String> {
@@ -117,7 +154,7 @@ impl World {
             found.push(format!("a page of {} after {:?} has {keys:?}", scan.partition, scan.after));
         }
         for (key, record) in &page.entries {
-            found.extend(self.unwritten(key, record));
+            found.extend(self.unwritten(scan, key, record));
         }
         for op in self.history.ops.iter().filter(|op| inside(op.key()) && in_place(op.key())) {
             found.extend(self.missed(scan, page, op));
@@ -126,11 +163,15 @@ impl World {
     }
 
     /// A value that a page shows and nobody has tried to write.
-    fn unwritten(&self, key: &Key, record: &Record) -> Option<String> {
+    fn unwritten(&self, scan: &ScanRecord, key: &Key, record: &Record) -> Option<String> {
+        let allows_stand_ins = scan.filter.omit_values_above.is_some();
         let attempted = |value: &Bytes| {
             let is_it = |op: &OpRecord| match &op.op.action {
-                Action::Put(Put { value: written, .. }) => written.as_ref() == Some(value),
-                Action::Get => false,
+                Action::Put(Put { value: Some(written), request, .. }) => {
+                    written == value
+                        || allows_stand_ins && Record::stand_in(*request, written) == *value
+                }
+                Action::Put(_) | Action::Get => false,
             };
             self.history.ops.iter().any(|op| op.key() == key && is_it(op))
         };
@@ -144,7 +185,7 @@ impl World {
 
     /// An acknowledged write that a page should know and does not.
     fn missed(&self, scan: &ScanRecord, page: &MergedPage, op: &OpRecord) -> Option<String> {
-        let receipt = op.receipt()?;
+        let receipt = op.receipt().filter(|_| op.key().bytes().starts_with(&scan.filter.prefix))?;
         let asked = |n| scan.consistency.of(n);
         let overlap = self.observer.is_among(&receipt.homes, op.key(), asked);
         if !overlap || op.ended.is_none_or(|ended| ended >= scan.invoked) {

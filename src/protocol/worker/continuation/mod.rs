@@ -28,6 +28,7 @@ pub enum Timer {
     Forward(OpId),
     /// Look again for a node that can take a write.
     Backlog(OpId),
+    PrefixProbe(OpId),
     Call(CallId),
     Replay(NodeName),
     Probe(NodeId),
@@ -63,6 +64,7 @@ pub enum Purpose {
     Replicate { op: OpId, ask: usize },
     Forward { op: OpId },
     Scan { op: OpId },
+    PrefixProbe { op: OpId, ask: usize },
     Rebuild(RebuildId),
     ReadRepair { key: Key },
     Replay { delivery: DeliveryId },
@@ -85,6 +87,11 @@ pub enum Reading {
         op: OpId,
     },
     ReplicaScan(ReplicaScan),
+    LocalProbe {
+        op: OpId,
+        ask: usize,
+    },
+    ReplicaProbe(Box<ReplicaProbe>),
     CountHints,
     Replay(NodeName),
     /// A stage of startup.

@@ -27,4 +27,17 @@ pub struct ReplicaScan {
     pub partition: Partition,
     /// The GC round when the request arrived.
     pub round: RoundNumber,
+    /// Larger records than this are sent without their values.
+    pub omit_values_above: Option<u32>,
+}
+
+/// A peer's prefix probe that waits for the store.
+#[derive(Debug)]
+pub struct ReplicaProbe {
+    pub sender: Sender,
+    pub call: CallId,
+    /// Addresses the answer to the peer's worker.
+    pub partition: Partition,
+    /// The partitions that are being read.
+    pub partitions: Vec<Partition>,
 }

@@ -4,7 +4,8 @@
 //!   client ─▶ Forwarder ─┬─▶ a better coordinator (writes only)
 //!                        └─▶ Coordinator ─┬─ Get:  QuorumRead, then ReadRepair
 //!                                         ├─ Put:  QuorumRead if needed, then Replication
-//!                                         └─ Scan: one page from each of R replicas
+//!                                         ├─ Scan: one page from each of R replicas
+//!                                         └─ Probe: the partitions that a prefix scan can skip
 //! ```
 
 mod acks;
@@ -12,6 +13,7 @@ mod forwarding;
 mod get;
 mod majority_check;
 mod origin;
+mod probe;
 mod put;
 mod quorum_read;
 mod read_repair;
@@ -26,4 +28,3 @@ mod write;
 
 pub use self::forwarding::Forwarder;
 pub use self::requests::Coordinator;
-pub use self::scan::ScanQuery;

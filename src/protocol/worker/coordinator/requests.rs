@@ -7,17 +7,19 @@ use rustc_hash::FxHashMap;
 
 use super::get::GetRequest;
 use super::origin::Origin;
+use super::probe::Probes;
 use super::put::PutRequest;
 use super::quorum_read::QuorumRead;
 use super::read_repair::ReadRepair;
 use super::replication::Replication;
-use super::scan::{PageScan, ScanQuery};
+use super::scan::PageScan;
 use super::timing::Status;
 use super::write::ClientWrite;
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{PlacementTag, ReadAnswer, ScanAnswer, WriteAnswer};
 use crate::protocol::op::{Failure, Op, Reason};
 use crate::protocol::record::Record;
+use crate::protocol::scan::ScanQuery;
 use crate::protocol::step::{Effect, Page, ReadFailed, Ticket};
 use crate::protocol::worker::continuation::{Incoming, OpId, RecordId, Sender, Waiter};
 use crate::protocol::worker::services::{Context, Env, Route, Seeded};
@@ -34,6 +36,7 @@ pub struct Coordinator {
     /// The number of puts in progress, including those that have replied and still replicate.
     puts: usize,
     read_repair: ReadRepair,
+    pub probes: Probes,
 }
 
 #[derive(Debug)]
@@ -52,6 +55,7 @@ impl Coordinator {
             putting: HashMap::with_hasher(env.hasher()),
             puts: 0,
             read_repair: ReadRepair::default(),
+            probes: Probes::default(),
         }
     }
 
@@ -362,7 +366,7 @@ impl Coordinator {
             Request::Put(put) => !put.is_applied(),
             Request::Scan(_) => true,
         });
-        reads.map(|request| request.route().view.reads().tag())
+        reads.map(|request| request.route().view.reads().tag()).chain(self.probes.placements())
     }
 }
 

@@ -9,14 +9,13 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::timing::{RequestTimer, Status};
 use crate::protocol::defect::Defect;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{DataMessage, ScanAnswer, ScanRequest};
 use crate::protocol::op::{Failure, Reason};
-use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sealed};
+use crate::protocol::scan::{ScanFilter, ScanQuery};
 use crate::protocol::step::{Effect, Event, MergedPage, Page, ReadFailed, Ticket};
 use crate::protocol::worker::continuation::{OpId, Purpose, Reading, RecordId};
 use crate::protocol::worker::services::{Context, Env, Route, page_as_stored};
@@ -24,17 +23,6 @@ use crate::types::{Key, Mono, NodeId, Partition, RoundNumber};
 
 /// Names a malformed page in the warning about its sender.
 const SCAN_PAGE: &str = "a page of a scan";
-
-/// The page that a client wants.
-#[derive(Debug, Clone)]
-pub struct ScanQuery {
-    pub partition: Partition,
-    pub after: Bytes,
-    pub bytes_max: u32,
-    pub consistency: Consistency,
-    /// Whether fewer than R replicas will do.
-    pub partial: bool,
-}
 
 /// A scan of one page in progress.
 #[derive(Debug)]
@@ -79,10 +67,13 @@ impl PageScan {
         op: OpId,
         ticket: Ticket,
         route: Arc<Route>,
-        query: ScanQuery,
+        mut query: ScanQuery,
         deadline: Mono,
         cx: &mut Context,
     ) -> Self {
+        if route.view.feature_level() < FeatureLevel::LARGE_DATA {
+            query.filter = ScanFilter::default();
+        }
         let me = route.view.me;
         let own = route.own.filter(|_| !cx.is_any_rebuilding(route.partition)).map(|_| me);
         let others = route.slots.iter().filter_map(|slot| slot.1).filter(|&node| node != me);
@@ -124,7 +115,7 @@ impl PageScan {
     /// Asks as many replicas as are needed. Replies once enough have answered, or none is left.
     pub fn advance(&mut self, cx: &mut Context) -> Status {
         while self.pages.len() >= self.needed && !self.is_last_resort {
-            match merge_pages(self.route.partition, &self.pages) {
+            match self.merge() {
                 Ok(page) if self.query.partial => return self.reply(Ok(page), &mut cx.env),
                 Ok(page) => return self.reply(check_expiry(page, &cx.env), &mut cx.env),
                 Err(corrupt) => self.discard(corrupt, cx),
@@ -190,7 +181,7 @@ impl PageScan {
     /// The deadline has passed, or nobody is left to ask.
     pub fn give_up(&mut self, cx: &mut Context) -> Status {
         while self.query.partial && !self.pages.is_empty() {
-            match merge_pages(self.route.partition, &self.pages) {
+            match self.merge() {
                 Ok(page) => {
                     cx.env.event(Event::ScanIncomplete(self.ticket));
                     return self.reply(Ok(page), &mut cx.env);
@@ -199,6 +190,16 @@ impl PageScan {
             }
         }
         self.fail(&mut cx.env)
+    }
+
+    fn merge(&self) -> Result<MergedPage, Corrupt> {
+        let mut page = merge_pages(self.route.partition, &self.pages)?;
+        if self.query.filter.omit_values_above.is_some() {
+            for (_, record) in &mut page.entries {
+                record.resolve_stand_ins();
+            }
+        }
+        Ok(page)
     }
 
     /// Starts to read the local copy, if this is a partial scan that lacks it. Returns whether it did.
@@ -234,12 +235,27 @@ impl PageScan {
     fn ask_next(&mut self, cx: &mut Context) {
         let node = self.candidates.remove(0);
         self.outstanding.push(node);
-        let (op, ScanQuery { partition, after, bytes_max, .. }) = (self.op, self.query.clone());
+        let (op, ScanQuery { partition, after, bytes_max, filter, .. }) =
+            (self.op, self.query.clone());
         if node == self.route.view.me {
             let reading = Reading::LocalScan { op };
-            cx.store.scan_records(partition, &after, bytes_max, reading, &mut cx.env);
+            cx.store.scan_prefix(
+                partition,
+                &filter.prefix,
+                &after,
+                bytes_max,
+                reading,
+                &mut cx.env,
+            );
         } else {
-            let message = |call| DataMessage::Scan(ScanRequest { call, after, bytes_max });
+            let message = |call| {
+                let request = ScanRequest { call, after, bytes_max };
+                if filter == ScanFilter::default() {
+                    DataMessage::Scan(request)
+                } else {
+                    DataMessage::FilteredScan(request, filter)
+                }
+            };
             cx.rpc.call(node, Purpose::Scan { op }, partition, None, message, &mut cx.env);
         }
     }
@@ -318,6 +334,8 @@ fn merge_copies<'a>(
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
     use crate::protocol::record::{Content, Sibling, VersionVector};
     use crate::types::{Actor, Dot, Stamp};

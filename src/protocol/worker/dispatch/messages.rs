@@ -1,10 +1,12 @@
 //! Routes messages from peers, and the failures of calls to them.
 
 use super::Worker;
-use crate::protocol::message::{CallId, DataMessage};
+use crate::protocol::message::{CallId, DataMessage, ProbeAnswer};
+use crate::protocol::scan::ScanFilter;
 use crate::protocol::step::Reach;
 use crate::protocol::worker::continuation::{Purpose, Sender};
 use crate::protocol::worker::replica::Replica;
+use crate::protocol::worker::replica_scan;
 use crate::types::{NodeId, Partition};
 
 impl Worker {
@@ -37,7 +39,15 @@ impl Worker {
             DataMessage::Write(write) => {
                 self.replica.on_write(sender, partition, write, self.rebalance.acked(), cx);
             }
-            DataMessage::Scan(scan) => Replica::on_scan(sender, partition, scan, cx),
+            DataMessage::Scan(scan) => {
+                replica_scan::on_scan(sender, partition, scan, ScanFilter::default(), cx);
+            }
+            DataMessage::FilteredScan(scan, filter) => {
+                replica_scan::on_scan(sender, partition, scan, filter, cx);
+            }
+            DataMessage::Probe(call, request) => {
+                replica_scan::on_probe(sender, partition, call, request, cx);
+            }
             DataMessage::OpenSession(open) => forwarder.on_open_session(from, partition, open, cx),
             DataMessage::Session(session) => {
                 forwarder.on_session(from, partition, session, coordinator, cx);
@@ -76,6 +86,11 @@ impl Worker {
             DataMessage::ScanReply(call, answer) => {
                 if let Some(Purpose::Scan { op }) = answered(call) {
                     coordinator.on_scan_reply(op, from, answer, cx);
+                }
+            }
+            DataMessage::ProbeReply(call, answer) => {
+                if let Some(Purpose::PrefixProbe { op, ask }) = answered(call) {
+                    coordinator.probes.on_answer(op, ask, &answer, cx);
                 }
             }
             DataMessage::SyncReply(call, answer) => match answered(call) {
@@ -120,7 +135,10 @@ impl Worker {
                 Purpose::Forward { op } if is_silent => {
                     self.forwarder.on_peer_silent(op, id, &mut self.cx);
                 }
-                Purpose::Read { .. } | Purpose::Replicate { .. } | Purpose::Scan { .. }
+                Purpose::Read { .. }
+                | Purpose::Replicate { .. }
+                | Purpose::Scan { .. }
+                | Purpose::PrefixProbe { .. }
                     if is_silent =>
                 {
                     self.mark_late(id);
@@ -146,7 +164,7 @@ impl Worker {
                 self.count_timeout(to);
             }
             // A page can take longer than a single record, so this does not count against the peer.
-            Purpose::Scan { .. } if !call.late => self.mark_late(id),
+            Purpose::Scan { .. } | Purpose::PrefixProbe { .. } if !call.late => self.mark_late(id),
             _ => self.fail_call(id),
         }
     }
@@ -182,6 +200,10 @@ impl Worker {
                 cx.rpc.accept_late(id, coordinator.deadline(op), &mut cx.env);
                 coordinator.on_scan_late(op, to, cx);
             }
+            Purpose::PrefixProbe { op, ask } => {
+                cx.rpc.accept_late(id, None, &mut cx.env);
+                coordinator.probes.on_late(op, ask, cx);
+            }
             _ => {}
         }
     }
@@ -194,6 +216,9 @@ impl Worker {
             Purpose::Replicate { op, ask } => coordinator.on_replicate_failed(op, ask, cx),
             Purpose::Forward { op } => self.forwarder.on_no_reply(op, coordinator, cx),
             Purpose::Scan { op } => coordinator.on_scan_failed(op, call.to, cx),
+            Purpose::PrefixProbe { op, ask } => {
+                coordinator.probes.on_answer(op, ask, &ProbeAnswer::default(), cx);
+            }
             Purpose::Rebuild(id) => self.rebuild.records.on_call_failed(id, cx),
             Purpose::ReadRepair { key } => coordinator.on_read_repair_done(call.to, &key),
             Purpose::Replay { delivery } => self.hints.on_replay_failed(delivery, cx),

@@ -12,14 +12,16 @@ use bytes::Bytes;
 
 use super::anti_entropy::{AntiEntropy, MerkleTrees};
 use super::continuation::{Goal, Reading, Sender, Signal, Timer};
-use super::coordinator::{Coordinator, Forwarder, ScanQuery};
+use super::coordinator::{Coordinator, Forwarder};
 use super::hinted_handoff::HintedHandoff;
 use super::rebalance::{Movers, Rebalance};
 use super::rebuild::Rebuild;
 use super::replica::Replica;
+use super::replica_scan;
 use super::services::{Context, WorkerConfig};
 use super::tombstone_gc::{self, TombstoneGc};
 use crate::protocol::placement::View;
+use crate::protocol::scan::{ScanFilter, ScanQuery};
 use crate::protocol::step::{Effect, Input, Page, ReadFailed, Token};
 use crate::types::{Mono, Now};
 
@@ -95,7 +97,8 @@ impl Worker {
                 forwarder.on_request(ticket, op, deadline, trace, coordinator, cx);
             }
             Input::ScanPage { ticket, partition, after, bytes_max, consistency, deadline } => {
-                let query = ScanQuery { partition, after, bytes_max, consistency, partial: false };
+                let (partial, filter) = (false, ScanFilter::default());
+                let query = ScanQuery { partition, after, bytes_max, consistency, partial, filter };
                 coordinator.scan(ticket, query, deadline, forwarder.in_flight(), cx);
             }
             Input::PartialScanPage {
@@ -106,8 +109,15 @@ impl Worker {
                 consistency,
                 deadline,
             } => {
-                let query = ScanQuery { partition, after, bytes_max, consistency, partial: true };
+                let (partial, filter) = (true, ScanFilter::default());
+                let query = ScanQuery { partition, after, bytes_max, consistency, partial, filter };
                 coordinator.scan(ticket, query, deadline, forwarder.in_flight(), cx);
+            }
+            Input::FilteredScanPage { ticket, query, deadline } => {
+                coordinator.scan(ticket, query, deadline, forwarder.in_flight(), cx);
+            }
+            Input::PrefixProbe { ticket, query, deadline } => {
+                coordinator.probes.start(ticket, query, deadline, cx);
             }
             Input::Message { from, placement, confirmed, trace, partition, message } => {
                 self.on_message(Sender { from, placement, confirmed, trace }, partition, message);
@@ -152,7 +162,11 @@ impl Worker {
         let Some(reading) = cx.store.finish_read(token) else { return };
         match reading {
             Reading::LocalScan { op } => self.coordinator.on_local_scan(op, result, cx),
-            Reading::ReplicaScan(scan) => Replica::on_page_read(&scan, result, cx),
+            Reading::ReplicaScan(scan) => replica_scan::on_page_read(&scan, result, cx),
+            Reading::LocalProbe { op, ask } => {
+                self.coordinator.probes.on_local_read(op, ask, result, cx)
+            }
+            Reading::ReplicaProbe(probe) => replica_scan::on_probe_read(*probe, result, cx),
             Reading::CountHints => self.on_hint_count_page(result),
             Reading::Replay(target) => self.hints.on_replay_page(&target, result, cx),
             Reading::Startup(stage) => self.on_startup_page(stage, result),
@@ -180,6 +194,7 @@ impl Worker {
         let Self { cx, coordinator, hints, trees, anti_entropy, rebuild, .. } = self;
         match timer {
             Timer::Request(op) => coordinator.on_timer(op, cx),
+            Timer::PrefixProbe(op) => coordinator.probes.finish(op, &mut cx.env),
             Timer::StaleView(op, ask) => coordinator.on_replicate_late(op, ask, cx),
             Timer::RetryReplica(op, ask) => coordinator.retry_replica(op, ask, cx),
             Timer::Overdue(op, ask) => coordinator.on_replicate_overdue(op, ask, cx),

@@ -198,10 +198,34 @@ impl Storage {
         reading: Reading,
         env: &mut Env,
     ) {
-        let prefix = Bytes::copy_from_slice(&partition.0.to_be_bytes());
-        let after = if after.is_empty() { vec![] } else { [&prefix[..], after].concat() };
+        self.scan_prefix(partition, &[], after, bytes_max, reading, env);
+    }
+
+    /// Like [`Self::scan_records`], for the keys that start with `prefix`.
+    pub fn scan_prefix(
+        &mut self,
+        partition: Partition,
+        prefix: &[u8],
+        after: &[u8],
+        bytes_max: u32,
+        reading: Reading,
+        env: &mut Env,
+    ) {
+        let after = if after.is_empty() { Bytes::new() } else { position(partition, after) };
         let bytes_max = (bytes_max as usize).min(PAGE_BYTES_MAX);
-        self.scan(Space::Records, prefix, after.into(), bytes_max, reading, env);
+        self.scan(Space::Records, position(partition, prefix), after, bytes_max, reading, env);
+    }
+
+    /// Finds the partitions that may have a record whose key starts with `prefix`.
+    pub fn seek(
+        &mut self,
+        partitions: &[Partition],
+        prefix: &[u8],
+        reading: Reading,
+        env: &mut Env,
+    ) {
+        let prefixes = partitions.iter().map(|&partition| position(partition, prefix)).collect();
+        env.emit(Effect::Seek { token: self.register(reading), prefixes });
     }
 
     /// Reads a page of the metadata under `prefix`.
@@ -255,6 +279,11 @@ impl Storage {
         self.reads.insert(self.last_token, reading);
         self.last_token
     }
+}
+
+/// The position of a client's key or prefix in [`Space::Records`].
+fn position(partition: Partition, key: &[u8]) -> Bytes {
+    [&partition.0.to_be_bytes()[..], key].concat().into()
 }
 
 // Tasks on records.

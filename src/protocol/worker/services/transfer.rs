@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use crate::protocol::message::{CallId, DataMessage, WriteRequest};
+use crate::protocol::message::{CallId, DataMessage, ProbeAnswer, WriteRequest};
 use crate::protocol::record::Sealed;
-use crate::protocol::step::Page;
+use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::continuation::stored_name;
-use crate::types::{Key, NodeName, RoundNumber};
+use crate::types::{Key, NodeName, Partition, RoundNumber};
 
 /// The keys and encoded records of a page, and whether it is the last. `None` if an entry cannot
 /// be a record.
@@ -15,6 +15,18 @@ pub fn page_as_stored(page: Page) -> Option<(Vec<(Key, Sealed)>, bool)> {
         Some((stored_name(&stored_key)?, Sealed::from_stored(stored).ok()?))
     };
     Some((page.entries.into_iter().map(entry).collect::<Option<_>>()?, page.done))
+}
+
+/// What the result of a seek says of these partitions. A failed one says nothing.
+pub fn probe_answer(
+    partitions: impl Iterator<Item = Partition>,
+    result: Result<Page, ReadFailed>,
+) -> ProbeAnswer {
+    let Ok(found) = result else { return ProbeAnswer::default() };
+    let (occupied, empty) = partitions.partition(|partition| {
+        found.entries.iter().any(|(prefix, _)| prefix.starts_with(&partition.0.to_be_bytes()))
+    });
+    ProbeAnswer { empty, occupied }
 }
 
 /// A request to merge a record into a peer's own copy, or into its hint for `hint_for`.

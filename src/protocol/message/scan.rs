@@ -1,0 +1,97 @@
+//! The messages of prefix scans. They are sent from feature level 2.
+
+use bytes::Bytes;
+
+use super::fields::{list, option};
+use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::protocol::scan::ScanFilter;
+use crate::types::{KEY_BYTES_MAX, Partition};
+
+/// Asks a replica which partitions hold a record with a prefix.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ProbeRequest {
+    /// The prefix of the keys.
+    pub prefix: Bytes,
+    /// Sorted, and all of one lane, so that one worker of the receiver owns them.
+    pub partitions: Vec<Partition>,
+}
+
+/// What a replica found. A partition is in neither list if the replica cannot answer for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ProbeAnswer {
+    /// Partitions without any record that has the prefix, not even a tombstone. Sorted.
+    pub empty: Vec<Partition>,
+    /// Partitions that may have such a record. Sorted.
+    pub occupied: Vec<Partition>,
+}
+
+impl ProbeRequest {
+    pub(super) fn encode(&self, out: &mut impl Write) {
+        out.bytes(&self.prefix);
+        encode_partitions(&self.partitions, out);
+    }
+
+    pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Self { prefix: decode_prefix(r)?, partitions: decode_partitions(r)? })
+    }
+}
+
+impl ProbeAnswer {
+    pub(super) fn encode(&self, out: &mut impl Write) {
+        encode_partitions(&self.empty, out);
+        encode_partitions(&self.occupied, out);
+    }
+
+    pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Self { empty: decode_partitions(r)?, occupied: decode_partitions(r)? })
+    }
+}
+
+pub(super) fn encode_filter(filter: &ScanFilter, out: &mut impl Write) {
+    out.bytes(&filter.prefix);
+    out.bool(filter.omit_values_above.is_some());
+    if let Some(bytes) = filter.omit_values_above {
+        out.put_u32_le(bytes);
+    }
+}
+
+pub(super) fn decode_filter(r: &mut Reader) -> Result<ScanFilter, DecodeError> {
+    Ok(ScanFilter { prefix: decode_prefix(r)?, omit_values_above: option(r, Reader::u32)? })
+}
+
+fn decode_prefix(r: &mut Reader) -> Result<Bytes, DecodeError> {
+    let prefix = r.bytes()?;
+    if prefix.len() <= KEY_BYTES_MAX { Ok(prefix) } else { Err(DecodeError::Malformed("prefix")) }
+}
+
+fn encode_partitions(partitions: &[Partition], out: &mut impl Write) {
+    out.varint(partitions.len() as u64);
+    for partition in partitions {
+        out.put_u16_le(partition.0);
+    }
+}
+
+fn decode_partitions(r: &mut Reader) -> Result<Vec<Partition>, DecodeError> {
+    let partitions = list(r, 2, |r| r.u16().map(Partition))?;
+    let is_sorted = partitions.is_sorted_by(|a, b| a < b);
+    if is_sorted { Ok(partitions) } else { Err(DecodeError::Malformed("list of partitions")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_probe_with_a_repeated_partition_or_an_overlong_prefix_is_rejected() {
+        let decodes = |prefix_bytes: usize, partitions: [u16; 2]| {
+            let (prefix, mut out) = (vec![b'k'; prefix_bytes].into(), Vec::new());
+            ProbeRequest { prefix, partitions: partitions.map(Partition).into() }.encode(&mut out);
+            ProbeRequest::decode(&mut Reader::new(out.into())).is_ok()
+        };
+        assert!(decodes(KEY_BYTES_MAX, [1, 65]));
+        assert!(!decodes(KEY_BYTES_MAX + 1, [1, 65]));
+        assert!(!decodes(1, [1, 1]) && !decodes(1, [65, 1]));
+    }
+}

@@ -1,0 +1,234 @@
+//! Prefix probes: find the partitions in which R replicas hold no record with a prefix.
+//!
+//! A page of such a partition would be empty, so a scan skips it. One message covers all probed
+//! partitions of a lane, and the answer has no keys or values.
+//!
+//! A probe never fails. A partition that it cannot prove empty is read page by page, and that read
+//! reports missing replicas and corrupt records.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::protocol::defect::Defect;
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::message::{DataMessage, PlacementTag, ProbeAnswer, ProbeRequest};
+use crate::protocol::placement::View;
+use crate::protocol::quorum::Consistency;
+use crate::protocol::scan::ProbeQuery;
+use crate::protocol::step::{Effect, Page, ReadFailed, Ticket};
+use crate::protocol::timers::TimerKey;
+use crate::protocol::worker::continuation::{OpId, Purpose, Reading, Timer};
+use crate::protocol::worker::services::{Context, Env, probe_answer};
+use crate::types::{Mono, NodeId, Partition};
+
+/// The probes in progress: at most one for each scan that the node serves. An event for a probe
+/// that has ended is ignored.
+#[derive(Debug, Default)]
+pub struct Probes {
+    running: BTreeMap<OpId, Probe>,
+    last_op: u64,
+}
+
+#[derive(Debug)]
+struct Probe {
+    op: OpId,
+    ticket: Ticket,
+    timer: TimerKey,
+    prefix: Bytes,
+    me: NodeId,
+    /// The placement version whose replicas are asked.
+    placement: PlacementTag,
+    undecided: BTreeMap<Partition, Tally>,
+    empty: Vec<Partition>,
+    asks: Vec<Ask>,
+}
+
+/// One message to a peer, or one read of the local store.
+#[derive(Debug)]
+struct Ask {
+    /// Sorted. Empty once the ask has ended.
+    partitions: Vec<Partition>,
+    is_late: bool,
+}
+
+/// The replicas of one partition.
+#[derive(Debug)]
+struct Tally {
+    /// How many more must find it empty.
+    needed: usize,
+    /// Those that have not been asked, in order of preference.
+    candidates: Vec<NodeId>,
+    awaited: usize,
+    /// Those that have timed out. Others are asked as well, and their answers still count.
+    late: usize,
+}
+
+impl Probes {
+    /// Probes this worker's share of the query's partitions.
+    pub fn start(&mut self, ticket: Ticket, query: ProbeQuery, deadline: Mono, cx: &mut Context) {
+        let view = cx.env.view().filter(|view| view.feature_level() >= FeatureLevel::LARGE_DATA);
+        let Some(view) = view.cloned() else {
+            return cx.env.emit(Effect::ProbeReply(ticket, vec![]));
+        };
+        let ProbeQuery { partitions, prefix, consistency } = query;
+        let partitions = (partitions.start..partitions.end.min(view.partitions())).map(Partition);
+        let partitions: Vec<Partition> = partitions.filter(|&it| cx.env.owns(it)).collect();
+        let tallies = partitions.iter().map(|&it| (it, Tally::new(&view, it, consistency, cx)));
+        let undecided = tallies.collect();
+        self.last_op += 1;
+        let op = OpId(self.last_op);
+        let probe = Probe {
+            op,
+            ticket,
+            timer: cx.env.timers.set(deadline, Timer::PrefixProbe(op)),
+            prefix,
+            me: view.me,
+            placement: view.reads().tag(),
+            undecided,
+            empty: vec![],
+            asks: vec![],
+        };
+        self.running.insert(op, probe);
+        self.update(op, cx, |_, _| partitions);
+    }
+
+    /// A peer has answered. A call that failed counts as an answer that lists no partition.
+    pub fn on_answer(&mut self, op: OpId, ask: usize, answer: &ProbeAnswer, cx: &mut Context) {
+        self.update(op, cx, |probe, _| probe.end_ask(ask, answer));
+    }
+
+    pub fn on_local_read(
+        &mut self,
+        op: OpId,
+        ask: usize,
+        result: Result<Page, ReadFailed>,
+        cx: &mut Context,
+    ) {
+        self.update(op, cx, |probe, cx| {
+            let asked = probe.asks[ask].partitions.iter().copied();
+            let answer = probe_answer(asked.filter(|&it| !cx.is_any_rebuilding(it)), result);
+            probe.end_ask(ask, &answer)
+        });
+    }
+
+    pub fn on_late(&mut self, op: OpId, ask: usize, cx: &mut Context) {
+        self.update(op, cx, |probe, _| probe.mark_late(ask));
+    }
+
+    /// Replies with the partitions that are known to be empty by now.
+    pub fn finish(&mut self, op: OpId, env: &mut Env) {
+        if let Some(probe) = self.running.remove(&op) {
+            env.timers.cancel(probe.timer);
+            env.emit(Effect::ProbeReply(probe.ticket, probe.empty));
+        }
+    }
+
+    /// The placement version of each probe, which must not retire before the probe ends.
+    pub fn placements(&self) -> impl Iterator<Item = PlacementTag> {
+        self.running.values().map(|probe| probe.placement)
+    }
+
+    /// Applies an event, which returns the partitions whose tallies it changed.
+    fn update(
+        &mut self,
+        op: OpId,
+        cx: &mut Context,
+        event: impl FnOnce(&mut Probe, &Context) -> Vec<Partition>,
+    ) {
+        let Some(probe) = self.running.get_mut(&op) else { return };
+        let changed = event(probe, cx);
+        probe.advance(&changed, cx);
+        if probe.undecided.is_empty() {
+            self.finish(op, &mut cx.env);
+        }
+    }
+}
+
+impl Probe {
+    /// Decides the partitions that can be decided, and asks more replicas about the others.
+    fn advance(&mut self, partitions: &[Partition], cx: &mut Context) {
+        let mut asks: BTreeMap<(u16, NodeId), Vec<Partition>> = BTreeMap::new();
+        for &partition in partitions {
+            let Some(tally) = self.undecided.get_mut(&partition) else { continue };
+            if tally.needed == 0 {
+                self.empty.push(partition);
+                self.undecided.remove(&partition);
+            } else if tally.awaited + tally.late + tally.candidates.len() < tally.needed {
+                self.undecided.remove(&partition);
+            } else {
+                while tally.awaited < tally.needed && !tally.candidates.is_empty() {
+                    tally.awaited += 1;
+                    let node = tally.candidates.remove(0);
+                    asks.entry((partition.lane(), node)).or_default().push(partition);
+                }
+            }
+        }
+        for ((_, node), partitions) in asks {
+            self.ask(node, partitions, cx);
+        }
+    }
+
+    fn ask(&mut self, node: NodeId, partitions: Vec<Partition>, cx: &mut Context) {
+        let (op, ask) = (self.op, self.asks.len());
+        if node == self.me {
+            cx.store.seek(&partitions, &self.prefix, Reading::LocalProbe { op, ask }, &mut cx.env);
+        } else {
+            let request =
+                ProbeRequest { prefix: self.prefix.clone(), partitions: partitions.clone() };
+            let message = |call| DataMessage::Probe(call, request);
+            let purpose = Purpose::PrefixProbe { op, ask };
+            cx.rpc.call(node, purpose, partitions[0], None, message, &mut cx.env);
+        }
+        self.asks.push(Ask { partitions, is_late: false });
+    }
+
+    fn end_ask(&mut self, ask: usize, answer: &ProbeAnswer) -> Vec<Partition> {
+        let ask = &mut self.asks[ask];
+        let partitions = std::mem::take(&mut ask.partitions);
+        for partition in &partitions {
+            let Some(tally) = self.undecided.get_mut(partition) else { continue };
+            if ask.is_late {
+                tally.late -= 1;
+            } else {
+                tally.awaited -= 1;
+            }
+            if answer.occupied.binary_search(partition).is_ok() {
+                self.undecided.remove(partition);
+            } else if answer.empty.binary_search(partition).is_ok() {
+                tally.needed -= 1;
+            }
+        }
+        partitions
+    }
+
+    fn mark_late(&mut self, ask: usize) -> Vec<Partition> {
+        let ask = &mut self.asks[ask];
+        ask.is_late = true;
+        for partition in &ask.partitions {
+            if let Some(tally) = self.undecided.get_mut(partition) {
+                tally.awaited -= 1;
+                tally.late += 1;
+            }
+        }
+        ask.partitions.clone()
+    }
+}
+
+impl Tally {
+    /// The local copy goes first if it counts toward R. Unreachable replicas are not asked.
+    fn new(view: &View, partition: Partition, consistency: Consistency, cx: &Context) -> Self {
+        let reads = view.reads();
+        let counts = reads.is_home(partition) && !cx.is_any_rebuilding(partition);
+        let replicas = reads.homes(partition);
+        let nodes = replicas.iter().filter_map(|&member| reads.id(member));
+        let others = nodes.filter(|&node| node != view.me && cx.rpc.peers.is_reachable(node));
+        let size = if cx.env.has(Defect::ScanFirstHome) { 1 } else { replicas.len() };
+        Self {
+            needed: consistency.of(size),
+            candidates: counts.then_some(view.me).into_iter().chain(others).collect(),
+            awaited: 0,
+            late: 0,
+        }
+    }
+}

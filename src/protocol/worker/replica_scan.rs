@@ -1,0 +1,90 @@
+//! The replica's side of scans: serves pages and prefix probes to coordinators on other nodes.
+
+use super::continuation::{Reading, ReplicaProbe, ReplicaScan};
+use super::replica::{is_retired, reply};
+use super::services::{Context, RecordId, Sender, page_as_stored, probe_answer};
+use crate::protocol::message::{CallId, DataMessage, ProbeRequest, ScanAnswer, ScanRequest};
+use crate::protocol::record::Sealed;
+use crate::protocol::scan::ScanFilter;
+use crate::protocol::step::{Page, ReadFailed};
+use crate::types::{Key, Partition};
+
+/// Starts reading a page of a partition.
+pub fn on_scan(
+    sender: Sender,
+    partition: Partition,
+    scan: ScanRequest,
+    filter: ScanFilter,
+    cx: &mut Context,
+) {
+    let ScanRequest { call, after, bytes_max } = scan;
+    if !can_answer(sender, partition, cx) {
+        return reply(sender, partition, DataMessage::ScanReply(call, ScanAnswer::NotMine), cx);
+    }
+    let ScanFilter { prefix, omit_values_above } = filter;
+    let round = cx.gc.read_round(partition, false);
+    let scan = ReplicaScan { sender, call, partition, round, omit_values_above };
+    let reading = Reading::ReplicaScan(scan);
+    cx.store.scan_prefix(partition, &prefix, &after, bytes_max, reading, &mut cx.env);
+}
+
+/// Answers a scan. Records are verified and sent as stored, unless their values are left out.
+pub fn on_page_read(scan: &ReplicaScan, result: Result<Page, ReadFailed>, cx: &mut Context) {
+    let &ReplicaScan { sender, call, partition, round, omit_values_above } = scan;
+    let round = round.min(cx.gc.read_round(partition, false));
+    let page = result.ok().and_then(page_as_stored);
+    let answer = page.map_or(ScanAnswer::NotMine, |(mut entries, done)| {
+        let corrupt = entries.iter().find(|(key, sealed)| sealed.verify(partition, key).is_err());
+        if let Some((key, _)) = corrupt {
+            cx.record_lost(&RecordId::own(partition, key));
+            return ScanAnswer::NotMine;
+        }
+        if let Some(bytes) = omit_values_above {
+            omit_values(partition, &mut entries, bytes as usize);
+        }
+        ScanAnswer::Page { entries, done, round }
+    });
+    reply(sender, partition, DataMessage::ScanReply(call, answer), cx);
+}
+
+/// Starts looking for a prefix in some partitions of the lane of `partition`.
+pub fn on_probe(
+    sender: Sender,
+    partition: Partition,
+    call: CallId,
+    request: ProbeRequest,
+    cx: &mut Context,
+) {
+    let ProbeRequest { prefix, mut partitions } = request;
+    partitions.retain(|&it| cx.env.owns(it) && can_answer(sender, it, cx));
+    let probe = ReplicaProbe { sender, call, partition, partitions: partitions.clone() };
+    cx.store.seek(&partitions, &prefix, Reading::ReplicaProbe(Box::new(probe)), &mut cx.env);
+}
+
+/// Answers a probe, for the partitions that were neither lost nor given up during the read.
+pub fn on_probe_read(probe: ReplicaProbe, result: Result<Page, ReadFailed>, cx: &mut Context) {
+    let ReplicaProbe { sender, call, partition, partitions } = probe;
+    let valid = partitions.into_iter().filter(|&it| can_answer(sender, it, cx));
+    let answer = probe_answer(valid, result);
+    reply(sender, partition, DataMessage::ProbeReply(call, answer), cx);
+}
+
+/// Whether the local copy of a whole partition counts toward the sender's R.
+fn can_answer(sender: Sender, partition: Partition, cx: &Context) -> bool {
+    !is_retired(sender.placement, &cx.env)
+        && cx.env.is_replica(partition)
+        && !cx.is_any_rebuilding(partition)
+}
+
+/// Removes the values of the records that are larger than `bytes`. A record in a newer format stays
+/// as it is.
+fn omit_values(partition: Partition, entries: &mut [(Key, Sealed)], bytes: usize) {
+    for (key, sealed) in entries {
+        if sealed.stored().len() > bytes
+            && let Ok(mut record) = sealed.open(partition, key)
+        {
+            record.omit_values();
+            *sealed = record.seal(partition, key);
+        }
+    }
+}
