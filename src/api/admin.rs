@@ -66,10 +66,12 @@ impl<B: Backend> Admin for AdminService<B> {
 
     async fn ring(
         &self,
-        _: Request<proto::RingRequest>,
+        request: Request<proto::RingRequest>,
     ) -> Result<Response<proto::RingResponse>, Status> {
         let view = self.view()?;
-        Ok(Response::new(ring(view.name.to_string(), &view.newest().placement)))
+        let full = ring(view.name.to_string(), &view.newest().placement);
+        let may_monitor = Grant::of(&request).may_monitor();
+        Ok(Response::new(if may_monitor { full } else { discovery::ring(full) }))
     }
 
     async fn plan(

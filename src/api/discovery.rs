@@ -1,12 +1,27 @@
 //! What a user without the monitor role learns about the cluster: enough to reach its nodes.
 
-use crate::proto::{ClusterView, MemberStatus, NodeReport, NodeView, StatusResponse};
+use crate::proto::{
+    ClusterView, MemberStatus, NodeReport, NodeView, RingMember, RingResponse, StatusResponse,
+};
 
 /// Keeps what a client needs to discover the nodes and to recognize its cluster.
 pub(super) fn status(full: StatusResponse) -> StatusResponse {
-    let StatusResponse { node_id, name, cluster_id, members, .. } = full;
+    let StatusResponse { node_id, name, cluster_id, placement_hash, members, .. } = full;
     let members = members.into_iter().map(member).collect();
-    StatusResponse { node_id, name, cluster_id, members, ..StatusResponse::default() }
+    StatusResponse {
+        node_id,
+        name,
+        cluster_id,
+        placement_hash,
+        members,
+        ..StatusResponse::default()
+    }
+}
+
+/// Keeps what a client needs to find the replicas of a key.
+pub(super) fn ring(full: RingResponse) -> RingResponse {
+    let member = |RingMember { name, .. }| RingMember { name, ..RingMember::default() };
+    RingResponse { members: full.members.into_iter().map(member).collect(), ..full }
 }
 
 /// Keeps what `explain` needs: each node's copy of the key.

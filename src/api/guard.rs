@@ -21,6 +21,7 @@ use crate::proto::identity::DISCOVERY;
 use crate::security::Security;
 
 const STATUS: &str = "coterie.v1.Admin/Status";
+const RING: &str = "coterie.v1.Admin/Ring";
 
 /// Searched in order, so the most frequent calls come first.
 const RULES: &[Route] = &[
@@ -33,7 +34,7 @@ const RULES: &[Route] = &[
     (STATUS, Rule::Monitor),
     ("coterie.v1.Admin/Members", Rule::Monitor),
     ("coterie.v1.Admin/Repair", Rule::Monitor),
-    ("coterie.v1.Admin/Ring", Rule::Monitor),
+    (RING, Rule::Monitor),
     ("coterie.v1.Admin/Hints", Rule::Monitor),
     ("coterie.v1.Admin/Locate", Rule::MonitorOrKey),
     ("coterie.v1.Admin/Inspect", Rule::Read),
@@ -77,9 +78,10 @@ struct Renewing {
 fn route(request: &Request<Body>) -> Option<Route> {
     let name = request.uri().path().strip_prefix('/')?;
     let route = *RULES.iter().find(|route| route.0 == name)?;
-    // Every client has to find the nodes. The service then leaves out the rest of the status.
-    let is_discovery = route.0 == STATUS && request.headers().contains_key(DISCOVERY);
-    Some(if is_discovery { (STATUS, Rule::User) } else { route })
+    // Every client has to find the nodes and the replicas. The service then leaves out the rest.
+    let is_discovery =
+        matches!(route.0, STATUS | RING) && request.headers().contains_key(DISCOVERY);
+    Some(if is_discovery { (route.0, Rule::User) } else { route })
 }
 
 fn admit(security: &Security, request: &mut Request<Body>) -> Result<Audit, Status> {

@@ -15,16 +15,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rustc_hash::FxHashMap;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::call::{self, Tried};
+use super::call::{self, Preference, Tried};
 use super::connection::Connection;
 use super::error::Error;
+use super::follow::Shared;
 use super::kv::{Client, Got, Reading, Written, millis, request_id};
+use super::nodes::Node;
 use super::options::BatchOptions;
+use super::ring::Router;
 use super::transport::Effect;
 use crate::proto;
 use crate::proto::kv_client::KvClient;
@@ -37,6 +41,11 @@ const BYTES: usize = 2 << 20;
 const ENTRY_BYTES: usize = 64;
 /// Batches of one call that are under way at a time.
 const AT_A_TIME: usize = 8;
+/// A call is split by replica if that leaves each node this many keys on average. With fewer, the
+/// additional calls cost more than the hops that they save.
+const KEYS_PER_REPLICA_MIN: usize = 32;
+/// In that decision, this many bytes count as another key, because a hop copies them.
+const BYTES_PER_HOP: usize = 4 << 10;
 /// The pause before what has failed in a batch is tried again; doubled each time.
 const PAUSE: Duration = Duration::from_millis(25);
 
@@ -91,6 +100,8 @@ trait Kind: Clone + Send + Sync + 'static {
 
     const METHOD: &'static str;
     const EFFECT: Effect;
+
+    fn key(entry: &Self::Entry) -> &Bytes;
 
     fn bytes(entry: &Self::Entry) -> usize;
 
@@ -182,27 +193,28 @@ impl Client {
         options: &BatchOptions,
     ) -> Vec<Result<K::Answer, Error>> {
         let until = call::within(options.timeout.unwrap_or(self.shared.options.timeout));
-        let mut batches = split::<K>(entries);
+        let count = entries.len();
+        let mut batches = plan::<K>(&self.shared, entries);
         if batches.len() <= 1 {
             return match batches.pop() {
-                Some(batch) => run(self, &kind, batch, until).await,
+                Some(batch) => run(self, &kind, batch.replica, batch.entries, until).await,
                 None => vec![],
             };
         }
         let mut tasks = JoinSet::new();
         let room = Arc::new(Semaphore::new(AT_A_TIME));
-        let mut results: Vec<Vec<_>> = batches.iter().map(|_| Vec::new()).collect();
-        for (at, batch) in batches.into_iter().enumerate() {
+        for Batch { replica, places, entries, .. } in batches {
             let (client, kind, room) = (self.clone(), kind.clone(), room.clone());
             tasks.spawn(async move {
                 // The semaphore is never closed; without a permit it would only be quicker.
                 let _permit = room.acquire().await;
-                (at, run(&client, &kind, batch, until).await)
+                places.into_iter().zip(run(&client, &kind, replica, entries, until).await)
             });
         }
+        let mut results: Vec<_> = (0..count).map(|_| None).collect();
         while let Some(done) = tasks.join_next().await {
             match done {
-                Ok((at, batch)) => results[at] = batch,
+                Ok(batch) => batch.for_each(|(at, result)| results[at] = Some(result)),
                 Err(failed) => std::panic::resume_unwind(failed.into_panic()),
             }
         }
@@ -210,19 +222,47 @@ impl Client {
     }
 }
 
-/// Batches within the limits, in order.
-fn split<K: Kind>(entries: Vec<K::Entry>) -> Vec<Vec<K::Entry>> {
-    let mut batches: Vec<Vec<K::Entry>> = Vec::new();
-    let mut bytes = 0;
-    for entry in entries {
-        bytes += K::bytes(&entry);
-        match batches.last_mut().filter(|batch| batch.len() < KEYS && bytes <= BYTES) {
-            Some(batch) => batch.push(entry),
-            None => {
-                bytes = K::bytes(&entry);
-                batches.push(vec![entry]);
-            }
+/// The entries of one request.
+struct Batch<E> {
+    /// A replica of all its keys, if one was chosen.
+    replica: Option<Arc<Node>>,
+    /// The position of each entry in the caller's list.
+    places: Vec<usize>,
+    entries: Vec<E>,
+    bytes: usize,
+}
+
+/// Splits entries into batches, and also by replica if that pays.
+fn plan<K: Kind>(shared: &Shared, entries: Vec<K::Entry>) -> Vec<Batch<K::Entry>> {
+    let hops = entries.len() + entries.iter().map(K::bytes).sum::<usize>() / BYTES_PER_HOP;
+    let guard = shared.router.as_ref().map(Router::routes);
+    let routes = guard.as_deref().and_then(Option::as_ref);
+    let routes =
+        routes.filter(|it| entries.len() == 1 || hops >= KEYS_PER_REPLICA_MIN * it.node_count());
+    let (turn, now) = (rand::random(), shared.nodes.now());
+    split::<K>(entries, |key| routes?.replica(key, turn, now))
+}
+
+/// Batches within the limits, each for one replica, in the order of their first entries.
+fn split<K: Kind>(
+    entries: Vec<K::Entry>,
+    replica_of: impl Fn(&Bytes) -> Option<Arc<Node>>,
+) -> Vec<Batch<K::Entry>> {
+    let mut batches: Vec<Batch<K::Entry>> = Vec::new();
+    // The index of each replica's last batch.
+    let mut last = FxHashMap::<_, usize>::default();
+    for (place, entry) in entries.into_iter().enumerate() {
+        let (replica, bytes) = (replica_of(K::key(&entry)), K::bytes(&entry));
+        let at = last.entry(replica.as_ref().map(Arc::as_ptr)).or_insert(batches.len());
+        let fits = |it: &Batch<K::Entry>| it.entries.len() < KEYS && it.bytes + bytes <= BYTES;
+        if !batches.get(*at).is_some_and(fits) {
+            *at = batches.len();
+            batches.push(Batch { replica, places: vec![], entries: vec![], bytes: 0 });
         }
+        let batch = &mut batches[*at];
+        batch.places.push(place);
+        batch.entries.push(entry);
+        batch.bytes += bytes;
     }
     batches
 }
@@ -241,6 +281,7 @@ struct Open<E> {
 async fn run<K: Kind>(
     client: &Client,
     kind: &K,
+    mut replica: Option<Arc<Node>>,
     entries: Vec<K::Entry>,
     until: Instant,
 ) -> Vec<Result<K::Answer, Error>> {
@@ -250,8 +291,10 @@ async fn run<K: Kind>(
     let (mut rounds, mut asked) = (0, Vec::new());
     while !open.is_empty() {
         let request = kind.request(open.iter().map(|open| open.entry.clone()).collect());
+        let preference = Preference { replica: replica.as_ref(), asked: &asked };
         let tried =
-            call::run(&client.shared, &asked, K::METHOD, request, K::EFFECT, until, &K::send).await;
+            call::run(&client.shared, preference, K::METHOD, request, K::EFFECT, until, &K::send)
+                .await;
         rounds += 1;
         let pause = PAUSE * (1 << (rounds - 1).min(5));
         let again = rounds < client.shared.options.attempts && Instant::now() + pause < until;
@@ -262,6 +305,7 @@ async fn run<K: Kind>(
             // Only the answer had no room: that is progress.
             rounds -= 1;
         } else if !open.is_empty() {
+            replica = None;
             tokio::time::sleep(pause).await;
         }
     }
@@ -345,6 +389,10 @@ impl Kind for Gets {
     const METHOD: &'static str = "coterie.v1.Kv/BatchGet";
     const EFFECT: Effect = Effect::Reads;
 
+    fn key(entry: &Bytes) -> &Bytes {
+        entry
+    }
+
     fn bytes(entry: &Bytes) -> usize {
         entry.len()
     }
@@ -376,6 +424,10 @@ impl Kind for Sets {
 
     const METHOD: &'static str = "coterie.v1.Kv/BatchSet";
     const EFFECT: Effect = Effect::Writes;
+
+    fn key(entry: &proto::BatchSetEntry) -> &Bytes {
+        &entry.key
+    }
 
     fn bytes(entry: &proto::BatchSetEntry) -> usize {
         ENTRY_BYTES + entry.key.len() + entry.value.len() + entry.context.len()
@@ -418,14 +470,14 @@ mod tests {
                 SetEntry::set(at.to_string(), vec![0; *size]).into_proto()
             };
             let entries = sizes.iter().enumerate().map(entry).collect();
-            split::<Sets>(entries).iter().map(Vec::len).collect::<Vec<_>>()
+            split::<Sets>(entries, |_| None).iter().map(|it| it.entries.len()).collect::<Vec<_>>()
         };
         assert_eq!(sizes(&[]), [0; 0]);
         assert_eq!(sizes(&[1; 600]), [KEYS, KEYS, 88]);
         assert_eq!(sizes(&[BYTES / 2, BYTES / 3, BYTES / 3, 1]), [2, 2]);
         assert_eq!(sizes(&[1, 3 * BYTES, 1, 1]), [1, 1, 2], "what is too large goes alone");
         let keys = (0..600).map(|i| Bytes::from(i.to_string()));
-        let joined: Vec<Bytes> = split::<Gets>(keys.clone().collect()).concat();
-        assert!(joined.into_iter().eq(keys));
+        let batches = split::<Gets>(keys.clone().collect(), |_| None);
+        assert!(batches.into_iter().flat_map(|batch| batch.entries).eq(keys));
     }
 }

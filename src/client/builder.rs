@@ -12,6 +12,7 @@ use super::follow::{Follow, Shared};
 use super::kv::Client;
 use super::nodes::Nodes;
 use super::options::Options;
+use super::ring::Router;
 use super::tls::Tls;
 use super::transport::{self, HTTPS, without_scheme};
 use crate::security::{NODE_DOMAIN, node_server_name};
@@ -44,6 +45,7 @@ pub struct ClientBuilder {
     server_name: Option<String>,
     node_domain: Option<String>,
     allows_plaintext: bool,
+    ignores_ring: bool,
 }
 
 impl Client {
@@ -71,8 +73,7 @@ impl Client {
         addresses: Vec<String>,
         options: Options,
     ) -> Result<Self, Error> {
-        let nodes = Nodes::new(addresses.into_iter(), dialer, &options)?;
-        Ok(Self { shared: Arc::new(Shared { nodes, options, follow: Follow::default() }) })
+        Self::builder().options(options).build(dialer, addresses)
     }
 
     pub(crate) fn dialer(&self) -> &Dialer {
@@ -84,6 +85,14 @@ impl ClientBuilder {
     /// Sets timeouts, retries and consistency.
     pub fn options(mut self, options: Options) -> Self {
         self.options = options;
+        self
+    }
+
+    /// Sets whether the client sends each key to one of its replicas, which is the default. If not,
+    /// all nodes take turns, and a node that is not a replica adds a hop. A
+    /// [pinned](Options::pinned) client never uses the ring.
+    pub fn ring_aware(mut self, enabled: bool) -> Self {
+        self.ignores_ring = !enabled;
         self
     }
 
@@ -159,7 +168,7 @@ impl ClientBuilder {
         addresses: impl IntoIterator<Item = A>,
     ) -> Result<Client, Error> {
         let addresses: Vec<String> = addresses.into_iter().map(Into::into).collect();
-        Client::dial(self.dialer(&addresses)?, addresses, self.options.clone())
+        self.build(self.dialer(&addresses)?, addresses)
     }
 
     /// A channel to one address for a generated gRPC client, with no retries and no discovery.
@@ -169,6 +178,14 @@ impl ClientBuilder {
     /// As [`ClientBuilder::connect`].
     pub fn channel(&self, address: &str) -> Result<Connection, Error> {
         transport::channel(&self.dialer(&[address.to_owned()])?, address, &self.options)
+    }
+
+    fn build(&self, dialer: Dialer, addresses: Vec<String>) -> Result<Client, Error> {
+        let options = self.options.clone();
+        let nodes = Nodes::new(addresses.into_iter(), dialer, &options)?;
+        let router = (!self.ignores_ring).then(Router::default);
+        let shared = Shared { nodes, options, follow: Follow::default(), router };
+        Ok(Client { shared: Arc::new(shared) })
     }
 
     /// Loads the credentials for the addresses that the caller gave.

@@ -34,11 +34,19 @@ pub(super) struct Tried<R> {
     pub(super) outcome_unknown: bool,
 }
 
-/// Runs a call against one node after the other until one answers it; first against those that
-/// are not in `asked`.
+/// Which nodes a call asks first, and which last.
+pub(super) struct Preference<'a> {
+    /// Gets the first attempt, unless it has failed since it was chosen. Retries go to any node,
+    /// because whatever has cut off one replica may have cut off the others.
+    pub(super) replica: Option<&'a Arc<Node>>,
+    /// Nodes that an earlier call for the same keys has asked.
+    pub(super) asked: &'a [Arc<Node>],
+}
+
+/// Runs a call against one node after the other until one answers it.
 pub(super) async fn run<M, R, F, Called>(
     shared: &Arc<Shared>,
-    asked: &[Arc<Node>],
+    Preference { replica, asked }: Preference<'_>,
     method: &'static str,
     message: M,
     effect: Effect,
@@ -66,8 +74,9 @@ where
     // Half of the time is left for another node.
     let patience =
         options.attempt_timeout.max(options.attempt_timeout.saturating_add(sending).min(whole / 2));
+    let mut first = replica.and_then(place).filter(|&at| all[at].may_be_asked(nodes.now()));
     let end = loop {
-        let at = nodes.pick(&all, &tried);
+        let at = first.take().unwrap_or_else(|| nodes.pick(&all, &tried));
         let node = all[at].clone();
         tried.push(at);
         let so_far = tried.len() - before;

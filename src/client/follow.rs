@@ -13,11 +13,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use tokio::task::JoinSet;
 
 use super::identity::{ClusterIdentity, Membership, Report};
 use super::nodes::{All, Node, Nodes};
 use super::options::Options;
+use super::ring::Router;
 use crate::proto::StatusResponse;
 
 /// How often the members are asked for: they change when an operator wants it.
@@ -35,6 +37,15 @@ pub(super) struct Shared {
     pub(super) nodes: Nodes,
     pub(super) options: Options,
     pub(super) follow: Follow,
+    /// `None` if the client ignores the ring.
+    pub(super) router: Option<Router>,
+}
+
+impl Shared {
+    /// A random replica of a key, if the client knows a usable one.
+    pub(super) fn replica(&self, key: &Bytes) -> Option<Arc<Node>> {
+        self.router.as_ref()?.routes().as_ref()?.replica(key, rand::random(), self.nodes.now())
+    }
 }
 
 /// When to look around.
@@ -74,7 +85,7 @@ pub(super) fn look_around(shared: &Arc<Shared>) {
 
 async fn refresh(shared: &Arc<Shared>) {
     let (all, cluster) = (shared.nodes.all(), &shared.nodes.cluster);
-    let Some(seen) = ask_any(&all, cluster).await else { return };
+    let Some((source, seen)) = ask_any(&all, cluster).await else { return };
     if seen.members.is_empty() {
         return;
     }
@@ -118,17 +129,20 @@ async fn refresh(shared: &Arc<Shared>) {
     for node in &kept {
         node.set_relay(seen.members.iter().any(|m| m.relay && node.has_id(&m.node_id)));
     }
-    shared.nodes.replace(kept);
+    shared.nodes.replace(kept.clone());
+    if let Some(router) = &shared.router {
+        router.update(&source, &seen, &kept).await;
+    }
 }
 
-/// The status of a node that answers. It takes no turn of [`Nodes::pick`]: whom calls
+/// A node that answers, and its status. It takes no turn of [`Nodes::pick`]: whom calls
 /// ask next does not depend on it.
-async fn ask_any(all: &All, cluster: &Arc<ClusterIdentity>) -> Option<StatusResponse> {
+async fn ask_any(all: &All, cluster: &Arc<ClusterIdentity>) -> Option<(Arc<Node>, StatusResponse)> {
     let first = rand::random_range(0..all.len());
     for at in 0..all.len().min(ASKED_MAX) {
         let node = all[(first + at) % all.len()].clone();
-        if let (_, Some(status)) = ask(node, cluster.clone()).await {
-            return Some(status);
+        if let (node, Some(status)) = ask(node, cluster.clone()).await {
+            return Some((node, status));
         }
     }
     None

@@ -6,10 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tonic::{Request, Response, Status};
 
-use super::call::{self, within};
+use super::call::{self, Preference, within};
 use super::connection::Connection;
 use super::error::Error;
 use super::follow::Shared;
+use super::nodes::Node;
 use super::options::{ReadOptions, WriteOptions};
 use super::transport::Effect;
 use crate::proto::kv_client::KvClient;
@@ -70,6 +71,9 @@ pub struct WriteReply {
 /// costs no request anything; one that is a member no longer is forgotten. It does so beside its
 /// calls, and only while there are any: a client that is idle does nothing.
 ///
+/// It also learns the ring, and sends each key to one of its replicas: see
+/// [`ClientBuilder::ring_aware`](super::ClientBuilder::ring_aware).
+///
 /// A client stays with the cluster that it first used. If an address passes to another cluster, the
 /// client skips that address. To use a cluster that was bootstrapped again, create a new client.
 #[derive(Clone, Debug)]
@@ -129,17 +133,24 @@ impl Client {
         key: impl Into<Bytes>,
         options: &ReadOptions,
     ) -> Result<Reading, Error> {
+        let key = key.into();
+        let replica = self.shared.replica(&key);
         let message = proto::GetRequest {
-            key: key.into(),
+            key,
             consistency: self.consistency(options.consistency),
             strict: options.strict.unwrap_or(self.shared.options.strict),
             all_siblings: options.all_siblings,
         };
         let method = "coterie.v1.Kv/Get";
         let answer = self
-            .call(method, message, Effect::Reads, options.timeout, |mut kv, request| async move {
-                kv.get(request).await
-            })
+            .call(
+                replica,
+                method,
+                message,
+                Effect::Reads,
+                options.timeout,
+                |mut kv, request| async move { kv.get(request).await },
+            )
             .await?;
         Ok(Reading::from(answer))
     }
@@ -179,8 +190,10 @@ impl Client {
         value: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<WriteReply, Error> {
+        let key = key.into();
+        let replica = self.shared.replica(&key);
         let message = proto::SetRequest {
-            key: key.into(),
+            key,
             value: value.into(),
             context: options.context.clone(),
             consistency: self.consistency(options.consistency),
@@ -189,9 +202,14 @@ impl Client {
             request_id: request_id(options.request_id),
         };
         let method = "coterie.v1.Kv/Set";
-        self.call(method, message, Effect::Writes, options.timeout, |mut kv, request| async move {
-            Ok(write_reply(kv.set(request).await?, Written::from))
-        })
+        self.call(
+            replica,
+            method,
+            message,
+            Effect::Writes,
+            options.timeout,
+            |mut kv, request| async move { Ok(write_reply(kv.set(request).await?, Written::from)) },
+        )
         .await
     }
 
@@ -224,20 +242,29 @@ impl Client {
         key: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<WriteReply, Error> {
+        let key = key.into();
+        let replica = self.shared.replica(&key);
         let message = proto::DeleteRequest {
-            key: key.into(),
+            key,
             context: options.context.clone(),
             consistency: self.consistency(options.consistency),
             strict: options.strict.unwrap_or(self.shared.options.strict),
             request_id: request_id(options.request_id),
         };
         let method = "coterie.v1.Kv/Delete";
-        self.call(method, message, Effect::Writes, options.timeout, |mut kv, request| async move {
-            Ok(write_reply(kv.delete(request).await?, |answer| Written {
-                context: answer.context,
-                receipt: answer.receipt.unwrap_or_default(),
-            }))
-        })
+        self.call(
+            replica,
+            method,
+            message,
+            Effect::Writes,
+            options.timeout,
+            |mut kv, request| async move {
+                Ok(write_reply(kv.delete(request).await?, |answer| Written {
+                    context: answer.context,
+                    receipt: answer.receipt.unwrap_or_default(),
+                }))
+            },
+        )
         .await
     }
 
@@ -248,6 +275,7 @@ impl Client {
     /// Runs a call against one node after the other until one answers it.
     async fn call<M, R, F, Called>(
         &self,
+        replica: Option<Arc<Node>>,
         method: &'static str,
         message: M,
         effect: Effect,
@@ -260,7 +288,8 @@ impl Client {
         Called: Future<Output = Result<Response<R>, Status>>,
     {
         let until = within(limit.unwrap_or(self.shared.options.timeout));
-        call::run(&self.shared, &[], method, message, effect, until, &send).await.answer
+        let preference = Preference { replica: replica.as_ref(), asked: &[] };
+        call::run(&self.shared, preference, method, message, effect, until, &send).await.answer
     }
 }
 

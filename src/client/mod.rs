@@ -15,6 +15,8 @@
 //! - The addresses given are a beginning: the client learns those of the other members, and
 //!   uses one once that node has said that it belongs to the same cluster. One that is still joining would
 //!   only relay requests: it is asked when no other can be.
+//! - The client also learns the ring. A key's first attempt goes to one of its replicas, and a
+//!   retry to any node.
 //! - For a secured cluster, give the credentials to a [`ClientBuilder`].
 //!
 //! ```no_run
@@ -55,6 +57,7 @@ mod kv;
 mod nodes;
 mod options;
 mod partial;
+mod ring;
 mod scan;
 mod tls;
 #[cfg(test)]

@@ -237,8 +237,13 @@ impl Node {
         }
     }
 
+    /// Whether the node has failed, and no probe is due.
+    pub(super) fn is_left_out(&self, now: u64) -> bool {
+        self.out_until.load(Ordering::Relaxed) > now
+    }
+
     /// Whether the node is well, or its time is up and this request is the one that probes it.
-    fn may_be_asked(&self, now: u64) -> bool {
+    pub(super) fn may_be_asked(&self, now: u64) -> bool {
         let until = self.out_until.load(Ordering::Relaxed);
         if until == 0 {
             return true;

@@ -17,6 +17,7 @@ mod orders;
 mod plans;
 mod reflection;
 mod released_api;
+mod ring;
 mod scans;
 mod security;
 mod traces;

@@ -6,7 +6,7 @@ use coterie::proto::cluster_client::ClusterClient;
 use coterie::proto::kv_client::KvClient;
 use coterie::proto::{
     self, BatchGetRequest, BatchSetEntry, BatchSetRequest, CollectRequest, RemoveRequest,
-    ScanRequest, StatusRequest, batch_get_result, batch_set_result,
+    RingRequest, ScanRequest, StatusRequest, batch_get_result, batch_set_result,
 };
 use prost::Message;
 use prost_types::FileDescriptorSet;
@@ -216,6 +216,12 @@ async fn users_of_keys_see_their_keys_and_the_nodes_only(channel: &Channel) {
     let status = AdminClient::new(channel.clone()).status(request).await.unwrap().into_inner();
     assert!(status.counters.is_none() && status.members[0].internal_address.is_empty());
     assert!(!status.cluster_id.is_empty() && !status.members[0].client_address.is_empty());
+
+    let mut request = by(Some("writer"), RingRequest {});
+    request.metadata_mut().insert("coterie-discovery", "true".parse().unwrap());
+    let ring = AdminClient::new(channel.clone()).ring(request).await.unwrap().into_inner();
+    assert_eq!((ring.hash, ring.homes.len()), (status.placement_hash, 16));
+    assert_eq!((&*ring.members[0].name, ring.members[0].weight), ("node-0", 0));
 }
 
 async fn admin_actions_and_denials_are_audited(node: &Node, channel: &Channel) {

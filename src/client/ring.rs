@@ -1,0 +1,149 @@
+//! Finds a replica for a key, so that a request needs no extra hop.
+//!
+//! Any node serves any request, so an outdated ring costs only that hop. The ring never adds an
+//! address: it chooses among the nodes that discovery has already verified.
+
+use std::fmt;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tonic::metadata::AsciiMetadataValue;
+
+use super::nodes::Node;
+use super::transport::{self, Effect};
+use crate::proto::identity::DISCOVERY;
+use crate::proto::{RingRequest, RingResponse, StatusResponse};
+use crate::types::Key;
+
+/// If a node does not report the ring within this time, the next refresh asks again.
+const RING_WITHIN: Duration = Duration::from_secs(2);
+
+/// A client's knowledge of which node replicates which key.
+#[derive(Debug, Default)]
+pub(super) struct Router(RwLock<Option<Routes>>);
+
+/// A ring, and how to reach its members.
+#[derive(Debug)]
+pub(super) struct Routes {
+    ring: Arc<Ring>,
+    /// One entry for each member of the ring. `None` if the client does not send keys there.
+    nodes: Vec<Option<Arc<Node>>>,
+}
+
+/// A placement version. `table` has `replicas` indexes into `members` for each partition.
+struct Ring {
+    hash: String,
+    members: Vec<String>,
+    replicas: usize,
+    partitions: u16,
+    table: Vec<u16>,
+}
+
+impl Router {
+    /// The current routes, or `None` if the ring is unknown.
+    /// The guard must not be held across an `await`.
+    pub(super) fn routes(&self) -> RwLockReadGuard<'_, Option<Routes>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Follows the `status` that `source` has reported, and fetches the ring if that has changed.
+    pub(super) async fn update(&self, source: &Node, status: &StatusResponse, known: &[Arc<Node>]) {
+        let old = self.routes().as_ref().map(|routes| routes.ring.clone());
+        // A node that would deny the ring to this user also leaves out the hash.
+        let is_outdated = !status.placement_hash.is_empty()
+            && old.as_ref().is_none_or(|old| old.hash != status.placement_hash);
+        let new = if is_outdated && known.len() > 1 { Ring::fetch(source).await } else { None };
+        let routes = new.map(Arc::new).or(old).map(|ring| Routes::new(ring, status, known));
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = routes;
+    }
+}
+
+impl Routes {
+    fn new(ring: Arc<Ring>, status: &StatusResponse, known: &[Arc<Node>]) -> Self {
+        let node = |name: &String| {
+            let mut members = status.members.iter();
+            let member = members.find(|it| it.name == *name && it.home && !it.relay)?;
+            let addresses = known.iter().filter(|node| node.has_id(&member.node_id));
+            addresses.min_by_key(|node| node.broke()).cloned()
+        };
+        // If every member has every key, taking turns spreads the load best.
+        let is_useful = ring.members.len() > ring.replicas;
+        let nodes = ring.members.iter().map(|name| node(name).filter(|_| is_useful)).collect();
+        Self { ring, nodes }
+    }
+
+    /// The number of nodes that keys are sent to.
+    pub(super) fn node_count(&self) -> usize {
+        self.nodes.iter().flatten().count()
+    }
+
+    /// One of the key's replicas that is not left out at `now`. A random `turn` chooses uniformly,
+    /// and equal turns choose the same replica for the keys of one partition.
+    pub(super) fn replica(&self, key: &Bytes, turn: u16, now: u64) -> Option<Arc<Node>> {
+        let Ring { replicas, partitions, table, .. } = &*self.ring;
+        let partition = usize::from(Key::new(key.clone()).ok()?.partition(*partitions).0);
+        let members = table[partition * replicas..][..*replicas].iter();
+        let nodes = members.filter_map(|&member| self.nodes[usize::from(member)].as_ref());
+        let mut usable = nodes.filter(|node| !node.is_left_out(now));
+        let chosen = (usize::from(turn) + partition).checked_rem(usable.clone().count())?;
+        usable.nth(chosen).cloned()
+    }
+}
+
+impl Ring {
+    async fn fetch(node: &Node) -> Option<Self> {
+        let (channel, message) = (node.channel(), RingRequest {});
+        let response = transport::ask(
+            channel,
+            &node.address,
+            RING_WITHIN,
+            message,
+            Effect::Reads,
+            |mut admin, mut request| {
+                node.expect_for_admin(request.metadata_mut());
+                request.metadata_mut().insert(DISCOVERY, AsciiMetadataValue::from_static("true"));
+                async move { admin.ring(request).await }
+            },
+        );
+        Self::parse(response.await.ok()?)
+    }
+
+    /// Returns `None` if the table does not fit the members and partitions.
+    fn parse(response: RingResponse) -> Option<Self> {
+        let RingResponse { hash, replicas, partitions, members, homes, .. } = response;
+        let replicas = usize::from(u8::try_from(replicas).ok()?);
+        let partitions = u16::try_from(partitions).ok()?;
+        let index = |home| u16::try_from(home).ok().filter(|&it| usize::from(it) < members.len());
+        let table: Vec<u16> = homes.into_iter().map(index).collect::<Option<_>>()?;
+        let is_complete = !table.is_empty() && table.len() == replicas * usize::from(partitions);
+        let members = members.into_iter().map(|member| member.name).collect();
+        is_complete.then_some(Self { hash, members, replicas, partitions, table })
+    }
+}
+
+impl fmt::Debug for Ring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Ring").field("hash", &self.hash).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::RingMember;
+
+    #[test]
+    fn a_ring_whose_table_does_not_fit_is_ignored() {
+        let parses = |replicas, partitions, homes: &[u32]| {
+            let (members, homes) = (vec![RingMember::default(); 2], homes.to_vec());
+            let ring = RingResponse { replicas, partitions, members, homes, ..Default::default() };
+            Ring::parse(ring).is_some()
+        };
+        assert!(parses(1, 2, &[0, 1]));
+        assert!(!parses(1, 2, &[0, 2]), "an unknown member");
+        assert!(!parses(1, 3, &[0, 1]), "a short table");
+        assert!(!parses(0, 2, &[]) && !parses(1, 0, &[]), "an empty table");
+        assert!(!parses(1, (1 << 16) + 2, &[0, 1]), "too many partitions");
+    }
+}
