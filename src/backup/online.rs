@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
 
 use super::entry::Entry;
 use super::manifest::{Incomplete, Manifest};
@@ -13,8 +13,6 @@ use crate::client::{Client, Consistency, Error, ErrorKind, Scan, ScanOptions, Sc
 
 /// The pause between attempts while the cluster is unavailable.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// Pages that may wait for the writer, so that the scan continues during an fsync.
-const PAGES_QUEUED: usize = 4;
 
 /// A scan of every key with all its siblings, which outlasts node failures and ring changes.
 pub(super) struct FullScan {
@@ -53,50 +51,54 @@ pub(super) fn is_transient(error: &Error) -> bool {
     !matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Refused)
 }
 
+/// Says that a backup or restore is unfinished, with `advice` unless repeating it cannot help.
+pub(super) fn unfinished(error: Error, what: &str, advice: &str) -> anyhow::Error {
+    let context = if error.is_denial() {
+        format!("access was denied, so the {what} is unfinished")
+    } else {
+        format!("the {what} is unfinished; {advice}")
+    };
+    anyhow::Error::new(error).context(context)
+}
+
 /// Scans from the writer's position to the end, and finishes the backup. `progress` receives the
 /// partitions and keys that are done.
+///
+/// One page is decoded at a time. While it is written, the next ones arrive in the connection's
+/// flow-control window.
 pub async fn back_up(
     client: &Client,
-    writer: Writer,
+    mut writer: Writer,
     patience: Duration,
     mut progress: impl FnMut(u32, u64),
 ) -> anyhow::Result<Manifest> {
     let mut scan = FullScan::new(client, writer.position(), patience);
-    let mut keys = writer.manifest().totals.keys;
-    let (sender, pages) = mpsc::channel(PAGES_QUEUED);
-    let writing = tokio::task::spawn_blocking(move || write_pages(writer, pages));
-    let scanned = async move {
-        while let Some(page) = scan.next().await? {
-            keys += page.entries.len() as u64;
-            progress(page.partitions_done, keys);
-            if sender.send(page).await.is_err() {
-                break;
+    let mut position = Bytes::copy_from_slice(writer.position());
+    loop {
+        let page = match scan.next().await {
+            Ok(page) => page.context("the scan ended before its last page")?,
+            Err(error) => {
+                spawn_blocking(move || writer.checkpoint(&position)).await??;
+                let advice = "run the same command again to resume it";
+                return Err(unfinished(error, "backup", advice));
             }
+        };
+        let partitions = page.partitions_done;
+        position = Bytes::copy_from_slice(&page.page_token);
+        writer = spawn_blocking(move || write_page(writer, page)).await??;
+        progress(partitions, writer.manifest().totals.keys);
+        if position.is_empty() {
+            return spawn_blocking(move || writer.finish(Incomplete::default())).await?;
         }
-        Ok::<_, Error>(())
-    };
-    let scanned = scanned.await;
-    let finished = writing.await??;
-    scanned.context("the backup is unfinished; run the same command again to resume it")?;
-    finished.context("the scan ended before its last page")
+    }
 }
 
-/// Returns `None` if the pages end before the last one. The backup can then resume after them.
-fn write_pages(
-    mut writer: Writer,
-    mut pages: mpsc::Receiver<ScanPage>,
-) -> anyhow::Result<Option<Manifest>> {
-    let mut position = Bytes::copy_from_slice(writer.position());
-    while let Some(page) = pages.blocking_recv() {
-        for entry in page.entries {
-            writer.add(&Entry::of_scan(entry)?)?;
-        }
-        position = page.page_token;
-        if position.is_empty() {
-            return writer.finish(Incomplete::default()).map(Some);
-        }
-        writer.advance(&position)?;
+fn write_page(mut writer: Writer, page: ScanPage) -> anyhow::Result<Writer> {
+    for entry in page.entries {
+        writer.add(&Entry::of_scan(entry)?)?;
     }
-    writer.checkpoint(&position)?;
-    Ok(None)
+    if !page.page_token.is_empty() {
+        writer.advance(&page.page_token)?;
+    }
+    Ok(writer)
 }

@@ -11,13 +11,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
 use bytes::Bytes;
 use tokio::task::JoinSet;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::entry::{Entry, Value};
-use super::online::{RETRY_PAUSE, is_transient};
+use super::online::{RETRY_PAUSE, is_transient, unfinished};
 use super::reader::Backup;
 use crate::client::{BatchOptions, Client, Error, ErrorKind, SetEntry};
 use crate::health::now_ms;
@@ -32,7 +31,6 @@ const BATCHES_IN_FLIGHT: usize = 8;
 const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Oversized keys that are named. All are counted.
 const NAMED_MAX: usize = 10;
-const UNFINISHED: &str = "the restore is unfinished; run the same command again";
 
 /// The cluster to restore into, and how.
 #[derive(Debug)]
@@ -91,8 +89,9 @@ impl Restore {
             Some((key, error)) if !this.skip_oversized => Err(extremes.refusal(key, error)),
             _ => Ok(()),
         };
+        let stopped = |error| unfinished(error, "restore", "run the same command again");
         for (_, entry) in extremes.largest.iter().flatten() {
-            check(&this.restore(vec![entry.clone()], seed).await.context(UNFINISHED)?)?;
+            check(&this.restore(vec![entry.clone()], seed).await.map_err(stopped)?)?;
         }
         let (mut batches, mut tasks) = (backup.batches(), JoinSet::new());
         let mut total = Restored::default();
@@ -104,7 +103,7 @@ impl Restore {
                 tasks.spawn(async move { this.restore(batch, seed).await });
             }
             let Some(done) = tasks.join_next().await else { return Ok(total) };
-            total.add(done?.context(UNFINISHED)?);
+            total.add(done?.map_err(stopped)?);
             check(&total)?;
             progress(&total);
         }
