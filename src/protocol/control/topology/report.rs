@@ -199,7 +199,7 @@ fn remedy(name: &NodeName, stage: Stage, reachable: bool) -> String {
         ),
         Stage::Sync => format!(
             "{name} is streaming its data: `coterie status` shows the progress, and \
-             anti_entropy.bytes_per_second limits the rate (client requests take priority)"
+             anti_entropy.bytes_per_second limits the rate"
         ),
         Stage::SyncAck => {
             format!("{name} is finishing reads of the older version, which takes a few seconds")
