@@ -1,16 +1,18 @@
 //! `import`: lines of a file become writes.
 //!
 //! ```text
-//!   reader thread ── records, bounded ──▶ lane = hash(key) ──▶ client.set_many of what waits
+//!   reader thread ── records, bounded ──▶ window: all that waits ──▶ rounds ──▶ batches
 //! ```
 //!
-//! A key's lines meet the same lane, and never one batch: so the last line of a key wins, as in a
-//! file read from the top. A write that fails is tried again by the client under one request id,
-//! elsewhere; what fails for good is named at the end, line by line.
+//! A window is written in ring order, which is the order of the store. Consecutive writes then touch
+//! the same parts of memtables, filters and indexes, and a batch has few partitions.
+//!
+//! A round has at most one line of each key, and ends before the next one starts. The last line of a
+//! key therefore wins. The client retries a failed write elsewhere under the same request ID.
 
-use std::collections::{HashSet, VecDeque};
 use std::fs::File;
 use std::io::Read;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -18,9 +20,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use serde::Serialize;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 
 use super::encoding;
 use super::options::{InputFormat, InputOptions};
@@ -32,11 +35,15 @@ use crate::client::{Client, Options, SetEntry};
 use crate::term::{self, Output, Progress};
 
 /// Batches under way at a time: enough that nodes have one to work at while others travel.
-const LANES: usize = 8;
+const BATCHES_MAX: usize = 8;
+/// A batch is closed at this size, so that all of them fit into one node's write window.
+const BATCH_BYTES: u64 = 1 << 20;
 /// Failures that are named at the end; all are counted.
 const NAMED_MAX: usize = 10;
 /// The reader pauses while this many bytes of records are unwritten, however few records that is.
-const PENDING_BYTES_MAX: u64 = 64 << 20;
+const PENDING_BYTES_MAX: u64 = 16 << 20;
+/// The memory that a pending record takes besides its key and value.
+const RECORD_OVERHEAD_BYTES: u64 = 128;
 
 /// Import records from a file
 #[derive(Args, Debug)]
@@ -63,7 +70,7 @@ pub struct ImportArgs {
     #[command(flatten)]
     input: InputOptions,
     /// Number of concurrent writes, sent in up to 8 batches
-    #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u16).range(1..=8192))]
+    #[arg(long, default_value_t = 2048, value_parser = clap::value_parser!(u16).range(1..=8192))]
     in_flight: u16,
     /// Stop once this many records have failed
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
@@ -107,25 +114,34 @@ pub struct Summary {
 
 struct Numbered {
     place: Place,
+    /// The key's position on the ring.
+    hash: u64,
     record: Record,
 }
 
 impl Numbered {
+    fn new(place: Place, record: Record) -> Self {
+        Self { place, hash: xxhash_rust::xxh3::xxh3_64(&record.key), record }
+    }
+
+    fn memory(&self) -> u64 {
+        self.bytes() + RECORD_OVERHEAD_BYTES
+    }
+
     fn bytes(&self) -> u64 {
         (self.record.key.len() + self.record.value.len()) as u64
     }
 }
 
-/// What waits for a lane.
-struct Lane {
-    queue: mpsc::Receiver<Numbered>,
-    /// Taken from the queue, not yet written.
-    waiting: VecDeque<Numbered>,
-    /// Records of a batch.
-    most: usize,
+/// Writes the records that the reader has queued.
+struct Writer<'a> {
+    client: Client,
+    counts: &'a Counts,
+    in_flight: usize,
+    failures_max: u64,
 }
 
-/// What reader and lanes count together.
+/// What the reader and the writer count together.
 #[derive(Default)]
 struct Counts {
     written: AtomicU64,
@@ -190,45 +206,39 @@ pub async fn run(
 ) -> anyhow::Result<Summary> {
     let started = Instant::now();
     let counts = Arc::new(Counts::default());
-    let mut lanes = Vec::new();
-    let mut tasks = JoinSet::new();
-    let in_flight = usize::from(in_flight.max(1));
-    let most = in_flight.div_ceil(LANES);
-    for _ in 0..in_flight.min(LANES) {
-        // As many as are being written may wait: a slow lane does not starve the others at once.
-        let (sender, queue) = mpsc::channel(most);
-        lanes.push(sender);
-        let lane = Lane { queue, waiting: VecDeque::new(), most };
-        tasks.spawn(lane.run(client.clone(), counts.clone()));
-    }
+    // `Counts::pending` bounds this queue.
+    let (sender, queue) = mpsc::unbounded_channel();
     let reader = {
         let counts = counts.clone();
         std::thread::Builder::new()
             .name("import".to_owned())
-            .spawn(move || (read(&mut input, &lanes, &counts, failures_max), input.into_warnings()))
+            .spawn(move || {
+                (read(&mut input, &sender, &counts, failures_max), input.into_warnings())
+            })
             .context("cannot start a thread")?
     };
     let progress = Progress::start("import", None, "records");
     let mut every = tokio::time::interval(Duration::from_millis(100));
-    loop {
+    let writer =
+        Writer { client, counts: &counts, in_flight: in_flight.max(1).into(), failures_max };
+    let mut writing = std::pin::pin!(writer.run(queue));
+    let unsent = loop {
         tokio::select! {
-            ended = tasks.join_next() => match ended {
-                Some(ended) => ended.context("an import task failed")?,
-                None => break,
-            },
+            unsent = &mut writing => break unsent,
             _ = every.tick() => progress.set(counts.written.load(Relaxed)),
         }
-    }
+    };
     progress.finish();
     let (stopped, warnings) =
         reader.join().unwrap_or_else(|_| (Some("reading failed".to_owned()), Vec::new()));
+    let stopped = unsent.map(too_many_failures).or(stopped);
     Ok(Summary { warnings, ..counts.summary(started.elapsed(), stopped) })
 }
 
 /// Reads to the end, or says why not.
 fn read(
     input: &mut Reader,
-    lanes: &[mpsc::Sender<Numbered>],
+    queue: &mpsc::UnboundedSender<Numbered>,
     counts: &Counts,
     failures_max: u64,
 ) -> Option<String> {
@@ -243,19 +253,50 @@ fn read(
             Ok(None) => return None,
             Err(error) => return Some(format!("stopped at {place}: {error}")),
         };
-        let lane = xxhash_rust::xxh3::xxh3_64(&record.key) % lanes.len() as u64;
-        #[expect(clippy::cast_possible_truncation, reason = "less than the lanes")]
-        let lane = &lanes[lane as usize];
-        while counts.pending.load(Relaxed) > PENDING_BYTES_MAX && !lane.is_closed() {
+        while counts.pending.load(Relaxed) > PENDING_BYTES_MAX && !queue.is_closed() {
             std::thread::sleep(Duration::from_millis(1));
         }
-        let numbered = Numbered { place, record };
-        counts.pending.fetch_add(numbered.bytes(), Relaxed);
-        if lane.blocking_send(numbered).is_err() {
-            return Some(format!("stopped at {place}: the import has ended"));
+        let numbered = Numbered::new(place, record);
+        counts.pending.fetch_add(numbered.memory(), Relaxed);
+        if queue.send(numbered).is_err() {
+            return Some(too_many_failures(place));
         }
     }
     Some(format!("stopped after {}: too many failures", input.place()))
+}
+
+fn too_many_failures(first_unsent: Place) -> String {
+    format!("stopped at {first_unsent}: too many failures")
+}
+
+/// Sorts a window into rounds, each in ring order. The nth line of a key is in the nth round.
+fn rounds(mut window: Vec<Numbered>) -> Vec<Vec<Numbered>> {
+    // The sort is stable, so the lines of a key keep their order.
+    window.sort_by_key(|numbered| numbered.hash);
+    let mut rounds = vec![Vec::with_capacity(window.len())];
+    let (mut previous, mut round) = (None, 0);
+    for numbered in window {
+        round = if previous == Some(numbered.hash) { round + 1 } else { 0 };
+        previous = Some(numbered.hash);
+        if round == rounds.len() {
+            rounds.push(Vec::new());
+        }
+        rounds[round].push(numbered);
+    }
+    rounds
+}
+
+/// Takes up to `most` records, and fewer if they are large.
+fn next_batch(records: &mut impl Iterator<Item = Numbered>, most: usize) -> Vec<Numbered> {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    while batch.len() < most
+        && bytes < BATCH_BYTES
+        && let Some(numbered) = records.next()
+    {
+        bytes += numbered.bytes();
+        batch.push(numbered);
+    }
+    batch
 }
 
 /// The write for a record, unless the record has expired.
@@ -265,71 +306,86 @@ fn entry(record: Record, now_ms: u64) -> Option<SetEntry> {
         .then(|| SetEntry { ttl, ..SetEntry::set(record.key, record.value) })
 }
 
-impl Lane {
-    async fn run(mut self, client: Client, counts: Arc<Counts>) {
+impl Writer<'_> {
+    /// Writes until the reader ends, or too many records have failed. Returns the first record that
+    /// was queued but not sent.
+    async fn run(&self, mut queue: mpsc::UnboundedReceiver<Numbered>) -> Option<Place> {
+        let mut window = Vec::new();
+        while queue.recv_many(&mut window, usize::MAX).await > 0 {
+            let mut rounds = rounds(std::mem::take(&mut window)).into_iter();
+            while let Some(round) = rounds.next() {
+                let mut records = round.into_iter();
+                if self.write_round(&mut records).await.is_break() {
+                    queue.close();
+                    let unsent = records.chain(rounds.flatten()).chain(queue.recv().await);
+                    return unsent.map(|numbered| numbered.place).min();
+                }
+            }
+        }
+        None
+    }
+
+    /// Writes records with distinct keys. Every batch that it starts has ended when it returns.
+    async fn write_round(&self, records: &mut std::vec::IntoIter<Numbered>) -> ControlFlow<()> {
+        let (batches_max, most) =
+            (self.in_flight.min(BATCHES_MAX), self.in_flight.div_ceil(BATCHES_MAX));
+        let (mut running, mut flow) = (FuturesUnordered::new(), ControlFlow::Continue(()));
         loop {
-            let batch = self.batch().await;
-            if batch.is_empty() {
-                return;
+            while flow.is_continue() && running.len() < batches_max && records.len() > 0 {
+                running.push(self.write_batch(next_batch(records, most)));
             }
-            let (mut about, mut entries) = (Vec::new(), Vec::new());
-            let (pending, now_ms) = (batch.iter().map(Numbered::bytes).sum(), term::now_ms());
-            for numbered in batch {
-                let (place, bytes) = (numbered.place, numbered.bytes());
-                if let Some(entry) = entry(numbered.record, now_ms) {
-                    about.push((place, bytes));
-                    entries.push(entry);
-                } else {
-                    counts.expired.fetch_add(1, Relaxed);
-                }
-            }
-            let results = client.set_many(entries).await;
-            counts.pending.fetch_sub(pending, Relaxed);
-            for ((place, bytes), result) in about.into_iter().zip(results) {
-                match result {
-                    Ok(_) => {
-                        counts.written.fetch_add(1, Relaxed);
-                        counts.bytes.fetch_add(bytes, Relaxed);
-                    }
-                    Err(error) => counts.fail(place, error.to_string()),
-                }
+            let Some(has_failed) = running.next().await else { return flow };
+            // Invalid lines alone stop only the reader, so the lines before them are still written.
+            if has_failed && self.counts.failed.load(Relaxed) >= self.failures_max {
+                flow = ControlFlow::Break(());
             }
         }
     }
 
-    /// What waits now, up to the first key that would be written twice; empty at the end.
-    async fn batch(&mut self) -> Vec<Numbered> {
-        let room = self.most.saturating_sub(self.waiting.len());
-        if room > 0 {
-            let mut more = Vec::with_capacity(room);
-            if self.waiting.is_empty() {
-                self.queue.recv_many(&mut more, room).await;
+    /// Returns whether any write failed.
+    async fn write_batch(&self, batch: Vec<Numbered>) -> bool {
+        let counts = self.counts;
+        let (pending, now_ms) = (batch.iter().map(Numbered::memory).sum(), term::now_ms());
+        let (mut about, mut entries) =
+            (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
+        for numbered in batch {
+            let (place, bytes) = (numbered.place, numbered.bytes());
+            if let Some(entry) = entry(numbered.record, now_ms) {
+                about.push((place, bytes));
+                entries.push(entry);
             } else {
-                more.extend(std::iter::from_fn(|| self.queue.try_recv().ok()).take(room));
+                counts.expired.fetch_add(1, Relaxed);
             }
-            self.waiting.extend(more);
         }
-        let mut keys = HashSet::new();
-        let fresh = self.waiting.iter().take_while(|next| keys.insert(&next.record.key[..]));
-        let count = fresh.count();
-        self.waiting.drain(..count).collect()
+        let results = self.client.set_many(entries).await;
+        counts.pending.fetch_sub(pending, Relaxed);
+        let has_failed = results.iter().any(Result::is_err);
+        for ((place, bytes), result) in about.into_iter().zip(results) {
+            match result {
+                Ok(_) => {
+                    counts.written.fetch_add(1, Relaxed);
+                    counts.bytes.fetch_add(bytes, Relaxed);
+                }
+                Err(error) => counts.fail(place, error.to_string()),
+            }
+        }
+        has_failed
     }
 }
 
 impl Counts {
     fn fail(&self, place: Place, why: String) {
         self.failed.fetch_add(1, Relaxed);
-        if let Ok(mut failures) = self.failures.lock()
-            && failures.len() < NAMED_MAX
-        {
+        if let Ok(mut failures) = self.failures.lock() {
+            // Records are not written in the order of their lines.
             failures.push((place, why));
+            failures.sort();
+            failures.truncate(NAMED_MAX);
         }
     }
 
     fn summary(&self, took: Duration, stopped: Option<String>) -> Summary {
-        let mut failures =
-            self.failures.lock().map(|failures| failures.clone()).unwrap_or_default();
-        failures.sort();
+        let failures = self.failures.lock().map(|failures| failures.clone()).unwrap_or_default();
         Summary {
             written: self.written.load(Relaxed),
             failed: self.failed.load(Relaxed),
@@ -381,6 +437,7 @@ fn print(summary: &Summary) -> anyhow::Result<()> {
 mod tests {
     use super::*;
     use crate::harness::fake::FakeCluster;
+    use crate::types::Key;
     use std::io::Cursor;
 
     async fn import_text(fake: &FakeCluster, text: &str, format: InputFormat) -> Summary {
@@ -398,6 +455,46 @@ mod tests {
         assert_eq!(ttl(None), Some(None));
         assert_eq!(ttl(Some(1001)), Some(Some(Duration::from_millis(1))));
         assert_eq!((ttl(Some(1000)), ttl(Some(999))), (None, None));
+    }
+
+    #[test]
+    fn a_window_is_written_in_ring_order_and_a_repeated_key_in_later_rounds() {
+        let numbered =
+            |line| Numbered::new(Place::line(line), Record::new(format!("k{}", line % 40), "v"));
+        let rounds = rounds((0..100).map(numbered).collect());
+        assert_eq!(rounds.iter().map(Vec::len).collect::<Vec<_>>(), [40, 40, 20]);
+        for (number, round) in (0..).zip(&rounds) {
+            assert!(round.iter().all(|it| it.place.line / 40 == number));
+            assert!(round.is_sorted_by_key(|it| Key::new(it.record.key.clone()).unwrap().hash()));
+        }
+    }
+
+    #[test]
+    fn a_batch_ends_at_its_number_of_records_or_at_its_size() {
+        let length = |value_bytes| {
+            let numbered =
+                |line| Numbered::new(Place::line(line), Record::new("k", vec![0; value_bytes]));
+            next_batch(&mut (0..9).map(numbered), 5).len()
+        };
+        assert_eq!([1, 512 << 10, 2 << 20].map(length), [5, 2, 1]);
+    }
+
+    #[tokio::test]
+    async fn refused_writes_stop_the_import_although_it_has_read_further() {
+        let fake = FakeCluster::start(1).await;
+        let text = format!("a\t1\n{}", "\tno key\n".repeat(200));
+        let summary = import_text(&fake, &text, InputFormat::Tsv).await;
+        assert_eq!((summary.written, summary.failed), (1, 3));
+        assert!(summary.stopped.unwrap().ends_with("too many failures"));
+    }
+
+    #[tokio::test]
+    async fn lines_before_too_many_invalid_ones_are_written() {
+        let fake = FakeCluster::start(1).await;
+        let lines: Vec<String> = (0..50).map(|i| format!("k{i}\tv\n")).collect();
+        let summary =
+            import_text(&fake, &(lines.concat() + "a\nb\nc\nd\t1\n"), InputFormat::Tsv).await;
+        assert_eq!((summary.written, summary.failed), (50, 3));
     }
 
     #[tokio::test]
