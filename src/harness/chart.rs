@@ -8,10 +8,12 @@
 //!
 //! Its colours follow the reader's preference for light or dark.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use super::bench::row::Row;
+use super::bench::sizes::outcome::{self, Outcome};
 use crate::term;
 
 /// Pixels of the picture's parts.
@@ -23,17 +25,19 @@ const LATENCIES: f64 = 260.0;
 const ROW: f64 = 34.0;
 const TOP: f64 = 58.0;
 const BOTTOM: f64 = 34.0;
+/// The height of a line in the chart by size.
+const LINE: f64 = 22.0;
 
 /// Classes rather than variables: not every program that shows pictures knows those.
 const STYLE: &str = "\
 text { font: 13px system-ui, sans-serif; fill: #1f2328 }
 text.faint { fill: #59636e; font-size: 12px }
 .ground { fill: #ffffff } .line { stroke: #d1d9e0 } .span { stroke: #59636e; stroke-width: 2 }
-.own { fill: #0969da } .echo { fill: #818b98 } .tail { fill: #cf222e }
+.own { fill: #0969da } .echo { fill: #818b98 } .tail { fill: #cf222e } .peer { fill: #bf8700 }
 @media (prefers-color-scheme: dark) {
 text { fill: #f0f6fc } text.faint { fill: #9198a1 }
 .ground { fill: #0d1117 } .line { stroke: #3d444d } .span { stroke: #9198a1 }
-.own { fill: #4493f8 } .echo { fill: #656c76 } .tail { fill: #f85149 }
+.own { fill: #4493f8 } .echo { fill: #656c76 } .tail { fill: #f85149 } .peer { fill: #d29922 }
 }";
 
 /// A scale of powers of ten, from a first to a last one, over so many pixels.
@@ -46,15 +50,7 @@ struct Decades {
 #[must_use]
 pub fn svg(rows: &[Row]) -> String {
     let height = TOP + ROW * rows.len() as f64 + BOTTOM;
-    let mut out = String::new();
-    let _ = write!(
-        out,
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" \
-         width=\"{WIDTH}\" height=\"{height}\" role=\"img\">\n\
-         <title>Throughput and latency of {} measurements</title>\n<style>\n{STYLE}\n</style>\n\
-         <rect width=\"100%\" height=\"100%\" class=\"ground\"/>\n",
-        rows.len()
-    );
+    let mut out = start(&format!("Throughput and latency of {} measurements", rows.len()), height);
     let decades = Decades::of(rows);
     head(&decades, height, &mut out);
     let most = rows.iter().map(|row| row.per_second).fold(1.0, f64::max);
@@ -65,6 +61,69 @@ pub fn svg(rows: &[Row]) -> String {
     }
     out.push_str("</svg>\n");
     out
+}
+
+/// The throughput of gets and of sets: a group of bars for each size, and a bar for each system.
+#[must_use]
+pub fn by_size(outcomes: &[Outcome]) -> String {
+    let panels = [("get", LABELS), ("set", LABELS + (WIDTH - LABELS) / 2.0)];
+    let is_shown = |outcome: &&Outcome| panels.iter().any(|(name, _)| outcome.workload == *name);
+    let shown: Vec<&Outcome> = outcomes.iter().filter(is_shown).collect();
+    let most = |name: &str| {
+        let rates = shown.iter().filter(|it| it.workload == name).filter_map(|it| it.per_second);
+        rates.fold(1.0, f64::max)
+    };
+    // Coterie comes first in each group.
+    let lines: BTreeSet<_> =
+        shown.iter().map(|it| (it.size, it.system != "coterie", it.system.as_str())).collect();
+    let (mut body, mut y, mut group) = (String::new(), TOP / 2.0, None);
+    for (name, left) in panels {
+        text(left, y, "", &format!("{name}s per second"), &mut body);
+    }
+    for (size, _, system) in lines {
+        y += LINE;
+        if group.replace(size) != Some(size) {
+            y += LINE / 2.0;
+            text(16.0, y, "", &size.to_string(), &mut body);
+        }
+        text(LABELS - 12.0, y, "class=\"faint\" text-anchor=\"end\"", system, &mut body);
+        let colour = match system {
+            "coterie" => "own",
+            "echo" | "baseline" => "echo",
+            _ => "peer",
+        };
+        for (name, left) in panels {
+            let is_it =
+                |it: &&&Outcome| it.workload == name && it.size == size && it.system == system;
+            let Some(rate) = shown.iter().find(is_it).and_then(|it| it.per_second) else {
+                continue;
+            };
+            let width = rect(left, y - 4.0, LATENCIES * rate / most(name), colour, &mut body);
+            text(left + width + 8.0, y, "", &outcome::rate(rate), &mut body);
+        }
+    }
+    format!("{}{body}</svg>\n", start("Throughput by data size", y + LINE))
+}
+
+/// The opening tag, the style and the background.
+fn start(title: &str, height: f64) -> String {
+    format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" \
+         width=\"{WIDTH}\" height=\"{height}\" role=\"img\">\n\
+         <title>{title}</title>\n<style>\n{STYLE}\n</style>\n\
+         <rect width=\"100%\" height=\"100%\" class=\"ground\"/>\n"
+    )
+}
+
+/// Draws a bar, and returns its width, which is at least one pixel.
+fn rect(left: f64, middle: f64, width: f64, colour: &str, out: &mut String) -> f64 {
+    let (width, top) = (width.max(1.0), middle - 9.0);
+    let _ = writeln!(
+        out,
+        "<rect x=\"{left}\" y=\"{top:.1}\" width=\"{width:.1}\" height=\"18\" rx=\"2\" \
+         class=\"{colour}\"/>"
+    );
+    width
 }
 
 /// Titles of the columns, and the lines of the latencies' scale.
@@ -96,13 +155,8 @@ fn bar(row: &Row, part: f64, middle: f64, out: &mut String) {
     let end = "text-anchor=\"end\"";
     text(LABELS - 12.0, middle - 2.0, end, &label, out);
     text(LABELS - 12.0, middle + 12.0, &format!("class=\"faint\" {end}"), &load, out);
-    let (width, top) = ((BARS * part).max(1.0), middle - 9.0);
     let colour = if conditions.n == 0 { "echo" } else { "own" };
-    let _ = writeln!(
-        out,
-        "<rect x=\"{LABELS}\" y=\"{top:.1}\" width=\"{width:.1}\" height=\"18\" rx=\"2\" \
-         class=\"{colour}\"/>"
-    );
+    let width = rect(LABELS, middle, BARS * part, colour, out);
     let rate = format!("{:.0}", row.per_second);
     text(LABELS + width + 8.0, middle + 4.0, "", &rate, out);
 }
@@ -185,6 +239,23 @@ mod tests {
             let x: f64 = x.split('"').next().unwrap().parse().unwrap();
             assert!((0.0..WIDTH).contains(&x), "{x}");
         }
+    }
+
+    #[test]
+    fn the_chart_by_size_has_a_bar_for_each_get_and_set() {
+        let outcome = |workload, system, size: &str| Outcome {
+            per_second: Some(1500.0),
+            ..Outcome::new(workload, system, size.parse().unwrap())
+        };
+        let picture = by_size(&[
+            outcome("get", "etcd", "1M"),
+            outcome("set", "coterie", "1M"),
+            outcome("get", "coterie", "20k"),
+            outcome("import", "coterie", "10M"),
+        ]);
+        assert_eq!(picture.matches("1,500/s").count(), 3, "{picture}");
+        assert!(picture.find("20,000 ×").unwrap() < picture.find("1,000,000 ×").unwrap());
+        assert!(!picture.contains("10,000,000") && !by_size(&[]).contains("NaN"));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 mod difference;
 mod echo;
+mod sizes;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -52,7 +53,8 @@ Examples:
   coterie bench --suite -o json       the standard workloads, with ratios to echo
   coterie bench --local 3 --workload set --compare durability=buffered
   coterie bench --local 3 --workload get --compare secure=true      the cost of security
-  coterie bench --local 3 --workload get --compare-with ./coterie-before")]
+  coterie bench --local 3 --workload get --compare-with ./coterie-before
+  coterie bench --data bench-data --sizes 20k,1M      by data size, beside etcd and Valkey")]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct BenchArgs {
     /// Workloads to run
@@ -83,7 +85,7 @@ pub struct BenchArgs {
     /// Compare with another binary: short for --compare program=PATH
     #[arg(long, value_name = "PATH", requires = "local", conflicts_with_all = ["suite", "verify"])]
     compare_with: Option<PathBuf>,
-    /// Number of interleaved pairs of runs for --suite and --compare
+    /// Number of interleaved pairs of runs for --suite, --compare and --data
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pairs: u32,
     /// Durability of the cluster that --local starts
@@ -153,6 +155,8 @@ pub struct BenchArgs {
     output: Output,
     #[command(flatten)]
     target: Addresses,
+    #[command(flatten)]
+    by_size: sizes::SizesArgs,
 }
 
 /// Everything that came of it, for programs.
@@ -176,6 +180,11 @@ pub fn bench(args: BenchArgs) -> anyhow::Result<Exit> {
 async fn run(args: BenchArgs) -> anyhow::Result<Exit> {
     let differences = args.differences();
     args.check(&differences)?;
+    if let Some(dir) = &args.by_size.data {
+        let shape = args.shape(args.clients[0]);
+        let options = args.by_size.options(dir, shape, args.pairs, args.port)?;
+        return sizes::measure(&options, args.output).await;
+    }
     let report = if args.suite {
         suite_of(&args).await?
     } else if differences.is_empty() {
@@ -401,6 +410,10 @@ mod tests {
             &["--suite", "--local", "3"],
             &["--duration", "0s"],
             &["--secure"],
+            &["--rows", "get"],
+            &["--local", "3", "--program", "x"],
+            &["--data", "x", "--addr", "127.0.0.1:7400"],
+            &["--data", "x", "--keys", "500"],
         ] {
             assert!(parse(flags).is_err(), "accepted {flags:?}");
         }

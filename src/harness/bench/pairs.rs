@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::side::Side;
 use super::target::{Shape, Target};
@@ -21,7 +21,7 @@ use crate::term::Progress;
 pub const PAIRS_FOR_A_CLAIM: usize = 5;
 
 /// A ratio, over several pairs of runs.
-#[derive(Clone, Copy, Debug, Serialize, PartialEq)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, PartialEq)]
 pub struct Ratio {
     /// The median.
     pub median: f64,
@@ -60,7 +60,7 @@ pub fn takes(shape: &Shape, cases: u32, pairs: u32) -> Duration {
 }
 
 /// Which of so many cases runs when, for so many pairs.
-fn order(cases: usize, pairs: u32) -> impl Iterator<Item = usize> {
+pub fn order(cases: usize, pairs: u32) -> impl Iterator<Item = usize> {
     (0..pairs).flat_map(move |_| (0..cases).chain((0..cases).rev()))
 }
 

@@ -1,6 +1,7 @@
 //! One request: which key, a read or a write, and whether the answer is right.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use clap::ValueEnum;
@@ -9,18 +10,17 @@ use rand::rngs::SmallRng;
 use tonic::{Code, Status};
 
 use super::book::{self, Book};
-use crate::client::Connection;
+use super::link::Link;
 use crate::harness::load::draw::Choice;
 use crate::harness::load::{Done, Operation};
-use crate::proto::kv_client::KvClient;
-use crate::proto::{self, batch_get_result, batch_set_result};
+use crate::proto::Consistency;
 
 /// What every key begins with.
 const PREFIX: &str = "bench-";
-
-/// A connection's client: the generated one as it is, so that the same stack drives our nodes and
-/// the bare echo servers that they are compared with.
-pub type Kv = KvClient<Connection>;
+/// Values are slices of this much random data, which is far more than a compressor looks back.
+const NOISE_BYTES: usize = 4 << 20;
+/// Keys that differ only in their last digit.
+const KEYS_PER_PREFIX: usize = 10;
 
 /// Which requests are made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -60,9 +60,13 @@ impl Workload {
 /// What requests are about. Shared by all clients.
 #[derive(Debug)]
 pub struct Data {
-    keys: Vec<Bytes>,
+    keys: usize,
+    key_bytes: usize,
+    value_bytes: usize,
     choice: Choice,
-    value: Bytes,
+    noise: Bytes,
+    /// Acknowledged writes of [`Requests`], including those of a warm-up.
+    writes: AtomicU64,
     /// What was written, if it is to be verified.
     pub book: Option<Book>,
 }
@@ -70,7 +74,7 @@ pub struct Data {
 /// One client of a benchmark.
 pub struct Requests {
     /// Its connection.
-    pub kv: Kv,
+    pub link: Link,
     /// Chooses keys and operations.
     pub random: SmallRng,
     /// What they are about.
@@ -78,7 +82,7 @@ pub struct Requests {
     /// Reads or writes.
     pub workload: Workload,
     /// R or W.
-    pub consistency: proto::Consistency,
+    pub consistency: Consistency,
     /// Keys that one request is about; 1: a call of its own for each.
     pub batch: usize,
 }
@@ -93,119 +97,95 @@ impl Data {
         choice: Choice,
         book: Option<Book>,
     ) -> Self {
-        let width = key_bytes.saturating_sub(PREFIX.len());
-        let key = |number: usize| Bytes::from(format!("{PREFIX}{number:0width$}"));
-        let value = Bytes::from(vec![b'v'; value_bytes]);
-        Self { keys: (0..keys.max(1)).map(key).collect(), choice, value, book }
+        let mut noise = vec![0_u8; NOISE_BYTES + value_bytes];
+        rand::fill(&mut noise);
+        let (keys, noise, writes) = (keys.max(1), noise.into(), AtomicU64::new(0));
+        Self { keys, key_bytes, value_bytes, choice, noise, writes, book }
     }
 
     /// How many keys there are.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.keys.len()
+        self.keys
+    }
+
+    /// The size of a key and its value.
+    pub fn record_bytes(&self) -> usize {
+        self.key_bytes + self.value_bytes
+    }
+
+    /// The bytes of the keys and values that runs have written so far.
+    pub fn payload_bytes(&self) -> u64 {
+        self.writes.load(Relaxed) * self.record_bytes() as u64
+    }
+
+    /// The key with this number.
+    pub fn key(&self, at: usize) -> Bytes {
+        let width = self.key_bytes.saturating_sub(PREFIX.len());
+        format!("{PREFIX}{at:0width$}").into()
+    }
+
+    /// A random value.
+    pub fn value(&self) -> Bytes {
+        let start = rand::random_range(0..NOISE_BYTES);
+        self.noise.slice(start..start + self.value_bytes)
     }
 
     /// Writes one key.
     ///
     /// # Errors
     /// That of the call; for a claimed key its outcome counts as unknown.
-    pub async fn set(
-        &self,
-        kv: &mut Kv,
-        at: usize,
-        consistency: proto::Consistency,
-    ) -> Result<(), Status> {
+    pub async fn set(&self, link: &mut Link, at: usize, level: Consistency) -> Result<(), Status> {
         let Some(book) = &self.book else {
-            return set(kv, &self.keys[at], &self.value, consistency).await;
+            return link.set(self.key(at), self.value(), level).await;
         };
         let none_left = || Status::aborted("every key has a write with an unknown outcome");
         let claim = book.claim(at).ok_or_else(none_left)?;
-        let key = &self.keys[claim.at];
-        let value = book::value(key, claim.sequence, self.value.len());
-        set(kv, key, &value, consistency).await?;
+        let key = self.key(claim.at);
+        let value = book::value(&key, claim.sequence, self.value_bytes);
+        link.set(key, value, level).await?;
         claim.acknowledged();
         Ok(())
     }
 
-    async fn get(
-        &self,
-        kv: &mut Kv,
-        at: usize,
-        consistency: proto::Consistency,
-    ) -> Result<(), Status> {
-        let key = &self.keys[at];
-        let answer = get(kv, key, consistency, false).await?;
-        if !answer.found {
+    async fn get(&self, link: &mut Link, at: usize, level: Consistency) -> Result<(), Status> {
+        let Some(value) = link.get(self.key(at), level).await? else {
             return Err(Status::not_found("a key that was written was not found"));
-        }
-        let checked = self.book.as_ref().map(|book| book.check(at, key, &answer.value));
-        match checked {
+        };
+        match self.book.as_ref().map(|book| book.check(at, &self.key(at), &value)) {
             Some(Err(why)) => Err(Status::data_loss(why)),
             Some(Ok(_)) | None => Ok(()),
         }
     }
 
-    /// Reads several keys in one call.
-    async fn get_many(
+    /// Writes several keys in one call, and returns the number of distinct ones.
+    ///
+    /// # Errors
+    /// That of the call, or of its first entry that failed.
+    pub async fn set_many(
         &self,
-        kv: &mut Kv,
-        keys: Vec<usize>,
-        consistency: proto::Consistency,
-    ) -> Result<(), Status> {
-        let keys: Vec<Bytes> = keys.into_iter().map(|at| self.keys[at].clone()).collect();
-        let (asked, consistency) = (keys.len(), consistency.into());
-        let request = proto::BatchGetRequest { keys, consistency, ..Default::default() };
-        let results = kv.batch_get(request).await?.into_inner().results;
-        let found = |result: &proto::BatchGetResult| matches!(&result.result, Some(batch_get_result::Result::Ok(answer)) if answer.found);
-        let is_whole = results.len() == asked && results.iter().all(found);
-        if is_whole {
-            Ok(())
-        } else {
-            Err(Status::not_found("a batch read did not return every key"))
-        }
-    }
-
-    /// Writes several keys in one call.
-    async fn set_many(
-        &self,
-        kv: &mut Kv,
+        link: &mut Link,
         mut keys: Vec<usize>,
-        consistency: proto::Consistency,
+        level: Consistency,
     ) -> Result<u64, Status> {
         // A batch names a key once.
         keys.sort_unstable();
         keys.dedup();
-        let entry = |at: usize| proto::BatchSetEntry {
-            key: self.keys[at].clone(),
-            value: self.value.clone(),
-            ..proto::BatchSetEntry::default()
-        };
-        let entries: Vec<_> = keys.into_iter().map(entry).collect();
-        let (asked, consistency) = (entries.len(), consistency.into());
-        let request = proto::BatchSetRequest { entries, consistency, strict: false };
-        let results = kv.batch_set(request).await?.into_inner().results;
-        let failed = results.iter().find_map(|result| match &result.result {
-            Some(batch_set_result::Result::Ok(_)) => None,
-            Some(batch_set_result::Result::Error(error)) => Some(error.message.clone()),
-            None => Some("a batch result contains neither a response nor an error".to_owned()),
-        });
-        match failed {
-            Some(why) => Err(Status::unknown(why)),
-            None if results.len() != asked => {
-                Err(Status::unknown("a batch response has too few results"))
-            }
-            None => Ok(asked as u64),
-        }
+        let records = keys.iter().map(|at| (self.key(*at), self.value())).collect();
+        link.set_many(records, level).await.map(|()| keys.len() as u64)
     }
 
-    /// Every value that a key shows, whatever else was written at the same time.
+    /// Reads the ten records of a random prefix.
     ///
     /// # Errors
-    /// That of the call.
-    pub async fn all_of(&self, kv: &mut Kv, at: usize) -> Result<(&Bytes, Vec<Bytes>), Status> {
-        let key = &self.keys[at];
-        let answer = get(kv, key, proto::Consistency::Quorum, true).await?;
-        Ok((key, answer.all.into_iter().map(|sibling| sibling.value).collect()))
+    /// If the call fails or returns another number of records.
+    pub async fn scan(&self, link: &mut Link) -> Result<(), Status> {
+        let prefixes = (self.keys / KEYS_PER_PREFIX).max(1);
+        let key = self.key(rand::random_range(0..prefixes) * KEYS_PER_PREFIX);
+        match link.scan(key.slice(..key.len() - 1)).await? {
+            KEYS_PER_PREFIX => Ok(()),
+            found => Err(Status::data_loss(format!("found {found} of {KEYS_PER_PREFIX} keys"))),
+        }
     }
 }
 
@@ -213,49 +193,26 @@ impl Operation for Requests {
     type Output = Done;
 
     async fn request(&mut self) -> Result<Done, String> {
-        let Self { kv, random, data, workload, consistency, batch } = self;
+        let Self { link, random, data, workload, consistency, batch } = self;
         let reads = random.random_range(0..100) < workload.reads_percent();
         let mut key = || data.choice.draw(random);
         let done = match (*batch, reads) {
-            (1, true) => data.get(kv, key(), *consistency).await.map(|()| Done::Read(1)),
-            (1, false) => data.set(kv, key(), *consistency).await.map(|()| Done::Wrote(1)),
+            (1, true) => data.get(link, key(), *consistency).await.map(|()| Done::Read(1)),
+            (1, false) => data.set(link, key(), *consistency).await.map(|()| Done::Wrote(1)),
             (batch, true) => {
-                let read = data.get_many(kv, (0..batch).map(|_| key()).collect(), *consistency);
-                read.await.map(|()| Done::Read(batch as u64))
+                let keys = (0..batch).map(|_| data.key(key())).collect();
+                link.get_many(keys, *consistency).await.map(|()| Done::Read(batch as u64))
             }
             (batch, false) => {
                 let keys = (0..batch).map(|_| key()).collect();
-                data.set_many(kv, keys, *consistency).await.map(Done::Wrote)
+                data.set_many(link, keys, *consistency).await.map(Done::Wrote)
             }
         };
+        if let Ok(Done::Wrote(keys)) = done {
+            data.writes.fetch_add(keys, Relaxed);
+        }
         done.map_err(|status| described(&status))
     }
-}
-
-async fn get(
-    kv: &mut Kv,
-    key: &Bytes,
-    consistency: proto::Consistency,
-    all_siblings: bool,
-) -> Result<proto::GetResponse, Status> {
-    let consistency = consistency.into();
-    let request = proto::GetRequest { key: key.clone(), consistency, strict: false, all_siblings };
-    kv.get(request).await.map(tonic::Response::into_inner)
-}
-
-async fn set(
-    kv: &mut Kv,
-    key: &Bytes,
-    value: &Bytes,
-    consistency: proto::Consistency,
-) -> Result<(), Status> {
-    let request = proto::SetRequest {
-        key: key.clone(),
-        value: value.clone(),
-        consistency: consistency.into(),
-        ..proto::SetRequest::default()
-    };
-    kv.set(request).await.map(drop)
 }
 
 /// A failed request in a few words.
@@ -273,11 +230,12 @@ mod tests {
     use crate::harness::load::draw::Distribution;
 
     #[test]
-    fn keys_have_the_length_that_was_asked_for() {
+    fn keys_and_values_have_the_length_that_was_asked_for() {
         for bytes in [16, 100] {
             let choice = Choice::new(Distribution::Uniform, 1000);
-            let data = Data::new(1000, bytes, 1, choice, None);
-            assert!(data.keys.iter().all(|key| key.len() == bytes));
+            let data = Data::new(1000, bytes, 64, choice, None);
+            assert!((0..1000).all(|at| data.key(at).len() == bytes && data.value().len() == 64));
+            assert!((0..10).any(|_| data.value() != data.value()));
         }
     }
 }

@@ -1,9 +1,7 @@
 //! Drives the load generator against one set of servers, over a few shared connections.
-//!
-//! Requests use the generated gRPC client without retries.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -14,7 +12,8 @@ use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
 
 use super::book::{Book, Verified};
-use super::request::{Data, Kv, Requests, Workload};
+use super::link::Link;
+use super::request::{Data, Requests, Workload};
 use crate::client::{Connection, Dialer};
 use crate::harness::load::draw::{Choice, Distribution};
 use crate::harness::load::{Load, Measured, Phases, concurrently};
@@ -27,6 +26,12 @@ const WINDOW_BYTES: u32 = 2 << 20;
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 /// Clients that write the keys before anything is measured, at least.
 const PRELOAD_CLIENTS: usize = 64;
+/// Batches in flight during a bulk load.
+const LOAD_CLIENTS: usize = 16;
+/// The records and the bytes of such a batch. These fit into a transaction of etcd.
+const LOAD_BATCH: (usize, usize) = (128, 1 << 20);
+/// The most scans in one run.
+const SCANS_MAX: u64 = 10;
 /// Tries to read a key back before it counts as unread.
 const READ_BACK_TRIES: u32 = 5;
 /// Between two of them.
@@ -61,13 +66,39 @@ pub struct Shape {
 
 /// Connections to the nodes, and the keys.
 pub struct Target {
-    channels: Vec<Connection>,
+    links: Vec<Link>,
     data: Arc<Data>,
     processes: Vec<u32>,
 }
 
 /// Requests that are still not answered so long after the measurement count as failed.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+
+/// Opens `count` connections, spread over the servers at `addresses`.
+///
+/// # Errors
+/// If one cannot be connected to.
+pub async fn connections(
+    addresses: &[String],
+    count: usize,
+    dialer: &Dialer,
+) -> anyhow::Result<Vec<Connection>> {
+    let mut endpoints = Vec::new();
+    for address in addresses.iter().take(count.max(1)) {
+        let address = address.trim_start_matches("https://");
+        // Channels connect lazily, and their errors do not name the address.
+        let probe = tokio::time::timeout(CONNECT_WITHIN, TcpStream::connect(address)).await;
+        probe.unwrap_or_else(|elapsed| Err(elapsed.into())).with_context(|| {
+            format!("cannot connect to {address}: is a node listening for clients there?")
+        })?;
+        let endpoint = Endpoint::from_shared(format!("http://{address}"))?
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES);
+        endpoints.push(endpoint);
+    }
+    let endpoints = endpoints.into_iter().cycle().take(count.max(1));
+    Ok(endpoints.map(|it| dialer.connection(it, CONNECT_WITHIN)).collect())
+}
 
 impl Target {
     /// Connects to the nodes at `addresses`, whose processes are `processes` if they are ours.
@@ -80,25 +111,41 @@ impl Target {
         shape: &Shape,
         dialer: &Dialer,
     ) -> anyhow::Result<Self> {
-        let mut endpoints = Vec::new();
-        for address in addresses.iter().take(shape.connections.max(1)) {
-            let address = address.trim_start_matches("https://");
-            // Channels connect lazily, and their errors do not name the address.
-            let probe = tokio::time::timeout(CONNECT_WITHIN, TcpStream::connect(address)).await;
-            probe.unwrap_or_else(|elapsed| Err(elapsed.into())).with_context(|| {
-                format!("cannot connect to {address}: is a node listening for clients there?")
-            })?;
-            let endpoint = Endpoint::from_shared(format!("http://{address}"))?
-                .initial_stream_window_size(WINDOW_BYTES)
-                .initial_connection_window_size(WINDOW_BYTES);
-            endpoints.push(endpoint);
-        }
-        let endpoints = endpoints.into_iter().cycle().take(shape.connections.max(1));
-        let channels = endpoints.map(|it| dialer.connection(it, CONNECT_WITHIN)).collect();
+        let connections = connections(addresses, shape.connections, dialer).await?;
+        Ok(Self::new(connections.into_iter().map(Link::grpc).collect(), processes, shape))
+    }
+
+    /// A target whose clients share these links.
+    pub fn new(links: Vec<Link>, processes: Vec<u32>, shape: &Shape) -> Self {
         let choice = Choice::new(shape.distribution, shape.keys);
         let book = shape.verify.then(|| Book::new(shape.keys));
         let data = Data::new(shape.keys, shape.key_bytes, shape.value_bytes, choice, book);
-        Ok(Self { channels, data: Arc::new(data), processes })
+        Self { links, data: Arc::new(data), processes }
+    }
+
+    /// The keys and values.
+    pub fn data(&self) -> &Data {
+        &self.data
+    }
+
+    /// The process IDs of the servers, if they are ours.
+    pub fn processes(&self) -> &[u32] {
+        &self.processes
+    }
+
+    /// Writes every key once, in batches.
+    ///
+    /// # Errors
+    /// If a write fails.
+    pub async fn load(&self) -> anyhow::Result<()> {
+        let batch = (LOAD_BATCH.1 / self.data.record_bytes()).clamp(1, LOAD_BATCH.0);
+        let write = |first: usize| async move {
+            let keys = (first..self.data.len()).take(batch).collect();
+            let mut link = self.link(first / batch);
+            self.data.set_many(&mut link, keys, proto::Consistency::Quorum).await.map(drop)
+        };
+        let writes = concurrently(LOAD_CLIENTS, (0..self.data.len()).step_by(batch).map(write));
+        writes.try_collect::<()>().await.context("cannot load the records")
     }
 
     /// Writes every key once.
@@ -108,7 +155,7 @@ impl Target {
     pub async fn preload(&self, shape: &Shape) -> anyhow::Result<()> {
         let clients = shape.clients.clamp(PRELOAD_CLIENTS, 4 * PRELOAD_CLIENTS);
         let write = |at| async move {
-            self.data.set(&mut self.kv(at), at, proto::Consistency::Quorum).await
+            self.data.set(&mut self.link(at), at, proto::Consistency::Quorum).await
         };
         let writes = concurrently(clients, (0..self.data.len()).map(write));
         writes.try_collect::<()>().await.context("cannot preload the keys")
@@ -124,13 +171,30 @@ impl Target {
         workload: Workload,
         consistency: proto::Consistency,
     ) -> anyhow::Result<Measured> {
-        let (channels, data, batch) = (self.channels.clone(), self.data.clone(), shape.batch);
+        // The timer must not start before the warm-up has ended.
+        let measure = async { tokio::time::sleep(shape.measure).await };
+        Ok(self.drive_while(shape, workload, consistency, measure).await?.0)
+    }
+
+    /// Like [`Target::drive`], but after the warm-up it runs `work` and measures until that ends.
+    ///
+    /// # Errors
+    /// If not a single request succeeds.
+    pub async fn drive_while<T>(
+        &self,
+        shape: &Shape,
+        workload: Workload,
+        consistency: proto::Consistency,
+        work: impl Future<Output = T>,
+    ) -> anyhow::Result<(Measured, T)> {
+        let (links, data, batch) = (self.links.clone(), self.data.clone(), shape.batch);
         let mut number = 0;
         let client = move || {
-            let kv = Kv::new(channels[number % channels.len()].clone());
-            let random = SmallRng::seed_from_u64(number as u64);
+            let link = links[number % links.len()].clone();
+            // With fixed seeds, each run would ask for the keys that the last one left in the caches.
+            let random = SmallRng::seed_from_u64(rand::random());
             number += 1;
-            Requests { kv, random, data: data.clone(), workload, consistency, batch }
+            Requests { link, random, data: data.clone(), workload, consistency, batch }
         };
         let load: Load<_, Phases> = match shape.rate {
             None => Load::closed(std::iter::repeat_with(client).take(shape.clients)),
@@ -139,7 +203,7 @@ impl Target {
         tokio::time::sleep(shape.warm_up).await;
         let cpu_before = cpu_time(&self.processes);
         load.recorder().begin();
-        tokio::time::sleep(shape.measure).await;
+        let output = work.await;
         load.recorder().end();
         let cpu = cpu_before.zip(cpu_time(&self.processes));
         let mut measured = load.stop_within(ANSWERED_WITHIN).await.into_totals().remove(0);
@@ -148,7 +212,27 @@ impl Target {
             let why = measured.first_error.unwrap_or_else(|| "all requests timed out".to_owned());
             anyhow::bail!("no benchmark request succeeded: {why}");
         }
-        Ok(measured)
+        Ok((measured, output))
+    }
+
+    /// Makes a few prefix scans, one at a time. Only the first may start after `within`.
+    ///
+    /// # Errors
+    /// If one fails.
+    pub async fn scan(&self, within: Duration) -> anyhow::Result<Measured> {
+        let (began, cpu_before) = (Instant::now(), cpu_time(&self.processes));
+        let mut measured = Measured::default();
+        for link in self.links.iter().cycle() {
+            let started = Instant::now();
+            self.data.scan(&mut link.clone()).await.context("a prefix scan failed")?;
+            measured.reads.record(started.elapsed());
+            (measured.keys, measured.span) = (measured.keys + 1, began.elapsed());
+            if measured.keys == SCANS_MAX || measured.span >= within {
+                break;
+            }
+        }
+        let cpu = cpu_before.zip(cpu_time(&self.processes));
+        Ok(Measured { cpu: cpu.map(|(from, to)| to.saturating_sub(from)), ..measured })
     }
 
     /// Reads back everything that was acknowledged; none if nothing is verified.
@@ -158,7 +242,7 @@ impl Target {
         let mut reads = concurrently(PRELOAD_CLIENTS, book.written().map(|at| self.values(at)));
         while let Some(read) = reads.next().await {
             if let Some((at, key, shown)) = read {
-                book.judge(at, key, &shown, &mut verified);
+                book.judge(at, &key, &shown, &mut verified);
             } else {
                 verified.keys += 1;
                 verified.unread += 1;
@@ -168,9 +252,10 @@ impl Target {
     }
 
     /// A key's index, name and values, or `None` if it cannot be read.
-    async fn values(&self, at: usize) -> Option<(usize, &Bytes, Vec<Bytes>)> {
+    async fn values(&self, at: usize) -> Option<(usize, Bytes, Vec<Bytes>)> {
+        let key = self.data.key(at);
         for attempt in 1..=READ_BACK_TRIES {
-            if let Ok((key, shown)) = self.data.all_of(&mut self.kv(at), at).await {
+            if let Ok(shown) = self.link(at).siblings(key.clone()).await {
                 return Some((at, key, shown));
             }
             if attempt < READ_BACK_TRIES {
@@ -180,8 +265,8 @@ impl Target {
         None
     }
 
-    fn kv(&self, client: usize) -> Kv {
-        Kv::new(self.channels[client % self.channels.len()].clone())
+    fn link(&self, client: usize) -> Link {
+        self.links[client % self.links.len()].clone()
     }
 }
 
@@ -245,6 +330,19 @@ pub mod tests {
         fake.lose(b"bench-0000000000").unwrap();
         let measured = target.drive(&shape, Workload::Get, QUORUM).await.unwrap();
         assert!(measured.first_error.unwrap().contains("did not return every key"));
+    }
+
+    #[tokio::test]
+    async fn a_bulk_load_writes_every_key_and_a_scan_must_find_ten() {
+        let (fake, shape) = (FakeCluster::start(3).await, Shape { keys: 305, ..shape() });
+        let target = target(&fake, &shape).await;
+        assert!(
+            format!("{:#}", target.scan(Duration::ZERO).await.unwrap_err()).contains("0 of 10")
+        );
+        target.load().await.unwrap();
+        assert!((0..305).all(|at| fake.value(&target.data().key(at)).is_some()));
+        assert_eq!(target.scan(Duration::ZERO).await.unwrap().keys, 1);
+        assert_eq!(target.scan(Duration::MAX).await.unwrap().keys, SCANS_MAX);
     }
 
     #[tokio::test]

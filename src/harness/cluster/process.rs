@@ -4,8 +4,10 @@
 //! the kernel closes the pipe and the child stops. Each child has its own process group, so Ctrl-C
 //! reaches only the parent, which then stops the children in order.
 
+use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
@@ -15,12 +17,24 @@ use rustix::process::{Pid, kill_process};
 /// How often a child that should exit is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// A shell script that becomes the command in its arguments. It leaves behind a watcher, which
+/// kills the command's process group when standard input closes.
+const STOP_WITH_PARENT: &str =
+    r#"exec 3<&0; { cat <&3; kill -s KILL -- -$$; } >/dev/null 2>&1 & exec "$@" 3<&- </dev/null"#;
+
 /// A child process. Dropping it sends SIGKILL and waits for it to exit.
 pub struct Process(Child);
 
 impl Process {
     pub(super) fn spawn(command: &mut Command) -> io::Result<Self> {
         command.stdin(Stdio::piped()).process_group(0).spawn().map(Self)
+    }
+
+    /// Starts a program that does not watch its standard input, with its output in `log`.
+    pub(crate) fn spawn_foreign(program: &Path, flags: &[String], log: &Path) -> io::Result<Self> {
+        let (mut shell, log) = (Command::new("/bin/sh"), File::create(log)?);
+        shell.args(["-c", STOP_WITH_PARENT, "sh"]).arg(program).args(flags);
+        Self::spawn(shell.stdout(log.try_clone()?).stderr(log))
     }
 
     /// The process ID.
@@ -63,5 +77,20 @@ impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_foreign_program_stops_when_its_parent_is_gone() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let sleep = Process::spawn_foreign(Path::new("sleep"), &["60".to_owned()], log.path());
+        let mut sleep = sleep.unwrap();
+        assert_eq!(sleep.end_within(Duration::from_millis(100)).await, None);
+        sleep.close_stdin();
+        assert!(sleep.end_within(Duration::from_secs(20)).await.is_some());
     }
 }

@@ -1,0 +1,20 @@
+//! `bench --data`: workloads at several data sizes, beside etcd and Valkey.
+//!
+//! ```text
+//!   DIR/sets/SIZE/SYSTEM/   a data set: loaded once, and never changed
+//!   DIR/running/PORT/       the copy that servers run on, and their logs
+//!   DIR/results.ndjson      every outcome of every run, appended as it arrives
+//!   DIR/results.{md,svg}    the latest outcome of each workload, size and system
+//! ```
+//!
+//! [`run`] goes through the sizes. [`system`] starts servers, [`data_set`] loads and copies their
+//! data, and [`rows`] measures them with the interleaved runs of [`series`].
+
+mod data_set;
+pub mod options;
+pub mod outcome;
+pub mod results;
+mod rows;
+pub mod run;
+mod series;
+mod system;

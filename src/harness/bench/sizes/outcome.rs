@@ -1,0 +1,84 @@
+//! The result of one workload on one system at one size.
+
+use serde::{Deserialize, Serialize};
+
+use super::options::Size;
+use crate::harness::bench::pairs::Ratio;
+
+/// One line of `results.ndjson`. A figure that does not apply is null.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Outcome {
+    /// What was asked.
+    pub workload: String,
+    /// Who answered.
+    pub system: String,
+    /// The data set.
+    pub size: Size,
+    /// The figure that the workload is about, for people.
+    pub headline: String,
+    /// That figure of another system, divided by this system's.
+    pub ratio: Option<Ratio>,
+    /// That other system.
+    pub ratio_of: Option<String>,
+    /// Successful operations per second.
+    pub per_second: Option<f64>,
+    /// Median latency in microseconds.
+    pub p50_us: Option<f64>,
+    /// 99th percentile latency in microseconds.
+    pub p99_us: Option<f64>,
+    /// CPU time of all servers per operation, in microseconds.
+    pub cpu_us: Option<f64>,
+    /// Operations that failed.
+    pub errors: u64,
+    /// The first of them.
+    pub first_error: Option<String>,
+    /// Whether the load was meant to cause errors.
+    pub overloaded: bool,
+    /// The largest resident memory of any server since it started.
+    pub peak_memory_bytes: Option<u64>,
+    /// The bytes that the average server wrote, divided by those of the keys and values.
+    pub written_per_payload: Option<f64>,
+    /// How long an import or a join took, or disk space took to return.
+    pub seconds: Option<f64>,
+    /// The disk space of all nodes, once per second.
+    pub disk_bytes: Vec<u64>,
+    /// Why there are no figures.
+    pub failure: Option<String>,
+    /// When it ended, in Unix milliseconds.
+    pub ended_ms: u64,
+    /// The binary of the nodes, and the settings that they took from the environment.
+    pub nodes: String,
+}
+
+impl Outcome {
+    /// An outcome without figures.
+    pub fn new(workload: &str, system: &str, size: Size) -> Self {
+        Self { workload: workload.to_owned(), system: system.to_owned(), size, ..Self::default() }
+    }
+
+    /// This outcome as a failure.
+    #[must_use]
+    pub fn failed(self, error: &anyhow::Error) -> Self {
+        Self { failure: Some(format!("{error:#}")), ..self }
+    }
+
+    /// Whether it was measured, and without unexpected errors.
+    pub fn is_sound(&self) -> bool {
+        self.failure.is_none() && (self.errors == 0 || self.overloaded)
+    }
+}
+
+/// A rate for people, such as `28,900/s`.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "rates are small")]
+pub fn rate(per_second: f64) -> String {
+    if per_second < 10.0 {
+        return format!("{per_second:.2}/s");
+    }
+    format!("{}/s", crate::term::grouped(per_second.round() as u64))
+}
+
+/// A time in microseconds, for people.
+pub fn time(micros: f64) -> String {
+    crate::term::span(std::time::Duration::try_from_secs_f64(micros / 1e6).unwrap_or_default())
+}

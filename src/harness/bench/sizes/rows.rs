@@ -1,0 +1,262 @@
+//! The workloads.
+
+use std::cell::RefCell;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+
+use super::data_set::{self, DataSet};
+use super::options::{Options, Size};
+use super::outcome::{self, Outcome};
+use super::series::{Figure, Series};
+use super::system::{PORTS_APART, Running, SERVERS, System};
+use crate::client::Client;
+use crate::harness::bench::echo::EchoServers;
+use crate::harness::bench::link::Link;
+use crate::harness::bench::request::Workload;
+use crate::harness::bench::target::{Shape, Target};
+use crate::harness::bench::usage;
+use crate::harness::cluster::{this_program, threads_of};
+use crate::harness::load::Measured;
+use crate::proto::Consistency;
+
+const QUORUM: Consistency = Consistency::Quorum;
+/// The load of the overload row, as a multiple of the closed loop's throughput.
+const OVERLOAD: f64 = 3.0;
+/// The keys that the cached reads of the cold row choose from, at most.
+const HOT_KEYS: usize = 1_000;
+/// The share of that row's reads that choose from all keys.
+const COLD_SHARE: f64 = 0.05;
+/// The clients that read and write during a join.
+const JOIN_CLIENTS: usize = 4;
+/// How often a join is polled. Each status request costs the node some time.
+const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The TTL in the expiry row. A small data set is loaded before its first record expires.
+const TTL: Duration = Duration::from_secs(15);
+/// The expiry row ends when this share of the disk space is left.
+const DISK_LEFT: f64 = 0.2;
+/// With these settings, tombstone GC collects a record within seconds of its expiry.
+const HURRY_GC: &[(&str, &str)] =
+    &[("COTERIE__COLLECTION__INTERVAL", "1s"), ("COTERIE__CLOCK__MAX_SKEW", "1s")];
+
+/// A system's name, and the load generator's connections to it.
+pub type Case<'a> = (&'a str, &'a Target);
+
+/// The rows at one size.
+#[derive(Clone, Copy)]
+pub struct Rows<'a> {
+    pub options: &'a Options,
+    pub size: Size,
+}
+
+impl Rows<'_> {
+    /// A closed loop of reads, with echo servers as one more case.
+    pub async fn get(self, cases: &[Case<'_>]) -> anyhow::Result<Vec<Outcome>> {
+        let threads = u16::try_from(threads_of(SERVERS)).ok();
+        let echo = EchoServers::start(SERVERS.into(), threads, self.size.value_bytes).await?;
+        let (shape, dialer) = (self.shape(), crate::client::Dialer::default());
+        let echo = Target::connect(&echo.addresses, echo.processes(), &shape, &dialer).await?;
+        let cases = [cases, &[("echo", &echo)]].concat();
+        Ok(self.drive("get", Figure::Rate, &cases, Workload::Get, None).await)
+    }
+
+    /// A closed loop of writes.
+    pub async fn set(self, cases: &[Case<'_>]) -> Vec<Outcome> {
+        self.drive("set", Figure::Rate, cases, Workload::Set, None).await
+    }
+
+    /// Prefix scans, one at a time.
+    pub async fn scan(self, cases: &[Case<'_>]) -> Vec<Outcome> {
+        let Options { shape, patience, .. } = *self.options;
+        let scan = async |at: usize| {
+            let scans = tokio::time::timeout(patience, cases[at].1.scan(shape.measure));
+            scans.await.context("a scan did not end")?
+        };
+        self.series("prefix scan", Figure::P50, cases).run(self.pairs(), scan).await
+    }
+
+    /// An open loop of reads, then one of writes.
+    pub async fn latency(self, cases: &[Case<'_>]) -> Vec<Outcome> {
+        let (rate, mut outcomes) = (self.options.rate, Vec::new());
+        for workload in [Workload::Get, Workload::Set] {
+            let name = format!("{} at {}", workload.name(), outcome::rate(rate));
+            outcomes.extend(self.drive(&name, Figure::P99, cases, workload, Some(rate)).await);
+        }
+        outcomes
+    }
+
+    /// An open loop that offers more than a closed loop achieves, beside that closed loop.
+    pub async fn overload(self, target: &Target) -> anyhow::Result<Vec<Outcome>> {
+        let (closed, mut outcomes) = (self.shape(), Vec::new());
+        let cases = [("3 × the load", target), ("closed loop", target)];
+        for workload in [Workload::Get, Workload::Set] {
+            let most = target.drive(&closed, workload, QUORUM).await?.rate().max(1.0);
+            let shapes = [Shape { rate: Some(OVERLOAD * most), ..closed }, closed];
+            let run = async |at: usize| target.drive(&shapes[at], workload, QUORUM).await;
+            let name = format!("{} under overload", workload.name());
+            let mut pair = self.series(&name, Figure::Rate, &cases).run(self.pairs(), run).await;
+            pair[0].overloaded = true;
+            outcomes.extend(pair);
+        }
+        Ok(outcomes)
+    }
+
+    /// Cached reads beside cold ones, on a copy with a slow disk and on one without.
+    pub async fn cold(self, system: &System) -> anyhow::Result<Vec<Outcome>> {
+        let slow = system.with(&[("COTERIE_READ_DELAY", "1ms")]);
+        let slow = System { port: system.port + 4 * PORTS_APART, ..slow };
+        let clusters = [self.data_set(&slow).start().await?, self.data_set(system).start().await?];
+        let at_rate = |share: f64| Shape { rate: Some(self.options.rate * share), ..self.shape() };
+        let keys = HOT_KEYS.min(self.size.records / 20);
+        let (hot, cold) = (Shape { keys, ..at_rate(1.0 - COLD_SHARE) }, at_rate(COLD_SHARE));
+        let mut targets = Vec::new();
+        for cluster in &clusters {
+            let cached = cluster.target(&hot).await?;
+            cached.drive(&Shape { rate: None, ..hot }, Workload::Get, Consistency::All).await?;
+            targets.push((cached, cluster.target(&cold).await?));
+        }
+        let cold_runs = RefCell::new([Vec::new(), Vec::new()]);
+        let run = async |at: usize| {
+            let (cached, uncached) = tokio::try_join!(
+                targets[at].0.drive(&hot, Workload::Get, QUORUM),
+                targets[at].1.drive(&cold, Workload::Get, QUORUM),
+            )?;
+            // The cached reads are charged the CPU time of both.
+            cold_runs.borrow_mut()[at].push(Measured { cpu: None, ..uncached });
+            anyhow::Ok(cached)
+        };
+        let cases = [("1 ms per disk read", &targets[0].0), ("no delay", &targets[1].0)];
+        let cached = self.series("cached get beside cold gets", Figure::P99, &cases);
+        let mut outcomes = cached.run(self.pairs(), run).await;
+        let cold = self.series("cold get", Figure::P50, &cases);
+        let runs = cold_runs.take().into_iter().enumerate().filter(|(_, runs)| !runs.is_empty());
+        outcomes.extend(runs.map(|(at, runs)| cold.outcome(at, &runs)));
+        Ok(outcomes)
+    }
+
+    /// Reads through the Rust client, with and without ring-aware routing.
+    pub async fn ring(self, system: &System) -> anyhow::Result<Vec<Outcome>> {
+        let running = self.data_set(system).start().await?;
+        let target = |is_aware| {
+            let client = Client::builder().ring_aware(is_aware).connect(&running.addresses)?;
+            anyhow::Ok(Target::new(vec![Link::Client(client)], running.processes(), &self.shape()))
+        };
+        let (aware, any) = (target(true)?, target(false)?);
+        let cases = [("ring-aware client", &aware), ("any node", &any)];
+        let name = format!("get on {} nodes", system.servers);
+        Ok(self.drive(&name, Figure::Cpu, &cases, Workload::Get, None).await)
+    }
+
+    /// Adds a node while a few clients read and write without retries.
+    pub async fn join(self, system: &System) -> anyhow::Result<Vec<Outcome>> {
+        let system = system.with(&[("COTERIE__MEMBERSHIP__SETTLE", "2s")]);
+        let mut running = self.data_set(&system).start().await?;
+        let shape = Shape { clients: JOIN_CLIENTS, ..self.shape() };
+        let target = running.target(&shape).await?;
+        let join = tokio::time::timeout(self.options.patience, join(&mut running));
+        let (run, took) = target.drive_while(&shape, Workload::Mixed, QUORUM, join).await?;
+        let took = took.context("the join did not finish within --patience")??;
+        let cases = [(system.name, &target)];
+        let series = self.series("join", Figure::P99, &cases);
+        let outcome = series.outcome(0, &[Measured { cpu: None, ..run }]);
+        Ok(vec![Outcome {
+            headline: format!("{}, {}", crate::term::span(took), outcome.headline),
+            seconds: Some(took.as_secs_f64()),
+            peak_memory_bytes: usage::peak_memory_bytes(&running.processes()),
+            ..outcome
+        }])
+    }
+
+    /// Imports records with a TTL into empty nodes, and then only watches their disk space.
+    pub async fn expiry(self, system: &System) -> anyhow::Result<Vec<Outcome>> {
+        let (dir, patience) = (self.data_set(system).empty_dir()?, self.options.patience);
+        let running = system.with(HURRY_GC).start(&dir, patience).await?;
+        let (target, program) = (running.target(&self.shape()).await?, this_program()?);
+        let mut expire = std::pin::pin!(async {
+            let import = data_set::import(&program, &running.addresses, target.data(), Some(TTL));
+            let imported = import.await?;
+            tokio::time::sleep(TTL).await;
+            anyhow::Ok(imported)
+        });
+        let (mut disk_bytes, mut tick) =
+            (Vec::new(), tokio::time::interval(Duration::from_secs(1)));
+        let imported = loop {
+            tokio::select! {
+                imported = &mut expire => break imported?,
+                _ = tick.tick() => disk_bytes.push(usage::disk_bytes(&dir)),
+            }
+        };
+        let (peak, expired) = (disk_bytes.iter().max().copied().unwrap_or(1), Instant::now());
+        let left = loop {
+            tick.tick().await;
+            let bytes = usage::disk_bytes(&dir);
+            disk_bytes.push(bytes);
+            let left = bytes as f64 / peak as f64;
+            if left <= DISK_LEFT || expired.elapsed() > patience {
+                break left;
+            }
+        };
+        let (percent, seconds) = (left * 100.0, expired.elapsed().as_secs_f64());
+        Ok(vec![Outcome {
+            headline: format!("{percent:.0}% of {} MiB after {seconds:.0} s", peak >> 20),
+            seconds: Some(seconds),
+            disk_bytes,
+            errors: imported.failed,
+            first_error: imported.failures.into_iter().next(),
+            peak_memory_bytes: usage::peak_memory_bytes(&running.processes()),
+            ..Outcome::new("disk left after expiry", system.name, self.size)
+        }])
+    }
+
+    /// The data set of a system at this size.
+    pub fn data_set<'a>(&'a self, system: &'a System) -> DataSet<'a> {
+        DataSet { options: self.options, system, size: self.size }
+    }
+
+    /// The closed loop at this size.
+    pub fn shape(self) -> Shape {
+        self.options.shape(self.size)
+    }
+
+    async fn drive(
+        self,
+        name: &str,
+        figure: Figure,
+        cases: &[Case<'_>],
+        workload: Workload,
+        rate: Option<f64>,
+    ) -> Vec<Outcome> {
+        let shape = Shape { rate, ..self.shape() };
+        let run = async |at: usize| cases[at].1.drive(&shape, workload, QUORUM).await;
+        self.series(name, figure, cases).run(self.pairs(), run).await
+    }
+
+    fn series<'a>(self, workload: &'a str, figure: Figure, cases: &'a [Case<'a>]) -> Series<'a> {
+        Series { workload, size: self.size, figure, cases }
+    }
+
+    fn pairs(self) -> u32 {
+        self.options.pairs(self.size)
+    }
+}
+
+/// Adds a node. Returns the time from the start of the ring change until its old version is retired.
+async fn join(running: &mut Running) -> anyhow::Result<Duration> {
+    let address = running.addresses[0].clone();
+    let options = crate::client::Options { pinned: true, ..Default::default() };
+    let client = Client::connect([&address], options)?;
+    let versions =
+        async || anyhow::Ok(client.status(&address).await?.change.unwrap_or_default().live);
+    let before = versions().await?;
+    ensure!(before.len() == 1, "the ring is already changing");
+    running.add_node()?;
+    let mut began = Instant::now();
+    loop {
+        tokio::time::sleep(JOIN_POLL_INTERVAL).await;
+        match versions().await {
+            Ok(live) if live == before => began = Instant::now(),
+            Ok(live) if live.len() == 1 => return Ok(began.elapsed()),
+            Ok(_) | Err(_) => {}
+        }
+    }
+}

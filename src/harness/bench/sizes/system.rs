@@ -1,0 +1,257 @@
+//! Starts the servers of one system on loopback: Coterie, etcd or Valkey.
+
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail};
+
+use super::options::{Options, Peer};
+use crate::client::{Connection, Dialer};
+use crate::harness::bench::etcd::{self, Etcd};
+use crate::harness::bench::link::Link;
+use crate::harness::bench::target::{Shape, Target, connections};
+use crate::harness::bench::usage;
+use crate::harness::bench::valkey::{self, Valkey};
+use crate::harness::cluster::{Cluster, Durability, POLL_INTERVAL, Place, Plan, Process};
+use crate::proto::Consistency;
+use crate::term;
+
+/// The servers of a system, unless a row needs more.
+pub const SERVERS: u16 = 3;
+/// The distance between the first ports of two systems.
+pub const PORTS_APART: u16 = 100;
+/// A new cluster reaches its feature level within this, unless a setting holds it back.
+const LEVEL_WITHIN: Duration = Duration::from_secs(20);
+/// After a start or a load, servers must be idle for this long.
+const IDLE_WINDOW: Duration = Duration::from_secs(1);
+/// One readiness check of a peer.
+const PROBE_WITHIN: Duration = Duration::from_secs(2);
+
+/// Which store a system is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// Nodes that inherit the settings in the environment.
+    Coterie,
+    /// Nodes that do not, because another build may not know those settings.
+    Baseline,
+    Etcd,
+    Valkey,
+}
+
+/// How to start a system.
+#[derive(Clone, Debug)]
+pub struct System {
+    /// Its name in the results.
+    pub name: &'static str,
+    pub kind: Kind,
+    pub program: PathBuf,
+    /// The client port of its first server.
+    pub port: u16,
+    pub servers: u16,
+    /// Variables for Coterie's nodes.
+    pub environment: Vec<(&'static str, &'static str)>,
+}
+
+/// The servers of a system. Dropping this kills them.
+pub struct Running {
+    pub system: System,
+    /// Where they serve clients.
+    pub addresses: Vec<String>,
+    /// Coterie's nodes.
+    cluster: Option<Cluster>,
+    /// A peer's servers, or a node that was added.
+    others: Vec<Process>,
+}
+
+impl System {
+    /// Coterie, then the baseline and the peers. Reports the peers that are not installed.
+    pub fn all(options: &Options) -> Vec<Self> {
+        let system = |slot: u16, name, kind, program| {
+            let port = options.port + slot * PORTS_APART;
+            Self { name, kind, program, port, servers: SERVERS, environment: Vec::new() }
+        };
+        let mut all = vec![system(0, "coterie", Kind::Coterie, options.program.clone())];
+        all.extend(options.baseline.clone().map(|it| system(1, "baseline", Kind::Baseline, it)));
+        for (peer, slot, name, kind, command) in [
+            (Peer::Etcd, 2, "etcd", Kind::Etcd, "etcd"),
+            (Peer::Valkey, 3, "valkey", Kind::Valkey, "valkey-server"),
+        ] {
+            match options.peers.contains(&peer).then(|| on_path(command)) {
+                Some(Some(program)) => all.push(system(slot, name, kind, program)),
+                Some(None) => term::note(format_args!("skipping {name}: no {command} on the PATH")),
+                None => {}
+            }
+        }
+        all
+    }
+
+    /// This system with more variables for its nodes.
+    #[must_use]
+    pub fn with(&self, variables: &[(&'static str, &'static str)]) -> Self {
+        Self { environment: [self.environment.as_slice(), variables].concat(), ..self.clone() }
+    }
+
+    /// Whether its servers are Coterie's nodes.
+    pub fn has_nodes(&self) -> bool {
+        matches!(self.kind, Kind::Coterie | Kind::Baseline)
+    }
+
+    /// Starts the servers on the data in `dir`, and waits until they are ready and idle.
+    ///
+    /// # Errors
+    /// If a port is in use, a server exits, or they are not ready within `patience`.
+    pub async fn start(&self, dir: &Path, patience: Duration) -> anyhow::Result<Running> {
+        let running = if self.has_nodes() {
+            self.start_nodes(dir, patience).await?
+        } else {
+            self.start_peer(dir, patience).await?
+        };
+        running.settle(patience).await;
+        Ok(running)
+    }
+
+    async fn start_nodes(&self, dir: &Path, patience: Duration) -> anyhow::Result<Running> {
+        let plan = self.plan(dir, self.servers)?;
+        plan.check_ports()?;
+        let mut cluster = Cluster::new(plan)?;
+        for node in 0..cluster.size() {
+            self.configure(cluster.place_mut(node));
+            cluster.spawn(node)?;
+        }
+        cluster.wait_ready(patience).await?;
+        let (client, addresses) = (cluster.status_client(), cluster.addresses());
+        let began = Instant::now();
+        for address in &addresses {
+            while let Ok(level) = client.feature_level(address).await
+                && level.feature_level < level.supported_level
+            {
+                if began.elapsed() > LEVEL_WITHIN {
+                    let level = level.feature_level;
+                    term::note(format_args!("warning: {address} stays at feature level {level}"));
+                    break;
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(Running { system: self.clone(), addresses, cluster: Some(cluster), others: Vec::new() })
+    }
+
+    async fn start_peer(&self, dir: &Path, patience: Duration) -> anyhow::Result<Running> {
+        let ports: Vec<u16> = (0..self.servers).map(|index| self.port + 10 * index).collect();
+        // Otherwise the load could reach a server that belongs to someone else.
+        for port in ports.iter().flat_map(|port| [*port, port + 1]) {
+            let free = TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+            free.with_context(|| format!("port {port} is in use: choose others with --port"))?;
+        }
+        let addresses = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        let mut running =
+            Running { system: self.clone(), addresses, cluster: None, others: Vec::new() };
+        let flags = if self.kind == Kind::Etcd { etcd::flags } else { valkey::flags };
+        for index in 0..ports.len() {
+            let data = dir.join(format!("server-{index}"));
+            std::fs::create_dir_all(&data)?;
+            std::fs::set_permissions(&data, std::fs::Permissions::from_mode(0o700))?;
+            let (flags, log) = (flags(index, &ports, &data), data.with_extension("log"));
+            running.others.push(Process::spawn_foreign(&self.program, &flags, &log)?);
+        }
+        let (began, dir) = (Instant::now(), dir.display());
+        loop {
+            let probed = tokio::time::timeout(PROBE_WITHIN, running.probe()).await;
+            if let Some(status) = running.others.iter_mut().find_map(Process::ended) {
+                bail!("a server exited ({status}). The logs are in {dir}");
+            }
+            match probed.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                Ok(()) => return Ok(running),
+                Err(error) if began.elapsed() > patience => {
+                    bail!("the servers did not become ready: {error:#}. The logs are in {dir}");
+                }
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    fn plan(&self, dir: &Path, nodes: u16) -> anyhow::Result<Plan> {
+        let plan = Plan::new(nodes, dir.to_owned(), self.port, Durability::Fsync)?;
+        Ok(Plan { program: self.program.clone(), ..plan })
+    }
+
+    fn configure(&self, place: &mut Place) {
+        place.isolated = self.kind == Kind::Baseline;
+        place.environment = self.environment.iter().map(|it| (it.0, it.1.into())).collect();
+    }
+}
+
+impl Running {
+    /// The process IDs of the servers.
+    pub fn processes(&self) -> Vec<u32> {
+        let nodes = self.cluster.iter().flat_map(Cluster::places).filter_map(|(_, id)| id);
+        nodes.chain(self.others.iter().map(Process::id)).collect()
+    }
+
+    /// Connects the load generator.
+    ///
+    /// # Errors
+    /// If a server cannot be reached.
+    pub async fn target(&self, shape: &Shape) -> anyhow::Result<Target> {
+        Ok(Target::new(self.links(shape.connections).await?, self.processes(), shape))
+    }
+
+    /// Waits until the servers are idle, or warns that they are not.
+    pub async fn settle(&self, patience: Duration) {
+        if !usage::settle(&self.processes(), IDLE_WINDOW, patience).await {
+            term::note(format_args!("warning: {} did not become idle", self.system.name));
+        }
+    }
+
+    /// Starts one more node of Coterie, which joins by itself.
+    ///
+    /// # Errors
+    /// If its ports are in use, or it cannot be started.
+    pub fn add_node(&mut self) -> anyhow::Result<()> {
+        let Self { system, cluster, others, .. } = self;
+        let dir = &cluster.as_ref().context("only Coterie has nodes")?.layout().dir;
+        let mut place =
+            system.plan(dir, system.servers + 1)?.places().remove(system.servers.into());
+        let busy = place.busy_ports();
+        anyhow::ensure!(busy.is_empty(), "ports are in use: {}", busy.join(", "));
+        place.expect = system.servers.into();
+        system.configure(&mut place);
+        others.push(place.spawn()?);
+        Ok(())
+    }
+
+    /// Stops the servers. A peer has synced all that it acknowledged, so it is simply killed.
+    pub async fn stop(mut self) {
+        if let Some(cluster) = &mut self.cluster {
+            cluster.stop().await;
+        }
+    }
+
+    async fn links(&self, count: usize) -> anyhow::Result<Vec<Link>> {
+        let link: fn(Connection) -> Link = match self.system.kind {
+            Kind::Valkey => return Ok(vec![Link::Valkey(Valkey::new(&self.addresses[0]))]),
+            Kind::Etcd => |connection| Link::Etcd(Etcd::new(connection)),
+            Kind::Coterie | Kind::Baseline => Link::grpc,
+        };
+        let connections = connections(&self.addresses, count, &Dialer::default()).await?;
+        Ok(connections.into_iter().map(link).collect())
+    }
+
+    /// Succeeds if every server of a peer takes part in requests.
+    async fn probe(&self) -> anyhow::Result<()> {
+        for link in self.links(self.addresses.len()).await? {
+            match link {
+                Link::Valkey(valkey) => valkey.probe().await?,
+                mut member => drop(member.get("probe".into(), Consistency::Quorum).await?),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn on_path(command: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH")?;
+    std::env::split_paths(&path).map(|dir| dir.join(command)).find(|file| file.is_file())
+}
