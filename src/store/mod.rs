@@ -40,6 +40,7 @@ pub(crate) mod offline;
 mod open;
 pub(crate) mod point;
 mod queue;
+mod reclaim;
 mod seek;
 #[cfg(test)]
 mod suite;
