@@ -509,7 +509,7 @@ pub struct Tuning {
     pub scrub_bytes_per_second: u64,
     /// How often partitions are looked through for dead records; 0: never.
     pub collect_interval: u64,
-    /// How long to rest between two pages of that.
+    /// How long to rest after a full page of that in which nothing is dead.
     pub collect_rest: u64,
     /// Actors that a record may have seen and none of whose writes is left in it, 16 bytes each, before a round makes it
     /// forget them.
@@ -535,7 +535,7 @@ impl Default for Tuning {
             rebuild_bytes_per_second: 128 << 20,
             scrub_interval: 7 * 86_400_000_000,
             scrub_bytes_per_second: 4 << 20,
-            collect_interval: 3_600_000_000,
+            collect_interval: 300_000_000,
             collect_rest: 100_000,
             bygone_max: 16,
         }

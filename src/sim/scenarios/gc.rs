@@ -93,6 +93,23 @@ fn rounds_follow_each_other_until_all_that_was_dead_is_gone() {
     s.settle();
 }
 
+/// With the longest pause between pages, one for each partition would take a quarter of an hour.
+#[test]
+fn dead_records_are_collected_without_pauses() {
+    let (collect_interval, collect_rest) = (30_000_000, 60_000_000);
+    let mut s = Scenario::with_tuning(3, Tuning { collect_interval, collect_rest, ..tuning() });
+    let keys: Vec<String> = (0..160).map(|number| format!("key-{number}")).collect();
+    for key in &keys {
+        let value = Some(vec![7; 8 << 10].into());
+        let put = Put { value, ttl_ms: Some(1_000), context: None, request: None };
+        assert!(matches!(s.ask(0, write(key, put, Consistency::All)), Outcome::Written(_)));
+    }
+    let left = |s: &Scenario| keys.iter().filter(|key| s.stored(0, key).is_some()).count();
+    assert_eq!(left(&s), 160);
+    s.run(40_000);
+    assert_eq!(left(&s), 0);
+}
+
 /// A fallback that nobody reaches keeps a hint of the value that is then deleted everywhere else.
 fn doomstone(defect: Option<Defect>) -> (Scenario, String) {
     let (mut s, k) = scenario(defect);

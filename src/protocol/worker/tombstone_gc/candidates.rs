@@ -7,12 +7,14 @@ use crate::protocol::record::Record;
 use crate::protocol::rounds::{self, CUT_BYTES_MAX, CUT_ENTRIES_MAX, Ripe};
 use crate::protocol::step::Tuning;
 use crate::protocol::worker::services::Env;
-use crate::types::{Key, RecordHash, Stamp};
+use crate::types::{Key, RecordHash, Stamp, Wall};
 
 /// Live records pruned in one round. A write to any of them aborts the round, so they are few.
 const LIVE_MAX: usize = 16;
 /// Bytes that a replica stores for each entry of a removed record's version vector.
 const ENTRY_BYTES: usize = 16;
+/// Bytes of dead records at which a cut is full. Each replica reads them all at once.
+const RECORD_BYTES_MAX: usize = 4 << 20;
 
 /// Why a record is collectable, judged at the earliest time that it can be now.
 pub fn collectable(record: &Record, env: &Env) -> Option<Ripe> {
@@ -20,9 +22,17 @@ pub fn collectable(record: &Record, env: &Env) -> Option<Ripe> {
     rounds::ripe(record, env.expiry_clock().earliest(env.now), skew_ms_max, bygone_max)
 }
 
-/// Whether a record is collectable, or can become so without another write.
-pub fn may_become_collectable(record: &Record, env: &Env) -> bool {
-    rounds::may_die(record) || record.bygone() > env.config.tuning.bygone_max
+/// The time before which a record is not collectable; `None` if that takes another write.
+pub fn collectable_from(record: &Record, env: &Env) -> Option<Wall> {
+    let Tuning { skew_ms_max, bygone_max, .. } = env.config.tuning;
+    if record.bygone() > bygone_max {
+        return Some(Wall(0));
+    }
+    rounds::may_die(record).then(|| {
+        let values = record.siblings().iter().filter(|sibling| sibling.value().is_some());
+        let last = values.filter_map(|sibling| sibling.expiry).max();
+        Wall(last.map_or(0, |expiry| expiry.0.saturating_add(skew_ms_max)))
+    })
 }
 
 /// The collectable records found in one partition.
@@ -31,6 +41,8 @@ pub struct Candidates {
     dead: Vec<(Key, RecordHash)>,
     /// Bytes that the dead records add to a cut.
     bytes: usize,
+    /// The size of the dead records themselves.
+    record_bytes: usize,
     /// The least recently written live records, by the time of their last write.
     live: BTreeMap<(Stamp, Key), RecordHash>,
 }
@@ -40,6 +52,7 @@ impl Candidates {
         match kind {
             Ripe::Dead => {
                 self.bytes += key.bytes().len() + record.seen().entries().len() * ENTRY_BYTES;
+                self.record_bytes += record.encoded_len_max();
                 self.dead.push((key, hash));
             }
             Ripe::Bygone => {
@@ -53,7 +66,9 @@ impl Candidates {
 
     /// Whether a cut has no room for more.
     pub fn is_full(&self) -> bool {
-        self.dead.len() >= CUT_ENTRIES_MAX || self.bytes >= CUT_BYTES_MAX
+        self.dead.len() >= CUT_ENTRIES_MAX
+            || self.bytes >= CUT_BYTES_MAX
+            || self.record_bytes >= RECORD_BYTES_MAX
     }
 
     pub fn has_both_kinds(&self) -> bool {

@@ -7,10 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::candidates::Candidates;
+use bytes::Bytes;
+
 use super::members::{all_reachable, is_driver, round_members};
 use super::round::{Ack, Round, Stage};
-use super::sweep::Sweep;
+use super::sweep::{Scan, Sweep};
 use crate::protocol::defect::Defect;
 use crate::protocol::message::Reached;
 use crate::protocol::placement::View;
@@ -18,7 +19,7 @@ use crate::protocol::rounds::{Cut, Rounds};
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::continuation::{RecordId, Task};
 use crate::protocol::worker::services::Context;
-use crate::types::{Mono, NodeId, Partition, RoundNumber};
+use crate::types::{Mono, NodeId, Partition, RoundNumber, Wall};
 
 /// Rounds that a worker drives at a time. Each keeps a cut in the memory of every replica.
 const ROUNDS_MAX: usize = 16;
@@ -55,16 +56,16 @@ impl Driver {
         self.abandoned.contains(&partition)
     }
 
-    /// Includes a partition in the next sweep.
-    pub fn suspect(&mut self, partition: Partition) {
-        self.sweep.suspect(partition);
+    /// Includes a partition in the first sweep after `from`.
+    pub fn suspect(&mut self, partition: Partition, from: Wall) {
+        self.sweep.suspect(partition, from);
     }
 
     /// Resumes open rounds and schedules a sweep of every partition.
     pub fn start(&mut self, cx: &mut Context) {
         self.resume(cx);
         let partitions = (0..cx.env.view().map_or(0, |view| view.partitions())).map(Partition);
-        partitions.filter(|&it| cx.env.owns(it)).for_each(|it| self.sweep.suspect(it));
+        partitions.filter(|&it| cx.env.owns(it)).for_each(|it| self.sweep.suspect(it, Wall(0)));
         self.sweep.schedule_next_pass(&mut cx.env);
     }
 
@@ -73,7 +74,7 @@ impl Driver {
             return;
         }
         if !self.sweep.is_scanning() {
-            self.sweep.refill(|partition| is_driver(partition, cx));
+            self.sweep.refill(&cx.env, |partition| is_driver(partition, cx));
             let must_wait = self.rounds.len() >= ROUNDS_MAX || !all_reachable(cx);
             if must_wait && !cx.env.has(Defect::CollectEarly) {
                 return self.sweep.postpone(&mut cx.env);
@@ -96,8 +97,8 @@ impl Driver {
         if !self.sweep.is_scanning() {
             return;
         }
-        if let Some((partition, found)) = self.sweep.on_page(result, &cx.env) {
-            self.propose(partition, found, cx);
+        if let Some(scan) = self.sweep.on_page(result, &cx.env) {
+            self.propose(scan, cx);
         }
         self.sweep.schedule_next_page(&mut cx.env);
     }
@@ -188,7 +189,8 @@ impl Driver {
         self.rounds.remove(&partition);
     }
 
-    fn propose(&mut self, partition: Partition, found: Candidates, cx: &mut Context) {
+    fn propose(&mut self, scan: Scan, cx: &mut Context) {
+        let Scan { partition, after, found } = scan;
         let is_full = found.is_full();
         let prefer_live = found.has_both_kinds() && cx.env.random().is_multiple_of(LIVE_EVERY);
         let entries = found.into_entries(prefer_live);
@@ -202,8 +204,10 @@ impl Driver {
         let cut = cut.filter(|cut| !cut.is_empty() || self.abandoned.contains(&partition));
         if let Some(cut) = cut.filter(|_| !self.is_driving(partition)) {
             self.survey(partition, cut, cx);
-            if is_full {
-                self.sweep.mark_unfinished(partition);
+            if prefer_live {
+                self.sweep.mark_unfinished(partition, Bytes::new());
+            } else if is_full {
+                self.sweep.mark_unfinished(partition, after);
             }
         }
     }
@@ -232,7 +236,7 @@ impl Driver {
         if self.rounds.remove(&partition).is_some_and(|round| round.is_open()) {
             self.abandoned.insert(partition);
         }
-        self.sweep.suspect(partition);
+        self.sweep.suspect(partition, Wall(0));
     }
 
     fn finish(&mut self, partition: Partition, cx: &mut Context) {

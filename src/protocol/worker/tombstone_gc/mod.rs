@@ -98,8 +98,8 @@ impl TombstoneGc {
 
     /// A record of the local replica has changed.
     pub fn on_record_changed(&mut self, partition: Partition, record: &Record, env: &Env) {
-        if candidates::may_become_collectable(record, env) {
-            self.driver.suspect(partition);
+        if let Some(from) = candidates::collectable_from(record, env) {
+            self.driver.suspect(partition, from);
         }
     }
 

@@ -12,6 +12,9 @@ use crate::types::{Mono, NodeId, NodeName, Partition, RoundNumber};
 
 /// How long to wait before a request is sent again.
 const RESEND_MS: u64 = 1_000;
+/// The first wait of each stage after the survey; it doubles up to [`RESEND_MS`]. A member ignores
+/// these requests during a commit or a client's request, which take milliseconds.
+const FIRST_RESEND_MS: u64 = 50;
 /// Resends between two warnings about a stalled round: ten minutes.
 const RESENDS_PER_WARNING: u32 = 600;
 /// Unanswered surveys after which the round is abandoned.
@@ -33,7 +36,9 @@ pub struct Round {
     id: CutId,
     stage: Stage,
     started: Mono,
+    /// Resends after a wait of [`RESEND_MS`].
     resends: u32,
+    wait_ms: u64,
     /// When to resend. A timer that fires earlier belongs to an earlier stage.
     due: Mono,
     /// The members that have not replied in this stage.
@@ -52,8 +57,19 @@ impl Round {
     ) -> Self {
         let (id, held) = (cut.id(), vec![true; cut.entries().len()]);
         let (started, due, waiting) = (cx.env.now.mono, cx.env.now.mono, BTreeSet::new());
-        let mut round =
-            Self { partition, number, cut, id, stage, started, resends: 0, due, waiting, held };
+        let mut round = Self {
+            partition,
+            number,
+            cut,
+            id,
+            stage,
+            started,
+            resends: 0,
+            wait_ms: RESEND_MS,
+            due,
+            waiting,
+            held,
+        };
         round.enter(stage, cx);
         round
     }
@@ -75,6 +91,7 @@ impl Round {
     pub fn enter(&mut self, stage: Stage, cx: &mut Context) {
         let Some(view) = cx.env.view() else { return };
         self.stage = stage;
+        self.wait_ms = if stage == Stage::Surveying { RESEND_MS } else { FIRST_RESEND_MS };
         self.waiting = if stage == Stage::Surveying {
             let replicas = view.live().iter().flat_map(|it| it.home_names(self.partition));
             replicas.filter(|name| !view.is_removed(name)).cloned().collect()
@@ -87,6 +104,11 @@ impl Round {
     /// Resends the request if that is due. Returns false if the survey has timed out.
     pub fn on_timer(&mut self, cx: &mut Context) -> bool {
         if cx.env.now.mono < self.due {
+            return true;
+        }
+        if self.wait_ms < RESEND_MS {
+            self.wait_ms = RESEND_MS.min(2 * self.wait_ms);
+            self.send_and_arm(cx);
             return true;
         }
         self.resends = self.resends.saturating_add(1);
@@ -183,7 +205,7 @@ impl Round {
     }
 
     fn send_and_arm(&mut self, cx: &mut Context) {
-        self.due = cx.env.now.mono.after_millis(RESEND_MS);
+        self.due = cx.env.now.mono.after_millis(self.wait_ms);
         cx.env.arm(self.due, Timer::GcRound(self.partition));
         self.send(cx);
     }

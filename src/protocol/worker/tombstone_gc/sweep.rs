@@ -1,45 +1,61 @@
 //! The sweep: scans partitions for collectable records, a page at a time.
 //!
 //! Only *suspect* partitions are scanned. A partition becomes suspect when a record that may become
-//! collectable is written to it or found in it.
+//! collectable is written to it or found in it, and is scanned once the first of them is due.
+//!
+//! The pauses between pages limit only the reading of records that stay. The more is dead, the
+//! faster a pass runs, so GC keeps up with any rate of deletes and expiry.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::candidates::{Candidates, collectable, may_become_collectable};
+use super::candidates::{Candidates, collectable, collectable_from};
+use crate::protocol::rounds::Ripe;
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::continuation::{Reading, Timer};
 use crate::protocol::worker::services::{Context, Env, page_as_stored};
-use crate::types::{Mono, Partition};
+use crate::types::{Mono, Partition, Wall};
 
 /// Bytes of records read at a time.
 const PAGE_BYTES: u32 = 256 << 10;
+/// What a page costs besides its bytes. It spreads out the rounds of nearly empty partitions.
+const PAGE_OVERHEAD_BYTES: u64 = 16 << 10;
+/// Bytes that a dead byte pays for: a page that is a quarter dead needs no pause.
+const DEAD_CREDIT: u64 = 4;
 /// How long a pass waits before it checks again whether a round can start.
 const WAIT_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
 pub struct Sweep {
-    suspects: BTreeSet<Partition>,
-    /// The partitions left in this pass.
-    queue: VecDeque<Partition>,
+    /// For each suspect, the time before which none of its records is collectable.
+    suspects: BTreeMap<Partition, Wall>,
+    /// The partitions left in this pass, each with the key after which its scan starts.
+    queue: VecDeque<(Partition, Bytes)>,
     current: Option<Scan>,
-    /// Partitions with more dead records than fit in their running round.
-    unfinished: BTreeSet<Partition>,
+    /// Partitions with more dead records than their running round takes, and where those start.
+    unfinished: BTreeMap<Partition, Bytes>,
+    /// The cost of the last page, in bytes.
+    cost: u64,
     /// When the sweep continues. A timer that fires earlier is stale.
     due: Option<Mono>,
+    /// Whether the pass waits until another round may start.
+    is_postponed: bool,
 }
 
+/// The scan of one partition.
 #[derive(Debug)]
-struct Scan {
-    partition: Partition,
-    after: Bytes,
-    found: Candidates,
+pub struct Scan {
+    pub partition: Partition,
+    /// The last key that was examined.
+    pub after: Bytes,
+    pub found: Candidates,
 }
 
 impl Sweep {
-    pub fn suspect(&mut self, partition: Partition) {
-        self.suspects.insert(partition);
+    pub fn suspect(&mut self, partition: Partition, from: Wall) {
+        let earliest = self.suspects.entry(partition).or_insert(from);
+        *earliest = from.min(*earliest);
     }
 
     pub fn is_scanning(&self) -> bool {
@@ -48,24 +64,30 @@ impl Sweep {
 
     /// Consumes a timer. Returns false if it is stale.
     pub fn take_due(&mut self, now: Mono) -> bool {
-        self.due.take_if(|due| now >= *due).is_some()
+        let is_due = self.due.take_if(|due| now >= *due).is_some();
+        self.is_postponed &= !is_due;
+        is_due
     }
 
-    /// Queues the suspects that `is_driven` selects, if the last pass is over.
-    pub fn refill(&mut self, is_driven: impl Fn(Partition) -> bool) {
+    /// Queues the suspects that are due and that `is_driven` selects, if the last pass is over.
+    pub fn refill(&mut self, env: &Env, is_driven: impl Fn(Partition) -> bool) {
         if self.queue.is_empty() {
-            self.queue = self.suspects.iter().copied().filter(|&it| is_driven(it)).collect();
+            let now = env.expiry_clock().earliest(env.now);
+            let due = self.suspects.iter().filter(|&(&it, &from)| from <= now && is_driven(it));
+            self.queue = due.map(|(&partition, _)| (partition, Bytes::new())).collect();
         }
     }
 
     /// Moves to the next queued partition that is eligible. Returns false at the end of the pass.
     pub fn advance(&mut self, is_eligible: impl Fn(Partition) -> bool) -> bool {
-        while let Some(partition) = self.queue.pop_front() {
+        while let Some((partition, after)) = self.queue.pop_front() {
             if is_eligible(partition) {
-                self.suspects.remove(&partition);
+                // Only a scan from the start finds every reason for suspicion again.
+                if after.is_empty() {
+                    self.suspects.remove(&partition);
+                }
                 self.unfinished.remove(&partition);
-                let (after, found) = (Bytes::new(), Candidates::default());
-                self.current = Some(Scan { partition, after, found });
+                self.current = Some(Scan { partition, after, found: Candidates::default() });
                 return true;
             }
         }
@@ -78,59 +100,65 @@ impl Sweep {
         }
     }
 
-    /// Returns the candidates once the partition is exhausted or they fill a cut.
-    pub fn on_page(
-        &mut self,
-        result: Result<Page, ReadFailed>,
-        env: &Env,
-    ) -> Option<(Partition, Candidates)> {
-        let Scan { partition, mut after, mut found } = self.current.take()?;
+    /// Returns the scan once the partition is exhausted or its candidates fill a cut.
+    pub fn on_page(&mut self, result: Result<Page, ReadFailed>, env: &Env) -> Option<Scan> {
+        let mut scan = self.current.take()?;
+        let partition = scan.partition;
         let Some((entries, done)) = result.ok().and_then(page_as_stored) else {
-            self.suspect(partition);
+            self.suspect(partition, Wall(0));
+            self.cost = PAGE_BYTES.into();
             return None;
         };
-        if let Some((key, _)) = entries.last() {
-            after = key.bytes().clone();
-        }
+        let (mut read, mut dead) = (PAGE_OVERHEAD_BYTES, 0);
         for (key, sealed) in entries {
+            if scan.found.is_full() {
+                break;
+            }
+            let bytes = (key.bytes().len() + sealed.stored().len()) as u64;
+            read += bytes;
+            scan.after = key.bytes().clone();
             // A read of the key detects and repairs corruption.
             let Ok(record) = sealed.open(partition, &key) else { continue };
-            if may_become_collectable(&record, env) {
-                self.suspect(partition);
+            if let Some(from) = collectable_from(&record, env) {
+                self.suspect(partition, from);
             }
-            if let Some(kind) = collectable(&record, env).filter(|_| !found.is_full()) {
-                found.add(key, &record, sealed.hash(), kind);
+            if let Some(kind) = collectable(&record, env) {
+                dead += if kind == Ripe::Dead { bytes } else { 0 };
+                scan.found.add(key, &record, sealed.hash(), kind);
             }
         }
-        if done || found.is_full() {
-            return Some((partition, found));
+        self.cost = read.saturating_sub(dead * DEAD_CREDIT).min(PAGE_BYTES.into());
+        if done || scan.found.is_full() {
+            return Some(scan);
         }
-        self.current = Some(Scan { partition, after, found });
+        self.current = Some(scan);
         None
     }
 
-    pub fn mark_unfinished(&mut self, partition: Partition) {
-        self.unfinished.insert(partition);
+    /// Continues the partition's scan behind the key `after`, once its round is over.
+    pub fn mark_unfinished(&mut self, partition: Partition, after: Bytes) {
+        self.unfinished.insert(partition, after);
     }
 
-    /// Scans a partition again soon if its round could not take all the dead records.
+    /// Continues at once if the pass was waiting for this round.
     pub fn on_round_over(&mut self, partition: Partition, env: &mut Env) {
-        if self.unfinished.remove(&partition) {
-            self.queue.push_back(partition);
-            let soon = env.now.mono.after_micros(env.config.tuning.collect_rest);
-            if self.due.is_some_and(|due| soon < due) {
-                self.schedule(soon, env);
-            }
+        let was_idle = self.current.is_none() && self.queue.is_empty();
+        let rest = self.unfinished.remove(&partition).map(|after| (partition, after));
+        let is_awaited = self.is_postponed || was_idle && rest.is_some();
+        self.queue.extend(rest);
+        if is_awaited {
+            self.schedule(env.now.mono, env);
         }
     }
 
-    /// Continues after a short pause. A finished pass waits for the whole interval, because it has
-    /// itself marked as suspect every partition with records that are not dead yet.
+    /// Continues after a pause in proportion to the last page's cost. A finished pass waits for the
+    /// whole interval, because it has itself marked as suspect every partition with dead records.
     pub fn schedule_next_page(&mut self, env: &mut Env) {
         if self.current.is_none() && self.queue.is_empty() {
             return self.schedule_next_pass(env);
         }
-        self.schedule(env.now.mono.after_micros(env.config.tuning.collect_rest), env);
+        let rest = env.config.tuning.collect_rest.saturating_mul(self.cost) / u64::from(PAGE_BYTES);
+        self.schedule(env.now.mono.after_micros(rest), env);
     }
 
     pub fn schedule_next_pass(&mut self, env: &mut Env) {
@@ -141,11 +169,94 @@ impl Sweep {
 
     /// Pauses the pass because no round can start now.
     pub fn postpone(&mut self, env: &mut Env) {
+        self.is_postponed = true;
         self.schedule(env.now.mono.after_millis(WAIT_MS), env);
     }
 
     fn schedule(&mut self, due: Mono, env: &mut Env) {
         self.due = Some(due);
         env.arm(due, Timer::GcSweep);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::record::{Content, Record, Sibling, VersionVector};
+    use crate::protocol::rounds::CUT_ENTRIES_MAX;
+    use crate::types::{Actor, Dot, Key, Stamp};
+
+    const PARTITION: Partition = Partition(0);
+    const EXPIRED: Option<Wall> = Some(Wall(1));
+
+    fn key(number: usize) -> Key {
+        Key::new(format!("{number:05}")).unwrap()
+    }
+
+    /// Starts a pass, and gives it a page with a value of this size for each expiry time.
+    fn scan(
+        expiries: &[Option<Wall>],
+        bytes: usize,
+        done: bool,
+        env: &mut Env,
+    ) -> (Sweep, Option<Scan>) {
+        let entry = |(number, &expiry): (usize, &Option<Wall>)| {
+            let (dot, content) =
+                (Dot::new(Actor(1), Stamp(1)), Content::Value(vec![0; bytes].into()));
+            let sibling = Sibling { dot, content, expiry, request: None };
+            let record = Record::default().write(&VersionVector::default(), sibling);
+            let stored_key = Bytes::from([&[0, 0][..], key(number).bytes()].concat());
+            (stored_key, record.seal(PARTITION, &key(number)).stored().clone())
+        };
+        let page = Page { entries: expiries.iter().enumerate().map(entry).collect(), done };
+        let mut sweep = Sweep::default();
+        sweep.suspect(PARTITION, Wall(0));
+        sweep.refill(env, |_| true);
+        assert!(sweep.advance(|_| true));
+        let scan = sweep.on_page(Ok(page), env);
+        sweep.schedule_next_page(env);
+        (sweep, scan)
+    }
+
+    #[test]
+    fn the_sweep_pauses_only_for_records_that_stay() {
+        let env = &mut Context::for_test(3).env;
+        let (now, rest) = (env.now.mono, env.config.tuning.collect_rest);
+        assert_eq!(scan(&[None; 4], 64 << 10, false, env).0.due, Some(now.after_micros(rest)));
+        assert_eq!(scan(&[None, EXPIRED, None], 64 << 10, false, env).0.due, Some(now));
+    }
+
+    #[test]
+    fn a_partition_is_not_scanned_again_before_its_first_record_is_due() {
+        let env = &mut Context::for_test(3).env;
+        let expiry = env.now.wall.0 + 1_000_000;
+        let (mut sweep, _) = scan(&[Some(Wall(2 * expiry)), Some(Wall(expiry))], 1, true, env);
+        for (wall, is_due) in [(expiry, false), (expiry + env.config.tuning.skew_ms_max, true)] {
+            env.now.wall = Wall(wall);
+            sweep.refill(env, |_| true);
+            assert_eq!(sweep.advance(|_| true), is_due);
+        }
+    }
+
+    #[test]
+    fn a_scan_continues_behind_a_full_cut_as_soon_as_its_round_is_over() {
+        let env = &mut Context::for_test(3).env;
+        for (bytes, taken) in [(1, CUT_ENTRIES_MAX), (1 << 20, 4)] {
+            let (mut sweep, scan) = scan(&vec![EXPIRED; taken + 2], bytes, true, env);
+            sweep.mark_unfinished(PARTITION, scan.unwrap().after);
+            sweep.on_round_over(PARTITION, env);
+            assert!(sweep.take_due(env.now.mono) && sweep.advance(|_| true));
+            assert_eq!(sweep.current.unwrap().after, key(taken - 1).bytes());
+            assert!(sweep.suspects.contains_key(&PARTITION), "the round may have left records");
+        }
+    }
+
+    #[test]
+    fn a_postponed_pass_continues_when_a_round_ends() {
+        let (mut sweep, env) = (Sweep::default(), &mut Context::for_test(3).env);
+        sweep.postpone(env);
+        assert!(!sweep.take_due(env.now.mono));
+        sweep.on_round_over(PARTITION, env);
+        assert!(sweep.take_due(env.now.mono));
     }
 }
