@@ -37,6 +37,7 @@ use super::engine::{
 use super::folder::sync_folder_of;
 use super::free_space::FreeSpace;
 use super::lookup::Reach;
+use super::reclaim::{self, Reclaimer};
 use super::view::Views;
 use super::{layout, memtables};
 
@@ -98,6 +99,7 @@ impl Default for StoreOptions {
 pub struct FjallStore {
     /// First, so that it lets go of the tables before the engine closes.
     views: Views,
+    reclaimer: Reclaimer,
     database: Database,
     /// By the order of [`KEYSPACES`].
     keyspaces: [Keyspace; 3],
@@ -279,6 +281,7 @@ fn open_engine(folder: &Path, options: &StoreOptions) -> Result<FjallStore, Engi
         // make a good journal look damaged.
         .journal_compression(CompressionType::None)
         .manual_journal_persist(true)
+        .with_compaction_filter_factories(reclaim::filters())
         .worker_threads(BACKGROUND_THREADS)
         .open()?;
     let keyspace = |space| database.keyspace(KEYSPACES[index(space)], || layout::options(space));
@@ -290,8 +293,11 @@ fn open_engine(folder: &Path, options: &StoreOptions) -> Result<FjallStore, Engi
         std::fs::File::open(names)?.sync_all()?;
     }
     let free_space = FreeSpace::new(folder, options.min_free);
+    let reclaimer =
+        Reclaimer::start(&database, &keyspaces, folder, options.min_free, layout::TABLE_BYTES)?;
     Ok(FjallStore {
         views: Views::new(&keyspaces)?,
+        reclaimer,
         database,
         keyspaces,
         free_space,
@@ -392,6 +398,7 @@ impl Store for FjallStore {
         // Not asked with each commit: it waits while the engine deletes a journal, which takes a busy disk long.
         let pile_up = self.database.journal_count() > JOURNALS_MAX;
         self.journals_pile_up.store(pile_up, Ordering::Relaxed);
+        self.reclaimer.wake();
     }
 
     fn is_busy(&self) -> bool {

@@ -109,8 +109,8 @@ impl Brake {
     /// Deletes the tables of an aborted compaction, which the engine would keep until a restart.
     /// On a nearly full disk that would use up the reserve.
     ///
-    /// No other file is deleted. Only flushes and compactions make tables, since the store never
-    /// ingests. No other compaction has run since `first_table` was read, so every other table
+    /// No other file is deleted. Only flushes and compactions make tables while the engine
+    /// is open. No other compaction has run since `first_table` was read, so every other table
     /// from that ID on comes from a flush and has not been replaced. A flush holds the flush lock
     /// from before it takes an ID until its tables are listed.
     fn delete_output(&self) -> io::Result<()> {
