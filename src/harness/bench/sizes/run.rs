@@ -67,7 +67,7 @@ async fn shared_rows(
         match start.await {
             Ok(both) => started.push(both),
             Err(error) => {
-                results.add(Outcome::new("start", system.name, rows.size).failed(&error))?
+                results.add(Outcome::new("start", system.name, rows.size).failed(&error))?;
             }
         }
     }

@@ -164,7 +164,7 @@ impl Worker {
             Reading::LocalScan { op } => self.coordinator.on_local_scan(op, result, cx),
             Reading::ReplicaScan(scan) => replica_scan::on_page_read(&scan, result, cx),
             Reading::LocalProbe { op, ask } => {
-                self.coordinator.probes.on_local_read(op, ask, result, cx)
+                self.coordinator.probes.on_local_read(op, ask, result, cx);
             }
             Reading::ReplicaProbe(probe) => replica_scan::on_probe_read(*probe, result, cx),
             Reading::CountHints => self.on_hint_count_page(result),
