@@ -38,6 +38,10 @@ use crate::term::{self, Output, Progress};
 const BATCHES_MAX: usize = 8;
 /// A batch is closed at this size, so that all of them fit into one node's write window.
 const BATCH_BYTES: u64 = 1 << 20;
+/// The size of the first batches, and the least that a slow cluster gets.
+const BATCH_RECORDS_MIN: usize = 16;
+/// A batch that takes longer is too large: it comes close to the timeout of an attempt.
+const BATCH_SLOW: Duration = Duration::from_millis(500);
 /// Failures that are named at the end; all are counted.
 const NAMED_MAX: usize = 10;
 /// The reader pauses while this many bytes of records are unwritten, however few records that is.
@@ -139,6 +143,28 @@ struct Writer<'a> {
     counts: &'a Counts,
     in_flight: usize,
     failures_max: u64,
+}
+
+/// The number of records in the next batch. It follows the cluster's speed, so that a slow cluster
+/// is not sent more than it can write before the timeout.
+struct BatchSize {
+    records: usize,
+    most: usize,
+}
+
+impl BatchSize {
+    fn new(most: usize) -> Self {
+        Self { records: BATCH_RECORDS_MIN.min(most), most }
+    }
+
+    fn observe(&mut self, records: usize, took: Duration) {
+        let next = if took < BATCH_SLOW {
+            self.records.max(2 * records)
+        } else {
+            self.records.min(records / 2)
+        };
+        self.records = next.max(BATCH_RECORDS_MIN).min(self.most);
+    }
 }
 
 /// What the reader and the writer count together.
@@ -311,11 +337,12 @@ impl Writer<'_> {
     /// was queued but not sent.
     async fn run(&self, mut queue: mpsc::UnboundedReceiver<Numbered>) -> Option<Place> {
         let mut window = Vec::new();
+        let mut size = BatchSize::new(self.in_flight.div_ceil(BATCHES_MAX));
         while queue.recv_many(&mut window, usize::MAX).await > 0 {
             let mut rounds = rounds(std::mem::take(&mut window)).into_iter();
             while let Some(round) = rounds.next() {
                 let mut records = round.into_iter();
-                if self.write_round(&mut records).await.is_break() {
+                if self.write_round(&mut records, &mut size).await.is_break() {
                     queue.close();
                     let unsent = records.chain(rounds.flatten()).chain(queue.recv().await);
                     return unsent.map(|numbered| numbered.place).min();
@@ -326,15 +353,21 @@ impl Writer<'_> {
     }
 
     /// Writes records with distinct keys. Every batch that it starts has ended when it returns.
-    async fn write_round(&self, records: &mut std::vec::IntoIter<Numbered>) -> ControlFlow<()> {
-        let (batches_max, most) =
-            (self.in_flight.min(BATCHES_MAX), self.in_flight.div_ceil(BATCHES_MAX));
+    async fn write_round(
+        &self,
+        records: &mut std::vec::IntoIter<Numbered>,
+        size: &mut BatchSize,
+    ) -> ControlFlow<()> {
+        let batches_max = self.in_flight.min(BATCHES_MAX);
         let (mut running, mut flow) = (FuturesUnordered::new(), ControlFlow::Continue(()));
         loop {
             while flow.is_continue() && running.len() < batches_max && records.len() > 0 {
-                running.push(self.write_batch(next_batch(records, most)));
+                let batch = next_batch(records, size.records);
+                let (count, began) = (batch.len(), Instant::now());
+                running.push(async move { (self.write_batch(batch).await, count, began) });
             }
-            let Some(has_failed) = running.next().await else { return flow };
+            let Some((has_failed, count, began)) = running.next().await else { return flow };
+            size.observe(count, began.elapsed());
             // Invalid lines alone stop only the reader, so the lines before them are still written.
             if has_failed && self.counts.failed.load(Relaxed) >= self.failures_max {
                 flow = ControlFlow::Break(());
@@ -467,6 +500,18 @@ mod tests {
             assert!(round.iter().all(|it| it.place.line / 40 == number));
             assert!(round.is_sorted_by_key(|it| Key::new(it.record.key.clone()).unwrap().hash()));
         }
+    }
+
+    #[test]
+    fn batches_grow_while_they_are_fast_and_shrink_when_they_are_slow() {
+        let (mut size, fast, slow) = (BatchSize::new(100), Duration::ZERO, BATCH_SLOW);
+        let batches =
+            [(16, fast), (16, fast), (32, fast), (64, fast), (1, fast), (100, slow), (20, slow)];
+        let sizes = batches.map(|(records, took)| {
+            size.observe(records, took);
+            size.records
+        });
+        assert_eq!(sizes, [32, 32, 64, 100, 100, 50, 16]);
     }
 
     #[test]
