@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn a_memtable_gets_a_third_of_the_budget_or_what_the_others_leave() {
-        let limit = |others| (0..).find(|active| is_full(*active, active + others, 96));
+        let limit = |others| (0..=96).find(|active| is_full(*active, active + others, 96));
         assert_eq!([0, 64, 80, 96, 500].map(limit), [32, 32, 16, 6, 6].map(Some));
     }
 }
