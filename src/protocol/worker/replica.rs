@@ -236,7 +236,8 @@ fn only_missing(id: &RecordId, record: &Record, known: &Known) -> PartialRecord 
 mod tests {
     use super::*;
     use crate::protocol::message::CallId;
-    use crate::protocol::step::Effect;
+    use crate::protocol::step::{CommitId, Effect};
+    use crate::protocol::worker::services::Commit;
     use crate::protocol::worker::services::testing::node_id;
     use crate::types::{Key, RoundNumber};
 
@@ -270,6 +271,21 @@ mod tests {
         cx.store.open(&id, task, &mut cx.env);
         assert!(cx.store.is_backlogged(&cx.env));
         cx.store.take_waiting(&id).unwrap();
+        assert!(!cx.store.is_backlogged(&cx.env));
+    }
+
+    /// The commit that deletes a damaged record starts without a waiter.
+    #[test]
+    fn a_write_that_joins_a_commit_without_waiters_leaves_no_backlog() {
+        let mut cx = Context::for_test(3);
+        cx.env.config.tuning.commit_bytes_max = 1;
+        write(0, &mut cx);
+        let Some((id, Task::Merge(_, waiter))) = cx.store.next_task() else { panic!("no merge") };
+        cx.store.load(&id, None);
+        let commit = Commit { record: Some(id.clone()), ..Commit::default() };
+        cx.store.commit_record(commit, vec![], &mut cx.env);
+        cx.store.add_waiter(&id, waiter);
+        cx.store.pop_durable(CommitId(1), &cx.env).unwrap();
         assert!(!cx.store.is_backlogged(&cx.env));
     }
 

@@ -110,7 +110,7 @@ pub struct Commit {
 
 impl Commit {
     /// Its share of the backlog. Background work limits how many commits it has in flight, so only
-    /// those of requests count with their overhead. The first waiter never changes.
+    /// those of requests count with their overhead.
     fn bytes(&self) -> usize {
         let overhead = match self.waiters.first() {
             Some(Waiter::Peer(_) | Waiter::Replicate { .. }) => COMMIT_OVERHEAD_BYTES,
@@ -392,7 +392,11 @@ impl Storage {
     /// Adds a waiter to the newest pending commit of a loaded record.
     pub fn add_waiter(&mut self, id: &RecordId, waiter: Waiter) {
         if let Some(at) = self.loaded(id).and_then(|loaded| self.position(loaded.last_commit)) {
-            self.commits[at].1.waiters.push(waiter);
+            // A first waiter can change the commit's share of the backlog.
+            let commit = &mut self.commits[at].1;
+            self.commit_bytes -= commit.bytes();
+            commit.waiters.push(waiter);
+            self.commit_bytes += commit.bytes();
         }
     }
 
