@@ -26,6 +26,8 @@ pub struct GetRequest {
     timer: RequestTimer,
     strict: bool,
     read: QuorumRead,
+    /// When the local copy is late, as a peer's would be.
+    local_due: Mono,
     write_back: Option<Replication>,
 }
 
@@ -47,7 +49,8 @@ impl GetRequest {
         let mut read = QuorumRead::new(op, route, key, needed, strict, trace, cx);
         read.ask_enough(cx);
         let timer = RequestTimer::start(op, read.hedge_delay(cx), deadline, &mut cx.env);
-        Self { op, origin: Some(origin), timer, strict, read, write_back: None }
+        let local_due = cx.env.now.mono.after_micros(cx.env.config.tuning.replica_timeout);
+        Self { op, origin: Some(origin), timer, strict, read, local_due, write_back: None }
     }
 
     pub fn deadline(&self) -> Mono {
@@ -114,7 +117,11 @@ impl GetRequest {
             (true, false) => self.fail(&mut cx.env),
             (false, true) => self.timer.reset(self.timer.deadline(), &mut cx.env),
             (false, false) => {
-                if self.read.progress() == ReadProgress::Waiting && cx.rpc.peers.may_hedge() {
+                // Hedges are rationed, so they cannot replace a local disk that has stalled.
+                if cx.env.now.mono >= self.local_due && self.read.on_local_late() {
+                    self.read.ask_enough(cx);
+                } else if self.read.progress() == ReadProgress::Waiting && cx.rpc.peers.may_hedge()
+                {
                     let hedged = self.read.ask_next(cx);
                     cx.env.stats.hedges += u64::from(hedged);
                 }

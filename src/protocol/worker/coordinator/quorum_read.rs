@@ -310,6 +310,12 @@ impl QuorumRead {
         outstanding
     }
 
+    /// This node has had its time to answer. Returns whether that makes it late.
+    pub fn on_local_late(&mut self) -> bool {
+        let ask = self.asked().position(|(who, _)| who.node == self.route.view.me);
+        ask.is_some_and(|ask| self.on_late(ask))
+    }
+
     pub fn on_failed(&mut self, ask: usize) {
         self.answers[ask] = Answer::Failed;
     }

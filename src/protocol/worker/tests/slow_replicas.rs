@@ -99,6 +99,17 @@ fn a_get_repairs_at_its_deadline_if_a_replica_never_answers() {
 }
 
 #[test]
+fn gets_turn_to_the_other_replicas_when_local_reads_stall() {
+    let mut cluster = Cluster::new(3, 3);
+    cluster.nodes[0].late_reads = Some(vec![]);
+    // More than the hedges could serve.
+    let get = |key| cluster.start(0, ClientOp::get(key, Consistency::Quorum));
+    let tickets: Vec<Ticket> = numbered("k").take(200).map(get).collect();
+    cluster.pass(SECOND);
+    assert!(tickets.iter().all(|it| matches!(cluster.replies.get(it), Some(Outcome::Read(_)))));
+}
+
+#[test]
 fn a_scan_waits_for_slow_replicas() {
     let (mut cluster, key) = Cluster::new(3, 3).with_value("v");
     cluster.nodes[1].late_scans = Some(vec![]);
