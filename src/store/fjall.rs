@@ -185,8 +185,16 @@ impl FjallStore {
         }
     }
 
-    /// Starts a flush of the records if their memtable has used up its part of the budget.
+    /// Starts a flush of each memtable that is full. That of the records has a part of the budget.
     fn flush_if_full(&self) -> Result<(), EngineError> {
+        // Left to the engine, every commit would queue a request until a thread is free. With that
+        // queue full, the last free thread blocks on it, and commits wait for a whole compaction.
+        for space in [Space::Hints, Space::Meta] {
+            let keyspace = self.keyspace(space);
+            if keyspace.tree.active_memtable().size() > layout::memtable_bytes(space) {
+                keyspace.rotate_memtable()?;
+            }
+        }
         self.views.refresh();
         let records = self.keyspace(Space::Records);
         let (active, all) = (records.tree.active_memtable().size(), self.views.memtable_bytes());
@@ -481,6 +489,18 @@ mod tests {
             std::thread::sleep(Duration::from_millis(10));
         }
         assert_eq!(seen.strong_count(), 0);
+    }
+
+    #[test]
+    fn the_commit_that_fills_a_small_memtable_seals_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
+        let store = FjallStore::open(&folder.path().join("engine"), &options).unwrap();
+        for space in [Space::Hints, Space::Meta] {
+            let change = Change { space, key: "k".into(), value: Some(vec![7; 5 << 20].into()) };
+            store.commit(&[change], Durability::Buffered).unwrap();
+            assert_eq!(store.keyspace(space).tree.active_memtable().size(), 0);
+        }
     }
 
     #[test]

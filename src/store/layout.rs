@@ -83,7 +83,8 @@ pub(super) fn upgrade(engine: &Path, ids: [u64; 3]) -> lsm_tree::Result<()> {
     table.finish()
 }
 
-fn memtable_bytes(space: Space) -> u64 {
+/// The size beyond which the engine seals a memtable.
+pub(super) fn memtable_bytes(space: Space) -> u64 {
     if space == Space::Records { MEMTABLE_BYTES_MAX } else { SMALL_MEMTABLE_BYTES }
 }
 

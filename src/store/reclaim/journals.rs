@@ -16,6 +16,8 @@ use crate::store::journal::journals;
 
 /// The size beyond which the engine seals a journal.
 const SEALED_BYTES: u64 = 64_000_000;
+/// The length of a new journal.
+const NEW_BYTES: u64 = 64 << 20;
 /// A smaller journal is not worth the padding.
 const OVERSIZED_BYTES_MIN: u64 = 4 << 20;
 /// The padding's key. No hint has a key of zeros.
@@ -25,14 +27,18 @@ const BATCH_BYTES: usize = 256 << 10;
 
 /// Whether the active journal takes most of the store's space.
 pub fn is_oversized(trees: &Trees) -> Result<bool, Halt> {
-    // The file is sparse, so its length says nothing.
-    let bytes = std::fs::metadata(active(trees)?)?.blocks() * 512;
+    let bytes = allocated(trees)?;
     let tables: u64 = trees.keyspaces.iter().map(Keyspace::disk_space).sum();
     Ok(bytes >= OVERSIZED_BYTES_MIN.max(2 * tables))
 }
 
-/// Has the engine start a new journal and delete the active one.
+/// Has the engine start a new journal and delete the active one. Call it after a flush.
 pub fn replace_active(trees: &Trees) -> Result<(), Halt> {
+    // The flush would have sealed so much content. The file system has no sparse files, and a new
+    // journal would be as large.
+    if allocated(trees)? >= NEW_BYTES {
+        return Ok(());
+    }
     let (floor, old) = (trees.claim(SEALED_BYTES)?, active(trees)?);
     let ([_, hints, _], key) = (&trees.keyspaces, Slice::new(&[0; KEY_BYTES]));
     for _ in (0..SEALED_BYTES).step_by(BATCH_BYTES) {
@@ -49,6 +55,11 @@ pub fn replace_active(trees: &Trees) -> Result<(), Halt> {
         }
     }
     trees.flush()
+}
+
+/// The disk space of the active journal. The file is sparse, so its length says nothing.
+fn allocated(trees: &Trees) -> io::Result<u64> {
+    Ok(std::fs::metadata(active(trees)?)?.blocks() * 512)
 }
 
 fn active(trees: &Trees) -> io::Result<PathBuf> {

@@ -92,6 +92,20 @@ fn tables_and_journals_shrink_after_a_restart_without_further_writes() {
 }
 
 #[test]
+fn a_journal_is_not_padded_where_files_are_not_sparse() {
+    use std::os::unix::fs::FileExt as _;
+
+    let directory = tempfile::tempdir().unwrap();
+    let trees = open(directory.path());
+    let journals = || journal::journals(directory.path()).unwrap();
+    let before = journals();
+    let file = std::fs::File::options().write(true).open(&before[0]).unwrap();
+    file.write_all_at(&vec![0; 64 << 20], 0).unwrap();
+    Schedule::new(Arc::clone(&trees), MIB).step(Load::Quiet);
+    assert_eq!(journals(), before);
+}
+
+#[test]
 fn garbage_is_weighed_by_bytes_and_includes_overwritten_values() {
     let directory = tempfile::tempdir().unwrap();
     let trees = open(directory.path());
