@@ -50,7 +50,7 @@ const PAGE_BYTES: u32 = 256 << 10;
 const MESSAGE_DUE: (usize, Duration) = (256 << 10, Duration::from_millis(250));
 /// The same for a scan with a prefix, whose few keys should arrive in one message. With one more
 /// page, that message stays below the 4 MiB that gRPC clients accept by default.
-const PREFIX_MESSAGE_DUE: (usize, Duration) = (1 << 20, Duration::from_millis(500));
+const PREFIX_MESSAGE_DUE: (usize, Duration) = (704 << 10, Duration::from_millis(500));
 /// A keys-only scan gets smaller records whole: encoding them again would cost more than sending them.
 const SMALL_RECORD_BYTES: u32 = 512;
 
