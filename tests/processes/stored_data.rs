@@ -204,3 +204,11 @@ async fn data_directories_of_format_5_open_without_loss_and_remember_replaced_re
     }
     cluster.assert_running();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_directories_of_format_6_open_without_loss() {
+    let fixture = Fixture::named("format-6");
+    let mut cluster = fixture.open(6).await;
+    fixture.assert_contexts_work(&cluster).await;
+    cluster.assert_running();
+}
