@@ -69,12 +69,13 @@ impl Fixture {
         assert_eq!(export(cluster, node).await, self.export_with_expiry());
     }
 
-    /// The fixture's export, with the expiry that its build left out.
+    /// The fixture's export, with the expiry if its build left that out.
     fn export_with_expiry(&self) -> String {
         let mut text = std::fs::read_to_string(self.export()).unwrap();
         for (key, read) in self.reads().iter().filter(|(key, _)| key.ends_with("/expiring")) {
             let start = format!(r#"{{"key":"{key}","value":"for 90 years""#);
-            text = text.replace(&start, &format!(r#"{start},"expires_ms":{}"#, read["expires_ms"]));
+            let with_expiry = format!(r#"{start},"expires_ms":{}}}"#, read["expires_ms"]);
+            text = text.replace(&format!("{start}}}"), &with_expiry);
         }
         text
     }
