@@ -59,7 +59,7 @@ struct Tally {
     needed: usize,
     /// Those that have not been asked, in order of preference.
     candidates: Vec<NodeId>,
-    awaited: usize,
+    pending: usize,
     /// Those that have timed out. Others are asked as well, and their answers still count.
     late: usize,
 }
@@ -154,11 +154,11 @@ impl Probe {
             if tally.needed == 0 {
                 self.empty.push(partition);
                 self.undecided.remove(&partition);
-            } else if tally.awaited + tally.late + tally.candidates.len() < tally.needed {
+            } else if tally.pending + tally.late + tally.candidates.len() < tally.needed {
                 self.undecided.remove(&partition);
             } else {
-                while tally.awaited < tally.needed && !tally.candidates.is_empty() {
-                    tally.awaited += 1;
+                while tally.pending < tally.needed && !tally.candidates.is_empty() {
+                    tally.pending += 1;
                     let node = tally.candidates.remove(0);
                     asks.entry((partition.lane(), node)).or_default().push(partition);
                 }
@@ -191,7 +191,7 @@ impl Probe {
             if ask.is_late {
                 tally.late -= 1;
             } else {
-                tally.awaited -= 1;
+                tally.pending -= 1;
             }
             if answer.occupied.binary_search(partition).is_ok() {
                 self.undecided.remove(partition);
@@ -207,7 +207,7 @@ impl Probe {
         ask.is_late = true;
         for partition in &ask.partitions {
             if let Some(tally) = self.undecided.get_mut(partition) {
-                tally.awaited -= 1;
+                tally.pending -= 1;
                 tally.late += 1;
             }
         }
@@ -227,7 +227,7 @@ impl Tally {
         Self {
             needed: consistency.of(size),
             candidates: counts.then_some(view.me).into_iter().chain(others).collect(),
-            awaited: 0,
+            pending: 0,
             late: 0,
         }
     }

@@ -217,7 +217,7 @@ impl QuorumRead {
     /// Asks enough candidates for a quorum if all of them answer. It first waits for the local copy,
     /// whose hash keeps the value out of the other answers.
     pub fn ask_enough(&mut self, cx: &mut Context) {
-        while !self.awaits_local_copy()
+        while !self.needs_local_copy()
             && self.tally.count(|_| None) + self.outstanding().count() < self.needed
             && self.ask_next(cx)
         {}
@@ -333,7 +333,7 @@ impl QuorumRead {
         any
     }
 
-    fn awaits_local_copy(&self) -> bool {
+    fn needs_local_copy(&self) -> bool {
         matches!(self.answers[..], [Answer::Outstanding])
             && self.candidates[0].node == self.route.view.me
     }
