@@ -328,8 +328,10 @@ pub mod tests {
         // A key that was drawn twice is written once.
         assert!(measured.keys < 10 * measured.latencies().count(), "{measured:?}");
         fake.lose(b"bench-0000000000").unwrap();
-        let measured = target.drive(&shape, Workload::Get, QUORUM).await.unwrap();
-        assert!(measured.first_error.unwrap().contains("did not return every key"));
+        // Most batches have that key, so a short run may have no success at all.
+        let outcome = target.drive(&shape, Workload::Get, QUORUM).await;
+        let error = outcome.map_or_else(|error| error.to_string(), |it| it.first_error.unwrap());
+        assert!(error.contains("did not return every key"), "{error}");
     }
 
     #[tokio::test]
