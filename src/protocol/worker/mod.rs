@@ -7,7 +7,7 @@
 //! | `dispatch` | [`Worker`]: owns the components, and routes each input to one of them |
 //! | `coordinator` | Client requests: quorum reads, replication, read repair, scans, forwarding |
 //! | `replica` | Reads and writes that other coordinators request |
-//! | `replica_scan` | Pages and prefix probes that other coordinators request |
+//! | `replica::scan` | Pages and prefix probes that other coordinators request |
 //! | `hinted_handoff` | Stores writes for unreachable replicas, and replays them |
 //! | `anti_entropy` | Merkle trees, and the sessions that compare them |
 //! | `rebuild` | Restores damaged records and lost partitions from other replicas |
@@ -28,7 +28,6 @@ pub mod inspect;
 mod rebalance;
 mod rebuild;
 mod replica;
-mod replica_scan;
 mod services;
 #[cfg(test)]
 mod tests;

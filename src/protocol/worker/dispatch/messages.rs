@@ -5,8 +5,8 @@ use crate::protocol::message::{CallId, DataMessage, ProbeAnswer};
 use crate::protocol::scan::ScanFilter;
 use crate::protocol::step::Reach;
 use crate::protocol::worker::continuation::{Purpose, Sender};
+use crate::protocol::worker::replica;
 use crate::protocol::worker::replica::Replica;
-use crate::protocol::worker::replica_scan;
 use crate::types::{NodeId, Partition};
 
 impl Worker {
@@ -40,13 +40,13 @@ impl Worker {
                 self.replica.on_write(sender, partition, write, self.rebalance.acked(), cx);
             }
             DataMessage::Scan(scan) => {
-                replica_scan::on_scan(sender, partition, scan, ScanFilter::default(), cx);
+                replica::scan::on_scan(sender, partition, scan, ScanFilter::default(), cx);
             }
             DataMessage::FilteredScan(scan, filter) => {
-                replica_scan::on_scan(sender, partition, scan, filter, cx);
+                replica::scan::on_scan(sender, partition, scan, filter, cx);
             }
             DataMessage::Probe(call, request) => {
-                replica_scan::on_probe(sender, partition, call, request, cx);
+                replica::scan::on_probe(sender, partition, call, request, cx);
             }
             DataMessage::OpenSession(open) => forwarder.on_open_session(from, partition, open, cx),
             DataMessage::Session(session) => {

@@ -16,8 +16,7 @@ use super::coordinator::{Coordinator, Forwarder};
 use super::hinted_handoff::HintedHandoff;
 use super::rebalance::{Movers, Rebalance};
 use super::rebuild::Rebuild;
-use super::replica::Replica;
-use super::replica_scan;
+use super::replica::{self, Replica};
 use super::services::{Context, WorkerConfig};
 use super::tombstone_gc::{self, TombstoneGc};
 use crate::protocol::placement::View;
@@ -162,11 +161,11 @@ impl Worker {
         let Some(reading) = cx.store.finish_read(token) else { return };
         match reading {
             Reading::LocalScan { op } => self.coordinator.on_local_scan(op, result, cx),
-            Reading::ReplicaScan(scan) => replica_scan::on_page_read(&scan, result, cx),
+            Reading::ReplicaScan(scan) => replica::scan::on_page_read(&scan, result, cx),
             Reading::LocalProbe { op, ask } => {
                 self.coordinator.probes.on_local_read(op, ask, result, cx);
             }
-            Reading::ReplicaProbe(probe) => replica_scan::on_probe_read(*probe, result, cx),
+            Reading::ReplicaProbe(probe) => replica::scan::on_probe_read(*probe, result, cx),
             Reading::CountHints => self.on_hint_count_page(result),
             Reading::Replay(target) => self.hints.on_replay_page(&target, result, cx),
             Reading::Startup(stage) => self.on_startup_page(stage, result),

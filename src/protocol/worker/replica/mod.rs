@@ -3,6 +3,8 @@
 //! A write is acknowledged only after it is durable. Reads and writes may also address a hint that
 //! this node stores for another replica.
 
+pub mod scan;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -174,7 +176,7 @@ impl Replica {
 }
 
 /// Whether a peer reads from a placement version that this node has retired.
-pub(super) fn is_retired(theirs: PlacementTag, env: &Env) -> bool {
+fn is_retired(theirs: PlacementTag, env: &Env) -> bool {
     env.view().is_none_or(|view| theirs.number < view.oldest().tag().number)
 }
 

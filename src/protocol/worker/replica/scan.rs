@@ -1,12 +1,12 @@
 //! The replica's side of scans: serves pages and prefix probes to coordinators on other nodes.
 
-use super::continuation::{Reading, ReplicaProbe, ReplicaScan};
-use super::replica::{is_retired, reply};
-use super::services::{Context, RecordId, Sender, page_as_stored, probe_answer};
+use super::{is_retired, reply};
 use crate::protocol::message::{CallId, DataMessage, ProbeRequest, ScanAnswer, ScanRequest};
 use crate::protocol::record::Sealed;
 use crate::protocol::scan::ScanFilter;
 use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::worker::continuation::{Reading, ReplicaProbe, ReplicaScan};
+use crate::protocol::worker::services::{Context, RecordId, Sender, page_as_stored, probe_answer};
 use crate::types::{Key, Partition};
 
 /// Starts reading a page of a partition.
