@@ -10,7 +10,7 @@
 //!
 //! No task stands between a request and its worker: a hop costs as much as the rest of our work
 //! on it. Reads that the store can answer from memory or the page cache are answered on the spot.
-//! The others go to the [readers](super::readers), and their answers come in batches, in any order.
+//! The others go to the readers (`readers.rs`), and their answers come in batches, in any order.
 //!
 //! Invariants:
 //! - the effects of a step are carried out in order, before the next step of that worker, under
