@@ -19,34 +19,31 @@
 //! - streams' writers are woken once for a batch of inputs, after the lock is free;
 //! - once the node has failed no worker is stepped any more: nothing is acknowledged.
 
-use std::collections::VecDeque;
+mod turn;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
-use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, oneshot};
 
+use self::turn::{State, Turn, Waiter, Wakeups};
 use super::ending::Ending;
-use super::events;
 use super::readers::Readers;
-use super::spans::Spans;
 use crate::api::backend::Reply;
 use crate::gossip::{Mailbox, SystemClock};
-use crate::metrics::Limit;
 use crate::peers::quiet::Quiet;
 use crate::peers::{Peers, Wake};
-use crate::protocol::control::ControlInput;
-use crate::protocol::message::{Envelope, Message, PlacementTag};
+use crate::protocol::message::{Envelope, Message};
 use crate::protocol::op::{Action, Failure, Op, Outcome, Reason};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progresses;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::scan::ProbeQuery;
 use crate::protocol::step::{
-    Change, Conditions, Effect, Event, Input, MergedPage, Page, Reach, ReadFailed, RepairReport,
-    Space, Stats, Ticket, Token,
+    Change, Conditions, Effect, Input, MergedPage, Reach, ReadFailed, RepairReport, Space, Stats,
+    Ticket, Token,
 };
 use crate::store::{Store, StoreError};
 use crate::sync::lock;
@@ -142,28 +139,6 @@ struct Slot<C> {
     read: Mutex<Vec<Input>>,
 }
 
-/// One worker and whatever its steps touch.
-struct State<C> {
-    core: C,
-    effects: Vec<Effect>,
-    /// Answers of the store that the worker has not been given yet.
-    answers: VecDeque<Input>,
-    waiting: FxHashMap<Ticket, Waiter>,
-    next_ticket: u64,
-    /// The placement that the worker knows.
-    placement: PlacementTag,
-    /// Whether the worker knows that this node has forgotten nothing.
-    confirmed: bool,
-    spans: Spans,
-}
-
-/// Who waits for an answer.
-enum Waiter {
-    Op { answer: oneshot::Sender<Reply>, unchecked: bool },
-    Scan { answer: oneshot::Sender<Result<(MergedPage, bool), Failure>>, is_complete: bool },
-    Probe(oneshot::Sender<Vec<Partition>>),
-}
-
 const NEVER: u64 = u64::MAX;
 /// Ops of a batch that a worker begins in one turn: few milliseconds, in which others wait.
 const OPS_A_TURN: usize = 128;
@@ -180,16 +155,7 @@ impl<C: DataCore> Host<C> {
         let slot = |core: C| Slot {
             next: AtomicU64::new(core.next_timer().map_or(NEVER, |next| next.0)),
             read: Mutex::default(),
-            state: Mutex::new(State {
-                core,
-                effects: Vec::new(),
-                answers: VecDeque::new(),
-                waiting: FxHashMap::default(),
-                next_ticket: 0,
-                placement: PlacementTag::default(),
-                confirmed: false,
-                spans: Spans::new(traces.clone()),
-            }),
+            state: Mutex::new(State::new(core, traces.clone())),
         };
         Self(Arc::new(Inner {
             around,
@@ -543,30 +509,20 @@ impl<C: DataCore> Host<C> {
         let Ok(mut state) = slot.state.lock() else {
             return inner.around.ending.defect("a worker has panicked");
         };
-        let mut wakes = Vec::new();
-        let mut turn = Turn {
-            host: self,
-            index,
-            now: inner.around.clock.now(),
-            synced: inner.around.commits.announced(),
-            state: &mut state,
-            wakes: &mut wakes,
-            queued: false,
-            deferred: false,
-        };
+        let mut turn = Turn::new(self, index, &mut state);
         inputs(&mut turn);
-        let (queued, deferred) = (turn.queued, turn.deferred);
+        let Wakeups { streams, committer, readers } = turn.end();
         let next = state.core.next_timer().map_or(NEVER, |next| next.0);
         slot.next.store(next, Ordering::SeqCst);
         drop(state);
         if next < inner.armed.load(Ordering::SeqCst) {
             inner.rearm.notify_one();
         }
-        wakes.into_iter().for_each(Wake::wake);
-        if queued {
+        streams.into_iter().for_each(Wake::wake);
+        if committer {
             inner.queued.notify_one();
         }
-        if deferred {
+        if readers {
             inner.readers.wake();
         }
     }
@@ -592,158 +548,6 @@ impl<C: DataCore> Host<C> {
     }
 }
 
-impl<C> State<C> {
-    fn expect(&mut self, waiter: Waiter) -> Ticket {
-        self.next_ticket += 1;
-        let ticket = Ticket(self.next_ticket);
-        self.waiting.insert(ticket, waiter);
-        ticket
-    }
-}
-
-/// A worker while it is locked.
-struct Turn<'a, C> {
-    host: &'a Host<C>,
-    index: usize,
-    now: Now,
-    synced: CommitNumber,
-    state: &'a mut State<C>,
-    wakes: &'a mut Vec<Wake>,
-    /// Whether anything was queued for commit.
-    queued: bool,
-    /// Whether a read was queued for the readers.
-    deferred: bool,
-}
-
-impl<C: DataCore> Turn<'_, C> {
-    fn message(&mut self, envelope: Envelope) {
-        let Envelope { from, placement, confirmed, trace, message, synced: _ } = envelope;
-        if let Message::Data(partition, message) = message {
-            let trace = self.state.spans.received(self.now.mono, from, trace, partition, &message);
-            self.input(Input::Message { from, placement, confirmed, trace, partition, message });
-        }
-    }
-
-    /// Steps the worker, and carries out what it says until nothing is left.
-    fn input(&mut self, input: Input) {
-        let mut effects = std::mem::take(&mut self.state.effects);
-        self.state.spans.before(&input);
-        let mut next = Some(input);
-        while let Some(input) = next {
-            self.state.core.step(self.now, input, &mut effects);
-            effects.drain(..).for_each(|effect| self.carry_out(effect));
-            next = self.state.answers.pop_front();
-        }
-        self.state.spans.after();
-        self.state.effects = effects;
-    }
-
-    fn carry_out(&mut self, effect: Effect) {
-        let around = &self.host.0.around;
-        match effect {
-            Effect::Read { token, space, key } => self.read(token, space, key),
-            Effect::Scan { token, space, prefix, after, bytes_max } => {
-                self.scan(token, move |store| store.scan(space, &prefix, &after, bytes_max));
-            }
-            Effect::Seek { token, prefixes } => self.scan(token, move |store| {
-                store.occupied(Space::Records, &prefixes).map(Page::of_prefixes)
-            }),
-            Effect::Commit { id, changes, clock } => {
-                self.state.spans.committing(id, &changes);
-                around.commits.queue(self.index, id.0, changes, clock);
-                self.queued = true;
-            }
-            Effect::Send { to, trace, partition, message } => {
-                let spans = &mut self.state.spans;
-                let trace = spans.sent(self.now.mono, to, trace, partition, &message);
-                let message = Message::Data(partition, message);
-                let State { placement, confirmed, .. } = *self.state;
-                let (from, synced) = (around.me, self.synced);
-                let envelope = Envelope { from, placement, synced, confirmed, trace, message };
-                self.wakes.extend(around.peers.send(to, &envelope));
-            }
-            Effect::Reply(ticket, outcome) => {
-                if let Outcome::Failed(failure) = &outcome {
-                    count_overload(failure);
-                }
-                if let Some(Waiter::Op { answer, unchecked }) = self.state.waiting.remove(&ticket) {
-                    // A client that has gone away is not told.
-                    let _ = answer.send(Reply { outcome, unchecked });
-                }
-            }
-            Effect::Event(Event::WriteUnchecked(ticket)) => {
-                self.host.0.unchecked.fetch_add(1, Ordering::Relaxed);
-                if let Some(Waiter::Op { unchecked, .. }) = self.state.waiting.get_mut(&ticket) {
-                    *unchecked = true;
-                }
-            }
-            Effect::Event(Event::ScanIncomplete(ticket)) => {
-                if let Some(Waiter::Scan { is_complete, .. }) = self.state.waiting.get_mut(&ticket)
-                {
-                    *is_complete = false;
-                }
-            }
-            Effect::ScanReply(ticket, page) => {
-                if let Err(failure) = &page {
-                    count_overload(failure);
-                }
-                if let Some(Waiter::Scan { answer, is_complete }) =
-                    self.state.waiting.remove(&ticket)
-                {
-                    let _ = answer.send(page.map(|page| (page, is_complete)));
-                }
-            }
-            Effect::ProbeReply(ticket, empty) => {
-                if let Some(Waiter::Probe(answer)) = self.state.waiting.remove(&ticket) {
-                    let _ = answer.send(empty);
-                }
-            }
-            Effect::Reachable(peer, reachable) => {
-                around.control.input(ControlInput::Answering(peer, reachable));
-            }
-            Effect::Progress(progress) => {
-                if let Ok(mut told) = self.host.0.progress.lock()
-                    && let Some(progress) = told.told(self.index, progress)
-                {
-                    around.control.input(ControlInput::Progress(progress));
-                }
-            }
-            Effect::Event(event) => events::log(&event, |id| self.host.name(id)),
-        }
-    }
-
-    fn read(&mut self, token: Token, space: Space, key: Bytes) {
-        let found = match self.host.0.around.store.try_get(space, &key) {
-            Some(found) => found,
-            None => {
-                let (host, index) = (self.host.clone(), self.index);
-                self.deferred = true;
-                if self.host.0.readers.queue(move || host.read_and_wait(index, token, space, &key))
-                {
-                    return;
-                }
-                Err(StoreError::Read("too many reads are waiting for the disk".into()))
-            }
-        };
-        let found = found.map_err(|error| self.host.read_failed(&error));
-        self.state.answers.push_back(Input::ReadDone(token, found));
-    }
-
-    /// A scan may take long: it is carried out elsewhere, and its answer comes as an input.
-    fn scan(
-        &self,
-        token: Token,
-        read: impl FnOnce(&dyn Store) -> Result<Page, StoreError> + Send + 'static,
-    ) {
-        let (host, index) = (self.host.clone(), self.index);
-        self.host.0.around.runtime.spawn_blocking(move || {
-            let page = read(&*host.0.around.store);
-            let page: Result<Page, ReadFailed> = page.map_err(|error| host.read_failed(&error));
-            host.turn(index, |turn| turn.input(Input::Scanned(token, page)));
-        });
-    }
-}
-
 impl<C> Host<C> {
     fn read_failed(&self, error: &StoreError) -> ReadFailed {
         if let Some(others) = self.0.quiet.allow() {
@@ -763,12 +567,6 @@ impl<C> Host<C> {
         let view = self.0.view.read().ok();
         let name = view.as_ref().and_then(|view| view.as_ref()?.name_of(id));
         name.map_or_else(|| id.to_string(), ToString::to_string)
-    }
-}
-
-fn count_overload(failure: &Failure) {
-    if failure.reason == Reason::Overloaded {
-        Limit::Overload.reached(None);
     }
 }
 

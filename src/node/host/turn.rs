@@ -1,0 +1,230 @@
+//! A worker while it is locked: steps it, and carries out its effects.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use rustc_hash::FxHashMap;
+use tokio::sync::oneshot;
+
+use super::{DataCore, Host};
+use crate::api::backend::Reply;
+use crate::metrics::Limit;
+use crate::node::events;
+use crate::node::spans::Spans;
+use crate::peers::Wake;
+use crate::protocol::control::ControlInput;
+use crate::protocol::message::{Envelope, Message, PlacementTag};
+use crate::protocol::op::{Failure, Outcome, Reason};
+use crate::protocol::step::{
+    Effect, Event, Input, MergedPage, Page, ReadFailed, Space, Ticket, Token,
+};
+use crate::store::{Store, StoreError};
+use crate::telemetry::Traces;
+use crate::types::{CommitNumber, Now, Partition};
+
+/// One worker and whatever its steps touch.
+pub(super) struct State<C> {
+    pub core: C,
+    effects: Vec<Effect>,
+    /// Answers of the store that the worker has not been given yet.
+    answers: VecDeque<Input>,
+    pub waiting: FxHashMap<Ticket, Waiter>,
+    next_ticket: u64,
+    /// The placement that the worker knows.
+    pub placement: PlacementTag,
+    /// Whether the worker knows that this node has forgotten nothing.
+    pub confirmed: bool,
+    spans: Spans,
+}
+
+/// Who waits for an answer.
+pub(super) enum Waiter {
+    Op { answer: oneshot::Sender<Reply>, unchecked: bool },
+    Scan { answer: oneshot::Sender<Result<(MergedPage, bool), Failure>>, is_complete: bool },
+    Probe(oneshot::Sender<Vec<Partition>>),
+}
+
+impl<C> State<C> {
+    pub fn new(core: C, traces: Traces) -> Self {
+        Self {
+            core,
+            effects: Vec::new(),
+            answers: VecDeque::new(),
+            waiting: FxHashMap::default(),
+            next_ticket: 0,
+            placement: PlacementTag::default(),
+            confirmed: false,
+            spans: Spans::new(traces),
+        }
+    }
+
+    pub fn expect(&mut self, waiter: Waiter) -> Ticket {
+        self.next_ticket += 1;
+        let ticket = Ticket(self.next_ticket);
+        self.waiting.insert(ticket, waiter);
+        ticket
+    }
+}
+
+/// A worker while it is locked.
+pub(super) struct Turn<'a, C> {
+    host: &'a Host<C>,
+    index: usize,
+    pub now: Now,
+    synced: CommitNumber,
+    pub state: &'a mut State<C>,
+    wakeups: Wakeups,
+}
+
+/// Whom to wake once the worker's lock is free.
+#[derive(Default)]
+pub(super) struct Wakeups {
+    pub streams: Vec<Wake>,
+    pub committer: bool,
+    pub readers: bool,
+}
+
+impl<'a, C: DataCore> Turn<'a, C> {
+    pub fn new(host: &'a Host<C>, index: usize, state: &'a mut State<C>) -> Self {
+        let (now, synced) = (host.0.around.clock.now(), host.0.around.commits.announced());
+        Self { host, index, now, synced, state, wakeups: Wakeups::default() }
+    }
+
+    pub fn end(self) -> Wakeups {
+        self.wakeups
+    }
+
+    pub fn message(&mut self, envelope: Envelope) {
+        let Envelope { from, placement, confirmed, trace, message, synced: _ } = envelope;
+        if let Message::Data(partition, message) = message {
+            let trace = self.state.spans.received(self.now.mono, from, trace, partition, &message);
+            self.input(Input::Message { from, placement, confirmed, trace, partition, message });
+        }
+    }
+
+    /// Steps the worker, and carries out what it says until nothing is left.
+    pub fn input(&mut self, input: Input) {
+        let mut effects = std::mem::take(&mut self.state.effects);
+        self.state.spans.before(&input);
+        let mut next = Some(input);
+        while let Some(input) = next {
+            self.state.core.step(self.now, input, &mut effects);
+            effects.drain(..).for_each(|effect| self.carry_out(effect));
+            next = self.state.answers.pop_front();
+        }
+        self.state.spans.after();
+        self.state.effects = effects;
+    }
+
+    fn carry_out(&mut self, effect: Effect) {
+        let around = &self.host.0.around;
+        match effect {
+            Effect::Read { token, space, key } => self.read(token, space, key),
+            Effect::Scan { token, space, prefix, after, bytes_max } => {
+                self.scan(token, move |store| store.scan(space, &prefix, &after, bytes_max));
+            }
+            Effect::Seek { token, prefixes } => self.scan(token, move |store| {
+                store.occupied(Space::Records, &prefixes).map(Page::of_prefixes)
+            }),
+            Effect::Commit { id, changes, clock } => {
+                self.state.spans.committing(id, &changes);
+                around.commits.queue(self.index, id.0, changes, clock);
+                self.wakeups.committer = true;
+            }
+            Effect::Send { to, trace, partition, message } => {
+                let spans = &mut self.state.spans;
+                let trace = spans.sent(self.now.mono, to, trace, partition, &message);
+                let message = Message::Data(partition, message);
+                let State { placement, confirmed, .. } = *self.state;
+                let (from, synced) = (around.me, self.synced);
+                let envelope = Envelope { from, placement, synced, confirmed, trace, message };
+                self.wakeups.streams.extend(around.peers.send(to, &envelope));
+            }
+            Effect::Reply(ticket, outcome) => {
+                if let Outcome::Failed(failure) = &outcome {
+                    count_overload(failure);
+                }
+                if let Some(Waiter::Op { answer, unchecked }) = self.state.waiting.remove(&ticket) {
+                    // A client that has gone away is not told.
+                    let _ = answer.send(Reply { outcome, unchecked });
+                }
+            }
+            Effect::Event(Event::WriteUnchecked(ticket)) => {
+                self.host.0.unchecked.fetch_add(1, Ordering::Relaxed);
+                if let Some(Waiter::Op { unchecked, .. }) = self.state.waiting.get_mut(&ticket) {
+                    *unchecked = true;
+                }
+            }
+            Effect::Event(Event::ScanIncomplete(ticket)) => {
+                if let Some(Waiter::Scan { is_complete, .. }) = self.state.waiting.get_mut(&ticket)
+                {
+                    *is_complete = false;
+                }
+            }
+            Effect::ScanReply(ticket, page) => {
+                if let Err(failure) = &page {
+                    count_overload(failure);
+                }
+                if let Some(Waiter::Scan { answer, is_complete }) =
+                    self.state.waiting.remove(&ticket)
+                {
+                    let _ = answer.send(page.map(|page| (page, is_complete)));
+                }
+            }
+            Effect::ProbeReply(ticket, empty) => {
+                if let Some(Waiter::Probe(answer)) = self.state.waiting.remove(&ticket) {
+                    let _ = answer.send(empty);
+                }
+            }
+            Effect::Reachable(peer, reachable) => {
+                around.control.input(ControlInput::Answering(peer, reachable));
+            }
+            Effect::Progress(progress) => {
+                if let Ok(mut told) = self.host.0.progress.lock()
+                    && let Some(progress) = told.told(self.index, progress)
+                {
+                    around.control.input(ControlInput::Progress(progress));
+                }
+            }
+            Effect::Event(event) => events::log(&event, |id| self.host.name(id)),
+        }
+    }
+
+    fn read(&mut self, token: Token, space: Space, key: Bytes) {
+        let found = match self.host.0.around.store.try_get(space, &key) {
+            Some(found) => found,
+            None => {
+                let (host, index) = (self.host.clone(), self.index);
+                self.wakeups.readers = true;
+                if self.host.0.readers.queue(move || host.read_and_wait(index, token, space, &key))
+                {
+                    return;
+                }
+                Err(StoreError::Read("too many reads are waiting for the disk".into()))
+            }
+        };
+        let found = found.map_err(|error| self.host.read_failed(&error));
+        self.state.answers.push_back(Input::ReadDone(token, found));
+    }
+
+    /// A scan may take long: it is carried out elsewhere, and its answer comes as an input.
+    fn scan(
+        &self,
+        token: Token,
+        read: impl FnOnce(&dyn Store) -> Result<Page, StoreError> + Send + 'static,
+    ) {
+        let (host, index) = (self.host.clone(), self.index);
+        self.host.0.around.runtime.spawn_blocking(move || {
+            let page = read(&*host.0.around.store);
+            let page: Result<Page, ReadFailed> = page.map_err(|error| host.read_failed(&error));
+            host.turn(index, |turn| turn.input(Input::Scanned(token, page)));
+        });
+    }
+}
+
+fn count_overload(failure: &Failure) {
+    if failure.reason == Reason::Overloaded {
+        Limit::Overload.reached(None);
+    }
+}
