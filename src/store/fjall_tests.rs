@@ -129,6 +129,23 @@ fn a_block_in_the_page_cache_is_read_at_once_if_the_file_system_allows_it() {
 }
 
 #[test]
+fn only_large_data_blocks_are_copied_from_the_page_cache_into_the_block_cache() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path());
+    for (number, bytes) in [(1, 5 << 10), (2, 5 << 10), (3, 64 << 10)] {
+        put(&store, key(number), vec![7; bytes].into());
+    }
+    store.write_tables();
+    // This opens the table, and caches its index.
+    store.get(Space::Records, &key(1)).unwrap();
+    let has_page_cache = [2, 3].map(|number| try_get(&store, &key(number)).is_ok()) == [true; 2];
+    // From here on, only the block cache answers at once.
+    store.delay_reads(Duration::ZERO);
+    let is_cached = [1, 2, 3].map(|number| try_get(&store, &key(number)).is_ok());
+    assert_eq!(is_cached, [true, false, has_page_cache]);
+}
+
+#[test]
 fn reads_do_not_wait_for_the_lock_that_compactions_hold_while_they_sync() {
     let directory = tempfile::tempdir().unwrap();
     let store = &open(directory.path());

@@ -20,6 +20,10 @@ use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};
 use lsm_tree::{CompressionType, GlobalTableId, InternalValue, Result, SeqNo, Table, Tree};
 
+/// A data block up to this size is not cached if the page cache has it. It would displace filters and
+/// indexes, and the record cache keeps the records of this size that are read often.
+const CHEAP_BLOCK_BYTES: usize = 16 << 10;
+
 /// How far a lookup may go for a block. If that is not far enough, it fails.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Reach {
@@ -112,7 +116,11 @@ impl<'a> Lookup<'a> {
             return Ok(block);
         }
         let block = self.uncached_block(table, handle, kind)?;
-        table.cache.insert_block(id, handle.offset(), block.clone());
+        let is_cheap = matches!((kind, self.reach), (BlockType::Data, Reach::PageCache))
+            && block.size() <= CHEAP_BLOCK_BYTES;
+        if !is_cheap {
+            table.cache.insert_block(id, handle.offset(), block.clone());
+        }
         Ok(block)
     }
 
