@@ -100,6 +100,12 @@ fn a_dead_record_that_a_read_brings_back_is_left_to_comparisons() {
     assert_passes(Some(Story::RingChanges), 16_063);
 }
 
+/// A node stored version 3 as its oldest, and before that was durable, retired version 1 in favour of 2.
+#[test]
+fn a_retirement_does_not_name_a_version_that_a_pending_write_deletes() {
+    assert_passes(None, 40_143);
+}
+
 #[test]
 fn rings_change_under_all_other_faults_and_nothing_is_lost() {
     let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };

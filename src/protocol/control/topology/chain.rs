@@ -114,6 +114,17 @@ impl Chain {
 
     /// Whether a version can be taken, and as what.
     pub(super) fn judge(&self, version: &Placement) -> Result<Taken, NotTaken> {
+        match self.check_successor(version) {
+            Ok(()) | Err(NotTaken::Orphan(_) | NotTaken::TooMany)
+                if self.told_oldest == Some(version.tag) =>
+            {
+                Ok(Taken::Oldest)
+            }
+            checked => checked.map(|()| Taken::Successor),
+        }
+    }
+
+    fn check_successor(&self, version: &Placement) -> Result<(), NotTaken> {
         let tag = version.tag;
         if self.held.contains_key(&tag) || tag.number <= self.oldest().tag.number {
             return Err(NotTaken::Known);
@@ -121,24 +132,19 @@ impl Chain {
         if version.partitions != self.oldest().partitions {
             return Err(NotTaken::Misshapen);
         }
-        if self.told_oldest == Some(tag) {
-            return Ok(Taken::Oldest);
-        }
         let parent = PlacementTag { number: tag.number - 1, hash: version.parent };
         if !self.held.contains_key(&parent) {
             return Err(NotTaken::Orphan(parent));
         }
         let deep = (tag.number - self.oldest().tag.number) as usize >= LIVE_MAX;
         let siblings = self.held.values().filter(|held| held.parent == version.parent).count();
-        if deep || siblings >= RIVALS_MAX { Err(NotTaken::TooMany) } else { Ok(Taken::Successor) }
+        if deep || siblings >= RIVALS_MAX { Err(NotTaken::TooMany) } else { Ok(()) }
     }
 
-    /// Takes a version, which is durable.
+    /// Takes a durable version, if it is a successor of one that is held.
     pub(super) fn take(&mut self, version: Arc<Placement>) {
-        match self.judge(&version) {
-            Ok(Taken::Successor) => drop(self.held.insert(version.tag, version)),
-            Ok(Taken::Oldest) => *self = Self::new(version),
-            Err(_) => {}
+        if self.check_successor(&version).is_ok() {
+            self.held.insert(version.tag, version);
         }
     }
 
@@ -329,8 +335,7 @@ mod tests {
         assert_eq!(chain.judge(&third), Err(NotTaken::Orphan(second.tag)));
         chain.hear_oldest(third.tag);
         assert_eq!(chain.judge(&third), Ok(Taken::Oldest));
-        chain.take(third.clone());
-        assert_eq!(chain.tags(), [third.tag]);
+        let mut chain = Chain::new(third);
         chain.hear_oldest(second.tag);
         assert_eq!(chain.judge(&second), Err(NotTaken::Known), "nothing goes back");
     }

@@ -53,6 +53,9 @@ pub(super) struct Ring {
     pub(super) pledged: PlacementTag,
     /// Versions that were heard and are on their way to the disk.
     pub(super) incoming: BTreeSet<PlacementTag>,
+    /// The incoming version whose write makes it the oldest, and deletes all that are held. Until
+    /// that write is durable, no other one may name an oldest version.
+    pub(super) skips_to: Option<PlacementTag>,
     pub(super) mistakes: Mistakes,
 }
 
@@ -87,6 +90,7 @@ impl Ring {
             writing: false,
             pledged: none,
             incoming: BTreeSet::new(),
+            skips_to: None,
             mistakes: Mistakes::default(),
         }
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::chain::{NotTaken, Taken};
+use super::chain::{Chain, NotTaken, Taken};
 use super::ring::{Disks, Mistakes, Ring, Stage};
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::command::Refusal;
@@ -309,7 +309,11 @@ impl Topology {
         let Some((_, ring)) = &mut self.state else { return };
         for version in versions {
             ring.incoming.remove(&version.tag);
-            ring.chain.take(version);
+            if ring.skips_to.take_if(|oldest| *oldest == version.tag).is_some() {
+                ring.chain = Chain::new(version);
+            } else {
+                ring.chain.take(version);
+            }
         }
     }
 
@@ -344,7 +348,7 @@ impl Topology {
             return;
         };
         let disks = disks_of(cluster);
-        if let Some(oldest) = ring.retires(disks) {
+        if let Some(oldest) = ring.retires(disks).filter(|_| ring.skips_to.is_none()) {
             let own = ring.leaves(oldest, disks);
             let changes = retire(oldest, ring.chain.gone_before(oldest))
                 .chain(own.iter().map(put_trackers))
@@ -437,12 +441,16 @@ fn store_versions(
         };
         match chain.judge(&version) {
             Ok(_) if ring.incoming.contains(&version.tag) => chain.take(version),
-            Ok(as_what) => {
+            Ok(Taken::Successor) => {
                 changes.push(put_version(&version));
-                if as_what == Taken::Oldest {
-                    changes.extend(retire(version.tag, chain.all_held()));
-                }
                 chain.take(Arc::clone(&version));
+                taken.push(version);
+            }
+            Ok(Taken::Oldest) if ring.skips_to.is_none() => {
+                changes.push(put_version(&version));
+                changes.extend(retire(version.tag, chain.all_held()));
+                ring.skips_to = Some(version.tag);
+                chain = Chain::new(Arc::clone(&version));
                 taken.push(version);
             }
             Err(NotTaken::Orphan(parent)) => wanted.push(parent),
@@ -450,7 +458,7 @@ fn store_versions(
                 env.refuse(by.as_str(), "it sent a placement version of another ring");
             }
             // A later exchange brings it again, when the oldest version has retired.
-            Err(NotTaken::Known | NotTaken::TooMany) => {}
+            Ok(Taken::Oldest) | Err(NotTaken::Known | NotTaken::TooMany) => {}
         }
     }
     if !taken.is_empty() {
@@ -498,7 +506,92 @@ fn describe(admission: &Admission, me: NodeId) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+    use crate::protocol::control::interface::ControlEffect;
     use crate::protocol::control::tests::fixtures;
+    use crate::protocol::placement;
+
+    /// A node that holds the first two of four versions, and its disk.
+    struct Sleeper {
+        topology: Topology,
+        env: Env,
+        versions: Vec<Arc<Placement>>,
+        disk: BTreeMap<Bytes, Bytes>,
+    }
+
+    impl Sleeper {
+        fn new() -> Self {
+            let (topology, env) = (fixtures::topology(), fixtures::env());
+            let mut versions = topology.live().to_vec();
+            for weight in 2..5 {
+                let reweighed = vec![(fixtures::name(1), weight)];
+                let change = placement::Change { reweighed, ..Default::default() };
+                versions.push(Arc::new(versions.last().unwrap().next(&change).unwrap()));
+            }
+            let mut node = Self { topology, env, versions, disk: BTreeMap::new() };
+            node.hear(0, Some(1));
+            node.sync();
+            node
+        }
+
+        /// A peer names its oldest version, and may send a table.
+        fn hear(&mut self, oldest: usize, table: Option<usize>) {
+            let tables = table.iter().map(|at| self.versions[*at].encode().into()).collect();
+            let push =
+                Push { placements: vec![self.versions[oldest].tag], tables, ..Push::default() };
+            self.topology.on_push(&mut self.env, &push, &fixtures::name(2));
+            self.topology.advance(&mut self.env, 0);
+        }
+
+        /// Completes all writes. A restart must then find the oldest version that is in use.
+        fn sync(&mut self) {
+            let mut effects = Vec::new();
+            self.env.end_step(&mut effects);
+            for effect in effects {
+                let ControlEffect::Persist(_, changes) = effect else { continue };
+                for Change { key, value, .. } in changes {
+                    match value {
+                        Some(value) => self.disk.insert(key, value),
+                        None => self.disk.remove(&key),
+                    };
+                }
+            }
+            while let Some(write) = self.env.persistence.complete(u64::MAX) {
+                match write {
+                    Pending::Versions(versions) => self.topology.on_versions_durable(versions),
+                    Pending::Retired(oldest, _) => self.topology.on_retired(&mut self.env, oldest),
+                    _ => panic!("an unexpected write"),
+                }
+            }
+            self.topology.choose_versions(&mut self.env);
+            let mut stored = StoredRing::default();
+            self.disk.iter().for_each(|(key, value)| assert!(stored.read(key, value).unwrap()));
+            let found = stored.live(&fixtures::cluster(), &fixtures::name(1), NodeId(1));
+            assert_eq!(
+                found.expect("the oldest version is stored").0[0].tag,
+                self.topology.tags()[0]
+            );
+        }
+    }
+
+    #[test]
+    fn a_restart_finds_the_oldest_version_whatever_peers_say_during_a_write() {
+        let pushes =
+            (0..4).flat_map(|oldest| [None, Some(2), Some(3)].map(|table| (oldest, table)));
+        for first in pushes.clone() {
+            for second in pushes.clone() {
+                let mut node = Sleeper::new();
+                node.hear(first.0, first.1);
+                node.hear(second.0, second.1);
+                node.sync();
+                for _ in 0..2 {
+                    node.hear(3, Some(3));
+                    node.sync();
+                }
+                assert_eq!(node.topology.tags(), [node.versions[3].tag], "{first:?} {second:?}");
+            }
+        }
+    }
 
     #[test]
     fn a_second_removal_needs_consent_while_the_first_is_unfinished() {
