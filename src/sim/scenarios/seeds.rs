@@ -106,6 +106,12 @@ fn a_retirement_does_not_name_a_version_that_a_pending_write_deletes() {
     assert_passes(None, 40_143);
 }
 
+/// A new hint took the space of a delivered one, whose deletion the disk then refused.
+#[test]
+fn hints_stay_within_their_limit_when_a_deletion_is_refused() {
+    assert_passes(None, 100_435);
+}
+
 #[test]
 fn rings_change_under_all_other_faults_and_nothing_is_lost() {
     let options = RunOptions { story: Some(Story::RingChanges), ..RunOptions::default() };
