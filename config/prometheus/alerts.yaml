@@ -182,7 +182,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The disk of {{ $labels.instance }} is nearly full.
-          description: Below storage.min_free, the node rejects writes but still serves reads.
+          description: Below storage.min_free, the node rejects writes but still serves reads and deletes. Delete data or enlarge the volume.
+      - alert: CoterieSpaceNotReclaimed
+        expr: coterie_store_unreclaimable_bytes > 64 * 1024 * 1024
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reclaim the disk space of deleted data."
+          description: Search its log for `cannot reclaim disk space`. Usually another program has filled the volume.
       - alert: CoterieCertificateExpiryImminent
         expr: coterie_certificate_expiry_timestamp_seconds - time() < 3 * 86400
         for: 5m

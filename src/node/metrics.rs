@@ -285,6 +285,11 @@ pub(super) fn store(store: &dyn Store, page: &mut Page) {
     }
     let help = "Size of the storage engine's tables in bytes, excluding the journals.";
     page.gauge("coterie_store_table_bytes", help, space.tables);
+    let Some(reserve) = store.reserve() else { return };
+    let help = "Bound of the temporary disk space of flushes and compactions, in bytes.";
+    page.gauge("coterie_store_reserved_bytes", help, reserve.reserved);
+    let help = "Estimated bytes of deleted and overwritten data that the node failed to reclaim.";
+    page.gauge("coterie_store_unreclaimable_bytes", help, reserve.unreclaimable);
 }
 
 /// The streams to and from other nodes.

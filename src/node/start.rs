@@ -109,7 +109,8 @@ impl Prepared {
             (id, control::forget(durable, has_past, before, id, partitions, since))
         };
         let (node, name) = (&settings.node, &settings.node.name);
-        let (mut opened, loss) = store::open_anew(&node.data, name, &options, &begin)?;
+        let (mut opened, loss) =
+            store::open_anew_with(&node.data, name, &options, resources(settings), &begin)?;
         let meta = control_meta(&opened)?;
         if control::was_removed(&meta, opened.folder.id()) {
             return Self::begin_empty(settings, opened, &options, &begin, security);
@@ -133,7 +134,8 @@ impl Prepared {
         let aside = store::set_aside(opened)?;
         let (node, name) = (&settings.node, &settings.node.name);
         // That nothing is there is no loss: it was meant.
-        let (mut opened, _) = store::open_anew(&node.data, name, options, begin)?;
+        let (mut opened, _) =
+            store::open_anew_with(&node.data, name, options, resources(settings), begin)?;
         if opened.folder.id() == before {
             opened.folder.become_disk(NodeId(rand::random()))?;
         }
@@ -151,6 +153,13 @@ impl Prepared {
     #[must_use]
     pub fn node_id(&self) -> NodeId {
         self.opened.folder.id()
+    }
+}
+
+fn resources(settings: &Settings) -> store::Resources {
+    store::Resources {
+        memtable_bytes: settings.memory.shares().memtables,
+        ..store::Resources::default()
     }
 }
 
@@ -323,7 +332,6 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
 
 /// Gives the store its part of the memory budget, and the read delay if one is injected.
 fn tune_store(store: &FjallStore, settings: &Settings) -> anyhow::Result<()> {
-    store.set_memtable_budget(settings.memory.shares().memtables);
     if let Some(limit) = settings.memory.exceeded_limit() {
         let budget = settings.memory.bytes();
         tracing::warn!(budget, limit, "memory.budget exceeds the memory available to this process");

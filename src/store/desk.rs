@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::engine::{Change, Durability, Space, Store, StoreError};
-use super::free_space::Demand;
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint, Secret};
 use super::queue::{Completion, NOTES, Phase, Shared, Submission, chain};
+use super::space::Demand;
 use crate::sync::lock;
 use crate::types::CommitNumber;
 

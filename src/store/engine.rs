@@ -32,11 +32,13 @@ impl Durability {
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The disk is too full; nothing changed; retry after space has been made.
-    #[error("{free} bytes are free, less than storage.min_free = {needed}: writes are refused")]
+    #[error(
+        "{free} bytes are free, less than the {needed} that storage.min_free or compaction needs: writes are refused"
+    )]
     Full {
         /// Free bytes on the file system.
         free: u64,
-        /// The configured minimum.
+        /// `storage.min_free`, or more if compaction needs it.
         needed: u64,
     },
     /// Reading failed; nothing changed.
@@ -54,6 +56,16 @@ pub struct DiskSpace {
     pub free: Option<u64>,
     /// Bytes of tables; the journal's come on top.
     pub tables: u64,
+}
+
+/// The disk space of a store beyond its live data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskReserve {
+    /// The bound of the temporary space of flushes and compactions, in bytes.
+    pub reserved: u64,
+    /// Estimated bytes of garbage that the last attempt failed to reclaim.
+    pub unreclaimable: u64,
 }
 
 /// An ordered, atomic, durable set of maps.
@@ -115,6 +127,11 @@ pub trait Store: Send + Sync + 'static {
 
     /// What it takes of its disk; none if it has none. Never waits for a write.
     fn space(&self) -> Option<DiskSpace> {
+        None
+    }
+
+    /// What it needs of its disk beyond the live data; none if it has no disk. Never waits.
+    fn reserve(&self) -> Option<DiskReserve> {
         None
     }
 }

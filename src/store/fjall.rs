@@ -17,11 +17,11 @@
 //! four of any. A memtable is a list whose every step compares keys, and a key in place is one miss of
 //! the processor's cache fewer a step.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ::fjall::{
@@ -31,14 +31,17 @@ use ::fjall::{
 use bytes::Bytes;
 use rustc_hash::{FxBuildHasher, FxHashSet};
 
+use super::background::Background;
+use super::compaction::{self, Backlog, Pace};
 use super::engine::{
-    Change, DiskSpace, Durability, Page, Space, Store, StoreError, assert_keys, scan_each,
+    Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError, assert_keys,
+    scan_each,
 };
 use super::folder::sync_folder_of;
-use super::free_space::FreeSpace;
 use super::lookup::Reach;
-use super::reclaim::{self, Reclaimer};
-use super::view::Views;
+use super::reclaim::Reclaimer;
+use super::space::{self, Reserve};
+use super::trees::{ABSENT, Halt, Trees};
 use super::{layout, memtables};
 
 /// The name of each space's keyspace.
@@ -48,31 +51,20 @@ const KEYSPACES_FOLDER: &str = "keyspaces";
 /// Bytes of journals before the slowest keyspace is made to let go of the oldest one. This is
 /// what a start has to replay: well under a second.
 const JOURNAL_BYTES_MAX: u64 = 128 << 20;
-/// All flush; all but the first compact. After a flush the engine queues a compaction for each thread, and the first one
-/// puts them back in a busy loop until another is free: there is to be one while a flush and a compaction run.
-const BACKGROUND_THREADS: usize = 4;
-/// How much nicer they are than the threads that serve requests: where two compete for a processor, they get a seventh of it.
+/// The engine only flushes, and one keyspace at a time. With more threads, its first one would spin.
+const ENGINE_THREADS: usize = 1;
+/// How much nicer the background threads are than the threads that serve requests: where two compete for a processor, they get a seventh of it.
 /// Were it much less, whoever waits for a lock of theirs would wait long.
 #[cfg(target_os = "linux")]
 const BACKGROUND_NICE: i32 = 8;
-/// Table files kept open: 8 GiB without reopening, and most of the usual 1,024 descriptors are left to
-/// connections.
-const OPEN_FILES_MAX: usize = 256;
-/// The size of all memtables, until [`FjallStore::set_memtable_budget`] is called.
-const MEMTABLE_BUDGET: u64 = 48 << 20;
 /// Memtables that wait to be flushed with which a commit may have to wait: half of what makes the engine stop writers.
 const SEALED_MEMTABLES_MAX: usize = 2;
-/// With more runs in level 0, compaction is behind and commits are slowed down. At 30 the engine stops them until a
-/// compaction has finished, which can take longer than a request may.
-const YOUNGEST_RUNS_MAX: usize = 15;
-/// The delay of a commit for each KiB and each run beyond that: 128 MB/s at first, and 9 MB/s at last.
-const DELAY_PER_KIB: Duration = Duration::from_micros(8);
+/// How often a commit that waits for compaction looks again.
+const STOPPED_POLL: Duration = Duration::from_millis(5);
 /// Journals that there are under load: two that are full, one that waits for its tables, and the one that is written. The
 /// engine lets go of a journal once each keyspace has a *table* that is newer. One whose entries have all been deleted
 /// has no table any more, and nothing that would make one: no journal would ever go again.
 const JOURNALS_MAX: usize = 4;
-/// A key that is never there, shorter than any that is: removing it makes its keyspace write a table.
-const NOTHING: &[u8] = &[0];
 /// Beside the engine's folder: a background thread has failed, and the tables have to be read before they are trusted.
 const SUSPECT: &str = "suspect";
 /// A longer value is shared with the engine: copying it would cost more than the block that it may keep
@@ -95,18 +87,30 @@ impl Default for StoreOptions {
     }
 }
 
+/// The store's shares of the process's budgets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Resources {
+    /// The size of all memtables together, including flushed ones that are not freed yet.
+    pub memtable_bytes: u64,
+    /// Table files kept open.
+    pub open_files: usize,
+}
+
+impl Default for Resources {
+    fn default() -> Self {
+        Self { memtable_bytes: 48 << 20, open_files: 256 }
+    }
+}
+
 /// A [`Store`] on disk.
 pub struct FjallStore {
-    /// First, so that it lets go of the tables before the engine closes.
-    views: Views,
+    /// The threads come first, so that they end before the engine closes.
     reclaimer: Reclaimer,
-    database: Database,
-    /// By the order of [`KEYSPACES`].
-    keyspaces: [Keyspace; 3],
-    free_space: FreeSpace,
+    compactor: Background,
+    trees: Arc<Trees>,
     /// Whether there were more journals than [`JOURNALS_MAX`] at the last look.
     journals_pile_up: AtomicBool,
-    memtable_budget: AtomicU64,
+    memtable_bytes: u64,
     /// See [`FjallStore::delay_reads`].
     read_delay: OnceLock<Duration>,
 }
@@ -114,7 +118,7 @@ pub struct FjallStore {
 impl std::fmt::Debug for FjallStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("FjallStore")
-            .field("folder", &self.free_space.directory())
+            .field("folder", &self.trees.disk.directory())
             .finish_non_exhaustive()
     }
 }
@@ -126,11 +130,19 @@ impl FjallStore {
     /// [`StoreError::Read`] if the folder cannot be read, is in use, or is damaged where the
     /// engine notices it.
     pub fn open(folder: &Path, options: &StoreOptions) -> Result<Self, StoreError> {
+        Self::open_with(folder, options, Resources::default())
+    }
+
+    pub(crate) fn open_with(
+        folder: &Path,
+        options: &StoreOptions,
+        resources: Resources,
+    ) -> Result<Self, StoreError> {
         // The engine asserts what it expects of its files; to us a bad file is an error.
         let opened = std::thread::scope(|scope| {
             let open = || {
                 give_way();
-                open_or_make(folder, options)
+                open_or_make(folder, options, resources)
             };
             scope.spawn(open).join()
         });
@@ -149,11 +161,6 @@ impl FjallStore {
         }
     }
 
-    /// Limits the size of all memtables together, including flushed ones that are not freed yet.
-    pub(crate) fn set_memtable_budget(&self, bytes: u64) {
-        self.memtable_budget.store(bytes, Ordering::Relaxed);
-    }
-
     /// Simulates a slow disk and an empty page cache: a point read sleeps for each block that is not
     /// in the block cache. Only the first call counts.
     pub(crate) fn delay_reads(&self, delay: Duration) {
@@ -161,55 +168,86 @@ impl FjallStore {
     }
 
     pub(super) fn keyspace(&self, space: Space) -> &Keyspace {
-        &self.keyspaces[index(space)]
+        &self.trees.keyspaces[index(space)]
     }
 
-    /// The engine refuses everything once one of its background threads has failed: at a table that it could not read, maybe,
-    /// and would meet again at each start.
+    /// The engine refuses everything once its background thread has failed.
     fn write_failed(&self, error: EngineError) -> StoreError {
-        if matches!(error, EngineError::Poisoned)
-            && let Err(error) = std::fs::write(suspect(self.free_space.directory()), b"")
-        {
-            tracing::warn!(%error, "failed to record that the tables need to be verified");
+        if matches!(error, EngineError::Poisoned) {
+            self.suspect_tables();
         }
         StoreError::Write(Box::new(error))
     }
 
-    /// Slows a commit down while compaction is behind.
-    fn pace(&self, changes: &[Change]) {
-        let runs = self.keyspace(Space::Records).tree.l0_run_count();
-        if runs > YOUNGEST_RUNS_MAX {
-            let bytes: usize = changes.iter().flat_map(|it| &it.value).map(Bytes::len).sum();
-            let steps = (runs - YOUNGEST_RUNS_MAX) * (bytes >> 10);
-            std::thread::sleep(DELAY_PER_KIB * u32::try_from(steps).unwrap_or(u32::MAX));
+    /// Has the next start read all tables. Background work may have failed at a corrupt one, and would
+    /// meet it again after each restart.
+    fn suspect_tables(&self) {
+        if let Err(error) = std::fs::write(suspect(self.trees.disk.directory()), b"") {
+            tracing::warn!(%error, "failed to record that the tables need to be verified");
+        }
+    }
+
+    /// Waits until there is space for the changes, on the disk and in level 0, or refuses them.
+    fn admit(&self, changes: &[Change]) -> Result<Reserve, StoreError> {
+        let trees = &*self.trees;
+        loop {
+            if self.compactor.has_ended() || trees.failure.get().is_some() {
+                self.suspect_tables();
+                let reason = trees.failure.get().map_or("its thread has panicked", String::as_str);
+                return Err(StoreError::Write(format!("compaction has failed: {reason}").into()));
+            }
+            let admitted = trees.disk.admit(changes, trees.usage())?;
+            let delay = match compaction::pace(trees, admitted.disk, changes)? {
+                Pace::Full if !admitted.must_wait => Duration::ZERO,
+                Pace::DelayPerKib(delay) if !admitted.must_wait => delay,
+                Pace::Full | Pace::DelayPerKib(_) | Pace::Stop => {
+                    self.compactor.wake();
+                    std::thread::sleep(STOPPED_POLL);
+                    continue;
+                }
+            };
+            std::thread::sleep(delay * u32::try_from(admitted.bytes >> 10).unwrap_or(u32::MAX));
+            trees.disk.spend(admitted, trees.usage());
+            return Ok(admitted.disk.reserve);
         }
     }
 
     /// Starts a flush of each memtable that is full. That of the records has a part of the budget.
-    fn flush_if_full(&self) -> Result<(), EngineError> {
-        // Left to the engine, every commit would queue a request until a thread is free. With that
-        // queue full, the last free thread blocks on it, and commits wait for a whole compaction.
-        for space in [Space::Hints, Space::Meta] {
+    fn flush_if_full(&self, reserve: Reserve) -> Result<(), EngineError> {
+        let trees = &*self.trees;
+        trees.views.refresh();
+        for space in layout::SPACES {
             let keyspace = self.keyspace(space);
-            if keyspace.tree.active_memtable().size() > layout::memtable_bytes(space) {
-                keyspace.rotate_memtable()?;
+            let active = keyspace.tree.active_memtable().size();
+            // Left to the engine, every commit would queue a request until its thread is free.
+            let is_full = active >= layout::memtable_bytes(space).min(reserve.table_bytes())
+                || (space == Space::Records
+                    && memtables::is_full(
+                        active,
+                        trees.views.memtable_bytes(),
+                        self.memtable_bytes,
+                    ));
+            if is_full {
+                // If it is declined, the next commit asks again.
+                if let Err(Halt::Engine(error)) = trees.start_flush(keyspace) {
+                    return Err(error);
+                }
+                self.compactor.wake();
             }
         }
-        self.views.refresh();
-        let records = self.keyspace(Space::Records);
-        let (active, all) = (records.tree.active_memtable().size(), self.views.memtable_bytes());
-        if memtables::is_full(active, all, self.memtable_budget.load(Ordering::Relaxed)) {
-            records.rotate_memtable()?;
-            self.views.refresh();
-        }
         Ok(())
+    }
+
+    #[cfg(test)]
+    pub(super) fn trees(&self) -> &Arc<Trees> {
+        &self.trees
     }
 
     /// Writes all that is in memory to tables.
     #[cfg(test)]
     pub(super) fn write_tables(&self) {
-        self.keyspaces.iter().for_each(|keyspace| keyspace.rotate_memtable_and_wait().unwrap());
-        self.views.refresh();
+        self.trees.keyspaces.iter().for_each(|it| it.rotate_memtable_and_wait().unwrap());
+        self.trees.views.refresh();
     }
 
     /// Reads everything that is stored, and says what is damaged.
@@ -217,7 +255,7 @@ impl FjallStore {
     /// # Errors
     /// [`StoreError::Read`] if the disk did not return it: that says nothing of what is there.
     pub(super) fn find_damage(&self) -> Result<Option<String>, StoreError> {
-        for keyspace in &self.keyspaces {
+        for keyspace in &self.trees.keyspaces {
             for entry in keyspace.iter() {
                 match entry.into_inner() {
                     Ok(_) => {}
@@ -252,7 +290,11 @@ fn give_way() {
 
 /// Opens the engine; if there is none, it is made under another name first, and closed: a kill would leave files that the engine
 /// takes for whole, or that it does not open.
-fn open_or_make(folder: &Path, options: &StoreOptions) -> Result<FjallStore, EngineError> {
+fn open_or_make(
+    folder: &Path,
+    options: &StoreOptions,
+    resources: Resources,
+) -> Result<FjallStore, EngineError> {
     let is_there = match std::fs::read_dir(folder) {
         Ok(mut entries) => entries.next().is_some(),
         Err(error) if error.kind() == ErrorKind::NotFound => false,
@@ -263,34 +305,42 @@ fn open_or_make(folder: &Path, options: &StoreOptions) -> Result<FjallStore, Eng
         if new.exists() {
             std::fs::remove_dir_all(&new)?;
         }
-        drop(open_engine(&new, options)?);
+        drop(open_engine(&new, options, resources)?);
         std::fs::rename(&new, folder)?;
         sync_folder_of(folder)?;
     }
-    let store = open_engine(folder, options)?;
-    if layout::is_current(&store.keyspaces) {
-        return Ok(store);
+    layout::upgrade(folder)?;
+    let (database, keyspaces) = open_engine(folder, options, resources)?;
+    if !layout::is_current(&keyspaces) {
+        return Err(io::Error::other("the options of the storage engine were not upgraded").into());
     }
-    let ids = store.keyspaces.each_ref().map(Keyspace::id);
-    drop(store);
-    // A full disk must not keep a node from starting. The next start tries again.
-    if let Err(error) = layout::upgrade(folder, ids) {
-        tracing::warn!(%error, "failed to upgrade the options of the storage engine");
-    }
-    open_engine(folder, options)
+    let trees = Arc::new(Trees::new(database, keyspaces, folder, options.min_free)?);
+    trees.disk.fit_ballast(trees.usage());
+    Ok(FjallStore {
+        reclaimer: Reclaimer::start(&trees)?,
+        compactor: Background::start("compact", &trees, compaction::run)?,
+        trees,
+        journals_pile_up: AtomicBool::default(),
+        memtable_bytes: resources.memtable_bytes,
+        read_delay: OnceLock::new(),
+    })
 }
 
-fn open_engine(folder: &Path, options: &StoreOptions) -> Result<FjallStore, EngineError> {
+fn open_engine(
+    folder: &Path,
+    options: &StoreOptions,
+    resources: Resources,
+) -> Result<(Database, [Keyspace; 3]), EngineError> {
     let database = Database::builder(folder)
         .cache_size(options.cache_bytes)
-        .max_cached_files(Some(OPEN_FILES_MAX))
+        .max_cached_files(Some(resources.open_files))
         .max_journaling_size(JOURNAL_BYTES_MAX)
         // Recovery compresses again to verify a batch: another version of the compressor would
         // make a good journal look damaged.
         .journal_compression(CompressionType::None)
         .manual_journal_persist(true)
-        .with_compaction_filter_factories(reclaim::filters())
-        .worker_threads(BACKGROUND_THREADS)
+        .with_compaction_filter_factories(compaction::filters())
+        .worker_threads(ENGINE_THREADS)
         .open()?;
     let keyspace = |space| database.keyspace(KEYSPACES[index(space)], || layout::options(space));
     let [records, hints, meta] = layout::SPACES;
@@ -300,25 +350,13 @@ fn open_engine(folder: &Path, options: &StoreOptions) -> Result<FjallStore, Engi
     for names in [folder.join(KEYSPACES_FOLDER), folder.to_path_buf()] {
         std::fs::File::open(names)?.sync_all()?;
     }
-    let free_space = FreeSpace::new(folder, options.min_free);
-    let reclaimer =
-        Reclaimer::start(&database, &keyspaces, folder, options.min_free, layout::TABLE_BYTES)?;
-    Ok(FjallStore {
-        views: Views::new(&keyspaces)?,
-        reclaimer,
-        database,
-        keyspaces,
-        free_space,
-        journals_pile_up: AtomicBool::default(),
-        memtable_budget: AtomicU64::new(MEMTABLE_BUDGET),
-        read_delay: OnceLock::new(),
-    })
+    Ok((database, keyspaces))
 }
 
 impl Store for FjallStore {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let reach = Reach::Disk(self.read_delay.get().copied().unwrap_or_default());
-        let found = match self.views.get(index(space), key, reach) {
+        let found = match self.trees.views.get(index(space), key, reach) {
             Some(found) => found.map_err(EngineError::from),
             None => self.keyspace(space).get(key),
         };
@@ -328,7 +366,7 @@ impl Store for FjallStore {
     fn try_get(&self, space: Space, key: &[u8]) -> Option<Result<Option<Bytes>, StoreError>> {
         let reach = self.read_delay.get().map_or(Reach::PageCache, |_| Reach::BlockCache);
         // If it is a real error, `get` meets it again and reports it.
-        let value = self.views.get(index(space), key, reach)?.ok()?;
+        let value = self.trees.views.get(index(space), key, reach)?.ok()?;
         Some(Ok(value.map(to_bytes)))
     }
 
@@ -347,7 +385,7 @@ impl Store for FjallStore {
         // No key is empty: "behind the empty key" is "from the start", and needs no bound.
         let start = if matches!(start, Bound::Excluded([])) { Bound::Unbounded } else { start };
         let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let snapshot = self.database.snapshot();
+        let snapshot = self.trees.database.snapshot();
         let mut page = Page::default();
         let mut bytes = 0;
         for entry in snapshot.range::<&[u8], _>(self.keyspace(space), (start, end)) {
@@ -363,7 +401,7 @@ impl Store for FjallStore {
     }
 
     fn occupied(&self, space: Space, prefixes: &[Bytes]) -> Result<Vec<Bytes>, StoreError> {
-        match self.views.occupied(index(space), prefixes) {
+        match self.trees.views.occupied(index(space), prefixes) {
             Some(found) => found.map_err(|error| read_failed(error.into())),
             None => scan_each(self, space, prefixes),
         }
@@ -371,13 +409,12 @@ impl Store for FjallStore {
 
     fn commit(&self, changes: &[Change], durability: Durability) -> Result<(), StoreError> {
         assert_keys(changes);
-        self.free_space.admit(changes)?;
-        self.pace(changes);
+        let reserve = self.admit(changes)?;
         let mode = match durability {
             Durability::Fsync => PersistMode::SyncData,
             Durability::Buffered => PersistMode::Buffer,
         };
-        let mut batch = OwnedWriteBatch::with_capacity(self.database.clone(), changes.len())
+        let mut batch = OwnedWriteBatch::with_capacity(self.trees.database.clone(), changes.len())
             .durability(Some(mode));
         for change in last_of_each(changes) {
             let keyspace = self.keyspace(change.space);
@@ -391,34 +428,44 @@ impl Store for FjallStore {
         }
         if self.journals_pile_up.load(Ordering::Relaxed) {
             for space in [Space::Records, Space::Hints] {
-                batch.remove(self.keyspace(space), Slice::new(NOTHING));
+                batch.remove(self.keyspace(space), ABSENT);
             }
         }
-        batch.commit().and_then(|()| self.flush_if_full()).map_err(|error| self.write_failed(error))
+        batch
+            .commit()
+            .and_then(|()| self.flush_if_full(reserve))
+            .map_err(|error| self.write_failed(error))
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        self.database.persist(PersistMode::SyncAll).map_err(|error| self.write_failed(error))
+        self.trees.database.persist(PersistMode::SyncAll).map_err(|error| self.write_failed(error))
     }
 
     fn tidy(&self) {
-        self.views.refresh();
+        self.trees.views.refresh();
         // Not asked with each commit: it waits while the engine deletes a journal, which takes a busy disk long.
-        let pile_up = self.database.journal_count() > JOURNALS_MAX;
+        let pile_up = self.trees.database.journal_count() > JOURNALS_MAX;
         self.journals_pile_up.store(pile_up, Ordering::Relaxed);
         self.reclaimer.wake();
     }
 
     fn is_busy(&self) -> bool {
-        self.keyspaces.iter().any(|keyspace| {
+        let reserve = self.trees.disk.read(self.trees.usage()).reserve;
+        self.trees.keyspaces.iter().any(|keyspace| {
             keyspace.tree.sealed_memtable_count() >= SEALED_MEMTABLES_MAX
-                || keyspace.tree.l0_run_count() > YOUNGEST_RUNS_MAX
+                || Backlog::of(keyspace, reserve).pace() != Pace::Full
         })
     }
 
     fn space(&self) -> Option<DiskSpace> {
         // The journal's size is not asked for: that waits for a commit under way.
-        Some(DiskSpace { free: self.free_space.ask(), tables: self.views.table_bytes() })
+        let free = space::free_bytes(self.trees.disk.directory());
+        Some(DiskSpace { free, tables: self.trees.views.table_bytes() })
+    }
+
+    fn reserve(&self) -> Option<DiskReserve> {
+        let reserved = self.trees.disk.reserved_bytes();
+        Some(DiskReserve { reserved, unreclaimable: self.reclaimer.unreclaimable_bytes() })
     }
 }
 
@@ -563,7 +610,7 @@ mod tests {
             commit(Space::Records, format!("{number:03}"), Some(value.clone()));
             store.tidy();
             if number >= 500 {
-                least = least.min(store.database.journal_count());
+                least = least.min(store.trees.database.journal_count());
             }
         }
         assert!(least <= JOURNALS_MAX, "{least} journals are kept");

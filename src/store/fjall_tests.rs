@@ -11,7 +11,7 @@ use fjall::compaction::Leveled;
 use fjall::{AbstractTree as _, Database, KeyspaceCreateOptions};
 
 use super::lookup::read_page_cache;
-use super::{Change, Durability, FjallStore, Space, Store as _, StoreOptions, layout};
+use super::{Change, Durability, FjallStore, Resources, Space, Store as _, StoreOptions, layout};
 
 const WAIT: Duration = Duration::from_secs(30);
 
@@ -20,6 +20,12 @@ type Model = BTreeMap<Bytes, Option<Bytes>>;
 
 fn open(directory: &Path) -> FjallStore {
     FjallStore::open(directory, &StoreOptions { cache_bytes: 16 << 20, min_free: 0 }).unwrap()
+}
+
+fn open_with_memtables(directory: &Path, memtable_bytes: u64) -> FjallStore {
+    let options = StoreOptions { cache_bytes: 16 << 20, min_free: 0 };
+    let resources = Resources { memtable_bytes, ..Resources::default() };
+    FjallStore::open_with(directory, &options, resources).unwrap()
 }
 
 fn key(number: usize) -> Bytes {
@@ -184,8 +190,7 @@ fn a_memtable_that_the_view_has_not_seen_is_not_overlooked() {
 fn reads_never_go_back_while_memtables_are_flushed_and_compacted() {
     const WRITES: u64 = 400;
     let directory = tempfile::tempdir().unwrap();
-    let (store, committed) = (open(directory.path()), AtomicU64::new(0));
-    store.set_memtable_budget(8 << 10);
+    let (store, committed) = (open_with_memtables(directory.path(), 8 << 10), AtomicU64::new(0));
     put(&store, key(1), "0".into());
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
@@ -211,8 +216,7 @@ fn reads_never_go_back_while_memtables_are_flushed_and_compacted() {
 fn memtables_follow_their_budget_and_are_freed() {
     const BUDGET: u64 = 3 << 20;
     let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path());
-    store.set_memtable_budget(BUDGET);
+    let store = open_with_memtables(directory.path(), BUDGET);
     let mut memtables = Vec::new();
     for number in 0..200 {
         let active = store.keyspace(Space::Records).tree.active_memtable();
@@ -271,7 +275,8 @@ fn an_interrupted_upgrade_is_repeated() {
     let model = create_old(directory.path());
     let current = directory.path().join("keyspaces/0/current");
     let before = std::fs::read(&current).unwrap();
-    layout::upgrade(directory.path(), [1, 2, 3]).unwrap();
+    layout::upgrade(directory.path()).unwrap();
+    assert_ne!(std::fs::read(&current).unwrap(), before);
     // The last step is undone.
     std::fs::write(&current, before).unwrap();
     assert!(super::manifest::check(directory.path(), true).unwrap().is_none());

@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 use bytes::{BufMut, Bytes};
 
 use super::point::{Secret, seal, unseal};
+use super::space;
 use crate::protocol::codec::{DecodeError, Write};
 use crate::protocol::feature::FeatureLevel;
 use crate::types::{Generation, NodeId, NodeName};
@@ -479,6 +480,7 @@ fn lock(path: &Path) -> Result<File, FolderError> {
         .open(&file)
         .map_err(|error| failure("open", &file, error))?;
     try_lock(path, &lock)?;
+    space::release_for_startup(&path.join(ENGINE));
     // For whoever is refused. Not synced: a lock does not outlive its process.
     let written = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
     written.map_err(|error| failure("write", &file, error))?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::engine::{Change, DiskSpace, Durability, Page, Space, Store, StoreError};
+use super::engine::{Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError};
 use super::folder::raise_format;
 use crate::protocol::control::level_to_store;
 
@@ -66,6 +66,10 @@ impl Store for FormatGuard {
 
     fn space(&self) -> Option<DiskSpace> {
         self.store.space()
+    }
+
+    fn reserve(&self) -> Option<DiskReserve> {
+        self.store.reserve()
     }
 }
 

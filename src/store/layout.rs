@@ -6,6 +6,7 @@
 //! builds can read the new ones.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -13,21 +14,21 @@ use fjall::compaction::Leveled;
 use fjall::config::{CompressionPolicy, PartitioningPolicy};
 use fjall::{CompressionType, Keyspace, KeyspaceCreateOptions};
 use lsm_tree::coding::Encode as _;
-use lsm_tree::{AbstractTree as _, Config, SequenceNumberCounter};
+use lsm_tree::{AbstractTree as _, Config, Guard as _, SeqNo, SequenceNumberCounter};
 
 use super::engine::Space;
+use super::fjall::{KEYSPACES, index};
 
-/// The size of a table of records. The journal's fsyncs wait behind the fsync of a table, so it is
-/// half of the engine's default.
-pub(super) const TABLE_BYTES: u64 = 32 << 20;
-/// Flushed tables of records that are compacted together. The first sorted level has as many tables.
-/// With more, data is rewritten less often, but each seek of a scan reads one block of each.
-const LEVEL_ZERO_TABLES: u8 = 8;
+/// With these options the engine never merges tables by itself: no level reaches its size, and the
+/// store stops flushing before level 0 has so many tables. At 30 the engine would block commits, so
+/// a release that keeps the options still makes progress.
+const ENGINE_LEVEL_0_TABLES: u8 = 29;
+const ENGINE_TABLE_BYTES: u64 = 1 << 40;
 /// When the engine flushes records by itself. The store does so earlier, as its budget demands.
 const MEMTABLE_BYTES_MAX: u64 = 64 << 20;
 /// Hints and metadata are few, but each batch writes its commit point.
 const SMALL_MEMTABLE_BYTES: u64 = 4 << 20;
-const SMALL_TABLE_BYTES: u64 = 16 << 20;
+const SMALL_TABLE_BYTES: u64 = 8 << 20;
 
 /// In the order of the store's keyspaces.
 pub(super) const SPACES: [Space; 3] = [Space::Records, Space::Hints, Space::Meta];
@@ -37,15 +38,20 @@ pub(super) const SPACES: [Space; 3] = [Space::Records, Space::Hints, Space::Meta
 /// Records have partitioned indexes, and below level 0 partitioned filters. The partitions are
 /// blocks of 4 KiB in the block cache, so memory does not grow with the data, and a miss reads
 /// little. Every read probes all filters of level 0, and the engine pins those.
+///
+/// Every sorted level is compressed, so that the output of a merge is no larger than its input.
 pub(super) fn options(space: Space) -> KeyspaceCreateOptions {
-    let tables = |bytes| Leveled::default().with_table_target_size(bytes);
+    let strategy = Leveled::default()
+        .with_l0_threshold(ENGINE_LEVEL_0_TABLES)
+        .with_table_target_size(ENGINE_TABLE_BYTES);
+    let compression = CompressionPolicy::new([CompressionType::None, CompressionType::Lz4]);
     let options = KeyspaceCreateOptions::default()
         .manual_journal_persist(true)
         .max_memtable_size(memtable_bytes(space))
-        .compaction_strategy(Arc::new(tables(SMALL_TABLE_BYTES)));
+        .data_block_compression_policy(compression)
+        .compaction_strategy(Arc::new(strategy));
     match space {
         Space::Records => options
-            .compaction_strategy(Arc::new(tables(TABLE_BYTES).with_l0_threshold(LEVEL_ZERO_TABLES)))
             .index_block_partitioning_policy(PartitioningPolicy::all(true))
             .filter_block_partitioning_policy(PartitioningPolicy::new([false, true])),
         Space::Hints => options,
@@ -62,25 +68,50 @@ pub(super) fn is_current(keyspaces: &[Keyspace; 3]) -> bool {
     pairs.all(|(keyspace, space)| entries(&keyspace.config) == entries(&options(space)))
 }
 
-/// Gives the keyspaces with these IDs the current options. The engine must be closed.
+/// Gives the keyspaces the current options, unless they have them or the engine is open. It would
+/// begin to compact by the old ones as soon as it opens.
 ///
 /// The entries go into one new table, and take effect when the table list is replaced atomically.
 /// After a crash before that, the engine deletes the table.
-pub(super) fn upgrade(engine: &Path, ids: [u64; 3]) -> lsm_tree::Result<()> {
-    let mut sorted = BTreeMap::new();
-    for (id, space) in ids.into_iter().zip(SPACES) {
+pub(super) fn upgrade(engine: &Path) -> lsm_tree::Result<()> {
+    let (directory, lock) = (engine.join("keyspaces/0"), File::open(engine.join("lock")));
+    if !directory.join("current").exists() || !lock.as_ref().is_ok_and(|it| it.try_lock().is_ok()) {
+        return Ok(());
+    }
+    let (next, visible) = (SequenceNumberCounter::default(), SequenceNumberCounter::default());
+    let tree = Config::new(directory, next.clone(), visible).open()?;
+    let mut changed = BTreeMap::new();
+    // `n ‖ ID` has a keyspace's name, and `c ‖ ID ‖ name` one of its options.
+    for entry in tree.prefix(b"n", SeqNo::MAX, None) {
+        let (key, keyspace) = entry.into_inner()?;
+        let is_named = |space: &Space| keyspace == KEYSPACES[index(*space)].as_bytes();
+        let Some(space) = SPACES.into_iter().find(is_named) else { continue };
         let memtable =
             (b"max_memtable_size".to_vec(), memtable_bytes(space).to_le_bytes().to_vec());
         for (name, value) in entries(&options(space)).into_iter().chain([memtable]) {
-            sorted.insert([&b"c"[..], &id.to_be_bytes()[..], &name[..]].concat(), value);
+            let option = [b"c", &key[1..], &name].concat();
+            if tree.get(&option, SeqNo::MAX)?.as_deref() != Some(&value) {
+                changed.insert(option, value);
+            }
         }
     }
-    let (next, visible) = (SequenceNumberCounter::default(), SequenceNumberCounter::default());
-    let tree = Config::new(engine.join("keyspaces/0"), next.clone(), visible).open()?;
+    if changed.is_empty() {
+        return Ok(());
+    }
     next.set(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
     let mut table = tree.ingestion()?;
-    sorted.into_iter().try_for_each(|(key, value)| table.write(key, value))?;
+    changed.into_iter().try_for_each(|(key, value)| table.write(key, value))?;
     table.finish()
+}
+
+/// The largest table that compaction writes. Hints and metadata are flushed in small tables, which
+/// should not be merged into a large top level each time.
+pub(super) fn table_bytes_max(keyspace: &Keyspace) -> u64 {
+    if &**keyspace.name() == KEYSPACES[index(Space::Records)] {
+        u64::MAX
+    } else {
+        SMALL_TABLE_BYTES
+    }
 }
 
 /// The size beyond which the engine seals a memtable.

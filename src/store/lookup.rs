@@ -53,8 +53,12 @@ impl<'a> Lookup<'a> {
         Self { tree, key, hash: Filter::get_hash(key), reach }
     }
 
-    /// The newest version of the key in a sorted run of tables. It may be a tombstone.
-    pub fn in_run(&self, run: &[Table]) -> Result<Option<InternalValue>> {
+    /// The newest version of the key in sorted runs, which go from newest to oldest. It may be a tombstone.
+    pub fn in_runs(&self, runs: &[Vec<Table>]) -> Result<Option<InternalValue>> {
+        runs.iter().find_map(|run| self.in_run(run).transpose()).transpose()
+    }
+
+    fn in_run(&self, run: &[Table]) -> Result<Option<InternalValue>> {
         let at = run.partition_point(|table| &table.metadata.key_range.max()[..] < self.key);
         match run.get(at) {
             Some(table) if table.metadata.key_range.contains_key(self.key) => self.in_table(table),

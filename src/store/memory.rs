@@ -21,7 +21,7 @@ use bytes::Bytes;
 use rand::{Rng, RngExt};
 
 use super::engine::{Change, Durability, Page, Space, Store, StoreError, assert_keys};
-use super::free_space::Demand;
+use super::space::Demand;
 
 /// One ordered map; shared between clones until one of them writes.
 type Map = Arc<BTreeMap<Bytes, Bytes>>;

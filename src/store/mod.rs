@@ -19,7 +19,9 @@
 //! - a folder that recovers to less than its mark is never served;
 //! - after a failed write nothing is acknowledged any more.
 
+mod background;
 mod committer;
+mod compaction;
 mod desk;
 mod engine;
 mod fjall;
@@ -27,7 +29,6 @@ mod fjall;
 mod fjall_tests;
 mod folder;
 mod format;
-mod free_space;
 pub(crate) mod journal;
 mod layout;
 mod lookup;
@@ -42,14 +43,19 @@ pub(crate) mod point;
 mod queue;
 mod reclaim;
 mod seek;
+mod space;
 #[cfg(test)]
 mod suite;
+#[cfg(test)]
+mod testing;
+mod trees;
 mod view;
 
 pub use self::committer::{Beat, Committer};
 pub use self::engine::{
-    Change, DiskSpace, Durability, Page, STORE_KEY_BYTES_MAX, Space, Store, StoreError,
+    Change, DiskReserve, DiskSpace, Durability, Page, STORE_KEY_BYTES_MAX, Space, Store, StoreError,
 };
+pub(crate) use self::fjall::Resources;
 pub use self::fjall::{FjallStore, StoreOptions};
 pub use self::folder::{DataFolder, FolderError};
 pub(crate) use self::format::FormatGuard;
@@ -57,6 +63,7 @@ pub use self::journal::JournalError;
 pub use self::loss::Loss;
 pub use self::mark::{Mark, MarkError};
 pub use self::memory::MemoryStore;
+pub(crate) use self::open::open_anew_with;
 pub use self::open::{Amnesia, Begin, OpenError, Opened, open, open_anew, scan_meta, set_aside};
 pub use self::point::{COMMIT_KEY, CommitPoint};
 pub use self::queue::{Completion, Meters, NOTES, Submission};

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::engine::{Change, Durability, Space, Store, StoreError};
-use super::fjall::{FjallStore, StoreOptions, suspect};
+use super::fjall::{FjallStore, Resources, StoreOptions, suspect};
 use super::folder::{DataFolder, FolderError, sync_folder_of};
 use super::journal::{self, JournalError};
 use super::loss::Loss;
@@ -100,7 +100,7 @@ pub struct Amnesia {
 /// # Errors
 /// [`OpenError`]; each says what to do.
 pub fn open(path: &Path, name: &NodeName, options: &StoreOptions) -> Result<Opened, OpenError> {
-    open_folder(DataFolder::open(path, name)?, options)
+    open_folder(DataFolder::open(path, name)?, options, Resources::default())
 }
 
 /// What a disk is to become that has lost acknowledged writes: its next id, and what is to be durable
@@ -123,7 +123,18 @@ pub fn open_anew(
     options: &StoreOptions,
     begin: Begin<'_>,
 ) -> Result<(Opened, Option<Loss>), OpenError> {
-    let loss = match open_folder(DataFolder::open(path, name)?, options) {
+    open_anew_with(path, name, options, Resources::default(), begin)
+}
+
+/// [`open_anew`] within the given budgets.
+pub(crate) fn open_anew_with(
+    path: &Path,
+    name: &NodeName,
+    options: &StoreOptions,
+    resources: Resources,
+    begin: Begin<'_>,
+) -> Result<(Opened, Option<Loss>), OpenError> {
+    let loss = match open_folder(DataFolder::open(path, name)?, options, resources) {
         Ok(opened) => return Ok((opened, None)),
         Err(OpenError::Amnesia(Amnesia { loss, .. })) => loss,
         Err(error) => return Err(error),
@@ -151,7 +162,7 @@ pub fn open_anew(
         moved.map_err(|source| OpenError::Aside { folder: engine.clone(), source })?;
     }
     let failed = |source| OpenError::Engine { folder: engine.clone(), source };
-    let store = FjallStore::open(&engine, options).map_err(failed)?;
+    let store = FjallStore::open_with(&engine, options, resources).map_err(failed)?;
     let left = recovered(&store, folder.secret()).map_err(failed)?.unwrap_or_default();
     let recovered = CommitPoint {
         number: CommitNumber(left.number.max(marked.number).0 + 1),
@@ -187,7 +198,11 @@ pub fn set_aside(opened: Opened) -> Result<PathBuf, OpenError> {
     Ok(aside)
 }
 
-fn open_folder(folder: DataFolder, options: &StoreOptions) -> Result<Opened, OpenError> {
+fn open_folder(
+    folder: DataFolder,
+    options: &StoreOptions,
+    resources: Resources,
+) -> Result<Opened, OpenError> {
     let amnesia = |loss| OpenError::Amnesia(Amnesia { folder: folder.path().into(), loss });
     let mark = match Mark::open(&folder.mark()) {
         Ok(mark) => mark,
@@ -205,7 +220,7 @@ fn open_folder(folder: DataFolder, options: &StoreOptions) -> Result<Opened, Ope
         return Err(amnesia(loss));
     }
     let failed = |source| OpenError::Engine { folder: engine.clone(), source };
-    let store = FjallStore::open(&engine, options).map_err(failed)?;
+    let store = FjallStore::open_with(&engine, options, resources).map_err(failed)?;
     let suspect = suspect(&engine);
     if suspect.exists() {
         // First: who is ended because it reads for too long must not do so at each start.

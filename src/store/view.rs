@@ -47,6 +47,7 @@ struct View {
     version: u64,
     /// From newest to oldest.
     runs: Vec<Vec<Table>>,
+    table_bytes: u64,
     disposal: Disposal,
 }
 
@@ -98,11 +99,7 @@ impl Views {
 
     /// The size of all tables at the last refresh.
     pub fn table_bytes(&self) -> u64 {
-        let views = self.keyspaces.iter().map(|(_, view)| lock(view).clone());
-        let bytes = |view: Arc<View>| -> u64 {
-            view.runs.iter().flatten().map(|table| table.metadata.file_size).sum()
-        };
-        views.map(bytes).sum()
+        self.keyspaces.iter().map(|(_, view)| lock(view).table_bytes).sum()
     }
 
     /// The size of all memtables that have not been freed.
@@ -145,6 +142,7 @@ impl View {
             memtables,
             version: version.id(),
             runs: runs.map(|run| run.to_vec()).collect(),
+            table_bytes: version.iter_tables().map(|table| table.metadata.file_size).sum(),
             disposal: disposal.clone(),
         }
     }
@@ -156,8 +154,7 @@ impl View {
     fn get(&self, tree: &Tree, key: &[u8], reach: Reach) -> lsm_tree::Result<Option<Slice>> {
         let mut newest = self.memtables.iter().find_map(|memtable| memtable.get(key, SeqNo::MAX));
         if newest.is_none() {
-            let lookup = Lookup::new(tree, key, reach);
-            newest = self.runs.iter().find_map(|run| lookup.in_run(run).transpose()).transpose()?;
+            newest = Lookup::new(tree, key, reach).in_runs(&self.runs)?;
         }
         Ok(newest.filter(|entry| !entry.is_tombstone()).map(|entry| entry.value))
     }

@@ -550,6 +550,8 @@ async fn a_node_shows_who_it_is_and_what_it_sees() {
         ("coterie_streams", 2.0),
         ("coterie_store_free_bytes", 1.0),
         ("coterie_store_table_bytes", 0.0),
+        ("coterie_store_reserved_bytes", 1e6),
+        ("coterie_store_unreclaimable_bytes", 0.0),
         ("coterie_store_reads_deferred_total", 0.0),
         ("coterie_memory_budget_bytes", 1e8),
         ("coterie_gossip_datagrams_total{direction=\"in\"}", 1.0),

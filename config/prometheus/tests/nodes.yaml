@@ -51,6 +51,22 @@ tests:
         exp_samples:
           - {value: 1, labels: '{alertname="CoterieDiskFull", namespace="bad"}'}
 
+  - name: CoterieSpaceNotReclaimed ignores a failure that passes
+    interval: 1m
+    input_series:
+      - series: 'coterie_store_unreclaimable_bytes{namespace="bad", instance="n0"}'
+        values: 2e8x20
+      - series: 'coterie_store_unreclaimable_bytes{namespace="good", instance="n0"}'
+        values: 2e8x10 0x10
+    promql_expr_test:
+      - eval_time: 14m
+        expr: group by (alertname, namespace) (ALERTS{alertstate="firing", alertname=~"CoterieSpaceNotReclaimed"})
+        exp_samples: []
+      - eval_time: 16m
+        expr: group by (alertname, namespace) (ALERTS{alertstate="firing", alertname=~"CoterieSpaceNotReclaimed"})
+        exp_samples:
+          - {value: 1, labels: '{alertname="CoterieSpaceNotReclaimed", namespace="bad"}'}
+
   - name: CoterieDiskFull sees refused commits
     interval: 1m
     input_series:

@@ -11,27 +11,41 @@ use fjall::{AbstractTree as _, Keyspace, SeqNo};
 use lsm_tree::Table;
 use lsm_tree::table::{Block, BlockHandle, IndexBlock};
 
-/// If this many samples are all live, a sixth or more is garbage with a probability below 1 %.
-const FIRST_SAMPLES: u64 = 32;
-/// Samples for a standard error of about three percentage points.
-const SAMPLES: u64 = 256;
+use crate::store::compaction::bytes_of;
 
-/// The size of a keyspace's tables.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Usage {
-    pub total: u64,
-    /// The estimated part that was overwritten or removed, including the removals themselves.
-    pub garbage: u64,
+/// If this many times `n` samples are all live, one byte in `n` is garbage with a probability below 1 %.
+const FIRST_SAMPLES: u64 = 5;
+/// Times `n`, for a standard error of about a sixth of that share.
+const SAMPLES: u64 = 32;
+
+/// The bytes of some tables that were overwritten or removed, including the removals themselves. The
+/// precision suits a comparison with one byte in `one_in`.
+pub fn estimate(keyspace: &Keyspace, tables: &[Table], one_in: u64) -> lsm_tree::Result<u64> {
+    estimate_by(tables, one_in, |key, seqno| {
+        let newest = keyspace.tree.get_internal_entry(key, SeqNo::MAX)?;
+        Ok(newest.is_none_or(|entry| entry.key.seqno != seqno))
+    })
 }
 
-pub fn estimate(keyspace: &Keyspace) -> lsm_tree::Result<Usage> {
-    let tables: Vec<Table> = keyspace.tree.current_version().iter_tables().cloned().collect();
-    let first = sample(keyspace, &tables, FIRST_SAMPLES)?;
-    if first.garbage == 0 { Ok(first) } else { sample(keyspace, &tables, SAMPLES) }
+/// Like [`estimate`], for the entries whose key and sequence number `is_garbage` accepts.
+pub fn estimate_by(
+    tables: &[Table],
+    one_in: u64,
+    is_garbage: impl Fn(&[u8], SeqNo) -> lsm_tree::Result<bool>,
+) -> lsm_tree::Result<u64> {
+    let one_in = one_in.max(8);
+    match sample(tables, FIRST_SAMPLES * one_in, &is_garbage)? {
+        0 => Ok(0),
+        _ => sample(tables, SAMPLES * one_in, &is_garbage),
+    }
 }
 
-fn sample(keyspace: &Keyspace, tables: &[Table], samples: u64) -> lsm_tree::Result<Usage> {
-    let total: u64 = tables.iter().map(|table| table.metadata.file_size).sum();
+fn sample(
+    tables: &[Table],
+    samples: u64,
+    is_garbage: &impl Fn(&[u8], SeqNo) -> lsm_tree::Result<bool>,
+) -> lsm_tree::Result<u64> {
+    let total = bytes_of(tables);
     let stride = (total / samples).max(1);
     // The samples lie in the middle of each stride.
     let samples_before = |offset: u64| (offset + stride / 2) / stride;
@@ -45,7 +59,7 @@ fn sample(keyspace: &Keyspace, tables: &[Table], samples: u64) -> lsm_tree::Resu
                     let hits = samples_before(from + u64::from(block.size)) - samples_before(from);
                     // Keys in an index share no prefix.
                     let key = &index.as_slice()[block.end_key.0..block.end_key.1];
-                    if hits > 0 && !is_newest(keyspace, key, block.seqno + table.global_seqno())? {
+                    if hits > 0 && is_garbage(key, block.seqno + table.global_seqno())? {
                         garbage += hits * stride;
                     }
                 }
@@ -53,12 +67,7 @@ fn sample(keyspace: &Keyspace, tables: &[Table], samples: u64) -> lsm_tree::Resu
         }
         start = end;
     }
-    Ok(Usage { total, garbage: garbage.min(total) })
-}
-
-fn is_newest(keyspace: &Keyspace, key: &[u8], seqno: SeqNo) -> lsm_tree::Result<bool> {
-    let newest = keyspace.tree.get_internal_entry(key, SeqNo::MAX)?;
-    Ok(newest.is_some_and(|entry| entry.key.seqno == seqno))
+    Ok(garbage.min(total))
 }
 
 /// The index blocks that list a table's data blocks.

@@ -7,24 +7,28 @@ use fjall::{AbstractTree as _, Keyspace};
 use lsm_tree::Table;
 
 use super::activity::Load;
-use super::compaction::compact;
-use super::garbage::{self, Usage};
-use super::journals;
-use super::trees::{Halt, Trees};
+use super::garbage;
+use super::pass::Pass;
+use crate::store::compaction::bytes_of;
+use crate::store::trees::{Halt, Trees};
 
-/// Under load the engine's own compactions remove most garbage. A full one then rewrites at most
-/// one byte for each that it frees.
-const BUSY: Policy = Policy { one_in: 2, bytes_min: 64 << 20, rest_factor: 100 };
-/// Otherwise it rewrites at most five, which also frees what a fourth node takes over from three.
+/// Under load, ordinary compaction removes most garbage. A pass then rewrites about two bytes for each
+/// that it frees.
+const BUSY: Policy = Policy { one_in: 3, bytes_min: 64 << 20, rest_factor: 100 };
+/// Otherwise it rewrites about five, which also frees what a fourth node takes over from three.
 const QUIET: Policy = Policy { one_in: 6, bytes_min: 256 << 10, rest_factor: 20 };
+/// On a full disk, almost any cost is better than refusing values.
+const FULL: Policy = Policy { one_in: 64, bytes_min: 256 << 10, rest_factor: 10 };
 /// The least time between two estimates of a keyspace.
 const REST_MIN: Duration = Duration::from_secs(2);
-/// The pause after work that should not be repeated soon. It doubles each time.
-const BACKOFF_MIN: Duration = Duration::from_secs(10);
+/// The pause after a pass that failed. It doubles each time, unless the disk is full.
+const BACKOFF_MIN: Duration = Duration::from_secs(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(600);
+const WARN_EVERY: Duration = Duration::from_secs(60);
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Policy {
-    /// A compaction needs one byte in this many to be garbage,
+    /// A pass needs one byte in this many to be garbage,
     one_in: u64,
     /// and at least this many.
     bytes_min: u64,
@@ -32,126 +36,141 @@ struct Policy {
     rest_factor: u32,
 }
 
+#[derive(Default)]
 pub struct Schedule {
-    trees: Arc<Trees>,
-    table_bytes: u64,
-    load: Load,
+    policy: Option<Policy>,
     keyspaces: [Progress; 3],
-    padding: Pause,
-    /// The inputs of the last step's compactions. Whoever drops a table last deletes its file, and
-    /// that should be neither a commit nor the holder of a lock that reads take.
-    replaced: Vec<Table>,
 }
 
 #[derive(Default)]
 struct Progress {
-    pause: Pause,
-    /// The table list and the newest write at which a compaction was last found not to pay.
-    settled: Option<(u64, Option<u64>)>,
-}
-
-#[derive(Default)]
-struct Pause {
-    until: Option<Instant>,
+    rest_until: Option<Instant>,
     backoff: Duration,
+    /// The table list, the newest write and the threshold at which a pass was last found not to pay.
+    settled: Option<(u64, Option<u64>, u64)>,
+    unreclaimable: u64,
+    warned: Option<Instant>,
 }
 
 impl Schedule {
-    pub fn new(trees: Arc<Trees>, table_bytes: u64) -> Self {
-        let (keyspaces, padding, replaced) = Default::default();
-        Self { trees, table_bytes, load: Load::Busy, keyspaces, padding, replaced }
-    }
-
     /// Does whatever is due.
-    pub fn step(&mut self, load: Load) {
-        self.replaced.clear();
-        if (self.load, load) == (Load::Busy, Load::Quiet) {
-            self.keyspaces.fill_with(Progress::default);
+    pub fn step(&mut self, trees: &Arc<Trees>, load: Load) {
+        let disk = trees.disk.read(trees.usage());
+        let headroom = disk.free.saturating_sub(disk.min_free);
+        let policy = match load {
+            _ if headroom == 0 => FULL,
+            Load::Quiet => QUIET,
+            Load::Busy => BUSY,
+        };
+        if self.policy.replace(policy).is_some_and(|before| before.one_in < policy.one_in) {
+            self.keyspaces
+                .iter_mut()
+                .for_each(|it| (it.rest_until, it.backoff) = Default::default());
         }
-        self.load = load;
-        let trees = Arc::clone(&self.trees);
-        for (at, keyspace) in trees.keyspaces.iter().enumerate() {
-            if self.keyspaces[at].pause.is_over()
-                && let Err(halt) = self.compact_if_it_pays(at, keyspace)
-            {
-                self.keyspaces[at].pause.back_off();
-                let keyspace: &str = keyspace.name();
-                match halt {
-                    Halt::Writers | Halt::Closing => {
-                        tracing::debug!(keyspace, reason = %halt, "postponed a compaction");
-                    }
-                    Halt::NoRoom | Halt::Engine(_) | Halt::Tree(_) | Halt::Io(_) => {
-                        tracing::warn!(keyspace, reason = %halt, "cannot reclaim disk space");
-                    }
-                }
-            }
-        }
-        if load == Load::Quiet {
-            let results = [self.drop_journals(), trees.release_old_versions()];
+        // Journals first: they free space without needing much.
+        if policy != BUSY {
+            let results = [trees.drop_sealed_journals(), trees.release_old_versions()];
             for reason in results.into_iter().filter_map(Result::err) {
                 tracing::debug!(%reason, "postponed deleting obsolete files");
             }
+            trees.disk.fit_ballast(trees.usage());
+        }
+        for (keyspace, progress) in trees.keyspaces.iter().zip(&mut self.keyspaces) {
+            if progress.rest_until.is_none_or(|until| Instant::now() >= until)
+                && let Err(halt) = progress.reclaim_if_it_pays(trees, keyspace, policy, headroom)
+            {
+                progress.back_off(policy);
+                let keyspace: &str = keyspace.name();
+                if matches!(halt, Halt::Behind | Halt::Closing) {
+                    tracing::debug!(keyspace, reason = %halt, "postponed a compaction");
+                } else if progress.warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+                    progress.warned = Some(Instant::now());
+                    tracing::warn!(keyspace, reason = %halt, "cannot reclaim disk space");
+                }
+            }
         }
     }
 
-    fn compact_if_it_pays(&mut self, at: usize, keyspace: &Keyspace) -> Result<(), Halt> {
-        let policy = if self.load == Load::Quiet { QUIET } else { BUSY };
-        let (progress, tree) = (&mut self.keyspaces[at], &keyspace.tree);
-        let state = Some((tree.current_version().id(), tree.get_highest_memtable_seqno()));
-        if progress.settled == state || keyspace.disk_space() < policy.bytes_min {
-            return Ok(());
-        }
-        let start = Instant::now();
-        let Usage { total, garbage } = garbage::estimate(keyspace)?;
-        progress.pause.rest(REST_MIN + start.elapsed() * policy.rest_factor);
-        if garbage < policy.bytes_min.max(total / policy.one_in) {
-            progress.settled = state;
-            return Ok(());
-        }
-        self.trees.flush()?;
-        let floor = self.trees.claim(total - garbage)?;
-        let before = keyspace.disk_space();
-        self.replaced.extend(tree.current_version().iter_tables().cloned());
-        compact(&self.trees, keyspace, self.table_bytes, floor)?;
-        let name: &str = keyspace.name();
-        let after = keyspace.disk_space();
-        tracing::debug!(keyspace = name, before, after, "compacted to reclaim disk space");
-        if before.saturating_sub(after) < garbage / 4 {
-            // A snapshot still reads the garbage.
-            progress.pause.back_off();
-        } else {
-            progress.pause = Pause::default();
-        }
-        self.trees.release_old_versions()
-    }
-
-    fn drop_journals(&mut self) -> Result<(), Halt> {
-        let trees = &*self.trees;
-        let may_pad = self.padding.is_over() && journals::is_oversized(trees)?;
-        if may_pad || trees.database.journal_count() > 1 {
-            trees.flush()?;
-        }
-        // The flush may have shown that the journal's contents are live.
-        if may_pad && journals::is_oversized(trees)? {
-            let replaced = journals::replace_active(trees);
-            self.padding.back_off();
-            replaced?;
-        }
-        Ok(())
+    pub fn unreclaimable_bytes(&self) -> u64 {
+        self.keyspaces.iter().map(|progress| progress.unreclaimable).sum()
     }
 }
 
-impl Pause {
-    fn is_over(&self) -> bool {
-        self.until.is_none_or(|until| Instant::now() >= until)
+impl Policy {
+    /// The garbage for which a pass pays. The less `headroom` is left above the minimum of free space,
+    /// the less garbage is tolerated.
+    fn threshold(self, total: u64, headroom: u64) -> u64 {
+        let of = |policy: Self| policy.bytes_min.max(total / policy.one_in);
+        of(self).min(headroom).max(of(FULL))
+    }
+}
+
+impl Progress {
+    fn reclaim_if_it_pays(
+        &mut self,
+        trees: &Arc<Trees>,
+        keyspace: &Keyspace,
+        policy: Policy,
+        headroom: u64,
+    ) -> Result<(), Halt> {
+        let (tree, total) = (&keyspace.tree, keyspace.disk_space());
+        let threshold = policy.threshold(total, headroom);
+        let one_in = total / threshold;
+        let state =
+            || Some((tree.current_version().id(), tree.get_highest_memtable_seqno(), one_in));
+        if self.settled == state() {
+            return Ok(());
+        }
+        let estimate = || {
+            let tables: Vec<Table> = tree.current_version().iter_tables().cloned().collect();
+            if bytes_of(&tables) < threshold {
+                Ok(0)
+            } else {
+                garbage::estimate(keyspace, &tables, one_in)
+            }
+        };
+        let (start, before, garbage) = (Instant::now(), state(), estimate()?);
+        self.rest_until = Some(Instant::now() + REST_MIN + start.elapsed() * policy.rest_factor);
+        if garbage < threshold {
+            (self.settled, self.backoff, self.unreclaimable) = (before, Duration::ZERO, 0);
+            return Ok(());
+        }
+        // A lower bar for single steps keeps the remainder well below the threshold.
+        let mut pass = Pass::new(trees, keyspace, 2 * one_in.max(QUIET.one_in / 2));
+        let mut result = pass.drop_overwritten();
+        let is_stuck = matches!(result, Err(Halt::NoLevel));
+        let remains =
+            || Ok::<_, Halt>(estimate()? >= policy.threshold(keyspace.disk_space(), headroom));
+        if is_stuck || (result.is_ok() && policy != BUSY && remains()?) {
+            result = pass.drop_removals();
+        }
+        let has_paid = pass.freed >= garbage / 4;
+        self.unreclaimable =
+            if result.is_ok() && has_paid { 0 } else { garbage.saturating_sub(pass.freed) };
+        if has_paid {
+            (self.rest_until, self.backoff) = (None, Duration::ZERO);
+        } else if result.is_ok() {
+            // Only further writes can change that.
+            self.settled = state();
+            self.back_off(policy);
+        }
+        result
     }
 
-    fn rest(&mut self, duration: Duration) {
-        self.until = Some(Instant::now() + duration);
-    }
-
-    fn back_off(&mut self) {
+    fn back_off(&mut self, policy: Policy) {
         self.backoff = (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
-        self.rest(self.backoff);
+        self.rest_until =
+            Some(Instant::now() + if policy == FULL { BACKOFF_MIN } else { self.backoff });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn less_garbage_is_tolerated_as_the_disk_fills_up() {
+        let threshold = |headroom: u64| BUSY.threshold(6_400 << 20, headroom << 20) >> 20;
+        assert_eq!([10_000, 1_000, 0].map(threshold), [2_133, 1_000, 100]);
     }
 }

@@ -1,203 +1,137 @@
-use std::collections::BTreeMap;
-use std::ops::Range;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-use fjall::config::PartitioningPolicy;
-use fjall::{AbstractTree as _, CompressionType, Database, Keyspace, KeyspaceCreateOptions};
+use fjall::AbstractTree as _;
 use rand::rngs::ChaCha8Rng;
-use rand::{Rng as _, RngExt as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::activity::Load;
-use super::compaction::{compact, filters};
 use super::garbage::estimate;
+use super::pass::Pass;
 use super::schedule::Schedule;
-use super::trees::{Halt, Trees};
-use crate::store::journal;
-use crate::store::point::Secret;
+use crate::store::Store as _;
+use crate::store::compaction::{BOTTOM, Levels};
+use crate::store::testing::{MIB, MIN_FREE, Volume, allocated};
 
-const MIB: u64 = 1 << 20;
+fn step(volume: &Volume, load: Load) -> Schedule {
+    let mut schedule = Schedule::default();
+    schedule.step(volume.store.trees(), load);
+    schedule
+}
 
-fn open(directory: &Path) -> Arc<Trees> {
-    let database = Database::builder(directory)
-        .journal_compression(CompressionType::None)
-        .with_compaction_filter_factories(filters())
-        .open()
-        .unwrap();
-    // The two keyspaces with test data differ in the layout of their indexes.
-    let keyspaces = ["records", "hints", "meta"].map(|name| {
-        let partitioned = PartitioningPolicy::all(name == "records");
-        let options = KeyspaceCreateOptions::default().max_memtable_size(16 * MIB);
-        database.keyspace(name, || options.index_block_partitioning_policy(partitioned)).unwrap()
+#[test]
+fn a_full_volume_accepts_values_again_after_scattered_deletes_of_large_values() {
+    let volume = Volume::new(1 << 40);
+    volume.leave_free(120 * MIB);
+    let mut count = 0;
+    while count < 300 {
+        // The journal's share of the volume is of no interest here.
+        volume.leave_free(60 * MIB);
+        volume.put(count..count + 1, 300_000, 0).unwrap();
+        count += 1;
+    }
+    step(&volume, Load::Quiet);
+    volume.leave_free(16 * MIB);
+    assert!(volume.put(0..1, 10, 1).is_err());
+    let limit = allocated(volume.path()) + 16 * MIB;
+    // These removals fit in one block, which covers all tables.
+    volume.remove((0..count).step_by(2));
+    let accepts = || volume.put(0..1, 10, 1).is_ok();
+    let peak =
+        volume.peak(|| allocated(volume.path()), || volume.until("values are accepted", accepts));
+    assert!(peak <= limit, "{peak} of {limit} bytes were in use");
+    volume.reopen().assert_intact(count);
+}
+
+#[test]
+fn tables_shrink_to_nothing_after_a_restart_without_further_writes() {
+    let volume = Volume::new(128 * MIB);
+    volume.load(100_000, 100);
+    volume.remove(2..100_000);
+    let volume = volume.reopen();
+    assert!(volume.table_files() > 10 * MIB);
+    volume.until("the tables are gone", || {
+        step(&volume, Load::Quiet);
+        volume.table_files() < MIB / 4
     });
-    Arc::new(Trees::new(&database, &keyspaces, directory, 0))
-}
-
-/// Writes values that do not compress, under keys that are not in order.
-fn put(keyspace: &Keyspace, numbers: Range<u32>, bytes: usize) {
-    let (mut rng, mut value) = (ChaCha8Rng::seed_from_u64(1), vec![0; bytes]);
-    for number in numbers {
-        rng.fill_bytes(&mut value);
-        keyspace.insert(key(number), &value[..]).unwrap();
-    }
-}
-
-fn remove(keyspace: &Keyspace, numbers: Range<u32>) {
-    numbers.for_each(|number| keyspace.remove(key(number)).unwrap());
-}
-
-fn key(number: u32) -> String {
-    format!("{:08x}", number.wrapping_mul(0x9e37_79b1))
-}
-
-/// The bytes that a directory takes on disk.
-fn allocated(path: &Path) -> u64 {
-    match std::fs::metadata(path) {
-        Ok(found) if found.is_dir() => {
-            journal::entries(path).unwrap().iter().map(|path| allocated(path)).sum()
-        }
-        Ok(found) => found.blocks() * 512,
-        Err(_) => 0,
-    }
-}
-
-fn shrinks_to(trees: &Arc<Trees>, bytes: u64) -> bool {
-    let (mut schedule, start) = (Schedule::new(Arc::clone(trees), MIB), Instant::now());
-    while allocated(trees.directory()) > bytes && start.elapsed() < Duration::from_secs(120) {
-        schedule.step(Load::Quiet);
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    allocated(trees.directory()) <= bytes
-}
-
-#[test]
-fn tables_and_journals_shrink_after_a_restart_without_further_writes() {
-    let directory = tempfile::tempdir().unwrap();
-    let trees = open(directory.path());
-    for keyspace in &trees.keyspaces[..2] {
-        put(keyspace, 0..100, 100_000);
-        trees.flush().unwrap();
-        remove(keyspace, 2..100);
-    }
-    drop(trees);
-    let trees = open(directory.path());
-    assert!(allocated(directory.path()) > 30 * MIB);
-    assert!(shrinks_to(&trees, 2 * MIB), "{} bytes are left", allocated(directory.path()));
-    drop(trees);
-    assert!(journal::check(directory.path(), Secret::default()).unwrap().is_none());
-    let trees = open(directory.path());
-    assert_eq!(trees.keyspaces.each_ref().map(|it| it.len().unwrap()), [2, 2, 0]);
-}
-
-#[test]
-fn a_journal_is_not_padded_where_files_are_not_sparse() {
-    use std::os::unix::fs::FileExt as _;
-
-    let directory = tempfile::tempdir().unwrap();
-    let trees = open(directory.path());
-    let journals = || journal::journals(directory.path()).unwrap();
-    let before = journals();
-    let file = std::fs::File::options().write(true).open(&before[0]).unwrap();
-    file.write_all_at(&vec![0; 64 << 20], 0).unwrap();
-    Schedule::new(Arc::clone(&trees), MIB).step(Load::Quiet);
-    assert_eq!(journals(), before);
+    volume.reopen().assert_intact(100);
 }
 
 #[test]
 fn garbage_is_weighed_by_bytes_and_includes_overwritten_values() {
-    let directory = tempfile::tempdir().unwrap();
-    let trees = open(directory.path());
-    for keyspace in &trees.keyspaces[..2] {
-        let percent = || estimate(keyspace).map(|it| it.garbage * 100 / it.total).unwrap();
-        put(keyspace, 0..10_000, 100);
-        put(keyspace, 10_000..10_020, 150_000);
-        trees.flush().unwrap();
-        assert_eq!(percent(), 0);
-        put(keyspace, 10_000..10_020, 1);
-        assert!((60..85).contains(&percent()), "{} %", percent());
-        remove(keyspace, 0..10_000);
-        assert!(percent() > 95, "{} %", percent());
-    }
+    let volume = Volume::new(1 << 40);
+    let percent = || {
+        let tables = Levels::of(volume.records()).runs_above(BOTTOM + 1).concat();
+        estimate(volume.records(), &tables, 6).unwrap() * 100 / volume.records().disk_space()
+    };
+    volume.put(10_000..10_020, 150_000, 0).unwrap();
+    volume.load(10_000, 100);
+    assert_eq!(percent(), 0);
+    volume.put(10_000..10_020, 1, 1).unwrap();
+    assert!((60..85).contains(&percent()), "{} %", percent());
+    volume.remove(0..10_000);
+    assert!(percent() > 95, "{} %", percent());
 }
 
 #[test]
 fn live_data_is_not_rewritten_for_a_little_garbage() {
-    let directory = tempfile::tempdir().unwrap();
-    let trees = open(directory.path());
-    let [records, ..] = &trees.keyspaces;
-    put(records, 0..10_000, 1_000);
-    trees.flush().unwrap();
-    remove(records, 0..600);
-    let next_table = records.tree.next_table_id();
-    Schedule::new(Arc::clone(&trees), MIB).step(Load::Quiet);
-    assert_eq!(records.tree.next_table_id(), next_table);
-    remove(records, 600..3_000);
-    Schedule::new(Arc::clone(&trees), MIB).step(Load::Busy);
-    assert_eq!(records.tree.next_table_id(), next_table);
-    Schedule::new(Arc::clone(&trees), MIB).step(Load::Quiet);
-    assert!(allocated(records.path()) < 8 * MIB);
-    assert_eq!(records.len().unwrap(), 7_000);
+    let volume = Volume::new(1 << 40);
+    volume.load(10_000, 1_000);
+    volume.remove(0..600);
+    let next_table = volume.records().tree.next_table_id();
+    step(&volume, Load::Quiet);
+    assert_eq!(volume.records().tree.next_table_id(), next_table);
+    volume.remove(600..3_000);
+    step(&volume, Load::Busy);
+    assert_eq!(volume.records().tree.next_table_id(), next_table);
+    assert_eq!(step(&volume, Load::Quiet).unreclaimable_bytes(), 0);
+    volume.until("the old tables are gone", || volume.table_files() < 8 * MIB);
+    volume.assert_intact(10_000);
 }
 
 #[test]
-fn a_compaction_that_runs_out_of_space_leaves_the_tables_as_they_were() {
-    let directory = tempfile::tempdir().unwrap();
-    let trees = open(directory.path());
-    let [records, ..] = &trees.keyspaces;
-    put(records, 0..100, 1_000);
-    trees.flush().unwrap();
-    let files = || journal::entries(&records.path().join("tables")).unwrap();
-    let before = files();
-    assert!(matches!(compact(&trees, records, MIB, u64::MAX), Err(Halt::NoRoom)));
-    assert_eq!(files(), before);
-    compact(&trees, records, MIB, 0).unwrap();
-    assert_eq!(records.len().unwrap(), 100);
+fn garbage_is_reported_while_there_is_no_room_to_reclaim_it() {
+    let volume = Volume::new(1 << 40);
+    volume.load(600, 50_000);
+    volume.remove(0..200);
+    volume.store.trees().disk.fit_ballast(volume.store.trees().usage());
+    volume.leave_free(0);
+    let unreclaimable = || volume.store.reserve().unwrap().unreclaimable;
+    volume.until("it is reported", || unreclaimable() > 8 * MIB);
+    volume.leave_free(MIN_FREE - MIB);
+    volume.until("it is reclaimed", || unreclaimable() == 0 && volume.table_files() < 21 * MIB);
+    volume.assert_intact(600);
 }
 
 #[test]
-fn aborted_and_finished_compactions_beside_flushes_change_no_entry() {
-    let directory = tempfile::tempdir().unwrap();
-    let trees = open(directory.path());
-    let [records, ..] = &trees.keyspaces;
-    let write = || {
-        let (mut rng, mut model) = (ChaCha8Rng::seed_from_u64(2), BTreeMap::new());
-        for step in 0..6_000_u32 {
-            let key = key(rng.random_range(0..500));
-            if rng.random_ratio(1, 3) {
-                records.remove(&key).unwrap();
-                model.remove(key.as_bytes());
-            } else {
-                records.insert(&key, step.to_le_bytes()).unwrap();
-                model.insert(key.into_bytes(), step.to_le_bytes().to_vec());
-            }
-            if step % 100 == 0 {
-                records.rotate_memtable_and_wait().unwrap();
-            }
+fn passes_finish_under_steady_writes_within_the_reserve_and_change_no_entry() {
+    const KEYS: u32 = 8_000;
+    let volume = Volume::new(1 << 40);
+    volume.leave_free(100 * MIB);
+    volume.load(KEYS, 3_000);
+    let passes = || {
+        let mut freed = 0;
+        for _ in 0..3 {
+            let mut pass = Pass::new(volume.store.trees(), volume.records(), 64);
+            pass.drop_overwritten().unwrap();
+            pass.drop_removals().unwrap();
+            freed += pass.freed;
         }
-        model
+        freed
     };
-    let (model, aborts) = std::thread::scope(|scope| {
-        let (writer, mut aborts) = (scope.spawn(write), 0);
-        for floor in [u64::MAX, u64::MAX, u64::MAX, 0].into_iter().cycle() {
-            match compact(&trees, records, MIB, floor) {
-                Err(Halt::NoRoom | Halt::Writers) => aborts += 1,
-                result => result.unwrap(),
+    let temporary = || volume.table_files().saturating_sub(volume.records().disk_space());
+    let peak = volume.peak(temporary, || {
+        volume.remove((0..KEYS).step_by(3));
+        std::thread::scope(|scope| {
+            let (passes, mut rng) = (scope.spawn(passes), ChaCha8Rng::seed_from_u64(2));
+            for seed in (1..).take_while(|_| !passes.is_finished()) {
+                volume.leave_free(100 * MIB);
+                let numbers: Vec<u32> = (0..60).map(|_| rng.random_range(0..KEYS)).collect();
+                numbers.iter().for_each(|number| volume.assert_reads(*number));
+                volume.put(numbers[..40].iter().copied(), 3_000, seed).unwrap();
+                volume.remove(numbers[40..].iter().copied());
             }
-            trees.release_old_versions().unwrap();
-            if writer.is_finished() {
-                break;
-            }
-        }
-        (writer.join().unwrap(), aborts)
+            assert!(passes.join().unwrap() > 6 * MIB);
+        });
     });
-    assert!(aborts > 0);
-    let contents = |trees: &Trees| -> BTreeMap<Vec<u8>, Vec<u8>> {
-        let entries = trees.keyspaces[0].iter().map(|entry| entry.into_inner().unwrap());
-        entries.map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
-    };
-    assert_eq!(contents(&trees), model);
-    drop(trees);
-    assert_eq!(contents(&open(directory.path())), model);
+    assert!(peak < MIN_FREE, "{peak} bytes of temporary space");
+    volume.assert_intact(KEYS);
+    volume.reopen().assert_intact(KEYS);
 }

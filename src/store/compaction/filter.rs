@@ -1,0 +1,81 @@
+//! The compaction filter. It drops entries that a table outside the merge has overwritten or removed,
+//! and it ends the merge when the store closes.
+
+use std::cell::Cell;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fjall::Keyspace;
+use fjall::compaction::filter::{
+    CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict,
+};
+use lsm_tree::{AnyTree, InternalValue, Table};
+
+use crate::store::lookup::{Lookup, Reach};
+use crate::store::trees::Trees;
+
+thread_local! {
+    /// The filter for the merge that this thread is about to run.
+    static NEXT: Cell<Option<Filter>> = const { Cell::new(None) };
+}
+
+type Factories = Arc<dyn Fn(&str) -> Option<Arc<dyn Factory>> + Send + Sync>;
+
+/// The filters that the engine must be opened with.
+pub fn filters() -> Factories {
+    Arc::new(|_: &str| Some(Arc::new(Filters) as Arc<dyn Factory>))
+}
+
+pub struct Filter {
+    pub trees: Arc<Trees>,
+    pub keyspace: Keyspace,
+    /// Sorted runs that are all above the merge's input.
+    pub newer: Vec<Vec<Table>>,
+}
+
+impl Filter {
+    /// Applies the filter to the merge that `merge` runs on this thread.
+    pub fn during<T>(self, merge: impl FnOnce() -> T) -> T {
+        NEXT.set(Some(self));
+        let result = merge();
+        NEXT.set(None);
+        result
+    }
+}
+
+/// The newest entry of a key in sorted runs. It may be a removal.
+pub fn newest(
+    keyspace: &Keyspace,
+    runs: &[Vec<Table>],
+    key: &[u8],
+) -> lsm_tree::Result<Option<InternalValue>> {
+    let AnyTree::Standard(tree) = &keyspace.tree else {
+        unreachable!("no keyspace separates keys and values");
+    };
+    Lookup::new(tree, key, Reach::Disk(Duration::ZERO)).in_runs(runs)
+}
+
+struct Filters;
+
+impl Factory for Filters {
+    fn name(&self) -> &'static str {
+        "reclaim"
+    }
+
+    fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
+        Box::new(Installed(NEXT.take()))
+    }
+}
+
+/// Has no filter in a merge that the engine started.
+struct Installed(Option<Filter>);
+
+impl CompactionFilter for Installed {
+    fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
+        let Some(Filter { trees, keyspace, newer }) = &self.0 else { return Ok(Verdict::Keep) };
+        trees.check_open().map_err(io::Error::other)?;
+        let is_garbage = !newer.is_empty() && newest(keyspace, newer, item.key())?.is_some();
+        Ok(if is_garbage { Verdict::Destroy } else { Verdict::Keep })
+    }
+}

@@ -1,0 +1,131 @@
+//! Merges that only reclaiming asks for.
+//!
+//! A few removals can make any amount of data garbage, and merging them down would rewrite all of it at
+//! once. The tables that hold the garbage are therefore rewritten where they are, a few at a time,
+//! and a filter drops what a higher level has overwritten or removed.
+//!
+//! The engine has no such merge. Its strategy does merge a small table with those below that contain
+//! it, so the window to rewrite gets a *marker* above it, in a level that is emptied for the purpose:
+//!
+//! ```text
+//!  level 4   ├────────────┤├───────────┤          moved up from level 5
+//!  level 5             ├┄┄┄┄┄┄┄┤                  the marker
+//!  level 6   ├───┤├───┤├──┤├───┤├───┤├───┤
+//!                      └window─┘
+//! ```
+//!
+//! The marker copies the newest entries of the window's first and last key. It thus changes no read,
+//! neither in level 0, where every new table begins, nor directly above the window.
+
+use std::sync::Arc;
+
+use fjall::AbstractTree as _;
+use lsm_tree::compaction::PullDown;
+use lsm_tree::{InternalValue, UserKey};
+
+use super::filter::newest;
+use super::levels::BOTTOM;
+use super::strategies::{self, LEVEL_0_TABLES};
+use super::turn::{Plan, Turn};
+use crate::store::trees::Halt;
+
+/// The strategy may first move a new flush out of level 0.
+const ATTEMPTS: usize = 4;
+/// It takes no window of more than 50 times the size of its output tables.
+const OUTPUT_TABLES_MAX: u64 = 32;
+
+/// Adjacent tables of a sorted level.
+pub struct Window {
+    pub level: u8,
+    pub first_key: UserKey,
+    pub last_key: UserKey,
+    pub bytes: u64,
+    /// What rewriting them is expected to drop.
+    pub garbage: u64,
+}
+
+impl Turn<'_> {
+    /// The most that one step of reclaiming should write.
+    pub fn step_bytes(&self) -> u64 {
+        (u64::from(LEVEL_0_TABLES) * self.table_bytes()).min(self.room() / 2)
+    }
+
+    /// Rewrites a window of the bottom level, or of one below the top. Returns the bytes that it freed.
+    ///
+    /// Flushes wait while level 0 is merged, so it should be small.
+    pub fn rewrite(&self, window: &Window) -> Result<u64, Halt> {
+        let marker_bytes =
+            self.marker(window)?.iter().map(|entry| entry.value.len() as u64).sum::<u64>();
+        self.check_room(window.bytes - window.garbage + 2 * marker_bytes)?;
+        self.check_room(self.levels().bytes(0))?;
+        let above = window.level - 1;
+        self.place_marker(window, above)?;
+        let table_bytes = self.table_bytes().max(window.bytes / OUTPUT_TABLES_MAX);
+        let mut freed = 0;
+        for _ in 0..ATTEMPTS {
+            let levels = self.levels();
+            if levels.is_empty(above) {
+                break;
+            }
+            let strategy = strategies::push_down(above, levels.top(), table_bytes);
+            let newer = levels.runs_above(above);
+            drop(levels);
+            let plan = strategy.and_then(|strategy| self.plan(strategy)).ok_or(Halt::NoLevel)?;
+            freed += self.run(Plan { garbage: window.garbage, newer, ..plan })?;
+        }
+        Ok(freed)
+    }
+
+    pub(super) fn place_marker(&self, window: &Window, level: u8) -> Result<(), Halt> {
+        let top = self.levels().top();
+        if top < 3 {
+            return Err(Halt::NoLevel);
+        }
+        (top..=level).try_for_each(|at| self.move_level(at, at - 1))?;
+        // The engine moves only whole levels, so level 0 steps aside while the marker passes through it.
+        let aside = top - 2;
+        self.no_flush.set(Some(self.keyspace.tree.get_flush_lock()));
+        let runs = self.levels().runs(0).len();
+        match runs {
+            0 => {}
+            1 => self.move_level(0, aside)?,
+            _ => _ = self.run(self.plan(Arc::new(PullDown(0, aside))).ok_or(Halt::Behind)?)?,
+        }
+        if !self.levels().is_empty(0) {
+            return Err(Halt::Behind);
+        }
+        // After a failure, the levels stay as they are until reclaiming sinks them.
+        self.add_to_level_0(self.marker(window)?)?;
+        self.move_level(0, level)?;
+        if runs > 0 {
+            self.move_level(aside, 0)?;
+        }
+        self.no_flush.set(None);
+        Ok(())
+    }
+
+    fn marker(&self, window: &Window) -> Result<Vec<InternalValue>, Halt> {
+        let runs = self.levels().runs_above(BOTTOM + 1);
+        let mut keys = vec![&window.first_key, &window.last_key];
+        keys.dedup();
+        let entries =
+            keys.into_iter().filter_map(|key| newest(self.keyspace, &runs, key).transpose());
+        Ok(entries.collect::<Result<_, _>>()?)
+    }
+
+    /// Merges some tables into the next level, as deep down as possible. Removals are dropped only at
+    /// the bottom. Returns the bytes that it freed, or `None` if no merge is small enough.
+    pub fn sink(&self) -> Result<Option<u64>, Halt> {
+        let (levels, limit) = (self.levels(), 2 * self.step_bytes());
+        let (top, lowest_two) = (levels.top(), levels.bytes(BOTTOM - 1) + levels.bytes(BOTTOM));
+        drop(levels);
+        if top < BOTTOM && lowest_two <= limit {
+            let plan = self.plan(Arc::new(PullDown(BOTTOM - 1, BOTTOM)));
+            return plan.map(|plan| self.run(plan)).transpose();
+        }
+        let strategies =
+            (top..BOTTOM).rev().filter_map(|at| strategies::push_down(at, top, self.table_bytes()));
+        let plan = strategies.filter_map(|it| self.plan(it)).find(|plan| plan.bytes <= limit);
+        plan.map(|plan| self.run(plan)).transpose()
+    }
+}

@@ -1,0 +1,56 @@
+//! The engine's leveled strategy, with parameters that make it choose a particular merge.
+//!
+//! The engine accepts no other strategy. This one merges the level that most exceeds its target.
+//! Level 0 has a target of `threshold` tables, the top one of `threshold × table_bytes`, and each
+//! further level that of the one above times a ratio. Level 0 is merged whole. Of another level,
+//! the strategy takes the smallest merge of some of its tables with those below that contain them.
+
+use std::sync::Arc;
+
+use lsm_tree::compaction::{CompactionStrategy, Leveled};
+
+use super::levels::BOTTOM;
+
+/// Flushed tables that are merged together. With more, data is rewritten less often, but each seek of
+/// a scan reads one block of each.
+pub const LEVEL_0_TABLES: u8 = 8;
+/// Factors that turn the top level's target into one that no level reaches, and into zero.
+const UNREACHABLE: f32 = 1e9;
+const ZERO: f32 = 1e-15;
+
+pub type Strategy = Arc<dyn CompactionStrategy>;
+
+/// Ordinary leveled compaction.
+pub fn leveled(table_bytes: u64) -> Strategy {
+    with(LEVEL_0_TABLES, table_bytes, vec![10.0])
+}
+
+/// Like [`leveled`], but only level 0 and the top level can be over their targets.
+pub fn top_only(table_bytes: u64) -> Strategy {
+    with(LEVEL_0_TABLES, table_bytes, vec![UNREACHABLE, 1.0])
+}
+
+/// Merges the `count` tables of level 0 into the top level, in at most as many tables for what that has.
+pub fn level_0(count: u8, top_bytes: u64, table_bytes: u64) -> Strategy {
+    with(count, table_bytes.max(top_bytes.div_ceil(count.into())), vec![UNREACHABLE, 1.0])
+}
+
+/// Merges part of a sorted level into the next one. `None` if no parameters single the level out.
+pub fn push_down(level: u8, top: u8, table_bytes: u64) -> Option<Strategy> {
+    if level == BOTTOM - 1 {
+        // All targets are zero, and the deepest level wins a tie.
+        return Some(with(0, table_bytes, vec![1.0]));
+    }
+    let target = |at| match at {
+        at if at == top => 1.0,
+        at if at == level => ZERO,
+        _ => UNREACHABLE,
+    };
+    let ratios = (top..BOTTOM).map(|at| target(at + 1) / target(at));
+    (level > top).then(|| with(u8::MAX, table_bytes, ratios.collect()))
+}
+
+fn with(threshold: u8, table_bytes: u64, ratios: Vec<f32>) -> Strategy {
+    let strategy = Leveled::default().with_l0_threshold(threshold);
+    Arc::new(strategy.with_table_target_size(table_bytes).with_level_ratio_policy(ratios))
+}

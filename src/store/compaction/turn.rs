@@ -1,0 +1,276 @@
+//! Merges and moves the tables of one keyspace, within the free space.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
+
+use fjall::{AbstractTree as _, Keyspace};
+use lsm_tree::compaction::{Choice, MoveDown, PullDown};
+use lsm_tree::{InternalValue, Table};
+
+use super::filter::Filter;
+use super::levels::{BOTTOM, Levels, bytes_of};
+use super::strategies::{self, LEVEL_0_TABLES, Strategy};
+use crate::store::space::{Reading, Reserve};
+use crate::store::trees::{ABSENT, Halt, Trees};
+use crate::store::{journal, layout, manifest};
+
+/// Rewriting a table needs two empty levels above the top one.
+const TOP_LEVEL_MIN: u8 = 3;
+/// How long a merge waits for its input files to go, in steps that double. A scan may still read them.
+const RELEASE_WAITS: std::ops::Range<u32> = 0..8;
+
+/// The exclusive right to compact, applied to one keyspace. Flushes go on meanwhile.
+pub struct Turn<'a> {
+    pub(super) trees: &'a Arc<Trees>,
+    pub(super) keyspace: &'a Keyspace,
+    disk: Reading,
+    /// Held while no flush may add to level 0.
+    pub(super) no_flush: Cell<Option<MutexGuard<'a, ()>>>,
+    _exclusive: MutexGuard<'a, ()>,
+}
+
+/// A compaction that a strategy has chosen.
+pub(super) struct Plan {
+    pub strategy: Strategy,
+    pub input: Vec<Table>,
+    /// The most that it writes. Zero if it only moves its input.
+    pub bytes: u64,
+    /// What it is expected to drop. The estimate is relied on only if all of `bytes` does not fit.
+    pub garbage: u64,
+    /// Entries are dropped if one of these runs has their key.
+    pub newer: Vec<Vec<Table>>,
+}
+
+impl<'a> Turn<'a> {
+    pub fn take(trees: &'a Arc<Trees>, keyspace: &'a Keyspace) -> Result<Self, Halt> {
+        let exclusive = trees.take_turn();
+        trees.check_open()?;
+        let disk = trees.disk.read(trees.usage());
+        let turn = Self { trees, keyspace, disk, no_flush: Cell::new(None), _exclusive: exclusive };
+        match turn.close_gaps() {
+            Ok(()) | Err(Halt::NoRoom(_)) => Ok(turn),
+            Err(halt) => Err(halt),
+        }
+    }
+
+    pub fn levels(&self) -> Levels {
+        Levels::of(self.keyspace)
+    }
+
+    pub fn reserve(&self) -> Reserve {
+        self.disk.reserve
+    }
+
+    pub fn table_bytes(&self) -> u64 {
+        self.reserve().table_bytes().min(layout::table_bytes_max(self.keyspace))
+    }
+
+    /// Whether the top level is far larger than ordinary compaction leaves it.
+    pub(super) fn is_top_oversized(&self) -> bool {
+        let levels = self.levels();
+        levels.top() > TOP_LEVEL_MIN && levels.bytes(levels.top()) > self.reserve().bytes() * 2
+    }
+
+    /// The most that a merge may write.
+    pub fn room(&self) -> u64 {
+        self.disk.merge_room
+    }
+
+    pub fn check_room(&self, bytes: u64) -> Result<(), Halt> {
+        if bytes <= self.room() { Ok(()) } else { Err(Halt::NoRoom(bytes)) }
+    }
+
+    /// Runs the strategy's choice. Returns false if it has none, or if that does not fit.
+    pub(super) fn run_if_it_fits(&self, strategy: Strategy) -> Result<bool, Halt> {
+        match self.plan(strategy).map(|plan| self.run(plan)) {
+            Some(Ok(_)) => Ok(true),
+            Some(Err(Halt::NoRoom(_))) | None => Ok(false),
+            Some(Err(halt)) => Err(halt),
+        }
+    }
+
+    /// Compacts level 0 or the top level, if one of them is over its size. Returns whether it did.
+    pub fn compact_near_top(&self) -> Result<bool, Halt> {
+        Ok(!self.is_top_oversized()
+            && self.run_if_it_fits(strategies::top_only(self.table_bytes()))?)
+    }
+
+    /// Merges level 0 into the top level, or into a new one above it if the two are too large together.
+    /// The merge is expected to drop `garbage` bytes of level 0. Returns the bytes that it freed.
+    pub fn empty_level_0(&self, garbage: u64) -> Result<u64, Halt> {
+        let levels = self.levels();
+        let (top, count) = (levels.top(), levels.tables(0).count());
+        let top_bytes = levels.bytes(top);
+        let bytes = levels.bytes(0).saturating_sub(garbage) + top_bytes;
+        drop(levels);
+        if count == 0 {
+            return Ok(0);
+        }
+        let is_too_large = bytes > self.reserve().merge_bytes().min(self.room());
+        let strategy: Strategy = if is_too_large && top_bytes > 0 && top > TOP_LEVEL_MIN {
+            Arc::new(PullDown(0, top - 1))
+        } else {
+            self.check_room(bytes)?;
+            let count = self.pad_level_0(count, top_bytes)?;
+            strategies::level_0(count, top_bytes, self.table_bytes())
+        };
+        self.run(Plan { garbage, ..self.plan(strategy).ok_or(Halt::Behind)? })
+    }
+
+    /// Adds tables without effect until merging level 0 yields tables of the usual size. Returns how
+    /// many it has.
+    fn pad_level_0(&self, count: usize, top_bytes: u64) -> Result<u8, Halt> {
+        let count = u8::try_from(count).unwrap_or(u8::MAX);
+        let wanted = u8::try_from(top_bytes / self.table_bytes()).unwrap_or(u8::MAX);
+        let wanted = wanted.min(LEVEL_0_TABLES).max(count);
+        for _ in count..wanted {
+            self.add_to_level_0(vec![InternalValue::new_tombstone(ABSENT, 0)])?;
+        }
+        Ok(wanted)
+    }
+
+    /// What the strategy would do now, if anything.
+    pub(super) fn plan(&self, strategy: Strategy) -> Option<Plan> {
+        let (tree, version) = (&self.keyspace.tree, self.keyspace.tree.current_version());
+        #[expect(clippy::default_trait_access, reason = "the engine does not export the type")]
+        let (ids, is_merge) =
+            match strategy.choose(&version, tree.tree_config(), &Default::default()) {
+                Choice::Merge(input) => (input.table_ids, true),
+                Choice::Move(input) => (input.table_ids, false),
+                Choice::DoNothing | Choice::Drop(_) => return None,
+            };
+        let input: Vec<Table> =
+            version.iter_tables().filter(|it| ids.contains(&it.id())).cloned().collect();
+        let bytes = if is_merge { bytes_of(&input) } else { 0 };
+        (!input.is_empty()).then_some(Plan {
+            strategy,
+            input,
+            bytes,
+            garbage: 0,
+            newer: Vec::new(),
+        })
+    }
+
+    /// Runs a compaction and deletes its input. Returns the bytes that it freed.
+    pub(super) fn run(&self, plan: Plan) -> Result<u64, Halt> {
+        let Plan { strategy, input, bytes, garbage, newer } = plan;
+        let bytes = if bytes <= self.room() { bytes } else { bytes.saturating_sub(garbage) };
+        let (trees, tree) = (self.trees, &self.keyspace.tree);
+        let first_output = tree.next_table_id();
+        let filter = Filter { trees: Arc::clone(trees), keyspace: self.keyspace.clone(), newer };
+        let _claim = trees.disk.claim(bytes, trees.usage()).ok_or(Halt::NoRoom(bytes))?;
+        self.write(bytes, || filter.during(|| tree.compact(strategy, trees.watermark())))?;
+
+        let levels = self.levels();
+        let listed: BTreeSet<u64> =
+            (0..=BOTTOM).flat_map(|at| levels.tables(at)).map(Table::id).collect();
+        let output =
+            (1..=BOTTOM).flat_map(|at| levels.tables(at)).filter(|it| it.id() >= first_output);
+        let replaced: Vec<Table> =
+            input.into_iter().filter(|it| !listed.contains(&it.id())).collect();
+        let freed = bytes_of(&replaced).saturating_sub(bytes_of(output));
+        drop(levels);
+        self.release(replaced)?;
+        Ok(freed)
+    }
+
+    /// Whoever drops a table last deletes its file. That should not be a commit, or happen under a
+    /// lock that commits take, so the tables are held until the engine has let go of them.
+    fn release(&self, replaced: Vec<Table>) -> Result<(), Halt> {
+        let paths: Vec<_> = replaced.iter().map(|table| Arc::clone(&table.path)).collect();
+        self.trees.release_old_versions()?;
+        drop(replaced);
+        for wait in RELEASE_WAITS {
+            if !paths.iter().any(|path| path.exists()) {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(1 << wait));
+            self.trees.release_old_versions()?;
+        }
+        Ok(())
+    }
+
+    /// Writes sorted entries as a table, and puts that on top of level 0.
+    pub(super) fn add_to_level_0(&self, entries: Vec<InternalValue>) -> Result<(), Halt> {
+        let (trees, tree) = (self.trees, &self.keyspace.tree);
+        let bytes = entries.iter().map(|entry| entry.value.len() as u64).sum();
+        let _claim = trees.disk.claim(bytes, trees.usage()).ok_or(Halt::NoRoom(bytes))?;
+        self.write(bytes, || match tree.flush_to_tables(entries.into_iter().map(Ok))? {
+            Some((tables, _)) => tree.register_tables(&tables, None, None, &[], 0),
+            None => Ok(()),
+        })
+    }
+
+    /// Moves a sorted run to an empty level. Every level between the two must be empty.
+    pub(super) fn move_level(&self, from: u8, to: u8) -> Result<(), Halt> {
+        let levels = self.levels();
+        if levels.runs(from).len() > 1 || !levels.is_empty(to) {
+            return Err(Halt::Behind);
+        }
+        let _claim = self.trees.disk.claim(0, self.trees.usage());
+        self.write(0, || self.keyspace.tree.compact(Arc::new(MoveDown(from, to)), 0))
+    }
+
+    /// Moves the sorted levels down until no empty one lies below or between them.
+    pub(super) fn close_gaps(&self) -> Result<(), Halt> {
+        let (levels, mut free) = (self.levels(), BOTTOM);
+        for level in (1..=BOTTOM).rev().filter(|level| !levels.is_empty(*level)) {
+            if level < free {
+                self.move_level(level, free)?;
+            }
+            free -= 1;
+        }
+        Ok(())
+    }
+
+    /// Runs an operation that writes tables or their list. If it fails, its output is deleted, which
+    /// the engine would keep until a restart.
+    fn write(
+        &self,
+        bytes: u64,
+        operation: impl FnOnce() -> lsm_tree::Result<()>,
+    ) -> Result<(), Halt> {
+        let tree = &self.keyspace.tree;
+        let first_output = tree.next_table_id();
+        let Err(error) = operation() else { return Ok(()) };
+        self.trees.check_open()?;
+        if let Err(error) = self.delete_output(first_output) {
+            self.trees.failure.get_or_init(|| error.to_string());
+            return Err(error.into());
+        }
+        match error {
+            lsm_tree::Error::Io(error) if is_full(&error) => Err(Halt::NoRoom(bytes.max(1))),
+            error => Err(error.into()),
+        }
+    }
+
+    /// Deletes the files from this table ID on that are not listed. The others come from flushes, which
+    /// hold the flush lock from before they take an ID until their tables are listed.
+    fn delete_output(&self, first_output: u64) -> io::Result<()> {
+        let (tree, directory) = (&self.keyspace.tree, self.keyspace.path());
+        self.no_flush.set(None);
+        let _no_flush = tree.get_flush_lock();
+        let listed: BTreeSet<u64> = tree.current_version().iter_tables().map(Table::id).collect();
+        let stored = {
+            let _no_change = tree.get_version_history_lock();
+            manifest::tables(directory).map(BTreeSet::from_iter)
+        };
+        if stored.as_ref() != Some(&listed) {
+            return Err(io::Error::other("a failed compaction has changed the stored table list"));
+        }
+        for path in journal::entries(&directory.join("tables"))? {
+            let id = path.file_name().and_then(|name| name.to_str()?.parse::<u64>().ok());
+            if id.is_some_and(|id| id >= first_output && !listed.contains(&id)) {
+                std::fs::remove_file(path)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}

@@ -1,0 +1,141 @@
+//! One pass over a keyspace, in steps of bounded size.
+
+use std::sync::Arc;
+
+use fjall::Keyspace;
+use lsm_tree::{Table, UserKey};
+
+use super::garbage;
+use crate::store::compaction::{BOTTOM, Turn, Window, bytes_of, newest};
+use crate::store::trees::{Halt, Trees};
+
+/// Ordinary compactions that may come before level 0 is merged out of turn.
+const COMPACTIONS_FIRST_MAX: usize = 16;
+
+pub struct Pass<'a> {
+    trees: &'a Arc<Trees>,
+    keyspace: &'a Keyspace,
+    /// Tables are rewritten if one byte in this many is garbage.
+    one_in: u64,
+    /// The bytes that the steps have freed.
+    pub freed: u64,
+}
+
+impl<'a> Pass<'a> {
+    pub fn new(trees: &'a Arc<Trees>, keyspace: &'a Keyspace, one_in: u64) -> Self {
+        Self { trees, keyspace, one_in, freed: 0 }
+    }
+
+    /// Drops the entries that newer ones have overwritten or removed.
+    pub fn drop_overwritten(&mut self) -> Result<(), Halt> {
+        // A flush only adds to level 0, so there must be room to merge that.
+        let turn = Turn::take(self.trees, self.keyspace)?;
+        let bytes = turn.levels().bytes(0);
+        turn.check_room(bytes.saturating_sub(self.garbage_in_level_0(&turn)?))?;
+        drop(turn);
+        self.trees.flush(self.keyspace)?;
+        // This also cleans the top level.
+        self.turn_with_small_level_0(|_| 0)?;
+        (1..=BOTTOM).rev().try_for_each(|level| self.rewrite_level(level))
+    }
+
+    /// Drops the removals themselves, by merging them into the bottom level.
+    pub fn drop_removals(&mut self) -> Result<(), Halt> {
+        // Each table descends once through each level. Under writes, new ones keep coming.
+        for _ in 0..(self.keyspace.table_count() + 1) * usize::from(BOTTOM) {
+            let Some(freed) = Turn::take(self.trees, self.keyspace)?.sink()? else { break };
+            self.count(freed);
+        }
+        // Tables that overlap nothing were moved there with their removals.
+        self.rewrite_level(BOTTOM)
+    }
+
+    /// Visits a level in key order. A window that does not fit is left for the next pass, because the
+    /// others may make room for it.
+    fn rewrite_level(&mut self, level: u8) -> Result<(), Halt> {
+        let (mut after, mut result) = (None, Ok(()));
+        loop {
+            let turn = self.turn_with_small_level_0(|turn| turn.step_bytes() / 2)?;
+            let Some(window) = self.next_window(&turn, level, after.as_ref())? else {
+                return result;
+            };
+            if window.garbage > window.bytes / self.one_in {
+                match turn.rewrite(&window) {
+                    Ok(freed) => self.count(freed),
+                    Err(no_room @ Halt::NoRoom(_)) => result = Err(no_room),
+                    Err(halt) => return Err(halt),
+                }
+            }
+            after = Some(window.last_key);
+        }
+    }
+
+    /// The tables that follow a key: as many as one step may write, and at least one.
+    fn next_window(
+        &self,
+        turn: &Turn<'_>,
+        level: u8,
+        after: Option<&UserKey>,
+    ) -> Result<Option<Window>, Halt> {
+        let levels = turn.levels();
+        if level < BOTTOM && level <= levels.top() {
+            return Ok(None);
+        }
+        let mut tables: Vec<Table> = Vec::new();
+        for table in levels.tables(level).filter(|it| Some(it.metadata.key_range.max()) > after) {
+            if !tables.is_empty() && bytes_of(tables.iter().chain([table])) > turn.step_bytes() {
+                break;
+            }
+            tables.push(table.clone());
+        }
+        let (Some(first), Some(last)) = (tables.first(), tables.last()) else { return Ok(None) };
+        let garbage = if level == BOTTOM {
+            garbage::estimate(self.keyspace, &tables, self.one_in)?
+        } else {
+            // Removals must stay, because they hide entries further down.
+            let newer = levels.runs_above(level);
+            let is_overwritten = |key: &[u8], _| Ok(newest(self.keyspace, &newer, key)?.is_some());
+            garbage::estimate_by(&tables, self.one_in, is_overwritten)?
+        };
+        Ok(Some(Window {
+            level,
+            first_key: first.metadata.key_range.min().clone(),
+            last_key: last.metadata.key_range.max().clone(),
+            bytes: bytes_of(&tables),
+            garbage: at_least(garbage),
+        }))
+    }
+
+    /// Takes a turn, and merges level 0 if it has more bytes than `limit` allows.
+    fn turn_with_small_level_0(&mut self, limit: fn(&Turn<'_>) -> u64) -> Result<Turn<'a>, Halt> {
+        let mut compactions = 0;
+        loop {
+            let turn = Turn::take(self.trees, self.keyspace)?;
+            if turn.levels().bytes(0) <= limit(&turn) {
+                return Ok(turn);
+            }
+            // An overfull top level goes first, or merges into it would grow without bound.
+            if compactions == COMPACTIONS_FIRST_MAX || !turn.compact_near_top()? {
+                self.count(turn.empty_level_0(self.garbage_in_level_0(&turn)?)?);
+                return Ok(turn);
+            }
+            compactions += 1;
+        }
+    }
+
+    fn garbage_in_level_0(&self, turn: &Turn<'_>) -> Result<u64, Halt> {
+        let tables: Vec<Table> = turn.levels().tables(0).cloned().collect();
+        Ok(at_least(garbage::estimate(self.keyspace, &tables, self.one_in)?))
+    }
+
+    fn count(&mut self, freed: u64) {
+        self.freed += freed;
+        let keyspace: &str = self.keyspace.name();
+        tracing::debug!(keyspace, freed, "compacted to reclaim disk space");
+    }
+}
+
+/// What an estimate can be relied on for.
+fn at_least(garbage: u64) -> u64 {
+    garbage / 8 * 7
+}

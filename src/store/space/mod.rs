@@ -1,0 +1,352 @@
+//! Budgets the disk space of commits, flushes and compactions, so that none of them fills the disk.
+//!
+//! Below the minimum of free space, values are refused. Deletes are how users make room, so they are
+//! accepted for as long as their garbage can still be reclaimed. Removals and the node's own
+//! metadata are always accepted: without them, no node could join to bring relief.
+//!
+//! The ballast counts as available to everything but values. It is released a piece at a time, right
+//! before the write that needs it, because whatever filled the disk may still be writing.
+
+mod ballast;
+mod reserve;
+
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use self::ballast::Ballast;
+pub(super) use self::ballast::release_for_startup;
+pub(super) use self::reserve::{Reserve, Usage};
+use super::engine::{Change, Space, StoreError};
+use crate::protocol::record::Sealed;
+use crate::sync::lock;
+
+/// How often a full disk is logged again.
+const LOG_EVERY: Duration = Duration::from_secs(60);
+/// What a write takes beyond its contents: partial blocks, indexes and a table list.
+const OVERHEAD_BYTES: u64 = 256 << 10;
+/// What a change takes beyond its key and value.
+const CHANGE_BYTES: usize = 32;
+/// The ballast grows in steps of this size, and keeps at least one for deletes and for startup.
+const BALLAST_STEP: u64 = 4 << 20;
+
+/// How much room a set of changes needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Demand {
+    /// Removals and metadata.
+    Nothing,
+    /// Tombstones.
+    Reserve,
+    /// Values.
+    Growth,
+}
+
+impl Demand {
+    pub fn of(changes: &[Change]) -> Self {
+        let of_one = |change: &Change| match &change.value {
+            Some(value) if change.space != Space::Meta => {
+                let is_delete = Sealed::from_stored(value.clone()).is_ok_and(|it| it.is_delete());
+                if is_delete { Self::Reserve } else { Self::Growth }
+            }
+            _ => Self::Nothing,
+        };
+        changes.iter().map(of_one).max().unwrap_or(Self::Nothing)
+    }
+}
+
+/// A commit that there is space for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Admitted {
+    pub disk: Reading,
+    pub bytes: u64,
+    /// Whether the running merge needs that space until it ends.
+    pub must_wait: bool,
+}
+
+/// The space of the file system that holds the engine.
+pub(super) struct Disk {
+    directory: PathBuf,
+    /// `storage.min_free`.
+    min_free: u64,
+    /// The last [`Reserve`], for readers that must not wait.
+    reserved: AtomicU64,
+    state: Mutex<State>,
+}
+
+struct State {
+    ballast: Ballast,
+    merge: Option<Merge>,
+    /// The free space that a compaction needs and does not have, or zero.
+    wanted: u64,
+    /// When the disk was last logged as full, while it is.
+    logged: Option<Instant>,
+}
+
+/// The running merge.
+#[derive(Clone, Copy)]
+struct Merge {
+    bytes: u64,
+    /// The free space at its start, less what was committed since.
+    free: u64,
+}
+
+/// The space of the running merge, until it is dropped.
+pub(super) struct Claim<'a>(&'a Disk);
+
+/// The disk at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reading {
+    /// Free space, not counting the output of the running merge.
+    pub free: u64,
+    /// Values are refused below this.
+    pub min_free: u64,
+    pub reserve: Reserve,
+    /// The most that a merge may write. It leaves room for a flush, and an eighth for deletes.
+    pub merge_room: u64,
+    /// Whether compaction waits for space.
+    pub is_blocked: bool,
+    /// `free` and the ballast.
+    available: u64,
+    /// What the file system reports.
+    free_now: u64,
+}
+
+impl Disk {
+    pub fn new(directory: &Path, min_free: u64) -> Self {
+        let state =
+            State { ballast: Ballast::open(directory), merge: None, wanted: 0, logged: None };
+        Self { directory: directory.into(), min_free, reserved: 0.into(), state: state.into() }
+    }
+
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    pub fn reserved_bytes(&self) -> u64 {
+        self.reserved.load(Ordering::Relaxed)
+    }
+
+    pub fn read(&self, usage: Usage) -> Reading {
+        self.reading(&lock(&self.state), usage)
+    }
+
+    /// Decides whether there is space for the changes, in the journal and then in a table.
+    pub fn admit(&self, changes: &[Change], usage: Usage) -> Result<Admitted, StoreError> {
+        let mut state = lock(&self.state);
+        let disk = self.reading(&state, usage);
+        self.log(&mut state, disk, usage);
+        let size = |it: &Change| {
+            CHANGE_BYTES + it.key.len() + it.value.as_ref().map_or(0, |value| value.len())
+        };
+        let bytes = changes.iter().map(size).sum::<usize>() as u64;
+        let fits = disk.available >= usage.reclaim_bytes() + 2 * bytes + OVERHEAD_BYTES;
+        if !fits || disk.free < disk.min_free {
+            match Demand::of(changes) {
+                Demand::Nothing => {}
+                Demand::Reserve if fits => {}
+                Demand::Reserve | Demand::Growth => return Err(disk.refusal()),
+            }
+        }
+        let must_wait =
+            state.merge.is_some_and(|it| disk.available < it.bytes + usage.unflushed + 2 * bytes);
+        Ok(Admitted { disk, bytes, must_wait })
+    }
+
+    /// Accounts for a commit that is about to be written.
+    pub fn spend(&self, Admitted { disk, bytes, .. }: Admitted, usage: Usage) {
+        let mut state = lock(&self.state);
+        if let Some(merge) = &mut state.merge {
+            merge.free = merge.free.saturating_sub(2 * bytes);
+        }
+        state.make_room(disk.free_now, bytes);
+        state.grow_ballast(disk, Usage { unflushed: usage.unflushed + bytes, ..usage });
+    }
+
+    /// Releases what the ballast must for a flush. Returns whether there is room for it.
+    pub fn prepare_flush(&self, usage: Usage) -> bool {
+        let mut state = lock(&self.state);
+        let disk = self.reading(&state, usage);
+        let bytes = usage.unflushed + state.merge.map_or(0, |merge| merge.bytes);
+        let fits = disk.available >= bytes + OVERHEAD_BYTES;
+        if fits {
+            state.make_room(disk.free, bytes);
+        }
+        fits
+    }
+
+    /// Sets space aside for a merge. Only one may run at a time.
+    pub fn claim(&self, bytes: u64, usage: Usage) -> Option<Claim<'_>> {
+        let mut state = lock(&self.state);
+        let disk = self.reading(&state, usage);
+        (bytes <= disk.merge_room).then(|| {
+            let released = state.make_room(disk.free, bytes);
+            state.merge = Some(Merge { bytes, free: disk.free + released });
+            Claim(self)
+        })
+    }
+
+    /// Refuses values from now on, until there is room for a merge of this size. Zero ends that.
+    pub fn want(&self, bytes: u64, usage: Usage) {
+        let wanted =
+            if bytes == 0 { 0 } else { bytes / 7 * 8 + usage.unflushed + 2 * OVERHEAD_BYTES };
+        lock(&self.state).wanted = wanted;
+    }
+
+    /// Brings the ballast to the size that the data calls for. Commits only let it grow.
+    pub fn fit_ballast(&self, usage: Usage) {
+        let mut state = lock(&self.state);
+        if state.ballast.bytes() > ballast_bytes(usage) {
+            state.ballast.resize(ballast_bytes(usage));
+        }
+        let disk = self.reading(&state, usage);
+        state.grow_ballast(disk, usage);
+    }
+
+    fn reading(&self, state: &State, usage: Usage) -> Reading {
+        // If the file system does not answer, the write itself will report a full disk.
+        let free_now = free_bytes(&self.directory).unwrap_or(u64::MAX).min(u64::MAX / 2);
+        let free = state.merge.map_or(free_now, |it| it.free.clamp(free_now, free_now + it.bytes));
+        let (available, min_free) = (free + state.ballast.bytes(), usage.min_free(self.min_free));
+        let reserve = Reserve::new(available, min_free);
+        self.reserved.store(reserve.bytes(), Ordering::Relaxed);
+        Reading {
+            free,
+            min_free: min_free.max(state.wanted),
+            reserve,
+            merge_room: available.saturating_sub(usage.unflushed + OVERHEAD_BYTES) / 8 * 7,
+            is_blocked: state.wanted > 0,
+            available,
+            free_now,
+        }
+    }
+
+    fn log(&self, state: &mut State, disk: Reading, usage: Usage) {
+        let (directory, Reading { free, min_free, .. }) = (self.directory.display(), disk);
+        if free >= min_free {
+            if state.logged.take().is_some() {
+                tracing::info!(%directory, free, "the disk has room again; writes are accepted");
+            }
+        } else if state.logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
+            state.logged = Some(Instant::now());
+            let deletes_accepted = disk.available > usage.reclaim_bytes() + OVERHEAD_BYTES;
+            let limit = if min_free > self.min_free {
+                "what compaction needs, which is more than storage.min_free"
+            } else {
+                "storage.min_free"
+            };
+            tracing::error!(
+                %directory, free, min_free, deletes_accepted,
+                "the disk is full: free space is below {limit}, so writes are refused"
+            );
+        }
+    }
+}
+
+impl State {
+    /// The ballast takes at most half of the available space, and none from a merge.
+    fn grow_ballast(&mut self, disk: Reading, usage: Usage) {
+        let bytes = ballast_bytes(usage).min(disk.available / 2 / BALLAST_STEP * BALLAST_STEP);
+        let leaves_the_flush = disk.available >= bytes + 2 * usage.unflushed + OVERHEAD_BYTES;
+        if bytes > self.ballast.bytes() && leaves_the_flush && self.merge.is_none() {
+            self.ballast.resize(bytes);
+        }
+    }
+
+    /// Releases ballast until `bytes` can be written. Returns how much it released.
+    fn make_room(&mut self, free: u64, bytes: u64) -> u64 {
+        let before = self.ballast.bytes();
+        let missing = (bytes + OVERHEAD_BYTES).saturating_sub(free).min(before);
+        if missing > 0 {
+            self.ballast.resize(before - missing);
+        }
+        before - self.ballast.bytes()
+    }
+}
+
+impl Reading {
+    pub fn refusal(self) -> StoreError {
+        StoreError::Full { free: self.free, needed: self.min_free }
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.state).merge = None;
+    }
+}
+
+/// Free bytes on the file system of a directory, if it reports them.
+pub(super) fn free_bytes(directory: &Path) -> Option<u64> {
+    #[cfg(test)]
+    if let Some(free) = super::testing::free_bytes(directory) {
+        return Some(free);
+    }
+    let found = rustix::fs::statvfs(directory).ok().filter(|found| found.f_blocks > 0)?;
+    Some(found.f_bavail.saturating_mul(found.f_frsize))
+}
+
+/// Enough to flush the memtables, accept some deletes and reclaim their garbage.
+fn ballast_bytes(usage: Usage) -> u64 {
+    (usage.reclaim_bytes() / BALLAST_STEP + 2) * BALLAST_STEP
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::protocol::record::{Content, Record, Sibling, VersionVector};
+    use crate::types::{Actor, Dot, Key, Partition, Stamp};
+
+    /// A change that stores concurrent siblings, oldest first.
+    fn stores(space: Space, contents: &[Content]) -> Change {
+        let mut record = Record::default();
+        for (number, content) in (1..).zip(contents) {
+            let dot = Dot::new(Actor(9 - number), Stamp(number));
+            let sibling = Sibling { dot, content: content.clone(), expiry: None, request: None };
+            record = record.write(&VersionVector::default(), sibling);
+        }
+        let sealed = record.seal(Partition(0), &Key::new("k").unwrap());
+        Change { space, key: "k".into(), value: Some(sealed.stored().clone()) }
+    }
+
+    #[test]
+    fn a_disk_below_the_minimum_accepts_deletes_and_refuses_values() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = Disk::new(directory.path(), u64::MAX);
+        let admit = |changes: &[Change]| disk.admit(changes, Usage::default());
+        let (value, tombstone) = (Content::Value(Bytes::from_static(b"v")), Content::Tombstone);
+        for kind in [Space::Records, Space::Hints] {
+            let admits = |contents: &[Content]| admit(&[stores(kind, contents)]).is_ok();
+            assert!(admits(std::slice::from_ref(&tombstone)));
+            assert!(admits(&[value.clone(), tombstone.clone()]), "it deletes one sibling");
+            assert!(!admits(std::slice::from_ref(&value)));
+            assert!(!admits(&[tombstone.clone(), value.clone()]));
+        }
+        let both = [stores(Space::Records, &[tombstone]), stores(Space::Records, &[value])];
+        assert!(admit(&both).is_err());
+    }
+
+    #[test]
+    fn deletes_leave_room_for_the_flush_and_removals_are_always_accepted() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = Disk::new(directory.path(), 0);
+        let usage = Usage { tables: 0, unflushed: 1 << 60 };
+        assert!(disk.admit(&[stores(Space::Records, &[Content::Tombstone])], usage).is_err());
+        let removal = Change { space: Space::Records, key: "k".into(), value: None };
+        assert!(disk.admit(&[removal], usage).is_ok());
+        assert!(!disk.prepare_flush(usage) && disk.claim(1, usage).is_none());
+    }
+
+    #[test]
+    fn values_are_refused_while_a_compaction_waits_for_space() {
+        let directory = tempfile::tempdir().unwrap();
+        let (disk, usage) = (Disk::new(directory.path(), 0), Usage::default());
+        let value = [stores(Space::Records, &[Content::Value("v".into())])];
+        disk.want(1 << 60, usage);
+        assert!(disk.admit(&value, usage).is_err());
+        disk.want(0, usage);
+        assert!(disk.admit(&value, usage).is_ok());
+    }
+}

@@ -1,0 +1,160 @@
+//! The open engine, and the operations on it that commits, compaction and reclaiming share.
+
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock};
+use std::time::{Duration, Instant};
+
+use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
+
+use super::space::{Disk, Usage};
+use super::view::Views;
+use crate::sync::lock;
+
+/// A key that no keyspace holds, and that sorts before all that one does. Removing it changes nothing.
+pub(super) const ABSENT: &[u8] = &[0];
+/// No flush is started with this many tables in level 0. With those under way, it stays below the
+/// number at which the engine would compact by itself.
+pub(super) const LEVEL_0_TABLES_MAX: u64 = 24;
+/// The engine recomputes its snapshot watermark whenever this many snapshots have been closed.
+const SNAPSHOTS_PER_WATERMARK: usize = 10_000;
+/// A flush that takes longer has failed, or the disk has no time to spare.
+const FLUSH_WAIT: Duration = Duration::from_secs(30);
+
+/// Why background work was given up. The stored data is unchanged, and the work can be repeated.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Halt {
+    #[error("the disk has too little free space: {0} bytes are needed")]
+    NoRoom(u64),
+    #[error("every level of the storage engine is in use")]
+    NoLevel,
+    #[error("the storage engine is behind with flushes or compactions")]
+    Behind,
+    #[error("the store is closing")]
+    Closing,
+    #[error(transparent)]
+    Engine(#[from] fjall::Error),
+    #[error(transparent)]
+    Tree(#[from] lsm_tree::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+pub(super) struct Trees {
+    /// First, so that it lets go of the tables before the engine closes.
+    pub views: Views,
+    pub database: Database,
+    /// Records, hints and metadata.
+    pub keyspaces: [Keyspace; 3],
+    pub disk: Disk,
+    /// Why compaction has stopped for good. No commit succeeds afterwards.
+    pub failure: OnceLock<String>,
+    /// Whoever waits for the turn holds the first lock, so that two threads alternate.
+    turn: [Mutex<()>; 2],
+    is_stopped: AtomicBool,
+}
+
+impl Trees {
+    pub fn new(
+        database: Database,
+        keyspaces: [Keyspace; 3],
+        directory: &Path,
+        min_free: u64,
+    ) -> io::Result<Self> {
+        Ok(Self {
+            views: Views::new(&keyspaces)?,
+            database,
+            keyspaces,
+            disk: Disk::new(directory, min_free),
+            failure: OnceLock::new(),
+            turn: Default::default(),
+            is_stopped: AtomicBool::new(false),
+        })
+    }
+
+    pub fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
+    }
+
+    pub fn check_open(&self) -> Result<(), Halt> {
+        if self.is_stopped.load(Ordering::Relaxed) { Err(Halt::Closing) } else { Ok(()) }
+    }
+
+    pub fn usage(&self) -> Usage {
+        Usage { tables: self.views.table_bytes(), unflushed: self.database.write_buffer_size() }
+    }
+
+    /// The exclusive right to merge or move tables.
+    pub fn take_turn(&self) -> MutexGuard<'_, ()> {
+        let _next = lock(&self.turn[0]);
+        lock(&self.turn[1])
+    }
+
+    /// Seals the active memtable, which the engine then flushes. Declines if there is no room for the
+    /// table, on the disk or in level 0.
+    pub fn start_flush(&self, keyspace: &Keyspace) -> Result<(), Halt> {
+        let usage = self.usage();
+        if keyspace.l0_table_count() as u64 >= LEVEL_0_TABLES_MAX {
+            return Err(Halt::Behind);
+        }
+        if !self.disk.prepare_flush(usage) {
+            return Err(Halt::NoRoom(usage.unflushed));
+        }
+        keyspace.rotate_memtable()?;
+        self.views.refresh();
+        Ok(())
+    }
+
+    /// Writes a keyspace's memtables to tables. Unlike the engine's own wait, this one ends if its
+    /// background thread has failed.
+    pub fn flush(&self, keyspace: &Keyspace) -> Result<(), Halt> {
+        self.start_flush(keyspace)?;
+        let start = Instant::now();
+        while keyspace.tree.sealed_memtable_count() > 0 {
+            self.check_open()?;
+            if start.elapsed() > FLUSH_WAIT {
+                return Err(Halt::Behind);
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Ok(())
+    }
+
+    /// Has the engine delete its sealed journals. It does so once every keyspace has a newer table.
+    pub fn drop_sealed_journals(&self) -> Result<(), Halt> {
+        if self.database.journal_count() == 1 {
+            return Ok(());
+        }
+        let usage = self.usage();
+        if !self.disk.prepare_flush(usage) {
+            return Err(Halt::NoRoom(usage.unflushed));
+        }
+        // Synced, because the journal check takes a hole before a commit for lost data.
+        let mut batch = self.database.batch().durability(Some(PersistMode::SyncData));
+        self.keyspaces.iter().for_each(|keyspace| batch.remove(keyspace, ABSENT));
+        batch.commit()?;
+        self.keyspaces.iter().try_for_each(|keyspace| self.flush(keyspace))
+    }
+
+    /// A sequence number below that of every snapshot. Merges drop overwritten entries below it.
+    pub fn watermark(&self) -> u64 {
+        self.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc()
+    }
+
+    /// Forgets the table lists that no snapshot reads. Until then they keep the input files of a
+    /// merge on disk, and flushed memtables in memory.
+    pub fn release_old_versions(&self) -> Result<(), Halt> {
+        if self.keyspaces.iter().any(|it| it.tree.version_free_list_len() > 0) {
+            // The engine has no other call that advances the watermark.
+            (0..SNAPSHOTS_PER_WATERMARK).for_each(|_| drop(self.database.snapshot()));
+            let oldest_snapshot = self.watermark() + 1;
+            for keyspace in &self.keyspaces {
+                let mut versions = keyspace.tree.get_version_history_lock();
+                versions.maintenance(keyspace.path(), oldest_snapshot)?;
+            }
+        }
+        self.views.refresh();
+        Ok(())
+    }
+}
