@@ -19,6 +19,8 @@ const BUSY: Policy = Policy { one_in: 3, bytes_min: 64 << 20, rest_factor: 100 }
 const QUIET: Policy = Policy { one_in: 6, bytes_min: 256 << 10, rest_factor: 20 };
 /// On a full disk, almost any cost is better than refusing values.
 const FULL: Policy = Policy { one_in: 64, bytes_min: 256 << 10, rest_factor: 10 };
+/// What the engine keeps of sealed journals under load.
+const SEALED_JOURNALS_BYTES: u64 = 256 << 20;
 /// The least time between two estimates of a keyspace.
 const REST_MIN: Duration = Duration::from_secs(2);
 /// The pause after a pass that failed. It doubles each time, unless the disk is full.
@@ -68,11 +70,13 @@ impl Schedule {
                 .for_each(|it| (it.rest_until, it.backoff) = Default::default());
         }
         // Journals first: they free space without needing much.
-        if policy != BUSY {
+        if policy != BUSY || headroom < SEALED_JOURNALS_BYTES {
             let results = [trees.drop_sealed_journals(), trees.release_old_versions()];
             for reason in results.into_iter().filter_map(Result::err) {
                 tracing::debug!(%reason, "postponed deleting obsolete files");
             }
+        }
+        if policy != BUSY {
             trees.disk.fit_ballast(trees.usage());
         }
         for (keyspace, progress) in trees.keyspaces.iter().zip(&mut self.keyspaces) {
