@@ -66,6 +66,8 @@ pub enum Row {
     Join,
     /// The disk space that returns after all records have expired
     Expiry,
+    /// Disk use and temporary space under steady overwrites, and after deletes
+    Space,
 }
 
 /// Another store.

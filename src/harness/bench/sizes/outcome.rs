@@ -43,12 +43,34 @@ pub struct Outcome {
     pub seconds: Option<f64>,
     /// The disk space of all nodes, once per second.
     pub disk_bytes: Vec<u64>,
+    /// A node's disk space divided by its live data: in each quarter of a phase, or at its end.
+    pub disk_per_live: Vec<f64>,
+    /// The temporary space that the nodes needed.
+    pub temporary: Option<Temporary>,
     /// Why there are no figures.
     pub failure: Option<String>,
     /// When it ended, in Unix milliseconds.
     pub ended_ms: u64,
     /// The binary of the nodes, and the settings that they took from the environment.
     pub nodes: String,
+}
+
+/// The disk space of one node beyond its listed tables: journals, and unfinished or replaced tables.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Temporary {
+    /// The most in any sample.
+    pub peak_bytes: u64,
+    /// The bound that the node stated at that time, if it states one.
+    pub reserved_bytes: Option<u64>,
+    /// What an empty node takes. This does not count as temporary.
+    pub fixed_bytes: u64,
+    /// The samples of all nodes.
+    pub samples: u64,
+    /// Those that exceeded the bound.
+    pub samples_over: u64,
+    /// The longest time between two samples of a node.
+    pub gap_seconds_max: f64,
 }
 
 impl Outcome {
@@ -63,9 +85,10 @@ impl Outcome {
         Self { failure: Some(format!("{error:#}")), ..self }
     }
 
-    /// Whether it was measured, and without unexpected errors.
+    /// Whether it was measured, without unexpected errors, and within the reserved space.
     pub fn is_sound(&self) -> bool {
-        self.failure.is_none() && (self.errors == 0 || self.overloaded)
+        let is_within_reserve = self.temporary.is_none_or(|it| it.samples_over == 0);
+        self.failure.is_none() && (self.errors == 0 || self.overloaded) && is_within_reserve
     }
 }
 

@@ -9,6 +9,7 @@ use super::options::{Options, Row};
 use super::outcome::Outcome;
 use super::results::Results;
 use super::rows::Rows;
+use super::space;
 use super::system::{Kind, Running, SERVERS, System};
 use crate::harness::bench::target::Target;
 
@@ -28,10 +29,11 @@ pub async fn run(options: &Options) -> anyhow::Result<Results> {
     for &size in &options.sizes {
         let rows = Rows { options, size };
         shared_rows(rows, &systems, &mut results).await?;
-        for row in selected(options, &[Row::Cold, Row::Ring, Row::Join, Row::Expiry]) {
+        for row in selected(options, &[Row::Cold, Row::Ring, Row::Join, Row::Expiry, Row::Space]) {
             let servers = if row == Row::Ring { RING_NODES } else { SERVERS };
             let system = System { servers, ..systems[0].clone() };
-            if row == Row::Expiry || load(rows, &system, false, &mut results).await? {
+            let starts_empty = matches!(row, Row::Expiry | Row::Space);
+            if starts_empty || load(rows, &system, false, &mut results).await? {
                 report(rows, row, Box::pin(own_row(rows, row, &system)).await, &mut results)?;
             }
         }
@@ -93,6 +95,7 @@ async fn own_row(rows: Rows<'_>, row: Row, system: &System) -> anyhow::Result<Ve
         Row::Cold => rows.cold(system).await,
         Row::Ring => rows.ring(system).await,
         Row::Join => rows.join(system).await,
+        Row::Space => space::measure(rows, system).await,
         _ => rows.expiry(system).await,
     }
 }

@@ -190,6 +190,20 @@ impl Running {
         nodes.chain(self.others.iter().map(Process::id)).collect()
     }
 
+    /// The directories and addresses of Coterie's nodes.
+    pub fn places(&self) -> impl Iterator<Item = &Place> {
+        self.cluster.iter().flat_map(Cluster::places).map(|(place, _)| place)
+    }
+
+    /// Checks that Coterie's nodes are still running.
+    ///
+    /// # Errors
+    /// If one has exited, with the end of its log.
+    pub fn ensure_no_exit(&mut self) -> anyhow::Result<()> {
+        let exit = self.cluster.as_mut().and_then(Cluster::unexpected_exit);
+        exit.map_or(Ok(()), |exit| Err(anyhow::Error::msg(exit)))
+    }
+
     /// Connects the load generator.
     ///
     /// # Errors
