@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use coterie::client::{Client, Error, ErrorKind, Options, ReadOptions, Reading, WriteOptions};
 
+use crate::bulk;
 use crate::credentials::Credentials;
 use crate::history::{Action, Answer, Event, Failure, Invoke, Recorder};
 use crate::scenario::WorkloadKind;
@@ -250,7 +251,7 @@ impl Ask<'_> {
         let (context, request_id) = (change.context.clone(), Some(change.request_id));
         let ttl = change.ttl_ms.map(Duration::from_millis);
         let options = WriteOptions { strict, context, ttl, request_id, timeout, consistency: None };
-        let written = match change.value.clone() {
+        let written = match change.bytes() {
             Some(value) => client.set_with(key, value, &options).await,
             None => client.delete_with(key, &options).await,
         }?;
@@ -389,7 +390,7 @@ impl Caller {
 
 /// All values of a key, the last writer's first.
 pub fn values(reading: &Reading) -> Vec<String> {
-    reading.all.iter().map(|one| String::from_utf8_lossy(&one.value).into_owned()).collect()
+    reading.all.iter().map(|one| bulk::shorten(&one.value)).collect()
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -18,6 +18,9 @@ pub enum Fault {
     Network,
     /// No room is left on the disk.
     FullDisk,
+    /// Clients fill every node's volume, the full nodes restart, and half of the data is deleted. It
+    /// happens once.
+    FillVolumes,
     /// The disk stalls.
     SlowDisk,
     /// The clock goes ahead or back, and is set right again.
@@ -48,6 +51,7 @@ impl fmt::Display for Fault {
             Self::Partition => "partition",
             Self::Network => "network",
             Self::FullDisk => "full-disk",
+            Self::FillVolumes => "fill-volumes",
             Self::SlowDisk => "slow-disk",
             Self::ClockJump => "clock-jump",
             Self::Wipe => "wipe",

@@ -17,6 +17,7 @@
 //! The harness knows the store only as a client does. A run is judged from its history alone, so
 //! `coterie-chaos check` comes to the same verdict again.
 
+mod bulk;
 mod caller;
 mod checkers;
 mod cli;

@@ -20,8 +20,8 @@ use crate::workload::{Load, Mix};
 
 /// How long the load runs before the first and after the last fault at least.
 const CALM: Duration = Duration::from_secs(1);
-/// The least time that the load continues after an upgrade that outlasted most of the run.
-const AFTER_UPGRADE: Duration = Duration::from_secs(10);
+/// The least time that the load continues after a fault that outlasted most of the run.
+const AFTER_LONG_FAULT: Duration = Duration::from_secs(10);
 /// How often nodes compare their copies unless they are told otherwise.
 const COMPARES_EVERY: Duration = Duration::from_secs(600);
 
@@ -67,6 +67,7 @@ pub async fn run(job: &Job) -> anyhow::Result<()> {
         replicas: scenario.replicas(),
         threads: scenario.threads.clone(),
         own_disks: scenario.has(Fault::FullDisk) || scenario.has(Fault::SlowDisk),
+        volume_mib: scenario.volume_mib(),
         own_network: scenario.has(Fault::Network) || scenario.network.is_some(),
         own_clocks: scenario.has(Fault::ClockJump),
         image: job.image.clone(),
@@ -154,7 +155,7 @@ async fn on(job: &Job, target: &mut impl Target) -> anyhow::Result<()> {
     director.run(scenario, until - CALM).await;
     let crashes = std::mem::take(&mut director.crashes);
     tokio::time::sleep_until(
-        director.upgraded_at.map_or(until, |at| until.max(at + AFTER_UPGRADE)),
+        director.long_fault_ended.map_or(until, |at| until.max(at + AFTER_LONG_FAULT)),
     )
     .await;
     load.stop().await?;

@@ -19,7 +19,7 @@ pub const REPLICAS: usize = 3;
 /// More nodes than this on one machine are a mistake.
 const NODES_MAX: usize = 25;
 /// More clients than this measure the harness and not the cluster.
-const CLIENTS_MAX: u32 = 1000;
+pub const CLIENTS_MAX: u32 = 1000;
 /// The limit of `runtime.threads`.
 const THREADS_MAX: u16 = 256;
 
@@ -28,6 +28,8 @@ const JUMP_MIN: Duration = Duration::from_secs(10);
 const JUMP_HELD_MIN: Duration = Duration::from_secs(3);
 /// Stalls for longer would tell no more.
 const STALLS_MAX: Duration = Duration::from_secs(60);
+/// A smaller volume leaves little room above the default `storage.min_free`. Volumes are held in memory.
+const VOLUME_MIB: std::ops::RangeInclusive<u32> = 512..=16_384;
 
 /// What a run does.
 #[derive(Clone, Debug, Deserialize)]
@@ -99,6 +101,12 @@ pub struct Nemesis {
     /// For `clock-jump`: how far ahead or back, which chance decides.
     #[serde(default = "default_jump", deserialize_with = "span")]
     pub jump: Duration,
+    /// For `fill-volumes`: the size of each node's volume.
+    #[serde(default = "default_volume_mib")]
+    pub volume_mib: u32,
+    /// For `fill-volumes`: how soon after the deletes the cluster must accept values again.
+    #[serde(default = "default_recover_within", deserialize_with = "span")]
+    pub recover_within: Duration,
 }
 
 /// A network that is worse than a cable: what `tc netem` does to each packet that a node sends.
@@ -224,6 +232,9 @@ impl Scenario {
         }
         self.network.iter().try_for_each(Network::check)?;
         self.nemesis.iter().try_for_each(|nemesis| nemesis.check(self.nodes, all))?;
+        if self.has(Fault::FillVolumes) && (self.nemesis.len() > 1 || all > REPLICAS) {
+            bail!("fill-volumes must be the only fault, with at most {REPLICAS} nodes");
+        }
         self.check_security()?;
         self.check_ring()
     }
@@ -264,6 +275,12 @@ impl Scenario {
         self.nemesis.iter().any(|nemesis| nemesis.fault == fault)
     }
 
+    /// The size of each node's volume, if the scenario fills the volumes.
+    pub fn volume_mib(&self) -> Option<u32> {
+        let fills = self.nemesis.iter().find(|nemesis| nemesis.fault == Fault::FillVolumes);
+        fills.map(|nemesis| nemesis.volume_mib)
+    }
+
     /// How many copies of each key there are.
     pub fn replicas(&self) -> usize {
         REPLICAS.min(self.nodes)
@@ -301,6 +318,13 @@ impl Nemesis {
         }
         if *fault == Fault::SlowDisk && *lasts > STALLS_MAX {
             bail!("{fault}: stalls may last at most {STALLS_MAX:?}");
+        }
+        if !VOLUME_MIB.contains(&self.volume_mib) {
+            bail!(
+                "{fault}: volume_mib must be from {} to {}",
+                VOLUME_MIB.start(),
+                VOLUME_MIB.end()
+            );
         }
         network.check()
     }
@@ -391,6 +415,14 @@ fn default_jump() -> Duration {
     Duration::from_secs(30)
 }
 
+fn default_volume_mib() -> u32 {
+    900
+}
+
+fn default_recover_within() -> Duration {
+    Duration::from_secs(60)
+}
+
 fn default_failed_percent() -> f64 {
     0.1
 }
@@ -429,6 +461,8 @@ mod tests {
             ("[[nemesis]]\nfault = 'kill'\nshape = 'halves'", "shape"),
             ("[[nemesis]]\nfault = 'network'", "network"),
             ("network = { delay = '1ms', jitter = '2ms' }", "jitter"),
+            ("[[nemesis]]\nfault = 'fill-volumes'\nvolume_mib = 100", "volume_mib"),
+            ("[[nemesis]]\nfault = 'fill-volumes'\n[[nemesis]]\nfault = 'wipe'", "only fault"),
             ("[[nemesis]]\nfault = 'join'", "spares"),
             ("[[nemesis]]\nfault = 'rotate-secrets'", "secure = true"),
             ("secure = true\n[[nemesis]]\nfault = 'enable-security'", "plaintext"),

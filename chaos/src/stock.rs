@@ -18,6 +18,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, ConnectError, Request, Status};
 use tonic_types::StatusExt as _;
 
+use crate::bulk;
 use crate::credentials::Credentials;
 
 /// Response metadata: the write did not read a majority of replicas, or no majority stored it.
@@ -106,10 +107,11 @@ impl Stock {
         change: Change,
         deadline: Option<Duration>,
     ) -> Result<Acknowledged, Status> {
+        let value = change.bytes();
         let (context, request_id) = (change.context, Bytes::copy_from_slice(&change.request_id));
-        let (metadata, context, receipt) = match change.value {
+        let (metadata, context, receipt) = match value {
             Some(value) => {
-                let (value, ttl_ms) = (value.into(), change.ttl_ms.unwrap_or(0));
+                let ttl_ms = change.ttl_ms.unwrap_or(0);
                 let set =
                     SetRequest { key, value, context, ttl_ms, request_id, ..Default::default() };
                 let request = self.request(set, deadline)?;
@@ -188,6 +190,16 @@ pub struct Change {
     pub request_id: [u8; 16],
     /// The TTL of the value, in milliseconds.
     pub ttl_ms: Option<u64>,
+    /// Whether `value` is only the label of a large value.
+    pub is_bulk: bool,
+}
+
+impl Change {
+    /// The value as it is sent.
+    pub fn bytes(&self) -> Option<Bytes> {
+        let value = self.value.as_ref()?;
+        Some(if self.is_bulk { bulk::expand(value) } else { value.clone().into() })
+    }
 }
 
 /// An acknowledged write.

@@ -177,7 +177,7 @@ impl Worker {
     fn change(&mut self, value: Option<String>, context: Bytes) -> Change {
         let mut request_id = [0; 16];
         self.random.fill_bytes(&mut request_id);
-        Change { value, context, request_id, ttl_ms: None }
+        Change { value, context, request_id, ..Change::default() }
     }
 
     async fn set(&mut self) {

@@ -225,6 +225,18 @@ fn a_backup_taken_during_a_kill_restores_every_earlier_write() {
 }
 
 #[test]
+#[ignore = "soak: fills three volumes of 900 MiB"]
+fn a_cluster_whose_volumes_fill_up_restarts_and_recovers_by_itself() {
+    let scenario = include_str!("../scenarios/full-volumes.toml");
+    let output = Run::new().scenario(scenario, &coterie(), &[]);
+    let text = said(&output);
+    assert_eq!(output.status.code(), Some(0), "{text}");
+    for seen in ["after a start without a free byte", "writing resumed", "C9  held", "F1  held"] {
+        assert!(text.contains(seen), "`{seen}` is not in:\n{text}");
+    }
+}
+
+#[test]
 fn a_secured_cluster_loses_nothing_in_a_kill_and_a_restore() {
     let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 3\nclients = 20\nrate = 300\n\
                  [[nemesis]]\nfault = 'backup'\nfor = '0s'\npause = '0s'\n";

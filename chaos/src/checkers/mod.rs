@@ -12,6 +12,7 @@ mod causal;
 mod convergence;
 mod deletes;
 mod dots;
+mod full;
 mod guarantee;
 mod judgement;
 mod register;
@@ -21,6 +22,7 @@ mod set;
 mod winner;
 
 pub use self::availability::{Availability, availability};
+pub use self::full::writes_to_resume;
 pub use self::judgement::{Judgement, Violation};
 use crate::history::History;
 
@@ -40,6 +42,9 @@ pub fn judge(history: &History) -> Vec<Judgement> {
     ];
     if history.header.nemeses.contains("backup") {
         judgements.push(backup::judge(history));
+    }
+    if history.header.nemeses.contains("fill-volumes") {
+        judgements.push(full::judge(history));
     }
     judgements
 }

@@ -25,6 +25,8 @@ pub enum Event {
     Unknown(Failure),
     /// A fault.
     Fault(FaultEvent),
+    /// A stage of the `fill-volumes` fault begins.
+    Stage(StageEvent),
     /// What a key reads as when all is over.
     Final(Final),
     /// What a key reads as in a new cluster into which the backup was restored.
@@ -201,6 +203,33 @@ pub struct FaultEvent {
     /// Why it must be taken for not having taken effect, or not having been healed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unseen: Option<String>,
+}
+
+/// What the `fill-volumes` fault is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stage {
+    /// Clients write until every volume is full.
+    Filling,
+    /// The volumes are full, and reads and deletes must succeed.
+    Full,
+    /// All nodes are killed and started again.
+    Restarting,
+    /// Half of the data is deleted, and the cluster must accept values again within this time.
+    Resuming { within_ms: u64 },
+    /// An earlier stage failed, and the volumes are enlarged.
+    Abandoned,
+}
+
+/// A stage lasts until the next one begins.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StageEvent {
+    /// When it begins.
+    pub t_us: u64,
+    /// Which.
+    pub stage: Stage,
+    /// The same for people.
+    pub what: String,
 }
 
 /// What a key reads as when all is over.

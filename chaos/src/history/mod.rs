@@ -7,6 +7,7 @@
 //!   run                       once, at the head
 //!   invoke ─▶ ok | fail | unknown     of one operation, joined by `op`; one without an end is unknown
 //!   fault                     began, held, ended: with what was seen of its effect
+//!   stage                     while volumes are filled: what the cluster must do from now on
 //!   final · copies · node     after all faults: what each key reads as, what each disk holds
 //!   restored                  after a backup: what each key reads as in a new cluster
 //!   settled                   whether the cluster came to rest
@@ -23,7 +24,7 @@ use anyhow::Context as _;
 
 pub use self::event::{
     Action, Answer, Copies, Copy, DAMAGED, Event, Failure, FaultEvent, Final, Header, Invoke,
-    NodeState, Phase, Settled,
+    NodeState, Phase, Settled, Stage, StageEvent,
 };
 pub use self::recorder::{Recorder, say};
 use crate::scenario::WorkloadKind;
@@ -59,6 +60,8 @@ pub struct History {
     pub ops: Vec<Op>,
     /// In order of time.
     pub faults: Vec<FaultEvent>,
+    /// In order of time.
+    pub stages: Vec<StageEvent>,
     /// What each key reads as when all is over.
     pub finals: BTreeMap<String, Final>,
     /// What each key reads as after the backup was restored.
@@ -156,6 +159,7 @@ impl History {
                     history.end(&places, failure.op, Outcome::Unknown(failure));
                 }
                 Event::Fault(fault) => history.faults.push(fault),
+                Event::Stage(stage) => history.stages.push(stage),
                 Event::Final(read) => drop(history.finals.insert(read.key.clone(), read)),
                 Event::Restored(read) => drop(history.restored.insert(read.key.clone(), read)),
                 Event::Copies(copies) => drop(history.copies.insert(copies.key.clone(), copies)),

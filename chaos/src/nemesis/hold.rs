@@ -38,6 +38,7 @@ impl<T: Target> Director<'_, T> {
                 sleep_until(until).await;
                 Ok(format!("{name}: {seen}"))
             }
+            Fault::FillVolumes => self.hold_fill(strike).await,
             Fault::SlowDisk => {
                 let seen = self.target.stall(nodes[0], nemesis.lasts).await?;
                 Ok(format!("{name}: {seen}"))

@@ -10,6 +10,7 @@ mod clock;
 mod hold;
 mod security;
 mod upgrade;
+mod volumes;
 mod watch;
 
 use std::sync::Arc;
@@ -43,6 +44,7 @@ impl Fault {
                 | Self::Wipe
                 | Self::RollingRestart
                 | Self::Upgrade
+                | Self::FillVolumes
                 | Self::Backup
                 | Self::EnableSecurity
         )
@@ -57,6 +59,7 @@ impl Fault {
             | Self::Partition
             | Self::Network
             | Self::FullDisk
+            | Self::FillVolumes
             | Self::SlowDisk
             | Self::ClockJump
             | Self::RollingRestart
@@ -78,8 +81,9 @@ pub struct Director<'a, T> {
     /// How many copies of each key there are: no fewer nodes may be members.
     replicas: usize,
     next_fault: u32,
-    /// When the upgrade ended, whether or not it succeeded.
-    pub upgraded_at: Option<Instant>,
+    /// When the upgrade or the filling of the volumes ended, whether or not it succeeded. A scenario
+    /// cannot have both.
+    pub long_fault_ended: Option<Instant>,
     /// Whether the backup was attempted.
     has_backed_up: bool,
     /// Whether enabling security was attempted.
@@ -122,7 +126,7 @@ impl<'a, T: Target> Director<'a, T> {
             random,
             replicas,
             next_fault,
-            upgraded_at: None,
+            long_fault_ended: None,
             has_backed_up: false,
             has_enabled_security: false,
             network,
@@ -165,7 +169,7 @@ impl<'a, T: Target> Director<'a, T> {
         let members = self.nodes.members().len();
         match fault {
             Fault::Join => members < self.nodes.len(),
-            Fault::Upgrade => self.upgraded_at.is_none(),
+            Fault::Upgrade | Fault::FillVolumes => self.long_fault_ended.is_none(),
             Fault::Backup => !self.has_backed_up,
             Fault::EnableSecurity => !self.has_enabled_security,
             Fault::RotateSecrets => self.nodes.credentials().is_some(),
@@ -212,8 +216,8 @@ impl<'a, T: Target> Director<'a, T> {
             healed = restarted.and(healed);
         }
         self.tell(number, &strike, Phase::End, healed);
-        if nemesis.fault == Fault::Upgrade {
-            self.upgraded_at = Some(Instant::now());
+        if matches!(nemesis.fault, Fault::Upgrade | Fault::FillVolumes) {
+            self.long_fault_ended = Some(Instant::now());
         }
         self.crashes.extend(self.target.unasked_ends());
     }
@@ -252,6 +256,10 @@ impl<'a, T: Target> Director<'a, T> {
             Fault::Network | Fault::RotateSecrets => {
                 nodes = members;
                 Vec::new()
+            }
+            Fault::FillVolumes => {
+                nodes.clone_from(&members);
+                members
             }
             Fault::ClockJump => {
                 let ahead = i64::try_from(nemesis.jump.as_secs()).unwrap_or(i64::MAX);
@@ -312,6 +320,7 @@ impl<'a, T: Target> Director<'a, T> {
             Fault::ClockJump => self.target.set_clock(nodes[0], 0).await,
             Fault::Kill
             | Fault::Wipe
+            | Fault::FillVolumes
             | Fault::SlowDisk
             | Fault::RollingRestart
             | Fault::Upgrade

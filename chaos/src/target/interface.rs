@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::backup_tool::BackupTool;
 use super::security_tool::SecurityTool;
+use super::volume::Volume;
 use crate::fault::Fault;
 use crate::partition::Wire;
 use crate::scenario::Network;
@@ -38,6 +39,8 @@ pub struct Plan {
     pub threads: Vec<u16>,
     /// Whether disks must be able to fill up and to stall.
     pub own_disks: bool,
+    /// The size of each node's volume, if clients are to fill it.
+    pub volume_mib: Option<u32>,
     /// Whether clocks must be able to jump.
     pub own_clocks: bool,
     /// Whether the network must be able to become worse.
@@ -176,6 +179,11 @@ pub trait Target {
     /// Gives the room back.
     async fn unfill(&mut self, _: usize) -> anyhow::Result<()> {
         not_here("full disk")
+    }
+
+    /// A node's small volume.
+    fn volume(&self, _: usize) -> anyhow::Result<&Volume> {
+        not_here("full volumes")
     }
 
     /// Stalls a node's disk for a while. Answers with what was seen of that.

@@ -286,6 +286,7 @@ impl Target for Kubernetes {
             | Fault::Partition
             | Fault::Network
             | Fault::FullDisk
+            | Fault::FillVolumes
             | Fault::SlowDisk
             | Fault::ClockJump => Err("use the local or netns target".to_owned()),
         }

@@ -43,6 +43,7 @@ fn plan() -> Plan {
         replicas: 3,
         threads: vec![1],
         own_disks: false,
+        volume_mib: None,
         own_clocks: false,
         own_network: false,
         image: "unused".into(),

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use super::backup_tool::BackupTool;
 use super::disk::disks_can_be_made;
-use super::interface::{Build, Plan, Target, not_here};
+use super::interface::{Build, Plan, Target, linux_only, not_here};
 use super::netns::Netns;
 use super::ports::Ports;
 use super::processes::{Place, Processes, clocks_can_jump};
 use super::security_tool::SecurityTool;
+use super::volume::Volume;
 use crate::fault::Fault;
 use crate::partition::Wire;
 use crate::scenario::Network;
@@ -78,6 +79,7 @@ impl Target for Local {
                 }
             },
             Fault::FullDisk | Fault::SlowDisk => disks_can_be_made(),
+            Fault::FillVolumes => linux_only("a private mount namespace"),
             Fault::ClockJump => clocks_can_jump(),
         }
     }
@@ -157,6 +159,10 @@ impl Target for Local {
 
     async fn unfill(&mut self, node: usize) -> anyhow::Result<()> {
         self.processes.disk(node)?.unfill()
+    }
+
+    fn volume(&self, node: usize) -> anyhow::Result<&Volume> {
+        self.processes.volume(node)
     }
 
     async fn stall(&mut self, node: usize, lasts: Duration) -> anyhow::Result<String> {

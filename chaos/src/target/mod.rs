@@ -15,6 +15,7 @@ mod netns;
 mod ports;
 mod processes;
 mod security_tool;
+mod volume;
 mod wires;
 
 pub use self::docker::Docker;

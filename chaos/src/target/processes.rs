@@ -18,6 +18,7 @@ use super::command;
 use super::disk::OwnDisk;
 use super::interface::{ANTI_ENTROPY, Build, COLLECTION, LEFT_WITHIN, Plan, SETTLE, linux_only};
 use super::security_tool::SecurityTool;
+use super::volume::Volume;
 
 /// How long a node may take to stop when it is asked to.
 const STOP_WITHIN: Duration = Duration::from_secs(15);
@@ -83,6 +84,7 @@ struct Node {
     /// The child's standard input, held here: whoever waits for a child closes its own.
     held: Option<ChildStdin>,
     disk: Option<OwnDisk>,
+    volume: Option<Volume>,
     /// Whether it was told to leave, and may end when it has done so.
     leaves: bool,
 }
@@ -108,6 +110,7 @@ impl Processes {
             child: None,
             held: None,
             disk: None,
+            volume: None,
             leaves: false,
         };
         let faketime = if plan.own_clocks { libfaketime() } else { None };
@@ -129,6 +132,12 @@ impl Processes {
                 .with_context(|| format!("cannot create the directory {}", data.display()))?;
             if self.plan.own_disks {
                 self.nodes[number].disk = Some(OwnDisk::make(&data).await?);
+            }
+            if let Some(size_mib) = self.plan.volume_mib {
+                let (volume, node) =
+                    (Volume::mount(&data, size_mib).await?, &mut self.nodes[number]);
+                node.place.prefix.extend_from_slice(volume.enter());
+                node.volume = Some(volume);
             }
             self.write_config(number)?;
             self.set_clock(number, 0)?;
@@ -155,7 +164,8 @@ impl Processes {
         let others = self.nodes.iter().filter(|other| other.name != *name);
         let seeds: Vec<String> = others.map(|other| other.place.internal()).collect();
         // The root of a file system is never empty.
-        let data = self.data(number).join(if self.plan.own_disks { "data" } else { "" });
+        let is_mounted = self.plan.own_disks || self.plan.volume_mib.is_some();
+        let data = self.data(number).join(if is_mounted { "data" } else { "" });
         let data = data.to_string_lossy();
         let mut text = String::new();
         let _ = write!(
@@ -369,6 +379,11 @@ impl Processes {
     /// The node's own disk.
     pub fn disk(&mut self, number: usize) -> anyhow::Result<&mut OwnDisk> {
         self.nodes[number].disk.as_mut().context("the node has no dedicated disk")
+    }
+
+    /// The node's small volume.
+    pub fn volume(&self, number: usize) -> anyhow::Result<&Volume> {
+        self.nodes[number].volume.as_ref().context("the node has no volume of its own")
     }
 
     /// Kills a node and empties its disk.

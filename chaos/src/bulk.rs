@@ -1,0 +1,149 @@
+//! The large values that fill volumes, and the clients that write, read and delete them.
+//!
+//! Bulk keys belong to the `sequence` workload, so C9 checks their final state. The history records
+//! a short label for each value. The bytes that follow the label are derived from it, and every
+//! read verifies them.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::{Arc, LazyLock};
+
+use bytes::Bytes;
+use rand::rngs::ChaCha8Rng;
+use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, RngExt as _, SeedableRng as _};
+use tokio::task::JoinSet;
+
+use crate::caller::{Called, Caller, Nodes, Subject};
+use crate::history::Recorder;
+use crate::scenario::{CLIENTS_MAX, WorkloadKind};
+use crate::stock::Change;
+
+/// A few thousand such values fill a volume, which keeps the history small.
+pub const VALUE_BYTES: usize = 128 << 10;
+/// The start of every bulk key.
+pub const PREFIX: &str = "sequence/bulk/";
+/// Requests in flight.
+const CLIENTS: usize = 32;
+/// Ends the label. No other workload writes this byte.
+const SEPARATOR: u8 = b'\n';
+/// Values are slices of this much random data, which is far more than a compressor looks back.
+const NOISE_BYTES: usize = 4 << 20;
+
+static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let mut noise = vec![0; NOISE_BYTES + VALUE_BYTES];
+    ChaCha8Rng::seed_from_u64(0).fill_bytes(&mut noise);
+    noise
+});
+
+/// The bulk clients. They work in rounds of concurrent requests.
+pub struct Bulk {
+    callers: Vec<Caller>,
+    random: ChaCha8Rng,
+    next_key: u64,
+    /// Keys whose write was acknowledged, and that no delete has touched.
+    live: Vec<String>,
+    /// Acknowledged deletes.
+    deleted: usize,
+}
+
+impl Bulk {
+    /// Nothing is written yet.
+    pub fn new(nodes: &Arc<Nodes>, recorder: &Arc<Recorder>, seed: u64) -> Self {
+        let caller = |number| Caller::new(nodes.clone(), recorder.clone(), number);
+        let callers = (CLIENTS_MAX..).take(CLIENTS).map(caller).collect();
+        let random = ChaCha8Rng::seed_from_u64(seed);
+        Self { callers, random, next_key: 0, live: Vec::new(), deleted: 0 }
+    }
+
+    /// How many keys are known to hold a value.
+    pub fn live(&self) -> usize {
+        self.live.len()
+    }
+
+    /// How many deletes were acknowledged.
+    pub fn deleted(&self) -> usize {
+        self.deleted
+    }
+
+    /// Writes one round of new keys. Returns how many were acknowledged.
+    pub async fn write(&mut self) -> usize {
+        let numbers = (self.next_key..).take(CLIENTS);
+        self.next_key += CLIENTS as u64;
+        let writes = numbers.map(|at| (format!("{PREFIX}{at}"), Some(format!("bulk-{at}"))));
+        let written = self.change(writes.collect()).await;
+        self.live.extend_from_slice(&written);
+        written.len()
+    }
+
+    /// Deletes one round of at most `count` random live keys. Returns how many were acknowledged.
+    pub async fn delete(&mut self, count: usize) -> usize {
+        let mut deletes = Vec::new();
+        for _ in 0..count.min(CLIENTS).min(self.live.len()) {
+            let at = self.random.random_range(0..self.live.len());
+            deletes.push((self.live.swap_remove(at), None));
+        }
+        let deleted = self.change(deletes).await.len();
+        self.deleted += deleted;
+        deleted
+    }
+
+    /// Reads one round of at most `count` random live keys.
+    pub async fn read(&mut self, count: usize) {
+        let keys: Vec<String> = self.live.sample(&mut self.random, count).cloned().collect();
+        let mut reads = JoinSet::new();
+        for (mut caller, key) in self.callers.iter().cloned().zip(keys) {
+            reads.spawn(async move { drop(caller.read(&subject(&key)).await) });
+        }
+        reads.join_all().await;
+    }
+
+    /// Sets or deletes keys, through one node after the other. Returns the acknowledged ones.
+    async fn change(&mut self, changes: Vec<(String, Option<String>)>) -> Vec<String> {
+        let mut writes = JoinSet::new();
+        for (mut caller, (key, value)) in self.callers.iter().cloned().zip(changes) {
+            let request_id = self.random.random();
+            let change = Change { value, request_id, is_bulk: true, ..Change::default() };
+            writes.spawn(async move {
+                let outcome = caller.write(&subject(&key), &change).await;
+                matches!(outcome, Called::Ok(_)).then_some(key)
+            });
+        }
+        writes.join_all().await.into_iter().flatten().collect()
+    }
+}
+
+fn subject(key: &str) -> Subject<'_> {
+    Subject { workload: WorkloadKind::Sequence, key, strict: false }
+}
+
+/// The incompressible value for a label.
+pub fn expand(label: &str) -> Bytes {
+    let mut hasher = DefaultHasher::new();
+    label.hash(&mut hasher);
+    let start = usize::try_from(hasher.finish() % NOISE_BYTES as u64).unwrap_or(0);
+    let noise = &NOISE[start..start + VALUE_BYTES];
+    [label.as_bytes(), &[SEPARATOR], noise].concat().into()
+}
+
+/// A value as the history records it. A bulk value is shortened to its label, if it is intact.
+pub fn shorten(value: &[u8]) -> String {
+    let Some(end) = value.iter().position(|byte| *byte == SEPARATOR) else {
+        return String::from_utf8_lossy(value).into_owned();
+    };
+    let label = String::from_utf8_lossy(&value[..end]).into_owned();
+    if expand(&label) == value { label } else { format!("{label} (corrupt)") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_intact_value_is_recorded_as_its_label() {
+        let mut value = expand("bulk-7").to_vec();
+        assert_eq!((shorten(&value), shorten(b"v1")), ("bulk-7".to_owned(), "v1".to_owned()));
+        assert_eq!(shorten(&value[..VALUE_BYTES]), "bulk-7 (corrupt)");
+        value[VALUE_BYTES] ^= 1;
+        assert_eq!(shorten(&value), "bulk-7 (corrupt)");
+    }
+}
