@@ -49,7 +49,9 @@ pub struct Bulk {
 impl Bulk {
     /// Nothing is written yet.
     pub fn new(nodes: &Arc<Nodes>, recorder: &Arc<Recorder>, seed: u64) -> Self {
-        let caller = |number| Caller::new(nodes.clone(), recorder.clone(), number);
+        // F1 expects an answer from every node, so every node must be asked.
+        let caller =
+            |number| Caller::new(nodes.clone(), recorder.clone(), number).strictly_in_turn();
         let callers = (CLIENTS_MAX..).take(CLIENTS).map(caller).collect();
         let random = ChaCha8Rng::seed_from_u64(seed);
         Self { callers, random, next_key: 0, live: Vec::new(), deleted: 0 }

@@ -70,6 +70,8 @@ pub struct Caller {
     client: u32,
     /// Whom to ask first; moves on with each request.
     turn: usize,
+    /// Whether a node that has failed lately is asked last.
+    avoids_failed: bool,
 }
 
 /// What an operation is about.
@@ -263,7 +265,12 @@ impl Ask<'_> {
 impl Caller {
     /// A client with a number.
     pub fn new(nodes: Arc<Nodes>, recorder: Arc<Recorder>, client: u32) -> Self {
-        Self { nodes, recorder, client, turn: client as usize }
+        Self { nodes, recorder, client, turn: client as usize, avoids_failed: true }
+    }
+
+    /// This client, but it asks the node whose turn it is even if that has just failed others.
+    pub fn strictly_in_turn(self) -> Self {
+        Self { avoids_failed: false, ..self }
     }
 
     /// Chooses which node the next request tries first.
@@ -319,7 +326,12 @@ impl Caller {
         let (mut asked, mut unknown, mut second_failed_us) = (Vec::new(), false, None);
         let mut errors = Vec::new();
         loop {
-            let node = self.nodes.pick(self.turn, &asked);
+            let node = if self.avoids_failed || !asked.is_empty() {
+                self.nodes.pick(self.turn, &asked)
+            } else {
+                let members = self.nodes.members();
+                members[self.turn % members.len()]
+            };
             asked.push(node);
             let attempts = u32::try_from(asked.len()).unwrap_or(u32::MAX);
             let left = until.saturating_duration_since(Instant::now());

@@ -31,6 +31,8 @@ const FULL_FOR: Duration = Duration::from_secs(2);
 const SERVES_WITHIN: Duration = Duration::from_secs(60);
 /// The pause between two rounds of tests. It keeps the tests from deleting much of the data.
 const PAUSE: Duration = Duration::from_millis(250);
+/// With fewer rounds of tests, one timeout could look like a node that serves nothing.
+const ROUNDS_MIN: u32 = 3;
 /// Not part of the history.
 const PROBE_KEY: &str = "probe/full";
 
@@ -121,16 +123,15 @@ impl<T: Target> Director<'_, T> {
     ) -> anyhow::Result<()> {
         let size = mib(bulk.live());
         self.enter(Stage::Full, &format!("reading and deleting {when}, with {size} MiB of values"));
-        let until = Instant::now() + strike.nemesis.lasts;
-        loop {
+        let (until, mut rounds) = (Instant::now() + strike.nemesis.lasts, 0);
+        while rounds < ROUNDS_MIN || Instant::now() < until {
+            rounds += 1;
             bulk.read(2 * strike.nodes.len()).await;
             bulk.delete(2 * strike.nodes.len()).await;
             self.ensure_running()?;
-            if Instant::now() >= until {
-                return Ok(());
-            }
             sleep(PAUSE).await;
         }
+        Ok(())
     }
 
     /// Starts the nodes. A full node is not ready, so this waits for a read and a delete instead.

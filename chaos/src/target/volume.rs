@@ -119,6 +119,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    #[ignore = "soak: needs a private mount namespace"]
+    async fn a_volume_is_private_fills_up_and_can_be_enlarged() {
+        let directory = tempfile::tempdir().unwrap();
+        let volume = Volume::mount(directory.path(), 2).await.unwrap();
+        assert_eq!(volume.take_last_byte().await.unwrap(), 2 << 20);
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+        volume.give_back().unwrap();
+        volume.enlarge().await.unwrap();
+        assert_eq!(volume.take_last_byte().await.unwrap(), 6 << 20);
+    }
+
+    #[tokio::test]
     async fn a_volume_that_cannot_be_mounted_names_the_requirements() {
         let error = Volume::mount(Path::new("/no/such/directory"), 1).await.unwrap_err();
         assert!(error.to_string().contains("user namespaces"), "{error:#}");
