@@ -21,7 +21,7 @@ use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};
 use lsm_tree::{CompressionType, GlobalTableId, InternalValue, Result, SeqNo, Table, Tree};
 
 /// A data block up to this size is not cached if the page cache has it. It would displace filters and
-/// indexes, and the record cache keeps the records of this size that are read often.
+/// indexes, and the record cache keeps the records that are read often. Its `RECORD_BYTES_MAX` is the same.
 const CHEAP_BLOCK_BYTES: usize = 16 << 10;
 
 /// How far a lookup may go for a block. If that is not far enough, it fails.

@@ -23,6 +23,8 @@ pub struct Sample {
     pub at: Instant,
     /// Allocated to the data directory, as `du` counts it.
     pub allocated: u64,
+    /// The part of that in table files, whether or not the engine lists them.
+    pub table_files: u64,
     /// In the tables that the engine lists.
     pub tables: u64,
     /// The node's bound on temporary space. Older builds state none.
@@ -76,6 +78,7 @@ fn sample(data: &Path, admin: SocketAddr) -> anyhow::Result<Sample> {
     // Files come first. In the other order, a table that is written and listed in between would
     // count as temporary.
     let (at, allocated) = (Instant::now(), usage::disk_bytes(data));
+    let table_files = usage::disk_bytes(&data.join("engine/keyspaces"));
     let mut stream = TcpStream::connect_timeout(&admin, SCRAPE_WITHIN)?;
     stream.set_read_timeout(Some(SCRAPE_WITHIN))?;
     // HTTP/1.0 has no chunked encoding.
@@ -84,5 +87,5 @@ fn sample(data: &Path, admin: SocketAddr) -> anyhow::Result<Sample> {
     stream.read_to_string(&mut page)?;
     let gauge = |name| page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
     let tables = gauge(TABLES).context("the metric is missing")?;
-    Ok(Sample { at, allocated, tables, reserved: gauge(RESERVED) })
+    Ok(Sample { at, allocated, table_files, tables, reserved: gauge(RESERVED) })
 }

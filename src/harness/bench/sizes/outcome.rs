@@ -55,7 +55,7 @@ pub struct Outcome {
     pub nodes: String,
 }
 
-/// The disk space of one node beyond its listed tables: journals, and unfinished or replaced tables.
+/// The disk space of one node in unfinished or replaced tables.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Temporary {
@@ -63,8 +63,8 @@ pub struct Temporary {
     pub peak_bytes: u64,
     /// The bound that the node stated at that time, if it states one.
     pub reserved_bytes: Option<u64>,
-    /// What an empty node takes. This does not count as temporary.
-    pub fixed_bytes: u64,
+    /// The most that journals and the ballast took besides.
+    pub other_bytes_max: u64,
     /// The samples of all nodes.
     pub samples: u64,
     /// Those that exceeded the bound.

@@ -167,13 +167,12 @@ impl SpaceRow<'_> {
 
 impl Temporary {
     fn of(nodes: &[Vec<Sample>]) -> Self {
-        let beyond_tables = |sample: &Sample| sample.allocated.saturating_sub(sample.tables);
         let mut found = Self::default();
         for samples in nodes {
-            let fixed = beyond_tables(&samples[0]);
-            found.fixed_bytes = found.fixed_bytes.max(fixed);
             for sample in samples {
-                let bytes = beyond_tables(sample).saturating_sub(fixed);
+                let bytes = sample.table_files.saturating_sub(sample.tables);
+                let other = sample.allocated.saturating_sub(sample.table_files);
+                found.other_bytes_max = found.other_bytes_max.max(other);
                 found.samples += 1;
                 found.samples_over += u64::from(sample.reserved.is_some_and(|most| bytes > most));
                 if bytes >= found.peak_bytes {
@@ -189,10 +188,11 @@ impl Temporary {
     fn headline(&self) -> String {
         let reserved = self.reserved_bytes.map_or_else(|| "unknown".to_owned(), mib);
         let text = format!("peak {}, reserve {reserved}", mib(self.peak_bytes));
-        match self.samples_over {
+        let text = match self.samples_over {
             0 => text,
             over => format!("{text}, exceeded in {over} of {} samples", self.samples),
-        }
+        };
+        format!("{text}; journals and ballast {}", mib(self.other_bytes_max))
     }
 }
 
@@ -242,11 +242,12 @@ fn mib(bytes: u64) -> String {
 mod tests {
     use super::*;
 
-    /// One sample a second, from the allocated and the listed MiB.
+    /// One sample a second, from the allocated and the listed MiB. Journals take 10 MiB.
     fn node(start: Instant, reserved: Option<u64>, sizes: &[(u64, u64)]) -> Vec<Sample> {
         let sample = |(second, (allocated, tables)): (u64, &(u64, u64))| Sample {
             at: start + Duration::from_secs(second),
             allocated: allocated << 20,
+            table_files: allocated.saturating_sub(10) << 20,
             tables: tables << 20,
             reserved: reserved.map(|mib| mib << 20),
         };
@@ -256,16 +257,22 @@ mod tests {
     #[test]
     fn temporary_space_above_the_reserve_fails_the_row() {
         let judged = |reserved| {
-            // An empty node already takes 10 MiB, which is not temporary.
             let calm = node(Instant::now(), reserved, &[(10, 0), (500, 480)]);
             let busy = node(Instant::now(), reserved, &[(10, 0), (200, 100), (130, 120)]);
             let temporary = Temporary::of(&[calm, busy]);
             let outcome = Outcome { temporary: Some(temporary), ..Outcome::default() };
             (temporary.headline(), outcome.is_sound())
         };
-        assert_eq!(judged(None), ("peak 90 MiB, reserve unknown".to_owned(), true));
-        assert_eq!(judged(Some(90)), ("peak 90 MiB, reserve 90 MiB".to_owned(), true));
-        let exceeded = "peak 90 MiB, reserve 89 MiB, exceeded in 1 of 5 samples";
+        assert_eq!(
+            judged(None),
+            ("peak 90 MiB, reserve unknown; journals and ballast 10 MiB".to_owned(), true)
+        );
+        assert_eq!(
+            judged(Some(90)),
+            ("peak 90 MiB, reserve 90 MiB; journals and ballast 10 MiB".to_owned(), true)
+        );
+        let exceeded =
+            "peak 90 MiB, reserve 89 MiB, exceeded in 1 of 5 samples; journals and ballast 10 MiB";
         assert_eq!(judged(Some(89)), (exceeded.to_owned(), false));
     }
 
