@@ -183,7 +183,7 @@ impl Connection {
         let (Patience::FirstWord(within) | Patience::EveryWord(within)) = patience;
         let silence = Some(Box::pin(sleep(within)));
         // Spans name the client, so a plaintext port records its address too.
-        let usage = Usage::new(transport.remote().or_else(|| Some(Remote::new(from))));
+        let usage = Usage::new(transport.remote().unwrap_or_else(|| Remote::new(from)));
         Self { transport, patience, said: 0, silence, usage, _room: room }
     }
 

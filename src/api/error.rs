@@ -218,27 +218,15 @@ fn list(names: &[NodeName], between: &str) -> String {
     names.iter().map(NodeName::as_str).collect::<Vec<_>>().join(between)
 }
 
-/// Whether a status says that the store has failed, and not that the client has asked for what
-/// cannot be had.
+/// Whether a span with this status code is marked as an error.
+///
+/// This follows [`result_of_code`], except for UNIMPLEMENTED. OpenTelemetry's conventions make that a
+/// server error. The metrics count it as the client's, so that calls of unknown methods raise no alert.
 pub(super) fn is_of_server(code: Code) -> bool {
-    match code {
-        Code::Unavailable
-        | Code::ResourceExhausted
-        | Code::DeadlineExceeded
-        | Code::Internal
-        | Code::Unknown
-        | Code::DataLoss
-        | Code::Unimplemented => true,
-        Code::Ok
-        | Code::Cancelled
-        | Code::InvalidArgument
-        | Code::NotFound
-        | Code::AlreadyExists
-        | Code::PermissionDenied
-        | Code::FailedPrecondition
-        | Code::Aborted
-        | Code::OutOfRange
-        | Code::Unauthenticated => false,
+    match result_of_code(code) {
+        RequestResult::Overloaded | RequestResult::Unavailable | RequestResult::Internal => true,
+        RequestResult::ClientError => code == Code::Unimplemented,
+        RequestResult::Ok | RequestResult::Cancelled => false,
     }
 }
 

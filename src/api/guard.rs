@@ -87,7 +87,7 @@ fn route(request: &Request<Body>) -> Option<Route> {
 fn admit(security: &Security, request: &mut Request<Body>) -> Result<Audit, Status> {
     let route = route(request);
     let usage = request.extensions().get::<Arc<Usage>>();
-    let remote = usage.and_then(|usage| usage.remote()).unwrap_or_else(Remote::unknown);
+    let remote = usage.map_or_else(Remote::unknown, |usage| usage.remote());
     let headers = request.headers_mut();
     let grant = access::admit(security, remote, headers, route.unwrap_or(UNKNOWN_ROUTE))?;
     let Some((name, rule)) = route else {

@@ -19,14 +19,14 @@ pub(crate) struct Usage {
     /// One permit: the health watch that every connection is entitled to.
     own_watch: Arc<Semaphore>,
     /// The other end of the connection.
-    remote: Option<Arc<Remote>>,
+    remote: Arc<Remote>,
 }
 
 /// A call that is waiting for its response, and so occupies a stream.
 pub(super) struct WaitingCall(Arc<Usage>);
 
 impl Usage {
-    pub(super) fn new(remote: Option<Arc<Remote>>) -> Arc<Self> {
+    pub(super) fn new(remote: Arc<Remote>) -> Arc<Self> {
         Arc::new(Self {
             waiting_calls: AtomicUsize::new(0),
             own_watch: Arc::new(Semaphore::new(1)),
@@ -34,7 +34,7 @@ impl Usage {
         })
     }
 
-    pub(super) fn remote(&self) -> Option<Arc<Remote>> {
+    pub(super) fn remote(&self) -> Arc<Remote> {
         self.remote.clone()
     }
 

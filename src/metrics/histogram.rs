@@ -57,7 +57,7 @@ impl Histogram {
     /// How many values were recorded.
     #[must_use]
     pub fn count(&self) -> u64 {
-        self.counts.iter().map(|count| count.load(Ordering::Relaxed)).sum()
+        self.buckets().sum()
     }
 
     /// How many values fell in each bucket, and beyond the last bound.

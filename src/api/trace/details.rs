@@ -37,7 +37,7 @@ impl Details {
 
     /// `replicas` is the replication factor, if the cluster has bootstrapped.
     pub(super) fn describe(&self, span: &mut OpenSpan, replicas: Option<usize>) {
-        if let Some(remote) = self.connection.as_ref().and_then(|usage| usage.remote()) {
+        if let Some(remote) = self.connection.as_ref().map(|usage| usage.remote()) {
             let (ip, port) = (remote.address().ip().to_canonical(), remote.address().port());
             span.tell("client.address", ip.to_string());
             span.tell("network.peer.address", ip.to_string());
