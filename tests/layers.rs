@@ -24,6 +24,7 @@ const NEIGHBOURS: &[(&str, &str)] = &[
     ("config", "store"),
     ("config", "gossip"),
     ("api", "config"),
+    ("http", "config"),
     ("telemetry", "config"),
     // Requests have spans.
     ("api", "telemetry"),

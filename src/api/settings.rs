@@ -2,14 +2,10 @@
 
 use std::time::Duration;
 
-use rustix::process::{Resource, getrlimit};
-
 use super::batch;
 use crate::config;
+use crate::config::budget::Budget;
 
-/// Connections at a time: each costs some tens of kilobytes. Of the files that the process may open they take half
-/// at most: a store that cannot open its next one stops the node.
-const CONNECTIONS_MAX: usize = 8192;
 /// A walk whose client takes nothing for so long is given up: it holds one of few places, and pages in memory. A client that
 /// only rested goes on from its last page.
 const SCAN_PATIENCE: Duration = Duration::from_secs(60);
@@ -37,11 +33,6 @@ pub struct Settings {
     pub grace: Duration,
 }
 
-fn connections_max(files_max: Option<u64>) -> usize {
-    let half = files_max.and_then(|files| usize::try_from(files / 2).ok());
-    half.map_or(CONNECTIONS_MAX, |half| half.clamp(1, CONNECTIONS_MAX))
-}
-
 impl Settings {
     /// What the configuration says; limits that it does not have are fixed here.
     #[must_use]
@@ -52,7 +43,7 @@ impl Settings {
             request_timeout: settings.timeouts.request,
             in_flight_max: settings.limits.in_flight,
             scan_patience: SCAN_PATIENCE,
-            connections_max: connections_max(getrlimit(Resource::Nofile).current),
+            connections_max: Budget::of(settings).files.clients,
             sample_ratio: telemetry.sample_ratio,
             slow_request: telemetry.slow_request,
             grace: settings.timeouts.request + Duration::from_secs(1),

@@ -6,12 +6,12 @@ use std::path::Path;
 use std::process::Command;
 
 use clap::Args;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 
 use super::exit::{self, Coded, Exit};
 use super::settings::Layers;
 use super::{failure, shutdown};
+use crate::config::budget::Budget;
 use crate::config::{LogFormat, Settings};
 use crate::node::{self, Ports};
 use crate::security::{self, Security};
@@ -80,7 +80,6 @@ pub fn serve(args: &ServeArgs) -> anyhow::Result<Exit> {
     if args.check {
         return check(&settings, args.output);
     }
-    open_more_files();
     // From here on SIGTERM is handled, so no thread may block on standard error.
     log_queue::capture_panics();
     let _flush = log_queue::FlushOnDrop;
@@ -123,14 +122,6 @@ impl ServeArgs {
             settings => settings,
         }
     }
-}
-
-/// Takes as many open files as the system gives to who asks. Container runtimes begin with 1,024, which connections and the store's
-/// tables may use up; and a store that cannot open its next journal stops the node.
-fn open_more_files() {
-    let limit = getrlimit(Resource::Nofile);
-    // What cannot be raised stays as it was.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
 /// Starts this very command again, in this very process: the folder goes on as another disk. Returns
@@ -184,6 +175,7 @@ fn check(settings: &Settings, output: Output) -> anyhow::Result<Exit> {
     let security = Security::load(&settings.security, &settings.node.name)
         .map_err(|error| cannot(error.into()))?;
     let expires = security.map(|security| security.current().expires());
+    Budget::claim(settings).map_err(|error| cannot(error.into()))?;
     let disk = look(settings).map_err(cannot)?;
     drop(Ports::bind(&settings.listen).map_err(|error| cannot(error.into()))?);
     let (node, listen) = (&settings.node, &settings.listen);

@@ -11,11 +11,11 @@
 //!
 //! `config/coterie.toml` is both the default layer and the reference of all settings.
 
+pub(crate) mod budget;
 mod cgroup;
 mod error;
 pub(crate) mod file;
 mod layers;
-mod memory;
 mod names;
 pub(crate) mod otel;
 mod settings;
@@ -27,10 +27,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+pub use self::budget::Memory;
 pub use self::error::{ConfigError, Origin, Problem};
 pub use self::layers::DEFAULTS;
 use self::layers::Layers;
-pub use self::memory::Memory;
 use self::names::{Address, Names};
 use self::settings::derived_founders;
 pub use self::settings::{
@@ -228,8 +228,8 @@ fn security(layers: &mut Layers) -> SecuritySettings {
 
 fn memory(layers: &mut Layers) -> Memory {
     let AutoSize(budget) = layers.get("memory.budget");
-    if budget.is_some_and(|budget| budget < memory::BUDGET_MIN) {
-        let why = format!("the minimum is {}", size_text(memory::BUDGET_MIN));
+    if budget.is_some_and(|budget| budget < budget::BUDGET_MIN) {
+        let why = format!("the minimum is {}", size_text(budget::BUDGET_MIN));
         layers.refuse("memory.budget", why);
     }
     Memory { budget }

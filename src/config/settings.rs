@@ -4,18 +4,14 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::budget::{Budget, Memory};
 use super::error::Origin;
-use super::memory::Memory;
 use super::values::{HostPort, LogFormat, Seed};
 use crate::protocol::control::ControlConfig;
 use crate::protocol::step::Tuning;
 use crate::security::SecuritySettings;
 use crate::store::Durability;
 use crate::types::NodeName;
-
-/// The least that one worker may have on its way to the disk, so that some large values do not keep it
-/// from taking others.
-const COMMIT_BYTES_MIN: usize = 16 << 20;
 
 /// The settings of one node.
 #[derive(Clone, Debug, PartialEq)]
@@ -271,7 +267,8 @@ impl Settings {
     pub fn tuning(&self, workers: usize) -> Tuning {
         let workers = workers.max(1);
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        let queue = usize::try_from(self.memory.shares().queue).unwrap_or(usize::MAX);
+        let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
+        let memory = Budget::of(self).memory;
         Tuning {
             siblings_max: self.limits.siblings,
             record_bytes_max: self.limits.record_bytes,
@@ -281,10 +278,9 @@ impl Settings {
             hedge_min: micros(self.timeouts.hedge),
             hint_bytes_max: self.hints.max_bytes / workers as u64,
             replay_window: self.hints.replay_window,
-            recent_bytes_max: usize::try_from(self.storage.record_cache).unwrap_or(usize::MAX)
-                / workers,
+            recent_bytes_max: size(memory.record_cache) / workers,
             in_flight_max: self.limits.in_flight.div_ceil(workers),
-            commit_bytes_max: (queue / workers).max(COMMIT_BYTES_MIN),
+            commit_bytes_max: size(memory.commit_queue_each(workers)),
             sync_interval: micros(self.anti_entropy.interval),
             sync_bytes_per_second: self.anti_entropy.bytes_per_second.div_ceil(workers as u64),
             rebuild_bytes_per_second: self

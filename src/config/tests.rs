@@ -59,7 +59,7 @@ fn caches_follow_the_memory_budget_unless_they_are_given() {
     let with = |text: &str| format!("{text}\n{NAMED}");
     let derived = settings(&with("memory.budget = \"288MiB\""));
     assert_eq!((derived.storage.cache, derived.storage.record_cache), (32 << 20, 16 << 20));
-    assert_eq!(derived.tuning(1).commit_bytes_max, 32 << 20);
+    assert_eq!(derived.tuning(1).commit_bytes_max, 36 << 20);
     assert!(!derived.to_toml("").contains("cache"));
     let given = settings(&with("memory.budget = \"288MiB\"\nstorage.record_cache = 0"));
     assert_eq!((given.storage.cache, given.storage.record_cache), (32 << 20, 0));

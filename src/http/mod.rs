@@ -3,7 +3,7 @@
 //! | path | answers |
 //! |---|---|
 //! | `/ui` | the console |
-//! | `/healthz` | 200 if the node's loops turn, 503 with what stands still; peers do not matter |
+//! | `/healthz` | 200 if the node's loops and its disk make progress, 503 with what stands still; peers do not matter |
 //! | `/readyz` | 200 if the node serves, 503 with why not; quorums do not matter |
 //! | `/metrics` | everything that the node counts, for Prometheus |
 //! | `/cluster/status` | the health of the whole cluster, as `coterie status` reports it: JSON, or a table |
@@ -31,7 +31,6 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 
 use self::evicting::Evicting;
@@ -39,14 +38,13 @@ use self::guard::Origin;
 use self::index::INDEX;
 use crate::api::backend::Backend;
 use crate::api::connection::Patience;
+use crate::config::budget::Files;
 use crate::health::{Health, flag_permissive, judge};
 use crate::metrics;
 use crate::proto::CollectRequest;
 use crate::protocol::step::ReadFailed;
 use crate::security::Security;
 
-/// Connections at a time: probes, a few people, a collector.
-const CONNECTIONS_MAX: usize = 256;
 /// A connection that says nothing for this long is closed.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Hints are counted for so long at most: a count that takes longer is told as incomplete.
@@ -69,7 +67,7 @@ pub async fn serve<B: Backend>(
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
     let patience = Patience::EveryWord(SILENCE_MAX);
-    let incoming = Evicting::new(listener, connections_max(), patience, backend.security());
+    let incoming = Evicting::new(listener, Files::admin_here(), patience, backend.security());
     let (stopping, stopped) = tokio::sync::oneshot::channel::<()>();
     let signal = async move {
         shutdown.await;
@@ -86,13 +84,6 @@ pub async fn serve<B: Backend>(
         ended = server => ended,
         () = give_up => Ok(()),
     }
-}
-
-/// At most a quarter of the open files limit. Clients may take half, and the store needs the rest.
-fn connections_max() -> usize {
-    let files = getrlimit(Resource::Nofile).current;
-    let quarter = files.and_then(|files| usize::try_from(files / 4).ok());
-    quarter.map_or(CONNECTIONS_MAX, |quarter| quarter.clamp(1, CONNECTIONS_MAX))
 }
 
 /// All endpoints. If security is enforced, they answer only probes unless [`serve`] runs them.

@@ -68,8 +68,8 @@ impl Limit {
         match self {
             Self::ClientConnections => (
                 "client_connections",
-                "refused a connection: too many client connections; the limit is half of the \
-                 open files limit (ulimit -n), and at most 8192",
+                "refused a connection: too many client connections; the limit is at most half of \
+                 the open files limit (ulimit -n), and at most 8192",
             ),
             Self::ClientHandshakes => (
                 "client_handshakes",
@@ -82,7 +82,7 @@ impl Limit {
             ),
             Self::PeerConnections => (
                 "peer_connections",
-                "refused a connection: too many connections on the internal port",
+                "refused or postponed a peer connection: too many connections on the internal port",
             ),
             Self::PeerHandshakes => (
                 "peer_handshakes",

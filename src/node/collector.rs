@@ -14,6 +14,7 @@ use crate::api::cache::Cache;
 use crate::api::cluster;
 use crate::client::{Client, Options};
 use crate::config::Settings;
+use crate::config::budget::Files;
 use crate::gossip::Outlet;
 use crate::health::vitals::Vitals;
 use crate::health::{self, ANSWER_WITHIN, Reply};
@@ -44,6 +45,8 @@ pub(super) struct Collector {
     cache: Cache<ClusterView>,
     ring: std::sync::Mutex<RingChange>,
     max_skew_ms: u64,
+    /// One permit for each connection that this node may open to a client port.
+    queries: Semaphore,
 }
 
 /// The last ring change that this process has seen.
@@ -55,7 +58,7 @@ enum RingChange {
 }
 
 impl Collector {
-    pub(super) fn new(settings: &Settings, peers: Peers) -> Self {
+    pub(super) fn new(settings: &Settings, files: &Files, peers: Peers) -> Self {
         let mode = peers.sessions().map_or(Mode::Off, |sessions| sessions.security().mode());
         let max_skew_ms = settings.control().skew_ms_max;
         Self {
@@ -66,6 +69,7 @@ impl Collector {
             cache: Cache::default(),
             ring: RingChange::Never.into(),
             max_skew_ms,
+            queries: Semaphore::new(files.queries),
         }
     }
 
@@ -156,7 +160,7 @@ async fn collect(node: &impl LocalNode, request: CollectRequest) -> ClusterView 
 }
 
 async fn ask(node: impl LocalNode, member: MemberStatus, request: CollectRequest) -> Reply {
-    let Collector { calls, peers, mode, .. } = node.collector();
+    let Collector { calls, peers, mode, queries, .. } = node.collector();
     match member.node_id.parse() {
         Ok(id) if node.id() == id => {
             Reply { direct: false, report: cluster::report(&node, request).await }
@@ -167,6 +171,7 @@ async fn ask(node: impl LocalNode, member: MemberStatus, request: CollectRequest
         }
         // This call is plaintext. A permissive node makes it only to a plaintext peer.
         _ if *mode == Mode::Off || (*mode == Mode::Permissive && member.reachable) => {
+            let _permit = queries.acquire().await;
             Reply { direct: true, report: ask_directly(&member, &request).await }
         }
         _ => Reply { direct: false, report: Err("it is not connected".to_owned()) },

@@ -1,32 +1,47 @@
-//! Ends a node whose disk has stopped taking what is to be stored: requests would wait for it for ever, and nobody else would
-//! take their place.
+//! Decides whether the disk hangs. Requests would wait for such a disk forever, so the node first
+//! fails its probes and then exits.
 
 use std::time::Duration;
 
 use crate::store::Beat;
 
-/// How long the committer may be at one step before the disk counts as hanging.
-const HANGS_AFTER: Duration = Duration::from_secs(60);
-/// Between two looks.
-pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// So many looks in a row must find it so: a process that was stopped for a while finds its committer late once.
-const LOOKS: u32 = 3;
+/// The time between two checks.
+pub(super) const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// A loop, a read or a write without progress for this long fails the liveness probe.
+pub(super) const STUCK_AFTER: Duration = Duration::from_secs(10);
+/// A read or a write without progress for this long stops the node.
+const EXIT_AFTER: Duration = Duration::from_secs(60);
 
-/// What was seen of the committer.
+/// How long writes and reads have made no progress. Each grows by at most [`CHECK_EVERY`] in a
+/// check, so the time that a process was paused does not count.
 #[derive(Debug, Default)]
 pub(super) struct DiskWatch {
-    late: u32,
+    write: Duration,
+    read: Duration,
 }
 
 impl DiskWatch {
-    /// Why the node must not go on, if so.
-    pub fn look(&mut self, beat: Beat) -> Option<&'static str> {
-        self.late = match beat {
-            Beat::Working(still) if still >= HANGS_AFTER => self.late + 1,
+    /// Takes the committer's state and the longest stall of a read. Returns why the node must stop,
+    /// if it must.
+    pub fn check(&mut self, committer: Beat, read: Duration) -> Option<&'static str> {
+        self.read = read;
+        self.write = match committer {
+            Beat::Working(stalled) => stalled.min(self.write + CHECK_EVERY),
+            Beat::Idle => Duration::ZERO,
             Beat::Ended => return Some("disk writes have stopped"),
-            Beat::Working(_) | Beat::Idle => 0,
         };
-        (self.late >= LOOKS).then_some("no disk write has completed for a minute")
+        if self.write >= EXIT_AFTER {
+            Some("no disk write has completed for a minute")
+        } else {
+            (self.read >= EXIT_AFTER).then_some("a disk read has made no progress for a minute")
+        }
+    }
+
+    /// Describes the hang, if there is one.
+    pub fn hang(&self) -> Option<String> {
+        let (stalled, what) = (self.write, "write").max((self.read, "read"));
+        (stalled >= STUCK_AFTER)
+            .then(|| format!("a disk {what} has made no progress for {} s", stalled.as_secs()))
     }
 }
 
@@ -34,13 +49,35 @@ impl DiskWatch {
 mod tests {
     use super::*;
 
+    /// The seconds until the hang is reported and until the node stops, and why it does.
+    fn schedule(state: impl Fn(Duration) -> (Beat, Duration)) -> (u64, u64, &'static str) {
+        let (mut watch, mut reported) = (DiskWatch::default(), None);
+        for second in 1..100 {
+            let (committer, read) = state(Duration::from_secs(second));
+            if let Some(why) = watch.check(committer, read) {
+                return (reported.unwrap(), second, why);
+            }
+            reported = reported.or(watch.hang().map(|_| second));
+        }
+        panic!("the node keeps running");
+    }
+
     #[test]
-    fn a_disk_that_hangs_is_told_from_a_process_that_was_stopped() {
-        let (late, soon) = (Beat::Working(HANGS_AFTER), Beat::Working(Duration::from_secs(9)));
+    fn hung_reads_and_hung_writes_follow_the_same_schedule() {
+        let writes = schedule(|stalled| (Beat::Working(stalled), Duration::ZERO));
+        assert_eq!(writes, (10, 60, "no disk write has completed for a minute"));
+        let reads = schedule(|stalled| (Beat::Idle, stalled));
+        assert_eq!(reads, (10, 60, "a disk read has made no progress for a minute"));
+        assert!(DiskWatch::default().check(Beat::Ended, Duration::ZERO).is_some());
+    }
+
+    #[test]
+    fn a_slow_disk_and_a_paused_process_are_no_hang() {
         let mut watch = DiskWatch::default();
-        let woken = [late, soon, late, Beat::Idle, late, late];
-        assert!(woken.into_iter().all(|beat| watch.look(beat).is_none()));
-        assert!(watch.look(late).is_some_and(|why| why.contains("no disk write")));
-        assert!(DiskWatch::default().look(Beat::Ended).is_some());
+        let slow = (0..200).map(|second| second % 9);
+        for stalled in slow.chain([3600, 3601, 0, 3600]).map(Duration::from_secs) {
+            assert_eq!(watch.check(Beat::Working(stalled), Duration::ZERO), None);
+            assert_eq!(watch.hang(), None);
+        }
     }
 }

@@ -46,7 +46,7 @@ impl Ending {
 
     /// The node must stop as if it had failed, and start again at once.
     pub fn come_back(&self, reason: impl Into<String>) {
-        self.0.comes_back.store(true, Ordering::SeqCst);
+        self.0.comes_back.fetch_or(!self.has_failed(), Ordering::SeqCst);
         self.fail(reason);
     }
 

@@ -2,17 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::json;
 
 use super::collector::{self, Collector, LocalNode};
+use super::disk_watch::{self, DiskWatch, STUCK_AFTER};
 use super::host::DataCore;
 use super::inspect;
 use super::metrics::{self, Meters, OldestHint};
 use super::vitals;
+use super::watched_store::WatchedStore;
 use super::wires::{Completions, Switchboard};
 use super::write_window::WriteWindow;
 use crate::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus, Reply};
@@ -35,8 +37,6 @@ use crate::sync::lock;
 use crate::telemetry::Traces;
 use crate::types::{ClusterId, Key, Mono, NodeId, Now, Partition, TraceContext, Wall};
 
-/// A loop that has not turned for so long is stuck: whoever watches the process should end it.
-const STUCK_AFTER: Duration = Duration::from_secs(10);
 /// So long after the store has refused something the node calls itself ready again.
 const REFUSED_FOR: Duration = Duration::from_secs(10);
 /// Tables of less than this say nothing of what a partition holds: as much may be in the journal only.
@@ -96,7 +96,8 @@ struct Shared<W, K> {
     beats: Beats,
     meters: Meters,
     /// For whoever looks at what is stored: only ever read.
-    store: Arc<dyn Store>,
+    store: Arc<WatchedStore>,
+    disk: Mutex<DiskWatch>,
     /// Hints are counted by one at a time: it reads all of them.
     counting: tokio::sync::Mutex<()>,
     writes: WriteWindow,
@@ -118,9 +119,10 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
         node: Arc<Switchboard<W, K>>,
         completions: Arc<Completions>,
         beats: Beats,
-        store: Arc<dyn Store>,
+        store: Arc<WatchedStore>,
+        writes: WriteWindow,
     ) -> Self {
-        let (meters, counting, writes) = Default::default();
+        let (meters, disk, counting) = Default::default();
         Self(Arc::new(Shared {
             settings,
             security,
@@ -129,6 +131,7 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
             beats,
             meters,
             store,
+            disk,
             counting,
             writes,
         }))
@@ -145,9 +148,12 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
         self.0.store.tidy();
     }
 
-    /// Whether the committer gets on.
-    pub(super) fn disk_beat(&self) -> Beat {
-        self.0.node.committer.beat()
+    /// Checks whether the disk hangs, and returns why the node must stop, if it must. Call it once
+    /// every [`disk_watch::CHECK_EVERY`].
+    pub(super) fn check_disk(&self) -> Option<&'static str> {
+        let read = self.0.store.check(disk_watch::CHECK_EVERY);
+        let committer = self.0.node.committer.beat();
+        lock(&self.0.disk).check(committer, read)
     }
 
     /// Whether it keeps anything for others.
@@ -166,6 +172,9 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
         let shared = &*self.0;
         if let Some(reason) = shared.node.ending.reason() {
             return Some(format!("the node has failed: {reason}"));
+        }
+        if let Some(hang) = lock(&shared.disk).hang() {
+            return Some(hang);
         }
         let refused = shared.completions.refused();
         if refused.is_some_and(|at| age(shared.node.clock.mono(), at) < REFUSED_FOR) {
@@ -399,7 +408,7 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
                 Some(format!("the committer has made no progress for {} s", still.as_secs()))
             }
             Beat::Ended => Some("the committer has stopped".into()),
-            Beat::Idle | Beat::Working(_) => None,
+            Beat::Idle | Beat::Working(_) => lock(&shared.disk).hang(),
         }
     }
 

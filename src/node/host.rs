@@ -32,6 +32,7 @@ use self::turn::{State, Turn, Waiter, Wakeups};
 use super::ending::Ending;
 use super::readers::Readers;
 use crate::api::backend::Reply;
+use crate::config::budget::Threads;
 use crate::gossip::{Mailbox, SystemClock};
 use crate::peers::quiet::Quiet;
 use crate::peers::{Peers, Wake};
@@ -155,6 +156,11 @@ impl<C: DataCore> Host<C> {
     /// Unless their number is a power of two.
     #[must_use]
     pub fn new(around: Surroundings, cores: Vec<C>) -> Self {
+        Self::with_readers(around, cores, Threads::READERS_MAX)
+    }
+
+    /// Like [`Self::new`], with at most `readers` threads for reads that wait for the disk.
+    pub(super) fn with_readers(around: Surroundings, cores: Vec<C>, readers: usize) -> Self {
         assert!(cores.len().is_power_of_two(), "{} workers: not a power of two", cores.len());
         let (traces, workers) = (around.traces.clone(), cores.len());
         let slot = |core: C| Slot {
@@ -170,7 +176,7 @@ impl<C: DataCore> Host<C> {
             armed: AtomicU64::new(NEVER),
             rearm: Notify::new(),
             queued: Notify::new(),
-            readers: Readers::default(),
+            readers: Readers::new(readers),
             quiet: Quiet::default(),
             unchecked: AtomicU64::new(0),
         }))

@@ -6,6 +6,7 @@
 //!  commit, mark              the committer and its mark
 //!  admin                     HTTP; answers even if the data path stands still
 //!  read                      point reads that wait for the disk; started on demand
+//!  directory                 checks that the data directory is still in place
 //!  a few more                scans of the store, and what operators look up there
 //! ```
 //!
@@ -21,6 +22,7 @@ mod capture_tests;
 mod cluster_tests;
 mod collector;
 mod cores;
+mod directory_watch;
 mod disk_watch;
 mod ending;
 mod events;
@@ -45,6 +47,7 @@ mod start;
 #[cfg(test)]
 mod tests;
 mod vitals;
+mod watched_store;
 mod wires;
 mod write_window;
 

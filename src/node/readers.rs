@@ -9,20 +9,18 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use crate::sync::lock;
 
-/// Enough for 32,000 reads a second from a disk that takes a millisecond.
-const THREADS_MAX: usize = 32;
-/// Two seconds of work for such a disk. Peers keep sending to a slow node, so there must be a bound.
+/// Two seconds of work for 32 threads and a disk that takes a millisecond. Peers keep sending to a
+/// slow node, so there must be a bound.
 const QUEUED_MAX: usize = 65_536;
 
 /// Must not panic.
 type Job = Box<dyn FnOnce() + Send>;
 
 /// A pool of threads that end when it is dropped.
-#[derive(Default)]
 pub(super) struct Readers(Arc<Shared>);
 
-#[derive(Default)]
 struct Shared {
+    threads_max: usize,
     state: Mutex<State>,
     work: Condvar,
 }
@@ -40,6 +38,10 @@ struct State {
 }
 
 impl Readers {
+    pub fn new(threads_max: usize) -> Self {
+        Self(Arc::new(Shared { threads_max, state: Mutex::default(), work: Condvar::new() }))
+    }
+
     /// Queues a job, which may lie until [`Self::wake`]. Returns false if the queue is full.
     pub fn queue(&self, job: impl FnOnce() + Send + 'static) -> bool {
         let mut state = lock(&self.0.state);
@@ -71,7 +73,7 @@ impl Drop for Readers {
 
 impl Shared {
     fn wake(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
-        let is_saturated = state.idle == 0 && state.threads == THREADS_MAX;
+        let is_saturated = state.idle == 0 && state.threads == self.threads_max;
         if state.jobs.is_empty() || state.is_waking || is_saturated {
             return;
         }
@@ -121,9 +123,11 @@ mod tests {
 
     use super::*;
 
+    const THREADS_MAX: usize = 32;
+
     #[test]
     fn one_wake_up_spreads_waiting_jobs_over_all_threads() {
-        let (readers, all) = (Readers::default(), Arc::new(Barrier::new(THREADS_MAX)));
+        let (readers, all) = (Readers::new(THREADS_MAX), Arc::new(Barrier::new(THREADS_MAX)));
         let (done, finished) = channel();
         // The second round finds the threads idle.
         for _ in 0..2 {
@@ -144,7 +148,7 @@ mod tests {
 
     #[test]
     fn the_queue_is_bounded() {
-        let readers = Readers::default();
+        let readers = Readers::new(THREADS_MAX);
         assert_eq!((0..=QUEUED_MAX).filter(|_| readers.queue(|| ())).count(), QUEUED_MAX);
     }
 }

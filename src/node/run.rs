@@ -6,25 +6,24 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::collector;
-use super::disk_watch::{self, DiskWatch};
+use super::disk_watch;
 use super::ending::{ComesBack, Ending, Failed};
 use super::handle::{NodeHandle, Reports};
 use super::hint_age;
 use super::host::DataCore;
 use super::ports::{PortError, Reserved};
 use super::readiness;
-use super::start::{Cores, Node, Prepared, threads};
+use super::start::{Cores, Node, Prepared};
 use crate::api::backend::Backend;
 use crate::config::Settings;
+use crate::config::budget::{Budget, Threads};
 use crate::gossip::ControlCore;
 use crate::telemetry::{self, TelemetryError};
 
-/// Scans of the store at a time. Each reads from disk: a few keep any disk busy, and more would
-/// only hold more pages in memory.
-const BLOCKING_THREADS: usize = 8;
 /// Requests under way may end for so long after the node was told to stop.
 const DRAIN_FOR: Duration = Duration::from_secs(5);
 /// Calls that have been answered may close for so long.
@@ -59,8 +58,9 @@ pub fn run<C: Cores>(
     services: &Services<NodeHandle<C::Worker, C::Control>>,
     shutdown: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
+    let budget = Budget::claim(settings)?;
     let ports = Reserved::bind(&settings.listen)?;
-    let data = data_runtime(threads(settings)).context("starting the data path's threads")?;
+    let data = data_runtime(budget.threads).context("starting the data path's threads")?;
     let mut shutdown = pin!(shutdown);
     // Opening may take long. What is asked for meanwhile is heard from here on.
     let is_asked = data.block_on(async {
@@ -76,7 +76,8 @@ pub fn run<C: Cores>(
     let prepared = Prepared::open(settings)?;
     // Health must answer even if the data path does not.
     let admin = Builder::new_multi_thread()
-        .worker_threads(2)
+        .worker_threads(Threads::ADMIN)
+        .max_blocking_threads(Threads::ADMIN_BLOCKING)
         .thread_name("admin")
         .enable_all()
         .build()
@@ -90,15 +91,15 @@ pub fn run<C: Cores>(
 
 /// One thread: the caller's. A runtime of many threads costs a fifth of the throughput on a
 /// machine of two cores, so it must be asked for.
-fn data_runtime(threads: usize) -> std::io::Result<Runtime> {
-    let mut builder = match threads {
+fn data_runtime(threads: Threads) -> std::io::Result<Runtime> {
+    let mut builder = match threads.requests {
         1 => Builder::new_current_thread(),
         _ => Builder::new_multi_thread(),
     };
-    if threads > 1 {
-        builder.worker_threads(threads).thread_name("data");
+    if threads.requests > 1 {
+        builder.worker_threads(threads.requests).thread_name("data");
     }
-    builder.enable_all().max_blocking_threads(BLOCKING_THREADS).build()
+    builder.enable_all().max_blocking_threads(threads.scanners).build()
 }
 
 async fn live<C: Cores>(
@@ -166,13 +167,7 @@ async fn live<C: Cores>(
     until_told(&node, shutdown).await;
     watch.abort();
     let ending = node.ending().clone();
-    // On another thread: a disk that hangs must not keep the process from ending.
-    let stopping = tokio::task::spawn_blocking(move || node.stop());
-    match tokio::time::timeout(STOP_FOR, stopping).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::error!(%error, "shutdown failed"),
-        Err(_) => ending.fail("the store did not close in time"),
-    }
+    stop(node).await;
     // Whoever still waited has been let go, and is told now.
     close.cancel();
     let closed = async {
@@ -217,9 +212,27 @@ async fn until_told<W: DataCore, K: ControlCore + Reports>(
     }
 }
 
+/// Stops the node on a new thread. A disk that hangs must not keep the process from ending, and
+/// hung scans may occupy the whole blocking pool.
+async fn stop<W: DataCore, K: ControlCore + Reports>(node: Node<W, K>) {
+    let (ending, (done, stopped)) = (node.ending().clone(), oneshot::channel());
+    let thread = std::thread::Builder::new().name("stop".into()).spawn(move || {
+        node.stop();
+        let _ = done.send(());
+    });
+    if let Err(error) = thread {
+        return ending.fail(format!("cannot start a thread to close the store: {error}"));
+    }
+    match tokio::time::timeout(STOP_FOR, stopped).await {
+        Ok(Ok(())) => {}
+        Ok(Err(_)) => tracing::error!("shutdown failed"),
+        Err(_) => ending.fail("the store did not close in time"),
+    }
+}
+
 async fn tidy_store<W: DataCore, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
     loop {
-        tokio::time::sleep(disk_watch::LOOK_EVERY).await;
+        tokio::time::sleep(disk_watch::CHECK_EVERY).await;
         let handle = handle.clone();
         // What has panicked there is tried again.
         let _ = tokio::task::spawn_blocking(move || handle.tidy_store()).await;
@@ -231,10 +244,9 @@ async fn watch_disk<W: DataCore, K: ControlCore + Reports>(
     handle: &NodeHandle<W, K>,
     ending: &Ending,
 ) {
-    let mut watch = DiskWatch::default();
     loop {
-        tokio::time::sleep(disk_watch::LOOK_EVERY).await;
-        if let Some(why) = watch.look(handle.disk_beat()) {
+        tokio::time::sleep(disk_watch::CHECK_EVERY).await;
+        if let Some(why) = handle.check_disk() {
             ending.fail(why);
             tokio::time::sleep(DRAIN_FOR + STOP_FOR).await;
             std::process::exit(1);

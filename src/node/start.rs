@@ -9,21 +9,23 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::collector::Collector;
+use super::directory_watch::DirectoryWatch;
 use super::ending::Ending;
 use super::handle::{Beats, NodeHandle, Reports};
 use super::host::{DataCore, Host, Surroundings};
 use super::orders::Orders;
+use super::watched_store::WatchedStore;
 use super::wires::{Completions, News, Switchboard, tell_news};
+use super::write_window::WriteWindow;
+use crate::config::budget::Budget;
 use crate::config::{Seed as ConfiguredSeed, Settings, units};
 use crate::gossip::{ControlCore, Gossip, Mailbox, Options, Outlet, Seed, SystemClock};
 use crate::peers::{Inbox, Limits, Peers};
 use crate::protocol::control::{self, ControlInput, Identity};
 use crate::security::Security;
-use crate::store::{
-    self, Begin, Committer, DataFolder, FjallStore, Loss, Opened, Store, StoreOptions,
-};
+use crate::store::{self, Begin, Committer, DataFolder, FjallStore, Loss, Opened, StoreOptions};
 use crate::telemetry::Traces;
-use crate::types::{Boot, LANES, NodeId, Now, Stamp};
+use crate::types::{Boot, NodeId, Now, Stamp};
 
 /// The data path's loop turns at least this often, so that one can see that it does.
 const BEAT_EVERY: Duration = Duration::from_secs(1);
@@ -86,6 +88,7 @@ pub struct Node<W, K> {
     switchboard: Arc<Switchboard<W, K>>,
     gossip: Gossip,
     tasks: CancellationToken,
+    directory: DirectoryWatch,
     /// Holds the folder's lock until everything else is gone.
     _folder: DataFolder,
 }
@@ -98,8 +101,9 @@ impl Prepared {
     pub fn open(settings: &Settings) -> anyhow::Result<Self> {
         let security = Security::load(&settings.security, &settings.node.name)
             .context("cannot use the security files")?;
+        let budget = Budget::of(settings);
         let options = StoreOptions {
-            cache_bytes: settings.storage.cache,
+            cache_bytes: budget.memory.block_cache,
             min_free: settings.storage.min_free,
         };
         let since = SystemClock::start().now().wall;
@@ -157,10 +161,8 @@ impl Prepared {
 }
 
 fn resources(settings: &Settings) -> store::Resources {
-    store::Resources {
-        memtable_bytes: settings.memory.shares().memtables,
-        ..store::Resources::default()
-    }
+    let budget = Budget::of(settings);
+    store::Resources { memtable_bytes: budget.memory.memtables, open_files: budget.files.tables }
 }
 
 fn control_meta(opened: &Opened) -> anyhow::Result<Vec<(bytes::Bytes, bytes::Bytes)>> {
@@ -187,21 +189,6 @@ fn identity(Opened { folder, recovered, .. }: &Opened) -> Identity {
     }
 }
 
-/// On so many processors one thread serves requests: the committer, the gossip and the engine's
-/// own threads keep the others busy, and a runtime of several threads costs more than it brings.
-const PROCESSORS_FOR_ONE: usize = 2;
-
-/// How many threads serve requests.
-#[must_use]
-pub fn threads(settings: &Settings) -> usize {
-    let processors = || std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    match settings.runtime.threads {
-        0 if processors() <= PROCESSORS_FOR_ONE => 1,
-        0 => processors(),
-        threads => threads,
-    }
-}
-
 impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
     /// Starts a node on the present runtime; the services are not started.
     ///
@@ -216,6 +203,8 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         traces: Traces,
     ) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Handle::current();
+        let budget = Budget::of(settings);
+        budget.log(settings);
         warn_of_loss(&prepared);
         let Prepared { opened, meta, security, .. } = prepared;
         let identity = identity(&opened);
@@ -223,14 +212,14 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         if let Some(security) = &security {
             security.watch_files().context("watching the security files")?;
         }
-        tune_store(&store, settings)?;
-        let store: Arc<dyn Store> = store;
+        inject_read_delay(&store)?;
+        let watched = WatchedStore::new(store.clone());
         let (clock, ending) = (SystemClock::start(), Ending::default());
+        let directory = DirectoryWatch::start(folder.path(), ending.clone())
+            .context("watching the data directory")?;
         let (mailbox, letters) = Mailbox::new();
 
-        let me = identity.id;
-        let workers = threads(settings).next_power_of_two().min(usize::from(LANES));
-        let now = clock.now();
+        let (me, workers, now) = (identity.id, budget.threads.workers, clock.now());
         let start = Start { settings, identity, workers, clock: recovered.clock, meta, now };
         let made: Vec<W> = (0..workers).map(|index| cores.worker(&start, index)).collect();
         let core = Arc::new(Mutex::new(cores.control(start)?));
@@ -238,16 +227,16 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         let (durability, recovered) = (settings.storage.durability, (recovered, folder.secret()));
         let completions = Completions::new(&mailbox, &ending, clock);
         let reports = completions.clone();
-        let guarded = Arc::new(store::FormatGuard::new(store.clone(), folder.path()));
+        let guarded = Arc::new(store::FormatGuard::new(store, folder.path()));
         let committer = Committer::start(guarded, durability, mark, recovered, move |batch| {
             reports.push(batch);
         });
         let committer = Arc::new(committer.context("starting the committer")?);
-        let peers = Peers::with_security(peer_limits(settings), runtime.clone(), security.clone());
+        let peers = peers(&budget, runtime.clone(), security.clone());
         let around = Surroundings {
             me,
             clock,
-            store: store.clone(),
+            store: watched.clone(),
             commits: committer.clone(),
             peers: peers.clone(),
             control: mailbox.clone(),
@@ -258,13 +247,13 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         let (news, news_of_control) = mpsc::unbounded_channel();
         let switchboard = Arc::new(Switchboard {
             me,
-            host: Host::new(around, made),
+            host: Host::with_readers(around, made, budget.threads.readers),
             core: core.clone(),
             peers: peers.clone(),
             committer,
             mailbox: mailbox.clone(),
             orders: Orders::default(),
-            collector: Collector::new(settings, peers.clone()),
+            collector: Collector::new(settings, &budget.files, peers.clone()),
             notes: AtomicU64::new(1),
             news,
             synced: Arc::default(),
@@ -291,9 +280,10 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
             switchboard.clone(),
             completions,
             beats,
-            store,
+            watched,
+            WriteWindow::new(budget.memory.write_window()),
         );
-        Ok(Self { handle, switchboard, gossip, tasks, _folder: folder })
+        Ok(Self { handle, switchboard, gossip, tasks, directory, _folder: folder })
     }
 
     /// Waits briefly until a member of a cluster can serve quorum requests.
@@ -327,15 +317,12 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         self.switchboard.peers.stop();
         self.gossip.stop();
         self.tasks.cancel();
+        self.directory.stop();
     }
 }
 
-/// Gives the store its part of the memory budget, and the read delay if one is injected.
-fn tune_store(store: &FjallStore, settings: &Settings) -> anyhow::Result<()> {
-    if let Some(limit) = settings.memory.exceeded_limit() {
-        let budget = settings.memory.bytes();
-        tracing::warn!(budget, limit, "memory.budget exceeds the memory available to this process");
-    }
+/// Gives the store the read delay, if one is injected.
+fn inject_read_delay(store: &FjallStore) -> anyhow::Result<()> {
     if let Ok(text) = std::env::var(READ_DELAY_VARIABLE) {
         let delay = units::duration(&text).with_context(|| {
             format!("{READ_DELAY_VARIABLE} is `{text}`: expected a duration such as 1ms")
@@ -346,9 +333,14 @@ fn tune_store(store: &FjallStore, settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn peer_limits(settings: &Settings) -> Limits {
-    let queue_bytes_max = usize::try_from(settings.memory.shares().queue).unwrap_or(usize::MAX);
-    Limits { queue_bytes_max, ..Limits::default() }
+fn peers(budget: &Budget, runtime: tokio::runtime::Handle, security: Option<Security>) -> Peers {
+    let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
+    let limits = Limits {
+        streams_max: budget.files.peers,
+        strangers_max: budget.files.handshakes,
+        queue_bytes_max: size(budget.memory.peer_queue()),
+    };
+    Peers::with_security(limits, size(budget.memory.peers), runtime, security)
 }
 
 /// Starts everything that must go on until the node ends; the last one notes that its loop turns.

@@ -10,15 +10,13 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::protocol::op::{Action, Op};
 
-/// Bytes of writes in progress. A slow disk commits the windows of three nodes in about two seconds.
-const WINDOW_BYTES: u32 = 8 << 20;
 /// What a write costs besides its key and value, as bytes.
 const OVERHEAD_BYTES: usize = 2 << 10;
 /// What a call costs besides its writes. It keeps single writes to about a thousand: with more, a
 /// node that is short of CPU time may answer so late that its peers store hints for it.
 const CALL_BYTES: usize = 6 << 10;
-/// The most that one request counts, so that large batches still overlap.
-const REQUEST_BYTES_MAX: u32 = WINDOW_BYTES / 4;
+/// The most that one request counts, so that large batches still overlap. Every window is larger.
+const REQUEST_BYTES_MAX: u32 = 2 << 20;
 
 /// The writes that a node's clients have in progress.
 pub(super) struct WriteWindow(Semaphore);
@@ -30,13 +28,11 @@ pub(super) struct Turn<'a> {
     pub time_left: Duration,
 }
 
-impl Default for WriteWindow {
-    fn default() -> Self {
-        Self(Semaphore::new(WINDOW_BYTES as usize))
-    }
-}
-
 impl WriteWindow {
+    pub fn new(bytes: u64) -> Self {
+        Self(Semaphore::new(usize::try_from(bytes).unwrap_or(Semaphore::MAX_PERMITS)))
+    }
+
     /// Waits for room, for at most half of `timeout`. The other half is left for the writes.
     pub async fn enter(&self, ops: &[Op], timeout: Duration) -> Option<Turn<'_>> {
         let bytes = CALL_BYTES + ops.iter().map(cost).sum::<usize>();
@@ -67,7 +63,7 @@ mod tests {
 
     #[tokio::test]
     async fn writes_beyond_the_window_wait_and_are_refused_after_half_their_timeout() {
-        let window = WriteWindow::default();
+        let window = WriteWindow::new(8 << 20);
         let large = [Op::set(Key::new("k").unwrap(), vec![0; 4 << 20].into(), Consistency::Quorum)];
         let mut running = Vec::new();
         for _ in 0..4 {

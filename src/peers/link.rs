@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::counters::Counters;
 use super::frame::{self, Decoder, Frame, FrameError};
 use super::inbox::Inbox;
+use super::pool::Account;
 use super::queue::Queue;
 use crate::metrics::Limit;
 use crate::protocol::control::ConnId;
@@ -29,8 +30,6 @@ const PING_EVERY: Duration = Duration::from_secs(2);
 const SILENCE_MAX: Duration = Duration::from_secs(9);
 /// Of a peer's reason, so much is kept.
 const REASON_BYTES_MAX: usize = 4096;
-/// A buffer that grew beyond this in a burst is not kept.
-const KEPT_BYTES_MAX: usize = 1 << 20;
 
 pub(super) type Reader = Box<dyn AsyncRead + Send + Unpin>;
 pub(super) type Writer = Box<dyn AsyncWrite + Send + Unpin>;
@@ -108,7 +107,7 @@ pub(super) struct Link {
     /// `None` if the stream is plaintext.
     pub(super) presented: Option<Presented>,
     queue: Mutex<Queue>,
-    queue_bytes_max: usize,
+    account: Account,
     ready: Notify,
     born: Instant,
     /// Milliseconds from `born` until something was last heard.
@@ -145,7 +144,7 @@ impl Link {
         id: ConnId,
         remote: SocketAddr,
         dialled: bool,
-        queue_bytes_max: usize,
+        account: Account,
         closing: CancellationToken,
         presented: Option<Presented>,
     ) -> Self {
@@ -156,7 +155,7 @@ impl Link {
             closing,
             presented,
             queue: Mutex::default(),
-            queue_bytes_max,
+            account,
             ready: Notify::new(),
             born: Instant::now(),
             heard_ms: AtomicU64::new(0),
@@ -178,18 +177,18 @@ impl Link {
 
     /// Puts something into the queue in front of all messages: the hello.
     pub(super) fn greet(&self, hello: &[u8]) {
-        frame::encode_hello(lock(&self.queue).frames(), hello);
+        self.enqueue(|queue| frame::encode_hello(queue.frames(), hello));
     }
 
     /// Encodes a message straight into the queue.
     pub(super) fn send(self: &Arc<Self>, envelope: &Envelope, may_share: bool) -> Queued {
-        let mut queue = lock(&self.queue);
-        if queue.size() >= self.queue_bytes_max {
-            Limit::PeerQueue.reached(self.queue_bytes_max);
+        if let Some(bound) = self.account.reached_bound() {
+            Limit::PeerQueue.reached(bound);
             return Queued::Dropped;
         }
-        let was_empty = queue.size() == 0;
-        match queue.push(envelope, may_share) {
+        let (was_empty, pushed) =
+            self.enqueue(|queue| (queue.size() == 0, queue.push(envelope, may_share)));
+        match pushed {
             Ok(()) if was_empty => Queued::First(Wake(self.clone())),
             Ok(()) => Queued::Another,
             Err(too_large) => {
@@ -197,6 +196,27 @@ impl Link {
                 Queued::Dropped
             }
         }
+    }
+
+    /// Changes the queue, and accounts for the difference in its size.
+    fn enqueue<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
+        let mut queue = lock(&self.queue);
+        let before = queue.size();
+        let result = change(&mut queue);
+        match queue.size().checked_sub(before) {
+            Some(added) => self.account.add(added),
+            // A message that is too large takes the others in its frame with it.
+            None => self.account.remove(before - queue.size()),
+        }
+        result
+    }
+
+    /// Swaps the queue with `batch`, which must be empty. The bytes stay on the account.
+    fn take_queue(&self, batch: &mut BytesMut) {
+        let mut queue = lock(&self.queue);
+        let before = queue.size();
+        std::mem::swap(queue.frames(), batch);
+        self.account.add(batch.len() - before);
     }
 
     fn heard(&self) {
@@ -222,13 +242,14 @@ pub(super) async fn write_all(link: Arc<Link>, mut socket: Writer, counters: Arc
     let mut batch = BytesMut::new();
     let mut quiet = false;
     loop {
+        link.account.remove(batch.len());
         batch.clear();
-        if batch.capacity() > KEPT_BYTES_MAX {
+        if batch.capacity() > link.account.kept_bytes() {
             batch = BytesMut::new();
         }
         // Read before the queue, so that no message that was queued earlier is left behind.
         let is_draining = link.draining.load(Ordering::Acquire);
-        std::mem::swap(lock(&link.queue).frames(), &mut batch);
+        link.take_queue(&mut batch);
         if batch.is_empty() && is_draining {
             let shutdown = tokio::time::timeout(SILENCE_MAX, socket.shutdown());
             link.closing.run_until_cancelled(shutdown).await;
@@ -242,7 +263,7 @@ pub(super) async fn write_all(link: Arc<Link>, mut socket: Writer, counters: Arc
                 _ = tick.tick() => {
                     if !check(&link) { return }
                     if std::mem::replace(&mut quiet, true) {
-                        frame::encode_ping(lock(&link.queue).frames());
+                        link.enqueue(|queue| frame::encode_ping(queue.frames()));
                     }
                 }
             }

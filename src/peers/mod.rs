@@ -37,6 +37,7 @@ pub(crate) mod free_ports;
 mod handshakes;
 mod inbox;
 mod link;
+mod pool;
 mod queue;
 pub(crate) mod quiet;
 mod registry;

@@ -17,6 +17,7 @@ use super::frame::{self, FrameError};
 use super::handshakes::{Handshakes, Slot};
 use super::inbox::Inbox;
 use super::link::{self, Ended, Link, Presented, Queued, ReadHalf, Wake, Writer};
+use super::pool::Pool;
 use super::transport::{self, Socket, Tls};
 use crate::metrics::Limit;
 use crate::protocol::control::{ConnId, ControlInput};
@@ -44,7 +45,7 @@ const CHECK_CERTIFICATES_EVERY: Duration = Duration::from_secs(10);
 /// Bounds of what the streams may use.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Streams that others have dialled; more are closed at once.
+    /// Streams that others have dialled; more are closed at once. This node dials as many at most.
     pub streams_max: usize,
     /// Of these, such as have not been accepted yet; one more evicts an older one.
     pub strangers_max: usize,
@@ -102,6 +103,9 @@ struct Streams {
 
 struct Inner {
     limits: Limits,
+    pool: Arc<Pool>,
+    /// One permit for each stream that this node may dial.
+    dials: Semaphore,
     counters: Arc<Counters>,
     /// Held by whoever holds the node: its end is the streams' end.
     inbox: OnceLock<Weak<dyn Inbox>>,
@@ -139,17 +143,21 @@ impl Peers {
     /// No streams yet; their tasks will run on `runtime`.
     #[must_use]
     pub fn new(limits: Limits, runtime: tokio::runtime::Handle) -> Self {
-        Self::with_security(limits, runtime, None)
+        Self::with_security(limits, usize::MAX, runtime, None)
     }
 
-    /// Like [`Self::new`], with mutual TLS if `security` is given.
+    /// Like [`Self::new`], with mutual TLS if `security` is given. The queues and buffers of all
+    /// streams share `memory_bytes`.
     pub(crate) fn with_security(
         limits: Limits,
+        memory_bytes: usize,
         runtime: tokio::runtime::Handle,
         security: Option<Security>,
     ) -> Self {
         Self(Arc::new(Inner {
             limits,
+            pool: Pool::new(memory_bytes, limits.queue_bytes_max),
+            dials: Semaphore::new(limits.streams_max),
             counters: Arc::default(),
             inbox: OnceLock::new(),
             runtime,
@@ -396,6 +404,11 @@ impl Peers {
 
     /// Connects and runs one stream.
     async fn dial(self, origin: Origin) -> (Option<NodeId>, Ended) {
+        if self.0.dials.available_permits() == 0 {
+            Limit::PeerConnections.reached(self.0.limits.streams_max);
+        }
+        // It waits instead of failing, which would tell the control core that nobody is there.
+        let _permit = self.0.dials.acquire().await;
         let opening = transport::dial(origin.remote, self.security());
         self.serve(opening, origin).await
     }
@@ -488,8 +501,8 @@ impl Peers {
         let (presented, tls) =
             tls.map(|Tls { own, peer }| (Presented { certificate: own, outdated }, peer)).unzip();
         let id = ConnId(self.0.next_conn.fetch_add(1, Ordering::Relaxed));
-        let bytes_max = self.0.limits.queue_bytes_max;
-        let link = Arc::new(Link::new(id, remote, dialled, bytes_max, closing, presented));
+        let account = self.0.pool.open();
+        let link = Arc::new(Link::new(id, remote, dialled, account, closing, presented));
         let mut read = ReadHalf::new(read);
         let forget = Forget { peers: self, link: &link };
         if dialled {

@@ -90,6 +90,7 @@ impl Toy {
         let listener = TcpListener::bind(bind).await.unwrap();
         let peers = Peers::with_security(
             Limits { queue_bytes_max: 32 << 20, ..Limits::default() },
+            96 << 20,
             tokio::runtime::Handle::current(),
             security,
         );

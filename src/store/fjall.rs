@@ -182,7 +182,11 @@ impl FjallStore {
     /// Has the next start read all tables. Background work may have failed at a corrupt one, and would
     /// meet it again after each restart.
     fn suspect_tables(&self) {
-        if let Err(error) = std::fs::write(suspect(self.trees.disk.directory()), b"") {
+        // The note must not be the only file in a data directory that was emptied.
+        let engine = self.trees.disk.directory();
+        if engine.join(KEYSPACES_FOLDER).exists()
+            && let Err(error) = std::fs::write(suspect(engine), b"")
+        {
             tracing::warn!(%error, "failed to record that the tables need to be verified");
         }
     }

@@ -20,6 +20,7 @@ mod additions;
 mod backup;
 mod bad_calls;
 mod batches;
+mod broken_disks;
 mod cli;
 mod cluster;
 mod cluster_view;
@@ -41,6 +42,8 @@ mod lost_majority;
 mod membership_log;
 mod metrics;
 mod notice;
+#[cfg(target_os = "linux")]
+mod open_files;
 mod otlp;
 mod pause;
 mod process;

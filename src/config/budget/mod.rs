@@ -1,0 +1,95 @@
+//! Divides the node's memory, threads and open files. No other module sizes any of them.
+//!
+//! ```text
+//!  memory limit, memory.budget ─▶ memory ─▶ threads ─▶ files
+//!                       CPUs, runtime.threads ─┘         │
+//!                         open files limit, cluster size ┘
+//! ```
+//!
+//! The shares add up to no more than the limit, which `tests.rs` checks for a range of machines.
+
+mod files;
+mod memory;
+#[cfg(test)]
+mod tests;
+mod threads;
+
+use std::num::NonZero;
+
+pub(crate) use self::files::{Files, TooFewFiles};
+pub(super) use self::memory::BUDGET_MIN;
+pub use self::memory::Memory;
+pub(crate) use self::memory::Shares;
+pub(crate) use self::threads::Threads;
+use super::Settings;
+use super::cgroup::memory_limit;
+
+/// What each part of a node may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Budget {
+    pub(crate) memory: Shares,
+    pub(crate) threads: Threads,
+    pub(crate) files: Files,
+}
+
+/// What the system gives this process.
+#[derive(Clone, Copy, Debug)]
+struct Machine {
+    /// Bytes, if known.
+    memory: Option<u64>,
+    cpus: usize,
+    open_files: usize,
+}
+
+impl Budget {
+    /// The budget of a node with these settings in this process.
+    pub(crate) fn of(settings: &Settings) -> Self {
+        let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
+        Self::on(Machine { memory: memory_limit(), cpus, open_files: files::limit() }, settings)
+    }
+
+    /// Like [`Self::of`], for a node that is about to start. It first raises the soft limit on open
+    /// files to the hard limit.
+    pub(crate) fn claim(settings: &Settings) -> Result<Self, TooFewFiles> {
+        files::raise_limit();
+        files::check(files::limit(), cluster_size(settings))?;
+        Ok(Self::of(settings))
+    }
+
+    /// Logs the budget, and warns of settings that do not fit the machine.
+    pub(crate) fn log(&self, settings: &Settings) {
+        tracing::debug!(budget = ?self, "divided memory, threads and open files");
+        if let Some(limit) = memory_limit() {
+            let budget = settings.memory.budget.unwrap_or(BUDGET_MIN);
+            if budget > limit {
+                let in_effect = settings.memory.bytes();
+                let message = "memory.budget exceeds the memory available to this process";
+                tracing::warn!(budget, limit, in_effect, "{message}");
+            }
+        }
+        let Shares { block_cache: cache, record_cache, .. } = self.memory;
+        if cache < settings.storage.cache || record_cache < settings.storage.record_cache {
+            tracing::warn!(
+                cache,
+                record_cache,
+                "storage.cache and storage.record_cache were reduced to fit the memory available \
+                 to this process"
+            );
+        }
+    }
+
+    fn on(machine: Machine, settings: &Settings) -> Self {
+        let shares = Shares::of(settings.memory.bytes_within(machine.memory));
+        let threads = Threads::of(settings.runtime.threads, machine, &shares);
+        Self {
+            memory: shares.adjusted(&settings.storage, threads.bytes(), machine.memory),
+            threads,
+            files: Files::of(machine.open_files, cluster_size(settings), &threads),
+        }
+    }
+}
+
+/// The size of the cluster, as far as the settings show it.
+fn cluster_size(settings: &Settings) -> usize {
+    settings.bootstrap.founders.len().max(settings.bootstrap.seeds.len())
+}
