@@ -156,7 +156,7 @@ def check_node(stateful_set):
     paths = {
         "startupProbe": "/healthz",
         "livenessProbe": "/healthz",
-        "readinessProbe": "/readyz",
+        "readinessProbe": "/servingz",
     }
     for probe, path in paths.items():
         demand(container[probe]["httpGet"]["path"] == path, f"{probe} does not ask {path}")

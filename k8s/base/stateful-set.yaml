@@ -98,9 +98,9 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
-          # Whether this node serves. Never whether there is a quorum: all would vanish together.
+          # Whether this node serves. Never whether there is a quorum or disk space: all would vanish together.
           readinessProbe:
-            httpGet: {path: /readyz, port: admin}
+            httpGet: {path: /servingz, port: admin}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2

@@ -167,6 +167,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// Why the node cannot serve now; none if it can. Asked often, by probes.
     fn not_ready(&self) -> Option<String>;
 
+    /// Like [`Backend::not_ready`], but a node whose disk is full still serves.
+    fn not_serving(&self) -> Option<String> {
+        self.not_ready()
+    }
+
     /// Everything that the gossip shows: the body of `/debug/gossip`.
     fn gossip(&self) -> serde_json::Value;
 

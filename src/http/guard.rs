@@ -17,6 +17,7 @@ use crate::security::Security;
 const RULES: &[Route] = &[
     ("/healthz", Rule::Open),
     ("/readyz", Rule::Open),
+    ("/servingz", Rule::Open),
     ("/", Rule::Monitor),
     ("/metrics", Rule::Monitor),
     ("/cluster/status", Rule::Monitor),

@@ -5,6 +5,7 @@
 //! | `/ui` | the console |
 //! | `/healthz` | 200 if the node's loops and its disk make progress, 503 with what stands still; peers do not matter |
 //! | `/readyz` | 200 if the node serves, 503 with why not; quorums do not matter |
+//! | `/servingz` | the same, but 200 also with a full disk: for load balancers |
 //! | `/metrics` | everything that the node counts, for Prometheus |
 //! | `/cluster/status` | the health of the whole cluster, as `coterie status` reports it: JSON, or a table |
 //! | `/debug/gossip` | the cluster as this node sees it: JSON, or a table for people |
@@ -92,6 +93,7 @@ pub fn router<B: Backend>(backend: B) -> Router {
         .route("/", get(index::page))
         .route("/healthz", get(healthz::<B>))
         .route("/readyz", get(readyz::<B>))
+        .route("/servingz", get(servingz::<B>))
         .route("/metrics", get(scrape::<B>))
         .route("/cluster/status", get(cluster_status::<B>))
         .route("/debug/gossip", get(gossip::<B>))
@@ -126,7 +128,17 @@ async fn healthz<B: Backend>(State(backend): State<B>) -> (StatusCode, String) {
 }
 
 async fn readyz<B: Backend>(State(backend): State<B>) -> (StatusCode, String) {
-    match backend.not_ready() {
+    readiness(backend.not_ready())
+}
+
+/// Replicas fill up together. A load balancer that dropped them all would keep out the deletes that
+/// make room.
+async fn servingz<B: Backend>(State(backend): State<B>) -> (StatusCode, String) {
+    readiness(backend.not_serving())
+}
+
+fn readiness(obstacle: Option<String>) -> (StatusCode, String) {
+    match obstacle {
         None => (StatusCode::OK, "ready\n".to_owned()),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
     }

@@ -166,19 +166,24 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
         &self.0.meters.oldest_hint
     }
 
-    /// Why the node cannot serve now.
+    /// Why the node cannot serve every kind of request now.
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
+        let shared = &*self.0;
+        let refused = shared.completions.refused();
+        let is_full = refused.is_some_and(|at| age(shared.node.clock.mono(), at) < REFUSED_FOR);
+        let full = || is_full.then(|| "storage is rejecting writes: the disk is too full".into());
+        self.not_serving().or_else(full)
+    }
+
+    /// Why the node cannot even serve reads and deletes.
+    fn not_serving(&self) -> Option<String> {
         let shared = &*self.0;
         if let Some(reason) = shared.node.ending.reason() {
             return Some(format!("the node has failed: {reason}"));
         }
         if let Some(hang) = lock(&shared.disk).hang() {
             return Some(hang);
-        }
-        let refused = shared.completions.refused();
-        if refused.is_some_and(|at| age(shared.node.clock.mono(), at) < REFUSED_FOR) {
-            return Some("storage is rejecting writes: the disk is too full".into());
         }
         // Before the core is locked: workers are locked for it.
         let serves = shared.node.host.is_serving();
@@ -323,6 +328,10 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
 
     fn not_ready(&self) -> Option<String> {
         NodeHandle::not_ready(self)
+    }
+
+    fn not_serving(&self) -> Option<String> {
+        NodeHandle::not_serving(self)
     }
 
     fn status(&self) -> NodeStatus {

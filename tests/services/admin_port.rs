@@ -44,6 +44,7 @@ async fn health_and_readiness_say_what_is_wrong() {
     node.state().not_ready = Some("waiting for founders".to_owned());
     let health = get(&admin, "/healthz", "").await;
     assert!(health.starts_with("HTTP/1.1 503") && health.contains("the committer"), "{health}");
+    assert!(get(&admin, "/servingz", "").await.starts_with("HTTP/1.1 503"));
     let ready = get(&admin, "/readyz", "").await;
     assert!(ready.starts_with("HTTP/1.1 503") && ready.contains("for founders"), "{ready}");
 }

@@ -1,4 +1,4 @@
-# The probes stay as they are: /healthz and /readyz need neither TLS nor credentials.
+# The probes stay as they are: /healthz and /servingz need neither TLS nor credentials.
 - op: add
   path: /spec/template/spec/containers/0/env/-
   value: {name: COTERIE__SECURITY__MODE, value: enforced}

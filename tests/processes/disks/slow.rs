@@ -73,6 +73,8 @@ async fn below_the_least_free_space_a_node_refuses_values_and_serves_reads_and_d
     let (code, why) = http_get(cluster.place(0).admin, "/readyz").await.unwrap();
     assert_eq!(code, 503, "{why}");
     assert_says(&why, &["storage is rejecting writes: the disk is too full"]);
+    let (code, why) = http_get(cluster.place(0).admin, "/servingz").await.unwrap();
+    assert_eq!(code, 200, "a load balancer must keep sending reads and deletes: {why}");
     client.delete("before").await.unwrap();
     assert!(client.get("before").await.unwrap().is_none());
     assert_says(&cluster.place(0).log_text(), &["the disk is full", "directory="]);
