@@ -1,22 +1,6 @@
 //! Coterie: a leaderless, Dynamo-style replicated key-value store.
 //!
-//! ```text
-//!     cli, main              flags, printing, exit codes
-//!     harness                local cluster launcher, load generator, bench and demo
-//!     node                   wires everything: start, shutdown, background drivers
-//!     backup                 the backup format; backup, salvage and restore
-//!     api · http · client    gRPC services · admin HTTP · the Rust client
-//!     gossip · peers · store drivers: UDP and foca, streams between nodes, fjall
-//!     config · telemetry     settings · logs; traces and metrics for a collector
-//!     security               TLS, the gossip keyring, users and roles; reloads their files
-//!     health                 collects a report from every node, and judges the cluster
-//!     metrics                instruments, and the text that Prometheus reads
-//!     sim                    the core in one deterministic world
-//!     protocol               the pure core: no async, sockets, files, clock or randomness
-//!     types                  newtypes that cannot be mixed up
-//! ```
-//!
-//! Imports point downwards only. `ARCHITECTURE.md` is the map.
+//! `ARCHITECTURE.md` is the map of the modules.
 
 pub mod api;
 mod backup;
