@@ -43,6 +43,7 @@ use self::values::{
     size_text,
 };
 pub use self::values::{HostPort, LogFormat, Seed};
+use crate::protocol::control::Consent;
 pub use crate::security::{Mode as SecurityMode, SecuritySettings};
 use crate::types::NodeName;
 
@@ -195,6 +196,7 @@ impl Settings {
             },
             upgrade: Upgrade {
                 max_feature_level: layers.get::<LevelLimit>("upgrade.max_feature_level").0,
+                recovery: recovery(layers),
             },
             security,
         };
@@ -224,6 +226,13 @@ fn security(layers: &mut Layers) -> SecuritySettings {
         layers.refuse(key, why);
     }
     security
+}
+
+fn recovery(layers: &mut Layers) -> Consent {
+    Consent {
+        rollback: layers.get("recovery.accept_rollback"),
+        lost: layers.get("recovery.accept_loss"),
+    }
 }
 
 fn memory(layers: &mut Layers) -> Memory {

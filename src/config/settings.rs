@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::budget::{Budget, Memory};
 use super::error::Origin;
 use super::values::{HostPort, LogFormat, Seed};
-use crate::protocol::control::ControlConfig;
+use crate::protocol::control::{Consent, ControlConfig};
 use crate::protocol::step::Tuning;
 use crate::security::SecuritySettings;
 use crate::store::Durability;
@@ -259,9 +259,16 @@ pub struct Telemetry {
 pub struct Upgrade {
     /// The highest cluster feature level that this node agrees to; none: the newest.
     pub max_feature_level: Option<u16>,
+    /// `[recovery]`. It is here because [`Settings`] is exhaustive and cannot gain a field.
+    pub(super) recovery: Consent,
 }
 
 impl Settings {
+    /// `[recovery]`
+    pub(crate) fn recovery(&self) -> &Consent {
+        &self.upgrade.recovery
+    }
+
     /// What a worker is told, one of `workers` that share the node's limits.
     #[must_use]
     pub fn tuning(&self, workers: usize) -> Tuning {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::units;
 use crate::security::{Mode, node_server_name};
 use crate::store::Durability;
-use crate::types::{NAME_BYTES_MAX, NodeName};
+use crate::types::{NAME_BYTES_MAX, NodeId, NodeName};
 
 /// A value as a layer gives it. The environment and flags give only text.
 #[derive(Clone, Debug, PartialEq)]
@@ -224,6 +224,14 @@ impl Parse for NodeName {
     const ALLOWED: &'static str = "1 to 63 characters of a-z, 0-9, '-', '_' and '.'";
     fn parse(raw: &Raw) -> Option<Self> {
         Self::new(raw.text()?).ok()
+    }
+}
+
+impl Parse for NodeId {
+    const ALLOWED: &'static str =
+        "node IDs of 32 hexadecimal digits, as `coterie status` shows them";
+    fn parse(raw: &Raw) -> Option<Self> {
+        raw.text()?.parse().ok()
     }
 }
 

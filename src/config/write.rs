@@ -97,6 +97,9 @@ impl Settings {
         all.push(("telemetry.metrics_interval", quoted(&duration_text(every))));
         let limit = self.upgrade.max_feature_level.map(|level| level.to_string());
         all.push(("upgrade.max_feature_level", limit.unwrap_or_else(|| quoted("newest"))));
+        let recovery = self.recovery();
+        all.push(("recovery.accept_rollback", recovery.rollback.to_string()));
+        all.push(("recovery.accept_loss", list(&recovery.lost)));
         all.extend(self.security_literals());
         all
     }
@@ -129,24 +132,23 @@ impl Settings {
     /// The founders by number where their names allow it, else by name.
     fn bootstrap_literals(&self) -> BTreeMap<&'static str, String> {
         let founders = &self.bootstrap.founders;
-        let list = |items: Vec<String>| {
-            let items: Vec<String> = items.iter().map(|item| quoted(item)).collect();
-            format!("[{}]", items.join(", "))
-        };
-        let names = || founders.iter().map(ToString::to_string).collect();
         let derived = derived_founders(&self.node.name, founders.len() as u64);
         let (expect, names) = if derived.as_ref() == Some(founders) {
-            (founders.len(), vec![])
+            (founders.len(), &[][..])
         } else {
-            (EXPECT, names())
+            (EXPECT, &founders[..])
         };
-        let seeds = self.bootstrap.seeds.iter().map(ToString::to_string).collect();
         BTreeMap::from([
             ("bootstrap.expect", expect.to_string()),
             ("bootstrap.founders", list(names)),
-            ("bootstrap.seeds", list(seeds)),
+            ("bootstrap.seeds", list(&self.bootstrap.seeds)),
         ])
     }
+}
+
+fn list(items: &[impl ToString]) -> String {
+    let items: Vec<String> = items.iter().map(|item| quoted(&item.to_string())).collect();
+    format!("[{}]", items.join(", "))
 }
 
 fn format(format: LogFormat) -> &'static str {

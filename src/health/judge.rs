@@ -8,6 +8,7 @@ use crate::proto::node_health::Grade;
 use crate::proto::{
     ClusterHealth, ClusterView, MemberStatus, NodeHealth, NodeView, Repair, StatusResponse,
 };
+use crate::protocol::control::WAITING_TO_REPLACE;
 use crate::text::{count, grouped};
 
 /// A write can reach a new replica before the placement version does, and then leaves a hint. Such
@@ -40,14 +41,17 @@ pub(crate) fn judge(view: ClusterView) -> ClusterHealth {
         (health, replicas)
     };
     let (nodes, replicas): (Vec<_>, Vec<_>) = view.nodes.iter().map(judge_node).unzip();
-    let (summary, healthy, (tolerance, can_lose_another)) = if asked.placement_number == 0 {
+    let (summary, healthy, (tolerance, can_lose_another)) = if is_replacement(asked) {
+        let tolerance = format!("Unknown: {} is not a member yet; ask another node.", asked.name);
+        (needs_operator(&view).unwrap_or_else(|| waiting(asked)), false, (tolerance, false))
+    } else if asked.placement_number == 0 {
         let because = &asked.not_ready_because;
         let summary =
             format!("NOT BOOTSTRAPPED: the cluster does not serve requests yet ({because})");
         (summary, false, ("Nothing is stored yet.".to_owned(), false))
     } else {
         let (summary, healthy) = summary(&view, &nodes, change.as_ref());
-        (summary, healthy, fault_tolerance(&view, &replicas))
+        (needs_operator(&view).unwrap_or(summary), healthy, fault_tolerance(&view, &replicas))
     };
     ClusterHealth { healthy, can_lose_another, summary, tolerance, nodes, view: Some(view) }
 }
@@ -60,7 +64,24 @@ pub fn has_no_room(bytes: u64, bytes_max: u64) -> bool {
 
 /// Whether a node waits to join or has just left. A replacement for a member's lost disk is neither.
 fn is_outside_ring(view: &ClusterView, node: &NodeView) -> bool {
-    view.asked().placement_number > 0 && view.ring_member(&node.member().name).is_none()
+    view.asked().placement_number > 0
+        && view.ring_member(&node.member().name).is_none()
+        && !node.status().is_some_and(is_replacement)
+}
+
+/// Whether a node waits to be admitted in place of a member's disk.
+fn is_replacement(status: &StatusResponse) -> bool {
+    status.not_ready_because.starts_with(WAITING_TO_REPLACE)
+}
+
+/// The summary of a cluster in which a replacement names a `[recovery]` setting as its way out.
+fn needs_operator(view: &ClusterView) -> Option<String> {
+    let names_setting = |status: &&StatusResponse| status.not_ready_because.contains("recovery.");
+    view.statuses().filter(|status| is_replacement(status)).find(names_setting).map(waiting)
+}
+
+fn waiting(replacement: &StatusResponse) -> String {
+    format!("DEGRADED: a node is {}", replacement.not_ready_because)
 }
 
 /// No data depends on a node outside the ring, so its state is not a warning.
@@ -126,7 +147,7 @@ fn waits_for_ring_change(status: &StatusResponse) -> bool {
     let is_moving = |own: &MemberStatus| {
         !own.home || (own.relay && status.not_ready_because.starts_with(&status.name))
     };
-    !status.ready && own.is_some_and(is_moving)
+    !status.ready && !is_replacement(status) && own.is_some_and(is_moving)
 }
 
 /// Whether two nodes use a common placement version. A new version reaches them at different times.
@@ -138,7 +159,7 @@ fn shares_placement(a: &StatusResponse, b: &StatusResponse) -> bool {
 
 fn own_troubles(asked: &StatusResponse, status: &StatusResponse) -> Vec<String> {
     let mut troubles = Vec::new();
-    if !shares_placement(asked, status) {
+    if !shares_placement(asked, status) && !is_replacement(status) {
         troubles.push(format!("has a different placement (version {})", status.placement_number));
     }
     if !status.rebuilding.is_empty() {

@@ -76,6 +76,34 @@ fn a_silent_node_is_down_comes_first_and_no_other_can_be_lost() {
     assert!(health.summary.contains("node-2"));
 }
 
+#[test]
+fn a_replacement_that_needs_an_operator_is_the_summary_whichever_node_is_asked() {
+    let why = "waiting to replace node-2 (node ID 1): set recovery.accept_loss";
+    let mut cluster = cluster();
+    cluster.iter_mut().for_each(|status| status.members[2].home = false);
+    (cluster[2].ready, cluster[2].placement_number) = (false, 0);
+    cluster[2].not_ready_because = why.to_owned();
+    for _ in 0..cluster.len() {
+        let health = judge(&cluster);
+        assert!(!health.fine);
+        assert_eq!(health.summary, format!("DEGRADED: a node is {why}"));
+        cluster.rotate_left(1);
+    }
+}
+
+#[test]
+fn only_a_node_that_has_started_and_does_not_wait_for_a_member_can_stand_in_for_it() {
+    let mut cluster = cluster();
+    let repairs = [(64, "node-8"), (64, "node-9"), (0, "node-8")];
+    for (at, (partitions, waits_for)) in repairs.into_iter().enumerate() {
+        let waits_for = vec![waits_for.to_owned()];
+        cluster[at].node_id = format!("{at:032x}");
+        cluster[at].repair = Some(Repair { partitions, waits_for, ..Repair::default() });
+    }
+    let in_sync = super::in_sync_without(&view(&cluster), "node-9");
+    assert_eq!(in_sync, [crate::types::NodeId(0)].into());
+}
+
 /// The health of a cluster whose second node reports this change.
 fn with_node_1(change: impl FnOnce(&mut StatusResponse)) -> Health {
     let mut cluster = cluster();

@@ -28,7 +28,7 @@ pub(crate) use builds::Build;
 pub(crate) use collect::{ANSWER_WITHIN, Reply, check_identity, collect, now_ms};
 pub(crate) use document::{Grade, Health, Row};
 pub(crate) use judge::{has_no_room, judge};
-pub(crate) use only_copy::removal_risks;
+pub(crate) use only_copy::{in_sync_without, removal_risks};
 pub(crate) use permissive::{flag_permissive, permissive_nodes};
 pub(crate) use restart::{can_restart, not_in_sync};
 pub(crate) use skew::label as skew_label;

@@ -1,7 +1,10 @@
-//! Before a dead node is given up: whether a lost disk that is being rebuilt still needs what it held.
+//! Before a dead node is removed or replaced: whether a node that is being rebuilt still needs its data.
+
+use std::collections::BTreeSet;
 
 use super::view::Answer;
-use crate::proto::{ClusterView, MemberStatus, StatusResponse};
+use crate::proto::{ClusterView, MemberStatus, Repair, StatusResponse};
+use crate::types::NodeId;
 
 /// The reasons why the dead member `name` may hold the only copy of some data.
 pub(crate) fn removal_risks(view: &ClusterView, knows: &StatusResponse, name: &str) -> Vec<String> {
@@ -9,6 +12,18 @@ pub(crate) fn removal_risks(view: &ClusterView, knows: &StatusResponse, name: &s
     let answers = others.map(|member| view.answer_of(&member.name, |it| it.status.clone()));
     let lacks = answers.filter_map(|answer| why(&answer, name));
     claimants(&knows.members, name).chain(lacks).collect()
+}
+
+/// The nodes that report that they hold replicas, and need no data from the member `name`.
+pub(crate) fn in_sync_without(view: &ClusterView, name: &str) -> BTreeSet<NodeId> {
+    // A node that is still starting reports no partitions, and waits for nobody.
+    let is_in_sync = |repair: &Repair| repair.partitions > 0 && !waits_for(repair, name);
+    let in_sync = view.statuses().filter(|status| status.repair.as_ref().is_some_and(is_in_sync));
+    in_sync.filter_map(|status| status.node_id.parse().ok()).collect()
+}
+
+fn waits_for(repair: &Repair, name: &str) -> bool {
+    repair.waits_for.iter().any(|replica| replica == name)
 }
 
 /// Members that are there with another disk, which has not their place yet.
@@ -24,8 +39,7 @@ fn why(answer: &Answer<StatusResponse>, name: &str) -> Option<String> {
     match &answer.said {
         Err(why) => Some(format!("{member} did not report whether it is rebuilding ({why})")),
         Ok(status) => {
-            let repair = status.repair.as_ref()?;
-            let waits = repair.waits_for.iter().any(|home| home == name);
+            let waits = waits_for(status.repair.as_ref()?, name);
             waits.then(|| format!("{member} is rebuilding and needs data from {name}"))
         }
     }
@@ -34,7 +48,6 @@ fn why(answer: &Answer<StatusResponse>, name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::Repair;
 
     fn member(name: &str, home: bool, reachable: bool) -> MemberStatus {
         MemberStatus { name: name.to_owned(), home, reachable, ..MemberStatus::default() }

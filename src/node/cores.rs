@@ -1,5 +1,6 @@
 //! The cores of a real node: joins the core's own types to what the drivers ask of them.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 
 use bytes::Bytes;
@@ -69,6 +70,7 @@ impl Cores for RealCores {
         if let Some(limit) = settings.upgrade.max_feature_level {
             control.limit_feature_level(FeatureLevel(limit));
         }
+        control.configure_recovery(settings.recovery().clone());
         // A volume snapshot keeps inode numbers, so the path and the listener count as well.
         let path = settings.node.data.canonicalize()?;
         let inode = std::fs::metadata(&path)?.ino();
@@ -176,6 +178,14 @@ impl Reports for Control {
 
     fn only_heard(&self, now: Now) -> Vec<String> {
         Control::only_heard(self, now)
+    }
+
+    fn needs_rebuild_reports(&self) -> bool {
+        Control::needs_rebuild_reports(self)
+    }
+
+    fn on_rebuild_reports(&mut self, in_sync: BTreeSet<NodeId>) {
+        Control::on_rebuild_reports(self, in_sync);
     }
 
     fn gossip_report(&self, now: Now) -> serde_json::Value {

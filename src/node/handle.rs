@@ -1,6 +1,6 @@
 //! A running node, as its services see it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -77,6 +77,14 @@ pub trait Reports {
     fn only_heard(&self, _: Now) -> Vec<String> {
         Vec::new()
     }
+
+    /// Whether this node waits to replace a disk, and must know how far its peers are rebuilt.
+    fn needs_rebuild_reports(&self) -> bool {
+        false
+    }
+
+    /// Takes the peers that need no data from the disk that this node waits to replace.
+    fn on_rebuild_reports(&mut self, _: BTreeSet<NodeId>) {}
 
     /// Everything that the gossip shows.
     fn gossip_report(&self, now: Now) -> serde_json::Value;
@@ -194,7 +202,7 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
             .or_else(|| waits.then(|| "the node is loading its partition state from disk".into()))
     }
 
-    fn core(&self) -> MutexGuard<'_, K> {
+    pub(super) fn core(&self) -> MutexGuard<'_, K> {
         // A core that panicked stops the node; reports may still look at it.
         lock(&self.0.node.core)
     }

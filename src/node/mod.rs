@@ -39,6 +39,7 @@ mod peer_calls;
 mod ports;
 mod readers;
 mod readiness;
+mod rebuild_reports;
 mod run;
 #[cfg(test)]
 mod scan_tests;

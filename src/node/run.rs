@@ -17,6 +17,7 @@ use super::hint_age;
 use super::host::DataCore;
 use super::ports::{PortError, Reserved};
 use super::readiness;
+use super::rebuild_reports;
 use super::start::{Cores, Node, Prepared};
 use crate::api::backend::Backend;
 use crate::config::Settings;
@@ -197,12 +198,14 @@ async fn until_told<W: DataCore, K: ControlCore + Reports>(
     shutdown: impl Future<Output = ()>,
 ) {
     let ready = tokio::spawn(readiness::log_progress(node.handle.clone()));
+    let reports = tokio::spawn(rebuild_reports::collect(node.handle.clone()));
     tokio::select! {
         () = shutdown => tracing::info!("stopping: no longer accepting requests"),
         () = node.ending().left() => {}
         () = node.ending().failed() => {}
     }
     ready.abort();
+    reports.abort();
     if !node.ending().has_failed() {
         node.drain();
         tokio::select! {

@@ -7,7 +7,7 @@
 //! ```text
 //!   dispatch                         routes inputs, timers and durable writes
 //!   membership                       automatic joins, admin commands, state exchange
-//!   admission, recovery              handshake, Paxos; rollback detection, fencing
+//!   admission, recovery              handshake, Paxos; rollback detection, fencing, last-copy check
 //!   topology                         membership log, placement versions, the workers' view
 //!   bootstrap, upgrade, clocks, failure_detection
 //!   connections                      peers, streams, discovery
@@ -49,6 +49,7 @@ use self::wire::messages::ControlMessage;
 use super::codec::DecodeError;
 use crate::types::{Boot, NodeName, Wall};
 
+pub(crate) use self::admission::proposer::WAITING_TO_REPLACE;
 pub use self::command::{Agreed, Order, Refusal};
 pub(crate) use self::connections::discovery::{SeedKind, Site};
 pub use self::dispatch::Control;
@@ -58,6 +59,7 @@ pub use self::interface::{
     ConnId, ControlConfig, ControlEffect, ControlError, ControlInput, Identity, Level, OrderId,
 };
 pub use self::persistence::META_PREFIX;
+pub(crate) use self::recovery::consent::Consent;
 pub use self::recovery::fencing::{forget, goes_on_as, was_removed};
 pub use self::rejection::Stranger;
 pub use self::report::{GossipReport, MemberReport, Queued, TrackersReport};

@@ -47,6 +47,7 @@ mod open_files;
 mod otlp;
 mod pause;
 mod process;
+mod recovery;
 mod reused_addresses;
 mod ring;
 mod shared_channel;

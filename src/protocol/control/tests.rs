@@ -7,6 +7,7 @@ pub(super) mod fixtures;
 mod identity;
 mod net;
 mod orders;
+mod recovery;
 mod ring;
 mod robust;
 mod trouble;

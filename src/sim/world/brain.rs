@@ -96,6 +96,7 @@ impl World {
         if let Some(limit) = self.level_limit(at) {
             control.limit_feature_level(limit);
         }
+        control.configure_recovery(self.orders.consent.clone());
         let mind = Mind {
             control,
             connect: BTreeSet::new(),
@@ -109,6 +110,26 @@ impl World {
         let soon = self.rng.random_range(1_000..20_000) / self.config.pace;
         self.schedule(soon, Event::Dial { node: at, boot: number });
         self.settle(at);
+    }
+
+    /// Gives a replacement node the reports of the peers that it can reach, if it asks for them.
+    pub(crate) fn report_rebuilds(&mut self, at: usize) {
+        let mind = self.nodes[at].process.as_ref().and_then(|process| process.brain.mind());
+        if !mind.is_some_and(|mind| mind.control.needs_rebuild_reports()) {
+            return;
+        }
+        let (name, mut in_sync) = (self.nodes[at].name.clone(), BTreeSet::new());
+        for (other, node) in self.nodes.iter_mut().enumerate() {
+            let answers = node.is_live() && self.network.is_open(at, other);
+            let Some(process) = node.process.as_mut().filter(|_| answers) else { continue };
+            let mut workers = process.workers.iter_mut();
+            if workers.all(|it| it.serves() && !it.repair_report().waits_for.contains_key(&name)) {
+                in_sync.insert(node.id);
+            }
+        }
+        if let Some(mind) = self.nodes[at].process.as_mut().and_then(|it| it.brain.mind_mut()) {
+            mind.control.on_rebuild_reports(in_sync);
+        }
     }
 
     /// Carries out one effect of a control core.

@@ -247,6 +247,7 @@ impl World {
         }
         let Some(process) = &self.nodes[at].process else { return };
         if process.brain.next_timer().is_some_and(|due| due <= now.mono) {
+            self.report_rebuilds(at);
             self.control(at, ControlInput::Tick);
         }
         self.trace.event(self.time, at, b't', &[]);

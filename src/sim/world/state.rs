@@ -22,7 +22,7 @@ use bytes::Bytes;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
-use crate::protocol::control::ControlEffect;
+use crate::protocol::control::{Consent, ControlEffect};
 use crate::protocol::message::{DataMessage, Envelope, Message, PlacementTag};
 use crate::protocol::placement::{Member as Named, Placement};
 use crate::protocol::step::{Effect, Tuning};
@@ -163,6 +163,8 @@ pub(crate) struct Streams {
 /// What has been ordered, and who was struck by it.
 #[derive(Debug, Default)]
 pub(crate) struct Orders {
+    /// The `[recovery]` settings of the processes that start from now on.
+    pub(crate) consent: Consent,
     pub(super) given: Vec<Move>,
     /// Who was not removed by the last order, for it lives.
     pub(super) lives: Option<usize>,

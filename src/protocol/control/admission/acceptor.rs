@@ -3,6 +3,7 @@
 //! Invariant: a promise or vote is sent only after it is durable.
 
 use super::paxos::{VOTE_KEY, Vote};
+use crate::protocol::control::cluster::Standing;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::persistence::Pending;
@@ -17,11 +18,22 @@ pub(crate) struct Acceptor {
     vote: Vote,
     /// A possibly chosen removal that a replacement node is waiting behind.
     blocking_removal: Option<Admission>,
+    /// The cluster has resumed after a rollback, and this disk is a copy of its predecessor.
+    inherits_vote: bool,
 }
 
 impl Acceptor {
     pub(crate) fn new(vote: Vote) -> Self {
-        Self { vote, blocking_removal: None }
+        Self { vote, ..Self::default() }
+    }
+
+    pub(super) fn inherit_vote(&mut self) {
+        self.inherits_vote = true;
+    }
+
+    /// Whether this node votes in place of the node ID that it waits to replace.
+    pub(super) fn stands_in(&self, topology: &Topology) -> bool {
+        self.inherits_vote && matches!(topology.standing(), Some(Standing::Claimant(_)))
     }
 
     /// Returns the verdict if it can be sent at once. A vote follows as [`Pending::Verdict`].
@@ -80,8 +92,8 @@ impl Acceptor {
         }
         let is_in_ring = topology.is_in_ring(&admission.name);
         // A name can enter only when no live version still refers to its previous node ID.
-        if !topology.is_voter() || !env.conditions().confirmed || (admission.enters() && is_in_ring)
-        {
+        let can_vote = topology.is_voter() || self.stands_in(topology);
+        if !can_vote || !env.conditions().confirmed || (admission.enters() && is_in_ring) {
             return Some(Ruling::NotYet);
         }
         let departs = admission.removes() && from == admission.predecessor;

@@ -23,6 +23,9 @@
 //! the removal, and the node to be removed may be needed for a majority. Acceptors that have seen
 //! the replacement bound to the removal vote for it on an admin command, although the node is alive.
 //!
+//! *Lost majority.* With the operator's consent, rolled-back disks vote in place of their old IDs:
+//! see [`super::recovery::lost_majority`].
+//!
 //! *Undecided removals.* A chosen removal stands even if the name has become a ring member since. So
 //! an acceptor that voted to remove a name does not acknowledge a version that adds it until the
 //! instance is decided; until then, the older version keeps all its replicas. To get a decision, the

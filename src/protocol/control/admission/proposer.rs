@@ -34,6 +34,9 @@ const DEFER_MICROS: u64 = 1_500_000;
 /// How long a member's objection counts.
 const OBJECTION_MICROS: u64 = 10_000_000;
 
+/// How a replacement's reason for not being ready begins, in every release.
+pub(crate) const WAITING_TO_REPLACE: &str = "waiting to replace ";
+
 #[derive(Default)]
 pub(crate) struct Admissions {
     acceptor: Acceptor,
@@ -77,6 +80,12 @@ impl Admissions {
         env.log(Level::Warn, line);
         self.defer(env.now.mono);
         self.restart_round(env);
+    }
+
+    /// Lets this node vote in place of its predecessor, and count the votes of nodes that do the same.
+    pub(crate) fn vote_for_predecessor(&mut self) {
+        self.acceptor.inherit_vote();
+        self.round = None;
     }
 
     /// Proposes a name's first node ID, or its removal.
@@ -190,7 +199,14 @@ impl Admissions {
         }
     }
 
-    pub(crate) fn on_timer(&mut self, env: &mut Env, peers: &Peers, topology: &Topology) {
+    /// `is_held` keeps this node from asking for its own name.
+    pub(crate) fn on_timer(
+        &mut self,
+        env: &mut Env,
+        peers: &Peers,
+        topology: &Topology,
+        is_held: bool,
+    ) {
         if self.next_attempt.take_if(|next| *next <= env.now.mono).is_none() {
             return;
         }
@@ -202,7 +218,8 @@ impl Admissions {
             Some(env.arm_jittered(PROPOSE_EVERY_MS, PROPOSE_SPREAD_MS, Timer::Propose));
         let within = |at: Option<Mono>, micros| at.is_some_and(|at| env.is_within(at, micros));
         // One member that may still hear the predecessor outweighs all that do not.
-        let must_wait = within(self.name_taken.map(|(_, last)| last), OBJECTION_MICROS)
+        let must_wait = is_held
+            || within(self.name_taken.map(|(_, last)| last), OBJECTION_MICROS)
             || within(self.deferred_at, DEFER_MICROS);
         let is_running = self.round.is_some() && within(self.round_started, ROUND_MICROS);
         if (value.id == env.identity.id && must_wait) || is_running {
@@ -229,13 +246,33 @@ impl Admissions {
 
     /// Sends a claim to all acceptors, unless the local one ends the round.
     fn request(&mut self, env: &mut Env, peers: &Peers, topology: &Topology, claim: &Claim) {
-        let Some(cluster) = topology.cluster() else { return };
-        if cluster.is_voter(env.identity.id) {
+        let acceptors = self.acceptors(env, peers, topology);
+        if acceptors.iter().any(|(id, _)| *id == env.identity.id) {
             self.on_claim(env, peers, topology, env.identity.id, claim);
         }
-        for id in cluster.ids.values().filter(|_| self.round.is_some()) {
-            peers.send(env, *id, ControlMessage::Claim(Box::new(claim.clone())));
+        for (id, _) in acceptors.into_iter().filter(|_| self.round.is_some()) {
+            peers.send(env, id, ControlMessage::Claim(Box::new(claim.clone())));
         }
+    }
+
+    /// The nodes that may vote, each with the name whose vote it casts.
+    fn acceptors<'a>(
+        &self,
+        env: &Env,
+        peers: &Peers,
+        topology: &'a Topology,
+    ) -> Vec<(NodeId, &'a NodeName)> {
+        let Some(cluster) = topology.cluster() else { return Vec::new() };
+        let mut all: Vec<_> = cluster.ids.iter().map(|(name, id)| (*id, name)).collect();
+        if self.acceptor.stands_in(topology) {
+            let others = peers.iter().map(|(id, peer)| (id, &peer.record.descriptor.name));
+            for (id, name) in others.chain([(env.identity.id, &env.identity.name)]) {
+                if let Standing::Claimant(_) = cluster.standing(name, id) {
+                    all.extend(cluster.ids.get_key_value(name).map(|(name, _)| (id, name)));
+                }
+            }
+        }
+        all
     }
 
     pub(crate) fn on_claim(
@@ -274,8 +311,11 @@ impl Admissions {
         from: NodeId,
         verdict: Verdict,
     ) {
+        let acceptors = self.acceptors(env, peers, topology);
+        let Some((_, by)) = acceptors.into_iter().find(|(id, _)| *id == from) else { return };
         let (Some(cluster), Some(bid)) = (topology.cluster(), &mut self.round) else { return };
-        let Some((by, _)) = cluster.ids.iter().find(|(_, id)| **id == from) else { return };
+        // A name has one vote, whichever node casts it.
+        let from = cluster.ids[by];
         let Verdict { number, ballot, ruling } = verdict;
         if (number, ballot) != (bid.number(), bid.ballot) {
             return;
@@ -427,9 +467,8 @@ impl Admissions {
         let agreed = self.round.as_ref().map_or(0, Bid::agreed);
         let majority = cluster.majority();
         let mut sentence = format!(
-            "waiting to replace {} (node ID {present}): {agreed} of {majority} required members \
-             have agreed",
-            env.identity.name
+            "{}: {agreed} of {majority} required members have agreed",
+            waiting_to_replace(&env.identity.name, present)
         );
         if let Some(said) = said {
             sentence = format!("{sentence}; {said}");
@@ -450,6 +489,10 @@ impl Admissions {
         }
         Some(sentence)
     }
+}
+
+pub(crate) fn waiting_to_replace(name: &NodeName, old: NodeId) -> String {
+    format!("{WAITING_TO_REPLACE}{name} (node ID {old})")
 }
 
 fn recent<'a, T>(env: &Env, entry: Option<&'a (T, Mono)>) -> Option<&'a T> {

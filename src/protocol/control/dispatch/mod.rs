@@ -2,6 +2,7 @@
 
 mod changes;
 mod queries;
+mod recovery;
 mod restore;
 mod streams;
 
@@ -15,7 +16,9 @@ use super::failure_detection::detector::FailureDetector;
 use super::interface::{ControlEffect, ControlInput};
 use super::membership::commands::Commands;
 use super::membership::coordinator::Coordinator;
+use super::recovery::consent::Consent;
 use super::recovery::fencing::Fencing;
+use super::recovery::last_copy::LastCopy;
 use super::recovery::rollback::RollbackDetector;
 use super::topology::planner::Planner;
 use super::topology::state::Topology;
@@ -37,6 +40,8 @@ pub struct Control {
     pub(super) admissions: Admissions,
     rollback: RollbackDetector,
     fencing: Fencing,
+    last_copy: LastCopy,
+    consent: Consent,
     planner: Planner,
     coordinator: Coordinator,
     commands: Commands,
@@ -83,7 +88,7 @@ impl Control {
         for _ in 0..self.env.timers().count() {
             let Some(timer) = self.env.pop_timer() else { break };
             is_gossip &= matches!(timer, Timer::Swim(_));
-            let Self { env, peers, topology, detector, .. } = self;
+            let Self { env, peers, detector, .. } = self;
             match timer {
                 Timer::Swim(timer) => detector.on_timer(timer),
                 Timer::Announce => detector.announce(env, peers),
@@ -91,7 +96,7 @@ impl Control {
                 Timer::SuspicionEnds(who, incarnation) => {
                     detector.on_suspicion_end(peers, who, incarnation);
                 }
-                Timer::Propose => self.admissions.on_timer(env, peers, topology),
+                Timer::Propose => self.on_propose_timer(),
                 Timer::Exchange => self.on_exchange_timer(),
                 Timer::Notes => self.write_notes(),
             }
@@ -141,6 +146,7 @@ impl Control {
         self.advance_ring();
         self.detector.update_peers(&mut self.env, &mut self.peers);
         self.compare_clocks();
+        self.resume_after_rollback();
         let Self { env, peers, topology, detector, .. } = self;
         peers.publish_reachability(env);
         detector.update_peers(env, peers);

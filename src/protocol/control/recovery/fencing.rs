@@ -15,13 +15,14 @@ use rand::RngExt;
 
 use super::marks::Marks;
 use crate::protocol::codec::{DecodeError, Reader};
-use crate::protocol::control::cluster::{Cluster, FOUNDED_KEY, Standing, why_fenced};
+use crate::protocol::control::cluster::{Cluster, Standing, why_fenced};
 use crate::protocol::control::connections::discovery::Discovery;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::{ControlEffect, Identity, Level};
 use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::rejection::{Rejection, RejectionCode};
+use crate::protocol::control::stored::StoredCluster;
 use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::encoding::{put, put_u64, whole};
 use crate::protocol::control::wire::messages::MemberState;
@@ -32,10 +33,23 @@ use crate::types::{Mono, NodeId, Partition, Wall};
 
 /// Where a [`Replacement`] is stored.
 pub(crate) const ANEW_KEY: &[u8] = b"control/anew";
+/// Where a disk that has found its own loss stores the node ID that it had as a member.
+pub(crate) const DAMAGED_KEY: &[u8] = b"control/damaged";
 /// Where a removed node stores its ID, for its next start.
 const REMOVED_KEY: &[u8] = b"control/removed";
 /// Peers repeat a rejection about once a second. Old ones expire, because addresses are reused.
 const REJECTION_MICROS: u64 = 5_000_000;
+
+/// What a replacement's data directory has to do with the disk that it replaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// It has none of that disk's data.
+    Empty,
+    /// Peers remember later commits, so a newer copy may exist.
+    RolledBack,
+    /// It is that disk, and its own checks found that the newest writes are missing.
+    Damaged,
+}
 
 /// The new identity of a disk that is empty or has lost data.
 pub(crate) struct Replacement {
@@ -77,18 +91,28 @@ pub fn forget(
     partitions: u16,
     since: Wall,
 ) -> Vec<Change> {
-    let stored = durable.iter().find(|(key, _)| key == FOUNDED_KEY);
-    let stored = stored.and_then(|(_, value)| Cluster::decode_stored(value));
-    let cluster = stored.and_then(|(name, record)| Cluster::read(record, &name));
-    let partitions = cluster.map_or(partitions, |cluster| cluster.first.partitions);
-    Replacement { id, before, since, has_past }.to_stored(partitions)
+    let cluster = StoredCluster::read(durable, None);
+    let is_member = |id| cluster.as_ref().is_some_and(|it| it.ids.values().any(|it| *it == id));
+    let damaged = (has_past && is_member(before))
+        .then(|| put(DAMAGED_KEY, |out| out.extend_from_slice(&before.0.to_le_bytes())));
+    // A copy of a member's disk that has not been admitted yet remains a copy of that disk.
+    let waiting = stored_replacement(durable).filter(|it| it.has_past && is_member(it.before));
+    let before = waiting.map_or(before, |it| it.before);
+    let partitions = cluster.map_or(partitions, |cluster| cluster.partitions);
+    let mut changes = Replacement { id, before, since, has_past }.to_stored(partitions);
+    changes.extend(damaged);
+    changes
 }
 
 /// The new node ID that a data directory must adopt, if it has stored one.
 #[must_use]
 pub fn goes_on_as(durable: &[(Bytes, Bytes)]) -> Option<NodeId> {
+    stored_replacement(durable).map(|replacement| replacement.id)
+}
+
+fn stored_replacement(durable: &[(Bytes, Bytes)]) -> Option<Replacement> {
     let (_, value) = durable.iter().find(|(key, _)| key == ANEW_KEY)?;
-    whole(value, Replacement::decode).map(|replacement| replacement.id)
+    whole(value, Replacement::decode)
 }
 
 /// Whether this node ID was removed from its cluster, so that its data must be quarantined.
@@ -134,6 +158,8 @@ impl Rejecter {
 #[derive(Default)]
 pub(crate) struct Fencing {
     replacement: Option<Replacement>,
+    /// The member's node ID that this disk had when it last found a loss of its own.
+    damaged: Option<NodeId>,
     /// The write that precedes a restart with a new ID is in progress.
     restarting: bool,
     /// This node has left the ring and has asked to be removed.
@@ -145,6 +171,25 @@ pub(crate) struct Fencing {
 impl Fencing {
     pub(crate) fn restore(&mut self, env: &Env, replacement: Replacement) {
         self.replacement = (replacement.id == env.identity.id).then_some(replacement);
+    }
+
+    pub(crate) fn restore_damaged(&mut self, id: NodeId) {
+        self.damaged = Some(id);
+    }
+
+    /// [`Origin::Empty`] unless this node waits to replace a disk whose data it holds.
+    pub(crate) fn origin(&self, topology: &Topology) -> Origin {
+        match self.copied_member(topology) {
+            None => Origin::Empty,
+            member if member == self.damaged => Origin::Damaged,
+            Some(_) => Origin::RolledBack,
+        }
+    }
+
+    /// The node ID that this node waits to replace, if this disk once had it.
+    fn copied_member(&self, topology: &Topology) -> Option<NodeId> {
+        let before = self.replacement.as_ref().filter(|it| it.has_past)?.before;
+        (topology.standing() == Some(Standing::Claimant(before))).then_some(before)
     }
 
     /// When this disk got its node ID, and the ID that it replaces.
@@ -215,7 +260,8 @@ impl Fencing {
 
     pub(crate) fn restart_with_new_id(&mut self, env: &mut Env, topology: &Topology, why: &str) {
         self.restarting = true;
-        let (id, before) = (NodeId(env.rng.random()), env.identity.id);
+        let id = NodeId(env.rng.random());
+        let before = self.copied_member(topology).unwrap_or(env.identity.id);
         let partitions = topology.newest().map_or(env.config.partitions, |it| it.partitions);
         let replacement = Replacement { id, before, since: env.now.wall, has_past: true };
         let why =

@@ -147,6 +147,11 @@ impl Marks {
         self.answered.contains(&id)
     }
 
+    /// The members when this disk was last confirmed.
+    pub(crate) fn known(&self) -> impl Iterator<Item = NodeId> {
+        self.known.iter().copied()
+    }
+
     fn knows(&self, id: NodeId) -> bool {
         self.confirmed.is_none() || self.known.contains(&id)
     }

@@ -18,11 +18,13 @@ use crate::types::{CommitNumber, NodeId};
 pub(crate) struct RollbackDetector {
     marks: Marks,
     starts: Starts,
+    /// The operator's consent has taken the place of a majority: see [`super::lost_majority`].
+    resumed: bool,
 }
 
 impl RollbackDetector {
     pub(crate) fn new(marks: Marks, starts: Starts) -> Self {
-        Self { marks, starts }
+        Self { marks, starts, resumed: false }
     }
 
     pub(crate) fn marks(&self) -> &Marks {
@@ -91,11 +93,21 @@ impl RollbackDetector {
         }
     }
 
+    /// Lets this process count as confirmed. Marks are still checked.
+    pub(crate) fn resume(&mut self) {
+        self.resumed = true;
+    }
+
+    pub(crate) fn has_resumed(&self) -> bool {
+        self.resumed
+    }
+
     /// Returns whether enough members have vouched for this disk, and notes the members if so.
     pub(crate) fn confirm(&mut self, env: &mut Env, cluster: &Cluster) -> bool {
         let members = cluster.ids.values().copied();
-        let confirmed =
-            env.conditions().confirmed || self.marks.confirm(env.identity.id, members.clone());
+        let confirmed = env.conditions().confirmed
+            || self.resumed
+            || self.marks.confirm(env.identity.id, members.clone());
         if confirmed
             && let Some(change) = self.marks.note_confirmed(env.identity.generation, members)
         {

@@ -33,6 +33,7 @@ pub struct Node {
     pub config: ControlConfig,
     /// What its next process runs.
     pub build: Build,
+    pub consent: Consent,
     pub id: NodeId,
     pub generation: u64,
     pub boot: Boot,
@@ -187,6 +188,7 @@ impl World {
             name: name(node),
             config,
             build: Build::Current,
+            consent: Consent::default(),
             id: NodeId(self.rng.random()),
             generation: 0,
             boot: Boot(0),
@@ -290,6 +292,10 @@ impl World {
                 let seeds = xxhash_rust::xxh3::xxh3_64(format!("{:?}", node.seeds).as_bytes());
                 let site = crate::protocol::control::Site { seeds, directory: index as u64 };
                 control.describe_start(crate::protocol::control::SeedKind::None, site);
+                // Without workers, nothing is rebuilt and nobody reports.
+                if node.consent != Consent::default() {
+                    control.configure_recovery(node.consent.clone());
+                }
                 node.control = Some(control);
             }
             Err(error) => {

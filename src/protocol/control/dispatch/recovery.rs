@@ -1,0 +1,65 @@
+//! Applies the checks and the operator's consent that govern a replacement's admission.
+
+use std::collections::BTreeSet;
+
+use super::Control;
+use crate::protocol::control::admission::proposer::waiting_to_replace;
+use crate::protocol::control::cluster::Standing;
+use crate::protocol::control::recovery::consent::Consent;
+use crate::protocol::control::recovery::fencing::Origin;
+use crate::protocol::control::recovery::last_copy::needs_reports;
+use crate::protocol::control::recovery::lost_majority::LostMajority;
+use crate::types::NodeId;
+
+impl Control {
+    /// Takes the `[recovery]` settings. Call it before the first step. The caller must then answer
+    /// [`Self::needs_rebuild_reports`].
+    pub(crate) fn configure_recovery(&mut self, consent: Consent) {
+        self.consent = consent;
+        self.last_copy.on_reports(BTreeSet::new());
+    }
+
+    /// Whether the driver should keep calling [`Self::on_rebuild_reports`].
+    pub(crate) fn needs_rebuild_reports(&self) -> bool {
+        needs_reports(&self.topology)
+    }
+
+    /// Takes the peers that serve, and whose rebuild does not wait for this node's name.
+    pub(crate) fn on_rebuild_reports(&mut self, in_sync: BTreeSet<NodeId>) {
+        self.last_copy.on_reports(in_sync);
+    }
+
+    pub(super) fn on_propose_timer(&mut self) {
+        let Self { env, peers, topology, .. } = self;
+        let origin = self.fencing.origin(topology);
+        let is_held = self.last_copy.must_wait(env, peers, topology, origin, &self.consent);
+        self.admissions.on_timer(env, peers, topology, is_held);
+    }
+
+    /// Resumes a cluster that has lost its majority, if the operator has accepted that.
+    pub(super) fn resume_after_rollback(&mut self) {
+        if !self.consent.rollback || self.rollback.has_resumed() {
+            return;
+        }
+        let Some(lost) = self.lost_majority() else { return };
+        lost.log_resumption(&mut self.env);
+        self.rollback.resume();
+        if self.fencing.origin(&self.topology) != Origin::Empty {
+            self.admissions.vote_for_predecessor();
+        }
+    }
+
+    /// Why this node cannot replace its predecessor without an operator.
+    pub(super) fn why_recovery_waits(&self) -> Option<String> {
+        let Standing::Claimant(old) = self.topology.standing()? else { return None };
+        let can_resume =
+            !self.consent.rollback && self.fencing.origin(&self.topology) != Origin::Empty;
+        let lost = can_resume.then(|| self.lost_majority()).flatten().map(|it| it.explain());
+        let reason = lost.as_deref().or(self.last_copy.reason())?;
+        Some(format!("{}: {reason}", waiting_to_replace(&self.env.identity.name, old)))
+    }
+
+    fn lost_majority(&self) -> Option<LostMajority> {
+        LostMajority::find(&self.env, &self.peers, self.topology.cluster()?, self.rollback.marks())
+    }
+}

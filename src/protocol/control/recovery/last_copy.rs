@@ -1,0 +1,181 @@
+//! Keeps a replacement from fencing the last copy of a partition.
+//!
+//! Fencing is permanent, and an empty or old data directory may only mean that the wrong volume is
+//! mounted. So a replacement proposes its admission only while each of its partitions has another
+//! replica that is reachable and does not still need the old disk's data. `coterie remove` asks the
+//! members the same question.
+//!
+//! Only a replica that is itself a replacement can lack data in that way. Its control core does not
+//! know how far its rebuild is, so the driver asks for its report ([`LastCopy::on_reports`]).
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use super::consent::Consent;
+use super::fencing::Origin;
+use crate::protocol::control::cluster::{Cluster, Standing};
+use crate::protocol::control::connections::peers::Peers;
+use crate::protocol::control::env::Env;
+use crate::protocol::control::interface::Level;
+use crate::protocol::control::topology::state::Topology;
+use crate::protocol::placement::Placement;
+use crate::text::count;
+use crate::types::{Mono, NodeId, NodeName, Partition};
+
+/// A shorter wait is not reported: every replacement waits until it has connected to its peers.
+const REPORT_AFTER_MICROS: u64 = 2_500_000;
+
+#[derive(Default)]
+pub(crate) struct LastCopy {
+    /// The peers that have reported that they need nothing from this node's predecessor. None if the
+    /// driver collects no reports.
+    in_sync: Option<BTreeSet<NodeId>>,
+    waiting_since: Option<Mono>,
+    reason: Option<String>,
+}
+
+/// The partitions of one placement version that may have no other copy.
+#[derive(Debug, Default)]
+struct Exposure {
+    partitions: u64,
+    /// Their other replicas.
+    replicas: BTreeSet<NodeName>,
+}
+
+impl LastCopy {
+    /// Takes the peers that need no data from this node's predecessor. After the first call, a peer
+    /// that has replaced a disk counts as a copy only if it is listed.
+    pub(crate) fn on_reports(&mut self, in_sync: BTreeSet<NodeId>) {
+        self.in_sync = Some(in_sync);
+    }
+
+    /// Why this node does not ask for its name, and what an operator can do.
+    pub(crate) fn reason(&self) -> Option<&str> {
+        self.reason.as_deref()
+    }
+
+    /// Returns whether this node must not ask for its name now.
+    pub(crate) fn must_wait(
+        &mut self,
+        env: &mut Env,
+        peers: &Peers,
+        topology: &Topology,
+        origin: Origin,
+        consent: &Consent,
+    ) -> bool {
+        let Some(reason) = self.risk(env, peers, topology, origin, consent) else {
+            (self.waiting_since, self.reason) = (None, None);
+            return false;
+        };
+        let since = *self.waiting_since.get_or_insert(env.now.mono);
+        if !env.is_within(since, REPORT_AFTER_MICROS) && self.reason.as_ref() != Some(&reason) {
+            env.log(Level::Warn, format!("not replacing {}: {reason}", env.identity.name));
+            self.reason = Some(reason);
+        }
+        true
+    }
+
+    fn risk(
+        &self,
+        env: &Env,
+        peers: &Peers,
+        topology: &Topology,
+        origin: Origin,
+        consent: &Consent,
+    ) -> Option<String> {
+        let (cluster, me) = (topology.cluster()?, &env.identity.name);
+        let Standing::Claimant(old) = topology.standing()? else { return None };
+        let is_accepted = match origin {
+            // No better copy of the old disk exists.
+            Origin::Damaged => true,
+            Origin::RolledBack => consent.rollback,
+            Origin::Empty => false,
+        };
+        if is_accepted || consent.lost.contains(&old) {
+            return None;
+        }
+        let has_copy = |name: &NodeName| {
+            cluster.ids.get(name).is_some_and(|&id| {
+                let is_in_sync = self.in_sync.as_ref().is_none_or(|all| all.contains(&id));
+                peers.is_reachable(id) && (is_in_sync || !is_replacement(cluster, id))
+            })
+        };
+        let mut exposures = topology.live().iter().map(|it| Exposure::of(it, me, has_copy));
+        let exposure = exposures.find(|it| it.partitions > 0)?;
+        let state = if origin == Origin::Empty { "is empty" } else { "was rolled back" };
+        Some(format!(
+            "its data directory {state}, and the old one may hold the only current copy of \
+             {exposure}. Mount the original volume and restart {me}. {}",
+            way_out(me, old, origin, peers, topology)?
+        ))
+    }
+}
+
+/// Whether this node's decision can depend on its peers' reports.
+pub(crate) fn needs_reports(topology: &Topology) -> bool {
+    matches!(topology.standing(), Some(Standing::Claimant(_)))
+        && topology.cluster().is_some_and(|it| it.ids.values().any(|&id| is_replacement(it, id)))
+}
+
+/// What an operator can do if the original volume is gone.
+fn way_out(
+    me: &NodeName,
+    old: NodeId,
+    origin: Origin,
+    peers: &Peers,
+    topology: &Topology,
+) -> Option<String> {
+    let (cluster, newest) = (topology.cluster()?, topology.newest()?);
+    if cluster.ids.values().filter(|id| peers.is_reachable(**id)).count() < cluster.majority() {
+        let advice = "For a replacement, too few members are reachable: start the others with \
+                      their existing data directories. If a majority of the disks is permanently \
+                      lost, save the remaining data with `coterie salvage`";
+        return Some(advice.to_owned());
+    }
+    if origin != Origin::Empty {
+        return Some(format!(
+            "If there is none, restart {me} with `--set recovery.accept_rollback=true` to keep \
+             this directory's data and lose the later writes"
+        ));
+    }
+    let accept = format!(
+        "If the disk is permanently lost, restart {me} with `--set recovery.accept_loss={old}`"
+    );
+    // A removal must leave a member for each replica.
+    if newest.members.len() <= usize::from(newest.replicas) {
+        return Some(accept);
+    }
+    Some(format!("{accept}, or run `coterie remove {me} --force --accept-loss`"))
+}
+
+fn is_replacement(cluster: &Cluster, id: NodeId) -> bool {
+    cluster.fenced.values().any(|admission| admission.id == id)
+}
+
+impl Exposure {
+    fn of(version: &Placement, me: &NodeName, has_copy: impl Fn(&NodeName) -> bool) -> Self {
+        let mut exposure = Self::default();
+        let Some(own) = version.member(me) else { return exposure };
+        let copies: Vec<bool> = version.members.iter().map(|it| has_copy(&it.name)).collect();
+        for partition in (0..version.partitions).map(Partition) {
+            let replicas = version.homes(partition);
+            let others = || replicas.iter().filter(|it| **it != own).map(|it| usize::from(*it));
+            if replicas.contains(&own) && !others().any(|at| copies[at]) {
+                exposure.partitions += 1;
+                exposure.replicas.extend(others().map(|at| version.members[at].name.clone()));
+            }
+        }
+        exposure
+    }
+}
+
+impl fmt::Display for Exposure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let partitions = count(self.partitions, "partition");
+        if self.replicas.is_empty() {
+            return write!(f, "{partitions} (the replication factor is 1)");
+        }
+        let names = self.replicas.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ");
+        write!(f, "{partitions} (the other replicas are down or not rebuilt yet: {names})")
+    }
+}

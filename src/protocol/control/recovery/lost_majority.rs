@@ -1,0 +1,79 @@
+//! Resumes a cluster in which too many disks were rolled back for any of them to be admitted.
+//!
+//! A rolled-back disk gets a new node ID, which a majority of the old IDs must admit. After a
+//! restore of most machines, that majority no longer exists. With `recovery.accept_rollback`, a node
+//! that sees this *resumes*:
+//!
+//! - It counts as confirmed, because the members that could vouch for it are gone.
+//! - If it was rolled back, it votes in place of its old ID until it is admitted.
+//!
+//! Nothing else changes. Each rolled-back disk is still detected, admitted under a new ID and
+//! rebuilt from all other replicas, which merges the disks. While a majority of IDs may exist, the
+//! setting has no effect here.
+//!
+//! Caveat: a rolled-back disk may have forgotten a vote. If only members that are down know of an
+//! admission, the others can decide its number again.
+
+use super::marks::Marks;
+use crate::protocol::control::cluster::Cluster;
+use crate::protocol::control::connections::peers::Peers;
+use crate::protocol::control::env::Env;
+use crate::protocol::control::interface::Level;
+use crate::protocol::control::wire::admission::Admission;
+use crate::protocol::quorum::majority;
+use crate::types::{NodeId, NodeName};
+
+/// The members that run with another node ID than the membership log gives them, when the rest are
+/// too few to admit them.
+pub(crate) struct LostMajority(Vec<NodeName>);
+
+impl LostMajority {
+    pub(crate) fn find(env: &Env, peers: &Peers, cluster: &Cluster, marks: &Marks) -> Option<Self> {
+        let is_claimed = |name: &NodeName, old: NodeId| {
+            let is_own = *name == env.identity.name && old != env.identity.id;
+            let mut others = peers.named(name).filter(|(id, _)| !cluster.fenced.contains_key(id));
+            let by_peer = others.any(|(id, peer)| id != old && peer.is_connected());
+            (is_own || by_peer) && !peers.may_be_running(env, old)
+        };
+        let claimed = cluster.ids.iter().filter(|(name, id)| is_claimed(name, **id));
+        let (names, claimed): (Vec<NodeName>, Vec<NodeId>) =
+            claimed.map(|(name, id)| (name.clone(), *id)).unzip();
+        let lacks_majority = |ids: Vec<NodeId>| {
+            let left = ids.iter().filter(|id| cluster.is_voter(**id) && !claimed.contains(id));
+            !ids.is_empty() && left.count() < majority(ids.len())
+        };
+        // Members that were admitted since this disk was last confirmed cannot vouch for it. This
+        // lets a voter that starts in the middle of the recovery be confirmed.
+        let is_removed = |id: &NodeId| cluster.fenced.get(id).is_some_and(Admission::removes);
+        let known = marks.known().filter(|id| !is_removed(id));
+        let is_lost = !names.is_empty()
+            && (lacks_majority(cluster.ids.values().copied().collect())
+                || cluster.is_voter(env.identity.id) && lacks_majority(known.collect()));
+        is_lost.then_some(Self(names))
+    }
+
+    /// What a rolled-back node tells an operator who has not accepted the rollback.
+    pub(crate) fn explain(&self) -> String {
+        format!(
+            "its data directory was rolled back or has lost writes, and too few members \
+             have a current one to admit it (rolled back or empty: {}). If the current volumes \
+             exist, start the nodes on them. Otherwise restart every node with `--set \
+             recovery.accept_rollback=true`: the cluster resumes from the merged data of all disks, \
+             and writes that none of them holds are lost",
+            self.names()
+        )
+    }
+
+    pub(crate) fn log_resumption(&self, env: &mut Env) {
+        let line = format!(
+            "too many data directories were rolled back or are empty ({}), and \
+             recovery.accept_rollback is set: resuming from the merged data of all disks",
+            self.names()
+        );
+        env.log(Level::Warn, line);
+    }
+
+    fn names(&self) -> String {
+        self.0.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
+    }
+}
