@@ -86,6 +86,24 @@ impl Scenario {
         Self::made(WorldConfig { control: true, ..Self::plan(nodes, tuning) })
     }
 
+    /// Like [`Scenario::governed_with`], with another replication factor.
+    #[cfg(test)]
+    pub(crate) fn replicated(nodes: usize, replicas: u8, tuning: Tuning) -> Self {
+        Self::made(WorldConfig { control: true, replicas, ..Self::plan(nodes, tuning) })
+    }
+
+    /// Sets the `[recovery]` settings of the nodes that start from now on.
+    #[cfg(test)]
+    pub(crate) fn consent(&mut self, consent: crate::protocol::control::Consent) {
+        self.world.orders.consent = consent;
+    }
+
+    /// Why a node's control core is not ready.
+    #[cfg(test)]
+    pub(crate) fn not_ready(&self, node: usize) -> Option<String> {
+        self.world.nodes[node].process.as_ref()?.brain.mind()?.control.not_ready()
+    }
+
     /// The same, in which the cores make a mistake.
     #[cfg(test)]
     pub(crate) fn with_defect(

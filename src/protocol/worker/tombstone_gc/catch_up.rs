@@ -17,11 +17,14 @@
 //! fail. It waits only a limited time for an unreachable member, because it accepts no writes
 //! meanwhile.
 //!
+//! **The replicas are not all quarantined.** After a restore, each of them may be older than a round
+//! that another member has closed. A replica whose peers report no newer copy keeps its data.
+//!
 //! **A replica that [has learned its state](Context::has_learned_gc_state) is never quarantined.**
 //! It has forgotten nothing since, and all other replicas may be in the same position. It waits for
 //! every unreachable member. If none knows, or none replies within 30 s, it keeps its data.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::local_data::LocalData;
@@ -50,6 +53,8 @@ pub struct CatchUp {
     stage: Stage,
     /// Members that do not know the first cut after `after`.
     unaware: BTreeSet<NodeId>,
+    /// The last round that each other replica has closed. None if it is late or rolled back too.
+    reported: BTreeMap<NodeId, Option<RoundNumber>>,
     /// Requests sent since the last reply.
     attempts: u32,
     /// When to take the next step. A timer that fires earlier is stale.
@@ -87,7 +92,9 @@ impl CatchUp {
         }
         cx.gc.set_late(partition, true);
         let (stage, unaware, due) = (Stage::Asking, BTreeSet::new(), cx.env.now.mono);
-        let mut catch_up = Self { partition, closed, after, stage, unaware, attempts: 0, due };
+        let reported = BTreeMap::new();
+        let mut catch_up =
+            Self { partition, closed, after, stage, unaware, reported, attempts: 0, due };
         catch_up.on_timer(data, cx);
         catch_up
     }
@@ -150,6 +157,11 @@ impl CatchUp {
         }
     }
 
+    /// Another replica reports the last round that it has closed, if it can.
+    pub fn on_state(&mut self, from: NodeId, closed: Option<RoundNumber>) {
+        self.reported.insert(from, closed);
+    }
+
     /// The ghosts of one record or hint were dropped durably, or that failed.
     pub fn on_buried(&mut self, durable: bool, cx: &mut Context) {
         let Stage::Burying { round, left, failed } = &mut self.stage else { return };
@@ -207,6 +219,12 @@ impl CatchUp {
             return self.keep_all(cx);
         }
         let has_learned = cx.has_learned_gc_state(self.partition);
+        if !has_learned && route.own_target.is_some() {
+            // Sent first, so that the answers arrive before those that may lead to a quarantine.
+            for replica in route.others().flatten() {
+                cx.ask_for_gc_state(replica, vec![self.partition]);
+            }
+        }
         let others = self.may_know(&route);
         let is_down = |id: &Option<NodeId>| !id.is_some_and(|id| cx.rpc.peers.is_reachable(id));
         let must_wait = has_learned && others.iter().any(is_down);
@@ -216,16 +234,26 @@ impl CatchUp {
             for member in others.into_iter().flatten() {
                 cx.send_gc(member, self.partition, request.clone());
             }
-        } else if !has_learned {
+        } else if !has_learned && !self.may_be_newest(&route) {
             self.stage =
                 Stage::Quarantining(Quarantine::new(self.partition, self.closed, data, cx));
             cx.env.event(Event::SetAside(self.partition));
             cx.env.signal(Signal::Quarantined(self.partition));
             self.step_quarantine(Quarantine::advance, cx);
-        } else if cx.env.conditions.confirmed {
+        } else if cx.env.conditions.confirmed && (has_learned || self.have_all_reported(&route)) {
             // An unconfirmed node may be an old snapshot of a replica that had learned its state.
             self.keep_all(cx);
         }
+    }
+
+    /// Whether other replicas have reported their state, and none has a newer copy than this one.
+    fn may_be_newest(&self, route: &Route) -> bool {
+        let reports = route.others().filter_map(|id| self.reported.get(&id?));
+        route.own_target.is_some() && reports.max().is_some_and(|it| *it <= Some(self.after))
+    }
+
+    fn have_all_reported(&self, route: &Route) -> bool {
+        route.others().all(|id| id.is_some_and(|id| self.reported.contains_key(&id)))
     }
 
     /// No member knows the cuts, and this may be the last copy. Resurrecting deleted data is better

@@ -283,6 +283,9 @@ impl TombstoneGc {
             RoundMessage::There(states) => {
                 for (partition, reached) in states {
                     let request = Request { from, partition };
+                    if let Some(catch_up) = self.catch_ups.get_mut(&partition) {
+                        catch_up.on_state(from, reached.map(|it| it.closed));
+                    }
                     match reached {
                         _ if !is_owned(partition, cx) => {}
                         Some(reached) => self.on_state(request, reached, data, cx),

@@ -241,6 +241,17 @@ impl Participant {
     ) {
         let Request { from: to, partition } = request;
         let state = cx.gc.state(partition);
+        // A rolled-back replica may lack later rounds, but the cuts that it has closed are final.
+        let is_rolled_back = cx.losses.is_lost(partition)
+            && !cx.can_report_gc_state(partition)
+            && !cx.lacks_gc_state(partition);
+        if is_rolled_back
+            && state.past.reaches(after)
+            && let Some(round) = state.past.next(after).filter(|round| *round <= state.closed)
+        {
+            let reading = Reading::PastCut(PastRead { to, partition, after, round });
+            return cx.store.read(Space::Meta, past_key(partition, round), reading, &mut cx.env);
+        }
         // A node knows no cuts from before a round in which it was not a replica.
         let missed = if !cx.can_report_gc_state(partition) || !state.past.reaches(after) {
             Missed::Unknown
