@@ -86,9 +86,9 @@ async fn a_cluster_restored_from_snapshots_of_different_times_resumes_with_conse
     let summary = summary_with(&cluster, 2, "recovery.accept_rollback=true").await;
     assert_says(&summary, &["DEGRADED", "was rolled back", "node-0, node-1"]);
 
-    cluster.tell_all("partitions = 64\n[recovery]\naccept_rollback = true\n");
     for node in 0..3 {
         cluster.kill(node);
+        cluster.place_mut(node).more.push_str("[recovery]\naccept_rollback = true\n");
         cluster.spawn(node);
     }
     summary_with(&cluster, 2, "OK").await;

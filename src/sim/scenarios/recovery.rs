@@ -133,8 +133,9 @@ fn replicas_that_were_all_rolled_back_to_before_a_gc_round_keep_their_data() {
     s.put(0, &kept, "v").unwrap();
     s.run(500);
     (0..3).for_each(|node| s.snapshot(node));
-    s.put(0, &deleted, "v").unwrap();
-    delete_and_collect(&mut s, &deleted);
+    // The replicas open the first missed round again, which cannot bring them up to the second.
+    collect_again(&mut s, &deleted);
+    collect_again(&mut s, &deleted);
     restore_and_resume(&mut s, 3, 5);
     s.put(0, &other, "v").unwrap();
     s.delete(0, &other).unwrap();

@@ -252,5 +252,5 @@ fn with_the_setting_left_on_one_rollback_is_detected_and_needs_a_real_majority()
     assert_waits(&world, 1, &["too few members are reachable"]);
     world.start(0);
     world.reach(ADMITTED_MS, all_serve);
-    assert!(world.view(0).fenced.contains(&old));
+    assert!(world.view(1).fenced.contains(&old));
 }
