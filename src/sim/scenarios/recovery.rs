@@ -55,7 +55,7 @@ fn collect_again(s: &mut Scenario, key: &str) {
 #[test]
 fn a_second_empty_replica_waits_until_the_first_is_rebuilt_and_reads_fail() {
     let mut s = Scenario::replicated(5, 2, Tuning::default());
-    let key = (0..).map(|n| format!("k{n}")).find(|key| s.homes(key).contains(&0)).unwrap();
+    let key = (0..999).map(|n| format!("k{n}")).find(|key| s.homes(key).contains(&0)).unwrap();
     let [first, second] = s.homes(&key).try_into().unwrap();
     s.put(0, &key, "v").unwrap();
     s.tap(|_, _, it| if matches!(it, DataMessage::Sync(..)) { Tap::Drop } else { Tap::Pass });
