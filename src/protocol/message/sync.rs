@@ -40,6 +40,18 @@ pub enum SyncAsk {
     Key(Key),
 }
 
+impl SyncAsk {
+    /// Says that the sender has lost data of the partition. It is a push of no records, which no
+    /// exchange sends and which older builds answer without any effect.
+    pub(crate) fn loss_notice() -> Self {
+        Self::Push(RoundNumber::MAX, vec![])
+    }
+
+    pub(crate) fn is_loss_notice(&self) -> bool {
+        matches!(self, Self::Push(_, records) if records.is_empty())
+    }
+}
+
 /// What a home holds of a range of keys, in some leaves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SyncRange {

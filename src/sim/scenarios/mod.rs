@@ -13,6 +13,8 @@ mod hints;
 #[cfg(test)]
 mod losses;
 #[cfg(test)]
+mod rebuilds;
+#[cfg(test)]
 mod recovery;
 #[cfg(test)]
 mod replication;

@@ -131,6 +131,17 @@ impl AntiEntropy {
         }
     }
 
+    /// Stops fetching a partition if a session of it has begun.
+    pub fn cancel_running_rebuild(&mut self, partition: Partition) {
+        if self.sessions.values().any(|session| session.goal() == Goal::Rebuild(partition)) {
+            self.cancel_rebuild(partition);
+        }
+    }
+
+    pub fn cancel_rebuilds(&mut self) {
+        self.cancel(|goal| matches!(goal, Goal::Rebuild(_)));
+    }
+
     pub fn cancel_transfers(&mut self) {
         self.cancel(|goal| matches!(goal, Goal::Transfer(_)));
     }

@@ -12,7 +12,7 @@ use crate::types::{Key, NodeId, NodeName, Partition, RecordHash, TraceContext};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u64);
 
-/// Identifies one attempt to rebuild a damaged record.
+/// Identifies one attempt to rebuild a damaged record, or to deliver a loss notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RebuildId(pub u64);
 

@@ -66,6 +66,7 @@ pub enum Purpose {
     Scan { op: OpId },
     PrefixProbe { op: OpId, ask: usize },
     Rebuild(RebuildId),
+    LossNotice(Partition, RebuildId),
     ReadRepair { key: Key },
     Replay { delivery: DeliveryId },
     Sync { session: SessionId },

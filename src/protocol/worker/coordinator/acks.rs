@@ -61,6 +61,8 @@ pub enum AskState {
     Late,
     Stored,
     Failed,
+    /// The node has lost data since it was asked, so no answer counts.
+    Withdrawn,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,7 +117,10 @@ impl Acks {
 
     /// The node has stored the record durably.
     pub fn acknowledge(&mut self, ask: usize) {
-        let Ask { target, node, hint, versions, .. } = self.asks[ask];
+        let Ask { target, node, hint, versions, state, .. } = self.asks[ask];
+        if state == AskState::Withdrawn {
+            return;
+        }
         self.asks[ask].state = AskState::Stored;
         self.total += 1;
         versions.places().for_each(|place| self.stored[place].ack(target, node));
@@ -146,6 +151,19 @@ impl Acks {
         for ask in &mut self.asks {
             if ask.state == AskState::Stored && fenced.contains(&ask.node) {
                 ask.state = AskState::Outstanding;
+            }
+        }
+    }
+
+    /// Withdraws an ask of a replica, with its acknowledgement. The hints that the node stores for
+    /// other replicas still count.
+    pub fn withdraw(&mut self, ask: usize) {
+        let node = self.asks[ask].node;
+        self.asks[ask].state = AskState::Withdrawn;
+        self.stored.iter_mut().chain(&mut self.counted).for_each(|tally| tally.forget(node));
+        for other in 0..self.asks.len() {
+            if self.asks[other].node == node && self.asks[other].state == AskState::Stored {
+                self.acknowledge(other);
             }
         }
     }
@@ -220,7 +238,8 @@ impl Acks {
 
     /// Whether they have not, but the answers that are still open could make a majority.
     pub fn is_majority_pending(&self) -> bool {
-        !self.has_majority() && self.is_majority(|state| state != AskState::Failed)
+        !self.has_majority()
+            && self.is_majority(|state| state == AskState::Stored || state.is_open())
     }
 
     /// The sorted names of the nodes that store the record in an ask that `include` selects.

@@ -15,7 +15,7 @@ use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
 use crate::protocol::worker::continuation::{OpId, RecordId, Task};
 use crate::protocol::worker::services::{Context, Env, Route};
-use crate::types::{Mono, RoundNumber, TraceContext};
+use crate::types::{Mono, NodeId, RoundNumber, TraceContext};
 
 /// A get request in progress.
 #[derive(Debug)]
@@ -28,6 +28,8 @@ pub struct GetRequest {
     read: QuorumRead,
     /// When the local copy is late, as a peer's would be.
     local_due: Mono,
+    /// Whether a replica may no longer store what it answered.
+    has_lost_answer: bool,
     write_back: Option<Replication>,
 }
 
@@ -50,7 +52,16 @@ impl GetRequest {
         read.ask_enough(cx);
         let timer = RequestTimer::start(op, read.hedge_delay(cx), deadline, &mut cx.env);
         let local_due = cx.env.now.mono.after_micros(cx.env.config.tuning.replica_timeout);
-        Self { op, origin: Some(origin), timer, strict, read, local_due, write_back: None }
+        Self {
+            op,
+            origin: Some(origin),
+            timer,
+            strict,
+            read,
+            local_due,
+            has_lost_answer: false,
+            write_back: None,
+        }
     }
 
     pub fn deadline(&self) -> Mono {
@@ -110,6 +121,14 @@ impl GetRequest {
         self.finish_if_idle(env)
     }
 
+    pub fn on_replica_loss(&mut self, node: NodeId, cx: &mut Context) {
+        match &mut self.write_back {
+            _ if self.origin.is_none() => {}
+            Some(write_back) => write_back.on_replica_loss(node, cx),
+            None => self.has_lost_answer |= self.read.may_count(node),
+        }
+    }
+
     /// It is time to hedge, or the deadline has passed.
     pub fn on_timer(&mut self, cx: &mut Context) -> Status {
         match (self.timer.has_expired(&cx.env), self.has_replied()) {
@@ -135,12 +154,13 @@ impl GetRequest {
     /// A record that a majority already stores stays visible, unless another placement version is
     /// live: other coordinators may read that version's replicas.
     fn needs_write_back(&self) -> bool {
-        self.strict && (!self.read.is_unanimous() || self.read.route().view.is_changing())
+        let is_stored = self.read.is_unanimous() && !self.has_lost_answer;
+        self.strict && (!is_stored || self.read.route().view.is_changing())
     }
 
     fn start_write_back(&mut self, cx: &mut Context) -> Status {
         let (route, key, merged) = (self.read.route(), self.read.key(), self.read.merged());
-        let (equal, _) = self.read.compare(&merged);
+        let equal = if self.has_lost_answer { vec![] } else { self.read.compare(&merged).0 };
         let plan = ReplicationPlan {
             op: self.op,
             route: route.clone(),

@@ -33,7 +33,7 @@ use crate::protocol::record::digest::Digest;
 use crate::protocol::record::{Record, VersionVector};
 use crate::protocol::worker::continuation::{Incoming, OpId, RecordId, Task, Waiter};
 use crate::protocol::worker::services::{Context, Env, Route};
-use crate::types::{Dot, Key, Mono, RoundNumber};
+use crate::types::{Dot, Key, Mono, NodeId, RoundNumber};
 
 /// A put request in progress.
 #[derive(Debug)]
@@ -262,6 +262,12 @@ impl PutRequest {
         }
         self.timer.cancel(env);
         Status::Done
+    }
+
+    pub fn on_replica_loss(&mut self, node: NodeId, cx: &mut Context) {
+        if let (Some(_), Stage::Replicating(written)) = (self.origin, &mut self.stage) {
+            written.replication.on_replica_loss(node, cx);
+        }
     }
 
     /// It is time to hedge or to stop waiting for a majority, or the deadline has passed.

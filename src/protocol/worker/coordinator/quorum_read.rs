@@ -168,6 +168,11 @@ impl QuorumRead {
         self.received().filter(|(who, _)| !who.hint).count() >= majority(self.route.slots.len())
     }
 
+    /// Whether `node` was asked, and its answer counts or still can.
+    pub fn may_count(&self, node: NodeId) -> bool {
+        self.asked().any(|(who, answer)| who.node == node && !matches!(answer, Answer::Failed))
+    }
+
     /// Whether all answers are the same record.
     pub fn is_unanimous(&self) -> bool {
         self.received().all(|(_, record)| Some(record) == self.merged.as_ref())
@@ -255,7 +260,7 @@ impl QuorumRead {
         result: Result<Option<Bytes>, ReadFailed>,
         cx: &mut Context,
     ) {
-        self.accept_local(ask, id, result, cx);
+        self.accept_local(ask, id, cx.unless_lost(id, result), cx);
         self.lower_round(cx.gc.read_round(id.partition, id.hint_for.is_some()));
     }
 

@@ -255,6 +255,27 @@ impl Replication {
         any
     }
 
+    /// A replica has lost data, perhaps this record. It is asked again under a new number, because an
+    /// acknowledgement from before the loss may still be on its way.
+    pub fn on_replica_loss(&mut self, node: NodeId, cx: &mut Context) {
+        let Some(old) = self.acks.asks().iter().rposition(|it| it.node == node && !it.hint) else {
+            return;
+        };
+        let Ask { target, versions, state, .. } = self.acks[old];
+        self.acks.withdraw(old);
+        if matches!(state, AskState::Failed | AskState::Withdrawn) {
+            return;
+        }
+        let ask = self.acks.add(target, node, false, versions);
+        let ReplicationPlan { route, key, .. } = &self.plan;
+        if node == route.view.me {
+            let (incoming, waiter) = self.local_write_for(ask);
+            cx.store.submit(RecordId::own(route.partition, key), Task::Merge(incoming, waiter));
+        } else {
+            self.send(ask, cx);
+        }
+    }
+
     /// A seeded defect: treats one replica's acknowledgement as that of every hint's target.
     pub fn drop_local_hints(&self, ask: usize, hash: RecordHash, cx: &mut Context) {
         let ReplicationPlan { route, key, .. } = &self.plan;

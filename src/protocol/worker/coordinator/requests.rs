@@ -313,6 +313,28 @@ impl Coordinator {
         }
     }
 
+    /// A replica has lost data of a partition. Requests that have not replied no longer rely on what
+    /// it stored.
+    pub fn on_replica_loss(&mut self, node: NodeId, partition: Partition, cx: &mut Context) {
+        let requests = self.requests.iter().filter(|(_, it)| it.route().partition == partition);
+        let mut ops: Vec<OpId> = requests.map(|(op, _)| *op).collect();
+        ops.sort_unstable();
+        for op in ops {
+            match self.requests.get_mut(&op) {
+                Some(Request::Get(get)) => get.on_replica_loss(node, cx),
+                Some(Request::Put(put)) => put.on_replica_loss(node, cx),
+                Some(Request::Scan(_)) | None => {}
+            }
+        }
+    }
+
+    /// The same for this node's own copy.
+    pub fn on_local_loss(&mut self, partition: Partition, cx: &mut Context) {
+        if let Some(me) = cx.env.view().map(|view| view.me) {
+            self.on_replica_loss(me, partition, cx);
+        }
+    }
+
     /// Treats what the partition's requests hold as dating from GC round `round` at the latest.
     pub fn lower_gc_round(&mut self, partition: Partition, round: RoundNumber) {
         for request in self.requests.values_mut().filter(|it| it.route().partition == partition) {

@@ -56,6 +56,9 @@ impl Worker {
                 forwarder.on_forwarded_write(sender, partition, write, coordinator, cx);
             }
             DataMessage::Sync(call, ask) => {
+                if ask.is_loss_notice() {
+                    coordinator.on_replica_loss(from, partition, cx);
+                }
                 anti_entropy.on_request(sender, partition, call, ask, trees, cx);
             }
             DataMessage::Round(message) => {
@@ -98,6 +101,9 @@ impl Worker {
                     anti_entropy.on_reply(session, answer, trees, cx);
                 }
                 Some(Purpose::Rebuild(id)) => self.rebuild.records.on_reply(id, from, answer, cx),
+                Some(Purpose::LossNotice(partition, id)) => {
+                    self.rebuild.partitions.on_notice_ended(partition, id, true, anti_entropy, cx);
+                }
                 _ => {}
             },
         }
@@ -220,6 +226,10 @@ impl Worker {
                 coordinator.probes.on_answer(op, ask, &ProbeAnswer::default(), cx);
             }
             Purpose::Rebuild(id) => self.rebuild.records.on_call_failed(id, cx),
+            Purpose::LossNotice(partition, id) => {
+                let sync = &mut self.anti_entropy;
+                self.rebuild.partitions.on_notice_ended(partition, id, false, sync, cx);
+            }
             Purpose::ReadRepair { key } => coordinator.on_read_repair_done(call.to, &key),
             Purpose::Replay { delivery } => self.hints.on_replay_failed(delivery, cx),
             Purpose::Sync { session } => self.anti_entropy.on_call_failed(session, cx),

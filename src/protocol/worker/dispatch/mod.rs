@@ -239,11 +239,13 @@ impl Worker {
         match signal {
             Signal::HintDropped(node) => anti_entropy.on_hint_dropped(node, cx),
             Signal::RecordLost(partition, key) => {
+                self.coordinator.on_local_loss(partition, cx);
                 rebalance.on_data_lost(partition, anti_entropy);
                 rebuild.records.start(partition, &key, cx);
             }
             Signal::PartitionLost(partition) => {
-                anti_entropy.cancel_rebuild(partition);
+                self.coordinator.on_local_loss(partition, cx);
+                rebuild.partitions.on_lost(partition, anti_entropy);
                 rebalance.on_data_lost(partition, anti_entropy);
                 trees.invalidate(partition, cx);
                 rebuild.partitions.start_all(anti_entropy, trees, cx);

@@ -39,7 +39,7 @@ impl Worker {
         if moved {
             self.gc.on_members_changed(&view, cx);
             self.hints.schedule_all(cx);
-            self.rebuild.partitions.start_all(&mut self.anti_entropy, &mut self.trees, cx);
+            self.rebuild.partitions.restart_all(&mut self.anti_entropy, &mut self.trees, cx);
         }
     }
 

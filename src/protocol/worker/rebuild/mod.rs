@@ -1,12 +1,14 @@
 //! Rebuilds lost partitions and damaged records from the other replicas.
 //!
 //! Lost data accepts writes, but a read of it does not count toward R until everything that every
-//! other replica holds has been merged and is durable here.
+//! other replica holds has been merged and is durable here. Only what is fetched after the [`notice`]
+//! of the loss counts.
 //!
 //! Another replica may be rebuilding the same data. It answers with what it has, so neither waits
 //! for the other. This is safe: W replicas acknowledged each write, so after the loss of up to W-1
 //! disks at least one replica still holds the write when it is asked.
 
+mod notice;
 mod partitions;
 mod records;
 mod report;

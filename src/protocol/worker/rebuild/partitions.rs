@@ -6,11 +6,17 @@
 //! The first replica is asked for everything. With the others, Merkle trees are compared if both
 //! are known. A tree covers every reported commit, and therefore every write that its replica has
 //! acknowledged. The local tree was read from the store after the loss.
+//!
+//! While the loss notice cannot be delivered, the reachable replicas are merged all the same. The
+//! rebuild starts over once it is delivered, and whenever the live placement versions change.
 
+use std::collections::BTreeMap;
+
+use super::notice::send_loss_notice;
 use crate::protocol::lost::{LOST_PREFIX, Mark, unmark};
 use crate::protocol::step::{Event, Page};
 use crate::protocol::worker::anti_entropy::{AntiEntropy, MerkleTrees};
-use crate::protocol::worker::continuation::{Goal, Timer, Waiter};
+use crate::protocol::worker::continuation::{Goal, Purpose, RebuildId, Timer, Waiter};
 use crate::protocol::worker::services::Context;
 use crate::types::{NodeId, Partition};
 
@@ -20,6 +26,15 @@ pub struct PartitionRebuild {
     /// Rebuilt partitions whose markers are being removed.
     unmarking: usize,
     is_timer_armed: bool,
+    /// The loss notices that are in flight or delivered.
+    notices: BTreeMap<Partition, Notice>,
+    last_notice: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Notice {
+    InFlight { id: RebuildId, unanswered: usize },
+    Delivered,
 }
 
 impl PartitionRebuild {
@@ -55,8 +70,30 @@ impl PartitionRebuild {
         self.start_all(sync, trees, cx);
     }
 
-    /// Requests a session with each replica that has not been merged yet. Nothing is fetched
-    /// before the partition's GC state is known, or while its copy is being quarantined.
+    /// The live placement versions have changed. A record may have moved from a replica that has not
+    /// been merged, and is no longer a source, to one that has.
+    pub fn restart_all(
+        &mut self,
+        sync: &mut AntiEntropy,
+        trees: &mut MerkleTrees,
+        cx: &mut Context,
+    ) {
+        sync.cancel_rebuilds();
+        self.notices.clear();
+        for partition in cx.losses.partitions() {
+            cx.losses.forget_merged(partition);
+        }
+        self.start_all(sync, trees, cx);
+    }
+
+    /// A partition has been lost, perhaps in the middle of its rebuild.
+    pub fn on_lost(&mut self, partition: Partition, sync: &mut AntiEntropy) {
+        sync.cancel_rebuild(partition);
+        self.notices.remove(&partition);
+    }
+
+    /// Sends the loss notice, or else requests the sessions that remain. Nothing is fetched before
+    /// the partition's GC state is known, or while its copy is being quarantined.
     pub fn start(
         &mut self,
         partition: Partition,
@@ -67,15 +104,47 @@ impl PartitionRebuild {
         if cx.gc.is_late(partition) {
             return;
         }
-        match unmerged(partition, cx) {
-            Some(nodes) if nodes.is_empty() => self.complete(partition, sync, trees, cx),
-            Some(_) if cx.lacks_gc_state(partition) => {}
-            Some(nodes) => {
-                for node in nodes.into_iter().flatten() {
-                    sync.request(Goal::Rebuild(partition), node, cx);
+        if unmerged(partition, cx).is_none() {
+            self.skip(partition, sync, cx);
+        } else if self.is_rebuilt(partition, cx) {
+            self.complete(partition, sync, trees, cx);
+        } else if !cx.lacks_gc_state(partition) {
+            if !self.notices.contains_key(&partition) {
+                self.send_notice(partition, cx);
+            }
+            if !matches!(self.notices.get(&partition), Some(Notice::InFlight { .. })) {
+                request_sessions(partition, sync, cx);
+            }
+        }
+    }
+
+    /// A member has answered a loss notice, or has failed to. A failed notice is sent again later.
+    pub fn on_notice_ended(
+        &mut self,
+        partition: Partition,
+        notice: RebuildId,
+        is_answered: bool,
+        sync: &mut AntiEntropy,
+        cx: &mut Context,
+    ) {
+        match self.notices.get_mut(&partition) {
+            Some(Notice::InFlight { id, unanswered }) if *id == notice => {
+                *unanswered -= 1;
+                if is_answered && *unanswered > 0 {
+                    return;
                 }
             }
-            None => self.skip(partition, sync, cx),
+            _ => return,
+        }
+        if is_answered {
+            self.notices.insert(partition, Notice::Delivered);
+            sync.cancel_running_rebuild(partition);
+            cx.losses.forget_merged(partition);
+        } else {
+            self.notices.remove(&partition);
+        }
+        if !cx.gc.is_late(partition) {
+            request_sessions(partition, sync, cx);
         }
     }
 
@@ -91,7 +160,7 @@ impl PartitionRebuild {
         // A quarantine in progress also removes what was just merged.
         if !cx.gc.is_late(partition)
             && cx.losses.note_merged(partition, node)
-            && unmerged(partition, cx).is_some_and(|nodes| nodes.is_empty())
+            && self.is_rebuilt(partition, cx)
         {
             self.complete(partition, sync, trees, cx);
         }
@@ -109,6 +178,23 @@ impl PartitionRebuild {
             cx.losses.note_lost(partition);
             self.retry_later(cx);
         }
+    }
+
+    fn send_notice(&mut self, partition: Partition, cx: &mut Context) {
+        let Some(route) = cx.env.route(partition) else { return };
+        self.last_notice += 1;
+        let id = RebuildId(self.last_notice);
+        let purpose = || Purpose::LossNotice(partition, id);
+        if let Some(unanswered @ 1..) = send_loss_notice(&route, purpose, cx) {
+            self.notices.insert(partition, Notice::InFlight { id, unanswered });
+        }
+    }
+
+    /// Whether every other replica, if there is any, has been merged since the loss notice.
+    fn is_rebuilt(&self, partition: Partition, cx: &mut Context) -> bool {
+        let is_alone = cx.env.route(partition).is_some_and(|route| route.others().count() == 0);
+        (is_alone || self.notices.get(&partition) == Some(&Notice::Delivered))
+            && unmerged(partition, cx).is_some_and(|nodes| nodes.is_empty())
     }
 
     fn complete(
@@ -147,6 +233,7 @@ impl PartitionRebuild {
         let was_lost = cx.losses.clear_partition(partition);
         if was_lost {
             sync.cancel_rebuild(partition);
+            self.notices.remove(&partition);
             self.unmarking += 1;
         }
         was_lost
@@ -164,6 +251,12 @@ impl PartitionRebuild {
 pub fn partitions_rebuilding(cx: &Context) -> u64 {
     let rebuilds = cx.env.view().is_none_or(|view| view.is_member());
     if rebuilds { cx.losses.partition_count() as u64 } else { 0 }
+}
+
+fn request_sessions(partition: Partition, sync: &mut AntiEntropy, cx: &mut Context) {
+    for node in unmerged(partition, cx).into_iter().flatten().flatten() {
+        sync.request(Goal::Rebuild(partition), node, cx);
+    }
 }
 
 /// The replicas that have not been merged into a lost partition, each with its node ID if that is
@@ -184,6 +277,7 @@ mod tests {
         let (cx, partition) = (&mut Context::for_test(3), Partition(5));
         let (sync, trees) = (&mut AntiEntropy::default(), &mut MerkleTrees::default());
         let mut rebuild = PartitionRebuild::default();
+        rebuild.notices.insert(partition, Notice::Delivered);
         cx.partition_lost(partition);
         rebuild.on_replica_merged(partition, node_id(1), sync, trees, cx);
         cx.partition_lost(partition);
@@ -193,5 +287,23 @@ mod tests {
         assert!(!cx.losses.is_lost(partition));
         rebuild.on_unmarked(partition, false, cx);
         assert!(cx.losses.is_lost(partition), "the marker is still on disk");
+    }
+
+    #[test]
+    fn only_what_is_merged_after_the_loss_notice_counts() {
+        let (cx, partition) = (&mut Context::for_test(3), Partition(5));
+        let (sync, trees) = (&mut AntiEntropy::default(), &mut MerkleTrees::default());
+        let mut rebuild = PartitionRebuild::default();
+        cx.partition_lost(partition);
+        for (id, is_answered) in [(1, false), (2, true)] {
+            rebuild.start(partition, sync, trees, cx);
+            rebuild.on_notice_ended(partition, RebuildId(id), true, sync, cx);
+            rebuild.on_notice_ended(partition, RebuildId(id), is_answered, sync, cx);
+            for node in [1, 2] {
+                assert!(cx.losses.is_lost(partition));
+                rebuild.on_replica_merged(partition, node_id(node), sync, trees, cx);
+            }
+        }
+        assert!(!cx.losses.is_lost(partition));
     }
 }

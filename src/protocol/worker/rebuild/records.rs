@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use super::notice::send_loss_notice;
 use crate::protocol::message::{DataMessage, SyncAnswer, SyncAsk};
 use crate::protocol::record::Record;
 use crate::protocol::step::{Event, Page};
@@ -25,7 +26,9 @@ pub struct RecordRebuild {
 #[derive(Debug)]
 struct Fetch {
     record: RecordId,
-    /// Replicas that have not answered yet.
+    /// Whether it still waits for the answers to its loss notice.
+    is_notifying: bool,
+    /// Nodes that have not answered yet.
     pending: usize,
     failed: bool,
     merged: Record,
@@ -53,7 +56,7 @@ impl RecordRebuild {
         }
     }
 
-    /// Asks every other replica for its copy of a key, if the key is still lost.
+    /// Sends the loss notice and then fetches a key, if it is still lost.
     pub fn start(&mut self, partition: Partition, key: &Key, cx: &mut Context) {
         if !cx.losses.is_record_lost(partition, key) {
             return;
@@ -65,14 +68,34 @@ impl RecordRebuild {
             unmark(&record, cx);
             return;
         }
-        let (pending, merged) = (route.others().count(), Record::default());
-        let fetch = Fetch { record, pending, failed: false, merged, round: RoundNumber::MAX };
-        if pending == 0 {
+        self.last_id += 1;
+        let id = RebuildId(self.last_id);
+        let calls = send_loss_notice(&route, || Purpose::Rebuild(id), cx);
+        let fetch = Fetch {
+            record,
+            is_notifying: true,
+            pending: calls.unwrap_or(0),
+            failed: calls.is_none(),
+            merged: Record::default(),
+            round: RoundNumber::MAX,
+        };
+        if fetch.pending == 0 {
+            self.ask_replicas(id, fetch, cx);
+        } else {
+            self.fetches.insert(id, fetch);
+        }
+    }
+
+    /// Asks every other replica for its copy. If the notice failed, the copies are stored all the
+    /// same, and the fetch is repeated.
+    fn ask_replicas(&mut self, id: RebuildId, mut fetch: Fetch, cx: &mut Context) {
+        let RecordId { partition, key, .. } = fetch.record.clone();
+        let Some(route) = cx.env.route(partition) else { return retry_later(&fetch.record, cx) };
+        (fetch.is_notifying, fetch.pending) = (false, route.others().count());
+        if fetch.pending == 0 {
             // The only replica has nowhere to fetch from.
             return fetch.finish(cx);
         }
-        self.last_id += 1;
-        let id = RebuildId(self.last_id);
         self.fetches.insert(id, fetch);
         for node in route.others() {
             if let Some(node) = node {
@@ -86,7 +109,11 @@ impl RecordRebuild {
 
     pub fn on_reply(&mut self, id: RebuildId, from: NodeId, answer: SyncAnswer, cx: &mut Context) {
         let Some(fetch) = self.fetches.get(&id) else { return };
-        let copy = open_copy(&fetch.record, from, answer, cx);
+        let copy = if fetch.is_notifying {
+            Some((RoundNumber::MAX, Record::default()))
+        } else {
+            open_copy(&fetch.record, from, answer, cx)
+        };
         self.count(id, copy, cx);
     }
 
@@ -103,7 +130,7 @@ impl RecordRebuild {
         }
     }
 
-    /// Counts one replica's copy, or its failure to supply one.
+    /// Counts one node's copy, or its failure to supply one. An answer to the notice is empty.
     fn count(&mut self, id: RebuildId, copy: Option<(RoundNumber, Record)>, cx: &mut Context) {
         let Some(fetch) = self.fetches.get_mut(&id) else { return };
         if let Some((round, record)) = copy {
@@ -116,7 +143,7 @@ impl RecordRebuild {
         if fetch.pending == 0
             && let Some(fetch) = self.fetches.remove(&id)
         {
-            fetch.finish(cx);
+            if fetch.is_notifying { self.ask_replicas(id, fetch, cx) } else { fetch.finish(cx) }
         }
     }
 }
@@ -185,6 +212,9 @@ mod tests {
         cx.record_lost(&record);
         for (id, last, is_complete) in [(1, SyncAnswer::NotNow, false), (2, absent(), true)] {
             rebuild.start_all(cx);
+            for node in [1, 2] {
+                rebuild.on_reply(RebuildId(id), node_id(node), SyncAnswer::Stored, cx);
+            }
             rebuild.on_reply(RebuildId(id), node_id(1), absent(), cx);
             assert!(rebuild.is_fetching(record.partition) && cx.store.next_task().is_none());
             rebuild.on_reply(RebuildId(id), node_id(2), last, cx);

@@ -73,6 +73,7 @@ impl Replica {
         cx: &mut Context,
     ) {
         cx.store.cache_read(&read.id, &result, read.version, &cx.env);
+        let result = cx.unless_lost(&read.id, result);
         answer_read(read, result, cx);
     }
 

@@ -4,7 +4,7 @@ use super::context::Context;
 use super::losses::mark_record_lost;
 use crate::protocol::defect::Defect;
 use crate::protocol::record::Record;
-use crate::protocol::step::Event;
+use crate::protocol::step::{Event, ReadFailed};
 use crate::protocol::worker::continuation::{RecordId, Signal, Task, Waiter};
 use crate::types::{Key, Partition};
 
@@ -22,6 +22,17 @@ impl Context {
         self.losses.is_lost(partition)
             || self.gc.is_late(partition)
             || self.losses.is_any_record_lost(partition)
+    }
+
+    /// Fails a read of a record that was lost while it ran. The damaged copy may have been deleted,
+    /// and must not count as absent.
+    pub fn unless_lost<T>(
+        &self,
+        id: &RecordId,
+        read: Result<T, ReadFailed>,
+    ) -> Result<T, ReadFailed> {
+        let is_lost = id.hint_for.is_none() && self.is_rebuilding(id.partition, &id.key);
+        if is_lost { Err(ReadFailed) } else { read }
     }
 
     /// Reports a stored record or hint that failed its checksum.

@@ -58,6 +58,11 @@ impl Losses {
         self.partitions.get_mut(&partition).map(|merged| merged.insert(node)).is_some()
     }
 
+    /// Forgets which replicas have been merged into a lost partition.
+    pub fn forget_merged(&mut self, partition: Partition) {
+        self.partitions.entry(partition).and_modify(BTreeSet::clear);
+    }
+
     /// Whether the GC state of a partition was lost, and the partition was not rebuilt here since.
     pub fn has_forgotten_rounds(&self, partition: Partition) -> bool {
         self.forgotten_rounds.contains(&partition)

@@ -356,3 +356,91 @@ fn a_home_that_dies_in_a_rebuilding_keeps_nothing_from_being_fetched_from_the_ot
     cluster.pass(6 * SECOND);
     assert!((0..500).all(|number| cluster.stored(0, &name_of(number)).is_some()));
 }
+
+impl Cluster {
+    /// Delivers all messages except those that match, which stay queued.
+    fn deliver_except(&mut self, is_delayed: impl Fn(usize, usize, &DataMessage) -> bool) {
+        let mut delayed = VecDeque::new();
+        while let Some((from, to, partition, message)) = self.messages.pop_front() {
+            if is_delayed(from, index(to), &message) {
+                delayed.push_back((from, to, partition, message));
+            } else {
+                self.says(index(to), id(from), self.placement.tag, partition, message);
+            }
+        }
+        self.messages = delayed;
+    }
+}
+
+fn is_write_to_2(_: usize, to: usize, message: &DataMessage) -> bool {
+    to == 2 && matches!(message, DataMessage::Write(_))
+}
+
+#[test]
+fn a_write_in_flight_is_sent_again_to_a_replica_that_loses_the_partition() {
+    for is_refused in [false, true] {
+        let (mut cluster, k) = Cluster::new(3, 3).with_value("old");
+        (cluster.nodes[0].held, cluster.nodes[0].refuses) = (!is_refused, is_refused);
+        let ticket = cluster.submit(0, strict(put(&k, "new", None, None)), SECOND);
+        cluster.deliver_except(is_write_to_2);
+        let new = cluster.stored(1, &k);
+        cluster.lose_while_running(1, k.partition(64));
+        cluster.deliver_except(is_write_to_2);
+        cluster.release(0);
+        cluster.assert_written(ticket);
+        assert_eq!(cluster.stored(1, &k), new);
+    }
+}
+
+/// Node 2 is the only source of the write, and stores it just after the loss.
+#[test]
+fn a_rebuild_finds_a_write_that_is_acknowledged_before_its_coordinator_hears_of_the_loss() {
+    let (mut cluster, k) = Cluster::new(3, 3).with_value("old");
+    cluster.nodes[0].refuses = true;
+    let ticket = cluster.submit(0, strict(put(&k, "new", None, None)), SECOND);
+    cluster.deliver_except(is_write_to_2);
+    let new = cluster.stored(1, &k);
+    cluster.damage(1, &k);
+    cluster.submit(1, ClientOp::get(k.clone(), Consistency::One), SECOND);
+    cluster.deliver_except(|from, to, it| (from, to) == (1, 0) || is_write_to_2(from, to, it));
+    cluster.deliver_except(|from, to, _| (from, to) == (1, 0));
+    cluster.assert_written(ticket);
+    cluster.deliver();
+    assert!(!cluster.is_rebuilding(1));
+    assert_eq!(cluster.stored(1, &k), new);
+}
+
+/// Nodes 1 and 2 give the same answer, but never store it at the same time.
+#[test]
+fn a_strict_read_writes_back_to_a_replica_that_lost_its_answer() {
+    let (mut cluster, k) = Cluster::new(3, 3).with_value("old");
+    let new = cluster.stored(1, &k).unwrap().merge(&record("new"));
+    cluster.store(1, &k, &new);
+    cluster.submit(1, strict(ClientOp::get(k.clone(), Consistency::Quorum)), SECOND);
+    cluster.lose_while_running(1, k.partition(64));
+    cluster.deliver_except(|_, _, message| matches!(message, DataMessage::Read(_)));
+    assert!(!cluster.is_marked(1));
+    cluster.store(index(cluster.messages[0].1), &k, &new);
+    cluster.deliver();
+    assert_eq!(cluster.stored(1, &k), Some(new));
+}
+
+/// A record moves to a replica that has been merged, from one that then retires.
+#[test]
+fn a_rebuild_starts_over_when_the_live_versions_change() {
+    let (mut cluster, old, new, k) = super::ring::moving(None);
+    cluster.live(&[&old, &new], 0, 0);
+    cluster.nodes[2].unreadable = Some(k.partition(64));
+    cluster.store(2, &k, &record("moved"));
+    cluster.workers[2].trees.forget(k.partition(64));
+    cluster.lose_while_running(0, k.partition(64));
+    cluster.pass(10 * SECOND);
+    assert_eq!(cluster.workers[0].repair_report().waits_for, BTreeMap::from([(name(2), 1)]));
+    let write = DataMessage::Write(write_request(1, &k, &record("moved")));
+    cluster.says(3, id(2), new.tag, k.partition(64), write);
+    assert!(cluster.stored(3, &k).is_some());
+    cluster.live(&[&new], 0, 0);
+    cluster.pass(2 * SECOND);
+    assert!(!cluster.is_marked(0));
+    assert_eq!(cluster.stored(0, &k), Some(record("moved")));
+}
