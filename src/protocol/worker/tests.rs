@@ -5,6 +5,7 @@ mod cost;
 mod formats;
 mod gc;
 mod hints;
+mod hung_reads;
 mod lost;
 mod newcomers;
 mod partial_scans;

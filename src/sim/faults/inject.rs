@@ -178,6 +178,9 @@ impl World {
             self.nodes[node].disk.full = false;
             self.nodes[node].clock.set_wall_offset(0, None);
             self.unstall_disk(node);
+            for answer in self.nodes[node].hung_reads.take().unwrap_or_default() {
+                self.schedule(0, answer);
+            }
             self.resume(node);
             self.start(node);
         }

@@ -43,6 +43,8 @@ pub(crate) struct SimNode {
     pub(crate) paused: bool,
     /// What arrived while it was paused.
     pub(crate) held: VecDeque<Event>,
+    /// While its disk answers no reads: the answers that are held back.
+    pub(crate) hung_reads: Option<Vec<Event>>,
     /// How often it was started.
     pub(crate) starts: u64,
     /// How often its present disk was.
@@ -117,6 +119,7 @@ impl SimNode {
             process: None,
             paused: false,
             held: VecDeque::new(),
+            hung_reads: None,
             starts: 0,
             generation: 0,
             snapshot: None,

@@ -11,6 +11,8 @@ mod gc;
 #[cfg(test)]
 mod hints;
 #[cfg(test)]
+mod hung_reads;
+#[cfg(test)]
 mod losses;
 #[cfg(test)]
 mod rebuilds;

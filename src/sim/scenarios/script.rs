@@ -221,6 +221,18 @@ impl Scenario {
         self.world.unstall_disk(node);
     }
 
+    /// The disk of a node answers no reads until [`Scenario::settle`].
+    #[cfg(test)]
+    pub(crate) fn hang_reads(&mut self, node: usize) {
+        self.world.nodes[node].hung_reads.get_or_insert_default();
+    }
+
+    /// The disk of a node fails every read until [`Scenario::settle`].
+    #[cfg(test)]
+    pub(crate) fn fail_reads(&mut self, node: usize) {
+        self.world.nodes[node].disk.weather.fail_read = 10_000;
+    }
+
     /// Commits of a node are refused, or no longer.
     pub fn fill_disk(&mut self, node: usize, full: bool) {
         self.world.inflict(&Fault::Full(node, full));

@@ -28,6 +28,10 @@ use crate::types::{Boot, NodeId, Stamp, TraceContext};
 
 /// A core that asks for a timer that is due at once is stepped again this much later.
 const TIMER_STEP: Time = 1;
+/// One late read in this many hangs.
+const HANGS_EVERY: Time = 128;
+/// A read that hangs takes this many times longer: up to 1.3 s, which is 26 s for the nodes of most runs.
+const HANG_FACTOR: Time = 64;
 
 impl World {
     /// Starts a process on a node.
@@ -312,7 +316,7 @@ impl World {
         let page = if self.read_fails(at) { Err(ReadFailed) } else { Ok(page) };
         let asked = self.asked(at, worker, token);
         let after = self.read_time(at);
-        self.schedule(after, Event::Scanned { at: asked, page });
+        self.answer_read(at, after, Event::Scanned { at: asked, page });
     }
 
     /// Queues a commit.
@@ -466,7 +470,7 @@ impl World {
         if late.is_some() {
             self.count(FaultKind::SlowRead);
         }
-        late.unwrap_or(0)
+        late.map_or(0, |late| if late % HANGS_EVERY == 0 { late * HANG_FACTOR } else { late })
     }
 
     /// A read sees what is stored now, or what is stored when it is answered: both are allowed.
@@ -480,7 +484,14 @@ impl World {
             None
         };
         let asked = self.asked(at, worker, token);
-        self.schedule(after, Event::ReadDone { at: asked, space, key, answer });
+        self.answer_read(at, after, Event::ReadDone { at: asked, space, key, answer });
+    }
+
+    fn answer_read(&mut self, at: usize, after: Time, answer: Event) {
+        match &mut self.nodes[at].hung_reads {
+            Some(held) => held.push(answer),
+            None => self.schedule(after, answer),
+        }
     }
 
     pub(crate) fn read_done(

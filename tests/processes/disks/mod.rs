@@ -5,6 +5,7 @@
 //! | `power` | the layer under a node that forgets what was not synced, and the power cut |
 //! | `cuts` | power cuts of all nodes at once, and that the layer bites |
 //! | `slow` | disks that are slow, full, or fail; clocks that jump |
+//! | `hung_reads` | a disk that stops answering reads |
 //! | `clocks` | expiry through a node whose wall clock is wrong |
 //! | `flips` | one bit of each kind of file is wrong, or the file is cut short |
 //!
@@ -15,6 +16,7 @@ mod clocks;
 #[cfg(target_os = "linux")]
 mod cuts;
 mod flips;
+mod hung_reads;
 #[cfg(target_os = "linux")]
 mod power;
 #[cfg(target_os = "linux")]

@@ -29,6 +29,8 @@ pub enum Timer {
     /// Look again for a node that can take a write.
     Backlog(OpId),
     PrefixProbe(OpId),
+    /// The local part of a prefix probe is late.
+    LocalProbe(OpId, usize),
     Call(CallId),
     Replay(NodeName),
     Probe(NodeId),
@@ -119,6 +121,18 @@ impl Reading {
             _ => None,
         }
     }
+
+    /// Whether requests may wait for it. Background work bounds its own scans.
+    pub fn is_foreground(&self) -> bool {
+        self.record().is_some()
+            || matches!(
+                self,
+                Self::LocalScan { .. }
+                    | Self::ReplicaScan(_)
+                    | Self::LocalProbe { .. }
+                    | Self::ReplicaProbe(_)
+            )
+    }
 }
 
 /// Work on one record, which runs once the record is in memory.
@@ -169,6 +183,8 @@ pub enum Waiter {
 /// An event that another component must react to. The dispatcher delivers it within the same step.
 #[derive(Debug)]
 pub enum Signal {
+    /// The coordinator has given up a write before applying it.
+    WriteDeclined,
     HintDropped(NodeId),
     RecordLost(Partition, Key),
     PartitionLost(Partition),

@@ -3,6 +3,10 @@
 //! Any node coordinates a read. A write goes to a replica that is in sync, if one is reachable. If
 //! this node is backlogged and no other takes the write, it waits for up to half of its time.
 //!
+//! A node whose reads are stalled forwards writes too, and refuses forwarded ones. So it does with a
+//! write that its coordinator has declined. If no other node takes the write, the node that the client
+//! called coordinates it after all, because every disk may be slow.
+//!
 //! A write is forwarded a second time only on proof that the first receiver did not start it, or if
 //! that receiver is gone and the write has a request ID: the client would retry in the same way. The
 //! next coordinator looks for the first attempt before it writes. A receiver that is only silent may
@@ -79,11 +83,48 @@ impl Forwarder {
         let Op { key, consistency, strict, action: Action::Put(put) } = request else {
             return coordinator.get(origin, request, deadline, trace, cx);
         };
-        let write = ClientWrite { key, put, consistency, strict, again: false, deadline, trace };
+        let write = ClientWrite {
+            key,
+            put,
+            consistency,
+            strict,
+            again: false,
+            is_last_resort: false,
+            deadline,
+            trace,
+        };
         let candidates = better_coordinators(partition, &write.key, coordinator, cx);
         if candidates.is_empty() && !coordinator.is_backlogged(cx) {
             return coordinator.put(origin, write, cx);
         }
+        self.start(origin, write, partition, candidates, coordinator, cx);
+    }
+
+    /// The coordinator has declined writes. A peer that forwarded one tries another node itself.
+    pub fn on_declined(&mut self, coordinator: &mut Coordinator, cx: &mut Context) {
+        let Some(partitions) = cx.env.view().map(|view| view.partitions()) else { return };
+        for (origin, write) in coordinator.take_declined() {
+            let partition = write.key.partition(partitions);
+            if let Origin::Peer { from, call, .. } = origin {
+                let answer = DataMessage::PassReply(call, PassAnswer::NotBegun);
+                cx.env.send(from, partition, write.trace, answer);
+            } else {
+                let candidates = other_replicas(partition, cx);
+                self.start(origin, write, partition, candidates, coordinator, cx);
+            }
+        }
+    }
+
+    fn start(
+        &mut self,
+        origin: Origin,
+        write: ClientWrite,
+        partition: Partition,
+        candidates: Vec<NodeId>,
+        coordinator: &mut Coordinator,
+        cx: &mut Context,
+    ) {
+        let deadline = write.deadline;
         cx.env.stats.passed += u64::from(!candidates.is_empty());
         self.last_op += 1;
         let op = OpId(self.last_op);
@@ -127,7 +168,16 @@ impl Forwarder {
     ) {
         let Sender { from, trace, .. } = sender;
         let Pass { call, session, sequence, deadline, key, put, consistency, strict, again } = pass;
-        let write = ClientWrite { key, put, consistency, strict, again, deadline, trace };
+        let write = ClientWrite {
+            key,
+            put,
+            consistency,
+            strict,
+            again,
+            is_last_resort: false,
+            deadline,
+            trace,
+        };
         let answer = match self.inbound.receive((from, partition.lane()), session, sequence) {
             Delivery::UnknownSession => PassAnswer::NoSession,
             // The first delivery was or will be answered.
@@ -324,11 +374,14 @@ impl Forwarder {
     }
 
     /// No candidate is left. Unless one may have started the write, this node coordinates it as soon
-    /// as it is not backlogged.
+    /// as it is not backlogged. It also waits for another replica if its own disk is unlikely to answer
+    /// before the deadline.
     fn coordinate_here(&mut self, op: OpId, coordinator: &mut Coordinator, cx: &mut Context) {
         let Some(it) = self.writes.get(&op) else { return };
         let (now, is_backlogged) = (cx.env.now.mono, coordinator.is_backlogged(cx));
-        if is_backlogged && it.silent.is_empty() && now < it.waits_until {
+        let is_hung = cx.store.longest_read_wait(&cx.env) > it.write.deadline.micros_since(now)
+            && !other_replicas(it.partition, cx).is_empty();
+        if (is_backlogged || is_hung) && it.silent.is_empty() && now < it.waits_until {
             // Each attempt may send the value to every replica, so attempts must not be frequent.
             let due = now.after_micros(cx.env.config.tuning.replica_timeout / 2);
             return cx.env.arm(due.min(it.waits_until), Timer::Backlog(op));
@@ -341,7 +394,7 @@ impl Forwarder {
         } else if let Some(reason) = strict_refusal(&cx.env).filter(|_| it.write.strict) {
             it.origin.reject(reason, &mut cx.env);
         } else {
-            coordinator.put(it.origin, it.write, cx);
+            coordinator.put(it.origin, ClientWrite { is_last_resort: true, ..it.write }, cx);
         }
     }
 
@@ -414,20 +467,26 @@ fn better_coordinators(
     cx: &mut Context,
 ) -> Vec<NodeId> {
     let Some(route) = cx.env.route(partition) else { return vec![] };
-    let (me, env, peers) = (route.view.me, &cx.env, &cx.rpc.peers);
+    let env = &cx.env;
     let in_sync =
         route.own.is_some() && !cx.is_rebuilding(partition, key) && !cx.lacks_gc_state(partition);
     let is_clock_off = env.conditions.clock_suspect || env.expiry_clock().has_stepped(env.now);
-    if in_sync && !is_clock_off && !coordinator.is_backlogged(cx) {
+    if in_sync && !is_clock_off && !coordinator.is_backlogged(cx) && !cx.store.is_stalled(env) {
         return vec![];
     }
-    let replicas = route.slots.iter().filter_map(|slot| slot.1).filter(|&node| node != me);
-    let mut live: Vec<NodeId> = replicas.filter(|&node| peers.is_reachable(node)).collect();
-    live.sort_by_key(|&node| peers.latency(node) / 1024);
+    let mut live = other_replicas(partition, cx);
     if live.is_empty() && route.own.is_none() {
-        let fallbacks = peers.live_fallbacks(&route, route.view.reads_place());
-        live.extend(fallbacks.first().filter(|&&node| node != me));
+        let fallbacks = cx.rpc.peers.live_fallbacks(&route, route.view.reads_place());
+        live.extend(fallbacks.first().filter(|&&node| node != route.view.me));
     }
+    live
+}
+
+/// The other replicas that are reachable, fastest first.
+fn other_replicas(partition: Partition, cx: &mut Context) -> Vec<NodeId> {
+    let Some(route) = cx.env.route(partition) else { return vec![] };
+    let mut live: Vec<NodeId> = cx.rpc.peers.live_replicas(&route).collect();
+    live.sort_by_key(|&node| cx.rpc.peers.latency(node) / 1024);
     live
 }
 
@@ -442,6 +501,7 @@ fn can_coordinate(
         && cx.env.key_belongs_to(partition, &write.key)
         && cx.env.now.mono < write.deadline
         && !coordinator.is_backlogged(cx)
+        && (!cx.store.is_stalled(&cx.env) || other_replicas(partition, cx).is_empty())
         && !cx.lacks_gc_state(partition)
         && (!cx.is_rebuilding(partition, &write.key)
             || better_coordinators(partition, &write.key, coordinator, cx).is_empty())

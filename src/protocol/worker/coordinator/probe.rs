@@ -172,6 +172,8 @@ impl Probe {
     fn ask(&mut self, node: NodeId, partitions: Vec<Partition>, cx: &mut Context) {
         let (op, ask) = (self.op, self.asks.len());
         if node == self.me {
+            let due = cx.env.now.mono.after_micros(cx.env.config.tuning.replica_timeout);
+            cx.env.arm(due, Timer::LocalProbe(op, ask));
             cx.store.seek(&partitions, &self.prefix, Reading::LocalProbe { op, ask }, &mut cx.env);
         } else {
             let request =
@@ -216,19 +218,18 @@ impl Probe {
 }
 
 impl Tally {
-    /// The local copy goes first if it counts toward R. Unreachable replicas are not asked.
+    /// The local copy is asked if it counts toward R. Unreachable replicas are not asked.
     fn new(view: &View, partition: Partition, consistency: Consistency, cx: &Context) -> Self {
         let reads = view.reads();
         let counts = reads.is_home(partition) && !cx.is_any_rebuilding(partition);
         let replicas = reads.homes(partition);
         let nodes = replicas.iter().filter_map(|&member| reads.id(member));
         let others = nodes.filter(|&node| node != view.me && cx.rpc.peers.is_reachable(node));
-        let size = if cx.env.has(Defect::ScanFirstHome) { 1 } else { replicas.len() };
-        Self {
-            needed: consistency.of(size),
-            candidates: counts.then_some(view.me).into_iter().chain(others).collect(),
-            pending: 0,
-            late: 0,
+        let mut candidates: Vec<NodeId> = others.collect();
+        if counts {
+            candidates.insert(cx.store.local_rank(candidates.len(), &cx.env), view.me);
         }
+        let size = if cx.env.has(Defect::ScanFirstHome) { 1 } else { replicas.len() };
+        Self { needed: consistency.of(size), candidates, pending: 0, late: 0 }
     }
 }

@@ -14,6 +14,9 @@
 //! | is any other | `Applying` | a majority, if its context is ahead of the local copy |
 //!
 //! A write without a context reads digests in place of the peers' records.
+//!
+//! A write gets its dot when it leaves `Applying`. Until then it has changed nothing, so if the local
+//! copy is late or unreadable, the request declines it and another replica coordinates it.
 
 use std::borrow::Cow;
 use std::mem;
@@ -108,6 +111,12 @@ impl PutRequest {
     pub fn restart(self, op: OpId, cx: &mut Context) -> (Self, Status) {
         self.timer.cancel(&mut cx.env);
         Self::begin(op, self.origin, self.route, self.write, false, cx)
+    }
+
+    /// Ends the request after [`Status::Declined`], and returns its write.
+    pub fn decline(self, env: &mut Env) -> Option<(Origin, ClientWrite)> {
+        self.timer.cancel(env);
+        Some((self.origin?, self.write))
     }
 
     fn begin(
@@ -238,6 +247,14 @@ impl PutRequest {
         (status, self.replication_mut().and_then(|replication| replication.local_write()))
     }
 
+    pub fn on_record_unreadable(&mut self, cx: &mut Context) -> Status {
+        if self.may_decline(cx) {
+            Status::Declined
+        } else {
+            self.reject(Reason::StoreRefused, &mut cx.env)
+        }
+    }
+
     pub fn on_write_progress(&mut self, env: &mut Env) -> Status {
         let Stage::Replicating(written) = &self.stage else { return Status::Running };
         let acks = written.replication.acks();
@@ -270,7 +287,7 @@ impl PutRequest {
         }
     }
 
-    /// It is time to hedge or to stop waiting for a majority, or the deadline has passed.
+    /// It is time to hedge or to stop waiting for a majority or the disk, or the deadline has passed.
     pub fn on_timer(&mut self, cx: &mut Context) -> Status {
         if self.timer.has_expired(&cx.env) {
             return self.on_deadline(&mut cx.env);
@@ -278,7 +295,12 @@ impl PutRequest {
         let (now, deadline, until) = (cx.env.now.mono, self.deadline(), self.reads_until());
         let Stage::Reading(read) = &mut self.stage else {
             self.timer.reset(deadline, &mut cx.env);
-            return self.on_write_progress(&mut cx.env);
+            return match self.stage {
+                // A hint that is late counts as absent, like one that is unreadable.
+                Stage::ReadingHints(_) => self.start_read(cx),
+                Stage::Applying if self.may_decline(cx) => Status::Declined,
+                _ => self.on_write_progress(&mut cx.env),
+            };
         };
         if let Some(until) = until.filter(|until| now < *until) {
             read.ask_next(cx);
@@ -290,7 +312,7 @@ impl PutRequest {
     }
 
     /// Fails a write that has not been applied.
-    pub fn reject(&mut self, reason: Reason, env: &mut Env) -> Status {
+    fn reject(&mut self, reason: Reason, env: &mut Env) -> Status {
         self.abort(Failure::before(reason), env)
     }
 
@@ -311,7 +333,17 @@ impl PutRequest {
         }
     }
 
+    fn may_decline(&self, cx: &Context) -> bool {
+        !self.write.is_last_resort && cx.rpc.peers.live_replicas(&self.route).next().is_some()
+    }
+
+    /// Gives the local disk as long as a silent peer.
+    fn await_disk(&mut self, env: &mut Env) {
+        self.timer.reset(silence_ends(SILENCE_MAX, self.deadline(), env), env);
+    }
+
     fn read_local_hints(&mut self, cx: &mut Context) -> Status {
+        self.await_disk(&mut cx.env);
         self.stage = Stage::ReadingHints(self.route.targets.len());
         for target in &self.route.targets {
             let id = RecordId::hint(&target.name, self.route.partition, self.key());
@@ -363,6 +395,7 @@ impl PutRequest {
         if self.route.own_target.is_none() {
             return self.apply(&Record::default(), cx);
         }
+        self.await_disk(&mut cx.env);
         cx.store.submit(RecordId::own(self.route.partition, self.key()), Task::Write(self.op));
         Status::Running
     }

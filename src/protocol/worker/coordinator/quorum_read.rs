@@ -1,7 +1,9 @@
 //! Reading one key from R replicas.
 //!
-//! The coordinator reads its own copy first, if it is a replica, and then asks the others, fastest
-//! first. Each request carries the hash and the dots of the local copy, so a replica with the same
+//! The coordinator reads its own copy first, if it is a replica and its reads are not stalled. It asks
+//! the others fastest first.
+//!
+//! Each request carries the hash and the dots of the local copy, so a replica with the same
 //! record answers in one word. A fallback that stores a hint answers for an unreachable replica; a
 //! fallback without a hint does not count. The quorum counts distinct nodes in distinct slots.
 //!
@@ -428,8 +430,10 @@ fn candidates(route: &Route, key: &Key, strict: bool, cx: &Context) -> Vec<Candi
     let others = others.filter_map(|(slot, &(_, node))| Some(replica(slot, node?)));
     let (mut up, down): (Vec<_>, Vec<_>) = others.partition(|who| peers.is_reachable(who.node));
     up.sort_by_key(|who| (peers.latency(who.node) / 1024, who.slot));
-    let mut all: Vec<_> = own.map(|slot| replica(slot, route.view.me)).into_iter().collect();
-    all.extend(up);
+    let mut all = up;
+    if let Some(slot) = own {
+        all.insert(cx.store.local_rank(all.len(), &cx.env), replica(slot, route.view.me));
+    }
     if !strict && !down.is_empty() {
         let fallbacks = peers.live_fallbacks(route, route.view.reads_place());
         for &Candidate { slot, .. } in &down {

@@ -21,7 +21,7 @@ use crate::protocol::op::{Failure, Op, Reason};
 use crate::protocol::record::Record;
 use crate::protocol::scan::ScanQuery;
 use crate::protocol::step::{Effect, Page, ReadFailed, Ticket};
-use crate::protocol::worker::continuation::{Incoming, OpId, RecordId, Sender, Waiter};
+use crate::protocol::worker::continuation::{Incoming, OpId, RecordId, Sender, Signal, Waiter};
 use crate::protocol::worker::services::{Context, Env, Route, Seeded};
 use crate::types::{Key, Mono, NodeId, Partition, RoundNumber, TraceContext};
 
@@ -35,6 +35,8 @@ pub struct Coordinator {
     putting: HashMap<Key, u32, Seeded>,
     /// The number of puts in progress, including those that have replied and still replicate.
     puts: usize,
+    /// Writes that were given up before they were applied, until the forwarder takes them.
+    declined: Vec<(Origin, ClientWrite)>,
     read_repair: ReadRepair,
     pub probes: Probes,
 }
@@ -54,6 +56,7 @@ impl Coordinator {
             last_op: 0,
             putting: HashMap::with_hasher(env.hasher()),
             puts: 0,
+            declined: vec![],
             read_repair: ReadRepair::default(),
             probes: Probes::default(),
         }
@@ -108,6 +111,10 @@ impl Coordinator {
         self.insert(op, Request::Put(Box::new(put)), status, cx);
     }
 
+    pub(super) fn take_declined(&mut self) -> Vec<(Origin, ClientWrite)> {
+        std::mem::take(&mut self.declined)
+    }
+
     /// Starts a scan. `forwarded` is the number of writes in flight to other coordinators.
     pub fn scan(
         &mut self,
@@ -134,7 +141,7 @@ impl Coordinator {
         self.update(op, cx, |request, cx| match request {
             Request::Get(get) => get.on_timer(cx),
             Request::Put(put) => put.on_timer(cx),
-            Request::Scan(scan) => scan.give_up(cx),
+            Request::Scan(scan) => scan.on_timer(cx),
         });
     }
 }
@@ -203,7 +210,7 @@ impl Coordinator {
 
     /// The local copy that a put waits for could not be read.
     pub fn on_record_unreadable(&mut self, op: OpId, cx: &mut Context) {
-        self.update_put(op, cx, |put, cx| put.reject(Reason::StoreRefused, &mut cx.env));
+        self.update_put(op, cx, PutRequest::on_record_unreadable);
     }
 
     pub fn on_replicate_reply(
@@ -508,6 +515,10 @@ impl Coordinator {
                 self.puts -= 1;
                 if let Some((key, count @ 2..)) = self.putting.remove_entry(put.key()) {
                     self.putting.insert(key, count - 1);
+                }
+                if status == Status::Declined {
+                    self.declined.extend(put.decline(&mut cx.env));
+                    cx.env.signal(Signal::WriteDeclined);
                 }
             }
             Some(Request::Scan(_)) | None => {}

@@ -75,9 +75,12 @@ impl PageScan {
             query.filter = ScanFilter::default();
         }
         let me = route.view.me;
-        let own = route.own.filter(|_| !cx.is_any_rebuilding(route.partition)).map(|_| me);
         let others = route.slots.iter().filter_map(|slot| slot.1).filter(|&node| node != me);
-        let (up, down): (Vec<_>, Vec<_>) = others.partition(|&it| cx.rpc.peers.is_reachable(it));
+        let (mut up, down): (Vec<_>, Vec<_>) =
+            others.partition(|&it| cx.rpc.peers.is_reachable(it));
+        if route.own.is_some() && !cx.is_any_rebuilding(route.partition) {
+            up.insert(cx.store.local_rank(up.len(), &cx.env), me);
+        }
         let down = if query.partial { vec![] } else { down };
         let replicas = if cx.env.has(Defect::ScanFirstHome) { 1 } else { route.slots.len() };
         Self {
@@ -88,7 +91,7 @@ impl PageScan {
             round: cx.gc.own_round(route.partition),
             query,
             route,
-            candidates: own.into_iter().chain(up).chain(down).collect(),
+            candidates: up.into_iter().chain(down).collect(),
             outstanding: vec![],
             late: vec![],
             pages: vec![],
@@ -178,8 +181,20 @@ impl PageScan {
         self.late.retain(|&other| other != node);
     }
 
+    /// The local page is late, as a peer's would be, or the deadline has passed.
+    pub fn on_timer(&mut self, cx: &mut Context) -> Status {
+        if self.timer.has_expired(&cx.env) {
+            return self.give_up(cx);
+        }
+        self.timer.reset(self.deadline(), &mut cx.env);
+        if self.outstanding.contains(&self.route.view.me) {
+            self.on_late(self.route.view.me);
+        }
+        self.advance(cx)
+    }
+
     /// The deadline has passed, or nobody is left to ask.
-    pub fn give_up(&mut self, cx: &mut Context) -> Status {
+    fn give_up(&mut self, cx: &mut Context) -> Status {
         while self.query.partial && !self.pages.is_empty() {
             match self.merge() {
                 Ok(page) => {
@@ -238,6 +253,8 @@ impl PageScan {
         let (op, ScanQuery { partition, after, bytes_max, filter, .. }) =
             (self.op, self.query.clone());
         if node == self.route.view.me {
+            let due = cx.env.now.mono.after_micros(cx.env.config.tuning.replica_timeout);
+            self.timer.reset(due, &mut cx.env);
             let reading = Reading::LocalScan { op };
             cx.store.scan_prefix(
                 partition,

@@ -19,6 +19,8 @@ pub enum Status {
     /// A put has read digests and found that it is a retry. It must start over and read the values,
     /// because a retry replicates the record as it is.
     NeedsValues,
+    /// A put cannot read the local copy. It has not been applied, so another node can coordinate it.
+    Declined,
 }
 
 /// The one timer of a request. It never fires later than the deadline.

@@ -23,6 +23,8 @@ pub struct ClientWrite {
     pub strict: bool,
     /// Whether another coordinator may already have started it.
     pub again: bool,
+    /// Whether no other node took it, so that this one must wait for its own disk.
+    pub is_last_resort: bool,
     pub deadline: Mono,
     pub trace: Option<TraceContext>,
 }

@@ -80,12 +80,20 @@ impl Worker {
         self.cx.env.timers.next()
     }
 
-    /// Delivers signals and starts tasks until none is left.
+    /// Delivers signals, starts tasks and fails hung reads until none is left.
     pub(super) fn settle(&mut self) {
-        self.deliver_signals();
-        while let Some((id, task)) = self.cx.store.next_task() {
-            self.start_task(&id, task);
+        loop {
             self.deliver_signals();
+            if let Some((id, task)) = self.cx.store.next_task() {
+                self.start_task(&id, task);
+            } else if let Some(reading) = self.cx.store.next_failed_read(&self.cx.env) {
+                match reading.record() {
+                    Some(_) => self.resume_read(reading, Err(ReadFailed)),
+                    None => self.resume_scan(reading, Err(ReadFailed)),
+                }
+            } else {
+                return;
+            }
         }
     }
 
@@ -142,23 +150,35 @@ impl Worker {
         };
         cx.env.stats.store_reads_failed += u64::from(result.is_err());
         cx.store.prefetch.on_read(token, &result, &cx.env);
+        if let Some(reading) = reading {
+            self.resume_read(reading, result);
+        }
+    }
+
+    fn resume_read(&mut self, reading: Reading, result: Result<Option<Bytes>, ReadFailed>) {
+        let cx = &mut self.cx;
         match reading {
-            Some(Reading::Record(id)) => self.on_record_read(&id, result),
-            Some(Reading::QuorumRead { op, ask, id, version }) => {
+            Reading::Record(id) => self.on_record_read(&id, result),
+            Reading::QuorumRead { op, ask, id, version } => {
                 cx.store.cache_read(&id, &result, version, &cx.env);
                 self.coordinator.on_local_read(op, ask, &id, result, cx);
             }
-            Some(Reading::Replica(read)) => Replica::on_record_read(read, result, cx),
-            Some(Reading::SyncKey(request)) => AntiEntropy::on_served_key(request, result, cx),
-            Some(Reading::PastCut(request)) => tombstone_gc::on_past_cut_read(request, result, cx),
+            Reading::Replica(read) => Replica::on_record_read(read, result, cx),
+            Reading::SyncKey(request) => AntiEntropy::on_served_key(request, result, cx),
+            Reading::PastCut(request) => tombstone_gc::on_past_cut_read(request, result, cx),
             _ => {}
         }
     }
 
     fn on_page(&mut self, token: Token, result: Result<Page, ReadFailed>) {
+        self.cx.env.stats.store_reads_failed += u64::from(result.is_err());
+        if let Some(reading) = self.cx.store.finish_read(token) {
+            self.resume_scan(reading, result);
+        }
+    }
+
+    fn resume_scan(&mut self, reading: Reading, result: Result<Page, ReadFailed>) {
         let Self { cx, trees, anti_entropy, .. } = self;
-        cx.env.stats.store_reads_failed += u64::from(result.is_err());
-        let Some(reading) = cx.store.finish_read(token) else { return };
         match reading {
             Reading::LocalScan { op } => self.coordinator.on_local_scan(op, result, cx),
             Reading::ReplicaScan(scan) => replica::scan::on_page_read(&scan, result, cx),
@@ -194,6 +214,7 @@ impl Worker {
         match timer {
             Timer::Request(op) => coordinator.on_timer(op, cx),
             Timer::PrefixProbe(op) => coordinator.probes.finish(op, &mut cx.env),
+            Timer::LocalProbe(op, ask) => coordinator.probes.on_late(op, ask, cx),
             Timer::StaleView(op, ask) => coordinator.on_replicate_late(op, ask, cx),
             Timer::RetryReplica(op, ask) => coordinator.retry_replica(op, ask, cx),
             Timer::Overdue(op, ask) => coordinator.on_replicate_overdue(op, ask, cx),
@@ -237,6 +258,7 @@ impl Worker {
     fn on_signal(&mut self, signal: Signal) {
         let Self { cx, hints, trees, anti_entropy, rebuild, rebalance, .. } = self;
         match signal {
+            Signal::WriteDeclined => self.forwarder.on_declined(&mut self.coordinator, cx),
             Signal::HintDropped(node) => anti_entropy.on_hint_dropped(node, cx),
             Signal::RecordLost(partition, key) => {
                 self.coordinator.on_local_loss(partition, cx);

@@ -10,6 +10,7 @@ mod loss_rules;
 mod losses;
 mod peers;
 mod prefetch;
+mod read_watch;
 mod record_cache;
 mod route;
 mod rpc;

@@ -67,6 +67,12 @@ impl Peers {
         self.by_id.get(&node).map_or(0, |peer| peer.mean + 4 * peer.deviation)
     }
 
+    /// The other replicas of a partition that are reachable.
+    pub fn live_replicas(&self, route: &Route) -> impl Iterator<Item = NodeId> {
+        let replicas = route.slots.iter().filter_map(|slot| slot.1);
+        replicas.filter(|&node| node != route.view.me && self.is_reachable(node))
+    }
+
     /// The reachable fallbacks in one live placement version, in preference order. This node
     /// counts as reachable.
     pub fn live_fallbacks(&self, route: &Route, place: usize) -> Vec<NodeId> {

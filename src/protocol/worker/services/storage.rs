@@ -23,6 +23,7 @@ use rustc_hash::FxHashMap;
 use super::env::Env;
 use super::hashing::Seeded;
 use super::prefetch::{Prefetch, Prefetched};
+use super::read_watch::ReadWatch;
 use super::record_cache::RecordCache;
 use crate::protocol::defect::Defect;
 use crate::protocol::record::{Record, Sealed};
@@ -38,6 +39,9 @@ const PAGE_BYTES_MAX: usize = 4 << 20;
 const META_PAGE_BYTES: usize = 256 << 10;
 /// About what a pending commit and its loaded record take in memory, besides the encoding.
 const COMMIT_OVERHEAD_BYTES: usize = 1 << 10;
+/// Replica timeouts after which an unanswered read means that the store is stalled. It is as long as
+/// a write waits for a silent peer.
+const STALLED_TIMEOUTS: u64 = 3;
 
 /// The reads and commits in flight.
 #[derive(Debug)]
@@ -59,6 +63,7 @@ pub struct Storage {
     waiting_bytes: usize,
     last_commit: CommitId,
     reads: FxHashMap<Token, Reading>,
+    watch: ReadWatch,
     last_token: Token,
 }
 
@@ -147,13 +152,13 @@ impl Storage {
             waiting_bytes: 0,
             last_commit: CommitId::default(),
             reads: FxHashMap::default(),
+            watch: ReadWatch::default(),
             last_token: Token(0),
         }
     }
 
     pub fn read(&mut self, space: Space, key: Bytes, reading: Reading, env: &mut Env) {
-        let token = self.register(reading);
-        env.emit(Effect::Read { token, space, key });
+        self.issue(reading, |token| Effect::Read { token, space, key }, env);
     }
 
     /// Reads what is stored of a record. Pending changes may be missing from the result.
@@ -166,11 +171,11 @@ impl Storage {
         let Some(id) = reading.record() else { unreachable!("not a record: {reading:?}") };
         let (space, key) = (id.space(), id.store_key());
         let prefetches = write_follows && space == Space::Records && !self.may_be_changing(id);
-        let token = self.register(reading);
-        if prefetches {
-            self.prefetch.start(key.clone(), token);
+        let prefetched = prefetches.then(|| key.clone());
+        let token = self.issue(reading, |token| Effect::Read { token, space, key }, env);
+        if let Some(key) = prefetched {
+            self.prefetch.start(key, token);
         }
-        env.emit(Effect::Read { token, space, key });
     }
 
     /// Whether a commit of the record may be pending.
@@ -188,8 +193,7 @@ impl Storage {
         reading: Reading,
         env: &mut Env,
     ) {
-        let token = self.register(reading);
-        env.emit(Effect::Scan { token, space, prefix, after, bytes_max });
+        self.issue(reading, |token| Effect::Scan { token, space, prefix, after, bytes_max }, env);
     }
 
     /// Reads a page of a partition's records, after a client's key or from the start.
@@ -228,7 +232,7 @@ impl Storage {
         env: &mut Env,
     ) {
         let prefixes = partitions.iter().map(|&partition| position(partition, prefix)).collect();
-        env.emit(Effect::Seek { token: self.register(reading), prefixes });
+        self.issue(reading, |token| Effect::Seek { token, prefixes }, env);
     }
 
     /// Reads a page of the metadata under `prefix`.
@@ -256,7 +260,31 @@ impl Storage {
 
     /// Ends a read or a scan, and returns who waits for it.
     pub fn finish_read(&mut self, token: Token) -> Option<Reading> {
+        self.watch.on_answer(token);
         self.reads.remove(&token)
+    }
+
+    /// Ends a read that has hung or was refused: see [`ReadWatch`]. A later answer is ignored.
+    pub fn next_failed_read(&mut self, env: &Env) -> Option<Reading> {
+        let record = |token| self.reads.get(&token)?.record().cloned();
+        let token = self.watch.next_failed(env.now.mono, record)?;
+        self.prefetch.on_read(token, &Err(ReadFailed), env);
+        self.reads.remove(&token)
+    }
+
+    /// Whether a read has waited for so long that requests should prefer other replicas.
+    pub fn is_stalled(&self, env: &Env) -> bool {
+        self.longest_read_wait(env) >= STALLED_TIMEOUTS * env.config.tuning.replica_timeout
+    }
+
+    /// The position of the local copy among `peers` reachable replicas: first, or last if stalled.
+    pub fn local_rank(&self, peers: usize, env: &Env) -> usize {
+        if self.is_stalled(env) { peers } else { 0 }
+    }
+
+    /// For how many microseconds the oldest unanswered read has waited.
+    pub fn longest_read_wait(&self, env: &Env) -> u64 {
+        self.watch.longest_wait(env.now.mono)
     }
 
     /// Ignores the results of the reads that match.
@@ -277,10 +305,19 @@ impl Storage {
         self.cache.keep_read(&id.key, stored, version);
     }
 
-    fn register(&mut self, reading: Reading) -> Token {
+    fn issue(
+        &mut self,
+        reading: Reading,
+        effect: impl FnOnce(Token) -> Effect,
+        env: &mut Env,
+    ) -> Token {
         self.last_token.0 += 1;
-        self.reads.insert(self.last_token, reading);
-        self.last_token
+        let token = self.last_token;
+        if !reading.is_foreground() || self.watch.admit(token, reading.record(), env.now.mono) {
+            env.emit(effect(token));
+        }
+        self.reads.insert(token, reading);
+        token
     }
 }
 

@@ -1,0 +1,76 @@
+//! Notices when the store is slow to answer the reads that requests wait for.
+//!
+//! | The oldest read has waited | Then |
+//! |---|---|
+//! | three replica timeouts | The store is *stalled*, and requests prefer other replicas. |
+//! | ten seconds | The read is *hung*. Whatever waits for it fails, as after a read error. |
+//!
+//! A hung read occupies a thread of the driver until it returns. Further reads of its record would
+//! occupy the other threads, so they fail at once. So do all reads while many are hung.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::protocol::step::Token;
+use crate::protocol::worker::continuation::RecordId;
+use crate::types::Mono;
+
+/// Twice the default request timeout, so that a disk that is merely slow fails no request.
+const HUNG_MICROS: u64 = 10_000_000;
+/// This many hung reads are more than a few bad blocks: the disk does not answer.
+const HUNG_MAX: usize = 32;
+
+/// The reads that requests wait for.
+#[derive(Debug, Default)]
+pub struct ReadWatch {
+    /// When each read that is not hung was issued. Tokens ascend with time.
+    waiting: BTreeMap<Token, Mono>,
+    /// When each hung read was issued, and its record unless it is a scan.
+    hung: BTreeMap<Token, (Mono, Option<RecordId>)>,
+    /// Reads that were not issued, and have yet to fail.
+    refused: VecDeque<Token>,
+}
+
+impl ReadWatch {
+    /// Returns whether a read may be issued. If not, [`Self::next_failed`] returns it.
+    pub fn admit(&mut self, token: Token, record: Option<&RecordId>, now: Mono) -> bool {
+        let is_hung = |id| self.hung.values().any(|(_, hung)| hung.as_ref() == Some(id));
+        let is_admitted = self.hung.len() < HUNG_MAX && !record.is_some_and(is_hung);
+        if is_admitted {
+            self.waiting.insert(token, now);
+        } else {
+            self.refused.push_back(token);
+        }
+        is_admitted
+    }
+
+    /// The store has answered a read.
+    pub fn on_answer(&mut self, token: Token) {
+        if self.waiting.remove(&token).is_none() {
+            self.hung.remove(&token);
+        }
+    }
+
+    /// The next read that was refused or has become hung. `record` tells what a read is of.
+    pub fn next_failed(
+        &mut self,
+        now: Mono,
+        record: impl FnOnce(Token) -> Option<RecordId>,
+    ) -> Option<Token> {
+        if let Some(token) = self.refused.pop_front() {
+            return Some(token);
+        }
+        let oldest = self.waiting.first_entry()?;
+        if now.micros_since(*oldest.get()) < HUNG_MICROS {
+            return None;
+        }
+        let (token, issued) = oldest.remove_entry();
+        self.hung.insert(token, (issued, record(token)));
+        Some(token)
+    }
+
+    /// For how many microseconds the oldest unanswered read has waited.
+    pub fn longest_wait(&self, now: Mono) -> u64 {
+        let hung = self.hung.values().map(|(issued, _)| issued);
+        hung.chain(self.waiting.values()).next().map_or(0, |issued| now.micros_since(*issued))
+    }
+}

@@ -1,0 +1,118 @@
+//! Reads of the local store that return late, or never.
+
+use super::*;
+use crate::protocol::scan::ProbeQuery;
+
+impl Cluster {
+    fn hang_reads(&mut self, node: usize) {
+        self.nodes[node].late_reads = Some(vec![]);
+    }
+
+    /// Answers the reads that hang, and later ones at once.
+    fn answer_reads(&mut self, node: usize) {
+        for (token, space, key) in self.nodes[node].late_reads.take().unwrap() {
+            let stored = self.nodes[node].disk.get(&(space, key)).cloned();
+            self.input(node, Input::ReadDone(token, Ok(stored)));
+        }
+        self.deliver();
+    }
+}
+
+#[test]
+fn a_scan_and_a_probe_use_other_replicas_while_local_reads_hang() {
+    let (mut cluster, key) = Cluster::new(3, 3).with_value("v");
+    cluster.nodes[0].late_scans = Some(vec![]);
+    let (prefix, consistency) = (Bytes::from_static(b"none"), Consistency::Quorum);
+    let query = ProbeQuery { partitions: 0..64, prefix, consistency };
+    let deadline = cluster.now.mono.after_micros(SECOND);
+    cluster.input(0, Input::PrefixProbe { ticket: Ticket(0), query, deadline });
+    assert_eq!(cluster.scan(0, key.partition(64), consistency), Some(vec![key.clone()]));
+    assert_eq!(cluster.probes.pop().unwrap().len(), 64);
+
+    cluster.submit_scan(0, key.partition(64), consistency, SECOND);
+    cluster.deliver();
+    assert!(matches!(cluster.pages[..], [Ok(_)]), "the next page waits for the disk again");
+}
+
+#[test]
+fn a_write_succeeds_if_every_replica_is_slow() {
+    for replicas in [1, 3] {
+        let (mut cluster, key) = Cluster::new(3, replicas).with_value("old");
+        (0..3).for_each(|node| cluster.hang_reads(node));
+        let tickets = [0, 1, 2].map(|via| cluster.start(via, put(&key, "new", None, None)));
+        cluster.pass(3 * SECOND);
+        (0..3).for_each(|node| cluster.answer_reads(node));
+        cluster.pass(SECOND);
+        for ticket in tickets {
+            cluster.assert_written(ticket);
+        }
+    }
+}
+
+#[test]
+fn a_write_through_a_hung_node_waits_for_backlogged_replicas() {
+    let (mut cluster, key) = Cluster::new(3, 3).with_value("old");
+    cluster.hang_reads(0);
+    cluster.get(0, &key, Consistency::Quorum);
+    cluster.pass(6 * SECOND);
+    let limit_backlog = |cluster: &mut Cluster, bytes| {
+        (1..3).for_each(|node| cluster.workers[node].cx.env.config.tuning.commit_bytes_max = bytes);
+    };
+    limit_backlog(&mut cluster, 0);
+    let ticket = cluster.start(0, put(&key, "new", None, None));
+    cluster.pass(SECOND);
+    limit_backlog(&mut cluster, usize::MAX);
+    cluster.pass(SECOND);
+    cluster.assert_written(ticket);
+}
+
+#[test]
+fn a_key_whose_read_hangs_is_not_read_again_and_does_not_block_other_keys() {
+    let (mut cluster, hung) = Cluster::new(3, 3).with_value("old");
+    cluster.workers[0].cx.env.config.tuning.commit_bytes_max = 4 << 10;
+    cluster.hang_reads(0);
+    (0..8).for_each(|_| _ = cluster.set(1, &hung, "new"));
+    let reads = cluster.nodes[0].late_reads.take();
+    cluster.pass(11 * SECOND);
+
+    let before = cluster.nodes[0].reads;
+    (0..8).for_each(|_| _ = cluster.set(1, &hung, "newer"));
+    assert_eq!(cluster.nodes[0].reads, before);
+    cluster.set(1, &key("other"), "v");
+    assert!(cluster.stored(0, &key("other")).is_some());
+
+    cluster.nodes[0].late_reads = reads;
+    cluster.answer_reads(0);
+    assert_eq!(cluster.get(0, &hung, Consistency::All), ["newer"]);
+    assert!(!cluster.forwards_write(&hung));
+}
+
+#[test]
+fn a_disk_with_many_hung_reads_is_given_no_more() {
+    let mut cluster = Cluster::new(3, 3);
+    cluster.hang_reads(0);
+    numbered("first").take(100).for_each(|key| _ = cluster.set(1, &key, "v"));
+    cluster.pass(11 * SECOND);
+    let before = cluster.nodes[0].reads;
+    numbered("later").take(100).for_each(|key| _ = cluster.set(1, &key, "v"));
+    assert_eq!(cluster.nodes[0].reads, before);
+    assert_eq!(cluster.workers[0].cx.store.in_use().count(), 0);
+}
+
+/// The corrupt copy is deleted before the slow read reaches the disk.
+#[test]
+fn a_slow_read_does_not_report_a_lost_record_as_absent() {
+    for via in [0, 1] {
+        let (mut cluster, key) = Cluster::new(3, 3).with_value("v");
+        cluster.kill(2);
+        cluster.hang_reads(0);
+        let ticket = cluster.start(via, ClientOp::get(key.clone(), Consistency::Quorum));
+        let slow = cluster.nodes[0].late_reads.take();
+        cluster.damage(0, &key);
+        cluster.sends_write(1, 0, write_request(1, &key, &Record::default()));
+        cluster.nodes[0].late_reads = slow;
+        cluster.answer_reads(0);
+        cluster.pass(6 * SECOND);
+        cluster.assert_failed(ticket);
+    }
+}
