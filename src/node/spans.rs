@@ -32,12 +32,12 @@ use crate::protocol::op::Action;
 use crate::protocol::placement::View;
 use crate::protocol::record::Sealed;
 use crate::protocol::step::{Change, CommitId, Input, Reach, Space};
+use crate::protocol::worker::RecordId;
 use crate::telemetry::{OpenSpan, Origin, Traces};
 use crate::types::{Mono, NodeId, Partition, RecordHash, TraceContext};
 
-/// Hinted handoff and read repair can begin at or after a request's deadline, so every call gets at
-/// least this long. It is the default of `timeouts.replica`.
-const WAIT_MIN_MS: u64 = 250;
+/// Stands in for `timeouts.replica` if the node's settings are unknown.
+const REPLICA_TIMEOUT_DEFAULT: Duration = Duration::from_millis(250);
 /// Stands in for `timeouts.request` if the node's settings are unknown.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// Marks a read repair in the trace flags of an envelope, because the message looks like any other
@@ -111,7 +111,7 @@ impl Spans {
                 if let DataMessage::Pass(pass) = message {
                     self.requests
                         .insert(own.span, Request { deadline: pass.deadline, is_read: false });
-                    deadline = pass.deadline.max(now).after_millis(WAIT_MIN_MS);
+                    deadline = self.earliest_deadline(pass.deadline.max(now));
                 } else if let DataMessage::Write(write) = message {
                     if let Some(target) = &write.hint_for {
                         span.tell(HINT_TARGET, target.to_string());
@@ -170,7 +170,7 @@ impl Spans {
                     }
                 }
                 let deadline = request.map_or_else(|| self.default_deadline(now), |it| it.deadline);
-                let deadline = deadline.max(now.after_millis(WAIT_MIN_MS));
+                let deadline = deadline.max(self.earliest_deadline(now));
                 let own = span.context();
                 self.asked.open(call, Call { span, peer: to, deadline, within: Some(within) });
                 Some(with_repair_flag(own, is_repair))
@@ -312,9 +312,7 @@ impl Spans {
         let hash = Sealed::from_stored(change.value.clone()?).ok()?.hash();
         let write = self.current.or_else(|| self.written.get(hash))?;
         self.hinted.insert(hash, write);
-        // The key begins with the target's name: see `Space::Hints`.
-        let (length, rest) = change.key.split_first()?;
-        Some((write, String::from_utf8_lossy(rest.get(..usize::from(*length))?).into_owned()))
+        Some((write, RecordId::from_hint_key(&change.key)?.hint_for?.to_string()))
     }
 
     /// The write whose hint this message replays, if it is known.
@@ -329,7 +327,13 @@ impl Spans {
     /// The deadline of a call whose request is not known here.
     fn default_deadline(&self, now: Mono) -> Mono {
         let timeout = self.traces.node().map_or(TIMEOUT_DEFAULT, |node| node.request_timeout);
-        now.after_micros(u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX))
+        after(now, timeout)
+    }
+
+    /// Hinted handoff and read repair can begin at or after a request's deadline, so every call gets
+    /// at least one replica timeout.
+    fn earliest_deadline(&self, start: Mono) -> Mono {
+        after(start, self.traces.node().map_or(REPLICA_TIMEOUT_DEFAULT, |it| it.replica_timeout))
     }
 
     fn name(&self, node: NodeId) -> String {
@@ -340,6 +344,10 @@ impl Spans {
     fn own_name(&self) -> String {
         self.view.as_ref().map_or_else(|| "this node".to_owned(), |view| view.name.to_string())
     }
+}
+
+fn after(start: Mono, timeout: Duration) -> Mono {
+    start.after_micros(u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX))
 }
 
 fn end(call: Call, done: bool) {

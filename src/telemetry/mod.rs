@@ -107,6 +107,7 @@ pub(crate) fn init_node(settings: &Settings, node_id: &str) -> Result<Guard, Tel
         host: advertise.client.host().to_string(),
         port: advertise.client.port(),
         request_timeout: settings.timeouts.request,
+        replica_timeout: settings.timeouts.replica,
         ignores_callers: variables.sampler_ignores_callers(telemetry.sample_ratio),
     };
     let resource = named_resource(node_id, settings.node.name.as_str(), &cluster.name);

@@ -31,6 +31,7 @@ pub(crate) struct TracedNode {
     pub(crate) host: String,
     pub(crate) port: u16,
     pub(crate) request_timeout: Duration,
+    pub(crate) replica_timeout: Duration,
     /// Whether the sample ratio also applies to callers that have made a sampling decision.
     pub(crate) ignores_callers: bool,
 }

@@ -41,7 +41,7 @@ fn a_call_stays_open_until_its_answer_its_deadline_or_the_loss_of_its_peer() {
     spans.before(ms(899), &Input::Reachability(NodeId(3), Reach::Away));
     assert_eq!(spans.next_deadline(), Some(ms(900)));
     spans.before(ms(900), &Input::Tick);
-    assert_eq!(spans.next_deadline(), Some(ms(800 + WAIT_MIN_MS)));
+    assert_eq!(spans.next_deadline(), Some(after(ms(800), REPLICA_TIMEOUT_DEFAULT)));
     spans.before(ms(901), &Input::Reachability(PEER, Reach::Away));
     assert_eq!(spans.next_deadline(), None);
 

@@ -35,5 +35,5 @@ mod tombstone_gc;
 
 pub use self::dispatch::Worker;
 pub use self::services::WorkerConfig;
-pub(crate) use self::services::{LOST_RECORD_PREFIX, ROUNDS_PREFIX};
+pub(crate) use self::services::{LOST_RECORD_PREFIX, ROUNDS_PREFIX, RecordId};
 pub(crate) use self::tombstone_gc::{CUTS_PREFIX, QUARANTINE_PREFIX};
