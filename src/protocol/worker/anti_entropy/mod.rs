@@ -54,7 +54,7 @@ use crate::types::{NodeId, Partition};
 /// Sessions that one worker leads at a time. Each may hold a page from each side in memory.
 const SESSIONS_MAX: usize = 16;
 /// The timeout of one request, in microseconds: enough to read or commit a page on a slow disk.
-const CALL_TIMEOUT: u64 = 5_000_000;
+pub const CALL_TIMEOUT: u64 = 5_000_000;
 
 /// The exchanges that one worker leads or serves.
 #[derive(Debug, Default)]

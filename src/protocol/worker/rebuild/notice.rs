@@ -14,13 +14,11 @@ use crate::protocol::message::{DataMessage, SyncAsk};
 use crate::protocol::worker::continuation::Purpose;
 use crate::protocol::worker::services::{Context, Route};
 
-/// Replica timeouts that a member has to answer. A new disk sends thousands of notices at once.
-const ANSWER_TIMEOUTS: u64 = 4;
-
 /// Sends a loss notice for the route's partition. Returns the number of calls, all of which must be
-/// answered, or `None` if nothing was sent because a replica is unreachable.
+/// answered within `micros`, or `None` if nothing was sent because a replica is unreachable.
 pub fn send_loss_notice(
     route: &Route,
+    micros: u64,
     purpose: impl Fn() -> Purpose,
     cx: &mut Context,
 ) -> Option<usize> {
@@ -30,7 +28,6 @@ pub fn send_loss_notice(
     }
     let members = view.members().into_iter().filter_map(|name| view.ids.get(name).copied());
     let members: Vec<_> = members.filter(|&it| it != view.me && peers.is_reachable(it)).collect();
-    let micros = ANSWER_TIMEOUTS * cx.env.config.tuning.replica_timeout;
     for &node in &members {
         let message = |call| DataMessage::Sync(call, SyncAsk::loss_notice());
         cx.rpc.call_within(node, micros, purpose(), route.partition, None, message, &mut cx.env);

@@ -10,15 +10,19 @@
 //! While the loss notice cannot be delivered, the reachable replicas are merged all the same. The
 //! rebuild starts over once it is delivered, and whenever the live placement versions change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::notice::send_loss_notice;
 use crate::protocol::lost::{LOST_PREFIX, Mark, unmark};
 use crate::protocol::step::{Event, Page};
-use crate::protocol::worker::anti_entropy::{AntiEntropy, MerkleTrees};
+use crate::protocol::worker::anti_entropy::{AntiEntropy, CALL_TIMEOUT, MerkleTrees};
 use crate::protocol::worker::continuation::{Goal, Purpose, RebuildId, Timer, Waiter};
 use crate::protocol::worker::services::Context;
 use crate::types::{NodeId, Partition};
+
+/// Loss notices in flight at a time. A new disk needs thousands, and a busy node that sent them all
+/// at once would not get to their answers before they timed out.
+const NOTICES_MAX: usize = 64;
 
 /// Drives the rebuild of every lost partition.
 #[derive(Debug, Default)]
@@ -26,14 +30,19 @@ pub struct PartitionRebuild {
     /// Rebuilt partitions whose markers are being removed.
     unmarking: usize,
     is_timer_armed: bool,
-    /// The loss notices that are in flight or delivered.
+    /// The loss notice of each partition, unless it has failed.
     notices: BTreeMap<Partition, Notice>,
+    /// The partitions whose notices wait to be sent, in order.
+    queue: VecDeque<Partition>,
+    /// The number of answers that each notice in flight still needs.
+    in_flight: BTreeMap<RebuildId, usize>,
     last_notice: u64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Notice {
-    InFlight { id: RebuildId, unanswered: usize },
+    Queued,
+    InFlight(RebuildId),
     Delivered,
 }
 
@@ -80,6 +89,7 @@ impl PartitionRebuild {
     ) {
         sync.cancel_rebuilds();
         self.notices.clear();
+        self.queue.clear();
         for partition in cx.losses.partitions() {
             cx.losses.forget_merged(partition);
         }
@@ -109,11 +119,14 @@ impl PartitionRebuild {
         } else if self.is_rebuilt(partition, cx) {
             self.complete(partition, sync, trees, cx);
         } else if !cx.lacks_gc_state(partition) {
-            if !self.notices.contains_key(&partition) {
-                self.send_notice(partition, cx);
-            }
-            if !matches!(self.notices.get(&partition), Some(Notice::InFlight { .. })) {
-                request_sessions(partition, sync, cx);
+            match self.notices.get(&partition) {
+                None => {
+                    self.notices.insert(partition, Notice::Queued);
+                    self.queue.push_back(partition);
+                    self.send_notices(sync, cx);
+                }
+                Some(Notice::Queued | Notice::InFlight(_)) => {}
+                Some(Notice::Delivered) => request_sessions(partition, sync, cx),
             }
         }
     }
@@ -127,25 +140,23 @@ impl PartitionRebuild {
         sync: &mut AntiEntropy,
         cx: &mut Context,
     ) {
-        match self.notices.get_mut(&partition) {
-            Some(Notice::InFlight { id, unanswered }) if *id == notice => {
-                *unanswered -= 1;
-                if is_answered && *unanswered > 0 {
-                    return;
-                }
+        let Some(unanswered) = self.in_flight.get_mut(&notice) else { return };
+        *unanswered -= 1;
+        if is_answered && *unanswered > 0 {
+            return;
+        }
+        self.in_flight.remove(&notice);
+        if self.notices.get(&partition) == Some(&Notice::InFlight(notice)) {
+            if is_answered {
+                self.notices.insert(partition, Notice::Delivered);
+                sync.cancel_running_rebuild(partition);
+                cx.losses.forget_merged(partition);
+            } else {
+                self.notices.remove(&partition);
             }
-            _ => return,
-        }
-        if is_answered {
-            self.notices.insert(partition, Notice::Delivered);
-            sync.cancel_running_rebuild(partition);
-            cx.losses.forget_merged(partition);
-        } else {
-            self.notices.remove(&partition);
-        }
-        if !cx.gc.is_late(partition) {
             request_sessions(partition, sync, cx);
         }
+        self.send_notices(sync, cx);
     }
 
     /// Everything that `node` held of a partition has been merged, and is durable.
@@ -180,13 +191,27 @@ impl PartitionRebuild {
         }
     }
 
-    fn send_notice(&mut self, partition: Partition, cx: &mut Context) {
-        let Some(route) = cx.env.route(partition) else { return };
-        self.last_notice += 1;
-        let id = RebuildId(self.last_notice);
-        let purpose = || Purpose::LossNotice(partition, id);
-        if let Some(unanswered @ 1..) = send_loss_notice(&route, purpose, cx) {
-            self.notices.insert(partition, Notice::InFlight { id, unanswered });
+    /// Sends queued notices while there is room. A partition whose notice cannot be sent is fetched
+    /// from the reachable replicas meanwhile.
+    fn send_notices(&mut self, sync: &mut AntiEntropy, cx: &mut Context) {
+        while self.in_flight.len() < NOTICES_MAX
+            && let Some(partition) = self.queue.pop_front()
+        {
+            if self.notices.get(&partition) != Some(&Notice::Queued) {
+                continue;
+            }
+            self.last_notice += 1;
+            let id = RebuildId(self.last_notice);
+            let purpose = || Purpose::LossNotice(partition, id);
+            let route = cx.env.route(partition);
+            let calls = route.and_then(|route| send_loss_notice(&route, CALL_TIMEOUT, purpose, cx));
+            if let Some(calls @ 1..) = calls {
+                self.in_flight.insert(id, calls);
+                self.notices.insert(partition, Notice::InFlight(id));
+            } else {
+                self.notices.remove(&partition);
+                request_sessions(partition, sync, cx);
+            }
         }
     }
 
@@ -254,6 +279,9 @@ pub fn partitions_rebuilding(cx: &Context) -> u64 {
 }
 
 fn request_sessions(partition: Partition, sync: &mut AntiEntropy, cx: &mut Context) {
+    if cx.gc.is_late(partition) {
+        return;
+    }
     for node in unmerged(partition, cx).into_iter().flatten().flatten() {
         sync.request(Goal::Rebuild(partition), node, cx);
     }

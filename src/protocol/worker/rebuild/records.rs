@@ -15,6 +15,9 @@ use crate::protocol::worker::continuation::{
 use crate::protocol::worker::services::{Context, lost_record_marker, parse_lost_record_marker};
 use crate::types::{Key, NodeId, Partition, RoundNumber};
 
+/// Replica timeouts that the members have to answer a loss notice. One slow member fails it.
+const NOTICE_TIMEOUTS: u64 = 4;
+
 /// Drives the rebuild of every damaged record.
 #[derive(Debug, Default)]
 pub struct RecordRebuild {
@@ -70,7 +73,8 @@ impl RecordRebuild {
         }
         self.last_id += 1;
         let id = RebuildId(self.last_id);
-        let calls = send_loss_notice(&route, || Purpose::Rebuild(id), cx);
+        let micros = NOTICE_TIMEOUTS * cx.env.config.tuning.replica_timeout;
+        let calls = send_loss_notice(&route, micros, || Purpose::Rebuild(id), cx);
         let fetch = Fetch {
             record,
             is_notifying: true,
