@@ -24,7 +24,7 @@ use super::fjall::{KEYSPACES, index};
 /// a release that keeps the options still makes progress.
 const ENGINE_LEVEL_0_TABLES: u8 = 29;
 const ENGINE_TABLE_BYTES: u64 = 1 << 40;
-/// When the engine flushes records by itself. The store does so earlier, as its budget demands.
+/// When the engine flushes by itself. The store does so earlier, as its budgets demand.
 const MEMTABLE_BYTES_MAX: u64 = 64 << 20;
 /// Hints and metadata are few, but each batch writes its commit point.
 const SMALL_MEMTABLE_BYTES: u64 = 4 << 20;
@@ -47,7 +47,7 @@ pub(super) fn options(space: Space) -> KeyspaceCreateOptions {
     let compression = CompressionPolicy::new([CompressionType::None, CompressionType::Lz4]);
     let options = KeyspaceCreateOptions::default()
         .manual_journal_persist(true)
-        .max_memtable_size(memtable_bytes(space))
+        .max_memtable_size(MEMTABLE_BYTES_MAX)
         .data_block_compression_policy(compression)
         .compaction_strategy(Arc::new(strategy));
     match space {
@@ -86,8 +86,7 @@ pub(super) fn upgrade(engine: &Path) -> lsm_tree::Result<()> {
         let (key, keyspace) = entry.into_inner()?;
         let is_named = |space: &Space| keyspace == KEYSPACES[index(*space)].as_bytes();
         let Some(space) = SPACES.into_iter().find(is_named) else { continue };
-        let memtable =
-            (b"max_memtable_size".to_vec(), memtable_bytes(space).to_le_bytes().to_vec());
+        let memtable = (b"max_memtable_size".to_vec(), MEMTABLE_BYTES_MAX.to_le_bytes().to_vec());
         for (name, value) in entries(&options(space)).into_iter().chain([memtable]) {
             let option = [b"c", &key[1..], &name].concat();
             if tree.get(&option, SeqNo::MAX)?.as_deref() != Some(&value) {
@@ -114,7 +113,7 @@ pub(super) fn table_bytes_max(keyspace: &Keyspace) -> u64 {
     }
 }
 
-/// The size beyond which the engine seals a memtable.
+/// The size at which the store seals a memtable, at the latest.
 pub(super) fn memtable_bytes(space: Space) -> u64 {
     if space == Space::Records { MEMTABLE_BYTES_MAX } else { SMALL_MEMTABLE_BYTES }
 }

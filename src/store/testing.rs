@@ -50,9 +50,11 @@ impl Volume {
         self.store.keyspace(Space::Records)
     }
 
-    /// Changes the capacity so that this much is free, as another program would.
-    pub fn leave_free(&self, bytes: u64) {
-        lock(&CAPACITIES).insert(self.path().into(), allocated(self.path()) + bytes);
+    /// Changes the capacity so that this much is free, as another program would. Returns the capacity.
+    pub fn leave_free(&self, bytes: u64) -> u64 {
+        let capacity = allocated(self.path()) + bytes;
+        lock(&CAPACITIES).insert(self.path().into(), capacity);
+        capacity
     }
 
     /// The bytes of the records' files, listed or not.
@@ -140,7 +142,8 @@ impl Volume {
                 let mut peak = measure();
                 while !is_done.load(Ordering::Relaxed) {
                     std::thread::sleep(Duration::from_millis(2));
-                    peak = peak.max(measure());
+                    // Files change while they are added up, so a peak counts only if it is seen twice.
+                    peak = peak.max(measure().min(measure()));
                 }
                 peak
             });
@@ -165,6 +168,11 @@ fn value(number: u32, (bytes, seed): (usize, u64)) -> Bytes {
     let mut value = vec![0; bytes];
     ChaCha8Rng::seed_from_u64(seed << 32 | u64::from(number)).fill_bytes(&mut value);
     value.into()
+}
+
+/// Bytes that do not compress.
+pub fn noise(number: u32, bytes: usize) -> Vec<u8> {
+    value(number, (bytes, 0)).into()
 }
 
 /// The free space of a simulated volume.

@@ -5,6 +5,8 @@ use lsm_tree::Table;
 
 /// The last level.
 pub const BOTTOM: u8 = 6;
+/// Rewriting a table needs two empty levels above the top one.
+pub const TOP_LEVEL_MIN: u8 = 3;
 
 /// For each level, its sorted runs from newest to oldest. Only level 0 has more than one.
 pub struct Levels(Vec<Vec<Vec<Table>>>);

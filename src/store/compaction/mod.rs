@@ -78,7 +78,8 @@ fn step(trees: &Arc<Trees>, keyspace: &Keyspace) -> Result<bool, Halt> {
     let is_due = backlog.tables() >= u64::from(LEVEL_0_TABLES);
     // While commits wait, only what relieves level 0 is worth their time.
     let is_urgent = backlog.pace() == Pace::Stop || (is_due && turn.is_top_oversized());
-    if !is_urgent && turn.run_if_it_fits(strategies::leveled(turn.table_bytes()))? {
+    let leveled = strategies::leveled(&turn.levels(), turn.table_bytes());
+    if !is_urgent && turn.run_if_it_fits(leveled)? {
         return Ok(true);
     }
     if turn.compact_near_top()? {

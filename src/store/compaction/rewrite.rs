@@ -24,21 +24,22 @@ use lsm_tree::compaction::PullDown;
 use lsm_tree::{InternalValue, UserKey};
 
 use super::filter::newest;
-use super::levels::BOTTOM;
+use super::levels::{BOTTOM, TOP_LEVEL_MIN};
 use super::strategies::{self, LEVEL_0_TABLES};
 use super::turn::{Plan, Turn};
 use crate::store::trees::Halt;
 
 /// The strategy may first move a new flush out of level 0.
 const ATTEMPTS: usize = 4;
-/// It takes no window of more than 50 times the size of its output tables.
-const OUTPUT_TABLES_MAX: u64 = 32;
+/// It looks at ever longer windows, and stops at the first of more than this many output tables.
+const WINDOW_TABLES_MAX: u64 = 50;
 
 /// Adjacent tables of a sorted level.
 pub struct Window {
     pub level: u8,
     pub first_key: UserKey,
     pub last_key: UserKey,
+    pub tables: usize,
     pub bytes: u64,
     /// What rewriting them is expected to drop.
     pub garbage: u64,
@@ -60,7 +61,9 @@ impl Turn<'_> {
         self.check_room(self.levels().bytes(0))?;
         let above = window.level - 1;
         self.place_marker(window, above)?;
-        let table_bytes = self.table_bytes().max(window.bytes / OUTPUT_TABLES_MAX);
+        let largest = self.levels().tables(window.level).map(|it| it.metadata.file_size).max();
+        let longest = largest.unwrap_or(0) * window.tables as u64;
+        let table_bytes = self.table_bytes().max(longest.div_ceil(WINDOW_TABLES_MAX));
         let mut freed = 0;
         for _ in 0..ATTEMPTS {
             let levels = self.levels();
@@ -68,7 +71,9 @@ impl Turn<'_> {
                 break;
             }
             let strategy = strategies::push_down(above, levels.top(), table_bytes);
-            let newer = levels.runs_above(above);
+            // At any time, the engine may move a flushed table to the top level. If that is the
+            // marker's level, the table could become input, and the filter would find it newer than itself.
+            let newer = if levels.top() < above { levels.runs_above(above) } else { Vec::new() };
             drop(levels);
             let plan = strategy.and_then(|strategy| self.plan(strategy)).ok_or(Halt::NoLevel)?;
             freed += self.run(Plan { garbage: window.garbage, newer, ..plan })?;
@@ -78,7 +83,7 @@ impl Turn<'_> {
 
     pub(super) fn place_marker(&self, window: &Window, level: u8) -> Result<(), Halt> {
         let top = self.levels().top();
-        if top < 3 {
+        if top < TOP_LEVEL_MIN {
             return Err(Halt::NoLevel);
         }
         (top..=level).try_for_each(|at| self.move_level(at, at - 1))?;
@@ -117,10 +122,17 @@ impl Turn<'_> {
     /// the bottom. Returns the bytes that it freed, or `None` if no merge is small enough.
     pub fn sink(&self) -> Result<Option<u64>, Halt> {
         let (levels, limit) = (self.levels(), 2 * self.step_bytes());
-        let (top, lowest_two) = (levels.top(), levels.bytes(BOTTOM - 1) + levels.bytes(BOTTOM));
+        let with_next = |level| levels.bytes(level) + levels.bytes(level + 1);
+        let top = levels.top();
+        // An older release, or a crash while a marker was placed, can leave too many levels.
+        let whole_level = match top {
+            ..TOP_LEVEL_MIN if with_next(top) <= self.room() => Some(top),
+            ..BOTTOM if with_next(BOTTOM - 1) <= limit => Some(BOTTOM - 1),
+            _ => None,
+        };
         drop(levels);
-        if top < BOTTOM && lowest_two <= limit {
-            let plan = self.plan(Arc::new(PullDown(BOTTOM - 1, BOTTOM)));
+        if let Some(level) = whole_level {
+            let plan = self.plan(Arc::new(PullDown(level, level + 1)));
             return plan.map(|plan| self.run(plan)).transpose();
         }
         let strategies =

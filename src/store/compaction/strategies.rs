@@ -9,20 +9,28 @@ use std::sync::Arc;
 
 use lsm_tree::compaction::{CompactionStrategy, Leveled};
 
-use super::levels::BOTTOM;
+use super::levels::{BOTTOM, Levels, TOP_LEVEL_MIN};
 
 /// Flushed tables that are merged together. With more, data is rewritten less often, but each seek of
 /// a scan reads one block of each.
 pub const LEVEL_0_TABLES: u8 = 8;
+/// The size of a level, relative to the one above.
+const RATIO: f32 = 10.0;
 /// Factors that turn the top level's target into one that no level reaches, and into zero.
 const UNREACHABLE: f32 = 1e9;
 const ZERO: f32 = 1e-15;
 
 pub type Strategy = Arc<dyn CompactionStrategy>;
 
-/// Ordinary leveled compaction.
-pub fn leveled(table_bytes: u64) -> Strategy {
-    with(LEVEL_0_TABLES, table_bytes, vec![10.0])
+/// Ordinary leveled compaction. When the bottom exceeds its target, the strategy adds a level at the
+/// top. Once no further one may be added, the ratio grows instead.
+pub fn leveled(levels: &Levels, table_bytes: u64) -> Strategy {
+    let mut ratio = RATIO;
+    if levels.top() <= TOP_LEVEL_MIN {
+        let growth = levels.bytes(BOTTOM) as f32 / (u64::from(LEVEL_0_TABLES) * table_bytes) as f32;
+        ratio = ratio.max(1.01 * growth.powf(1.0 / f32::from(BOTTOM - levels.top())));
+    }
+    with(LEVEL_0_TABLES, table_bytes, vec![ratio])
 }
 
 /// Like [`leveled`], but only level 0 and the top level can be over their targets.

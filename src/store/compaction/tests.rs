@@ -1,7 +1,8 @@
 use fjall::AbstractTree as _;
 
 use super::{BOTTOM, Levels, Turn, Window, step};
-use crate::store::testing::{MIB, MIN_FREE, Volume, allocated, free_bytes};
+use crate::store::testing::{MIB, MIN_FREE, Volume, allocated, free_bytes, noise};
+use crate::store::trees::Halt;
 use crate::store::{Store as _, StoreError, journal};
 
 /// A volume on which tables have 1 MiB, with 24 MiB of data in two sorted levels.
@@ -20,6 +21,7 @@ fn first_window(turn: &Turn<'_>, level: u8) -> Window {
         level,
         first_key: tables[0].metadata.key_range.min().clone(),
         last_key: tables[1].metadata.key_range.max().clone(),
+        tables: 2,
         bytes: super::bytes_of(tables),
         garbage: 0,
     }
@@ -58,6 +60,51 @@ fn rewriting_a_window_drops_what_newer_tables_hide_and_touches_no_other_table() 
     turn.close_gaps().unwrap();
     assert!(ids(BOTTOM).ends_with(&bottom[2..]) && !ids(BOTTOM).contains(&bottom[0]));
     assert_eq!(ids(BOTTOM - 1), top);
+    volume.assert_intact(6_000);
+}
+
+#[test]
+fn a_window_of_small_tables_is_rewritten_beside_much_larger_ones() {
+    let volume = Volume::new(1 << 40);
+    let sorted = |prefix: &str, count: u32, table_bytes: u64| {
+        for number in 0..count {
+            volume
+                .records()
+                .insert(format!("{prefix}{number:04}"), noise(number, 250_000))
+                .unwrap();
+            if u64::from(number + 1) * 250_000 % table_bytes == 0 {
+                volume.store.write_tables();
+                volume.until("it is at the bottom", || Levels::of(volume.records()).is_empty(0));
+            }
+        }
+    };
+    // Tables that overlap nothing move to the bottom as they are.
+    sorted("a", 224, 28_000_000);
+    sorted("b", 3, 250_000);
+    volume.leave_free(8 * MIB);
+    let turn = Turn::take(volume.store.trees(), volume.records()).unwrap();
+    let (first_key, last_key) = ("b0000".into(), "b0002".into());
+    let window =
+        Window { level: BOTTOM, first_key, last_key, tables: 3, bytes: 750_000, garbage: 0 };
+    turn.rewrite(&window).unwrap();
+    assert_eq!((turn.levels().top(), turn.levels().tables(BOTTOM).count()), (BOTTOM, 3));
+}
+
+#[test]
+fn too_many_levels_are_merged_until_a_window_can_be_rewritten() {
+    let volume = two_levels();
+    let take = || Turn::take(volume.store.trees(), volume.records()).unwrap();
+    let mut crashes = 0;
+    loop {
+        let turn = take();
+        match turn.place_marker(&first_window(&turn, BOTTOM), BOTTOM - 1) {
+            Ok(()) => crashes += 1,
+            Err(halt) => break assert!(matches!(halt, Halt::NoLevel) && crashes >= 2, "{halt}"),
+        }
+    }
+    take().sink().unwrap();
+    let turn = take();
+    turn.rewrite(&first_window(&turn, BOTTOM)).unwrap();
     volume.assert_intact(6_000);
 }
 

@@ -11,14 +11,12 @@ use lsm_tree::compaction::{Choice, MoveDown, PullDown};
 use lsm_tree::{InternalValue, Table};
 
 use super::filter::Filter;
-use super::levels::{BOTTOM, Levels, bytes_of};
+use super::levels::{BOTTOM, Levels, TOP_LEVEL_MIN, bytes_of};
 use super::strategies::{self, LEVEL_0_TABLES, Strategy};
 use crate::store::space::{Reading, Reserve};
 use crate::store::trees::{ABSENT, Halt, Trees};
 use crate::store::{journal, layout, manifest};
 
-/// Rewriting a table needs two empty levels above the top one.
-const TOP_LEVEL_MIN: u8 = 3;
 /// How long a merge waits for its input files to go, in steps that double. A scan may still read them.
 const RELEASE_WAITS: std::ops::Range<u32> = 0..8;
 
@@ -157,11 +155,11 @@ impl<'a> Turn<'a> {
     /// Runs a compaction and deletes its input. Returns the bytes that it freed.
     pub(super) fn run(&self, plan: Plan) -> Result<u64, Halt> {
         let Plan { strategy, input, bytes, garbage, newer } = plan;
-        let bytes = if bytes <= self.room() { bytes } else { bytes.saturating_sub(garbage) };
+        let least = bytes.saturating_sub(garbage);
         let (trees, tree) = (self.trees, &self.keyspace.tree);
         let first_output = tree.next_table_id();
         let filter = Filter { trees: Arc::clone(trees), keyspace: self.keyspace.clone(), newer };
-        let _claim = trees.disk.claim(bytes, trees.usage()).ok_or(Halt::NoRoom(bytes))?;
+        let _claim = trees.disk.claim(least..=bytes, trees.usage()).ok_or(Halt::NoRoom(least))?;
         self.write(bytes, || filter.during(|| tree.compact(strategy, trees.watermark())))?;
 
         let levels = self.levels();
@@ -197,7 +195,7 @@ impl<'a> Turn<'a> {
     pub(super) fn add_to_level_0(&self, entries: Vec<InternalValue>) -> Result<(), Halt> {
         let (trees, tree) = (self.trees, &self.keyspace.tree);
         let bytes = entries.iter().map(|entry| entry.value.len() as u64).sum();
-        let _claim = trees.disk.claim(bytes, trees.usage()).ok_or(Halt::NoRoom(bytes))?;
+        let _claim = trees.disk.claim(bytes..=bytes, trees.usage()).ok_or(Halt::NoRoom(bytes))?;
         self.write(bytes, || match tree.flush_to_tables(entries.into_iter().map(Ok))? {
             Some((tables, _)) => tree.register_tables(&tables, None, None, &[], 0),
             None => Ok(()),
@@ -210,7 +208,7 @@ impl<'a> Turn<'a> {
         if levels.runs(from).len() > 1 || !levels.is_empty(to) {
             return Err(Halt::Behind);
         }
-        let _claim = self.trees.disk.claim(0, self.trees.usage());
+        let _claim = self.trees.disk.claim(0..=0, self.trees.usage());
         self.write(0, || self.keyspace.tree.compact(Arc::new(MoveDown(from, to)), 0))
     }
 

@@ -11,6 +11,8 @@ use crate::store::trees::{Halt, Trees};
 
 /// Ordinary compactions that may come before level 0 is merged out of turn.
 const COMPACTIONS_FIRST_MAX: usize = 16;
+/// A finer estimate of a window would cost as much as rewriting it.
+const PRECISION_MAX: u64 = 128;
 
 pub struct Pass<'a> {
     trees: &'a Arc<Trees>,
@@ -31,7 +33,10 @@ impl<'a> Pass<'a> {
         // A flush only adds to level 0, so there must be room to merge that.
         let turn = Turn::take(self.trees, self.keyspace)?;
         let bytes = turn.levels().bytes(0);
-        turn.check_room(bytes.saturating_sub(self.garbage_in_level_0(&turn)?))?;
+        let tables: Vec<Table> = turn.levels().tables(0).cloned().collect();
+        let garbage = garbage::estimate(self.keyspace, &tables, self.one_in.min(PRECISION_MAX))?;
+        turn.check_room(bytes.saturating_sub(at_least(garbage)))?;
+        drop(tables);
         drop(turn);
         self.trees.flush(self.keyspace)?;
         // This also cleans the top level.
@@ -89,20 +94,14 @@ impl<'a> Pass<'a> {
             tables.push(table.clone());
         }
         let (Some(first), Some(last)) = (tables.first(), tables.last()) else { return Ok(None) };
-        let garbage = if level == BOTTOM {
-            garbage::estimate(self.keyspace, &tables, self.one_in)?
-        } else {
-            // Removals must stay, because they hide entries further down.
-            let newer = levels.runs_above(level);
-            let is_overwritten = |key: &[u8], _| Ok(newest(self.keyspace, &newer, key)?.is_some());
-            garbage::estimate_by(&tables, self.one_in, is_overwritten)?
-        };
+        let garbage = self.droppable(turn, &tables, level)?;
         Ok(Some(Window {
             level,
             first_key: first.metadata.key_range.min().clone(),
             last_key: last.metadata.key_range.max().clone(),
+            tables: tables.len(),
             bytes: bytes_of(&tables),
-            garbage: at_least(garbage),
+            garbage,
         }))
     }
 
@@ -116,16 +115,31 @@ impl<'a> Pass<'a> {
             }
             // An overfull top level goes first, or merges into it would grow without bound.
             if compactions == COMPACTIONS_FIRST_MAX || !turn.compact_near_top()? {
-                self.count(turn.empty_level_0(self.garbage_in_level_0(&turn)?)?);
+                let tables: Vec<Table> = turn.levels().tables(0).cloned().collect();
+                let garbage = self.droppable(&turn, &tables, 0)?;
+                drop(tables);
+                match turn.empty_level_0(garbage) {
+                    Ok(freed) => self.count(freed),
+                    // A window needs less room, and may make some.
+                    Err(Halt::NoRoom(_)) => {}
+                    Err(halt) => return Err(halt),
+                }
                 return Ok(turn);
             }
             compactions += 1;
         }
     }
 
-    fn garbage_in_level_0(&self, turn: &Turn<'_>) -> Result<u64, Halt> {
-        let tables: Vec<Table> = turn.levels().tables(0).cloned().collect();
-        Ok(at_least(garbage::estimate(self.keyspace, &tables, self.one_in)?))
+    /// The bytes that a merge of these tables can be relied on to drop. It sees no memtable, and above
+    /// the bottom it keeps removals, which hide entries further down.
+    fn droppable(&self, turn: &Turn<'_>, tables: &[Table], level: u8) -> Result<u64, Halt> {
+        let runs = turn.levels().runs_above(level + 1);
+        let is_dropped = |key: &[u8], seqno| {
+            let newest = newest(self.keyspace, &runs, key)?;
+            Ok(newest
+                .is_some_and(|it| it.key.seqno != seqno || (level == BOTTOM && it.is_tombstone())))
+        };
+        Ok(at_least(garbage::estimate_by(tables, self.one_in.min(PRECISION_MAX), is_dropped)?))
     }
 
     fn count(&mut self, freed: u64) {

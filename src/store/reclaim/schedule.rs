@@ -19,6 +19,8 @@ const BUSY: Policy = Policy { one_in: 3, bytes_min: 64 << 20, rest_factor: 100 }
 const QUIET: Policy = Policy { one_in: 6, bytes_min: 256 << 10, rest_factor: 20 };
 /// On a full disk, almost any cost is better than refusing values.
 const FULL: Policy = Policy { one_in: 64, bytes_min: 256 << 10, rest_factor: 10 };
+/// A pass on a full disk must begin before the tombstones have used up the free space.
+const FULL_BYTES_MAX: u64 = 256 << 20;
 /// What the engine keeps of sealed journals under load.
 const SEALED_JOURNALS_BYTES: u64 = 256 << 20;
 /// The least time between two estimates of a keyspace.
@@ -105,7 +107,7 @@ impl Policy {
     /// the less garbage is tolerated.
     fn threshold(self, total: u64, headroom: u64) -> u64 {
         let of = |policy: Self| policy.bytes_min.max(total / policy.one_in);
-        of(self).min(headroom).max(of(FULL))
+        of(self).min(headroom).max(of(FULL).min(FULL_BYTES_MAX))
     }
 }
 
@@ -139,6 +141,7 @@ impl Progress {
             (self.settled, self.backoff, self.unreclaimable) = (before, Duration::ZERO, 0);
             return Ok(());
         }
+        self.unreclaimable = garbage;
         // A lower bar for single steps keeps the remainder well below the threshold.
         let mut pass = Pass::new(trees, keyspace, 2 * one_in.max(QUIET.one_in / 2));
         let mut result = pass.drop_overwritten();
@@ -176,5 +179,6 @@ mod tests {
     fn less_garbage_is_tolerated_as_the_disk_fills_up() {
         let threshold = |headroom: u64| BUSY.threshold(6_400 << 20, headroom << 20) >> 20;
         assert_eq!([10_000, 1_000, 0].map(threshold), [2_133, 1_000, 100]);
+        assert_eq!(FULL.threshold(1 << 40, 0), 256 << 20);
     }
 }

@@ -19,18 +19,16 @@ fn step(volume: &Volume, load: Load) -> Schedule {
 #[test]
 fn a_full_volume_accepts_values_again_after_scattered_deletes_of_large_values() {
     let volume = Volume::new(1 << 40);
-    volume.leave_free(120 * MIB);
-    let mut count = 0;
-    while count < 300 {
+    let count = 300;
+    for number in 0..count {
         // The journal's share of the volume is of no interest here.
         volume.leave_free(60 * MIB);
-        volume.put(count..count + 1, 300_000, 0).unwrap();
-        count += 1;
+        volume.put(number..number + 1, 300_000, 0).unwrap();
     }
     step(&volume, Load::Quiet);
-    volume.leave_free(16 * MIB);
+    // No merge may be running on space that it claimed before.
+    let limit = (volume.store.trees().take_turn(), volume.leave_free(16 * MIB)).1;
     assert!(volume.put(0..1, 10, 1).is_err());
-    let limit = allocated(volume.path()) + 16 * MIB;
     // These removals fit in one block, which covers all tables.
     volume.remove((0..count).step_by(2));
     let accepts = || volume.put(0..1, 10, 1).is_ok();

@@ -10,6 +10,7 @@
 mod ballast;
 mod reserve;
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -175,11 +176,12 @@ impl Disk {
         fits
     }
 
-    /// Sets space aside for a merge. Only one may run at a time.
-    pub fn claim(&self, bytes: u64, usage: Usage) -> Option<Claim<'_>> {
+    /// Sets as much of `bytes` aside for a merge as there is room for. Only one may run at a time.
+    pub fn claim(&self, bytes: RangeInclusive<u64>, usage: Usage) -> Option<Claim<'_>> {
         let mut state = lock(&self.state);
         let disk = self.reading(&state, usage);
-        (bytes <= disk.merge_room).then(|| {
+        (*bytes.start() <= disk.merge_room).then(|| {
+            let bytes = disk.merge_room.min(*bytes.end());
             let released = state.make_room(disk.free, bytes);
             state.merge = Some(Merge { bytes, free: disk.free + released });
             Claim(self)
@@ -336,7 +338,7 @@ mod tests {
         assert!(disk.admit(&[stores(Space::Records, &[Content::Tombstone])], usage).is_err());
         let removal = Change { space: Space::Records, key: "k".into(), value: None };
         assert!(disk.admit(&[removal], usage).is_ok());
-        assert!(!disk.prepare_flush(usage) && disk.claim(1, usage).is_none());
+        assert!(!disk.prepare_flush(usage) && disk.claim(1..=1, usage).is_none());
     }
 
     #[test]
