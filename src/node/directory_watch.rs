@@ -32,8 +32,8 @@ struct Directory {
     fixed: Vec<Entry>,
     /// The newest journal that was seen, and its number.
     journal: (u64, Entry),
-    /// The store holds the other files open. That keeps an inode number from changing or being reused.
-    _identity: File,
+    /// Holding the fixed entries open keeps their inode numbers from changing or being reused.
+    _open: Vec<File>,
 }
 
 /// A path, and the device and inode numbers that it had.
@@ -83,11 +83,11 @@ impl Directory {
     fn open(path: &Path) -> io::Result<Self> {
         // Symbolic links stay in the path, because the next start follows them again.
         let path = std::path::absolute(path)?;
-        let identity = File::open(path.join(IDENTITY))?;
         let paths = [path.clone()].into_iter().chain(FIXED.map(|name| path.join(name)));
+        let open = paths.clone().map(File::open).collect::<io::Result<_>>()?;
         let fixed = paths.map(Entry::at).collect::<io::Result<_>>()?;
         let journal = newest_journal(&path)?;
-        Ok(Self { path, fixed, journal, _identity: identity })
+        Ok(Self { path, fixed, journal, _open: open })
     }
 
     fn check(&mut self) -> Result<(), Lost> {

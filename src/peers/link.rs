@@ -205,18 +205,15 @@ impl Link {
         let result = change(&mut queue);
         match queue.size().checked_sub(before) {
             Some(added) => self.account.add(added),
-            // A message that is too large takes the others in its frame with it.
             None => self.account.remove(before - queue.size()),
         }
         result
     }
 
-    /// Swaps the queue with `batch`, which must be empty. The bytes stay on the account.
+    /// Swaps the queue with `batch`, which must be empty. The batch leaves the account, or one large
+    /// value would have every other message dropped while it is sent.
     fn take_queue(&self, batch: &mut BytesMut) {
-        let mut queue = lock(&self.queue);
-        let before = queue.size();
-        std::mem::swap(queue.frames(), batch);
-        self.account.add(batch.len() - before);
+        self.enqueue(|queue| std::mem::swap(queue.frames(), batch));
     }
 
     fn heard(&self) {
@@ -242,7 +239,6 @@ pub(super) async fn write_all(link: Arc<Link>, mut socket: Writer, counters: Arc
     let mut batch = BytesMut::new();
     let mut quiet = false;
     loop {
-        link.account.remove(batch.len());
         batch.clear();
         if batch.capacity() > link.account.kept_bytes() {
             batch = BytesMut::new();

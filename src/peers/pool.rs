@@ -27,7 +27,7 @@ pub(super) struct Pool {
 #[derive(Debug)]
 pub(super) struct Account {
     pool: Arc<Pool>,
-    /// Bytes that are queued or being written.
+    /// Bytes that wait behind the batch that is being written.
     queued: AtomicUsize,
 }
 
