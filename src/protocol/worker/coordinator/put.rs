@@ -338,12 +338,12 @@ impl PutRequest {
     }
 
     /// Gives the local disk as long as a silent peer.
-    fn await_disk(&mut self, env: &mut Env) {
+    fn start_disk_timer(&mut self, env: &mut Env) {
         self.timer.reset(silence_ends(SILENCE_MAX, self.deadline(), env), env);
     }
 
     fn read_local_hints(&mut self, cx: &mut Context) -> Status {
-        self.await_disk(&mut cx.env);
+        self.start_disk_timer(&mut cx.env);
         self.stage = Stage::ReadingHints(self.route.targets.len());
         for target in &self.route.targets {
             let id = RecordId::hint(&target.name, self.route.partition, self.key());
@@ -395,7 +395,7 @@ impl PutRequest {
         if self.route.own_target.is_none() {
             return self.apply(&Record::default(), cx);
         }
-        self.await_disk(&mut cx.env);
+        self.start_disk_timer(&mut cx.env);
         cx.store.submit(RecordId::own(self.route.partition, self.key()), Task::Write(self.op));
         Status::Running
     }
