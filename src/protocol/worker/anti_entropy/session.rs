@@ -10,8 +10,6 @@
 //! the peer. A rebuild may leave the push to a later comparison. After a timeout or a refused
 //! commit the page starts over, which is safe because every step is idempotent.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
 use super::batch::Batch;
@@ -105,10 +103,9 @@ impl Session {
     /// Returns `None` before the first view.
     pub fn new(goal: Goal, peer: NodeId, cx: &Context) -> Option<Self> {
         let view = cx.env.view()?;
-        let is_first = |partition| cx.losses.merged(partition).is_none_or(BTreeSet::is_empty);
         let (walk, todo) = match goal {
             Goal::Compare(lane) => (None, Overlap::new(view, peer).in_lane(lane).collect()),
-            Goal::Rebuild(partition) if is_first(partition) => {
+            Goal::Rebuild(partition) if !cx.losses.is_refilled(partition) => {
                 (Some(Box::new(Walk::new(partition, LeafSet::ALL))), vec![])
             }
             Goal::Rebuild(partition) | Goal::Transfer(partition) => (None, vec![partition]),

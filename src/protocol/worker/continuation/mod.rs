@@ -69,6 +69,8 @@ pub enum Purpose {
     PrefixProbe { op: OpId, ask: usize },
     Rebuild(RebuildId),
     LossNotice(Partition, RebuildId),
+    RecordLossNotice(Partition),
+    DiskProbe { op: OpId },
     ReadRepair { key: Key },
     Replay { delivery: DeliveryId },
     Sync { session: SessionId },
@@ -122,16 +124,15 @@ impl Reading {
         }
     }
 
-    /// Whether requests may wait for it. Background work bounds its own scans.
-    pub fn is_foreground(&self) -> bool {
-        self.record().is_some()
-            || matches!(
-                self,
-                Self::LocalScan { .. }
-                    | Self::ReplicaScan(_)
-                    | Self::LocalProbe { .. }
-                    | Self::ReplicaProbe(_)
-            )
+    /// Whether it is a scan that a request waits for. Background work bounds its own scans.
+    pub fn is_request_scan(&self) -> bool {
+        matches!(
+            self,
+            Self::LocalScan { .. }
+                | Self::ReplicaScan(_)
+                | Self::LocalProbe { .. }
+                | Self::ReplicaProbe(_)
+        )
     }
 }
 
@@ -171,7 +172,7 @@ pub enum Waiter {
     HintHolder(PeerWaiter),
     /// The same peer, after the fsync.
     Synced(Partition, PeerWaiter),
-    RecordRebuilt,
+    RecordRebuilt(RebuildId),
     Batch(BatchId),
     PartitionRebuilt(Partition),
     Gc(Partition, Box<Durable>),

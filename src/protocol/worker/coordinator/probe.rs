@@ -227,7 +227,7 @@ impl Tally {
         let others = nodes.filter(|&node| node != view.me && cx.rpc.peers.is_reachable(node));
         let mut candidates: Vec<NodeId> = others.collect();
         if counts {
-            candidates.insert(cx.store.local_rank(candidates.len(), &cx.env), view.me);
+            candidates.insert(cx.store.local_scan_rank(candidates.len(), &cx.env), view.me);
         }
         let size = if cx.env.has(Defect::ScanFirstHome) { 1 } else { replicas.len() };
         Self { needed: consistency.of(size), candidates, pending: 0, late: 0 }

@@ -16,7 +16,9 @@
 //! A write without a context reads digests in place of the peers' records.
 //!
 //! A write gets its dot when it leaves `Applying`. Until then it has changed nothing, so if the local
-//! copy is late or unreadable, the request declines it and another replica coordinates it.
+//! copy is unreadable, the request declines it and another replica coordinates it. If the local copy is
+//! late, the request asks the other replicas to read the key, and declines only if one of them is
+//! faster. Otherwise a cluster of slow disks would spend the deadline on forwarding.
 
 use std::borrow::Cow;
 use std::mem;
@@ -30,11 +32,12 @@ use super::replication::{Replication, ReplicationPlan};
 use super::timing::{RequestTimer, SILENCE_MAX, Status, silence_ends};
 use super::write::{Applied, ClientWrite};
 use crate::protocol::feature::FeatureLevel;
+use crate::protocol::message::{DataMessage, SyncAsk};
 use crate::protocol::op::{Failure, Outcome, Reason, Receipt};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::digest::Digest;
 use crate::protocol::record::{Record, VersionVector};
-use crate::protocol::worker::continuation::{Incoming, OpId, RecordId, Task, Waiter};
+use crate::protocol::worker::continuation::{Incoming, OpId, Purpose, RecordId, Task, Waiter};
 use crate::protocol::worker::services::{Context, Env, Route};
 use crate::types::{Dot, Key, Mono, NodeId, RoundNumber};
 
@@ -255,6 +258,17 @@ impl PutRequest {
         }
     }
 
+    /// Another replica has read the key, although it was asked later than the local disk.
+    pub fn on_faster_disk(&self, cx: &Context) -> Status {
+        let is_waiting = matches!(self.stage, Stage::Applying);
+        if is_waiting && self.may_decline(cx) { Status::Declined } else { Status::Running }
+    }
+
+    /// Gives the local disk as long as a silent peer.
+    pub fn start_disk_timer(&mut self, env: &mut Env) {
+        self.timer.reset(silence_ends(SILENCE_MAX, self.deadline(), env), env);
+    }
+
     pub fn on_write_progress(&mut self, env: &mut Env) -> Status {
         let Stage::Replicating(written) = &self.stage else { return Status::Running };
         let acks = written.replication.acks();
@@ -296,9 +310,13 @@ impl PutRequest {
         let Stage::Reading(read) = &mut self.stage else {
             self.timer.reset(deadline, &mut cx.env);
             return match self.stage {
-                // A hint that is late counts as absent, like one that is unreadable.
-                Stage::ReadingHints(_) => self.start_read(cx),
-                Stage::Applying if self.may_decline(cx) => Status::Declined,
+                // A late hint counts as absent, unless only the hints can show an earlier attempt.
+                Stage::ReadingHints(_)
+                    if self.write.put.request.is_none() || self.has_live_replica(cx) =>
+                {
+                    self.start_read(cx)
+                }
+                Stage::Applying if self.may_decline(cx) => self.probe_disks(cx),
                 _ => self.on_write_progress(&mut cx.env),
             };
         };
@@ -334,12 +352,24 @@ impl PutRequest {
     }
 
     fn may_decline(&self, cx: &Context) -> bool {
-        !self.write.is_last_resort && cx.rpc.peers.live_replicas(&self.route).next().is_some()
+        !self.write.is_last_resort && self.has_live_replica(cx)
     }
 
-    /// Gives the local disk as long as a silent peer.
-    fn start_disk_timer(&mut self, env: &mut Env) {
-        self.timer.reset(silence_ends(SILENCE_MAX, self.deadline(), env), env);
+    fn has_live_replica(&self, cx: &Context) -> bool {
+        cx.rpc.peers.live_replicas(&self.route).next().is_some()
+    }
+
+    /// Asks the other replicas to read the key from their disks.
+    fn probe_disks(&self, cx: &mut Context) -> Status {
+        let (micros, partition) =
+            (self.deadline().micros_since(cx.env.now.mono), self.route.partition);
+        let replicas: Vec<NodeId> = cx.rpc.peers.live_replicas(&self.route).collect();
+        for node in replicas {
+            let purpose = Purpose::DiskProbe { op: self.op };
+            let message = |call| DataMessage::Sync(call, SyncAsk::Key(self.key().clone()));
+            cx.rpc.call_within(node, micros, purpose, partition, None, message, &mut cx.env);
+        }
+        Status::Running
     }
 
     fn read_local_hints(&mut self, cx: &mut Context) -> Status {
@@ -395,7 +425,6 @@ impl PutRequest {
         if self.route.own_target.is_none() {
             return self.apply(&Record::default(), cx);
         }
-        self.start_disk_timer(&mut cx.env);
         cx.store.submit(RecordId::own(self.route.partition, self.key()), Task::Write(self.op));
         Status::Running
     }

@@ -16,7 +16,7 @@ use super::scan::PageScan;
 use super::timing::Status;
 use super::write::ClientWrite;
 use crate::protocol::defect::Defect;
-use crate::protocol::message::{PlacementTag, ReadAnswer, ScanAnswer, WriteAnswer};
+use crate::protocol::message::{PlacementTag, ReadAnswer, ScanAnswer, SyncAnswer, WriteAnswer};
 use crate::protocol::op::{Failure, Op, Reason};
 use crate::protocol::record::Record;
 use crate::protocol::scan::ScanQuery;
@@ -206,6 +206,21 @@ impl Coordinator {
         let (status, local_write) = put.on_local_record(local, cx);
         self.remove_if_ended(op, status, cx);
         local_write
+    }
+
+    /// The local copy that a put waits for is being read from the disk.
+    pub fn on_record_queued(&mut self, op: OpId, cx: &mut Context) {
+        if let Some(Request::Put(put)) = self.requests.get_mut(&op) {
+            put.start_disk_timer(&mut cx.env);
+        }
+    }
+
+    /// Another replica was asked to read the key of a put whose local copy is late.
+    pub fn on_disk_probe_reply(&mut self, op: OpId, answer: &SyncAnswer, cx: &mut Context) {
+        // A replica with another placement version answers without reading, and may be faster too.
+        if !matches!(answer, SyncAnswer::NotNow) {
+            self.update_put(op, cx, |put, cx| put.on_faster_disk(cx));
+        }
     }
 
     /// The local copy that a put waits for could not be read.

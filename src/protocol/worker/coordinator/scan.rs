@@ -79,7 +79,7 @@ impl PageScan {
         let (mut up, down): (Vec<_>, Vec<_>) =
             others.partition(|&it| cx.rpc.peers.is_reachable(it));
         if route.own.is_some() && !cx.is_any_rebuilding(route.partition) {
-            up.insert(cx.store.local_rank(up.len(), &cx.env), me);
+            up.insert(cx.store.local_scan_rank(up.len(), &cx.env), me);
         }
         let down = if query.partial { vec![] } else { down };
         let replicas = if cx.env.has(Defect::ScanFirstHome) { 1 } else { route.slots.len() };

@@ -102,8 +102,18 @@ impl Worker {
                 }
                 Some(Purpose::Rebuild(id)) => self.rebuild.records.on_reply(id, from, answer, cx),
                 Some(Purpose::LossNotice(partition, id)) => {
-                    self.rebuild.partitions.on_notice_ended(partition, id, true, anti_entropy, cx);
+                    self.rebuild.partitions.on_notice_ended(
+                        partition,
+                        id,
+                        Some(from),
+                        anti_entropy,
+                        cx,
+                    );
                 }
+                Some(Purpose::RecordLossNotice(partition)) => {
+                    self.rebuild.records.on_notice_ended(partition, Some(from), cx);
+                }
+                Some(Purpose::DiskProbe { op }) => coordinator.on_disk_probe_reply(op, &answer, cx),
                 _ => {}
             },
         }
@@ -228,8 +238,12 @@ impl Worker {
             Purpose::Rebuild(id) => self.rebuild.records.on_call_failed(id, cx),
             Purpose::LossNotice(partition, id) => {
                 let sync = &mut self.anti_entropy;
-                self.rebuild.partitions.on_notice_ended(partition, id, false, sync, cx);
+                self.rebuild.partitions.on_notice_ended(partition, id, None, sync, cx);
             }
+            Purpose::RecordLossNotice(partition) => {
+                self.rebuild.records.on_notice_ended(partition, None, cx);
+            }
+            Purpose::DiskProbe { .. } => {}
             Purpose::ReadRepair { key } => coordinator.on_read_repair_done(call.to, &key),
             Purpose::Replay { delivery } => self.hints.on_replay_failed(delivery, cx),
             Purpose::Sync { session } => self.anti_entropy.on_call_failed(session, cx),

@@ -12,7 +12,6 @@ use crate::protocol::step::{Change, CommitId, Event, ReadFailed, Space};
 use crate::protocol::worker::continuation::{
     Durable, HintChange, Incoming, PeerWaiter, RecordId, Task, Waiter,
 };
-use crate::protocol::worker::rebuild::RecordRebuild;
 use crate::protocol::worker::services::{Commit, Opened, mark_record_lost};
 use crate::protocol::worker::tombstone_gc;
 use crate::types::Partition;
@@ -23,10 +22,15 @@ const BARRIER: &[u8] = b"barrier";
 
 impl Worker {
     pub(super) fn start_task(&mut self, id: &RecordId, task: Task) {
+        let put = if let Task::Write(op) = task { Some(op) } else { None };
         match self.cx.store.open(id, task, &mut self.cx.env) {
             Opened::Ready(task) => self.run_task(id, task),
             Opened::Cached(stored, task) => self.load_and_run(id, stored, [task]),
-            Opened::Queued => {}
+            Opened::Queued => {
+                if let Some(op) = put {
+                    self.coordinator.on_record_queued(op, &mut self.cx);
+                }
+            }
         }
     }
 
@@ -217,6 +221,12 @@ impl Worker {
 
     fn notify(&mut self, waiter: Waiter, id: Option<&RecordId>, durable: bool) {
         let cx = &mut self.cx;
+        if durable
+            && !matches!(waiter, Waiter::None | Waiter::RecordRebuilt(_))
+            && let Some(id) = id.filter(|id| id.hint_for.is_none())
+        {
+            cx.losses.note_acknowledged(id.partition, &id.key);
+        }
         let answer = |peer: PeerWaiter, partition: Partition| {
             let refused = WriteAnswer::Refused(Refusal::Store);
             let answer = if durable { WriteAnswer::Stored(peer.hash) } else { refused };
@@ -235,7 +245,9 @@ impl Worker {
                 cx.env.emit(answer(peer, id.partition));
             }
             (Waiter::Synced(partition, peer), _) => cx.env.emit(answer(peer, partition)),
-            (Waiter::RecordRebuilt, Some(id)) => RecordRebuild::on_merged(id, durable, cx),
+            (Waiter::RecordRebuilt(fetch), Some(id)) => {
+                self.rebuild.records.on_merged(fetch, id, durable, cx)
+            }
             (Waiter::PartitionRebuilt(partition), _) => {
                 self.rebuild.partitions.on_unmarked(partition, durable, cx);
             }
@@ -246,7 +258,7 @@ impl Worker {
             (Waiter::Delivered(delivery), _) => self.hints.on_delivered(delivery, durable, cx),
             (Waiter::Gc(partition, step), _) => self.gc.on_commit(partition, *step, durable, cx),
             (Waiter::None, _)
-            | (Waiter::Peer(_) | Waiter::HintHolder(_) | Waiter::RecordRebuilt, None) => {}
+            | (Waiter::Peer(_) | Waiter::HintHolder(_) | Waiter::RecordRebuilt(_), None) => {}
         }
     }
 }

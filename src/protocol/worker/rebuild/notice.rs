@@ -8,29 +8,78 @@
 //! nodes. A rebuild counts only what it fetches after that.
 //!
 //! Any member can coordinate, but a rebuild must not depend on members that are down. The notice
-//! needs every other replica, and of the remaining members only the reachable ones.
+//! needs every other replica, and of the remaining members only those that answer. It remembers who
+//! has answered, so the members need not be reachable at the same time.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::protocol::message::{DataMessage, SyncAsk};
 use crate::protocol::worker::continuation::Purpose;
 use crate::protocol::worker::services::{Context, Route};
+use crate::types::NodeId;
 
-/// Sends a loss notice for the route's partition. Returns the number of calls, all of which must be
-/// answered within `micros`, or `None` if nothing was sent because a replica is unreachable.
-pub fn send_loss_notice(
-    route: &Route,
-    micros: u64,
-    purpose: impl Fn() -> Purpose,
-    cx: &mut Context,
-) -> Option<usize> {
-    let (view, peers) = (&route.view, &cx.rpc.peers);
-    if !route.others().all(|node| node.is_some_and(|node| peers.is_reachable(node))) {
-        return None;
+/// Unanswered calls after which a member that is not a replica counts as unreachable.
+const CALLS_MAX: u32 = 3;
+
+/// The delivery of one loss notice.
+#[derive(Debug, Default)]
+pub struct LossNotice {
+    answered: BTreeSet<NodeId>,
+    /// How often each member was called.
+    calls: BTreeMap<NodeId, u32>,
+    /// Calls that have not ended.
+    pending: usize,
+}
+
+impl LossNotice {
+    /// Calls the reachable members that have yet to answer. Returns false if there is none.
+    pub fn send(
+        &mut self,
+        route: &Route,
+        micros: u64,
+        purpose: impl Fn() -> Purpose,
+        cx: &mut Context,
+    ) -> bool {
+        for node in self.recipients(route, cx) {
+            let message = |call| DataMessage::Sync(call, SyncAsk::loss_notice());
+            cx.rpc.call_within(
+                node,
+                micros,
+                purpose(),
+                route.partition,
+                None,
+                message,
+                &mut cx.env,
+            );
+            *self.calls.entry(node).or_default() += 1;
+            self.pending += 1;
+        }
+        self.pending > 0
     }
-    let members = view.members().into_iter().filter_map(|name| view.ids.get(name).copied());
-    let members: Vec<_> = members.filter(|&it| it != view.me && peers.is_reachable(it)).collect();
-    for &node in &members {
-        let message = |call| DataMessage::Sync(call, SyncAsk::loss_notice());
-        cx.rpc.call_within(node, micros, purpose(), route.partition, None, message, &mut cx.env);
+
+    /// A call was answered, or has failed. Returns whether it was the last one in flight.
+    pub fn on_call_ended(&mut self, answered_by: Option<NodeId>) -> bool {
+        self.answered.extend(answered_by);
+        self.pending -= 1;
+        self.pending == 0
     }
-    Some(members.len())
+
+    pub fn has_reached_replicas(&self, route: &Route) -> bool {
+        route.others().all(|node| node.is_some_and(|node| self.answered.contains(&node)))
+    }
+
+    pub fn is_delivered(&self, route: &Route, cx: &Context) -> bool {
+        self.has_reached_replicas(route) && self.recipients(route, cx).is_empty()
+    }
+
+    fn recipients(&self, route: &Route, cx: &Context) -> BTreeSet<NodeId> {
+        let view = &route.view;
+        let members = view.members().into_iter().filter_map(|name| view.ids.get(name).copied());
+        members
+            .filter(|node| self.calls.get(node).is_none_or(|&calls| calls < CALLS_MAX))
+            .chain(route.others().flatten())
+            .filter(|node| *node != view.me && !self.answered.contains(node))
+            .filter(|&node| cx.rpc.peers.is_reachable(node))
+            .collect()
+    }
 }

@@ -11,8 +11,9 @@
 //! rebuild starts over once it is delivered, and whenever the live placement versions change.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::mem;
 
-use super::notice::send_loss_notice;
+use super::notice::LossNotice;
 use crate::protocol::lost::{LOST_PREFIX, Mark, unmark};
 use crate::protocol::step::{Event, Page};
 use crate::protocol::worker::anti_entropy::{AntiEntropy, CALL_TIMEOUT, MerkleTrees};
@@ -30,19 +31,21 @@ pub struct PartitionRebuild {
     /// Rebuilt partitions whose markers are being removed.
     unmarking: usize,
     is_timer_armed: bool,
-    /// The loss notice of each partition, unless it has failed.
+    /// The loss notice of each partition.
     notices: BTreeMap<Partition, Notice>,
     /// The partitions whose notices wait to be sent, in order.
     queue: VecDeque<Partition>,
-    /// The number of answers that each notice in flight still needs.
-    in_flight: BTreeMap<RebuildId, usize>,
+    /// The notices that wait for answers.
+    in_flight: BTreeMap<RebuildId, LossNotice>,
     last_notice: u64,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 enum Notice {
-    Queued,
+    Queued(LossNotice),
     InFlight(RebuildId),
+    /// Some members have yet to answer. The next rebuild pass calls them.
+    Incomplete(LossNotice),
     Delivered,
 }
 
@@ -119,44 +122,37 @@ impl PartitionRebuild {
         } else if self.is_rebuilt(partition, cx) {
             self.complete(partition, sync, trees, cx);
         } else if !cx.lacks_gc_state(partition) {
-            match self.notices.get(&partition) {
-                None => {
-                    self.notices.insert(partition, Notice::Queued);
+            let new = || Notice::Incomplete(LossNotice::default());
+            let state = self.notices.entry(partition).or_insert_with(new);
+            match state {
+                Notice::Incomplete(notice) => {
+                    *state = Notice::Queued(mem::take(notice));
                     self.queue.push_back(partition);
                     self.send_notices(sync, cx);
                 }
-                Some(Notice::Queued | Notice::InFlight(_)) => {}
-                Some(Notice::Delivered) => request_sessions(partition, sync, cx),
+                Notice::Queued(_) | Notice::InFlight(_) => {}
+                Notice::Delivered => request_sessions(partition, sync, cx),
             }
         }
     }
 
-    /// A member has answered a loss notice, or has failed to. A failed notice is sent again later.
+    /// A member has answered a loss notice, or has failed to.
     pub fn on_notice_ended(
         &mut self,
         partition: Partition,
-        notice: RebuildId,
-        is_answered: bool,
+        id: RebuildId,
+        answered_by: Option<NodeId>,
         sync: &mut AntiEntropy,
         cx: &mut Context,
     ) {
-        let Some(unanswered) = self.in_flight.get_mut(&notice) else { return };
-        *unanswered -= 1;
-        if is_answered && *unanswered > 0 {
-            return;
-        }
-        self.in_flight.remove(&notice);
-        if self.notices.get(&partition) == Some(&Notice::InFlight(notice)) {
-            if is_answered {
-                self.notices.insert(partition, Notice::Delivered);
-                sync.cancel_running_rebuild(partition);
-                cx.losses.forget_merged(partition);
-            } else {
-                self.notices.remove(&partition);
+        if self.in_flight.get_mut(&id).is_some_and(|notice| notice.on_call_ended(answered_by))
+            && let Some(notice) = self.in_flight.remove(&id)
+        {
+            if matches!(self.notices.get(&partition), Some(Notice::InFlight(it)) if *it == id) {
+                self.fetch_after(notice, partition, sync, cx);
             }
-            request_sessions(partition, sync, cx);
+            self.send_notices(sync, cx);
         }
-        self.send_notices(sync, cx);
     }
 
     /// Everything that `node` held of a partition has been merged, and is durable.
@@ -191,34 +187,48 @@ impl PartitionRebuild {
         }
     }
 
-    /// Sends queued notices while there is room. A partition whose notice cannot be sent is fetched
-    /// from the reachable replicas meanwhile.
+    /// Sends queued notices while there is room.
     fn send_notices(&mut self, sync: &mut AntiEntropy, cx: &mut Context) {
         while self.in_flight.len() < NOTICES_MAX
             && let Some(partition) = self.queue.pop_front()
         {
-            if self.notices.get(&partition) != Some(&Notice::Queued) {
-                continue;
-            }
+            let Some(Notice::Queued(notice)) = self.notices.get_mut(&partition) else { continue };
+            let mut notice = mem::take(notice);
             self.last_notice += 1;
             let id = RebuildId(self.last_notice);
             let purpose = || Purpose::LossNotice(partition, id);
             let route = cx.env.route(partition);
-            let calls = route.and_then(|route| send_loss_notice(&route, CALL_TIMEOUT, purpose, cx));
-            if let Some(calls @ 1..) = calls {
-                self.in_flight.insert(id, calls);
+            if route.is_some_and(|route| notice.send(&route, CALL_TIMEOUT, purpose, cx)) {
+                self.in_flight.insert(id, notice);
                 self.notices.insert(partition, Notice::InFlight(id));
             } else {
-                self.notices.remove(&partition);
-                request_sessions(partition, sync, cx);
+                self.fetch_after(notice, partition, sync, cx);
             }
         }
+    }
+
+    /// Fetches from the reachable replicas, and starts over if the notice is now delivered.
+    fn fetch_after(
+        &mut self,
+        notice: LossNotice,
+        partition: Partition,
+        sync: &mut AntiEntropy,
+        cx: &mut Context,
+    ) {
+        if cx.env.route(partition).is_some_and(|route| notice.is_delivered(&route, cx)) {
+            self.notices.insert(partition, Notice::Delivered);
+            sync.cancel_running_rebuild(partition);
+            cx.losses.forget_merged(partition);
+        } else {
+            self.notices.insert(partition, Notice::Incomplete(notice));
+        }
+        request_sessions(partition, sync, cx);
     }
 
     /// Whether every other replica, if there is any, has been merged since the loss notice.
     fn is_rebuilt(&self, partition: Partition, cx: &mut Context) -> bool {
         let is_alone = cx.env.route(partition).is_some_and(|route| route.others().count() == 0);
-        (is_alone || self.notices.get(&partition) == Some(&Notice::Delivered))
+        (is_alone || matches!(self.notices.get(&partition), Some(Notice::Delivered)))
             && unmerged(partition, cx).is_some_and(|nodes| nodes.is_empty())
     }
 
@@ -323,10 +333,11 @@ mod tests {
         let (sync, trees) = (&mut AntiEntropy::default(), &mut MerkleTrees::default());
         let mut rebuild = PartitionRebuild::default();
         cx.partition_lost(partition);
-        for (id, is_answered) in [(1, false), (2, true)] {
+        for (id, answers) in [(1, vec![Some(1), None]), (2, vec![Some(2)])] {
             rebuild.start(partition, sync, trees, cx);
-            rebuild.on_notice_ended(partition, RebuildId(id), true, sync, cx);
-            rebuild.on_notice_ended(partition, RebuildId(id), is_answered, sync, cx);
+            for answer in answers {
+                rebuild.on_notice_ended(partition, RebuildId(id), answer.map(node_id), sync, cx);
+            }
             for node in [1, 2] {
                 assert!(cx.losses.is_lost(partition));
                 rebuild.on_replica_merged(partition, node_id(node), sync, trees, cx);

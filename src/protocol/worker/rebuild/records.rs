@@ -2,10 +2,13 @@
 //!
 //! A damaged record is never served. Its key stays durably marked until the copies of all other
 //! replicas have been merged.
+//!
+//! A loss notice makes coordinators resend every open write of the partition. Each partition
+//! therefore has one notice in flight, and the records that are lost meanwhile share the next one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::notice::send_loss_notice;
+use super::notice::LossNotice;
 use crate::protocol::message::{DataMessage, SyncAnswer, SyncAsk};
 use crate::protocol::record::Record;
 use crate::protocol::step::{Event, Page};
@@ -15,22 +18,41 @@ use crate::protocol::worker::continuation::{
 use crate::protocol::worker::services::{Context, lost_record_marker, parse_lost_record_marker};
 use crate::types::{Key, NodeId, Partition, RoundNumber};
 
-/// Replica timeouts that the members have to answer a loss notice. One slow member fails it.
+/// Replica timeouts that the members have to answer a loss notice.
 const NOTICE_TIMEOUTS: u64 = 4;
 
 /// Drives the rebuild of every damaged record.
 #[derive(Debug, Default)]
 pub struct RecordRebuild {
+    notices: BTreeMap<Partition, SharedNotice>,
     fetches: BTreeMap<RebuildId, Fetch>,
+    /// The attempt of each record that does not wait for a notice.
+    attempts: BTreeMap<(Partition, Key), Attempt>,
     last_id: u64,
+}
+
+/// A partition's loss notice in flight.
+#[derive(Debug, Default)]
+struct SharedNotice {
+    notice: LossNotice,
+    /// The keys that were lost before it was sent.
+    keys: BTreeSet<Key>,
+    /// The keys that were lost since.
+    next: BTreeSet<Key>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Attempt {
+    /// Only this fetch may clear the marker.
+    Running(RebuildId),
+    /// The retry timer is armed.
+    Failed,
 }
 
 /// One attempt to fetch a key from all other replicas.
 #[derive(Debug)]
 struct Fetch {
     record: RecordId,
-    /// Whether it still waits for the answers to its loss notice.
-    is_notifying: bool,
     /// Nodes that have not answered yet.
     pending: usize,
     failed: bool,
@@ -50,7 +72,8 @@ impl RecordRebuild {
 
     /// Whether a record of a partition is being fetched.
     pub fn is_fetching(&self, partition: Partition) -> bool {
-        self.fetches.values().any(|fetch| fetch.record.partition == partition)
+        self.notices.contains_key(&partition)
+            || self.fetches.values().any(|fetch| fetch.record.partition == partition)
     }
 
     pub fn start_all(&mut self, cx: &mut Context) {
@@ -59,46 +82,118 @@ impl RecordRebuild {
         }
     }
 
-    /// Sends the loss notice and then fetches a key, if it is still lost.
+    /// Sends the loss notice and then fetches a key, if it is still lost. An earlier attempt no longer
+    /// counts, because the record may have been lost again since its notice.
     pub fn start(&mut self, partition: Partition, key: &Key, cx: &mut Context) {
+        let record = (partition, key.clone());
+        if self.attempts.get(&record) == Some(&Attempt::Failed) {
+            return;
+        }
+        self.attempts.remove(&record);
         if !cx.losses.is_record_lost(partition, key) {
             return;
         }
-        let record = RecordId::own(partition, key);
-        let Some(route) = cx.env.route(partition) else { return retry_later(&record, cx) };
-        if route.own_target.is_none() {
+        if cx.env.route(partition).is_some_and(|route| route.own_target.is_none()) {
             // This node is no longer a replica, so nothing can be missing.
-            unmark(&record, cx);
+            unmark(&RecordId::own(partition, key), cx);
+        } else if let Some(shared) = self.notices.get_mut(&partition) {
+            shared.keys.remove(key);
+            shared.next.insert(key.clone());
+        } else {
+            self.start_notice(partition, BTreeSet::from([key.clone()]), cx);
+        }
+    }
+
+    pub fn on_retry_timer(&mut self, partition: Partition, key: &Key, cx: &mut Context) {
+        self.attempts.remove(&(partition, key.clone()));
+        self.start(partition, key, cx);
+    }
+
+    /// A member has answered a partition's loss notice, or has failed to.
+    pub fn on_notice_ended(
+        &mut self,
+        partition: Partition,
+        answered_by: Option<NodeId>,
+        cx: &mut Context,
+    ) {
+        if self.notices.get_mut(&partition).is_some_and(|it| it.notice.on_call_ended(answered_by))
+            && let Some(shared) = self.notices.remove(&partition)
+        {
+            let route = cx.env.route(partition);
+            let may_send = route.is_some_and(|route| shared.notice.has_reached_replicas(&route));
+            self.send_or_fetch(partition, shared, may_send, cx);
+        }
+    }
+
+    pub fn on_reply(&mut self, id: RebuildId, from: NodeId, answer: SyncAnswer, cx: &mut Context) {
+        let Some(fetch) = self.fetches.get(&id) else { return };
+        let copy = open_copy(&fetch.record, from, answer, cx);
+        self.count(id, copy, cx);
+    }
+
+    pub fn on_call_failed(&mut self, id: RebuildId, cx: &mut Context) {
+        self.count(id, None, cx);
+    }
+
+    /// The merge of all other replicas' copies has ended.
+    pub fn on_merged(&mut self, id: RebuildId, record: &RecordId, durable: bool, cx: &mut Context) {
+        if !durable {
+            self.retry_later(id, record, cx);
+        } else if self.end_attempt(id, record) && unmark(record, cx) {
+            cx.env.event(Event::RecordRebuilt(record.partition, record.key.clone()));
+        }
+    }
+
+    /// While a replica is unreachable, the fetch cannot succeed, so no notice is sent.
+    fn start_notice(&mut self, partition: Partition, keys: BTreeSet<Key>, cx: &mut Context) {
+        let route = cx.env.route(partition);
+        let is_up = |node: Option<NodeId>| node.is_some_and(|it| cx.rpc.peers.is_reachable(it));
+        let may_send = route.is_some_and(|route| route.others().all(is_up));
+        let shared = SharedNotice { keys, ..SharedNotice::default() };
+        self.send_or_fetch(partition, shared, may_send, cx);
+    }
+
+    /// Calls the members that have yet to answer a notice, or else fetches its keys.
+    fn send_or_fetch(
+        &mut self,
+        partition: Partition,
+        mut shared: SharedNotice,
+        may_send: bool,
+        cx: &mut Context,
+    ) {
+        let micros = NOTICE_TIMEOUTS * cx.env.config.tuning.replica_timeout;
+        let route = cx.env.route(partition).filter(|_| may_send);
+        let purpose = || Purpose::RecordLossNotice(partition);
+        if route.is_some_and(|route| shared.notice.send(&route, micros, purpose, cx)) {
+            self.notices.insert(partition, shared);
             return;
         }
-        self.last_id += 1;
-        let id = RebuildId(self.last_id);
-        let micros = NOTICE_TIMEOUTS * cx.env.config.tuning.replica_timeout;
-        let calls = send_loss_notice(&route, micros, || Purpose::Rebuild(id), cx);
-        let fetch = Fetch {
-            record,
-            is_notifying: true,
-            pending: calls.unwrap_or(0),
-            failed: calls.is_none(),
-            merged: Record::default(),
-            round: RoundNumber::MAX,
-        };
-        if fetch.pending == 0 {
-            self.ask_replicas(id, fetch, cx);
-        } else {
-            self.fetches.insert(id, fetch);
+        for key in &shared.keys {
+            self.fetch(RecordId::own(partition, key), &shared.notice, cx);
+        }
+        if !shared.next.is_empty() {
+            self.start_notice(partition, shared.next, cx);
         }
     }
 
     /// Asks every other replica for its copy. If the notice failed, the copies are stored all the
     /// same, and the fetch is repeated.
-    fn ask_replicas(&mut self, id: RebuildId, mut fetch: Fetch, cx: &mut Context) {
-        let RecordId { partition, key, .. } = fetch.record.clone();
-        let Some(route) = cx.env.route(partition) else { return retry_later(&fetch.record, cx) };
-        (fetch.is_notifying, fetch.pending) = (false, route.others().count());
+    fn fetch(&mut self, record: RecordId, notice: &LossNotice, cx: &mut Context) {
+        let RecordId { partition, key, .. } = record.clone();
+        self.last_id += 1;
+        let id = RebuildId(self.last_id);
+        self.attempts.insert((partition, key.clone()), Attempt::Running(id));
+        let Some(route) = cx.env.route(partition) else { return self.retry_later(id, &record, cx) };
+        let fetch = Fetch {
+            record,
+            pending: route.others().count(),
+            failed: !notice.is_delivered(&route, cx),
+            merged: Record::default(),
+            round: RoundNumber::MAX,
+        };
         if fetch.pending == 0 {
             // The only replica has nowhere to fetch from.
-            return fetch.finish(cx);
+            return self.finish(id, fetch, cx);
         }
         self.fetches.insert(id, fetch);
         for node in route.others() {
@@ -111,30 +206,7 @@ impl RecordRebuild {
         }
     }
 
-    pub fn on_reply(&mut self, id: RebuildId, from: NodeId, answer: SyncAnswer, cx: &mut Context) {
-        let Some(fetch) = self.fetches.get(&id) else { return };
-        let copy = if fetch.is_notifying {
-            Some((RoundNumber::MAX, Record::default()))
-        } else {
-            open_copy(&fetch.record, from, answer, cx)
-        };
-        self.count(id, copy, cx);
-    }
-
-    pub fn on_call_failed(&mut self, id: RebuildId, cx: &mut Context) {
-        self.count(id, None, cx);
-    }
-
-    /// The merge of all other replicas' copies has ended.
-    pub fn on_merged(record: &RecordId, durable: bool, cx: &mut Context) {
-        if !durable {
-            retry_later(record, cx);
-        } else if unmark(record, cx) {
-            cx.env.event(Event::RecordRebuilt(record.partition, record.key.clone()));
-        }
-    }
-
-    /// Counts one node's copy, or its failure to supply one. An answer to the notice is empty.
+    /// Counts one node's copy, or its failure to supply one.
     fn count(&mut self, id: RebuildId, copy: Option<(RoundNumber, Record)>, cx: &mut Context) {
         let Some(fetch) = self.fetches.get_mut(&id) else { return };
         if let Some((round, record)) = copy {
@@ -147,22 +219,34 @@ impl RecordRebuild {
         if fetch.pending == 0
             && let Some(fetch) = self.fetches.remove(&id)
         {
-            if fetch.is_notifying { self.ask_replicas(id, fetch, cx) } else { fetch.finish(cx) }
+            self.finish(id, fetch, cx);
         }
     }
-}
 
-impl Fetch {
     /// Stores what was fetched, and tries again later if a replica failed.
-    fn finish(self, cx: &mut Context) {
-        let waiter = if self.failed {
-            retry_later(&self.record, cx);
+    fn finish(&mut self, id: RebuildId, fetch: Fetch, cx: &mut Context) {
+        let waiter = if fetch.failed {
+            self.retry_later(id, &fetch.record, cx);
             Waiter::None
         } else {
-            Waiter::RecordRebuilt
+            Waiter::RecordRebuilt(id)
         };
-        let incoming = Incoming { round: self.round, ..Incoming::from(self.merged) };
-        cx.store.submit(self.record, Task::Merge(incoming, waiter));
+        let incoming = Incoming { round: fetch.round, ..Incoming::from(fetch.merged) };
+        cx.store.submit(fetch.record, Task::Merge(incoming, waiter));
+    }
+
+    fn retry_later(&mut self, id: RebuildId, record: &RecordId, cx: &mut Context) {
+        if self.end_attempt(id, record) {
+            self.attempts.insert((record.partition, record.key.clone()), Attempt::Failed);
+            cx.env.retry(Timer::RebuildRecord(record.partition, record.key.clone()));
+        }
+    }
+
+    /// Returns false if the rebuild has started over since fetch `id` began.
+    fn end_attempt(&mut self, id: RebuildId, record: &RecordId) -> bool {
+        let record = (record.partition, record.key.clone());
+        self.attempts.get(&record) == Some(&Attempt::Running(id))
+            && self.attempts.remove(&record).is_some()
     }
 }
 
@@ -198,10 +282,6 @@ fn unmark(record: &RecordId, cx: &mut Context) -> bool {
     was_lost
 }
 
-fn retry_later(record: &RecordId, cx: &mut Context) {
-    cx.env.retry(Timer::RebuildRecord(record.partition, record.key.clone()));
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -215,9 +295,9 @@ mod tests {
         let absent = || SyncAnswer::Key(RoundNumber::default(), None);
         cx.record_lost(&record);
         for (id, last, is_complete) in [(1, SyncAnswer::NotNow, false), (2, absent(), true)] {
-            rebuild.start_all(cx);
+            rebuild.on_retry_timer(record.partition, &key, cx);
             for node in [1, 2] {
-                rebuild.on_reply(RebuildId(id), node_id(node), SyncAnswer::Stored, cx);
+                rebuild.on_notice_ended(record.partition, Some(node_id(node)), cx);
             }
             rebuild.on_reply(RebuildId(id), node_id(1), absent(), cx);
             assert!(rebuild.is_fetching(record.partition) && cx.store.next_task().is_none());
@@ -225,10 +305,10 @@ mod tests {
             let Some((_, Task::Merge(_, waiter))) = cx.store.next_task() else {
                 panic!("no merge")
             };
-            assert_eq!(matches!(waiter, Waiter::RecordRebuilt), is_complete);
+            assert_eq!(matches!(waiter, Waiter::RecordRebuilt(_)), is_complete);
         }
         assert!(cx.is_rebuilding(record.partition, &key), "the merge is not durable yet");
-        RecordRebuild::on_merged(&record, true, cx);
+        rebuild.on_merged(RebuildId(2), &record, true, cx);
         assert!(!cx.is_any_rebuilding(record.partition));
     }
 }

@@ -16,12 +16,20 @@ pub const LOST_RECORD_PREFIX: &[u8] = b"rebuilding/";
 /// Everything that is lost on this worker.
 #[derive(Debug, Default)]
 pub struct Losses {
-    /// Each lost partition, with the replicas that have been merged into it since the loss.
-    partitions: BTreeMap<Partition, BTreeSet<NodeId>>,
+    partitions: BTreeMap<Partition, LostPartition>,
     /// Partitions whose GC state was lost, and that were not rebuilt because this node was not a
     /// replica of them.
     forgotten_rounds: BTreeSet<Partition>,
-    records: BTreeSet<(Partition, Key)>,
+    /// Each lost record, and whether a write of it was acknowledged since the loss.
+    records: BTreeMap<(Partition, Key), bool>,
+}
+
+#[derive(Debug, Default)]
+struct LostPartition {
+    /// The replicas that have been merged since the rebuild last started over.
+    merged: BTreeSet<NodeId>,
+    /// Whether any replica has been merged since the loss.
+    is_refilled: bool,
 }
 
 impl Losses {
@@ -50,17 +58,25 @@ impl Losses {
 
     /// The replicas that have been merged into a partition, if it is lost.
     pub fn merged(&self, partition: Partition) -> Option<&BTreeSet<NodeId>> {
-        self.partitions.get(&partition)
+        self.partitions.get(&partition).map(|lost| &lost.merged)
+    }
+
+    /// Whether a replica has been merged into a lost partition, even if that no longer counts.
+    pub fn is_refilled(&self, partition: Partition) -> bool {
+        self.partitions.get(&partition).is_some_and(|lost| lost.is_refilled)
     }
 
     /// Notes that a replica has been merged into a partition. Returns false if it is not lost.
     pub fn note_merged(&mut self, partition: Partition, node: NodeId) -> bool {
-        self.partitions.get_mut(&partition).map(|merged| merged.insert(node)).is_some()
+        let Some(lost) = self.partitions.get_mut(&partition) else { return false };
+        lost.merged.insert(node);
+        lost.is_refilled = true;
+        true
     }
 
     /// Forgets which replicas have been merged into a lost partition.
     pub fn forget_merged(&mut self, partition: Partition) {
-        self.partitions.entry(partition).and_modify(BTreeSet::clear);
+        self.partitions.entry(partition).and_modify(|lost| lost.merged.clear());
     }
 
     /// Whether the GC state of a partition was lost, and the partition was not rebuilt here since.
@@ -77,27 +93,35 @@ impl Losses {
     }
 
     pub fn is_record_lost(&self, partition: Partition, key: &Key) -> bool {
-        !self.records.is_empty() && self.records.contains(&(partition, key.clone()))
+        !self.records.is_empty() && self.records.contains_key(&(partition, key.clone()))
     }
 
     pub fn is_any_record_lost(&self, partition: Partition) -> bool {
         let next = self.records.range((partition, Key::first())..).next();
-        next.is_some_and(|(lost, _)| *lost == partition)
+        next.is_some_and(|((lost, _), _)| *lost == partition)
     }
 
     /// The lost records, in order.
     pub fn records(&self) -> Vec<(Partition, Key)> {
-        self.records.iter().cloned().collect()
+        self.records.keys().cloned().collect()
     }
 
-    /// Adds a record. Returns whether the loss is new.
+    /// Adds a record. Returns whether the loss is new. A damaged copy can be seen many times, so a
+    /// record is lost again only if a write of it was acknowledged in between.
     pub fn add_record(&mut self, partition: Partition, key: &Key) -> bool {
-        self.records.insert((partition, key.clone()))
+        self.records.insert((partition, key.clone()), false).unwrap_or(true)
+    }
+
+    /// Notes that a write of a record is acknowledged.
+    pub fn note_acknowledged(&mut self, partition: Partition, key: &Key) {
+        if !self.records.is_empty() {
+            self.records.entry((partition, key.clone())).and_modify(|it| *it = true);
+        }
     }
 
     /// Removes a record. Returns whether it was lost.
     pub fn clear_record(&mut self, partition: Partition, key: &Key) -> bool {
-        self.records.remove(&(partition, key.clone()))
+        self.records.remove(&(partition, key.clone())).is_some()
     }
 }
 

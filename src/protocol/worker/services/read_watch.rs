@@ -3,19 +3,25 @@
 //! | The oldest read has waited | Then |
 //! |---|---|
 //! | three replica timeouts | The store is *stalled*, and requests prefer other replicas. |
-//! | ten seconds | The read is *hung*. Whatever waits for it fails, as after a read error. |
+//! | 40 replica timeouts, and at least ten seconds | The read is *hung*. Whatever waits for it fails, as after a read error. |
 //!
 //! A hung read occupies a thread of the driver until it returns. Further reads of its record would
 //! occupy the other threads, so they fail at once. So do all reads while many are hung.
+//!
+//! Point reads and scans have a watch each. Scans queue for threads of their own, so a late scan says
+//! little about point reads.
 
 use std::collections::{BTreeMap, VecDeque};
 
+use super::env::Env;
 use crate::protocol::step::Token;
 use crate::protocol::worker::continuation::RecordId;
 use crate::types::Mono;
 
 /// Twice the default request timeout, so that a disk that is merely slow fails no request.
-const HUNG_MICROS: u64 = 10_000_000;
+const HUNG_MICROS_MIN: u64 = 10_000_000;
+/// The same in default replica timeouts, for clusters that are configured for slower disks.
+const HUNG_TIMEOUTS: u64 = 40;
 /// This many hung reads are more than a few bad blocks: the disk does not answer.
 const HUNG_MAX: usize = 32;
 
@@ -23,7 +29,7 @@ const HUNG_MAX: usize = 32;
 #[derive(Debug, Default)]
 pub struct ReadWatch {
     /// When each read that is not hung was issued. Tokens ascend with time.
-    waiting: BTreeMap<Token, Mono>,
+    waiting: VecDeque<(Token, Mono)>,
     /// When each hung read was issued, and its record unless it is a scan.
     hung: BTreeMap<Token, (Mono, Option<RecordId>)>,
     /// Reads that were not issued, and have yet to fail.
@@ -36,7 +42,7 @@ impl ReadWatch {
         let is_hung = |id| self.hung.values().any(|(_, hung)| hung.as_ref() == Some(id));
         let is_admitted = self.hung.len() < HUNG_MAX && !record.is_some_and(is_hung);
         if is_admitted {
-            self.waiting.insert(token, now);
+            self.waiting.push_back((token, now));
         } else {
             self.refused.push_back(token);
         }
@@ -45,7 +51,9 @@ impl ReadWatch {
 
     /// The store has answered a read.
     pub fn on_answer(&mut self, token: Token) {
-        if self.waiting.remove(&token).is_none() {
+        if let Ok(at) = self.waiting.binary_search_by_key(&token, |(token, _)| *token) {
+            self.waiting.remove(at);
+        } else {
             self.hung.remove(&token);
         }
     }
@@ -53,17 +61,18 @@ impl ReadWatch {
     /// The next read that was refused or has become hung. `record` tells what a read is of.
     pub fn next_failed(
         &mut self,
-        now: Mono,
+        env: &Env,
         record: impl FnOnce(Token) -> Option<RecordId>,
     ) -> Option<Token> {
         if let Some(token) = self.refused.pop_front() {
             return Some(token);
         }
-        let oldest = self.waiting.first_entry()?;
-        if now.micros_since(*oldest.get()) < HUNG_MICROS {
+        let &(token, issued) = self.waiting.front()?;
+        let limit = HUNG_MICROS_MIN.max(HUNG_TIMEOUTS * env.config.tuning.replica_timeout);
+        if env.now.mono.micros_since(issued) < limit {
             return None;
         }
-        let (token, issued) = oldest.remove_entry();
+        self.waiting.pop_front();
         self.hung.insert(token, (issued, record(token)));
         Some(token)
     }
@@ -71,6 +80,7 @@ impl ReadWatch {
     /// For how many microseconds the oldest unanswered read has waited.
     pub fn longest_wait(&self, now: Mono) -> u64 {
         let hung = self.hung.values().map(|(issued, _)| issued);
-        hung.chain(self.waiting.values()).next().map_or(0, |issued| now.micros_since(*issued))
+        let waiting = self.waiting.iter().map(|(_, issued)| issued);
+        hung.chain(waiting).next().map_or(0, |issued| now.micros_since(*issued))
     }
 }

@@ -63,7 +63,8 @@ pub struct Storage {
     waiting_bytes: usize,
     last_commit: CommitId,
     reads: FxHashMap<Token, Reading>,
-    watch: ReadWatch,
+    point_reads: ReadWatch,
+    scans: ReadWatch,
     last_token: Token,
 }
 
@@ -152,7 +153,8 @@ impl Storage {
             waiting_bytes: 0,
             last_commit: CommitId::default(),
             reads: FxHashMap::default(),
-            watch: ReadWatch::default(),
+            point_reads: ReadWatch::default(),
+            scans: ReadWatch::default(),
             last_token: Token(0),
         }
     }
@@ -260,19 +262,21 @@ impl Storage {
 
     /// Ends a read or a scan, and returns who waits for it.
     pub fn finish_read(&mut self, token: Token) -> Option<Reading> {
-        self.watch.on_answer(token);
+        self.point_reads.on_answer(token);
+        self.scans.on_answer(token);
         self.reads.remove(&token)
     }
 
     /// Ends a read that has hung or was refused: see [`ReadWatch`]. A later answer is ignored.
     pub fn next_failed_read(&mut self, env: &Env) -> Option<Reading> {
         let record = |token| self.reads.get(&token)?.record().cloned();
-        let token = self.watch.next_failed(env.now.mono, record)?;
+        let token = self.point_reads.next_failed(env, record);
+        let token = token.or_else(|| self.scans.next_failed(env, |_| None))?;
         self.prefetch.on_read(token, &Err(ReadFailed), env);
         self.reads.remove(&token)
     }
 
-    /// Whether a read has waited for so long that requests should prefer other replicas.
+    /// Whether a point read has waited for so long that requests should prefer other replicas.
     pub fn is_stalled(&self, env: &Env) -> bool {
         self.longest_read_wait(env) >= STALLED_TIMEOUTS * env.config.tuning.replica_timeout
     }
@@ -282,9 +286,16 @@ impl Storage {
         if self.is_stalled(env) { peers } else { 0 }
     }
 
-    /// For how many microseconds the oldest unanswered read has waited.
+    /// The same for a scan, which also avoids a store whose scans are late.
+    pub fn local_scan_rank(&self, peers: usize, env: &Env) -> usize {
+        let limit = STALLED_TIMEOUTS * env.config.tuning.replica_timeout;
+        let is_late = self.scans.longest_wait(env.now.mono) >= limit;
+        if is_late { peers } else { self.local_rank(peers, env) }
+    }
+
+    /// For how many microseconds the oldest unanswered point read has waited.
     pub fn longest_read_wait(&self, env: &Env) -> u64 {
-        self.watch.longest_wait(env.now.mono)
+        self.point_reads.longest_wait(env.now.mono)
     }
 
     /// Ignores the results of the reads that match.
@@ -313,7 +324,11 @@ impl Storage {
     ) -> Token {
         self.last_token.0 += 1;
         let token = self.last_token;
-        if !reading.is_foreground() || self.watch.admit(token, reading.record(), env.now.mono) {
+        let is_admitted = match reading.record() {
+            Some(id) => self.point_reads.admit(token, Some(id), env.now.mono),
+            None => !reading.is_request_scan() || self.scans.admit(token, None, env.now.mono),
+        };
+        if is_admitted {
             env.emit(effect(token));
         }
         self.reads.insert(token, reading);

@@ -116,3 +116,38 @@ fn a_slow_read_does_not_report_a_lost_record_as_absent() {
         cluster.assert_failed(ticket);
     }
 }
+
+#[test]
+fn a_write_is_not_forwarded_between_equally_slow_disks() {
+    let (mut cluster, key) = Cluster::new(3, 3).with_value("old");
+    (0..3).for_each(|node| cluster.hang_reads(node));
+    let ticket = cluster.start(0, put(&key, "new", None, None));
+    // Each read takes 15 steps of 100 ms.
+    let mut reads = VecDeque::from(vec![vec![]; 14]);
+    for _ in 0..45 {
+        let issued = |node: usize| (node, cluster.nodes[node].late_reads.replace(vec![]).unwrap());
+        reads.push_back((0..3).map(issued).collect());
+        cluster.pass(SECOND / 10);
+        for (node, due) in reads.pop_front().unwrap() {
+            for (token, space, key) in due {
+                let stored = cluster.nodes[node].disk.get(&(space, key)).cloned();
+                cluster.input(node, Input::ReadDone(token, Ok(stored)));
+            }
+        }
+        cluster.deliver();
+    }
+    cluster.assert_written(ticket);
+    assert_eq!(cluster.stats(0).passed, 0);
+}
+
+#[test]
+fn late_scans_do_not_affect_writes_or_point_reads() {
+    let (mut cluster, key) = Cluster::new(3, 3).with_value("old");
+    cluster.nodes[0].late_scans = Some(vec![]);
+    (0..40).for_each(|_| cluster.submit_scan(0, key.partition(64), Consistency::One, SECOND));
+    for seconds in [1, 10] {
+        cluster.pass(seconds * SECOND);
+        assert!(!cluster.forwards_write(&key));
+        assert_eq!(cluster.get(0, &key, Consistency::All), ["v"]);
+    }
+}

@@ -2,7 +2,7 @@
 
 use super::sync::{ROUND, name_of, record};
 use super::*;
-use crate::protocol::message::{Reached, ReadAnswer, RoundMessage};
+use crate::protocol::message::{Reached, ReadAnswer, RoundMessage, SyncAnswer};
 use crate::protocol::rounds::{CutId, Rounds};
 
 impl Cluster {
@@ -443,4 +443,75 @@ fn a_rebuild_starts_over_when_the_live_versions_change() {
     cluster.pass(2 * SECOND);
     assert!(!cluster.is_marked(0));
     assert_eq!(cluster.stored(0, &k), Some(record("moved")));
+}
+
+#[test]
+fn a_rebuild_finishes_if_the_replicas_are_reachable_one_at_a_time() {
+    let (mut cluster, k) = Cluster::new(3, 3).with_value("v");
+    cluster.kill(2);
+    cluster.lose_while_running(0, k.partition(64));
+    for (leaves, returns) in [(1, 2), (2, 1)] {
+        cluster.pass(2 * SECOND);
+        cluster.kill(leaves);
+        cluster.restart(returns);
+    }
+    cluster.pass(2 * SECOND);
+    assert!(!cluster.is_marked(0) && cluster.stored(0, &k).is_some());
+}
+
+#[test]
+fn a_rebuild_finishes_if_a_member_seems_reachable_and_never_answers() {
+    let (mut cluster, k, homes, stranger) = Cluster::new(4, 3).with_roles();
+    cluster.set(homes[0], &k, "v");
+    cluster.nodes[stranger].down = true;
+    cluster.damage(homes[0], &k);
+    cluster.get(homes[0], &k, Consistency::One);
+    cluster.pass(4 * SECOND);
+    assert!(!cluster.is_rebuilding(homes[0]));
+    cluster.lose_while_running(homes[0], k.partition(64));
+    cluster.pass(20 * SECOND);
+    assert!(!cluster.is_marked(homes[0]));
+}
+
+#[test]
+fn a_record_that_is_lost_again_during_its_rebuild_gets_a_new_notice() {
+    let is_delayed =
+        |from, to, message: &DataMessage| is_write_to_2(from, to, message) || (from, to) == (2, 1);
+    let (mut cluster, k) = Cluster::new(3, 3).with_value("old");
+    cluster.damage(1, &k);
+    cluster.submit(1, ClientOp::get(k.clone(), Consistency::One), SECOND);
+    // The notice is delivered, and node 2's old copy is on its way.
+    cluster.deliver_except(|from, _, message| {
+        from == 2 && matches!(message, DataMessage::SyncReply(_, SyncAnswer::Key(..)))
+    });
+    cluster.nodes[0].held = true;
+    let ticket = cluster.submit(0, strict(put(&k, "new", None, None)), SECOND);
+    cluster.deliver_except(is_delayed);
+    let new = cluster.stored(1, &k);
+    cluster.damage(1, &k);
+    cluster.deliver_except(is_write_to_2);
+    cluster.release(0);
+    cluster.assert_written(ticket);
+    assert!(!cluster.is_rebuilding(1));
+    assert_eq!(cluster.stored(1, &k), new);
+}
+
+#[test]
+fn records_that_are_lost_together_share_a_notice() {
+    let mut cluster = Cluster::new(3, 3);
+    let keys = numbered("k").filter(|key| key.partition(64) == Partition(7));
+    let keys: Vec<Key> = keys.take(20).collect();
+    for key in &keys {
+        cluster.set(0, key, "v");
+        cluster.damage(0, key);
+    }
+    for key in &keys {
+        cluster.submit(0, ClientOp::get(key.clone(), Consistency::One), SECOND);
+    }
+    cluster.deliver();
+    let is_notice =
+        |it: &DataMessage| matches!(it, DataMessage::Sync(_, ask) if ask.is_loss_notice());
+    assert_eq!(cluster.sent.iter().filter(|it| it.1 == id(1) && is_notice(&it.2)).count(), 2);
+    assert!(!cluster.is_rebuilding(0));
+    assert_eq!(cluster.held(0, &keys), 20);
 }
