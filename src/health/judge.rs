@@ -15,6 +15,8 @@ use crate::text::{count, grouped};
 /// hints are expected during a ring change and for this long after it.
 const HANDOFF_AFTER_CHANGE_MS: u64 = 10_000;
 
+const NOTHING_LOST: &str = " No acknowledged write is lost";
+
 /// Whether a node's replicas can serve requests.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Replicas {
@@ -239,7 +241,11 @@ fn fault_tolerance(view: &ClusterView, states: &[Replicas]) -> (String, bool) {
     match (best.1, worst.1) {
         (true, false) => (format!("Unknown: could not query {}.", unknown.join(", ")), false),
         (true, true) => worst,
-        (false, _) => best,
+        // A node that waits for an operator has no intact disk.
+        (false, _) => match best.0.split_once(NOTHING_LOST) {
+            Some((state, _)) if needs_operator(view).is_some() => (state.to_owned(), false),
+            _ => best,
+        },
     }
 }
 
@@ -278,8 +284,8 @@ pub(super) fn tolerance(replicas: usize, out: usize) -> (String, bool) {
             };
             let them = if out == 1 { "it" } else { "them" };
             let sentence = format!(
-                "No: with {nodes} unavailable, some keys already {homes}. No acknowledged write \
-                 is lost while the disks are intact: bring {them} back."
+                "No: with {nodes} unavailable, some keys already {homes}.{NOTHING_LOST} while the \
+                 disks are intact: bring {them} back."
             );
             (sentence, false)
         }

@@ -30,11 +30,25 @@ fn delete_and_collect(s: &mut Scenario, key: &str) {
 
 /// Restores the first `restored` nodes, and restarts all of them once they have asked for consent.
 fn restore_and_resume(s: &mut Scenario, restored: usize, nodes: usize) {
+    restore_and_resume_without(s, restored, nodes, None);
+}
+
+/// The same, and the node `empty` has neither a disk nor a snapshot.
+fn restore_and_resume_without(
+    s: &mut Scenario,
+    restored: usize,
+    nodes: usize,
+    empty: Option<usize>,
+) {
+    let lost = empty.iter().map(|node| s.id(*node)).collect();
     (0..restored).for_each(|node| s.restore(node));
-    (0..restored).for_each(|node| s.start(node));
+    if let Some(node) = empty {
+        s.wipe(node);
+    }
+    (0..restored).chain(empty).for_each(|node| s.start(node));
     s.run(10_000);
     assert!(s.not_ready(0).is_some_and(|why| why.contains("recovery.accept_rollback")));
-    s.consent(Consent { rollback: true, ..Consent::default() });
+    s.consent(Consent { rollback: true, lost });
     for node in 0..nodes {
         s.kill(node);
         s.start(node);
@@ -142,4 +156,63 @@ fn replicas_that_were_all_rolled_back_to_before_a_gc_round_keep_their_data() {
     s.run(20_000);
     collect_again(&mut s, &other);
     assert_eq!(s.get(0, &kept, Consistency::All).unwrap(), ["v"]);
+}
+
+#[test]
+fn a_snapshot_that_is_older_than_all_remembered_gc_rounds_brings_no_key_back() {
+    let mut s = with_frequent_gc(5);
+    let [deleted, kept, other] = keys(&s);
+    s.put(0, &deleted, "v").unwrap();
+    s.put(0, &kept, "v").unwrap();
+    s.run(500);
+    s.snapshot(0);
+    delete_and_collect(&mut s, &deleted);
+    (0..6).for_each(|_| collect_again(&mut s, &other));
+    (1..3).for_each(|node| s.snapshot(node));
+    s.put(0, &other, "v").unwrap();
+    s.run(5_000);
+    (3..5).for_each(|node| s.snapshot(node));
+    restore_and_resume(&mut s, 5, 5);
+    collect_again(&mut s, &other);
+    assert_eq!(s.get(0, &deleted, Consistency::All).unwrap(), [""; 0]);
+    assert_eq!(s.get(0, &kept, Consistency::All).unwrap(), ["v"]);
+}
+
+#[test]
+fn an_empty_or_quarantined_replica_does_not_count_as_a_newer_copy() {
+    // The other members have closed later rounds than any replica, and the third replica learns them.
+    for empty in [None, Some(2)] {
+        let mut s = with_frequent_gc(5);
+        let [_, kept, other] = keys(&s);
+        s.put(0, &kept, "v").unwrap();
+        s.run(500);
+        s.snapshot(0);
+        (0..6).for_each(|_| collect_again(&mut s, &other));
+        (1..3).for_each(|node| s.snapshot(node));
+        (0..2).for_each(|_| collect_again(&mut s, &other));
+        restore_and_resume_without(&mut s, empty.unwrap_or(3), 5, empty);
+        s.put(0, &other, "v").unwrap();
+        s.delete(0, &other).unwrap();
+        s.run(20_000);
+        collect_again(&mut s, &other);
+        assert_eq!(s.get(0, &kept, Consistency::All).unwrap(), ["v"], "{empty:?}");
+    }
+}
+
+#[test]
+fn a_cluster_resumes_with_a_member_that_has_no_snapshot() {
+    let mut s = Scenario::governed(5);
+    let keys: Vec<_> = (0..20).map(|n| format!("k{n}")).collect();
+    for key in &keys {
+        s.put(0, key, "v").unwrap();
+    }
+    for node in 0..4 {
+        s.run(3_000);
+        s.snapshot(node);
+        for key in &keys {
+            s.put(node, &format!("later-{key}"), "v").unwrap();
+        }
+    }
+    restore_and_resume_without(&mut s, 4, 5, Some(4));
+    assert!(keys.iter().all(|key| s.get(4, key, Consistency::All).unwrap() == ["v"]));
 }

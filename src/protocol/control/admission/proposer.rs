@@ -13,6 +13,8 @@ use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::{Env, Timer};
 use crate::protocol::control::interface::{ControlEffect, Level};
 use crate::protocol::control::persistence::Pending;
+use crate::protocol::control::recovery::fencing::Origin;
+use crate::protocol::control::recovery::lost_majority::IF_A_DISK_IS_LOST;
 use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::admission::{
     Admission, Ballot, Claim, NOBODY, Ruling, Verdict,
@@ -33,6 +35,9 @@ const ROUND_MICROS: u64 = 8_000_000;
 const DEFER_MICROS: u64 = 1_500_000;
 /// How long a member's objection counts.
 const OBJECTION_MICROS: u64 = 10_000_000;
+/// A rolled-back disk that votes for its predecessor starts its ballots here. No other proposer
+/// counts this far, so peers can tell it from an empty disk. To older builds it is a normal ballot.
+const STAND_IN_ROUND: u64 = 1 << 32;
 
 /// How a replacement's reason for not being ready begins, in every release.
 pub(crate) const WAITING_TO_REPLACE: &str = "waiting to replace ";
@@ -47,6 +52,7 @@ pub(crate) struct Admissions {
     round: Option<Bid>,
     round_started: Option<Mono>,
     highest_round: u64,
+    has_heard_stand_in: bool,
     next_attempt: Option<Mono>,
     /// Another proposer's value that a member vetoed, and when.
     vetoed: Option<(Admission, Mono)>,
@@ -85,7 +91,12 @@ impl Admissions {
     /// Lets this node vote in place of its predecessor, and count the votes of nodes that do the same.
     pub(crate) fn vote_for_predecessor(&mut self) {
         self.acceptor.inherit_vote();
-        self.round = None;
+        (self.highest_round, self.round) = (self.highest_round.max(STAND_IN_ROUND), None);
+    }
+
+    /// Whether a rolled-back node has resumed and asked this one for a vote.
+    pub(crate) fn has_heard_stand_in(&self) -> bool {
+        self.has_heard_stand_in
     }
 
     /// Proposes a name's first node ID, or its removal.
@@ -283,6 +294,7 @@ impl Admissions {
         from: NodeId,
         claim: &Claim,
     ) {
+        self.has_heard_stand_in |= claim.ballot.round >= STAND_IN_ROUND;
         if let Some(verdict) = self.acceptor.on_claim(env, peers, topology, from, claim) {
             self.reply(env, peers, topology, from, verdict);
         }
@@ -460,6 +472,7 @@ impl Admissions {
         env: &Env,
         peers: &Peers,
         topology: &Topology,
+        origin: Origin,
     ) -> Option<String> {
         let said = self.objection(env);
         let Some(cluster) = topology.cluster() else { return said.cloned() };
@@ -480,11 +493,12 @@ impl Admissions {
             .collect();
         if cluster.ids.len() - 1 - absent.len() < majority {
             let names = absent.join(", ");
+            let advice = if origin == Origin::Empty { "" } else { IF_A_DISK_IS_LOST };
             sentence = format!(
                 "{sentence}; too few members are reachable: start {names} with their existing \
-                 data directories. If a majority of the disks is permanently lost, save the \
-                 remaining data (`coterie export --consistency one FILE` from a node that still \
-                 serves) and import it into a new cluster"
+                 data directories. {advice}If a majority of the disks is permanently lost, save \
+                 the remaining data (`coterie export --consistency one FILE` from a node that \
+                 still serves) and import it into a new cluster"
             );
         }
         Some(sentence)

@@ -16,7 +16,7 @@ use super::failure_detection::detector::FailureDetector;
 use super::interface::{ControlEffect, ControlInput};
 use super::membership::commands::Commands;
 use super::membership::coordinator::Coordinator;
-use super::recovery::consent::Consent;
+use super::recovery::consent::{Consent, Expiry};
 use super::recovery::fencing::Fencing;
 use super::recovery::last_copy::LastCopy;
 use super::recovery::rollback::RollbackDetector;
@@ -42,6 +42,7 @@ pub struct Control {
     fencing: Fencing,
     last_copy: LastCopy,
     consent: Consent,
+    expiry: Expiry,
     planner: Planner,
     coordinator: Coordinator,
     commands: Commands,
@@ -73,6 +74,7 @@ impl Control {
     fn start(&mut self) {
         self.discovery.start(&self.env, &mut self.peers);
         self.rollback.start(&mut self.env);
+        self.expiry.start(&mut self.env, &mut self.consent);
         self.upgrade.warn_of_ignored_limit(&mut self.env);
         self.check_standing();
         self.refresh_view();
@@ -146,6 +148,7 @@ impl Control {
         self.advance_ring();
         self.detector.update_peers(&mut self.env, &mut self.peers);
         self.compare_clocks();
+        self.expire_consent();
         self.resume_after_rollback();
         let Self { env, peers, topology, detector, .. } = self;
         peers.publish_reachability(env);

@@ -66,8 +66,7 @@ impl Control {
             // A node that reaches a majority is not the one with the wrong build.
             .or_else(|| self.upgrade.conflict(env).filter(|_| !topology.reaches_majority(peers)))
             .or_else(|| self.fencing.is_restarting().then(|| restarting.to_owned()))
-            .or_else(|| self.why_recovery_waits())
-            .or_else(|| self.admissions.not_ready(env, peers, topology))
+            .or_else(|| self.why_not_admitted())
             .or_else(|| self.bootstrap.not_ready(env))
             .or_else(|| why_not_in_ring(env, peers, topology))
     }

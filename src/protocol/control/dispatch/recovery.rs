@@ -36,21 +36,50 @@ impl Control {
         self.admissions.on_timer(env, peers, topology, is_held);
     }
 
+    pub(super) fn expire_consent(&mut self) {
+        let Self { env, peers, topology, consent, .. } = self;
+        if consent.rollback {
+            let is_in_majority = topology.is_voter()
+                && env.conditions().confirmed
+                && topology.reaches_majority(peers);
+            self.expiry.update(env, consent, is_in_majority);
+        }
+    }
+
     /// Resumes a cluster that has lost its majority, if the operator has accepted that.
     pub(super) fn resume_after_rollback(&mut self) {
         if !self.consent.rollback || self.rollback.has_resumed() {
             return;
         }
         let Some(lost) = self.lost_majority() else { return };
+        let is_rolled_back = self.fencing.origin(&self.topology) == Origin::RolledBack;
+        if lost.needs_stand_in && !is_rolled_back && !self.admissions.has_heard_stand_in() {
+            return;
+        }
         lost.log_resumption(&mut self.env);
         self.rollback.resume();
-        if self.fencing.origin(&self.topology) != Origin::Empty {
+        if is_rolled_back {
             self.admissions.vote_for_predecessor();
         }
     }
 
+    /// What this node's admission is waiting for.
+    pub(super) fn why_not_admitted(&self) -> Option<String> {
+        let Self { env, peers, topology, .. } = self;
+        let origin = self.fencing.origin(topology);
+        let mut why = self
+            .why_recovery_waits()
+            .or_else(|| self.admissions.not_ready(env, peers, topology, origin))?;
+        if self.expiry.has_expired() && why.contains("recovery.accept_rollback") {
+            why.push_str(
+                ". The setting was left on and has expired: first start the nodes once without it",
+            );
+        }
+        Some(why)
+    }
+
     /// Why this node cannot replace its predecessor without an operator.
-    pub(super) fn why_recovery_waits(&self) -> Option<String> {
+    fn why_recovery_waits(&self) -> Option<String> {
         let Standing::Claimant(old) = self.topology.standing()? else { return None };
         let can_resume =
             !self.consent.rollback && self.fencing.origin(&self.topology) != Origin::Empty;

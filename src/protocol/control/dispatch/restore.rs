@@ -18,8 +18,8 @@ use crate::protocol::control::failure_detection::detector::FailureDetector;
 use crate::protocol::control::interface::{ControlConfig, ControlError, Identity, check_config};
 use crate::protocol::control::membership::commands::Commands;
 use crate::protocol::control::membership::coordinator::Coordinator;
-use crate::protocol::control::recovery::consent::Consent;
-use crate::protocol::control::recovery::fencing::{ANEW_KEY, DAMAGED_KEY, Fencing, Replacement};
+use crate::protocol::control::recovery::consent::{Consent, EXPIRED_KEY, Expiry};
+use crate::protocol::control::recovery::fencing::{ANEW_KEY, Fencing, Replacement};
 use crate::protocol::control::recovery::last_copy::LastCopy;
 use crate::protocol::control::recovery::marks::{CONFIRMED_KEY, Confirmed, MARK_PREFIX, Marks};
 use crate::protocol::control::recovery::rollback::RollbackDetector;
@@ -33,7 +33,7 @@ use crate::protocol::control::wire::encoding::whole;
 use crate::protocol::control::wire::features::Steps;
 use crate::protocol::control::wire::messages::{Promise, decode_record};
 use crate::protocol::feature::FeatureLevel;
-use crate::types::{NodeId, Now};
+use crate::types::Now;
 
 impl Control {
     /// A core that knows what it had made durable: the entries of [`Meta`](crate::protocol::step::Space::Meta) whose keys
@@ -66,6 +66,7 @@ impl Control {
             fencing: Fencing::default(),
             last_copy: LastCopy::default(),
             consent: Consent::default(),
+            expiry: Expiry::default(),
             planner: Planner::default(),
             coordinator: Coordinator::default(),
             commands: Commands::default(),
@@ -116,9 +117,8 @@ impl Control {
                 self.admissions = Admissions::new(Acceptor::new(vote));
             } else if key == ANEW_KEY {
                 self.fencing.restore(env, whole(&value, Replacement::decode).ok_or_else(damaged)?);
-            } else if key == DAMAGED_KEY {
-                let id = whole(&value, |r| r.u128().map(NodeId)).ok_or_else(damaged)?;
-                self.fencing.restore_damaged(id);
+            } else if key == EXPIRED_KEY {
+                self.expiry.restore_expired();
             } else if key == CONFIRMED_KEY {
                 marks.was_confirmed(whole(&value, Confirmed::decode).ok_or_else(damaged)?);
             } else if key == STARTS_KEY {

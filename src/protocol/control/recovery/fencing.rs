@@ -33,8 +33,6 @@ use crate::types::{Mono, NodeId, Partition, Wall};
 
 /// Where a [`Replacement`] is stored.
 pub(crate) const ANEW_KEY: &[u8] = b"control/anew";
-/// Where a disk that has found its own loss stores the node ID that it had as a member.
-pub(crate) const DAMAGED_KEY: &[u8] = b"control/damaged";
 /// Where a removed node stores its ID, for its next start.
 const REMOVED_KEY: &[u8] = b"control/removed";
 /// Peers repeat a rejection about once a second. Old ones expire, because addresses are reused.
@@ -45,10 +43,9 @@ const REJECTION_MICROS: u64 = 5_000_000;
 pub(crate) enum Origin {
     /// It has none of that disk's data.
     Empty,
-    /// Peers remember later commits, so a newer copy may exist.
+    /// It is that disk or a copy, without the newest writes. A newer copy may exist even if the disk
+    /// found the loss by itself: a copy of live files can look like a truncated journal.
     RolledBack,
-    /// It is that disk, and its own checks found that the newest writes are missing.
-    Damaged,
 }
 
 /// The new identity of a disk that is empty or has lost data.
@@ -93,15 +90,11 @@ pub fn forget(
 ) -> Vec<Change> {
     let cluster = StoredCluster::read(durable, None);
     let is_member = |id| cluster.as_ref().is_some_and(|it| it.ids.values().any(|it| *it == id));
-    let damaged = (has_past && is_member(before))
-        .then(|| put(DAMAGED_KEY, |out| out.extend_from_slice(&before.0.to_le_bytes())));
     // A copy of a member's disk that has not been admitted yet remains a copy of that disk.
     let waiting = stored_replacement(durable).filter(|it| it.has_past && is_member(it.before));
     let before = waiting.map_or(before, |it| it.before);
     let partitions = cluster.map_or(partitions, |cluster| cluster.partitions);
-    let mut changes = Replacement { id, before, since, has_past }.to_stored(partitions);
-    changes.extend(damaged);
-    changes
+    Replacement { id, before, since, has_past }.to_stored(partitions)
 }
 
 /// The new node ID that a data directory must adopt, if it has stored one.
@@ -158,8 +151,6 @@ impl Rejecter {
 #[derive(Default)]
 pub(crate) struct Fencing {
     replacement: Option<Replacement>,
-    /// The member's node ID that this disk had when it last found a loss of its own.
-    damaged: Option<NodeId>,
     /// The write that precedes a restart with a new ID is in progress.
     restarting: bool,
     /// This node has left the ring and has asked to be removed.
@@ -173,15 +164,10 @@ impl Fencing {
         self.replacement = (replacement.id == env.identity.id).then_some(replacement);
     }
 
-    pub(crate) fn restore_damaged(&mut self, id: NodeId) {
-        self.damaged = Some(id);
-    }
-
     /// [`Origin::Empty`] unless this node waits to replace a disk whose data it holds.
     pub(crate) fn origin(&self, topology: &Topology) -> Origin {
         match self.copied_member(topology) {
             None => Origin::Empty,
-            member if member == self.damaged => Origin::Damaged,
             Some(_) => Origin::RolledBack,
         }
     }

@@ -13,6 +13,7 @@ use std::fmt;
 
 use super::consent::Consent;
 use super::fencing::Origin;
+use super::lost_majority::IF_A_DISK_IS_LOST;
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
@@ -85,12 +86,7 @@ impl LastCopy {
     ) -> Option<String> {
         let (cluster, me) = (topology.cluster()?, &env.identity.name);
         let Standing::Claimant(old) = topology.standing()? else { return None };
-        let is_accepted = match origin {
-            // No better copy of the old disk exists.
-            Origin::Damaged => true,
-            Origin::RolledBack => consent.rollback,
-            Origin::Empty => false,
-        };
+        let is_accepted = origin == Origin::RolledBack && consent.rollback;
         if is_accepted || consent.lost.contains(&old) {
             return None;
         }
@@ -102,7 +98,10 @@ impl LastCopy {
         };
         let mut exposures = topology.live().iter().map(|it| Exposure::of(it, me, has_copy));
         let exposure = exposures.find(|it| it.partitions > 0)?;
-        let state = if origin == Origin::Empty { "is empty" } else { "was rolled back" };
+        let state = match origin {
+            Origin::Empty => "is empty or its engine was quarantined",
+            Origin::RolledBack => "was rolled back or has lost writes",
+        };
         Some(format!(
             "its data directory {state}, and the old one may hold the only current copy of \
              {exposure}. Mount the original volume and restart {me}. {}",
@@ -127,10 +126,12 @@ fn way_out(
 ) -> Option<String> {
     let (cluster, newest) = (topology.cluster()?, topology.newest()?);
     if cluster.ids.values().filter(|id| peers.is_reachable(**id)).count() < cluster.majority() {
-        let advice = "For a replacement, too few members are reachable: start the others with \
-                      their existing data directories. If a majority of the disks is permanently \
-                      lost, save the remaining data with `coterie salvage`";
-        return Some(advice.to_owned());
+        let advice = if origin == Origin::Empty { "" } else { IF_A_DISK_IS_LOST };
+        return Some(format!(
+            "Too few members are reachable to admit a replacement: start the others with their \
+             existing data directories. {advice}If a majority of the disks is permanently lost, \
+             save the remaining data with `coterie salvage`"
+        ));
     }
     if origin != Origin::Empty {
         return Some(format!(
@@ -139,7 +140,8 @@ fn way_out(
         ));
     }
     let accept = format!(
-        "If the disk is permanently lost, restart {me} with `--set recovery.accept_loss={old}`"
+        "If the engine was quarantined, first save its data with `coterie salvage`. If the disk \
+         is permanently lost, restart {me} with `--set recovery.accept_loss={old}`"
     );
     // A removal must leave a member for each replica.
     if newest.members.len() <= usize::from(newest.replicas) {

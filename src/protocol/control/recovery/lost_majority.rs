@@ -7,6 +7,9 @@
 //! - It counts as confirmed, because the members that could vouch for it are gone.
 //! - If it was rolled back, it votes in place of its old ID until it is admitted.
 //!
+//! Empty directories count toward the lost majority, but are no reason to resume: see
+//! [`LostMajority::needs_stand_in`].
+//!
 //! Nothing else changes. Each rolled-back disk is still detected, admitted under a new ID and
 //! rebuilt from all other replicas, which merges the disks. While a majority of IDs may exist, the
 //! setting has no effect here.
@@ -23,9 +26,18 @@ use crate::protocol::control::wire::admission::Admission;
 use crate::protocol::quorum::majority;
 use crate::types::{NodeId, NodeName};
 
+/// What a rolled-back node advises while it reaches too few members to tell whether a majority is lost.
+pub(crate) const IF_A_DISK_IS_LOST: &str = "If a member's disk is lost, start that member with an \
+    empty data directory, and then restart every node with `--set recovery.accept_rollback=true`. ";
+
 /// The members that run with another node ID than the membership log gives them, when the rest are
 /// too few to admit them.
-pub(crate) struct LostMajority(Vec<NodeName>);
+pub(crate) struct LostMajority {
+    names: Vec<NodeName>,
+    /// No admission can be decided unless a rolled-back disk votes, so a node resumes only if it
+    /// knows of one. If false, the recovery has already replaced enough members.
+    pub(crate) needs_stand_in: bool,
+}
 
 impl LostMajority {
     pub(crate) fn find(env: &Env, peers: &Peers, cluster: &Cluster, marks: &Marks) -> Option<Self> {
@@ -46,10 +58,11 @@ impl LostMajority {
         // lets a voter that starts in the middle of the recovery be confirmed.
         let is_removed = |id: &NodeId| cluster.fenced.get(id).is_some_and(Admission::removes);
         let known = marks.known().filter(|id| !is_removed(id));
+        let needs_stand_in = lacks_majority(cluster.ids.values().copied().collect());
         let is_lost = !names.is_empty()
-            && (lacks_majority(cluster.ids.values().copied().collect())
+            && (needs_stand_in
                 || cluster.is_voter(env.identity.id) && lacks_majority(known.collect()));
-        is_lost.then_some(Self(names))
+        is_lost.then_some(Self { names, needs_stand_in })
     }
 
     /// What a rolled-back node tells an operator who has not accepted the rollback.
@@ -74,6 +87,6 @@ impl LostMajority {
     }
 
     fn names(&self) -> String {
-        self.0.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
+        self.names.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
     }
 }

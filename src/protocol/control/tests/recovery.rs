@@ -101,7 +101,7 @@ fn without_a_majority_an_empty_node_does_not_offer_to_accept_the_loss() {
     world.replace_disk(1);
     world.replace_disk(2);
     world.run_ms(15_000);
-    assert_waits(&world, 1, &["Mount the original volume", "too few members", "coterie salvage"]);
+    assert_waits(&world, 1, &["Mount the original volume", "Too few members", "coterie salvage"]);
 }
 
 #[test]
@@ -162,10 +162,23 @@ fn lose_newest_writes(world: &mut World, index: Index) {
 }
 
 #[test]
-fn the_only_replica_returns_by_itself_if_its_own_disk_lost_the_newest_writes() {
+fn a_disk_that_finds_its_own_loss_needs_consent_only_if_it_is_the_only_replica() {
+    let mut world = cluster(5, 3, 2);
+    lose_newest_writes(&mut world, 1);
+    world.reach(ADMITTED_MS, all_serve);
+
     let mut world = cluster(5, 3, 1);
+    let volume = keep(&world, 1);
+    lose_newest_writes(&mut world, 1);
+    world.run_ms(20_000);
+    assert_waits(&world, 1, &["has lost writes", "recovery.accept_rollback=true"]);
+    mount(&mut world, 1, volume);
+    world.reach(ADMITTED_MS, all_serve);
+    assert!(world.view(0).fenced.is_empty());
+
     lose_newest_writes(&mut world, 1);
     lose_newest_writes(&mut world, 1);
+    restart_with(&mut world, 1, accept_rollback());
     world.reach(ADMITTED_MS, all_serve);
     // An empty directory does not become the member's disk by being damaged.
     world.replace_disk(1);
@@ -253,4 +266,47 @@ fn with_the_setting_left_on_one_rollback_is_detected_and_needs_a_real_majority()
     world.start(0);
     world.reach(ADMITTED_MS, all_serve);
     assert!(world.view(1).fenced.contains(&old));
+}
+
+#[test]
+fn the_setting_serves_one_recovery_until_a_start_without_it() {
+    let mut world = cluster(23, 3, 3);
+    roll_back(&mut world, 0..3);
+    world.run_ms(10_000);
+    (0..3).for_each(|index| restart_with(&mut world, index, accept_rollback()));
+    world.reach(ADMITTED_MS, all_serve);
+    world.run_ms(10_000);
+    let admissions = world.report(2).admissions;
+    roll_back(&mut world, 0..1);
+    world.replace_disk(1);
+    world.run_ms(30_000);
+    assert_waits(&world, 0, &["recovery.accept_rollback=true", "once without it"]);
+    assert_eq!(world.report(2).admissions, admissions);
+    for consent in [Consent::default(), accept_rollback()] {
+        (0..3).for_each(|index| restart_with(&mut world, index, consent.clone()));
+        world.run_ms(2_000);
+    }
+    world.reach(ADMITTED_MS, |w| is_admitted(w, 0));
+}
+
+#[test]
+fn empty_directories_alone_are_no_reason_to_resume() {
+    let mut world = cluster(24, 3, 3);
+    world.replace_disk(1);
+    world.replace_disk(2);
+    (0..3).for_each(|index| restart_with(&mut world, index, accept_rollback()));
+    world.run_ms(30_000);
+    assert!(!world.nodes[0].conditions.confirmed);
+}
+
+#[test]
+fn a_rolled_back_node_names_the_way_out_while_a_lost_member_is_down() {
+    let mut world = cluster(25, 3, 3);
+    roll_back(&mut world, 0..1);
+    world.kill(2);
+    world.run_ms(15_000);
+    assert_waits(&world, 0, &["with an empty data directory", "recovery.accept_rollback=true"]);
+    world.wipe(2);
+    (0..3).for_each(|index| restart_with(&mut world, index, accept_rollback()));
+    world.reach(ADMITTED_MS, |w| is_admitted(w, 0));
 }

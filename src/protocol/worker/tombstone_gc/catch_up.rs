@@ -18,7 +18,8 @@
 //! meanwhile.
 //!
 //! **The replicas are not all quarantined.** After a restore, each of them may be older than a round
-//! that another member has closed. A replica whose peers report no newer copy keeps its data.
+//! that another member has closed. A replica whose peers report no newer copy keeps its data. It first
+//! waits for replicas that are down, without a limit: its own copy may be the last one.
 //!
 //! **A replica that [has learned its state](Context::has_learned_gc_state) is never quarantined.**
 //! It has forgotten nothing since, and all other replicas may be in the same position. It waits for
@@ -55,6 +56,8 @@ pub struct CatchUp {
     unaware: BTreeSet<NodeId>,
     /// The last round that each other replica has closed. None if it is late or rolled back too.
     reported: BTreeMap<NodeId, Option<RoundNumber>>,
+    /// The round that the data of each replica that is being rebuilt dates from. Overrides `reported`.
+    rebuilding: BTreeMap<NodeId, RoundNumber>,
     /// Requests sent since the last reply.
     attempts: u32,
     /// When to take the next step. A timer that fires earlier is stale.
@@ -92,9 +95,18 @@ impl CatchUp {
         }
         cx.gc.set_late(partition, true);
         let (stage, unaware, due) = (Stage::Asking, BTreeSet::new(), cx.env.now.mono);
-        let reported = BTreeMap::new();
-        let mut catch_up =
-            Self { partition, closed, after, stage, unaware, reported, attempts: 0, due };
+        let (reported, rebuilding) = (BTreeMap::new(), BTreeMap::new());
+        let mut catch_up = Self {
+            partition,
+            closed,
+            after,
+            stage,
+            unaware,
+            reported,
+            rebuilding,
+            attempts: 0,
+            due,
+        };
         catch_up.on_timer(data, cx);
         catch_up
     }
@@ -160,6 +172,11 @@ impl CatchUp {
     /// Another replica reports the last round that it has closed, if it can.
     pub fn on_state(&mut self, from: NodeId, closed: Option<RoundNumber>) {
         self.reported.insert(from, closed);
+    }
+
+    /// A replica that is being rebuilt, and does not know the cuts, reports how new its data is.
+    pub fn on_age_of_copy(&mut self, from: NodeId, closed: RoundNumber) {
+        self.rebuilding.insert(from, closed);
     }
 
     /// The ghosts of one record or hint were dropped durably, or that failed.
@@ -248,8 +265,10 @@ impl CatchUp {
 
     /// Whether other replicas have reported their state, and none has a newer copy than this one.
     fn may_be_newest(&self, route: &Route) -> bool {
-        let reports = route.others().filter_map(|id| self.reported.get(&id?));
-        route.own_target.is_some() && reports.max().is_some_and(|it| *it <= Some(self.after))
+        let age =
+            |id| self.rebuilding.get(&id).copied().map(Some).or(self.reported.get(&id).copied());
+        let newest = route.others().flatten().filter_map(age).max();
+        route.own_target.is_some() && newest.is_some_and(|it| it <= Some(self.after))
     }
 
     fn have_all_reported(&self, route: &Route) -> bool {

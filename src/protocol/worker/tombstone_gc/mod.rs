@@ -274,7 +274,10 @@ impl TombstoneGc {
                 self.participant.on_missed(request, after, closed, cx);
             }
             RoundMessage::WasCut(after, cut) => self.on_was_cut(request, after, cut, data, cx),
-            RoundMessage::Behind(reached) => self.on_state(request, reached, data, cx),
+            RoundMessage::Behind(reached) => match self.catch_ups.get_mut(&partition) {
+                Some(catch_up) => catch_up.on_age_of_copy(from, reached.closed),
+                None => self.on_state(request, reached, data, cx),
+            },
             RoundMessage::Where(asked) => {
                 let owned = asked.into_iter().filter(|&partition| is_owned(partition, cx));
                 let state = |it| (it, cx.can_report_gc_state(it).then(|| cx.gc.reached(it)));

@@ -61,6 +61,16 @@ impl Request {
     }
 }
 
+/// How new the data of a replica that is being rebuilt is known to be. A state that it has learned
+/// from peers proves nothing, because the replica may be empty or quarantined.
+fn age_of_copy(partition: Partition, cx: &Context) -> Reached {
+    if cx.lacks_gc_state(partition) || cx.has_learned_gc_state(partition) {
+        let Rounds { number, closed, id, .. } = Rounds::default();
+        return Reached { number, closed, id };
+    }
+    cx.gc.reached(partition)
+}
+
 impl Participant {
     /// Whether the partition's next state change must wait.
     pub fn is_busy(&self, partition: Partition, cx: &Context) -> bool {
@@ -254,6 +264,9 @@ impl Participant {
         }
         // A node knows no cuts from before a round in which it was not a replica.
         let missed = if !cx.can_report_gc_state(partition) || !state.past.reaches(after) {
+            if cx.losses.is_lost(partition) {
+                request.reply(RoundMessage::Behind(age_of_copy(partition, cx)), cx);
+            }
             Missed::Unknown
         } else if self.is_busy(partition, cx) {
             return;
