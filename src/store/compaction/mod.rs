@@ -32,9 +32,7 @@ use fjall::{AbstractTree as _, Keyspace};
 
 pub(super) use self::backlog::{Backlog, Pace, pace};
 pub(super) use self::filter::{filters, newest};
-#[cfg(test)]
-pub(super) use self::levels::Levels;
-pub(super) use self::levels::{BOTTOM, bytes_of};
+pub(super) use self::levels::{BOTTOM, Levels, bytes_of};
 pub(super) use self::rewrite::Window;
 use self::strategies::LEVEL_0_TABLES;
 pub(super) use self::turn::Turn;

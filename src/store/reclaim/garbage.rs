@@ -8,66 +8,116 @@
 use std::fs::File;
 
 use fjall::{AbstractTree as _, Keyspace, SeqNo};
-use lsm_tree::Table;
 use lsm_tree::table::{Block, BlockHandle, IndexBlock};
+use lsm_tree::{Memtable, Table};
 
-use crate::store::compaction::bytes_of;
+use crate::store::compaction::{BOTTOM, Levels, bytes_of, newest};
 
 /// If this many times `n` samples are all live, one byte in `n` is garbage with a probability below 1 %.
 const FIRST_SAMPLES: u64 = 5;
 /// Times `n`, for a standard error of about a sixth of that share.
 const SAMPLES: u64 = 32;
+/// A larger block ends with a large value, so it need not be read to rule out a removal.
+const SMALL_BLOCK_BYTES: u32 = 16 << 10;
 
-/// The bytes of some tables that were overwritten or removed, including the removals themselves. The
-/// precision suits a comparison with one byte in `one_in`.
-pub fn estimate(keyspace: &Keyspace, tables: &[Table], one_in: u64) -> lsm_tree::Result<u64> {
-    estimate_by(tables, one_in, |key, seqno| {
-        let newest = keyspace.tree.get_internal_entry(key, SeqNo::MAX)?;
-        Ok(newest.is_none_or(|entry| entry.key.seqno != seqno))
-    })
+/// Estimated bytes of some tables.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Garbage {
+    /// Entries that a newer one has overwritten or removed.
+    pub overwritten: u64,
+    /// The removals themselves.
+    pub removals: u64,
 }
 
-/// Like [`estimate`], for the entries whose key and sequence number `is_garbage` accepts.
-pub fn estimate_by(
-    tables: &[Table],
-    one_in: u64,
-    is_garbage: impl Fn(&[u8], SeqNo) -> lsm_tree::Result<bool>,
-) -> lsm_tree::Result<u64> {
-    let one_in = one_in.max(8);
-    match sample(tables, FIRST_SAMPLES * one_in, &is_garbage)? {
-        0 => Ok(0),
-        _ => sample(tables, SAMPLES * one_in, &is_garbage),
+/// Where newer entries are looked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// All that a merge sees.
+    Tables,
+    /// What a merge would see after a flush.
+    TablesAndMemtable,
+}
+
+impl Garbage {
+    pub fn total(self) -> u64 {
+        self.overwritten + self.removals
     }
 }
 
-fn sample(
-    tables: &[Table],
-    samples: u64,
-    is_garbage: &impl Fn(&[u8], SeqNo) -> lsm_tree::Result<bool>,
-) -> lsm_tree::Result<u64> {
-    let total = bytes_of(tables);
-    let stride = (total / samples).max(1);
-    // The samples lie in the middle of each stride.
-    let samples_before = |offset: u64| (offset + stride / 2) / stride;
-    let (mut start, mut garbage) = (0, 0);
-    for table in tables {
-        let end = start + table.metadata.file_size;
-        if samples_before(end) > samples_before(start) {
-            for index in data_indexes(table)? {
+/// Estimates the garbage in the tables that `select` accepts, given each one's level. The precision
+/// suits a comparison with one byte in `one_in`.
+pub fn estimate(
+    keyspace: &Keyspace,
+    scope: Scope,
+    one_in: u64,
+    select: impl Fn(u8, &Table) -> bool,
+) -> lsm_tree::Result<Garbage> {
+    let memtable = (scope == Scope::TablesAndMemtable).then(|| keyspace.tree.active_memtable());
+    let levels = Levels::of(keyspace);
+    let runs =
+        (0..=BOTTOM).flat_map(|level| levels.runs(level).iter().map(move |run| (level, run)));
+    let mut tables = Vec::new();
+    for (at, (level, run)) in runs.enumerate() {
+        tables.extend(run.iter().filter(|table| select(level, table)).map(|table| (at, table)));
+    }
+    let runs = levels.runs_above(BOTTOM + 1);
+    let sampler = Sampler { keyspace, memtable: memtable.as_deref(), runs: &runs, tables };
+    let first = sampler.sample(FIRST_SAMPLES * one_in.max(8))?;
+    if first.total() == 0 { Ok(first) } else { sampler.sample(SAMPLES * one_in.max(8)) }
+}
+
+struct Sampler<'a> {
+    keyspace: &'a Keyspace,
+    memtable: Option<&'a Memtable>,
+    /// From newest to oldest.
+    runs: &'a [Vec<Table>],
+    /// The tables to sample, each with the position of its run.
+    tables: Vec<(usize, &'a Table)>,
+}
+
+impl Sampler<'_> {
+    fn sample(&self, samples: u64) -> lsm_tree::Result<Garbage> {
+        let stride = (bytes_of(self.tables.iter().map(|(_, table)| *table)) / samples).max(1);
+        // The samples lie in the middle of each stride.
+        let samples_before = |offset: u64| (offset + stride / 2) / stride;
+        let (mut start, mut garbage) = (0, Garbage::default());
+        for &(run, table) in &self.tables {
+            let end = start + table.metadata.file_size;
+            let is_sampled = samples_before(end) > samples_before(start);
+            for index in if is_sampled { data_indexes(table)? } else { Vec::new() } {
+                let mut key_before = None;
                 for block in index.iter() {
                     let from = start + *block.offset;
                     let hits = samples_before(from + u64::from(block.size)) - samples_before(from);
                     // Keys in an index share no prefix.
                     let key = &index.as_slice()[block.end_key.0..block.end_key.1];
-                    if hits > 0 && is_garbage(key, block.seqno + table.global_seqno())? {
-                        garbage += hits * stride;
+                    let is_older_version = key_before.replace(key) == Some(key);
+                    if hits == 0 {
+                        continue;
+                    }
+                    if is_older_version || self.is_hidden(run, key)? {
+                        garbage.overwritten += hits * stride;
+                    } else if block.size <= SMALL_BLOCK_BYTES
+                        && let Some(entry) = newest(self.keyspace, &self.runs[run..=run], key)?
+                    {
+                        if entry.key.seqno != block.seqno {
+                            garbage.overwritten += hits * stride;
+                        } else if entry.is_tombstone() {
+                            garbage.removals += hits * stride;
+                        }
                     }
                 }
             }
+            start = end;
         }
-        start = end;
+        Ok(garbage)
     }
-    Ok(garbage.min(total))
+
+    /// Whether anything newer than a run has the key. For most keys, the filters answer that.
+    fn is_hidden(&self, run: usize, key: &[u8]) -> lsm_tree::Result<bool> {
+        Ok(self.memtable.is_some_and(|memtable| memtable.get(key, SeqNo::MAX).is_some())
+            || newest(self.keyspace, &self.runs[..run], key)?.is_some())
+    }
 }
 
 /// The index blocks that list a table's data blocks.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use fjall::Keyspace;
 use lsm_tree::{Table, UserKey};
 
-use super::garbage;
-use crate::store::compaction::{BOTTOM, Turn, Window, bytes_of, newest};
+use super::garbage::{self, Scope};
+use crate::store::compaction::{BOTTOM, Turn, Window, bytes_of};
 use crate::store::trees::{Halt, Trees};
 
 /// Ordinary compactions that may come before level 0 is merged out of turn.
@@ -32,11 +32,8 @@ impl<'a> Pass<'a> {
     pub fn drop_overwritten(&mut self) -> Result<(), Halt> {
         // A flush only adds to level 0, so there must be room to merge that.
         let turn = Turn::take(self.trees, self.keyspace)?;
-        let bytes = turn.levels().bytes(0);
-        let tables: Vec<Table> = turn.levels().tables(0).cloned().collect();
-        let garbage = garbage::estimate(self.keyspace, &tables, self.one_in.min(PRECISION_MAX))?;
-        turn.check_room(bytes.saturating_sub(at_least(garbage)))?;
-        drop(tables);
+        let garbage = self.droppable(Scope::TablesAndMemtable, 0, |_| true)?;
+        turn.check_room(turn.levels().bytes(0).saturating_sub(garbage))?;
         drop(turn);
         self.trees.flush(self.keyspace)?;
         // This also cleans the top level.
@@ -94,14 +91,15 @@ impl<'a> Pass<'a> {
             tables.push(table.clone());
         }
         let (Some(first), Some(last)) = (tables.first(), tables.last()) else { return Ok(None) };
-        let garbage = self.droppable(turn, &tables, level)?;
+        let garbage = self
+            .droppable(Scope::Tables, level, |it| tables.iter().any(|own| own.id() == it.id()))?;
         Ok(Some(Window {
             level,
             first_key: first.metadata.key_range.min().clone(),
             last_key: last.metadata.key_range.max().clone(),
             tables: tables.len(),
             bytes: bytes_of(&tables),
-            garbage,
+            garbage: garbage.min(bytes_of(&tables)),
         }))
     }
 
@@ -115,10 +113,7 @@ impl<'a> Pass<'a> {
             }
             // An overfull top level goes first, or merges into it would grow without bound.
             if compactions == COMPACTIONS_FIRST_MAX || !turn.compact_near_top()? {
-                let tables: Vec<Table> = turn.levels().tables(0).cloned().collect();
-                let garbage = self.droppable(&turn, &tables, 0)?;
-                drop(tables);
-                match turn.empty_level_0(garbage) {
+                match turn.empty_level_0(self.droppable(Scope::Tables, 0, |_| true)?) {
                     Ok(freed) => self.count(freed),
                     // A window needs less room, and may make some.
                     Err(Halt::NoRoom(_)) => {}
@@ -130,16 +125,18 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// The bytes that a merge of these tables can be relied on to drop. It sees no memtable, and above
-    /// the bottom it keeps removals, which hide entries further down.
-    fn droppable(&self, turn: &Turn<'_>, tables: &[Table], level: u8) -> Result<u64, Halt> {
-        let runs = turn.levels().runs_above(level + 1);
-        let is_dropped = |key: &[u8], seqno| {
-            let newest = newest(self.keyspace, &runs, key)?;
-            Ok(newest
-                .is_some_and(|it| it.key.seqno != seqno || (level == BOTTOM && it.is_tombstone())))
-        };
-        Ok(at_least(garbage::estimate_by(tables, self.one_in.min(PRECISION_MAX), is_dropped)?))
+    /// The bytes that a merge of some tables of a level can be relied on to drop. Above the bottom it
+    /// keeps removals, which hide entries further down.
+    fn droppable(
+        &self,
+        scope: Scope,
+        level: u8,
+        select: impl Fn(&Table) -> bool,
+    ) -> Result<u64, Halt> {
+        let one_in = self.one_in.min(PRECISION_MAX);
+        let found =
+            garbage::estimate(self.keyspace, scope, one_in, |at, it| at == level && select(it))?;
+        Ok(if level == BOTTOM { found.total() } else { found.overwritten } / 8 * 7)
     }
 
     fn count(&mut self, freed: u64) {
@@ -147,9 +144,4 @@ impl<'a> Pass<'a> {
         let keyspace: &str = self.keyspace.name();
         tracing::debug!(keyspace, freed, "compacted to reclaim disk space");
     }
-}
-
-/// What an estimate can be relied on for.
-fn at_least(garbage: u64) -> u64 {
-    garbage / 8 * 7
 }

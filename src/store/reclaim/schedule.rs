@@ -4,12 +4,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fjall::{AbstractTree as _, Keyspace};
-use lsm_tree::Table;
 
 use super::activity::Load;
-use super::garbage;
+use super::garbage::{self, Scope};
 use super::pass::Pass;
-use crate::store::compaction::bytes_of;
 use crate::store::trees::{Halt, Trees};
 
 /// Under load, ordinary compaction removes most garbage. A pass then rewrites about two bytes for each
@@ -122,43 +120,40 @@ impl Progress {
         let (tree, total) = (&keyspace.tree, keyspace.disk_space());
         let threshold = policy.threshold(total, headroom);
         let one_in = total / threshold;
-        let state =
-            || Some((tree.current_version().id(), tree.get_highest_memtable_seqno(), one_in));
-        if self.settled == state() {
+        let (version, newest_write) = (|| tree.current_version().id(), tree.get_highest_seqno());
+        let before = Some((version(), newest_write, one_in));
+        if self.settled == before {
             return Ok(());
         }
-        let estimate = || {
-            let tables: Vec<Table> = tree.current_version().iter_tables().cloned().collect();
-            if bytes_of(&tables) < threshold {
-                Ok(0)
-            } else {
-                garbage::estimate(keyspace, &tables, one_in)
-            }
-        };
-        let (start, before, garbage) = (Instant::now(), state(), estimate()?);
-        self.rest_until = Some(Instant::now() + REST_MIN + start.elapsed() * policy.rest_factor);
+        let estimate = |scope| garbage::estimate(keyspace, scope, one_in, |_, _| true);
+        let start = Instant::now();
+        let garbage =
+            if total < threshold { 0 } else { estimate(Scope::TablesAndMemtable)?.total() };
+        let rest_factor = if headroom < total { FULL.rest_factor } else { policy.rest_factor };
+        self.rest_until = Some(Instant::now() + REST_MIN + start.elapsed() * rest_factor);
         if garbage < threshold {
             (self.settled, self.backoff, self.unreclaimable) = (before, Duration::ZERO, 0);
             return Ok(());
         }
-        self.unreclaimable = garbage;
         // A lower bar for single steps keeps the remainder well below the threshold.
         let mut pass = Pass::new(trees, keyspace, 2 * one_in.max(QUIET.one_in / 2));
-        let mut result = pass.drop_overwritten();
-        let is_stuck = matches!(result, Err(Halt::NoLevel));
-        let remains =
-            || Ok::<_, Halt>(estimate()? >= policy.threshold(keyspace.disk_space(), headroom));
-        if is_stuck || (result.is_ok() && policy != BUSY && remains()?) {
-            result = pass.drop_removals();
-        }
+        let result = match pass.drop_overwritten() {
+            Err(Halt::NoLevel) => pass.drop_removals(),
+            Ok(()) if policy != BUSY => {
+                let pays = estimate(Scope::Tables)?.removals
+                    >= policy.threshold(keyspace.disk_space(), headroom);
+                if pays { pass.drop_removals() } else { Ok(()) }
+            }
+            result => result,
+        };
         let has_paid = pass.freed >= garbage / 4;
         self.unreclaimable =
             if result.is_ok() && has_paid { 0 } else { garbage.saturating_sub(pass.freed) };
         if has_paid {
             (self.rest_until, self.backoff) = (None, Duration::ZERO);
         } else if result.is_ok() {
-            // Only further writes can change that.
-            self.settled = state();
+            // Only writes can change that, including those that came during the pass.
+            self.settled = Some((version(), newest_write, one_in));
             self.back_off(policy);
         }
         result

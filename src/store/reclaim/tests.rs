@@ -3,11 +3,10 @@ use rand::rngs::ChaCha8Rng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::activity::Load;
-use super::garbage::estimate;
+use super::garbage::{Scope, estimate};
 use super::pass::Pass;
 use super::schedule::Schedule;
 use crate::store::Store as _;
-use crate::store::compaction::{BOTTOM, Levels};
 use crate::store::testing::{MIB, MIN_FREE, Volume, allocated};
 
 fn step(volume: &Volume, load: Load) -> Schedule {
@@ -56,8 +55,8 @@ fn tables_shrink_to_nothing_after_a_restart_without_further_writes() {
 fn garbage_is_weighed_by_bytes_and_includes_overwritten_values() {
     let volume = Volume::new(1 << 40);
     let percent = || {
-        let tables = Levels::of(volume.records()).runs_above(BOTTOM + 1).concat();
-        estimate(volume.records(), &tables, 6).unwrap() * 100 / volume.records().disk_space()
+        let garbage = estimate(volume.records(), Scope::TablesAndMemtable, 6, |_, _| true).unwrap();
+        garbage.total() * 100 / volume.records().disk_space()
     };
     volume.put(10_000..10_020, 150_000, 0).unwrap();
     volume.load(10_000, 100);
@@ -66,6 +65,10 @@ fn garbage_is_weighed_by_bytes_and_includes_overwritten_values() {
     assert!((60..85).contains(&percent()), "{} %", percent());
     volume.remove(0..10_000);
     assert!(percent() > 95, "{} %", percent());
+    let in_tables = || estimate(volume.records(), Scope::Tables, 6, |_, _| true).unwrap();
+    assert_eq!(in_tables().total(), 0, "no merge could drop any of it yet");
+    volume.store.write_tables();
+    assert!(in_tables().removals > 0 && in_tables().overwritten > 4_000_000, "{:?}", in_tables());
 }
 
 #[test]

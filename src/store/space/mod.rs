@@ -226,7 +226,8 @@ impl Disk {
     fn log(&self, state: &mut State, disk: Reading, usage: Usage) {
         let (directory, Reading { free, min_free, .. }) = (self.directory.display(), disk);
         if free >= min_free {
-            if state.logged.take().is_some() {
+            // Near the minimum, space comes and goes many times a second.
+            if state.logged.take_if(|_| free - min_free >= min_free / 16).is_some() {
                 tracing::info!(%directory, free, "the disk has room again; writes are accepted");
             }
         } else if state.logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
