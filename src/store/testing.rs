@@ -127,32 +127,32 @@ impl Volume {
             std::thread::sleep(Duration::from_millis(20));
         }
     }
+}
 
-    /// The highest value of `measure` while `work` runs.
-    pub fn peak(&self, measure: impl Fn() -> u64 + Sync, work: impl FnOnce()) -> u64 {
-        struct Done<'a>(&'a AtomicBool);
-        impl Drop for Done<'_> {
-            fn drop(&mut self) {
-                self.0.store(true, Ordering::Relaxed);
-            }
+/// The highest value of `measure` while `work` runs.
+pub fn peak(measure: impl Fn() -> u64 + Sync, work: impl FnOnce()) -> u64 {
+    struct Done<'a>(&'a AtomicBool);
+    impl Drop for Done<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Ordering::Relaxed);
         }
-        let is_done = AtomicBool::new(false);
-        std::thread::scope(|scope| {
-            let sampler = scope.spawn(|| {
-                let mut peak = measure();
-                while !is_done.load(Ordering::Relaxed) {
-                    std::thread::sleep(Duration::from_millis(2));
-                    // Files change while they are added up, so a peak counts only if it is seen twice.
-                    peak = peak.max(measure().min(measure()));
-                }
-                peak
-            });
-            let done = Done(&is_done);
-            work();
-            drop(done);
-            sampler.join().unwrap()
-        })
     }
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let sampler = scope.spawn(|| {
+            let mut peak = measure();
+            while !is_done.load(Ordering::Relaxed) {
+                std::thread::sleep(Duration::from_millis(2));
+                // Files change while they are added up, so a peak counts only if it is seen twice.
+                peak = peak.max(measure().min(measure()));
+            }
+            peak
+        });
+        let done = Done(&is_done);
+        work();
+        drop(done);
+        sampler.join().unwrap()
+    })
 }
 
 fn open(directory: &Path) -> FjallStore {

@@ -1,7 +1,7 @@
 use fjall::AbstractTree as _;
 
 use super::{BOTTOM, Levels, Turn, Window, step};
-use crate::store::testing::{MIB, MIN_FREE, Volume, allocated, free_bytes, noise};
+use crate::store::testing::{MIB, MIN_FREE, Volume, allocated, free_bytes, noise, peak};
 use crate::store::trees::Halt;
 use crate::store::{Store as _, StoreError, journal};
 
@@ -31,7 +31,7 @@ fn first_window(turn: &Turn<'_>, level: u8) -> Window {
 fn a_volume_that_is_written_to_until_it_refuses_never_runs_out_of_space() {
     const CAPACITY: u64 = 160 * MIB;
     let (volume, mut count) = (Volume::new(CAPACITY), 0);
-    let peak = volume.peak(
+    let most = peak(
         || allocated(volume.path()),
         || {
             while volume.put(count..count + 8, 32 << 10, 0).is_ok() {
@@ -41,7 +41,7 @@ fn a_volume_that_is_written_to_until_it_refuses_never_runs_out_of_space() {
         },
     );
     assert!(count > 1_200, "only {count} values fit");
-    assert!(peak < CAPACITY, "{peak} bytes were in use");
+    assert!(most < CAPACITY, "{most} bytes were in use");
     volume.reopen().assert_intact(count);
 }
 

@@ -7,7 +7,7 @@ use super::garbage::{Scope, estimate};
 use super::pass::Pass;
 use super::schedule::Schedule;
 use crate::store::Store as _;
-use crate::store::testing::{MIB, MIN_FREE, Volume, allocated};
+use crate::store::testing::{MIB, MIN_FREE, Volume, allocated, peak};
 
 fn step(volume: &Volume, load: Load) -> Schedule {
     let mut schedule = Schedule::default();
@@ -22,7 +22,7 @@ fn a_full_volume_accepts_values_again_after_scattered_deletes_of_large_values() 
     for number in 0..count {
         // The journal's share of the volume is of no interest here.
         volume.leave_free(60 * MIB);
-        volume.put(number..number + 1, 300_000, 0).unwrap();
+        volume.put(number..=number, 300_000, 0).unwrap();
     }
     step(&volume, Load::Quiet);
     // No merge may be running on space that it claimed before.
@@ -31,9 +31,8 @@ fn a_full_volume_accepts_values_again_after_scattered_deletes_of_large_values() 
     // These removals fit in one block, which covers all tables.
     volume.remove((0..count).step_by(2));
     let accepts = || volume.put(0..1, 10, 1).is_ok();
-    let peak =
-        volume.peak(|| allocated(volume.path()), || volume.until("values are accepted", accepts));
-    assert!(peak <= limit, "{peak} of {limit} bytes were in use");
+    let most = peak(|| allocated(volume.path()), || volume.until("values are accepted", accepts));
+    assert!(most <= limit, "{most} of {limit} bytes were in use");
     volume.reopen().assert_intact(count);
 }
 
@@ -118,7 +117,7 @@ fn passes_finish_under_steady_writes_within_the_reserve_and_change_no_entry() {
         freed
     };
     let temporary = || volume.table_files().saturating_sub(volume.records().disk_space());
-    let peak = volume.peak(temporary, || {
+    let most = peak(temporary, || {
         volume.remove((0..KEYS).step_by(3));
         std::thread::scope(|scope| {
             let (passes, mut rng) = (scope.spawn(passes), ChaCha8Rng::seed_from_u64(2));
@@ -132,7 +131,7 @@ fn passes_finish_under_steady_writes_within_the_reserve_and_change_no_entry() {
             assert!(passes.join().unwrap() > 6 * MIB);
         });
     });
-    assert!(peak < MIN_FREE, "{peak} bytes of temporary space");
+    assert!(most < MIN_FREE, "{most} bytes of temporary space");
     volume.assert_intact(KEYS);
     volume.reopen().assert_intact(KEYS);
 }

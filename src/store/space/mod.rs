@@ -138,7 +138,7 @@ impl Disk {
         let disk = self.reading(&state, usage);
         self.log(&mut state, disk, usage);
         let size = |it: &Change| {
-            CHANGE_BYTES + it.key.len() + it.value.as_ref().map_or(0, |value| value.len())
+            CHANGE_BYTES + it.key.len() + it.value.as_ref().map_or(0, bytes::Bytes::len)
         };
         let bytes = changes.iter().map(size).sum::<usize>() as u64;
         let fits = disk.available >= usage.reclaim_bytes() + 2 * bytes + OVERHEAD_BYTES;

@@ -57,7 +57,7 @@ impl Control {
 
     pub(super) fn store_cluster(&mut self, cluster: Box<Cluster>) {
         let mut changes = vec![cluster.to_stored(&self.env.config.cluster_name)];
-        changes.extend(self.fencing.on_bootstrap(&self.env, &cluster));
+        changes.extend(self.recovery.fencing.on_bootstrap(&self.env, &cluster));
         self.env.persist(changes, Pending::Bootstrap(cluster));
     }
 
@@ -83,7 +83,7 @@ impl Control {
     }
 
     pub(super) fn check_standing(&mut self) {
-        if !self.fencing.enforce(&mut self.env, &self.topology) {
+        if !self.recovery.fencing.enforce(&mut self.env, &self.topology) {
             self.admissions.claim_own_name(&mut self.env, &self.topology);
         }
     }
@@ -99,7 +99,7 @@ impl Control {
         // A fenced node that is still connected gets the log too, before it is evicted.
         let admissions = topology.cluster().map(|cluster| cluster.admissions.clone());
         peers.broadcast(env, &Push { admissions, ..Push::default() });
-        if !self.fencing.enforce(env, topology) {
+        if !self.recovery.fencing.enforce(env, topology) {
             self.admissions.resume(env, topology);
             self.refresh_view();
         }
@@ -128,7 +128,7 @@ impl Control {
         let Self { env, peers, topology, admissions, planner, .. } = self;
         planner.advance(env, topology);
         self.commands.advance(&mut ChangeContext { env, peers, topology, admissions, planner });
-        if topology.has_handed_off() && topology.is_voter() && self.fencing.leave(env) {
+        if topology.has_handed_off() && topology.is_voter() && self.recovery.fencing.leave(env) {
             admissions.propose(env, env.identity.name.clone(), NOBODY, env.identity.id);
         }
     }

@@ -16,10 +16,7 @@ use super::failure_detection::detector::FailureDetector;
 use super::interface::{ControlEffect, ControlInput};
 use super::membership::commands::Commands;
 use super::membership::coordinator::Coordinator;
-use super::recovery::consent::{Consent, Expiry};
-use super::recovery::fencing::Fencing;
-use super::recovery::last_copy::LastCopy;
-use super::recovery::rollback::RollbackDetector;
+use super::recovery::Recovery;
 use super::topology::planner::Planner;
 use super::topology::state::Topology;
 use super::topology::view::{LocalState, ViewPublisher};
@@ -38,11 +35,7 @@ pub struct Control {
     clocks: Clocks,
     bootstrap: Bootstrap,
     pub(super) admissions: Admissions,
-    rollback: RollbackDetector,
-    fencing: Fencing,
-    last_copy: LastCopy,
-    consent: Consent,
-    expiry: Expiry,
+    recovery: Recovery,
     planner: Planner,
     coordinator: Coordinator,
     commands: Commands,
@@ -53,7 +46,7 @@ impl Control {
     /// Takes an input; appends what is to be done, in order.
     pub fn step(&mut self, now: Now, input: ControlInput, out: &mut Vec<ControlEffect>) {
         let is_restarting =
-            self.fencing.is_restarting() && !matches!(input, ControlInput::Persisted(_));
+            self.recovery.fencing.is_restarting() && !matches!(input, ControlInput::Persisted(_));
         if self.env.is_stopped() || is_restarting {
             return;
         }
@@ -73,8 +66,8 @@ impl Control {
 
     fn start(&mut self) {
         self.discovery.start(&self.env, &mut self.peers);
-        self.rollback.start(&mut self.env);
-        self.expiry.start(&mut self.env, &mut self.consent);
+        self.recovery.rollback.start(&mut self.env);
+        self.recovery.expiry.start(&mut self.env, &mut self.recovery.consent);
         self.upgrade.warn_of_ignored_limit(&mut self.env);
         self.check_standing();
         self.refresh_view();
@@ -121,7 +114,7 @@ impl Control {
             ControlInput::Rejected(conn, reason) => self.on_rejected(conn, &reason),
             ControlInput::Message(from, bytes) => self.on_message(from, bytes),
             ControlInput::Synced(from, number) => {
-                self.rollback.on_commit(peers, from, number, false);
+                self.recovery.rollback.on_commit(peers, from, number, false);
             }
             ControlInput::Broken(conn) => peers.on_broken(conn, env.now.mono),
             ControlInput::DialFailed(address) => detector.on_dial_failed(env, peers, address),
@@ -155,7 +148,7 @@ impl Control {
         detector.update_peers(env, peers);
         if let Some(cluster) = topology.cluster() {
             let (confirmed, clock_suspect) =
-                (self.rollback.confirm(env, cluster), self.clocks.is_suspect());
+                (self.recovery.rollback.confirm(env, cluster), self.clocks.is_suspect());
             let conditions = Conditions { confirmed, clock_suspect, ..env.conditions() };
             if conditions != env.conditions() {
                 env.publish_conditions(conditions);
@@ -181,8 +174,8 @@ impl Control {
     fn refresh_view(&mut self) {
         self.compare_clocks();
         let local = LocalState {
-            is_replacement: self.fencing.replaces().is_some(),
-            has_old_data: self.fencing.has_old_data(),
+            is_replacement: self.recovery.fencing.replaces().is_some(),
+            has_old_data: self.recovery.fencing.has_old_data(),
             clock: self.clocks.expiry_clock(),
             level: self.upgrade.level(),
         };
@@ -192,7 +185,7 @@ impl Control {
     }
 
     fn schedule_notes(&mut self) {
-        if (self.rollback.marks().waiting() > 0 || self.discovery.has_notes())
+        if (self.recovery.rollback.marks().waiting() > 0 || self.discovery.has_notes())
             && let Some(micros) = self.env.persistence.schedule_notes(self.env.now.mono)
         {
             self.env.arm(micros, Timer::Notes);
@@ -201,7 +194,7 @@ impl Control {
 
     fn write_notes(&mut self) {
         self.env.persistence.on_notes_due(self.env.now.mono);
-        let mut notes = self.rollback.take_notes();
+        let mut notes = self.recovery.rollback.take_notes();
         self.discovery.add_notes(&self.env, &self.peers, self.topology.cluster(), &mut notes);
         if !notes.is_empty() {
             self.env.emit(ControlEffect::Note(notes));

@@ -65,7 +65,7 @@ impl Control {
             .exclusion(env)
             // A node that reaches a majority is not the one with the wrong build.
             .or_else(|| self.upgrade.conflict(env).filter(|_| !topology.reaches_majority(peers)))
-            .or_else(|| self.fencing.is_restarting().then(|| restarting.to_owned()))
+            .or_else(|| self.recovery.fencing.is_restarting().then(|| restarting.to_owned()))
             .or_else(|| self.why_not_admitted())
             .or_else(|| self.bootstrap.not_ready(env))
             .or_else(|| why_not_in_ring(env, peers, topology))
@@ -80,7 +80,7 @@ impl Control {
     /// When this disk got a new node ID, and the ID that it replaces.
     #[must_use]
     pub fn began_anew(&self) -> Option<(Wall, NodeId)> {
-        self.fencing.replaces()
+        self.recovery.fencing.replaces()
     }
 
     /// The member whose removal may have been chosen. Nothing else can be decided until an operator
@@ -151,7 +151,7 @@ impl Control {
             queued: Queued {
                 gossip_updates: self.detector.swim().backlog(),
                 timers: self.env.timers().count(),
-                notes: self.rollback.marks().waiting(),
+                notes: self.recovery.rollback.marks().waiting(),
             },
             strangers: self.env.strangers.report(now.mono),
             strangers_refused: self.env.strangers.count,

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::Control;
 use crate::protocol::control::admission::proposer::waiting_to_replace;
 use crate::protocol::control::cluster::Standing;
+use crate::protocol::control::recovery::Recovery;
 use crate::protocol::control::recovery::consent::Consent;
 use crate::protocol::control::recovery::fencing::Origin;
 use crate::protocol::control::recovery::last_copy::needs_reports;
@@ -15,8 +16,8 @@ impl Control {
     /// Takes the `[recovery]` settings. Call it before the first step. The caller must then answer
     /// [`Self::needs_rebuild_reports`].
     pub(crate) fn configure_recovery(&mut self, consent: Consent) {
-        self.consent = consent;
-        self.last_copy.on_reports(BTreeSet::new());
+        self.recovery.consent = consent;
+        self.recovery.last_copy.on_reports(BTreeSet::new());
     }
 
     /// Whether the driver should keep calling [`Self::on_rebuild_reports`].
@@ -26,38 +27,39 @@ impl Control {
 
     /// Takes the peers that serve, and whose rebuild does not wait for this node's name.
     pub(crate) fn on_rebuild_reports(&mut self, in_sync: BTreeSet<NodeId>) {
-        self.last_copy.on_reports(in_sync);
+        self.recovery.last_copy.on_reports(in_sync);
     }
 
     pub(super) fn on_propose_timer(&mut self) {
         let Self { env, peers, topology, .. } = self;
-        let origin = self.fencing.origin(topology);
-        let is_held = self.last_copy.must_wait(env, peers, topology, origin, &self.consent);
+        let origin = self.recovery.fencing.origin(topology);
+        let is_held =
+            self.recovery.last_copy.must_wait(env, peers, topology, origin, &self.recovery.consent);
         self.admissions.on_timer(env, peers, topology, is_held);
     }
 
     pub(super) fn expire_consent(&mut self) {
-        let Self { env, peers, topology, consent, .. } = self;
+        let Self { env, peers, topology, recovery: Recovery { consent, expiry, .. }, .. } = self;
         if consent.rollback {
             let is_in_majority = topology.is_voter()
                 && env.conditions().confirmed
                 && topology.reaches_majority(peers);
-            self.expiry.update(env, consent, is_in_majority);
+            expiry.update(env, consent, is_in_majority);
         }
     }
 
     /// Resumes a cluster that has lost its majority, if the operator has accepted that.
     pub(super) fn resume_after_rollback(&mut self) {
-        if !self.consent.rollback || self.rollback.has_resumed() {
+        if !self.recovery.consent.rollback || self.recovery.rollback.has_resumed() {
             return;
         }
         let Some(lost) = self.lost_majority() else { return };
-        let is_rolled_back = self.fencing.origin(&self.topology) == Origin::RolledBack;
+        let is_rolled_back = self.recovery.fencing.origin(&self.topology) == Origin::RolledBack;
         if lost.needs_stand_in && !is_rolled_back && !self.admissions.has_heard_stand_in() {
             return;
         }
         lost.log_resumption(&mut self.env);
-        self.rollback.resume();
+        self.recovery.rollback.resume();
         if is_rolled_back {
             self.admissions.vote_for_predecessor();
         }
@@ -66,11 +68,11 @@ impl Control {
     /// What this node's admission is waiting for.
     pub(super) fn why_not_admitted(&self) -> Option<String> {
         let Self { env, peers, topology, .. } = self;
-        let origin = self.fencing.origin(topology);
+        let origin = self.recovery.fencing.origin(topology);
         let mut why = self
             .why_recovery_waits()
             .or_else(|| self.admissions.not_ready(env, peers, topology, origin))?;
-        if self.expiry.has_expired() && why.contains("recovery.accept_rollback") {
+        if self.recovery.expiry.has_expired() && why.contains("recovery.accept_rollback") {
             why.push_str(
                 ". The setting was left on and has expired: first start the nodes once without it",
             );
@@ -81,14 +83,19 @@ impl Control {
     /// Why this node cannot replace its predecessor without an operator.
     fn why_recovery_waits(&self) -> Option<String> {
         let Standing::Claimant(old) = self.topology.standing()? else { return None };
-        let can_resume =
-            !self.consent.rollback && self.fencing.origin(&self.topology) != Origin::Empty;
+        let can_resume = !self.recovery.consent.rollback
+            && self.recovery.fencing.origin(&self.topology) != Origin::Empty;
         let lost = can_resume.then(|| self.lost_majority()).flatten().map(|it| it.explain());
-        let reason = lost.as_deref().or(self.last_copy.reason())?;
+        let reason = lost.as_deref().or(self.recovery.last_copy.reason())?;
         Some(format!("{}: {reason}", waiting_to_replace(&self.env.identity.name, old)))
     }
 
     fn lost_majority(&self) -> Option<LostMajority> {
-        LostMajority::find(&self.env, &self.peers, self.topology.cluster()?, self.rollback.marks())
+        LostMajority::find(
+            &self.env,
+            &self.peers,
+            self.topology.cluster()?,
+            self.recovery.rollback.marks(),
+        )
     }
 }

@@ -18,9 +18,9 @@ use crate::protocol::control::failure_detection::detector::FailureDetector;
 use crate::protocol::control::interface::{ControlConfig, ControlError, Identity, check_config};
 use crate::protocol::control::membership::commands::Commands;
 use crate::protocol::control::membership::coordinator::Coordinator;
-use crate::protocol::control::recovery::consent::{Consent, EXPIRED_KEY, Expiry};
-use crate::protocol::control::recovery::fencing::{ANEW_KEY, Fencing, Replacement};
-use crate::protocol::control::recovery::last_copy::LastCopy;
+use crate::protocol::control::recovery::Recovery;
+use crate::protocol::control::recovery::consent::EXPIRED_KEY;
+use crate::protocol::control::recovery::fencing::{ANEW_KEY, Replacement};
 use crate::protocol::control::recovery::marks::{CONFIRMED_KEY, Confirmed, MARK_PREFIX, Marks};
 use crate::protocol::control::recovery::rollback::RollbackDetector;
 use crate::protocol::control::recovery::starts::{STARTS_KEY, Starts};
@@ -62,11 +62,7 @@ impl Control {
             clocks: Clocks::new(env.config.skew_ms_max),
             bootstrap: Bootstrap::new(&env),
             admissions: Admissions::default(),
-            rollback: RollbackDetector::new(Marks::default(), Starts::new(env.identity.id)),
-            fencing: Fencing::default(),
-            last_copy: LastCopy::default(),
-            consent: Consent::default(),
-            expiry: Expiry::default(),
+            recovery: Recovery::new(env.identity.id),
             planner: Planner::default(),
             coordinator: Coordinator::default(),
             commands: Commands::default(),
@@ -116,9 +112,11 @@ impl Control {
                 let vote = whole(&value, Vote::decode).ok_or_else(damaged)?;
                 self.admissions = Admissions::new(Acceptor::new(vote));
             } else if key == ANEW_KEY {
-                self.fencing.restore(env, whole(&value, Replacement::decode).ok_or_else(damaged)?);
+                self.recovery
+                    .fencing
+                    .restore(env, whole(&value, Replacement::decode).ok_or_else(damaged)?);
             } else if key == EXPIRED_KEY {
-                self.expiry.restore_expired();
+                self.recovery.expiry.restore_expired();
             } else if key == CONFIRMED_KEY {
                 marks.was_confirmed(whole(&value, Confirmed::decode).ok_or_else(damaged)?);
             } else if key == STARTS_KEY {
@@ -140,7 +138,7 @@ impl Control {
             }
         }
         self.discovery.restore(env, location, records);
-        self.rollback = RollbackDetector::new(marks, starts.still_of(env.identity.id));
+        self.recovery.rollback = RollbackDetector::new(marks, starts.still_of(env.identity.id));
         let Some(mut cluster) = cluster else { return Ok(()) };
         for admission in admissions {
             let number = admission.number;

@@ -61,11 +61,11 @@ impl Control {
         let (record, id) = (&hello.record, hello.record.descriptor.id);
         self.discovery.drop_stored_addresses(env);
         self.discovery.save_later(record.descriptor.name.clone());
-        self.fencing.on_connected(record.internal);
+        self.recovery.fencing.on_connected(record.internal);
         env.emit(ControlEffect::Accept(conn, id));
         self.bootstrap.on_connected(env, &record.descriptor);
         self.upgrade.on_connected(env, peers, id);
-        self.rollback.send_mark(env, peers, id);
+        self.recovery.rollback.send_mark(env, peers, id);
         let greeting = self.sections().greeting(id, hello.cluster);
         self.peers.push(&mut self.env, id, greeting);
         self.detector.on_connected(record, hello.epoch);
@@ -107,8 +107,9 @@ impl Control {
 
     fn on_identity_rejected(&mut self, by: SocketAddr, rejection: Rejection) {
         let Self { env, peers, topology, .. } = self;
-        let by = Rejecter::assess(by, peers, topology, &self.discovery, self.rollback.marks());
-        if let Some(why) = self.fencing.on_rejection(env, topology, by, rejection) {
+        let by =
+            Rejecter::assess(by, peers, topology, &self.discovery, self.recovery.rollback.marks());
+        if let Some(why) = self.recovery.fencing.on_rejection(env, topology, by, rejection) {
             self.admissions.on_name_taken(env, why);
         }
     }
@@ -118,11 +119,13 @@ impl Control {
         let Some(said) = peers.receive(env, from, bytes) else { return };
         match said.message {
             ControlMessage::Remember(mark) => {
-                if let Some(evidence) = self.rollback.on_mark(env, peers, from, mark) {
-                    self.fencing.restart_with_new_id(env, topology, &evidence);
+                if let Some(evidence) = self.recovery.rollback.on_mark(env, peers, from, mark) {
+                    self.recovery.fencing.restart_with_new_id(env, topology, &evidence);
                 }
             }
-            ControlMessage::Recalled => self.rollback.on_commit(peers, from, CommitNumber(0), true),
+            ControlMessage::Recalled => {
+                self.recovery.rollback.on_commit(peers, from, CommitNumber(0), true);
+            }
             ControlMessage::Challenge(by) => peers.send(env, from, ControlMessage::Alive(by)),
             ControlMessage::Alive(PROBE) => self.upgrade.announce(env, peers, from),
             ControlMessage::Alive(by) => peers.on_challenge_answered(from, by),
@@ -159,7 +162,7 @@ impl Control {
         if let Some(cluster) = topology.cluster() {
             evict_fenced(env, peers, cluster);
         }
-        self.rollback.resend_marks(env, peers);
+        self.recovery.rollback.resend_marks(env, peers);
         let cx = &mut ChangeContext { env, peers, topology, admissions, planner };
         self.coordinator.tick(cx, self.commands.is_running());
         admissions.resolve_held_version(env, topology);

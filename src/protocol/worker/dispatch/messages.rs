@@ -1,7 +1,7 @@
 //! Routes messages from peers, and the failures of calls to them.
 
 use super::Worker;
-use crate::protocol::message::{CallId, DataMessage, ProbeAnswer};
+use crate::protocol::message::{CallId, DataMessage, ProbeAnswer, SyncAnswer};
 use crate::protocol::scan::ScanFilter;
 use crate::protocol::step::Reach;
 use crate::protocol::worker::continuation::{Purpose, Sender};
@@ -96,26 +96,27 @@ impl Worker {
                     coordinator.probes.on_answer(op, ask, &answer, cx);
                 }
             }
-            DataMessage::SyncReply(call, answer) => match answered(call) {
-                Some(Purpose::Sync { session }) => {
-                    anti_entropy.on_reply(session, answer, trees, cx);
+            DataMessage::SyncReply(call, answer) => {
+                if let Some(purpose) = answered(call) {
+                    self.on_sync_reply(from, purpose, answer);
                 }
-                Some(Purpose::Rebuild(id)) => self.rebuild.records.on_reply(id, from, answer, cx),
-                Some(Purpose::LossNotice(partition, id)) => {
-                    self.rebuild.partitions.on_notice_ended(
-                        partition,
-                        id,
-                        Some(from),
-                        anti_entropy,
-                        cx,
-                    );
-                }
-                Some(Purpose::RecordLossNotice(partition)) => {
-                    self.rebuild.records.on_notice_ended(partition, Some(from), cx);
-                }
-                Some(Purpose::DiskProbe { op }) => coordinator.on_disk_probe_reply(op, &answer, cx),
-                _ => {}
-            },
+            }
+        }
+    }
+
+    fn on_sync_reply(&mut self, from: NodeId, purpose: Purpose, answer: SyncAnswer) {
+        let Self { cx, coordinator, anti_entropy, trees, rebuild, .. } = self;
+        match purpose {
+            Purpose::Sync { session } => anti_entropy.on_reply(session, answer, trees, cx),
+            Purpose::Rebuild(id) => rebuild.records.on_reply(id, from, answer, cx),
+            Purpose::LossNotice(partition, id) => {
+                rebuild.partitions.on_notice_ended(partition, id, Some(from), anti_entropy, cx);
+            }
+            Purpose::RecordLossNotice(partition) => {
+                rebuild.records.on_notice_ended(partition, Some(from), cx);
+            }
+            Purpose::DiskProbe { op } => coordinator.on_disk_probe_reply(op, &answer, cx),
+            _ => {}
         }
     }
 

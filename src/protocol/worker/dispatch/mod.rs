@@ -236,7 +236,7 @@ impl Worker {
             Timer::SyncRetry(goal, node) => anti_entropy.on_retry_timer(goal, node, cx),
             Timer::Sync(session) => anti_entropy.on_session_timer(session, cx),
             Timer::RebuildRecord(partition, key) => {
-                rebuild.records.on_retry_timer(partition, &key, cx)
+                rebuild.records.on_retry_timer(partition, &key, cx);
             }
             Timer::RebuildPartitions => rebuild.partitions.on_timer(anti_entropy, trees, cx),
             Timer::Rebalance => {

@@ -246,7 +246,7 @@ impl Worker {
             }
             (Waiter::Synced(partition, peer), _) => cx.env.emit(answer(peer, partition)),
             (Waiter::RecordRebuilt(fetch), Some(id)) => {
-                self.rebuild.records.on_merged(fetch, id, durable, cx)
+                self.rebuild.records.on_merged(fetch, id, durable, cx);
             }
             (Waiter::PartitionRebuilt(partition), _) => {
                 self.rebuild.partitions.on_unmarked(partition, durable, cx);
