@@ -23,8 +23,9 @@ async fn summary_with(cluster: &Cluster, node: usize, text: &str) -> String {
 
 async fn write_keys(cluster: &Cluster, prefix: &str) {
     let all = WriteOptions { consistency: Some(Consistency::All), ..WriteOptions::default() };
-    let client = cluster.client_of(0);
-    for number in 0..30 {
+    // Through every node, so that each hears of the others' commits.
+    let clients = [0, 1, 2].map(|node| cluster.client_of(node));
+    for (number, client) in (0..30).zip(clients.iter().cycle()) {
         client.set_with(format!("{prefix}{number}"), "v", &all).await.unwrap();
     }
 }

@@ -31,13 +31,14 @@ const CONFIGURATIONS: usize = 60;
 const DECIDES_WITHIN: Duration = Duration::from_secs(60);
 
 /// The kinds of files that every node has that was written to. Others come and go: see [`kind`].
-const KINDS: [&str; 11] = [
+const KINDS: [&str; 12] = [
     "CLUSTER",
     "FORMAT",
     "GENERATION",
     "IDENTITY",
     "MARK",
     "engine/N.jnl",
+    "engine/ballast",
     "engine/keyspaces/N/current",
     "engine/keyspaces/N/tables/N",
     "engine/keyspaces/N/vN",
@@ -75,6 +76,7 @@ fn kind(inside: &Path) -> Option<(&'static str, Expected)> {
         "LOCK" | "engine/lock" => ("lock", Serves),
         "CLUSTER" => ("CLUSTER", Serves),
         _ if text.starts_with("forgotten-") => ("set aside", Serves),
+        "engine/ballast" => ("engine/ballast", Serves),
         "FORMAT" => ("FORMAT", Either("directory")),
         "IDENTITY" => ("IDENTITY", Refuses("IDENTITY is damaged: restore it")),
         "GENERATION" => ("GENERATION", Refuses("GENERATION is damaged: restore it")),

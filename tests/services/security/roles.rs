@@ -152,7 +152,8 @@ async fn every_rpc_and_http_route_has_a_rule_that_holds_for_every_role() {
             assert_eq!(node.https(&path, user).await.0, code, "{route} {user:?}");
         }
         let tcp = TcpStream::connect(node.admin).await.unwrap();
-        let code = if allowed(route).is_none() { 200 } else { 400 };
+        let code =
+            if ["/healthz", "/readyz", "/servingz"].contains(&route.as_str()) { 200 } else { 400 };
         assert_eq!(exchange(tcp, route, Some("admin")).await.0, code, "{route} in plaintext");
     }
     assert_eq!(call(&tls, "/coterie.v1.Kv/New", None).await, Code::Unauthenticated);
