@@ -10,7 +10,16 @@ fn two_levels() -> Volume {
     let volume = Volume::new(128 * MIB);
     volume.load(6_000, 4_000);
     while step(volume.store.trees(), volume.records()).unwrap() {}
-    assert!(Levels::of(volume.records()).top() < BOTTOM);
+    // How much has reached which level depends on how far compaction fell behind.
+    let turn = Turn::take(volume.store.trees(), volume.records()).unwrap();
+    turn.empty_level_0(0).unwrap();
+    if turn.levels().top() == BOTTOM {
+        volume.load(50, 4_000);
+        turn.move_level(0, BOTTOM - 1).unwrap();
+    }
+    drop(turn);
+    while step(volume.store.trees(), volume.records()).unwrap() {}
+    assert_eq!(Levels::of(volume.records()).top(), BOTTOM - 1);
     volume
 }
 
