@@ -84,8 +84,9 @@ async fn a_cluster_restored_from_snapshots_of_different_times_resumes_with_conse
         std::fs::rename(snapshot, &cluster.place(node).data).unwrap();
         cluster.spawn(node);
     }
-    let summary = summary_with(&cluster, 2, "recovery.accept_rollback=true").await;
-    assert_says(&summary, &["DEGRADED", "was rolled back", "node-0, node-1"]);
+    // Until the restarted nodes have connected, each knows only of itself.
+    let summary = summary_with(&cluster, 2, "rolled back or empty: node-0, node-1").await;
+    assert_says(&summary, &["DEGRADED", "was rolled back", "recovery.accept_rollback=true"]);
 
     for node in 0..3 {
         cluster.kill(node);
