@@ -217,6 +217,7 @@ async fn a_damaged_file_of_any_kind_is_refused_or_left_to_the_other_homes_and_lo
             let _ = std::fs::remove_dir_all(&whole);
             copy_folder(&data, &whole);
             harm(&path, way, &mut rng);
+            let harmed = std::fs::read(&path).unwrap();
             let after = format!("{way:?} of {kind} ({})", path.display());
             let refused = decides(&mut cluster).await;
             println!("{after}: {}", refused.as_deref().unwrap_or("serves"));
@@ -235,7 +236,8 @@ async fn a_damaged_file_of_any_kind_is_refused_or_left_to_the_other_homes_and_lo
                 cluster.wait_without_hints().await;
                 assert_right(&cluster, 0, &keys, &after).await;
                 cluster.kill(0);
-                if kind.contains("tables") && path.exists() {
+                // A table that was unfinished at the kill has been written anew under the same name.
+                if kind.contains("tables") && std::fs::read(&path).is_ok_and(|now| now == harmed) {
                     // A table never changes: what comes next is to meet one fault at a time.
                     std::fs::write(&path, sound).unwrap();
                 }
