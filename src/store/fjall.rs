@@ -224,7 +224,7 @@ impl FjallStore {
             let keyspace = self.keyspace(space);
             let active = keyspace.tree.active_memtable().size();
             // Left to the engine, every commit would queue a request until its thread is free.
-            let is_full = active >= layout::memtable_bytes(space).min(reserve.table_bytes())
+            let is_full = active >= layout::memtable_bytes(space).min(reserve.memtable_bytes())
                 || (space == Space::Records
                     && memtables::is_full(
                         active,

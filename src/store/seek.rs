@@ -26,6 +26,10 @@ use lsm_tree::{InternalValue, Memtable, Result, SeqNo, Table, Tree};
 
 use super::lookup::{Lookup, Reach};
 
+/// The data block of a run that was read last, by its table and offset. A block that ends with a large
+/// value can span thousands of partitions.
+type LastBlock = Option<((u64, u64), DataBlock)>;
+
 /// The prefixes under which any of these memtables and sorted runs has an entry.
 pub(super) fn occupied(
     tree: &Tree,
@@ -34,8 +38,11 @@ pub(super) fn occupied(
     prefixes: &[Bytes],
 ) -> Result<Vec<Bytes>> {
     let mut found = Vec::new();
+    let mut blocks: Vec<LastBlock> = runs.iter().map(|_| None).collect();
     for prefix in prefixes {
-        if memtables.iter().any(|it| memtable_has(it, prefix)) || any_run_has(tree, runs, prefix)? {
+        if memtables.iter().any(|it| memtable_has(it, prefix))
+            || any_run_has(tree, runs, &mut blocks, prefix)?
+        {
             found.push(prefix.clone());
         }
     }
@@ -49,12 +56,17 @@ fn memtable_has(memtable: &Memtable, prefix: &[u8]) -> bool {
     first.is_some_and(|entry| entry.key().user_key.starts_with(prefix))
 }
 
-fn any_run_has(tree: &Tree, runs: &[Vec<Table>], prefix: &[u8]) -> Result<bool> {
+fn any_run_has(
+    tree: &Tree,
+    runs: &[Vec<Table>],
+    blocks: &mut [LastBlock],
+    prefix: &[u8],
+) -> Result<bool> {
     let lookup = Lookup::new(tree, prefix, Reach::Disk(Duration::ZERO));
-    for run in runs {
+    for (run, last) in runs.iter().zip(blocks) {
         let at = run.partition_point(|table| table.metadata.key_range.max()[..] < *prefix);
         if let Some(table) = run.get(at)
-            && table_has(&lookup, table, prefix)?
+            && table_has(&lookup, table, last, prefix)?
         {
             return Ok(true);
         }
@@ -62,12 +74,22 @@ fn any_run_has(tree: &Tree, runs: &[Vec<Table>], prefix: &[u8]) -> Result<bool> 
     Ok(false)
 }
 
-fn table_has(lookup: &Lookup<'_>, table: &Table, prefix: &[u8]) -> Result<bool> {
+fn table_has(
+    lookup: &Lookup<'_>,
+    table: &Table,
+    last: &mut LastBlock,
+    prefix: &[u8],
+) -> Result<bool> {
     let Some(listed) = lookup.data_block(table)? else { return Ok(false) };
     if listed.last_key_matches || table.metadata.item_count == table.metadata.data_block_count {
         return Ok(listed.last_key_matches);
     }
-    let block = DataBlock::new(lookup.uncached_block(table, listed.handle, BlockType::Data)?);
+    let id = (table.id(), *listed.handle.offset());
+    let block = match last.take() {
+        Some((known, block)) if known == id => block,
+        _ => DataBlock::new(lookup.uncached_block(table, listed.handle, BlockType::Data)?),
+    };
+    let (_, block) = last.insert((id, block));
     let (bytes, mut entries) = (block.as_slice(), block.iter());
     entries.seek(prefix);
     Ok(entries.next().is_some_and(|entry| {

@@ -121,6 +121,8 @@ test("a join and a rebuild show their progress", async (t) => {
   await sees("tr", /^node-0 +33\.3%4,096/);
 
   cluster.signal(2, "SIGKILL");
+  // The process holds its ports until it has exited.
+  await setTimeout(2000);
   rmSync(join(cluster.dir, "node-2"), { recursive: true, maxRetries: 5 });
   cluster.serve(2);
   await sees(".card", /^Rebuild of node-2.* of 4,096 partitions done/);

@@ -54,9 +54,14 @@ impl Reserve {
         self.0
     }
 
-    /// The size of a new table, and of a full memtable.
+    /// The most that a memtable may hold. With much free space, the memory budget is the lower limit.
+    pub fn memtable_bytes(self) -> u64 {
+        self.0 / TABLES
+    }
+
+    /// The size of a table that compaction writes.
     pub fn table_bytes(self) -> u64 {
-        (self.0 / TABLES).min(TABLE_BYTES_MAX)
+        self.memtable_bytes().min(TABLE_BYTES_MAX)
     }
 
     /// The largest merge that the layout calls for.
