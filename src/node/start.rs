@@ -106,6 +106,10 @@ impl Prepared {
             cache_bytes: budget.memory.block_cache,
             min_free: settings.storage.min_free,
         };
+        let resources = store::Resources {
+            memtable_bytes: budget.memory.memtables,
+            open_files: budget.files.tables,
+        };
         let since = SystemClock::start().now().wall;
         let partitions = settings.control().partitions;
         let begin = |durable: &[(bytes::Bytes, bytes::Bytes)], has_past, before| {
@@ -114,10 +118,10 @@ impl Prepared {
         };
         let (node, name) = (&settings.node, &settings.node.name);
         let (mut opened, loss) =
-            store::open_anew_with(&node.data, name, &options, resources(settings), &begin)?;
+            store::open_anew_with(&node.data, name, &options, resources, &begin)?;
         let meta = control_meta(&opened)?;
         if control::was_removed(&meta, opened.folder.id()) {
-            return Self::begin_empty(settings, opened, &options, &begin, security);
+            return Self::begin_empty(settings, opened, &options, resources, &begin, security);
         }
         // A disk that has forgotten something says so before it is known under another id.
         if let Some(id) = control::goes_on_as(&meta).filter(|id| *id != opened.folder.id()) {
@@ -131,6 +135,7 @@ impl Prepared {
         settings: &Settings,
         opened: Opened,
         options: &StoreOptions,
+        resources: store::Resources,
         begin: Begin<'_>,
         security: Option<Security>,
     ) -> anyhow::Result<Self> {
@@ -138,8 +143,7 @@ impl Prepared {
         let aside = store::set_aside(opened)?;
         let (node, name) = (&settings.node, &settings.node.name);
         // That nothing is there is no loss: it was meant.
-        let (mut opened, _) =
-            store::open_anew_with(&node.data, name, options, resources(settings), begin)?;
+        let (mut opened, _) = store::open_anew_with(&node.data, name, options, resources, begin)?;
         if opened.folder.id() == before {
             opened.folder.become_disk(NodeId(rand::random()))?;
         }
@@ -158,11 +162,6 @@ impl Prepared {
     pub fn node_id(&self) -> NodeId {
         self.opened.folder.id()
     }
-}
-
-fn resources(settings: &Settings) -> store::Resources {
-    let budget = Budget::of(settings);
-    store::Resources { memtable_bytes: budget.memory.memtables, open_files: budget.files.tables }
 }
 
 fn control_meta(opened: &Opened) -> anyhow::Result<Vec<(bytes::Bytes, bytes::Bytes)>> {

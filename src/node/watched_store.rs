@@ -80,6 +80,7 @@ impl Drop for Running<'_> {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "a wrapper must forward every method")]
 impl Store for WatchedStore {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let _running = self.begin();

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::engine::{Change, Durability, Space, Store, StoreError};
 use super::point::{BatchPoint, COMMIT_KEY, CommitPoint, Secret};
 use super::queue::{Completion, NOTES, Phase, Shared, Submission, chain};
-use super::space::Demand;
+use super::space::{Demand, change_bytes};
 use crate::sync::lock;
 use crate::types::CommitNumber;
 
@@ -19,8 +19,6 @@ use crate::types::CommitNumber;
 pub(super) const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Submissions after which a batch takes no more: the wake-ups at its end are one loop.
 pub(super) const BATCH_SUBMISSIONS_MAX: usize = 8192;
-/// What a change costs beside its key and value.
-const CHANGE_BYTES: usize = 32;
 /// What a power cut may take of acknowledged writes where durability is buffered.
 pub(super) const SYNC_EVERY: Duration = Duration::from_secs(1);
 
@@ -244,9 +242,5 @@ fn must_sync(submission: &Submission) -> bool {
 
 /// About as many bytes as it takes in a batch.
 fn weight(submission: &Submission) -> usize {
-    submission.changes.iter().map(size).sum()
-}
-
-fn size(change: &Change) -> usize {
-    CHANGE_BYTES + change.key.len() + change.value.as_ref().map_or(0, Bytes::len)
+    submission.changes.iter().map(change_bytes).sum()
 }

@@ -40,9 +40,8 @@ use super::engine::{
 use super::folder::sync_folder_of;
 use super::lookup::Reach;
 use super::reclaim::Reclaimer;
-use super::space::{self, Reserve};
-use super::trees::{ABSENT, Halt, Trees};
-use super::{layout, memtables};
+use super::trees::{ABSENT, Trees};
+use super::{admission, layout, space};
 
 /// The name of each space's keyspace.
 pub(super) const KEYSPACES: [&str; 3] = ["records", "hints", "meta"];
@@ -59,8 +58,6 @@ const ENGINE_THREADS: usize = 1;
 const BACKGROUND_NICE: i32 = 8;
 /// Memtables that wait to be flushed with which a commit may have to wait: half of what makes the engine stop writers.
 const SEALED_MEMTABLES_MAX: usize = 2;
-/// How often a commit that waits for compaction looks again.
-const STOPPED_POLL: Duration = Duration::from_millis(5);
 /// Journals that there are under load: two that are full, one that waits for its tables, and the one that is written. The
 /// engine lets go of a journal once each keyspace has a *table* that is newer. One whose entries have all been deleted
 /// has no table any more, and nothing that would make one: no journal would ever go again.
@@ -189,57 +186,6 @@ impl FjallStore {
         {
             tracing::warn!(%error, "failed to record that the tables need to be verified");
         }
-    }
-
-    /// Waits until there is space for the changes, on the disk and in level 0, or refuses them.
-    fn admit(&self, changes: &[Change]) -> Result<Reserve, StoreError> {
-        let trees = &*self.trees;
-        loop {
-            if self.compactor.has_ended() || trees.failure.get().is_some() {
-                self.suspect_tables();
-                let reason = trees.failure.get().map_or("its thread has panicked", String::as_str);
-                return Err(StoreError::Write(format!("compaction has failed: {reason}").into()));
-            }
-            let admitted = trees.disk.admit(changes, trees.usage())?;
-            let delay = match compaction::pace(trees, admitted.disk, changes)? {
-                Pace::Full if !admitted.must_wait => Duration::ZERO,
-                Pace::DelayPerKib(delay) if !admitted.must_wait => delay,
-                Pace::Full | Pace::DelayPerKib(_) | Pace::Stop => {
-                    self.compactor.wake();
-                    std::thread::sleep(STOPPED_POLL);
-                    continue;
-                }
-            };
-            std::thread::sleep(delay * u32::try_from(admitted.bytes >> 10).unwrap_or(u32::MAX));
-            trees.disk.spend(admitted, trees.usage());
-            return Ok(admitted.disk.reserve);
-        }
-    }
-
-    /// Starts a flush of each memtable that is full. That of the records has a part of the budget.
-    fn flush_if_full(&self, reserve: Reserve) -> Result<(), EngineError> {
-        let trees = &*self.trees;
-        trees.views.refresh();
-        for space in layout::SPACES {
-            let keyspace = self.keyspace(space);
-            let active = keyspace.tree.active_memtable().size();
-            // Left to the engine, every commit would queue a request until its thread is free.
-            let is_full = active >= layout::memtable_bytes(space).min(reserve.memtable_bytes())
-                || (space == Space::Records
-                    && memtables::is_full(
-                        active,
-                        trees.views.memtable_bytes(),
-                        self.memtable_bytes,
-                    ));
-            if is_full {
-                // If it is declined, the next commit asks again.
-                if let Err(Halt::Engine(error)) = trees.start_flush(keyspace) {
-                    return Err(error);
-                }
-                self.compactor.wake();
-            }
-        }
-        Ok(())
     }
 
     #[cfg(test)]
@@ -413,7 +359,12 @@ impl Store for FjallStore {
 
     fn commit(&self, changes: &[Change], durability: Durability) -> Result<(), StoreError> {
         assert_keys(changes);
-        let reserve = self.admit(changes)?;
+        let Self { trees, compactor, .. } = self;
+        let reserve = admission::admit(trees, compactor, changes).inspect_err(|error| {
+            if matches!(error, StoreError::Write(_)) {
+                self.suspect_tables();
+            }
+        })?;
         let mode = match durability {
             Durability::Fsync => PersistMode::SyncData,
             Durability::Buffered => PersistMode::Buffer,
@@ -437,7 +388,7 @@ impl Store for FjallStore {
         }
         batch
             .commit()
-            .and_then(|()| self.flush_if_full(reserve))
+            .and_then(|()| admission::flush_if_full(trees, compactor, reserve, self.memtable_bytes))
             .map_err(|error| self.write_failed(error))
     }
 

@@ -21,6 +21,7 @@ impl FormatGuard {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "a wrapper must forward every method")]
 impl Store for FormatGuard {
     fn commit(&self, changes: &[Change], durability: Durability) -> Result<(), StoreError> {
         if let Some(level) = level_to_store(changes) {

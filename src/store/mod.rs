@@ -19,6 +19,7 @@
 //! - a folder that recovers to less than its mark is never served;
 //! - after a failed write nothing is acknowledged any more.
 
+mod admission;
 mod background;
 mod committer;
 mod compaction;

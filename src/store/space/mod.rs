@@ -137,10 +137,7 @@ impl Disk {
         let mut state = lock(&self.state);
         let disk = self.reading(&state, usage);
         self.log(&mut state, disk, usage);
-        let size = |it: &Change| {
-            CHANGE_BYTES + it.key.len() + it.value.as_ref().map_or(0, bytes::Bytes::len)
-        };
-        let bytes = changes.iter().map(size).sum::<usize>() as u64;
+        let bytes = changes.iter().map(change_bytes).sum::<usize>() as u64;
         let fits = disk.available >= usage.reclaim_bytes() + 2 * bytes + OVERHEAD_BYTES;
         if !fits || disk.free < disk.min_free {
             match Demand::of(changes) {
@@ -277,6 +274,11 @@ impl Drop for Claim<'_> {
     fn drop(&mut self) {
         lock(&self.0.state).merge = None;
     }
+}
+
+/// About as many bytes as a change takes in a batch.
+pub(super) fn change_bytes(change: &Change) -> usize {
+    CHANGE_BYTES + change.key.len() + change.value.as_ref().map_or(0, bytes::Bytes::len)
 }
 
 /// Free bytes on the file system of a directory, if it reports them.
