@@ -20,8 +20,10 @@ use crate::harness::load::draw::Distribution;
 use crate::proto::Consistency;
 use crate::term;
 
-/// How many times the data set is overwritten.
-const OVERWRITES: u64 = 2;
+/// The bytes that are overwritten. Journals and level 0 take about 1 GiB of writes to fill up.
+const OVERWRITTEN_BYTES: u64 = 3 << 30;
+/// How many times the data set is overwritten, at least and at most.
+const OVERWRITES: (u64, u64) = (2, 10);
 /// Batches of overwrites in flight.
 const BATCH_CLIENTS: usize = 8;
 /// The records and the bytes of such a batch, at most.
@@ -86,10 +88,11 @@ impl SpaceRow<'_> {
 
     /// Returns the throughput, and the disk use of each quarter.
     async fn overwrite(self, shape: &Shape) -> anyhow::Result<[Outcome; 2]> {
-        term::note(format_args!("overwriting the data {OVERWRITES} times …"));
         let Self { rows, system, target, watch } = self;
         let live = (target.data().len() * target.data().record_bytes()) as u64;
-        let quarters = quarters(target.data(), OVERWRITES * live, rows.options.patience);
+        let times = (OVERWRITTEN_BYTES / live.max(1)).clamp(OVERWRITES.0, OVERWRITES.1);
+        term::note(format_args!("overwriting the data {times} times …"));
+        let quarters = quarters(target.data(), times * live, rows.options.patience);
         let driven = target.drive_while(shape, Workload::Set, Consistency::Quorum, quarters);
         let (run, bounds) = driven.await?;
         let samples = watch.samples();
