@@ -1,5 +1,5 @@
 //! `balance`: how even tables are, and how little changes move, for clusters that need not exist.
-//! What it prints is `docs/balance.md`.
+//! `docs/membership.md` quotes the last table that it prints.
 
 use std::fmt::Write as _;
 
@@ -27,7 +27,7 @@ The figures come from the placement algorithm, so no cluster is needed. For a ru
 
 Examples:
   coterie balance
-  coterie balance > docs/balance.md")]
+  coterie balance > balance.md")]
 pub struct BalanceArgs {}
 
 /// Runs the command.
@@ -183,20 +183,19 @@ mod tests {
 
     use super::*;
 
-    fn page() -> String {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/balance.md");
-        std::fs::read_to_string(path).unwrap()
+    #[test]
+    fn the_manual_quotes_the_table_that_the_command_prints() {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/membership.md");
+        let page = std::fs::read_to_string(path).unwrap();
+        let text = in_a_row().unwrap();
+        let (_, table) = text.split_once("\n\n").unwrap();
+        assert!(page.contains(table), "docs/membership.md must have this table:\n{table}");
     }
 
     #[test]
-    fn the_page_of_the_documents_is_what_the_command_prints() {
-        assert!(page() == document().unwrap(), "run: coterie balance > docs/balance.md");
-    }
-
-    #[test]
-    fn no_table_of_the_page_is_less_even_or_moves_more_than_the_design_allows() {
+    fn no_table_is_less_even_or_moves_more_than_the_design_allows() {
         let mut seen = 0;
-        for line in page().lines().filter(|line| line.starts_with("| ")) {
+        for line in document().unwrap().lines().filter(|line| line.starts_with("| ")) {
             let cells: Vec<&str> = line.split('|').map(str::trim).collect();
             for (at, cell) in cells.iter().enumerate() {
                 // Whole numbers are counts; three digits behind the point are max/mean, two are
