@@ -22,8 +22,8 @@ use crate::term;
 
 /// The bytes that are overwritten. Journals and level 0 take about 1 GiB of writes to fill up.
 const OVERWRITTEN_BYTES: u64 = 3 << 30;
-/// How many times the data set is overwritten, at least and at most.
-const OVERWRITES: (u64, u64) = (2, 10);
+/// How many times the data set is overwritten, at least and at most. Garbage grows for the first two.
+const OVERWRITES: (u64, u64) = (4, 10);
 /// Batches of overwrites in flight.
 const BATCH_CLIENTS: usize = 8;
 /// The records and the bytes of such a batch, at most.
