@@ -108,6 +108,11 @@ impl Security {
         lock(&self.0.loader).write_metrics(page);
     }
 
+    /// Why the files on disk are not in effect.
+    pub(super) fn rejection(&self) -> Option<String> {
+        lock(&self.0.loader).rejection()
+    }
+
     fn read(&self) -> Contents {
         Contents::read(self.0.settings.paths(self.0.node.as_str()))
     }

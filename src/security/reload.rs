@@ -114,6 +114,14 @@ impl Loader {
         })
     }
 
+    /// Why the files on disk are not in effect.
+    pub(super) fn rejection(&self) -> Option<String> {
+        let parts = [&self.tls, &self.keyring, &self.access];
+        let errors = parts.iter().filter_map(|part| part.rejected.as_ref());
+        let errors: Vec<String> = errors.map(Error::to_string).collect();
+        (!errors.is_empty()).then(|| errors.join("; "))
+    }
+
     pub(super) fn write_metrics(&self, page: &mut Page) {
         let parts = [&self.tls, &self.keyring, &self.access];
         let help = "Changes to the security files that were applied or rejected.";
