@@ -54,7 +54,7 @@ impl Remote {
     }
 
     /// `None` unless the connection uses TLS.
-    pub(super) fn caller(&self) -> Option<&Caller> {
+    pub(crate) fn caller(&self) -> Option<&Caller> {
         self.caller.get()?.as_ref()
     }
 

@@ -119,8 +119,9 @@ impl AddressBook {
     fn read(path: &Path, text: &str) -> anyhow::Result<Self> {
         let built = Config::builder().add_source(File::from_str(text, FileFormat::Toml)).build();
         let document = built.and_then(Config::try_deserialize::<Document>);
-        let document =
-            document.map_err(|error| wrong(path, without_tokens(error.to_string(), text)))?;
+        let document = document.map_err(|error| {
+            wrong(path, without_tokens(crate::config::file::describe(&error, text), text))
+        })?;
         let mut all = BTreeMap::new();
         for (name, cluster) in document.clusters {
             if cluster.addr.is_empty() {

@@ -153,11 +153,12 @@ fn parse(words: &[OsString]) -> Result<Cli, clap::Error> {
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
 }
 
-/// Prints a usage error. It quotes arguments, which may be keys with control characters.
+/// Prints a usage error. It quotes arguments, which may be secrets, or keys with control characters.
 fn usage_error(error: clap::Error, words: &[OsString]) -> ExitCode {
     let shown = |word: &OsString| term::shown(word.as_encoded_bytes()).into();
     let shown: Vec<OsString> = words.iter().map(shown).collect();
-    if !term::is_watched() || shown == words {
+    let text = error.to_string();
+    if (!term::is_watched() || shown == words) && crate::security::secrets::redact(&text) == text {
         error.exit();
     }
     // clap mixes its own colour codes with the arguments, so let it quote the escaped ones.

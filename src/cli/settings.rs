@@ -10,6 +10,7 @@ use super::address_book::AddressBook;
 use super::credentials::Credentials;
 use super::exit::{Coded, Exit};
 use crate::config::{ConfigError, Effective, Settings};
+use crate::security::secrets::redact_setting;
 use crate::term::table;
 use crate::term::{self, Output};
 
@@ -49,7 +50,7 @@ pub struct Layers {
 #[command(after_help = "\
 Settings are applied as in `coterie serve`, and later ones override earlier ones: the built-in
 defaults, each --config FILE, environment variables (COTERIE__SECTION__KEY), each --set. The text
-output is a valid configuration file.
+output is a valid configuration file, except that credentials in a URL are hidden.
 
 Exit codes: 0 the configuration is valid, 2 it is invalid.
 
@@ -215,7 +216,7 @@ fn contexts(args: &ContextsArgs) -> anyhow::Result<Exit> {
             addr: &cluster.addr,
             credentials: &cluster.credentials,
         });
-        term::json(&each.collect::<Vec<_>>())?;
+        term::line(redact_setting(&serde_json::to_string_pretty(&each.collect::<Vec<_>>())?))?;
         return Ok(Exit::Ok);
     }
     let place = clusters.path.as_ref().map(|path| path.display().to_string());

@@ -217,9 +217,7 @@ fn naming(sources: &[Source], error: &security::Error) -> String {
     if paths.is_empty() { error.to_string() } else { format!("{}: {error}", paths.join(" and ")) }
 }
 
-/// Whether a generated token or a private key was passed where a path belongs.
+/// Whether a token or a key was passed where a path belongs.
 fn is_secret(path: &Path) -> bool {
-    let text = path.to_string_lossy();
-    let is_hex = |digits: &str| digits.len() >= 32 && digits.bytes().all(|b| b.is_ascii_hexdigit());
-    text.contains("-----BEGIN") || text.rsplit_once("cot_").is_some_and(|it| is_hex(it.1.trim()))
+    security::secrets::holds_secret(&path.to_string_lossy())
 }

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::Path;
 
+use crate::security::secrets::{if_ordinary, redact_setting};
+
 /// The text of a TOML file. If it is not UTF-8, the error says what it is instead.
 pub(crate) fn read(path: &Path) -> io::Result<String> {
     let bytes = std::fs::read(path)?;
@@ -22,4 +24,24 @@ pub(crate) fn read(path: &Path) -> io::Result<String> {
             invalid(&format!("line {line} uses another encoding, such as Windows-1252"))
         }),
     }
+}
+
+/// What is wrong with `text`. The parser's own message quotes the line, which may hold a secret.
+pub(crate) fn describe(error: &config::ConfigError, text: &str) -> String {
+    let cause = match error {
+        config::ConfigError::FileParse { cause, .. } => cause.downcast_ref::<toml::de::Error>(),
+        _ => None,
+    };
+    let Some((span, message)) = cause.and_then(|cause| Some((cause.span()?, cause.message())))
+    else {
+        let message = error.to_string();
+        // Every second part is a quoted value.
+        let parts = message.split('"').enumerate();
+        let parts: Vec<_> =
+            parts.map(|(at, it)| if at % 2 == 1 { if_ordinary(it) } else { it }).collect();
+        return redact_setting(&parts.join("\"")).into_owned();
+    };
+    let before = text.get(..span.start).unwrap_or(text);
+    let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
+    format!("line {}, column {column}: {}", before.split('\n').count(), redact_setting(message))
 }

@@ -13,6 +13,7 @@ use super::names::{Address, Names};
 use super::values::{Parse, Raw};
 use super::{file, otel};
 use crate::protocol::spelling::distance;
+use crate::security::secrets::{REDACTED, holds_secret, if_ordinary, redact_setting};
 
 /// All settings with their meaning, units and defaults.
 pub const DEFAULTS: &str = include_str!("../../config/coterie.toml");
@@ -24,6 +25,9 @@ pub(super) const ENV_PREFIX: &str = "COTERIE__";
 const DISTANCE_MAX: usize = 4;
 /// Longer than every key; longer input is not compared.
 const KEY_LEN_MAX: usize = 64;
+
+/// The only setting that may hold credentials.
+const URL_KEY: &str = "telemetry.otlp_endpoint";
 
 /// A value and where it came from.
 #[derive(Clone, Debug)]
@@ -75,7 +79,7 @@ impl Layers {
     }
 
     pub(super) fn add_file(&mut self, path: &Path) {
-        let name = path.display().to_string();
+        let name = redact_setting(&path.to_string_lossy()).into_owned();
         match file::read(path) {
             Ok(text) => self.add_text(&text, &name),
             Err(source) => self.problems.push(Problem::Unreadable { path: name, source }),
@@ -92,7 +96,10 @@ impl Layers {
                     self.set(key, raw, origin);
                 }
             }
-            Err(source) => self.problems.push(Problem::Syntax { path: name.to_owned(), source }),
+            Err(error) => {
+                let source = config::ConfigError::Message(file::describe(&error, text));
+                self.problems.push(Problem::Syntax { path: name.to_owned(), source });
+            }
         }
     }
 
@@ -110,20 +117,26 @@ impl Layers {
         match flag.split_once('=') {
             Some((key, value)) => {
                 let (key, value) = (key.trim().to_owned(), value.trim().to_owned());
-                self.set(key, Raw::Text(value), Origin::Flag(flag.to_owned()));
+                let origin = Origin::Flag(format!("{key}={}", redact_setting(&value)));
+                self.set(key, Raw::Text(value), origin);
             }
-            None => self.problems.push(Problem::Flag { flag: flag.to_owned() }),
+            None => self.problems.push(Problem::Flag { flag: if_ordinary(flag).to_owned() }),
         }
     }
 
     /// A value of the type that the caller needs. One that does not parse becomes a problem, and
     /// the default stands in so that all problems are found at once.
     pub(super) fn get<T: Parse>(&mut self, key: &'static str) -> T {
-        let setting = &self.settings[key];
-        if let Some(value) = T::parse(&setting.raw) {
-            return value;
-        }
-        self.refuse(key, format!("expected {}", T::ALLOWED));
+        let raw = &self.settings[key].raw;
+        // A secret that a node accepted as a name or a path would reach its log and its peers.
+        let why = match T::parse(raw) {
+            Some(value) if key == URL_KEY || !raw.any_text(holds_secret) => return value,
+            Some(_) => "the value looks like a secret, and no setting takes one: tokens and keys \
+                        belong in the security files"
+                .to_owned(),
+            None => format!("expected {}", T::ALLOWED),
+        };
+        self.refuse_showing(key, why, |text| if_ordinary(text).to_owned());
         T::parse(default_of(key)).unwrap_or_else(|| panic!("the default of {key} is not valid"))
     }
 
@@ -160,8 +173,17 @@ impl Layers {
 
     /// Says that a value, though well-formed, cannot be used.
     pub(super) fn refuse(&mut self, key: &'static str, why: String) {
-        let Setting { raw, origin } = self.settings[key].clone();
-        let value = raw.to_string();
+        self.refuse_showing(key, why, |text| redact_setting(text).into_owned());
+    }
+
+    /// `show` returns what the error may quote of a text.
+    fn refuse_showing(&mut self, key: &'static str, why: String, show: fn(&str) -> String) {
+        let Setting { raw, origin } = &self.settings[key];
+        let origin = match (origin, raw) {
+            (Origin::Flag(_), Raw::Text(text)) => Origin::Flag(format!("{key}={}", show(text))),
+            _ => origin.clone(),
+        };
+        let value = raw.map_text(show).to_string();
         self.problems.push(Problem::Invalid { key, value, origin, why });
     }
 
@@ -197,7 +219,15 @@ impl Layers {
         if DEFAULT_VALUES.contains_key(&key) {
             self.settings.insert(key, Setting { raw, origin });
         } else {
-            let advice = advice(&key);
+            // The value may be any secret, and so may a key that was pasted by mistake.
+            let (advice, key) = (advice(&key), if_ordinary(&key).to_owned());
+            let origin = match origin {
+                Origin::Flag(_) => Origin::Flag(key.clone()),
+                Origin::Environment(_) if key == REDACTED => {
+                    Origin::Environment(format!("{ENV_PREFIX}{key}"))
+                }
+                Origin::Default | Origin::File(..) | Origin::Environment(_) => origin,
+            };
             self.problems.push(Problem::UnknownKey { key, origin, advice });
         }
     }
@@ -232,11 +262,10 @@ fn raw(kind: ValueKind) -> Raw {
         ValueKind::I64(number) => Raw::Integer(number),
         ValueKind::Float(number) => Raw::Float(number),
         ValueKind::Array(items) => Raw::List(items.into_iter().map(|v| raw(v.kind)).collect()),
-        other @ (ValueKind::Nil
-        | ValueKind::I128(_)
-        | ValueKind::U64(_)
-        | ValueKind::U128(_)
-        | ValueKind::Table(_)) => Raw::Other(other.to_string()),
+        ValueKind::Table(_) => Raw::Other("{...}".to_owned()),
+        other @ (ValueKind::Nil | ValueKind::I128(_) | ValueKind::U64(_) | ValueKind::U128(_)) => {
+            Raw::Other(other.to_string())
+        }
     }
 }
 

@@ -39,11 +39,12 @@ pub use self::settings::{
     Storage, Telemetry, Timeouts, Upgrade,
 };
 use self::values::{
-    AUTO, AutoSize, Domain, Filter, Label, LevelLimit, Parse, Ratio, Size, Url, duration_text,
-    size_text,
+    AUTO, AutoSize, Domain, Filter, Host, Label, LevelLimit, Parse, Ratio, Size, Url,
+    duration_text, size_text,
 };
 pub use self::values::{HostPort, LogFormat, Seed};
 use crate::protocol::control::Consent;
+use crate::security::secrets::redact_setting;
 pub use crate::security::{Mode as SecurityMode, SecuritySettings};
 use crate::types::NodeName;
 
@@ -121,6 +122,7 @@ impl Settings {
             // Nor may it turn a size that was given into an automatic one.
             let is_derived = layers.names.is_named(key) || value == values::quoted(AUTO);
             let value = if is_derived { layers.literal(key) } else { value };
+            let value = redact_setting(&value).into_owned();
             Effective { key, value, origin: layers.origin(key).clone() }
         };
         Ok(literals.map(with_origin).collect())
@@ -142,8 +144,9 @@ impl Settings {
             return Err(ConfigError { problems: std::mem::take(&mut layers.problems) });
         }
         let node = NodeSettings::of(layers);
-        let security = security(layers);
+        let mut security = security(layers);
         let listen = Listen::of(layers, security.mode);
+        add_listen_name(layers, &mut security.admin_hosts);
         let advertise = Advertise::of(layers, &listen);
         let bootstrap = Bootstrap::of(layers, &node.name);
         let replication = Replication::of(layers, &bootstrap);
@@ -216,6 +219,11 @@ fn security(layers: &mut Layers) -> SecuritySettings {
         gossip_keys_file: layers.get("security.gossip_keys_file"),
         access_file: layers.get("security.access_file"),
         node_domain: layers.get::<Domain>("security.node_domain").0,
+        admin_hosts: layers
+            .get::<Vec<Host>>("security.admin_hosts")
+            .into_iter()
+            .map(|it| it.0)
+            .collect(),
     };
     let is_chosen = layers.is_set("security.mode") && !layers.has_refused("security.mode");
     if security.names_files() && !is_chosen {
@@ -226,6 +234,17 @@ fn security(layers: &mut Layers) -> SecuritySettings {
         layers.refuse(key, why);
     }
     security
+}
+
+/// The admin port answers to the name on which it listens. [`Listen`] keeps only the address.
+fn add_listen_name(layers: &mut Layers, hosts: &mut Vec<String>) {
+    if layers.names.is_named("listen.admin")
+        && let Address::Name(name) = layers.get("listen.admin")
+        && name.host() != "localhost"
+        && !hosts.iter().any(|host| host == name.host())
+    {
+        hosts.push(name.host().to_owned());
+    }
 }
 
 fn recovery(layers: &mut Layers) -> Consent {

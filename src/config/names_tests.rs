@@ -16,6 +16,7 @@ fn layers(flags: &[&str]) -> Layers {
         let ips: &[&str] = match name.host() {
             "localhost" => &["::1", "127.0.0.1"],
             "pod" => &["fd00::1", "10.0.0.0", "127.0.1.1", "10.0.0.1"],
+            "alias" => &["127.0.1.1"],
             "six" => &["fd00::1"],
             "stale" => &["10.0.0.9"],
             _ => return Err(io::Error::other("no such host")),
@@ -40,6 +41,12 @@ fn a_listen_name_prefers_ipv4_and_needs_insecure_beyond_loopback() {
     assert_eq!(settings.listen.client.to_string(), "127.0.0.1:7400");
     let error = Settings::of(&mut layers(&["listen.admin=pod:7402"])).unwrap_err().to_string();
     assert!(error.contains("listen.admin") && error.contains("listen.insecure"), "{error}");
+}
+
+#[test]
+fn the_admin_port_answers_to_the_name_on_which_it_listens() {
+    let settings = Settings::of(&mut layers(&["listen.admin=alias:7402"])).unwrap();
+    assert_eq!(settings.security.admin_hosts, ["alias"]);
 }
 
 #[test]

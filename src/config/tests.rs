@@ -182,6 +182,7 @@ fn a_wrong_value_is_named_with_its_origin_and_what_is_allowed() {
         ("upgrade.max_feature_level = -1", "\"newest\", or a feature level"),
         ("upgrade.max_feature_level = 65536", "\"newest\", or a feature level"),
         ("recovery.accept_loss = true", "node IDs of 32 hexadecimal digits"),
+        ("security.admin_hosts = [\"db:80\"]", "without a port"),
         ("node.zone = 5", "up to 63 bytes of text"),
     ] {
         let text = problems(line);
@@ -189,6 +190,58 @@ fn a_wrong_value_is_named_with_its_origin_and_what_is_allowed() {
         let key = line.split(' ').next().unwrap();
         assert!(text.contains(key) && text.contains("from test.toml:1"), "{line}: {text}");
     }
+}
+
+/// Everything that `config show` prints, or the error of any command that reads the settings.
+fn output(file: &str, environment: &[(&str, &str)], flags: &[String]) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("node.toml");
+    std::fs::write(&path, format!("{file}\n")).unwrap();
+    let environment = environment.iter().map(|&(name, value)| (name.into(), value.into()));
+    let flags = [&["node.name=n-0".to_owned()], flags].concat();
+    format!("{:?}", Settings::effective(&[path], environment, &flags))
+}
+
+#[test]
+fn no_output_shows_a_secret_wherever_it_was_put() {
+    let (hex, base64) = ("5ec2e7".repeat(11), "5ec2e7/AbCd+".repeat(4));
+    for secret in [
+        format!("cot_{}", &hex[..64]),
+        hex[..64].to_owned(),
+        format!("{}=", &base64[..43]),
+        format!("-----BEGIN PRIVATE KEY-----\n{base64}\n-----END PRIVATE KEY-----"),
+        "https://app:5ec2e7@collector:4317".to_owned(),
+        "https://collector:4317/?key=5ec2e7".to_owned(),
+        "Authorization: Basic 5ec2e7".to_owned(),
+    ] {
+        let (text, unknown) = (quoted(&secret), "security.token");
+        let mut outputs = vec![
+            output(&secret, &[], &[]),
+            output(&format!("{text} = 1"), &[], &[]),
+            output(&format!("node.zone = {secret}"), &[], &[]),
+            output(&format!("bootstrap.seeds = [{text}, {{ a = {text} }}]"), &[], &[]),
+            output("", &[(&format!("COTERIE__{secret}"), &secret)], &[]),
+            output("", &[], std::slice::from_ref(&secret)),
+        ];
+        for key in settings(NAMED).literals().iter().map(|it| it.0).chain([unknown]) {
+            outputs.push(output("", &[], &[format!("{key}={secret}")]));
+        }
+        for output in outputs {
+            assert!(!output.contains("5ec2e7"), "{secret}: {output}");
+        }
+    }
+    for flag in ["security.password=swordfish", "node.weight=swordfish7", "app:swordfish@db"] {
+        assert!(!output("", &[], &[flag.to_owned()]).contains("swordfish"), "{flag}");
+    }
+    assert!(!output("password = swordfish", &[], &[]).contains("swordfish"));
+}
+
+#[test]
+fn the_collector_keeps_the_credentials_in_its_url() {
+    let line = "telemetry.otlp_endpoint = 'https://app:pw@collector:4317'";
+    let endpoint = settings(&format!("{line}\n{NAMED}")).telemetry.otlp_endpoint;
+    assert_eq!(endpoint.unwrap(), "https://app:pw@collector:4317");
+    assert!(output(line, &[], &[]).contains("https://<redacted>@collector:4317"));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The types of settings: each is parsed once, and cannot be wrong afterwards.
 
 use std::fmt::{self, Write};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -68,6 +68,10 @@ pub(super) struct Label(pub String);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Domain(pub String);
 
+/// A host name or an IP address, without a port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Host(pub String);
+
 /// A feature level, or none for the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LevelLimit(pub Option<u16>);
@@ -83,6 +87,25 @@ impl Raw {
             Self::Integer(_) | Self::Float(_) | Self::Bool(_) | Self::List(_) | Self::Other(_) => {
                 None
             }
+        }
+    }
+
+    /// Whether its text, or that of an item, satisfies `test`.
+    pub(super) fn any_text(&self, test: fn(&str) -> bool) -> bool {
+        match self {
+            Self::List(items) => items.iter().any(|item| item.any_text(test)),
+            other => other.text().is_some_and(test),
+        }
+    }
+
+    /// A copy in which `change` has replaced its text, or that of each item.
+    pub(super) fn map_text(&self, change: fn(&str) -> String) -> Self {
+        match self {
+            Self::Text(text) => Self::Text(change(text)),
+            Self::List(items) => {
+                Self::List(items.iter().map(|item| item.map_text(change)).collect())
+            }
+            Self::Integer(_) | Self::Float(_) | Self::Bool(_) | Self::Other(_) => self.clone(),
         }
     }
 
@@ -276,6 +299,17 @@ impl Parse for HostPort {
         // A host of digits and dots alone is an address that SocketAddr has refused.
         let is_address = host.bytes().all(|b| b.is_ascii_digit() || b == b'.');
         (is_host && !is_address && port != 0).then(|| Self { host: host.to_owned(), port })
+    }
+}
+
+impl Parse for Host {
+    const ALLOWED: &'static str =
+        "host names or IP addresses without a port, such as \"db.example.org\"";
+    fn parse(raw: &Raw) -> Option<Self> {
+        let text = raw.text()?;
+        let is_host =
+            text.parse::<IpAddr>().is_ok() || HostPort::new(&format!("{text}:1")).is_some();
+        is_host.then(|| Self(text.to_owned()))
     }
 }
 

@@ -112,6 +112,7 @@ impl Settings {
             all.push((key, quoted(&path.map(|path| path.to_string_lossy()).unwrap_or_default())));
         }
         all.push(("security.node_domain", quoted(&security.node_domain)));
+        all.push(("security.admin_hosts", list(&security.admin_hosts)));
         all
     }
 

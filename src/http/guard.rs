@@ -48,6 +48,15 @@ pub(super) fn admit(security: &Security, request: &mut Request) -> Result<bool, 
     Ok(route.is_some())
 }
 
+pub(super) fn is_probe(request: &Request) -> bool {
+    RULES.iter().any(|route| *route == (request.uri().path(), Rule::Open))
+}
+
+pub(super) fn uses_tls(request: &Request) -> bool {
+    let origin = request.extensions().get::<ConnectInfo<Origin>>();
+    origin.and_then(|origin| origin.0.0.as_ref()).is_some_and(|remote| remote.caller().is_some())
+}
+
 impl IntoResponse for Denial {
     fn into_response(self) -> Response {
         match self {

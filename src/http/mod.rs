@@ -19,6 +19,7 @@ mod console;
 mod debug;
 mod evicting;
 mod guard;
+mod hosts;
 mod index;
 mod table;
 
@@ -36,6 +37,7 @@ use tokio::net::TcpListener;
 
 use self::evicting::Evicting;
 use self::guard::Origin;
+pub(crate) use self::hosts::Hosts;
 use self::index::INDEX;
 use crate::api::backend::Backend;
 use crate::api::connection::Patience;
@@ -67,6 +69,16 @@ pub async fn serve<B: Backend>(
     backend: B,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> std::io::Result<()> {
+    serve_to(Hosts::default(), listener, backend, shutdown).await
+}
+
+/// Like [`serve`], but only for requests that name one of `hosts`.
+pub(crate) async fn serve_to<B: Backend>(
+    hosts: Hosts,
+    listener: TcpListener,
+    backend: B,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> std::io::Result<()> {
     let patience = Patience::EveryWord(SILENCE_MAX);
     let incoming = Evicting::new(listener, Files::admin_here(), patience, backend.security());
     let (stopping, stopped) = tokio::sync::oneshot::channel::<()>();
@@ -74,7 +86,8 @@ pub async fn serve<B: Backend>(
         shutdown.await;
         drop(stopping);
     };
-    let service = router(backend).into_make_service_with_connect_info::<Origin>();
+    let router = router(backend).layer(middleware::from_fn_with_state(hosts, hosts::check));
+    let service = router.into_make_service_with_connect_info::<Origin>();
     let server = axum::serve(incoming, service).with_graceful_shutdown(signal);
     let give_up = async {
         // It ends when `stopping` is dropped: nothing is ever sent.

@@ -36,8 +36,11 @@ pub fn serve(settings: &Settings, shutdown: impl Future<Output = ()>) -> anyhow:
                 Ok(api::serve(listener, node, settings, close.cancelled_owned()).await?)
             })
         },
-        admin: |listener, node, _, close| {
-            Box::pin(async move { Ok(http::serve(listener, node, close.cancelled_owned()).await?) })
+        admin: |listener, node, settings, close| {
+            let hosts = http::Hosts::of(settings);
+            Box::pin(async move {
+                Ok(http::serve_to(hosts, listener, node, close.cancelled_owned()).await?)
+            })
         },
     };
     run(settings, &RealCores, &services, shutdown)

@@ -1,6 +1,6 @@
 //! The access file: users, their credentials and their roles.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use subtle::ConstantTimeEq as _;
 use super::certificate::normal_serial;
 use super::error::{Error, Result};
 use super::files;
+use super::revoked::{Issuer, Revoked};
 use super::token::{Hash, TOKEN_PREFIX, hex, sha256};
 
 const HASH_PREFIX: &str = "sha256:";
@@ -23,8 +24,19 @@ const HEADER: &str = "\
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct AccessFile {
+    /// Revoked whatever their issuer.
     pub(super) revoked_serials: Vec<String>,
+    /// Older builds reject a file that has this key, so it is written only if it is needed.
+    pub(super) revoked_certificates: Vec<RevokedCertificate>,
     pub(super) users: BTreeMap<String, User>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RevokedCertificate {
+    /// A distinguished name.
+    pub(super) issuer: String,
+    pub(super) serial: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -43,7 +55,7 @@ pub(super) struct Access {
     /// Its timing can reveal only those bytes, which do not help to find a token.
     tokens: HashMap<[u8; 2], Vec<(Hash, Arc<Principal>)>>,
     common_names: HashMap<String, Arc<Principal>>,
-    pub(super) revoked: BTreeSet<String>,
+    pub(super) revoked: Revoked,
 }
 
 /// An authenticated user, and what it may do.
@@ -76,6 +88,11 @@ impl AccessFile {
         if !self.revoked_serials.is_empty() {
             let _ = writeln!(text, "\nrevoked_serials = {}", literal(&self.revoked_serials));
         }
+        for RevokedCertificate { issuer, serial } in &self.revoked_certificates {
+            let (issuer, serial) = (literal(issuer), literal(serial));
+            let _ =
+                writeln!(text, "\n[[revoked_certificates]]\nissuer = {issuer}\nserial = {serial}");
+        }
         for (name, user) in &self.users {
             let is_bare = name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b));
             let name = if is_bare { name.clone() } else { literal(name) };
@@ -98,9 +115,24 @@ impl Access {
     pub(super) fn of(file: &AccessFile) -> Result<Self> {
         let mut access = Self::default();
         for (number, serial) in (1..).zip(&file.revoked_serials) {
-            access.revoked.insert(normal_serial(serial).ok_or_else(|| {
-                Error::new(format!("entry {number} of revoked_serials is not a hexadecimal number"))
-            })?);
+            access.revoked.insert(
+                normal_serial(serial).ok_or_else(|| {
+                    Error::new(format!(
+                        "entry {number} of revoked_serials is not a hexadecimal number"
+                    ))
+                })?,
+                None,
+            );
+        }
+        for (number, RevokedCertificate { issuer, serial }) in (1..).zip(&file.revoked_certificates)
+        {
+            let serial = normal_serial(serial).filter(|_| issuer.contains('=')).ok_or_else(|| {
+                Error::new(format!(
+                    "entry {number} of revoked_certificates needs a hexadecimal serial and an issuer \
+                     such as \"CN=my-ca\""
+                ))
+            })?;
+            access.revoked.insert(serial, Some(Issuer::new(issuer)));
         }
         for (name, user) in &file.users {
             access.add(name, user).map_err(|why| Error::new(format!("user {name:?}: {why}")))?;

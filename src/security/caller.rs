@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex};
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::access::Principal;
-use super::certificate::first_expiry;
 use super::snapshot::Snapshot;
 use crate::sync::lock;
 
@@ -87,13 +86,13 @@ impl Caller {
             return outcome.clone();
         }
         let (until, outcome) = match snapshot.trust.client(&self.chain, now) {
-            Ok(certificate) => {
-                let user =
-                    certificate.common_name.ok_or(AuthError::NoCommonName).and_then(|name| {
-                        let user = snapshot.material.access.by_common_name(&name).cloned();
-                        user.ok_or(AuthError::UnknownCertificate(name))
-                    });
-                (first_expiry(&self.chain, now).unwrap_or(0), user)
+            Ok(chain) => {
+                let until = chain.expiry();
+                let user = chain.leaf.common_name.ok_or(AuthError::NoCommonName).and_then(|name| {
+                    let user = snapshot.material.access.by_common_name(&name).cloned();
+                    user.ok_or(AuthError::UnknownCertificate(name))
+                });
+                (until, user)
             }
             // It may be valid in a moment.
             Err(error) => (now.as_secs(), Err(AuthError::Certificate(error.to_string()))),

@@ -13,6 +13,9 @@ use super::token::hex;
 pub(super) struct Certificate {
     pub(super) common_name: Option<String>,
     pub(super) issuer_name: Option<String>,
+    /// Distinguished names, such as `O=Example, CN=my-ca`.
+    pub(super) subject: String,
+    pub(super) issuer: String,
     /// In the form of [`normal_serial`].
     pub(super) serial: String,
     /// The DNS names and IP addresses among its subject alternative names.
@@ -23,6 +26,7 @@ pub(super) struct Certificate {
     /// The DER of its `SubjectPublicKeyInfo`.
     pub(super) public_key: Vec<u8>,
     pub(super) is_version_1: bool,
+    pub(super) is_ca: bool,
 }
 
 impl Certificate {
@@ -34,13 +38,21 @@ impl Certificate {
         Ok(Self {
             common_name: common_name(certificate.subject()),
             issuer_name: common_name(certificate.issuer()),
+            subject: certificate.subject().to_string(),
+            issuer: certificate.issuer().to_string(),
             serial: normal_serial(&hex(certificate.raw_serial())).unwrap_or_default(),
             hosts: names.filter_map(host).collect(),
             not_before: seconds(certificate.validity().not_before),
             not_after: seconds(certificate.validity().not_after),
             public_key: certificate.public_key().raw.to_vec(),
             is_version_1: certificate.version() == X509Version::V1,
+            is_ca: certificate.is_ca(),
         })
+    }
+
+    /// What to call it in a message.
+    pub(super) fn name(&self) -> &str {
+        self.common_name.as_deref().unwrap_or(&self.subject)
     }
 
     pub(super) fn check_dates(&self, time: UnixTime) -> Result<(), rustls::Error> {
@@ -61,12 +73,6 @@ pub(super) fn x509(der: &[u8]) -> Result<X509Certificate<'_>, rustls::Error> {
         Ok(([], certificate)) => Ok(certificate),
         Ok(_) | Err(_) => Err(CertificateError::BadEncoding.into()),
     }
-}
-
-/// When the first of the certificates that are still valid expires, in Unix seconds.
-pub(super) fn first_expiry(certificates: &[impl AsRef<[u8]>], now: UnixTime) -> Option<u64> {
-    let parsed = certificates.iter().filter_map(|der| Certificate::parse(der.as_ref()).ok());
-    parsed.map(|certificate| certificate.not_after).filter(|end| *end >= now.as_secs()).min()
 }
 
 /// A serial number as `openssl x509 -serial` prints it: whole bytes in upper-case hexadecimal.

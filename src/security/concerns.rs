@@ -1,5 +1,7 @@
 //! What an operator must watch on a secured node.
 
+use rustls::pki_types::UnixTime;
+
 use super::handle::Security;
 
 /// The state of a node's certificates and security files. It contains no secret.
@@ -15,10 +17,12 @@ pub(crate) struct Concerns {
 impl Security {
     pub(crate) fn concerns(&self) -> Concerns {
         let snapshot = self.current();
+        let own = ("the node certificate".to_owned(), snapshot.material.chain.leaf.not_after);
+        let cas = snapshot.cas_in_use(UnixTime::now());
+        let cas = cas.map(|ca| (format!("the CA certificate {:?}", ca.name()), ca.not_after));
+        let certificates = [own].into_iter().chain(cas);
         let certificates =
-            [("the node certificate", snapshot.expiry), ("a CA certificate", snapshot.ca_expiry)];
-        let certificates = certificates
-            .map(|(name, expiry)| (name.to_owned(), i64::try_from(expiry).unwrap_or(i64::MAX)));
-        Concerns { certificates: certificates.into(), rejected: self.rejection() }
+            certificates.map(|(name, end)| (name, i64::try_from(end).unwrap_or(i64::MAX)));
+        Concerns { certificates: certificates.collect(), rejected: self.rejection() }
     }
 }

@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -20,10 +21,11 @@ use serde::Serialize;
 use super::access::{Access, AccessFile, User, hash_text};
 use super::authority::{Authority, CA_NAME_PREFIX, CertificateOptions, Request};
 use super::certificate::{Certificate, normal_serial};
+use super::chain::{Chain, Usage, is_ca_expiry};
 use super::error::{Error, Result, date};
 use super::files::{self, Batch, failed};
 use super::keyring::{Keyring, generate_key, key_in};
-use super::pem::certificates;
+use super::pem::{Roots, certificates, leaf, leaf_first};
 use super::settings::{ACCESS_FILE, CA_FILE, KEYRING_FILE, SHARED_STEM};
 use super::token::Token;
 use crate::types::NodeName;
@@ -75,10 +77,25 @@ pub(crate) struct UserEntry {
 pub(crate) struct CertificateEntry {
     pub(crate) file: String,
     pub(crate) common_name: String,
+    pub(crate) issuer: String,
     pub(crate) serial: String,
     pub(crate) expires: String,
-    /// `valid`, `expired` or `revoked`.
+    /// `valid`, `revoked`, or `expired` if it or a CA of its chain has expired.
     pub(crate) state: &'static str,
+}
+
+impl CertificateEntry {
+    fn new(file: String, certificate: Certificate) -> Self {
+        let has_expired = certificate.not_after < UnixTime::now().as_secs();
+        Self {
+            file,
+            common_name: certificate.common_name.unwrap_or_default(),
+            issuer: certificate.issuer,
+            serial: certificate.serial,
+            expires: date(certificate.not_after),
+            state: if has_expired { "expired" } else { "valid" },
+        }
+    }
 }
 
 impl Directory {
@@ -140,7 +157,7 @@ impl Directory {
         if let Some(path) = batch.existing() {
             return Err(Error::new(format!(
                 "{} already exists, and nothing was changed: choose another directory, or update \
-                 this one with the other `coterie security` commands",
+                 this one with the other `coterie security` commands, such as `add-token`",
                 path.display()
             )));
         }
@@ -156,9 +173,10 @@ impl Directory {
         batch.commit()
     }
 
-    /// Creates the user unless it exists.
+    /// Creates the user unless it exists. With the operator's own CA, the first user also creates the
+    /// access file.
     pub(crate) fn add_token(&self, user: &str, roles: &[&str]) -> Result<Token> {
-        let (_lock, mut access) = self.open()?;
+        let (_lock, mut access) = (self.lock()?, self.access()?.unwrap_or_default());
         let (token, path) = (Token::generate(), self.token_file(user));
         let entry = enrol(&mut access, user, roles)?;
         // The file of a revoked user is useless, and may be replaced.
@@ -181,13 +199,20 @@ impl Directory {
         let (_lock, mut access) = self.open()?;
         let (common_name, stem) = (user.to_owned(), client_stem(user));
         let names = &mut enrol(&mut access, user, roles)?.common_names;
-        if !names.contains(&common_name) {
+        let is_new = !names.contains(&common_name);
+        if is_new {
             names.push(common_name.clone());
         }
-        self.check_vacant(&stem, &access, &format!("--client {user}"))?;
+        let authority = self.authority(CA_KEY).map_err(|error| {
+            Error::new(format!("{error}, and list the certificate's common name in {ACCESS_FILE}"))
+        })?;
+        // `renew` refuses the certificate of a removed user, so it must be replaceable here.
+        if !(is_new && self.certificate(&stem).is_ok_and(|old| is_issued_here(&old))) {
+            self.check_vacant(&stem, &access, &format!("--client {user}"))?;
+        }
         let request = Request { common_name, hosts: Vec::new(), valid_for };
         let mut batch = Batch::default();
-        self.issue(&self.authority(CA_KEY)?, vec![(stem, request)], &mut batch)?;
+        self.issue(&authority, vec![(stem, request)], &mut batch)?;
         self.put_access(&access, &mut batch)?;
         batch.commit()
     }
@@ -203,6 +228,7 @@ impl Directory {
         let (_lock, access) = self.open()?;
         nodes.iter().try_for_each(|node| check_node_name(node))?;
         clients.iter().try_for_each(|user| check_user_name(user))?;
+        clients.iter().try_for_each(|user| self.check_has_user(user, &access))?;
         let nodes = nodes.iter().map(|node| node_stem(node).to_owned());
         let mut stems: BTreeSet<String> =
             nodes.chain(clients.iter().map(|it| client_stem(it))).collect();
@@ -212,32 +238,6 @@ impl Directory {
         let authority = self.authority(CA_KEY)?;
         self.reissue(&authority, &stems, valid_for)?;
         Ok(stems.iter().map(|stem| self.pair(stem).0).collect())
-    }
-
-    /// Removes the user, and revokes every certificate that was issued to it here.
-    pub(crate) fn revoke_user(&self, user: &str) -> Result<()> {
-        let (_lock, mut access) = self.open()?;
-        access.users.remove(user).ok_or_else(|| self.no_user(user))?;
-        self.revoke(access, self.serials(&client_stem(user))?)
-    }
-
-    /// Revokes every certificate that was issued to the node here.
-    pub(crate) fn revoke_node(&self, node: &str) -> Result<()> {
-        let (_lock, access) = self.open()?;
-        check_node_name(node)?;
-        let serials = self.serials(node_stem(node))?;
-        if serials.is_empty() {
-            let directory = self.0.display();
-            return Err(Error::new(format!("{directory} has no certificate for the node {node}")));
-        }
-        self.revoke(access, serials)
-    }
-
-    pub(crate) fn revoke_serial(&self, serial: &str) -> Result<()> {
-        let invalid = || Error::new("a serial number must be hexadecimal");
-        let serial = normal_serial(serial).ok_or_else(invalid)?;
-        let (_lock, access) = self.open()?;
-        self.revoke(access, vec![serial])
     }
 
     pub(crate) fn rotate_gossip_key(&self, step: Step) -> Result<()> {
@@ -326,30 +326,32 @@ impl Directory {
     pub(crate) fn inventory(&self) -> Result<Inventory> {
         let (_lock, access) = self.open()?;
         let revoked = Access::of(&access)?.revoked;
-        let mut found = Vec::new();
+        let (mut entries, mut roots, now) = (Vec::new(), None, UnixTime::now());
         if self.ca_file().exists() {
             for der in files::parse(&self.ca_file(), certificates)? {
-                found.push((CA_FILE.to_owned(), Certificate::parse(&der)?));
+                entries.push(CertificateEntry::new(CA_FILE.to_owned(), Certificate::parse(&der)?));
             }
+            roots = files::parse(&self.ca_file(), Roots::parse).ok();
         }
         for stem in self.stems() {
-            found.push((format!("{stem}.crt"), self.certificate(&stem)?));
+            let chain = files::parse(&self.pair(&stem).0, leaf_first)?;
+            let certificate = Certificate::parse(&chain[0])?;
+            let is_revoked = !certificate.is_ca && revoked.contains(&certificate);
+            let usage = if certificate.hosts.is_empty() { Usage::Client } else { Usage::Server };
+            let verified =
+                roots.as_ref().map(|it| Chain::verify(it, &chain[0], &chain[1..], usage, now));
+            let mut entry = CertificateEntry::new(format!("{stem}.crt"), certificate);
+            if is_revoked {
+                entry.state = "revoked";
+            } else if matches!(verified, Some(Err(error)) if is_ca_expiry(&error)) {
+                entry.state = "expired";
+            }
+            entries.push(entry);
         }
-        let certificates = found.into_iter().map(|(file, certificate)| CertificateEntry {
-            file,
-            state: match revoked.contains(&certificate.serial) {
-                true => "revoked",
-                false if certificate.not_after < UnixTime::now().as_secs() => "expired",
-                false => "valid",
-            },
-            common_name: certificate.common_name.unwrap_or_default(),
-            serial: certificate.serial,
-            expires: date(certificate.not_after),
-        });
         let users = access.users.into_iter().map(|(name, User { roles, tokens, common_names })| {
             UserEntry { name, roles, tokens: tokens.len(), common_names }
         });
-        Ok(Inventory { users: users.collect(), certificates: certificates.collect() })
+        Ok(Inventory { users: users.collect(), certificates: entries })
     }
 
     /// Keeps other commands out until the file is dropped.
@@ -366,17 +368,43 @@ impl Directory {
     }
 
     /// Locks the directory and reads its access file.
-    fn open(&self) -> Result<(File, AccessFile)> {
+    pub(super) fn open(&self) -> Result<(File, AccessFile)> {
         let lock = self.lock()?;
-        let access = files::parse(&self.0.join(ACCESS_FILE), |bytes| {
-            let file = AccessFile::parse(bytes)?;
-            Access::of(&file).map(|_| file)
+        let access = self.access()?.ok_or_else(|| {
+            Error::new(format!(
+                "{} does not exist: run `coterie security init`, or with your own CA `coterie \
+                 security add-token admin --role admin`",
+                self.0.join(ACCESS_FILE).display()
+            ))
         })?;
         Ok((lock, access))
     }
 
+    fn access(&self) -> Result<Option<AccessFile>> {
+        let path = self.0.join(ACCESS_FILE);
+        if path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            return Ok(None);
+        }
+        files::parse(&path, |bytes| {
+            let file = AccessFile::parse(bytes)?;
+            Access::of(&file).map(|_| Some(file))
+        })
+    }
+
+    /// Nodes would refuse the renewed certificate of a user that was removed.
+    fn check_has_user(&self, user: &str, access: &AccessFile) -> Result<()> {
+        let name = self.certificate(&client_stem(user))?.common_name.unwrap_or_default();
+        if access.users.values().any(|it| it.common_names.contains(&name)) {
+            return Ok(());
+        }
+        Err(Error::new(format!(
+            "no user has the common name {name:?}, so nodes would refuse the certificate: create \
+             the user again with `coterie security add-client {user} --role ROLE`"
+        )))
+    }
+
     /// Refuses to write what a node would reject.
-    fn put_access(&self, access: &AccessFile, batch: &mut Batch) -> Result<()> {
+    pub(super) fn put_access(&self, access: &AccessFile, batch: &mut Batch) -> Result<()> {
         let text = access.to_toml();
         Access::parse(text.as_bytes())?;
         batch.add(self.0.join(ACCESS_FILE), text);
@@ -435,19 +463,10 @@ impl Directory {
         batch.commit()
     }
 
-    fn revoke(&self, mut access: AccessFile, serials: Vec<String>) -> Result<()> {
-        let mut revoked = Access::of(&access)?.revoked;
-        revoked.extend(serials);
-        access.revoked_serials = revoked.into_iter().collect();
-        let mut batch = Batch::default();
-        self.put_access(&access, &mut batch)?;
-        batch.commit()
-    }
-
     /// Only a revoked certificate may be replaced without `renew`.
     fn check_vacant(&self, stem: &str, access: &AccessFile, flag: &str) -> Result<()> {
         let (revoked, (certificate, key)) = (Access::of(access)?.revoked, self.pair(stem));
-        let is_revoked = self.certificate(stem).is_ok_and(|old| revoked.contains(&old.serial));
+        let is_revoked = self.certificate(stem).is_ok_and(|old| revoked.contains(&old));
         match [certificate, key].iter().find(|path| path.exists()) {
             Some(path) if !is_revoked => Err(Error::new(format!(
                 "{} already exists: replace it with `coterie security renew {flag}`",
@@ -465,15 +484,15 @@ impl Directory {
         files::parse(&path, |bytes| files::text(bytes).map(str::to_owned))
     }
 
-    fn serials(&self, stem: &str) -> Result<Vec<String>> {
+    /// The serial numbers of the certificates that were issued here for `stem`.
+    pub(super) fn issued_serials(&self, stem: &str) -> Result<Vec<String>> {
         let log = self.issued()?;
         let logged = log.lines().filter_map(|line| line.split_once(' '));
-        let logged = logged.filter(|entry| entry.1 == stem).filter_map(|it| normal_serial(it.0));
-        Ok(logged.chain(self.certificate(stem).ok().map(|current| current.serial)).collect())
+        Ok(logged.filter(|entry| entry.1 == stem).filter_map(|it| normal_serial(it.0)).collect())
     }
 
     /// The stems of the node and client certificates.
-    fn stems(&self) -> BTreeSet<String> {
+    pub(super) fn stems(&self) -> BTreeSet<String> {
         let mut stems = BTreeSet::new();
         for prefix in [String::new(), client_stem("")] {
             for entry in fs::read_dir(self.0.join(&prefix)).into_iter().flatten().flatten() {
@@ -490,24 +509,23 @@ impl Directory {
     fn in_use(&self, access: &AccessFile) -> Result<BTreeSet<String>> {
         let (revoked, mut stems) = (Access::of(access)?.revoked, BTreeSet::new());
         for stem in self.stems() {
-            let Certificate { issuer_name, serial, .. } = self.certificate(&stem)?;
-            let is_ours = issuer_name.is_some_and(|name| name.starts_with(CA_NAME_PREFIX));
-            if is_ours && !revoked.contains(&serial) {
+            let certificate = self.certificate(&stem)?;
+            if is_issued_here(&certificate) && !revoked.contains(&certificate) {
                 stems.insert(stem);
             }
         }
         Ok(stems)
     }
 
-    fn certificate(&self, stem: &str) -> Result<Certificate> {
-        files::parse(&self.pair(stem).0, |pem| Ok(Certificate::parse(&certificates(pem)?[0])?))
+    pub(super) fn certificate(&self, stem: &str) -> Result<Certificate> {
+        files::parse(&self.pair(stem).0, leaf)
     }
 
-    fn pair(&self, stem: &str) -> (PathBuf, PathBuf) {
+    pub(super) fn pair(&self, stem: &str) -> (PathBuf, PathBuf) {
         (self.0.join(format!("{stem}.crt")), self.0.join(format!("{stem}.key")))
     }
 
-    fn no_user(&self, user: &str) -> Error {
+    pub(super) fn no_user(&self, user: &str) -> Error {
         Error::new(format!("there is no user {user:?}")).in_file(&self.0.join(ACCESS_FILE))
     }
 }
@@ -525,11 +543,15 @@ impl Step {
     }
 }
 
-fn node_stem(node: &str) -> &str {
+fn is_issued_here(certificate: &Certificate) -> bool {
+    certificate.issuer_name.as_ref().is_some_and(|name| name.starts_with(CA_NAME_PREFIX))
+}
+
+pub(super) fn node_stem(node: &str) -> &str {
     if node == WILDCARD { SHARED_STEM } else { node }
 }
 
-fn client_stem(user: &str) -> String {
+pub(super) fn client_stem(user: &str) -> String {
     format!("{CLIENTS}/{user}")
 }
 
@@ -538,7 +560,7 @@ fn node_request(node: &str, options: &CertificateOptions) -> Result<(String, Req
     Ok((node_stem(node).to_owned(), Request::node(node, options)?))
 }
 
-fn check_node_name(node: &str) -> Result<()> {
+pub(super) fn check_node_name(node: &str) -> Result<()> {
     if node != WILDCARD && NodeName::new(node).is_err() {
         return Err(Error::new(format!(
             "{node:?} is not a node name: use 1 to 63 characters of a-z, 0-9, '-', '_' and '.'"
@@ -551,7 +573,7 @@ fn check_node_name(node: &str) -> Result<()> {
 }
 
 /// The name becomes a file name and a common name.
-fn check_user_name(user: &str) -> Result<()> {
+pub(super) fn check_user_name(user: &str) -> Result<()> {
     let is_plain = user.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.@".contains(&b));
     if is_plain && (1..=USER_NAME_MAX).contains(&user.len()) && !user.starts_with('.') {
         return Ok(());

@@ -6,9 +6,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
 
+use super::secrets::redact_setting;
+
 /// The last second that RFC 3339 and X.509 can express.
 const END_OF_9999: u64 = 253_402_300_799;
-pub(super) const UNSUPPORTED_ALGORITHM: &str =
+const UNSUPPORTED_ALGORITHM: &str =
     "is signed with an unsupported algorithm, such as SHA-1 or P-521";
 
 /// Why a file, certificate or credential cannot be used. It never contains a secret.
@@ -20,12 +22,12 @@ pub(super) type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
     pub(crate) fn new(message: impl Into<String>) -> Self {
-        Self(message.into())
+        Self(redact_setting(&message.into()).into_owned())
     }
 
     /// Prefixes the file that the error is about.
     pub(super) fn in_file(self, path: &Path) -> Self {
-        Self(format!("{}: {}", path.display(), self.0))
+        Self::new(format!("{}: {}", path.display(), self.0))
     }
 }
 

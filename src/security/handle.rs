@@ -1,9 +1,10 @@
 //! The handle through which a node's parts get the current security settings.
 
 use std::sync::{Arc, Mutex, Weak};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use std::{fmt, io, thread};
 
+use rustls::pki_types::UnixTime;
 use tokio::sync::watch;
 
 use super::access::Principal;
@@ -86,7 +87,7 @@ impl Security {
 
     /// Starts a thread that reloads changed files until the last handle is dropped.
     pub(crate) fn watch_files(&self) -> io::Result<()> {
-        let certificate_expires = date(self.current().expiry);
+        let certificate_expires = date(self.current().material.chain.expiry());
         if self.is_enforced() {
             tracing::info!(%certificate_expires, "security is enforced");
         } else {
@@ -101,10 +102,14 @@ impl Security {
 
     pub(crate) fn write_metrics(&self, page: &mut Page) {
         let snapshot = self.current();
-        let help = "When this node's certificate, and the first CA of its bundle, expire.";
+        let chain = &snapshot.material.chain;
+        let own =
+            chain.intermediates.iter().map(|ca| ca.not_after).fold(chain.leaf.not_after, u64::min);
+        let cas = snapshot.cas_in_use(UnixTime::now()).map(|ca| ca.not_after);
+        let help = "When this node's certificate, and the first of the CAs in use, expire.";
         let family = page.family("coterie_certificate_expiry_timestamp_seconds", Kind::Gauge, help);
-        family.sample(&[("certificate", "node")], snapshot.expiry);
-        family.sample(&[("certificate", "ca")], snapshot.ca_expiry);
+        family.sample(&[("certificate", "node")], own);
+        family.sample(&[("certificate", "ca")], cas.min().unwrap_or(0));
         lock(&self.0.loader).write_metrics(page);
     }
 
@@ -130,10 +135,14 @@ impl Security {
     fn own_problem(&self) -> Option<&'static str> {
         let snapshot = self.current();
         let material = &snapshot.material;
-        if material.access.revoked.contains(&material.identity.leaf.serial) {
+        if material.access.revoked.contains(&material.chain.leaf) {
             return Some("is revoked");
         }
-        (snapshot.expires() < SystemTime::now()).then_some("has expired")
+        let now = UnixTime::now().as_secs();
+        if material.chain.leaf.not_after < now {
+            return Some("has expired");
+        }
+        (material.chain.expiry() < now).then_some("is from a CA that has expired")
     }
 }
 

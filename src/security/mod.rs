@@ -16,6 +16,7 @@ pub(crate) mod audit;
 mod authority;
 mod caller;
 mod certificate;
+mod chain;
 mod concerns;
 mod directory;
 mod error;
@@ -25,6 +26,10 @@ mod handle;
 mod keyring;
 mod pem;
 mod reload;
+mod revocation;
+mod revoked;
+pub(crate) mod secrets;
+mod sections;
 mod settings;
 mod snapshot;
 mod stream;
@@ -33,7 +38,10 @@ pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 mod token;
+#[cfg(test)]
+mod trust_tests;
 mod verify;
+mod version1;
 
 pub(crate) use self::access::Principal;
 pub(crate) use self::authority::CertificateOptions;
@@ -43,6 +51,7 @@ pub(crate) use self::directory::{Directory, Inventory, Step, WILDCARD};
 pub(crate) use self::error::{Error, describe, describe_io, is_not_tls, tls_error};
 pub use self::handle::Security;
 pub(crate) use self::pem::{Identity, Roots, client_config};
+pub(crate) use self::revocation::{Revocation, Target};
 pub use self::settings::{Mode, SecuritySettings};
 pub(crate) use self::settings::{NODE_DOMAIN, node_server_name};
 pub(crate) use self::snapshot::{Port, Snapshot, any_peer};

@@ -3,26 +3,29 @@
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::{self, PemObject as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 
 use super::certificate::Certificate;
+use super::chain::Root;
 use super::error::{Error, Result, date};
 use super::files;
+use super::sections::Sections;
+use super::verify::NamedServer;
 
 /// Passed explicitly, so that a program that embeds a node or a client may install another default.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds with gcc alone")]
 pub(super) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 
-/// Trusted CA certificates; at least one.
+/// A CA bundle. It keeps expired CAs, because expiry is judged each time a chain is verified.
 #[derive(Clone, Debug)]
 pub(crate) struct Roots {
     pub(super) store: Arc<RootCertStore>,
-    pub(super) certificates: Vec<CertificateDer<'static>>,
+    /// In the order of `store`.
+    pub(super) cas: Vec<Arc<Root>>,
 }
 
 /// A certificate chain, and the private key of its first certificate.
@@ -33,21 +36,24 @@ pub(crate) struct Identity {
 }
 
 impl Roots {
-    /// Leaves out expired certificates.
+    /// Fails if every CA has expired.
     pub(crate) fn from_pem(pem: &[u8]) -> Result<Self> {
-        let (mut store, mut valid, mut latest) = (RootCertStore::empty(), Vec::new(), 0);
+        let (roots, now) = (Self::parse(pem)?, UnixTime::now().as_secs());
+        match roots.cas.iter().map(|ca| ca.certificate.not_after).max() {
+            Some(end) if end >= now => Ok(roots),
+            Some(end) => Err(Error::new(format!("the CA certificate expired at {}", date(end)))),
+            None => Err(Error::new("the CA certificate has expired")),
+        }
+    }
+
+    pub(super) fn parse(pem: &[u8]) -> Result<Self> {
+        let mut roots = Self::empty();
         for der in certificates(pem)? {
-            let not_after = Certificate::parse(&der)?.not_after;
-            latest = latest.max(not_after);
-            if not_after >= UnixTime::now().as_secs() {
-                store.add(der.clone())?;
-                valid.push(der);
-            }
+            let has_expired = Certificate::parse(&der)?.not_after < UnixTime::now().as_secs();
+            // An expired CA never rejects its bundle, even if webpki cannot read it.
+            roots.add(der).or_else(|error| if has_expired { Ok(()) } else { Err(error) })?;
         }
-        if valid.is_empty() {
-            return Err(Error::new(format!("the CA certificate expired at {}", date(latest))));
-        }
-        Ok(Self { store: Arc::new(store), certificates: valid })
+        Ok(roots)
     }
 
     pub(crate) fn from_file(path: &Path) -> Result<Self> {
@@ -57,13 +63,23 @@ impl Roots {
     /// The CAs that the operating system trusts, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR`.
     pub(crate) fn system() -> Result<Self> {
         let found = rustls_native_certs::load_native_certs();
-        let mut store = RootCertStore::empty();
-        store.add_parsable_certificates(found.certs.iter().cloned());
-        if store.is_empty() {
+        let mut roots = Self::empty();
+        if found.certs.into_iter().filter_map(|der| roots.add(der).ok()).count() == 0 {
             let why = found.errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
             return Err(Error::new(format!("this system has no trusted CA certificates{why}")));
         }
-        Ok(Self { store: Arc::new(store), certificates: found.certs })
+        Ok(roots)
+    }
+
+    fn empty() -> Self {
+        Self { store: Arc::new(RootCertStore::empty()), cas: Vec::new() }
+    }
+
+    fn add(&mut self, der: CertificateDer<'static>) -> Result<()> {
+        let certificate = Certificate::parse(&der)?;
+        Arc::make_mut(&mut self.store).add(der.clone())?;
+        self.cas.push(Root::new(der, certificate));
+        Ok(())
     }
 }
 
@@ -118,7 +134,9 @@ pub(crate) fn client_config(
     identity: Option<&Identity>,
     alpn: &[&[u8]],
 ) -> Arc<ClientConfig> {
-    let builder = client_builder().with_root_certificates(roots.store.clone());
+    let builder = client_builder()
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(NamedServer(roots.clone())));
     let mut config = match identity {
         Some(identity) => builder.with_client_cert_resolver(identity.resolver()),
         None => builder.with_no_client_auth(),
@@ -133,44 +151,50 @@ pub(super) fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
         .expect("ring supports TLS 1.2 and 1.3")
 }
 
+pub(super) fn algorithms() -> &'static WebPkiSupportedAlgorithms {
+    &PROVIDER.signature_verification_algorithms
+}
+
 /// Every certificate in a PEM text; at least one.
 pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
-    let found = CertificateDer::pem_slice_iter(without_mark(pem)).collect::<Result<Vec<_>, _>>();
-    match found {
-        Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) => Err(unreadable("certificate", &pem::Error::NoItemsFound)),
-        Err(error) => Err(unreadable("certificate", &error)),
+    let found = Sections::parse(pem)?.certificates;
+    if found.is_empty() {
+        return Err(Error::new("found no certificate in PEM format (-----BEGIN ...)"));
     }
+    Ok(found)
+}
+
+/// The certificates of a node's or client's file, with its own first. Some tools write it last.
+pub(super) fn leaf_first(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
+    let mut found = certificates(pem)?;
+    found.sort_by_cached_key(|der| {
+        Certificate::parse(der).is_ok_and(|it| it.is_ca || it.subject == it.issuer)
+    });
+    Ok(found)
+}
+
+/// The node's or client's own certificate in its file.
+pub(super) fn leaf(pem: &[u8]) -> Result<Certificate> {
+    Ok(Certificate::parse(&leaf_first(pem)?[0])?)
 }
 
 fn private_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>> {
-    let text = String::from_utf8_lossy(pem);
-    if text.contains("BEGIN ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED") {
+    let Sections { mut keys, has_encrypted_key, .. } = Sections::parse(pem)?;
+    if has_encrypted_key {
         return Err(Error::new(
             "the private key is encrypted with a passphrase: decrypt it with `openssl pkey`",
         ));
     }
-    let der = PrivateKeyDer::from_pem_slice(without_mark(pem))
-        .map_err(|error| unreadable("private key", &error))?;
+    let der = keys
+        .pop()
+        .ok_or_else(|| Error::new("found no private key in PEM format (-----BEGIN ...)"))?;
+    if keys.iter().any(|other| *other != der) {
+        return Err(Error::new("the file has several private keys: keep only the certificate's"));
+    }
     PROVIDER.key_provider.load_private_key(der).map_err(|_| {
         Error::new(
             "the private key is damaged or of an unsupported type: use RSA with 2048 to 4096 \
              bits, ECDSA with P-256 or P-384, or Ed25519",
         )
-    })
-}
-
-fn without_mark(pem: &[u8]) -> &[u8] {
-    pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem)
-}
-
-/// The parser's own message may quote the text, which may be secret.
-fn unreadable(what: &str, error: &pem::Error) -> Error {
-    Error::new(match error {
-        pem::Error::NoItemsFound => format!("found no {what} in PEM format (-----BEGIN ...)"),
-        pem::Error::MissingSectionEnd { .. } => {
-            format!("the PEM {what} is truncated: it has no -----END line")
-        }
-        _ => format!("the {what} is not valid PEM"),
     })
 }

@@ -1,14 +1,17 @@
 //! Loads a node's security files, and keeps track of which versions are in effect.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use rustls::pki_types::UnixTime;
+
 use super::access::Access;
+use super::chain::Chain;
 use super::error::{Error, Result};
 use super::files;
 use super::keyring::Keyring;
 use super::pem::{Identity, Roots};
+use super::revoked::Revoked;
 use super::settings::Paths;
 use super::snapshot::Material;
 use super::token::{Hash, hex, sha256};
@@ -82,7 +85,7 @@ impl Loader {
     pub(super) fn start(contents: Contents, node: &str, domain: &str) -> Result<(Self, Material)> {
         let (tls, keyring, access) = (contents.tls?, contents.keyring?, contents.access?);
         let rules = access[0].parse(Access::parse)?;
-        let (roots, identity) = load_tls(&tls, node, domain, rules.revoked.clone())?;
+        let (roots, identity, chain) = load_tls(&tls, node, domain, rules.revoked.clone())?;
         let keys = Arc::new(keyring[0].parse(Keyring::parse)?);
         let loader = Self {
             node: node.to_owned(),
@@ -91,7 +94,7 @@ impl Loader {
             keyring: Part::new("gossip_keys", &keyring),
             access: Part::new("access", &access),
         };
-        Ok((loader, Material { roots, identity, keyring: keys, access: Arc::new(rules) }))
+        Ok((loader, Material { roots, identity, chain, keyring: keys, access: Arc::new(rules) }))
     }
 
     /// `old` with the parts that have changed and are usable, if there are any.
@@ -105,10 +108,12 @@ impl Loader {
         if access.is_none() && keyring.is_none() && tls.is_none() {
             return None;
         }
-        let (roots, identity) = tls.unwrap_or_else(|| (old.roots.clone(), old.identity.clone()));
+        let (roots, identity, chain) =
+            tls.unwrap_or_else(|| (old.roots.clone(), old.identity.clone(), old.chain.clone()));
         Some(Material {
             roots,
             identity,
+            chain,
             keyring: keyring.map_or_else(|| old.keyring.clone(), Arc::new),
             access: access.map_or_else(|| old.access.clone(), Arc::new),
         })
@@ -202,17 +207,18 @@ fn load_tls(
     [ca, certificate, key]: &[File; 3],
     node: &str,
     domain: &str,
-    revoked: BTreeSet<String>,
-) -> Result<(Roots, Identity)> {
+    revoked: Revoked,
+) -> Result<(Roots, Identity, Chain)> {
     let roots = ca.parse(Roots::from_pem)?;
     let identity =
         Identity::from_contents((&certificate.path, &certificate.bytes), (&key.path, &key.bytes))?;
-    Trust::new(roots.clone(), domain, revoked).peer(identity.chain(), node).map_err(|error| {
+    let trust = Trust::new(roots.clone(), domain, revoked);
+    let chain = trust.peer(identity.chain(), node, UnixTime::now()).map_err(|error| {
         Error::new(format!(
             "{error}; it must be for {node}.{domain} and issued by a CA in {}",
             ca.path.display()
         ))
         .in_file(&certificate.path)
     })?;
-    Ok((roots, identity))
+    Ok((roots, identity, chain))
 }

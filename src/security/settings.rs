@@ -47,6 +47,8 @@ pub struct SecuritySettings {
     pub access_file: Option<PathBuf>,
     /// A node's certificate has the DNS name `<node name>.<node_domain>`.
     pub node_domain: String,
+    /// The hosts to which an unsecured admin port on loopback answers, besides loopback.
+    pub(crate) admin_hosts: Vec<String>,
 }
 
 /// The files of one node.
@@ -82,6 +84,7 @@ impl Default for SecuritySettings {
             gossip_keys_file: None,
             access_file: None,
             node_domain: NODE_DOMAIN.to_owned(),
+            admin_hosts: Vec::new(),
         }
     }
 }

@@ -11,7 +11,8 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, ServerConfig};
 
 use super::access::Access;
-use super::certificate::first_expiry;
+use super::certificate::Certificate;
+use super::chain::Chain;
 use super::error::Result;
 use super::keyring::Keyring;
 use super::pem::{Identity, PROVIDER, Roots, client_builder};
@@ -33,6 +34,8 @@ pub(crate) enum Port {
 pub(super) struct Material {
     pub(super) roots: Roots,
     pub(super) identity: Identity,
+    /// The chain from `identity` to `roots`.
+    pub(super) chain: Chain,
     pub(super) keyring: Arc<Keyring>,
     pub(super) access: Arc<Access>,
 }
@@ -44,9 +47,6 @@ pub(crate) struct Snapshot {
     pub(super) generation: u64,
     pub(super) material: Material,
     pub(super) trust: Arc<Trust>,
-    /// When this node's chain expires, and the first CA of the bundle, in Unix seconds.
-    pub(super) expiry: u64,
-    pub(super) ca_expiry: u64,
     client: Arc<ServerConfig>,
     admin: Arc<ServerConfig>,
     peer: Arc<ServerConfig>,
@@ -62,11 +62,8 @@ impl Snapshot {
             .with_custom_certificate_verifier(trust.clone())
             .with_client_cert_resolver(identity.resolver());
         peer_client.resumption = Resumption::disabled();
-        let now = UnixTime::now();
         Self {
             generation,
-            expiry: first_expiry(identity.chain(), now).unwrap_or(0).min(identity.leaf.not_after),
-            ca_expiry: first_expiry(&roots.certificates, now).unwrap_or(0),
             client: server(identity, Arc::new(KeyPossession), &[b"h2"]),
             admin: server(identity, Arc::new(KeyPossession), ADMIN_PROTOCOLS),
             peer: server(identity, trust.clone(), &[]),
@@ -93,7 +90,7 @@ impl Snapshot {
 
     /// Checks that `chain` is now a valid, unrevoked certificate of `node`.
     pub(crate) fn check_peer(&self, chain: &[CertificateDer<'_>], node: &str) -> Result<()> {
-        self.trust.peer(chain, node)
+        self.trust.peer(chain, node, UnixTime::now()).map(drop)
     }
 
     pub(crate) fn keyring(&self) -> &Keyring {
@@ -105,9 +102,19 @@ impl Snapshot {
         self.material.identity.chain()
     }
 
-    /// When this node's certificate expires.
+    /// When this node's certificate expires, or a CA of its chain if that is earlier.
     pub(crate) fn expires(&self) -> SystemTime {
-        UNIX_EPOCH + Duration::from_secs(self.expiry)
+        UNIX_EPOCH + Duration::from_secs(self.material.chain.expiry())
+    }
+
+    /// The CAs of this node's chain, and the unexpired roots by which it has accepted a peer or a
+    /// client since the bundle was loaded.
+    pub(super) fn cas_in_use(&self, now: UnixTime) -> impl Iterator<Item = &Certificate> {
+        let Material { roots, chain, .. } = &self.material;
+        let others = roots.cas.iter().filter(|ca| ca.is_used() && !Arc::ptr_eq(ca, &chain.root));
+        let others =
+            others.map(|ca| &ca.certificate).filter(move |ca| ca.not_after >= now.as_secs());
+        chain.cas().chain(others)
     }
 }
 

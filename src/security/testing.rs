@@ -4,7 +4,9 @@ use tempfile::TempDir;
 
 use super::authority::CertificateOptions;
 use super::directory::Directory;
+use super::error::Result;
 use super::handle::Security;
+use super::revocation::{Revocation, Target};
 use super::settings::{Mode, SecuritySettings};
 use crate::types::NodeName;
 
@@ -24,5 +26,15 @@ impl Fixture {
     pub(crate) fn load(&self, node: &str, mode: Mode) -> Security {
         let settings = SecuritySettings::in_dir(mode, self.directory.path());
         Security::load(&settings, &NodeName::new(node).unwrap()).unwrap().unwrap()
+    }
+}
+
+impl Directory {
+    pub(crate) fn revoke_user(&self, user: &str) -> Result<()> {
+        Revocation::plan(self, Target::User(user))?.apply()
+    }
+
+    pub(crate) fn revoke_node(&self, node: &str) -> Result<()> {
+        Revocation::plan(self, Target::Node(node))?.apply()
     }
 }

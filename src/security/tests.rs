@@ -45,14 +45,14 @@ fn accepts(security: &Security, peer: &Security, name: &str) -> Result<(), Error
     security.current().check_peer(peer.current().material.identity.chain(), name)
 }
 
-fn metrics_of(security: &Security) -> String {
+pub(super) fn metrics_of(security: &Security) -> String {
     let mut page = Page::default();
     security.write_metrics(&mut page);
     metrics::text(&page)
 }
 
 #[track_caller]
-fn assert_contains(text: impl ToString, part: &str) {
+pub(super) fn assert_contains(text: impl ToString, part: &str) {
     let text = text.to_string();
     assert!(text.contains(part), "no {part:?} in: {text}");
 }

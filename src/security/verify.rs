@@ -1,36 +1,38 @@
-//! Which certificates a node accepts from its peers and from clients.
+//! Which certificates a node accepts from its peers and from clients, and a client from a server.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::verify_server_name;
 use rustls::crypto::{
-    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-    verify_tls13_signature_with_raw_key,
+    verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key,
 };
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, SignatureScheme,
 };
 
-use super::certificate::{Certificate, x509};
-use super::error::{Error, Result, UNSUPPORTED_ALGORITHM};
-use super::pem::{PROVIDER, Roots};
+use super::certificate::Certificate;
+use super::chain::{Chain, Usage, Verified};
+use super::error::{Error, Result};
+use super::pem::{Roots, algorithms};
+use super::revoked::Revoked;
 use super::settings::node_server_name;
-
-type Verified<T> = Result<T, rustls::Error>;
+use super::version1;
 
 /// The rules for certificates. As a verifier of handshakes, it accepts only nodes.
 #[derive(Debug)]
 pub(super) struct Trust {
     roots: Roots,
-    clients: Arc<dyn ClientCertVerifier>,
     domain: String,
-    revoked: BTreeSet<String>,
+    revoked: Revoked,
 }
+
+/// How a client verifies a server: by its chain, and by the name that the client has dialled.
+#[derive(Debug)]
+pub(super) struct NamedServer(pub(super) Roots);
 
 /// Asks for an optional client certificate, and verifies only that the client has its private key.
 ///
@@ -40,49 +42,44 @@ pub(super) struct Trust {
 pub(super) struct KeyPossession;
 
 impl Trust {
-    pub(super) fn new(roots: Roots, domain: &str, revoked: BTreeSet<String>) -> Self {
-        let clients =
-            WebPkiClientVerifier::builder_with_provider(roots.store.clone(), PROVIDER.clone())
-                .build()
-                .expect("there is at least one root");
-        Self { roots, clients, domain: domain.to_ascii_lowercase(), revoked }
+    pub(super) fn new(roots: Roots, domain: &str, revoked: Revoked) -> Self {
+        Self { roots, domain: domain.to_ascii_lowercase(), revoked }
     }
 
-    /// Checks that the chain is the certificate of `node`.
-    pub(super) fn peer(&self, chain: &[CertificateDer<'_>], node: &str) -> Result<()> {
+    /// Checks that the chain is the certificate of `node`. Peers need serverAuth in both directions,
+    /// which client certificates do not allow.
+    pub(super) fn peer(
+        &self,
+        chain: &[CertificateDer<'_>],
+        node: &str,
+        now: UnixTime,
+    ) -> Result<Chain> {
         let (leaf, rest) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
-        self.server(leaf, rest, UnixTime::now())?;
+        let verified = self.verify(leaf, rest, Usage::Server, now)?;
         let name = node_server_name(node, &self.domain)?;
-        Ok(verify_server_name(&ParsedCertificate::try_from(leaf)?, &name)?)
+        verify_server_name(&ParsedCertificate::try_from(leaf)?, &name)?;
+        Ok(verified)
     }
 
     /// Checks that the chain is a client's certificate.
-    pub(super) fn client(
-        &self,
-        chain: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<Certificate> {
+    pub(super) fn client(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<Chain> {
         let (leaf, rest) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
-        let certificate = Certificate::parse(leaf)?;
-        if certificate.is_version_1 {
-            certificate.check_dates(now)?;
-            self.signed_by_root(leaf, rest)?;
-        } else {
-            self.clients.verify_client_cert(leaf, rest, now)?;
-        }
-        Ok(self.unrevoked(certificate)?)
+        Ok(self.verify(leaf, rest, Usage::Client, now)?)
     }
 
-    /// Peers need serverAuth in both directions, which client certificates do not allow.
-    fn server(
+    fn verify(
         &self,
         leaf: &CertificateDer<'_>,
         rest: &[CertificateDer<'_>],
+        usage: Usage,
         now: UnixTime,
-    ) -> Verified<Certificate> {
-        let (parsed, roots) = (ParsedCertificate::try_from(leaf)?, &self.roots.store);
-        verify_server_cert_signed_by_trust_anchor(&parsed, roots, rest, now, algorithms().all)?;
-        self.unrevoked(Certificate::parse(leaf)?)
+    ) -> Verified<Chain> {
+        let chain = Chain::verify(&self.roots, leaf, rest, usage, now)?;
+        if self.revoked.contains(&chain.leaf) {
+            return Err(CertificateError::Revoked.into());
+        }
+        chain.root.mark_used();
+        Ok(chain)
     }
 
     /// A handshake precedes the hello that says which node the peer is.
@@ -92,7 +89,7 @@ impl Trust {
         rest: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Verified<()> {
-        let hosts = self.server(leaf, rest, now)?.hosts;
+        let hosts = self.verify(leaf, rest, Usage::Server, now)?.leaf.hosts;
         let suffix = format!(".{}", self.domain);
         if hosts.iter().any(|host| host.to_ascii_lowercase().ends_with(&suffix)) {
             return Ok(());
@@ -100,58 +97,43 @@ impl Trust {
         let why = format!("a node needs a DNS name that ends in {suffix}, and it has {hosts:?}");
         Err(CertificateError::Other(OtherError(Arc::new(Error::new(why)))).into())
     }
-
-    fn unrevoked(&self, certificate: Certificate) -> Verified<Certificate> {
-        if self.revoked.contains(&certificate.serial) {
-            return Err(CertificateError::Revoked.into());
-        }
-        Ok(certificate)
-    }
-
-    /// `openssl x509 -req` issues X.509 version 1 unless it is given extensions, and rustls rejects
-    /// that version. Such a certificate has no extensions to check, so it is accepted if an
-    /// unconstrained CA of the bundle has signed it directly.
-    fn signed_by_root(&self, leaf: &[u8], rest: &[CertificateDer<'_>]) -> Result<()> {
-        let leaf = x509(leaf)?;
-        let (signed, signature) = (leaf.tbs_certificate.as_ref(), &leaf.signature_value.data);
-        let mut is_constrained = false;
-        for ca in self.roots.certificates.iter().filter_map(|der| x509(der).ok()) {
-            let key = &ca.public_key().subject_public_key.data;
-            let mut algorithms = algorithms().all.iter();
-            if ca.subject().as_raw() == leaf.issuer().as_raw()
-                && (ca.is_ca() || ca.extensions().is_empty())
-                && algorithms.any(|it| it.verify_signature(key, signed, signature).is_ok())
-            {
-                if matches!(ca.name_constraints(), Ok(None)) {
-                    return Ok(());
-                }
-                is_constrained = true;
-            }
-        }
-        let problem = if is_constrained {
-            "is X.509 version 1, but its CA has name constraints"
-        } else if !is_supported(leaf.signature_algorithm.algorithm.as_bytes()) {
-            return Err(Error::new(format!("the certificate {UNSUPPORTED_ALGORITHM}")));
-        } else if rest.is_empty() {
-            return Err(rustls::Error::from(CertificateError::UnknownIssuer).into());
-        } else {
-            "is not signed by a trusted CA directly, as X.509 version 1 must be"
-        };
-        Err(Error::new(format!(
-            "the certificate {problem}: issue it with extensions, such as \
-             extendedKeyUsage=clientAuth"
-        )))
-    }
 }
 
-/// Whether a signature algorithm has this OID. In an identifier, it follows a tag and a length.
-fn is_supported(oid: &[u8]) -> bool {
-    let mut identifiers = algorithms().all.iter().map(|it| it.signature_alg_id());
-    identifiers.any(|identifier| identifier.get(2..).is_some_and(|rest| rest.starts_with(oid)))
-}
+impl ServerCertVerifier for NamedServer {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Verified<ServerCertVerified> {
+        Chain::verify(&self.0, leaf, rest, Usage::Server, now)?;
+        verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
+        Ok(ServerCertVerified::assertion())
+    }
 
-fn algorithms() -> &'static WebPkiSupportedAlgorithms {
-    &PROVIDER.signature_verification_algorithms
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Verified<HandshakeSignatureValid> {
+        verify_tls12_signature(message, leaf, signed, algorithms())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Verified<HandshakeSignatureValid> {
+        verify_tls13_signature(message, leaf, signed, algorithms())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        algorithms().supported_schemes()
+    }
 }
 
 impl ServerCertVerifier for Trust {
@@ -252,18 +234,14 @@ impl ClientCertVerifier for KeyPossession {
         leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Verified<HandshakeSignatureValid> {
-        if !Certificate::parse(leaf)?.is_version_1 {
+        let certificate = Certificate::parse(leaf)?;
+        if !certificate.is_version_1 {
             return verify_tls12_signature(message, leaf, signed, algorithms());
         }
-        let leaf = x509(leaf)?;
-        let key = &leaf.public_key().subject_public_key.data;
-        let of_scheme = algorithms().mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
-        let mut candidates = of_scheme.flat_map(|(_, candidates)| candidates.iter());
-        if candidates.any(|it| it.verify_signature(key, message, signed.signature()).is_ok()) {
-            Ok(HandshakeSignatureValid::assertion())
-        } else {
-            Err(CertificateError::BadSignature.into())
-        }
+        let of_scheme = algorithms().mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
+        let candidates = of_scheme.map(|(_, candidates)| *candidates).unwrap_or_default();
+        version1::verify_signature(&certificate.public_key, candidates, message, signed.signature())
+            .map(|()| HandshakeSignatureValid::assertion())
     }
 
     fn verify_tls13_signature(

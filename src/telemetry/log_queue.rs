@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder};
 
+use crate::security::secrets::redact;
+
 /// Absorbs a burst of debug lines in a few MiB.
 const LINES_MAX: usize = 8192;
 /// A flush gives up when no line was written for this long: nobody is reading.
@@ -83,8 +85,9 @@ impl Queue {
 
     fn offer(&self, line: &[u8]) {
         self.offered.fetch_add(1, Ordering::SeqCst);
+        let line = String::from_utf8_lossy(line);
         // A lossy queue reports no errors.
-        let _ = self.sender.clone().write_all(line);
+        let _ = self.sender.clone().write_all(redact(&line).as_bytes());
     }
 
     fn overflowed(&self) -> usize {

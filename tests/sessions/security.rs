@@ -22,6 +22,8 @@ async fn security_files_are_created_rotated_and_revoked() {
         "coterie security renew",
         "coterie security renew --node node-7",
         "coterie security revoke nobody",
+        "coterie security revoke --client reports",
+        "coterie security renew --client reports",
         "coterie security revoke --node node-2",
         "coterie serve --check --set node.name=node-2 --set security.dir=coterie-security",
         "coterie serve --set node.name=node-7 --set security.dir=coterie-security",

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use crate::cli::args::some_time;
-use crate::security::{CertificateOptions, NODE_DOMAIN, Step};
+use crate::security::{CertificateOptions, NODE_DOMAIN, Step, Target};
 use crate::term::Output;
 
 /// The most nodes that `--nodes` may count.
@@ -63,6 +63,8 @@ Examples:
     },
     /// Create a bearer token for a user, in clients/USER.token
     #[command(after_help = "\
+If the directory has no access.toml, as with your own CA, this creates it.
+
 Examples:
   coterie security add-token app --role read:orders/ --role write:orders/
   coterie security add-token prometheus --role monitor")]
@@ -84,7 +86,8 @@ Examples:
     /// Replace certificates and their keys, and keep their names
     #[command(after_help = "\
 Without --node or --client, this renews every node certificate that is not revoked. The previous
-certificates stay valid until they expire. If a key has leaked, run `coterie security revoke` first.
+certificates stay valid until they expire. If a key has leaked, first run `coterie security revoke`
+with the same --node or --client.
 
 Examples:
   coterie security renew
@@ -100,25 +103,18 @@ Examples:
         #[arg(long, value_name = "DURATION", value_parser = some_time)]
         valid_for: Option<Duration>,
     },
-    /// Revoke a user, a node's certificates or a single certificate
-    #[command(group = ArgGroup::new("what").required(true), after_help = "\
-Revocation also applies to open connections.
+    /// Revoke a user, the certificates of a user or node, or a single certificate
+    #[command(after_help = "\
+Revocation also applies to open connections. The command warns before it revokes the last admin or a
+certificate in use. On a terminal, it then asks for confirmation.
 
 Examples:
   coterie security revoke app
+  coterie security revoke --client reports && coterie security renew --client reports
   coterie security revoke --node node-2
-  coterie security revoke --serial 5F3A90C1")]
-    Revoke {
-        /// Remove this user, with its tokens and certificates
-        #[arg(group = "what")]
-        user: Option<String>,
-        /// Revoke the certificates of this node
-        #[arg(long, value_name = "NAME", group = "what")]
-        node: Option<String>,
-        /// Revoke the certificate with this serial number, from `openssl x509 -noout -serial`
-        #[arg(long, value_name = "HEX", group = "what")]
-        serial: Option<String>,
-    },
+  coterie security revoke --cert leaked.crt
+  coterie security revoke --serial 1000 --issuer clients-ca.crt")]
+    Revoke(Revoke),
     /// Replace the gossip key in three steps, without downtime
     #[command(after_help = "\
 Wait until every node has the changed file before you run the next step.
@@ -162,6 +158,32 @@ Examples:
     },
 }
 
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("what").required(true))]
+pub(super) struct Revoke {
+    /// Remove this user, with its roles, tokens and certificates
+    #[arg(group = "what")]
+    user: Option<String>,
+    /// Revoke the certificates of this user, and keep its roles and tokens
+    #[arg(long, value_name = "USER", group = "what")]
+    client: Option<String>,
+    /// Revoke the certificates of this node
+    #[arg(long, value_name = "NAME", group = "what")]
+    node: Option<String>,
+    /// Revoke the certificate in this file
+    #[arg(long, value_name = "FILE", group = "what")]
+    cert: Option<PathBuf>,
+    /// Revoke the certificate with this serial number, from `openssl x509 -noout -serial`
+    #[arg(long, value_name = "HEX", group = "what")]
+    serial: Option<String>,
+    /// The certificate of the CA that issued --serial
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["user", "client", "node", "cert"])]
+    issuer: Option<PathBuf>,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub(super) yes: bool,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Nodes(pub(super) Vec<String>);
 
@@ -197,6 +219,17 @@ pub(super) enum RotationStep {
     Use,
     /// Stop accepting the old secret
     Remove,
+}
+
+impl Revoke {
+    pub(super) fn target(&self) -> Target<'_> {
+        let serial = self.serial.as_deref().unwrap_or_default();
+        (self.user.as_deref().map(Target::User))
+            .or(self.client.as_deref().map(Target::Client))
+            .or(self.node.as_deref().map(Target::Node))
+            .or(self.cert.as_deref().map(Target::File))
+            .unwrap_or(Target::Serial { serial, issuer: self.issuer.as_deref() })
+    }
 }
 
 impl From<&NodeCertificate> for CertificateOptions {

@@ -1,11 +1,13 @@
 //! Runs the `security` commands, and says what changed and what to do next.
 
 use std::fmt::Write as _;
+use std::io::{IsTerminal as _, stdin};
 
-use super::args::{Command, SecurityArgs};
+use super::args::{Command, Revoke, SecurityArgs};
 use crate::cli::exit::Exit;
 use crate::security::{
-    CertificateOptions, Directory, Error, Inventory, NODE_DOMAIN, Step, WILDCARD,
+    CertificateOptions, Directory, Error, Inventory, NODE_DOMAIN, Revocation, Step, Target,
+    WILDCARD,
 };
 use crate::term::{self, Output};
 
@@ -32,8 +34,9 @@ pub fn security(args: &SecurityArgs) -> anyhow::Result<Exit> {
             )
         }
         Command::AddToken { user } => {
+            let also = if directory.is_initialized() { "" } else { ", and a new access.toml" };
             directory.add_token(&user.name, &strs(&user.role))?;
-            format!("Created {}.\n{COPY_ACCESS}", directory.token_file(&user.name).display())
+            format!("Created {}{also}.\n{COPY_ACCESS}", directory.token_file(&user.name).display())
         }
         Command::AddClient { user, valid_for } => {
             directory.add_client(&user.name, &strs(&user.role), *valid_for)?;
@@ -47,9 +50,7 @@ pub fn security(args: &SecurityArgs) -> anyhow::Result<Exit> {
                 |path: &std::path::PathBuf| format!("Renewed {} and its key.", path.display());
             renewed.iter().map(line).collect::<Vec<_>>().join("\n")
         }
-        Command::Revoke { user, node, serial } => {
-            revoke(&directory, user.as_deref(), node.as_deref(), serial.as_deref())?
-        }
+        Command::Revoke(args) => revoke(&directory, args)?,
         Command::RotateGossipKey { step } => rotate_gossip_key(&directory, (*step).into())?,
         Command::RotateCa { step } => rotate_ca(&directory, (*step).into())?,
         Command::RotateToken { user, step } => rotate_token(&directory, user, (*step).into())?,
@@ -114,25 +115,36 @@ fn init(
     Ok(report)
 }
 
-fn revoke(
-    directory: &Directory,
-    user: Option<&str>,
-    node: Option<&str>,
-    serial: Option<&str>,
-) -> Result<String, Error> {
-    if let Some(user) = user {
-        directory.revoke_user(user)?;
-        return Ok(format!("Revoked the user {user}.\n{COPY_ACCESS}"));
+fn revoke(directory: &Directory, args: &Revoke) -> anyhow::Result<String> {
+    let target = args.target();
+    let revocation = Revocation::plan(directory, target)?;
+    for warning in &revocation.warnings {
+        term::note(format_args!("warning: {warning}"));
     }
-    if let Some(node) = node {
-        directory.revoke_node(node)?;
-        return Ok(format!(
+    // A script cannot answer, and an urgent revocation must not fail for that.
+    if !revocation.warnings.is_empty() && !args.yes && term::is_watched() && stdin().is_terminal() {
+        term::note("Revoke? [y/N]");
+        let mut answer = String::new();
+        stdin().read_line(&mut answer)?;
+        let is_confirmed = ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str());
+        anyhow::ensure!(is_confirmed, "nothing was revoked");
+    }
+    let certificates = revocation.certificates.join(", ");
+    revocation.apply()?;
+    Ok(match target {
+        Target::User(user) => format!("Revoked the user {user}.\n{COPY_ACCESS}"),
+        Target::Client(user) => format!(
+            "Revoked the certificates of {user}.\n{COPY_ACCESS}\nIssue a new one with `coterie \
+             security renew --client {user}`, or with your own CA."
+        ),
+        Target::Node(node) => format!(
             "Revoked the certificates of {node}.\n{COPY_ACCESS}\nThe node also had the gossip \
              key: replace it with `coterie security rotate-gossip-key add`."
-        ));
-    }
-    directory.revoke_serial(serial.unwrap_or_default())?;
-    Ok(format!("Revoked the certificate.\n{COPY_ACCESS}"))
+        ),
+        Target::File(_) | Target::Serial { .. } => {
+            format!("Revoked the certificate with {certificates}.\n{COPY_ACCESS}")
+        }
+    })
 }
 
 fn rotate_gossip_key(directory: &Directory, step: Step) -> Result<String, Error> {

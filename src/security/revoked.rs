@@ -1,0 +1,43 @@
+//! The set of revoked certificates.
+//!
+//! A serial number is unique only among the certificates of one issuer (RFC 5280, 4.1.2.2).
+
+use std::collections::BTreeSet;
+
+use super::certificate::Certificate;
+
+/// Serial numbers, each with its issuer, or with `None` for every issuer.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Revoked(BTreeSet<(String, Option<Issuer>)>);
+
+/// A distinguished name, in a form that ignores case, spaces, quoting and order. Tools differ in
+/// those, and an entry that did not match would leave its certificate valid.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Issuer(BTreeSet<String>);
+
+impl Revoked {
+    /// `serial` is in the form of `normal_serial`.
+    pub(super) fn insert(&mut self, serial: String, issuer: Option<Issuer>) {
+        self.0.insert((serial, issuer));
+    }
+
+    pub(super) fn contains(&self, certificate: &Certificate) -> bool {
+        let mut issuers = [None, Some(Issuer::new(&certificate.issuer))].into_iter();
+        issuers.any(|issuer| self.0.contains(&(certificate.serial.clone(), issuer)))
+    }
+}
+
+impl Issuer {
+    /// Also accepts the output of `openssl x509 -noout -issuer`.
+    pub(super) fn new(name: &str) -> Self {
+        let name =
+            name.to_lowercase().replace(|c: char| c.is_whitespace() || "\"\\".contains(c), "");
+        let name = name.trim_start_matches("issuer=").replace("emailaddress=", "email=");
+        Self(
+            name.split([',', '/', '+'])
+                .filter(|part| !part.is_empty())
+                .map(str::to_owned)
+                .collect(),
+        )
+    }
+}
