@@ -1,7 +1,10 @@
 //! A run: sets a cluster up, loads and breaks it, lets it come to rest, and takes it away again.
 
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail};
@@ -81,18 +84,20 @@ pub async fn run(job: &Job) -> anyhow::Result<()> {
     }
 }
 
-/// Whatever happens, what was set up is taken away.
+/// Runs the job, and cleans up afterwards: also after an error, a panic or a signal.
 async fn guarded(job: &Job, mut target: impl Target) -> anyhow::Result<()> {
     let mut interrupted = signal(SignalKind::interrupt())?;
     let mut terminated = signal(SignalKind::terminate())?;
+    let mut quit = signal(SignalKind::quit())?;
     // Who was started to outlive its terminal does.
     // Only Linux tells whether it was, so elsewhere every run does.
     let outlives = !cfg!(target_os = "linux") || ignores_hangup();
     let mut hung_up = signal(SignalKind::hangup())?;
     let ended = tokio::select! {
-        ended = on(job, &mut target) => ended,
+        ended = catch_panic(on(job, &mut target)) => ended,
         _ = interrupted.recv() => Err(anyhow::anyhow!("interrupted")),
         _ = terminated.recv() => Err(anyhow::anyhow!("terminated")),
+        _ = quit.recv() => Err(anyhow::anyhow!("quit")),
         _ = hung_up.recv(), if !outlives => Err(anyhow::anyhow!("the terminal was closed")),
     };
     let troubles = target.clean_up().await;
@@ -103,6 +108,16 @@ async fn guarded(job: &Job, mut target: impl Target) -> anyhow::Result<()> {
             Err(error.context(format!("cleanup also failed ({})", troubles.join("; "))))
         }
     }
+}
+
+/// Turns a panic into an error. The panic hook has already printed its message.
+async fn catch_panic(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let mut work = Box::pin(work);
+    poll_fn(|context| {
+        catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context)))
+            .unwrap_or_else(|_| Poll::Ready(Err(anyhow::anyhow!("the harness panicked"))))
+    })
+    .await
 }
 
 /// Whether the process was started with the signal of a closed terminal ignored, as `nohup` does.
@@ -236,5 +251,19 @@ fn header(job: &Job, target: &impl Target) -> Header {
         silence_ms_max: u64::try_from(scenario.limits.silence.as_millis()).unwrap_or(u64::MAX),
         nemeses: scenario.nemesis.iter().map(|nemesis| nemesis.fault.to_string()).collect(),
         workloads: weights.filter(|(_, weight)| **weight > 0).map(|(kind, _)| *kind).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_panic_becomes_an_error_so_that_cleanup_runs() {
+        let work = async {
+            tokio::task::yield_now().await;
+            panic!("a defect of the harness")
+        };
+        assert_eq!(catch_panic(work).await.unwrap_err().to_string(), "the harness panicked");
     }
 }

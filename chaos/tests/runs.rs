@@ -296,6 +296,38 @@ fn a_pod_that_is_replaced_while_its_process_runs_on_makes_the_run_invalid() {
 
 /// The first release recorded no TTLs, abandoned attempts or unchecked writes, and did not guarantee
 /// that a retry is safe once a later write has replaced it.
+/// An engine that creates a container, and signals the harness before it answers.
+const DOCKER: &str = r#"#!/bin/sh
+cd "$(dirname "$0")"
+case "$*" in
+  "network create"*) echo "$5" > network ;;
+  "network ls"*) cat network ;;
+  "network rm $(cat network)") : > network ;;
+  create*) echo c1 > containers; kill -"$SIGNAL" "$PPID"; exec sleep 10 ;;
+  ps*) cat containers ;;
+  "rm --force --volumes c1") : > containers ;;
+esac
+"#;
+
+#[test]
+fn a_signal_during_docker_create_leaves_no_container_and_no_network() {
+    let runs = ["INT", "TERM", "QUIT"].map(|signal| {
+        let run = Run::new();
+        std::fs::write(run.path("script"), DOCKER).unwrap();
+        let mut copy = Command::new("install");
+        copy.args(["-m", "755"]).args([run.path("script"), run.path("docker")]);
+        assert!(copy.status().unwrap().success());
+        let path = format!("{}:{}", run.path("").display(), std::env::var("PATH").unwrap());
+        let mut command = run.command("about = 'x'\ntarget = 'docker'\nnodes = 3\nseconds = 7\n");
+        let harness = command.env("PATH", path).env("SIGNAL", signal).spawn().unwrap();
+        (run, harness)
+    });
+    for (run, mut harness) in runs {
+        assert_eq!(harness.wait().unwrap().code(), Some(2));
+        assert_eq!([run.read("containers"), run.read("network")], ["", ""]);
+    }
+}
+
 #[test]
 fn a_history_of_the_first_release_is_still_checked() {
     let header = r#"{"event":"run","scenario":"s","about":"","target":"local","nodes":["n"],"replicas":1,"clients":1,"seconds":1,"seed":1,"command":"c","began_unix_ms":1,"failed_percent_max":0.1,"silence_ms_max":10000}"#;

@@ -19,6 +19,8 @@ pub async fn run<S: AsRef<OsStr>>(words: &[S]) -> anyhow::Result<String> {
     let shown = shown.join(" ");
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]).stdin(Stdio::null()).kill_on_drop(true);
+    // A second Ctrl-C at the terminal must not reach the commands that clean up after the first.
+    command.process_group(0);
     let ended = tokio::time::timeout(COMMAND_WITHIN, command.output()).await;
     let ended = ended.with_context(|| format!("`{shown}` timed out"))?;
     let output = ended.with_context(|| format!("cannot run `{shown}`"))?;

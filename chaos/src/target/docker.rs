@@ -1,7 +1,7 @@
 //! Containers on a private network, through the docker command. Their network is reached from
 //! outside, by `nsenter` into the namespace of their first process: an image needs no tools.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
@@ -10,12 +10,14 @@ use super::command::{is_root, run};
 use super::interface::{
     ANTI_ENTROPY, COLLECTION, LEFT_WITHIN, Plan, SETTLE, Target, linux_only, not_here,
 };
-use super::wires::Port;
+use super::wires::{Port, Ports};
 use crate::fault::Fault;
 use crate::partition::Wire;
 use crate::scenario::Network;
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// The engine finishes a request even if its client was killed. Cleanup waits this long for that.
+const CREATED_WITHIN: Duration = Duration::from_secs(2);
 
 /// See the module.
 #[derive(Debug)]
@@ -29,6 +31,8 @@ pub struct Docker {
     worse: Result<(), String>,
     /// The nodes of which there is a container: spares have one once they join.
     there: BTreeSet<usize>,
+    /// Whether the engine was asked for anything, so that there may be something to remove.
+    has_started: bool,
     /// The nodes that were ended on purpose.
     down: BTreeSet<usize>,
     /// What is to be told of nodes that ended unasked.
@@ -47,6 +51,7 @@ impl Docker {
             network: None,
             worse: Ok(()),
             there: BTreeSet::new(),
+            has_started: false,
             down: BTreeSet::new(),
             crashes: Vec::new(),
         }
@@ -109,22 +114,37 @@ impl Docker {
         Ok(said.trim().to_owned())
     }
 
-    /// How a node's network is reached now: another process is another namespace.
-    async fn port(&self, number: usize) -> anyhow::Result<Port> {
+    /// The port of a node that is running. Each start gives it a new namespace.
+    async fn port(&self, number: usize) -> anyhow::Result<Option<Port>> {
         let id = self.inspect(number, "{{.State.Pid}}").await?;
-        if id == "0" {
-            bail!("node-{number} is not running");
-        }
         let prefix = vec!["nsenter".to_owned(), format!("--net=/proc/{id}/ns/net")];
-        Ok(Port { prefix, interface: "eth0".to_owned() })
+        Ok((id != "0").then(|| Port { prefix, interface: "eth0".to_owned() }))
     }
 
-    async fn ports(&self) -> anyhow::Result<Vec<Port>> {
-        let mut ports = Vec::new();
+    /// The ports of the nodes that are running.
+    async fn ports(&self) -> anyhow::Result<Ports> {
+        let mut ports = Ports::new();
         for &number in &self.there {
-            ports.push(self.port(number).await?);
+            ports.extend(self.port(number).await?.map(|port| (number, port)));
         }
         Ok(ports)
+    }
+
+    /// Removes this run's containers and network. It asks the engine what exists, because an
+    /// interrupted command leaves `there` out of date.
+    async fn remove_all(&self) -> anyhow::Result<()> {
+        let network = self.network_name();
+        let filter = format!("name={network}-node-");
+        let listed = run(&["docker", "ps", "--all", "--quiet", "--filter", &filter]).await?;
+        let containers: Vec<&str> = listed.split_whitespace().collect();
+        if !containers.is_empty() {
+            run(&[&["docker", "rm", "--force", "--volumes"], &containers[..]].concat()).await?;
+        }
+        let networks = run(&["docker", "network", "ls", "--format", "{{.Name}}"]).await?;
+        if networks.lines().any(|name| name == network) {
+            run(&["docker", "network", "rm", &network]).await?;
+        }
+        Ok(())
     }
 }
 
@@ -166,6 +186,7 @@ impl Target for Docker {
     }
 
     async fn start_all(&mut self) -> anyhow::Result<()> {
+        self.has_started = true;
         let subnet = format!("10.214.{}.0/24", self.id % 250);
         run(&["docker", "network", "create", "--subnet", &subnet, &self.network_name()])
             .await
@@ -180,10 +201,9 @@ impl Target for Docker {
     async fn start(&mut self, node: usize) -> anyhow::Result<()> {
         run(&["docker", "start", &self.container(node)]).await?;
         self.down.remove(&node);
-        match self.network {
-            Some(network) => self.port(node).await?.shape(network).await,
-            None => Ok(()),
-        }
+        let Some(network) = self.network else { return Ok(()) };
+        let port = self.port(node).await?;
+        port.with_context(|| format!("node-{node} is not running"))?.shape(network).await
     }
 
     async fn start_missing(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
@@ -242,14 +262,7 @@ impl Target for Docker {
     }
 
     async fn cut(&mut self, wires: &[Wire]) -> anyhow::Result<()> {
-        let mut unheard: BTreeMap<usize, Vec<String>> = BTreeMap::new();
-        for wire in wires {
-            unheard.entry(wire.to).or_default().push(self.addresses[wire.from].clone());
-        }
-        for (node, from) in unheard {
-            self.port(node).await?.refuse(&from).await?;
-        }
-        Ok(())
+        super::wires::cut(&self.ports().await?, &self.addresses, wires).await
     }
 
     async fn dropped(&mut self, wires: &[Wire]) -> anyhow::Result<Vec<u64>> {
@@ -257,10 +270,7 @@ impl Target for Docker {
     }
 
     async fn mend(&mut self) -> anyhow::Result<()> {
-        for port in self.ports().await? {
-            port.accept().await?;
-        }
-        Ok(())
+        super::wires::heal(&self.ports().await?).await
     }
 
     async fn shape(&mut self, network: Option<Network>) -> anyhow::Result<()> {
@@ -315,15 +325,12 @@ impl Target for Docker {
     }
 
     async fn clean_up(&mut self) -> Vec<String> {
-        let names: Vec<String> = self.there.iter().map(|&node| self.container(node)).collect();
-        let remove = ["docker", "rm", "--force", "--volumes"].map(str::to_owned);
-        let mut troubles = Vec::new();
-        if let Err(error) = run(&[&remove[..], &names[..]].concat()).await {
-            troubles.push(format!("{error:#}"));
+        if !self.has_started {
+            return Vec::new();
         }
-        if let Err(error) = run(&["docker", "network", "rm", &self.network_name()]).await {
-            troubles.push(format!("{error:#}"));
-        }
-        troubles
+        // A command that was cut short may still be creating or removing something.
+        let _ = self.remove_all().await;
+        tokio::time::sleep(CREATED_WITHIN).await;
+        self.remove_all().await.err().map(|error| format!("{error:#}")).into_iter().collect()
     }
 }

@@ -150,7 +150,7 @@ impl Target for Local {
     }
 
     async fn shaped(&mut self, network: Network) -> anyhow::Result<String> {
-        self.netns("degraded network")?.shaped(network).await
+        self.netns("degraded network")?.shaped(network, &self.processes.running()).await
     }
 
     async fn fill(&mut self, node: usize) -> anyhow::Result<String> {

@@ -10,7 +10,6 @@
 //! A network that delays and loses is made by the kernel's netem or, where it has none, by
 //! [`super::ether`], which then stands in the place of bridge and veths.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::bail;
@@ -19,7 +18,7 @@ use super::command::{is_root, run};
 use super::ether::{self, Ether, Place};
 use super::interface::{Plan, linux_only, not_here};
 use super::processes;
-use super::wires::{Port, netem_is_there};
+use super::wires::{Port, Ports, netem_is_there};
 use crate::partition::Wire;
 use crate::scenario::Network;
 
@@ -30,7 +29,7 @@ const NAMES: &str = "coterie-chaos-";
 #[derive(Debug)]
 pub struct Netns {
     id: u32,
-    ports: Vec<Port>,
+    ports: Ports,
     addresses: Vec<String>,
     plan: Plan,
     /// Why the network cannot become worse, if it cannot.
@@ -56,7 +55,7 @@ impl Netns {
         let address = |number: usize| format!("10.213.{}.{}", id % 250, 10 + number);
         let count = plan.nodes + plan.spares;
         let addresses: Vec<String> = (0..count).map(address).collect();
-        let port = |number| Port { prefix: prefix(number), interface: "eth0".to_owned() };
+        let port = |number| (number, Port { prefix: prefix(number), interface: "eth0".to_owned() });
         Ok(Self {
             id,
             ports: (0..count).map(port).collect(),
@@ -74,7 +73,7 @@ impl Netns {
             port: 7400,
             prefix: port.prefix.clone(),
         };
-        self.ports.iter().zip(&self.addresses).map(place).collect()
+        self.ports.values().zip(&self.addresses).map(place).collect()
     }
 
     fn bridge(&self) -> String {
@@ -87,7 +86,7 @@ impl Netns {
         let own = format!("{}/24", self.clients());
         run(&["ip", "address", "add", &own, "dev", &bridge]).await?;
         run(&["ip", "link", "set", &bridge, "up"]).await?;
-        for (number, port) in self.ports.iter().enumerate() {
+        for (&number, port) in &self.ports {
             let (name, outside) = (&*port.prefix[3], &*format!("ctv{}-{number}", self.id));
             let veth = ["type", "veth", "peer", "name", "eth0", "netns", name];
             run(&[&["ip", "link", "add", outside][..], &veth].concat()).await?;
@@ -106,7 +105,7 @@ impl Netns {
             address: address.clone(),
             shaped: true,
         };
-        let mut places: Vec<Place> = self.ports.iter().zip(&self.addresses).map(inside).collect();
+        let mut places: Vec<Place> = self.ports.values().zip(&self.addresses).map(inside).collect();
         let (interface, address) = (self.bridge(), self.clients());
         places.push(Place { prefix: Vec::new(), interface, address, shaped: false });
         self.ether = Some(Ether::make(&self.plan.dir, &places).await?);
@@ -118,24 +117,15 @@ impl Netns {
         format!("10.213.{}.1", self.id % 250)
     }
 
-    /// Whom each node does not hear any more.
-    fn unheard(&self, wires: &[Wire]) -> BTreeMap<usize, Vec<String>> {
-        let mut unheard: BTreeMap<usize, Vec<String>> = BTreeMap::new();
-        for wire in wires {
-            unheard.entry(wire.to).or_default().push(self.addresses[wire.from].clone());
-        }
-        unheard
-    }
-
     pub async fn set_up(&mut self) -> anyhow::Result<()> {
         sweep().await?;
-        for port in &self.ports {
+        for port in self.ports.values() {
             let name = &port.prefix[3];
             run(&["ip", "netns", "add", name]).await?;
             run(&["ip", "-n", name, "link", "set", "lo", "up"]).await?;
         }
         if self.plan.own_network
-            && let Err(error) = netem_is_there(&self.ports[0].prefix).await
+            && let Err(error) = netem_is_there(&self.ports[&0].prefix).await
         {
             let worse = ether::can_be_had();
             self.worse =
@@ -148,10 +138,7 @@ impl Netns {
     }
 
     pub async fn cut(&self, wires: &[Wire]) -> anyhow::Result<()> {
-        for (node, from) in self.unheard(wires) {
-            self.ports[node].refuse(&from).await?;
-        }
-        Ok(())
+        super::wires::cut(&self.ports, &self.addresses, wires).await
     }
 
     pub async fn dropped(&self, wires: &[Wire]) -> anyhow::Result<Vec<u64>> {
@@ -159,10 +146,7 @@ impl Netns {
     }
 
     pub async fn mend(&self) -> anyhow::Result<()> {
-        for port in &self.ports {
-            port.accept().await?;
-        }
-        Ok(())
+        super::wires::heal(&self.ports).await
     }
 
     pub async fn shape(&self, network: Option<Network>) -> anyhow::Result<()> {
@@ -177,10 +161,13 @@ impl Netns {
         Ok(())
     }
 
-    pub async fn shaped(&self, network: Network) -> anyhow::Result<String> {
+    /// Checks the `running` nodes only, because a spare or a node that has left sends nothing.
+    pub async fn shaped(&self, network: Network, running: &[usize]) -> anyhow::Result<String> {
+        let mut ports = self.ports.clone();
+        ports.retain(|node, _| running.contains(node));
         match &self.ether {
             Some(ether) => ether.shaped(network),
-            None => super::wires::shaped(&self.ports, network).await,
+            None => super::wires::shaped(&ports, network).await,
         }
     }
 

@@ -124,6 +124,11 @@ impl Processes {
         self.nodes.iter().map(node).collect()
     }
 
+    /// The numbers of the nodes that have a process.
+    pub fn running(&self) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|&number| self.nodes[number].child.is_some()).collect()
+    }
+
     /// Makes all disks and configurations, and starts the founders.
     pub async fn start_all(&mut self) -> anyhow::Result<()> {
         for number in 0..self.nodes.len() {

@@ -3,6 +3,8 @@
 //!
 //! Every command has a prefix that enters the namespace: `ip netns exec NAME` or `nsenter`.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context as _, bail};
 
 use super::command::{run, words};
@@ -22,6 +24,9 @@ pub struct Port {
     /// Its interface.
     pub interface: String,
 }
+
+/// Ports by node number. Nodes join and leave, so the numbers can have gaps.
+pub type Ports = BTreeMap<usize, Port>;
 
 impl Port {
     async fn run(&self, rest: &[&str]) -> anyhow::Result<String> {
@@ -90,23 +95,47 @@ impl Port {
     }
 }
 
+fn port_of(ports: &Ports, node: usize) -> anyhow::Result<&Port> {
+    ports.get(&node).with_context(|| format!("node-{node} is not running"))
+}
+
+/// Drops every packet on these wires. `addresses` has an entry for every node number.
+pub async fn cut(ports: &Ports, addresses: &[String], wires: &[Wire]) -> anyhow::Result<()> {
+    let mut senders: BTreeMap<usize, Vec<String>> = BTreeMap::new();
+    for wire in wires {
+        senders.entry(wire.to).or_default().push(addresses[wire.from].clone());
+    }
+    for (node, from) in senders {
+        port_of(ports, node)?.refuse(&from).await?;
+    }
+    Ok(())
+}
+
+/// Undoes [`cut`].
+pub async fn heal(ports: &Ports) -> anyhow::Result<()> {
+    for port in ports.values() {
+        port.accept().await?;
+    }
+    Ok(())
+}
+
 /// How many packets were dropped on each wire since it was cut.
 pub async fn dropped(
-    ports: &[Port],
+    ports: &Ports,
     addresses: &[String],
     wires: &[Wire],
 ) -> anyhow::Result<Vec<u64>> {
     let mut counts = Vec::new();
     for wire in wires {
         let from = [addresses[wire.from].clone()];
-        counts.extend(ports[wire.to].refused(&from).await?);
+        counts.extend(port_of(ports, wire.to)?.refused(&from).await?);
     }
     Ok(counts)
 }
 
 /// Makes the network of every port worse, or as it was.
-pub async fn shape(ports: &[Port], network: Option<Network>) -> anyhow::Result<()> {
-    for port in ports {
+pub async fn shape(ports: &Ports, network: Option<Network>) -> anyhow::Result<()> {
+    for port in ports.values() {
         match network {
             Some(network) => port.shape(network).await?,
             None => port.unshape().await?,
@@ -116,9 +145,9 @@ pub async fn shape(ports: &[Port], network: Option<Network>) -> anyhow::Result<(
 }
 
 /// What the network has done to packets since it was made worse.
-pub async fn shaped(ports: &[Port], network: Network) -> anyhow::Result<String> {
+pub async fn shaped(ports: &Ports, network: Network) -> anyhow::Result<String> {
     let (mut counts, mut lost_at_all) = (Vec::new(), 0);
-    for port in ports {
+    for port in ports.values() {
         let (sent, lost) = port.shaped(network).await?;
         counts.push(format!("{lost} of {}", sent + lost));
         lost_at_all += lost;
@@ -175,6 +204,20 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_port_is_found_by_its_node_number_after_a_node_has_left() {
+        // In place of iptables, each port lists one rule, with its node's number as the count.
+        let port = |node: usize| {
+            let prefix = vec!["sh".into(), "-c".into(), format!("echo {node} DROP 10.7.0.0")];
+            (node, Port { prefix, interface: String::new() })
+        };
+        let (ports, addresses) = (Ports::from([0, 2, 3].map(port)), ["10.7.0.0".to_owned()]);
+        let wires = [2, 3, 1].map(|to| Wire { from: 0, to });
+        assert_eq!(dropped(&ports, &addresses, &wires[..2]).await.unwrap(), [2, 3]);
+        let error = dropped(&ports, &addresses, &wires).await.unwrap_err();
+        assert_eq!(error.to_string(), "node-1 is not running");
+    }
 
     #[test]
     fn netem_is_told_what_the_scenario_says() {
