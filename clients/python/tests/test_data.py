@@ -1,14 +1,16 @@
 """Reads and writes against a healthy cluster."""
 
+import asyncio
 import os
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 import pytest
-from cluster import Cluster, eventually
+from cluster import PATIENCE, Cluster, eventually
 
 from coterie_client import (
     DELETE,
+    AsyncClient,
     BatchError,
     Client,
     Delete,
@@ -77,6 +79,31 @@ def test_concurrent_updates_lose_nothing(client, key):
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(lambda it: client.update(key, lambda values: union(values, it)), items))
     assert client.update(key, union) == union(items)
+
+
+def test_a_burst_of_updates_beyond_the_sibling_limit_loses_nothing(cluster, key):
+    items = [b"%d" % number for number in range(200)]
+
+    async def burst():
+        async with AsyncClient(cluster.addresses, timeout=PATIENCE) as client:
+            adds = (client.update(key, lambda values, it=it: union(values, it)) for it in items)
+            await asyncio.gather(*adds)
+            return await client.update(key, union)
+
+    assert asyncio.run(burst()) == union(items)
+
+
+def test_keep_ttl_keeps_the_expiry_and_ttl_covers_an_absent_key(client, key):
+    def hours_left_after_update(**options):
+        client.update(key, lambda _: "v", **options)
+        (it,) = client.read(key).siblings
+        return it.expires_at and round((it.expires_at - it.written_at) / timedelta(hours=1))
+
+    assert hours_left_after_update(keep_ttl=True, ttl=timedelta(hours=1)) == 1
+    assert hours_left_after_update(keep_ttl=True) == 1
+    assert hours_left_after_update(keep_ttl=True, ttl=timedelta(hours=5)) == 1
+    assert hours_left_after_update() is None
+    assert hours_left_after_update(keep_ttl=True, ttl=timedelta(hours=5)) is None
 
 
 def test_update_deletes_only_when_told_to(client, key):

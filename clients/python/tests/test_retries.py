@@ -152,6 +152,36 @@ def test_an_update_function_does_not_use_up_the_timeout(connect, fake):
     assert client.update("k", lambda _: time.sleep(1.1) or "v") == b"v"
 
 
+@pytest.mark.parametrize("reason", ["TOO_MANY_SIBLINGS", "RECORD_TOO_LARGE"])
+def test_an_update_that_finds_no_room_reads_and_merges_again(connect, fake, reason):
+    reads = [proto.GetResponse(all=[{"value": it}], context=it) for it in (b"a", b"b")]
+    node = fake(reads[0], fail(StatusCode.FAILED_PRECONDITION, reason), reads[1], OK)
+    assert connect(node.address).update("k", lambda values: values[0] + b"!") == b"b!"
+    assert (node.requests[-1].value, node.requests[-1].context) == (b"b!", b"b")
+
+
+def test_an_update_that_never_finds_room_ends(connect, fake):
+    def serve(request, context):
+        is_read = isinstance(request, proto.GetRequest)
+        return proto.GetResponse() if is_read else REFUSED(request, context)
+
+    with pytest.raises(RefusedError, match="TOO_MANY_SIBLINGS"):
+        connect(fake(serve).address, timeout=0.5).update("k", lambda _: "v")
+
+
+def test_an_update_that_may_have_been_applied_does_not_start_again(connect, fake):
+    node = fake(proto.GetResponse(), IN_DOUBT, REFUSED)
+    with pytest.raises(OutcomeUnknownError):
+        connect(node.address).update("k", lambda _: "v")
+    assert len(node.requests) == 3
+
+
+def test_keep_ttl_does_not_revive_a_value_that_expired_after_the_read(connect, fake):
+    node = fake(proto.GetResponse(found=True, expires_ms=1), OK)
+    connect(node.address).update("k", lambda _: "v", keep_ttl=True)
+    assert node.requests[-1].ttl_ms == 1
+
+
 def test_an_attempt_gets_more_time_after_one_timed_out(connect, fake):
     nodes = [fake(slow(0.5, OK)) for _ in range(5)]
     connect([it.address for it in nodes], attempt_timeout=0.4).set("k", "v")

@@ -66,10 +66,16 @@ class AsyncClient(Operations[grpc.aio.Channel, asyncio.Semaphore]):
         return await self._run(self._write(write, options))
 
     async def update(
-        self, key: Data, fn: Merge, *, ttl: Duration | None = None, **options: Unpack[Options]
+        self,
+        key: Data,
+        fn: Merge,
+        *,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+        **options: Unpack[Options],
     ) -> bytes | None:
         """Replaces the key's values with `fn(values)`, a plain function. See `Client.update`."""
-        return await self._run(self._update(key, fn, ttl, options))
+        return await self._run(self._update(key, fn, ttl, options, keep_ttl=keep_ttl))
 
     async def get_many(
         self, keys: Iterable[Data], **options: Unpack[Options]

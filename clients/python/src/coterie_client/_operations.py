@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Generic, TypeVar
 
@@ -11,9 +12,9 @@ from . import _arguments as arguments
 from . import _methods as methods
 from . import _proto as proto
 from ._credentials import Credentials
-from ._errors import BatchError, CoterieError
+from ._errors import BatchError, CoterieError, RefusedError
 from ._pool import ChannelOptions, ChannelT, Pool
-from ._retry import Call, Method, Slots, Steps, Stream
+from ._retry import Call, Method, Slots, Steps, Stream, conflict_pauses
 from ._types import DELETE, Data, Delete, Duration, Merge, Options, Put, Writes, Written
 
 if TYPE_CHECKING:
@@ -28,6 +29,8 @@ SlotsT = TypeVar("SlotsT", bound=Slots)
 # on a busy node. A larger entry is sent alone, so that it cannot make others fail.
 BATCH_KEYS = 256
 BATCH_BYTES = 2 << 20
+# A write is refused for these reasons when concurrent writes have filled the key's record.
+CONFLICTS = ("TOO_MANY_SIBLINGS", "RECORD_TOO_LARGE")
 
 
 class Operations(Generic[ChannelT, SlotsT]):
@@ -85,20 +88,30 @@ class Operations(Generic[ChannelT, SlotsT]):
         return call.one(methods.write(settings, delete=entry.message.delete), entry)
 
     def _update(
-        self, key: Data, fn: Merge, ttl: Duration | None, options: Options
+        self, key: Data, fn: Merge, ttl: Duration | None, options: Options, *, keep_ttl: bool
     ) -> Steps[bytes | None]:
         if ttl is not None:
             arguments.seconds("ttl", ttl)
         settings, call = self._begin(options)
-        read = yield from call.one(methods.get(settings, siblings=True), arguments.key(key))
-        merged = fn([sibling.value for sibling in read.all])
-        if merged is DELETE:
-            entry = arguments.entry(Delete(key, context=read.context))
-        else:
-            value = arguments.data("the result of an update function", merged)
-            entry = arguments.entry(Put(key, value, ttl=ttl, context=read.context))
-        yield from call.one(methods.write(settings, delete=entry.message.delete), entry)
-        return None if entry.message.delete else entry.message.value
+        pauses = conflict_pauses(settings.timeout)
+        while True:
+            read = yield from call.one(methods.get(settings, siblings=True), arguments.key(key))
+            merged = fn([sibling.value for sibling in read.all])
+            if merged is DELETE:
+                entry = arguments.entry(Delete(key, context=read.context))
+            else:
+                value = arguments.data("the result of an update function", merged)
+                lifetime = _time_left(read.expires_ms) if keep_ttl and read.found else ttl
+                entry = arguments.entry(Put(key, value, ttl=lifetime, context=read.context))
+            try:
+                yield from call.one(methods.write(settings, delete=entry.message.delete), entry)
+            except RefusedError as error:
+                # Nothing was written. The next read covers the siblings that were in the way.
+                if error.reason not in CONFLICTS or (pause := next(pauses, None)) is None:
+                    raise
+                yield pause
+            else:
+                return None if entry.message.delete else entry.message.value
 
     def _get_many(
         self,
@@ -133,6 +146,13 @@ class Operations(Generic[ChannelT, SlotsT]):
             keys_only=keys_only,
         )
         return call.page(methods.scan(request, stream), request, stream)
+
+
+def _time_left(expires_ms: int) -> float | None:
+    """The TTL that keeps an expiry. A value that has expired since the read gets the shortest."""
+    if not expires_ms:
+        return None
+    return min(max(expires_ms / 1000 - time.time(), arguments.SECONDS_MIN), arguments.SECONDS_MAX)
 
 
 def _split(entries: list[T], size: Callable[[T], int]) -> Iterator[list[T]]:

@@ -8,7 +8,7 @@ import random
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Generic, TypeAlias, TypeVar
 
@@ -26,6 +26,8 @@ R = TypeVar("R")
 # The pause between rounds over all addresses. It doubles with each round.
 PAUSE_SECONDS_MIN = 0.025
 PAUSE_SECONDS_MAX = 0.5
+# The longest pause before an update starts again. Every round of a burst lets some updates through.
+CONFLICT_SECONDS_MAX = 0.1
 # A retry needs this much time. One that is cut short turns a known failure into an unknown one.
 RETRY_SECONDS_MIN = 0.25
 # An attempt gets more time for a large request, enough for a link of 1 MB/s.
@@ -70,6 +72,15 @@ class Send:
 @dataclass(frozen=True)
 class Pause:
     seconds: float
+
+
+def conflict_pauses(total: float) -> Iterator[Pause]:
+    """Yields random, growing pauses until they add up to `total` seconds."""
+    ceiling = PAUSE_SECONDS_MIN
+    while (seconds := random.uniform(0, ceiling)) < total:
+        yield Pause(seconds)
+        total -= seconds
+        ceiling = min(2 * ceiling, CONFLICT_SECONDS_MAX)
 
 
 class TakeSlot:

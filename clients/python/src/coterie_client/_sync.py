@@ -71,14 +71,24 @@ class Client(Operations[grpc.Channel, threading.Semaphore]):
         return self._run(self._write(write, options))
 
     def update(
-        self, key: Data, fn: Merge, *, ttl: Duration | None = None, **options: Unpack[Options]
+        self,
+        key: Data,
+        fn: Merge,
+        *,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+        **options: Unpack[Options],
     ) -> bytes | None:
         """Replaces the key's values with `fn(values)`, and returns the new value.
 
-        `fn` runs once, and returns a value or DELETE. This is not a compare-and-set: concurrent
-        updates become siblings, which the next update merges.
+        `fn` returns a value or DELETE. This is not a compare-and-set: concurrent updates become
+        siblings, which the next update merges. If they leave no room for another sibling, the
+        update reads again and calls `fn` again.
+
+        The new value expires after `ttl`. With `keep_ttl`, it expires when the key's latest value
+        would have, and `ttl` applies only if the key is absent.
         """
-        return self._run(self._update(key, fn, ttl, options))
+        return self._run(self._update(key, fn, ttl, options, keep_ttl=keep_ttl))
 
     def get_many(self, keys: Iterable[Data], **options: Unpack[Options]) -> list[bytes | None]:
         """Returns what `get` would for each key, in order. Raises BatchError if any key fails."""
