@@ -9,7 +9,9 @@ use tokio::task::spawn_blocking;
 use super::entry::Entry;
 use super::manifest::{Incomplete, Manifest};
 use super::writer::Writer;
-use crate::client::{Client, Consistency, Error, ErrorKind, Scan, ScanOptions, ScanPage};
+use crate::client::{
+    Client, Consistency, Error, ErrorKind, Overload as _, Scan, ScanOptions, ScanPage,
+};
 
 /// The pause between attempts while the cluster is unavailable.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -46,9 +48,9 @@ impl FullScan {
 }
 
 /// Whether the same call may succeed later. A load balancer can report a lost node with any code
-/// that maps to `Internal`.
+/// that maps to `Internal`. The client's throttle has already waited out an overload.
 pub(super) fn is_transient(error: &Error) -> bool {
-    !matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Refused)
+    !matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Refused) && !error.is_overload()
 }
 
 /// Says that a backup or restore is unfinished, with `advice` unless repeating it cannot help.

@@ -205,8 +205,9 @@ pub(super) fn source_of(view: &ClusterView) -> anyhow::Result<Source> {
 
 /// A client for a long transfer that gives up after `timeout` without progress.
 pub(super) fn client(target: &Target, timeout: Duration) -> anyhow::Result<Client> {
-    let timeout = timeout.min(CALL_TIMEOUT);
-    target.client(Options { timeout, attempts: 10, channels_per_node: 2, ..Options::default() })
+    let (patience, timeout) = (timeout, timeout.min(CALL_TIMEOUT));
+    let options = Options { timeout, attempts: 10, channels_per_node: 2, ..Options::default() };
+    Ok(target.client(options)?.throttled(patience))
 }
 
 /// The first view of a cluster, which must have bootstrapped.

@@ -91,7 +91,7 @@ pub async fn repair(args: RepairArgs) -> anyhow::Result<Exit> {
     let asking = nodes::client(&args.show.target)?;
     let before = counters(&asking).await?;
     let options = Options { timeout: args.timeout, ..Options::default() };
-    let client = args.show.target.client(options)?;
+    let client = args.show.target.client(options)?.throttled(args.timeout);
     let mut summary = Summary::default();
     walk(&client, &args, &mut summary).await?;
     let after = rested(&asking).await?;

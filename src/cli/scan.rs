@@ -99,7 +99,7 @@ pub async fn scan(args: ScanArgs) -> anyhow::Result<Exit> {
         return Err(Coded::error(Exit::Usage, "--contexts requires -o json"));
     }
     let client = args.target.client(Options { timeout: args.timeout, ..Options::default() })?;
-    let scan = client.scan(ScanOptions {
+    let scan = client.throttled(args.timeout).scan(ScanOptions {
         prefix: Bytes::from(args.prefix.into_encoded_bytes()),
         consistency: Some(args.consistency.into()),
         contexts: args.contexts,
@@ -208,6 +208,20 @@ mod tests {
         let mut out = Vec::new();
         let shown = run(scan, printer, limit, &mut out, false).await.unwrap();
         (shown.keys, String::from_utf8(out).unwrap())
+    }
+
+    #[tokio::test]
+    async fn a_scan_outlasts_more_refusals_than_it_has_attempts() {
+        let fake = FakeCluster::start(2).await;
+        fake.put(b"k", "v".into());
+        let client = Client::connect(fake.addresses(), Options::default()).unwrap();
+        let scan = |patience| client.clone().throttled(patience).scan(ScanOptions::default());
+        fake.overload(10);
+        let page = scan(Duration::from_secs(60)).next().await.unwrap();
+        assert_eq!(page.unwrap().entries.len(), 1);
+        fake.overload(usize::MAX);
+        let error = scan(Duration::from_millis(50)).next().await.unwrap_err();
+        assert!(error.message().starts_with("the cluster stayed overloaded"), "{error}");
     }
 
     #[tokio::test]

@@ -105,6 +105,9 @@ trait Kind: Clone + Send + Sync + 'static {
 
     fn bytes(entry: &Self::Entry) -> usize;
 
+    /// Deducts the time that an entry has waited from its TTL, so that its expiry does not move.
+    fn deduct_wait(_: &mut Self::Entry, _: Duration) {}
+
     fn request(&self, entries: Vec<Self::Entry>) -> Self::Request;
 
     /// Sends a request; there is a result for each entry.
@@ -187,6 +190,26 @@ impl Client {
     }
 
     async fn run_batches<K: Kind>(
+        &self,
+        kind: K,
+        entries: Vec<K::Entry>,
+        options: &BatchOptions,
+    ) -> Vec<Result<K::Answer, Error>> {
+        let Some(throttle) = &self.throttle else {
+            return self.send_batches(kind, entries, options).await;
+        };
+        let began = Instant::now();
+        let send = |mut entries: Vec<K::Entry>| {
+            let waited = began.elapsed();
+            for entry in &mut entries {
+                K::deduct_wait(entry, waited);
+            }
+            self.send_batches(kind.clone(), entries, options)
+        };
+        Box::pin(throttle.many(entries, send)).await
+    }
+
+    async fn send_batches<K: Kind>(
         &self,
         kind: K,
         entries: Vec<K::Entry>,
@@ -293,14 +316,14 @@ async fn run<K: Kind>(
         let request = kind.request(open.iter().map(|open| open.entry.clone()).collect());
         let preference = Preference { replica: replica.as_ref(), asked: &asked };
         let tried =
-            call::run(&client.shared, preference, K::METHOD, request, K::EFFECT, until, &K::send)
-                .await;
+            call::run(client, preference, K::METHOD, request, K::EFFECT, until, &K::send).await;
         rounds += 1;
         let pause = PAUSE * (1 << (rounds - 1).min(5));
         let again = rounds < client.shared.options.attempts && Instant::now() + pause < until;
         asked.push(tried.node.clone());
         let before = open.len();
-        open = settle::<K>(open, tried, again, &mut results);
+        let retries = |error: &Error| again && !client.leaves_to_throttle(error, asked.len());
+        open = settle::<K>(open, tried, retries, &mut results);
         if open.iter().all(|open| open.attempts == 0) && open.len() < before {
             // Only the answer had no room: that is progress.
             rounds -= 1;
@@ -317,7 +340,7 @@ async fn run<K: Kind>(
 fn settle<K: Kind>(
     open: Vec<Open<K::Entry>>,
     tried: Tried<Vec<Outcome<K::Answer>>>,
-    again: bool,
+    retries: impl Fn(&Error) -> bool,
     results: &mut [Option<Result<K::Answer, Error>>],
 ) -> Vec<Open<K::Entry>> {
     let Tried { answer, node, attempts, outcome_unknown } = tried;
@@ -351,7 +374,7 @@ fn settle<K: Kind>(
         let settled = !error.worth_another_node();
         let mut error = if settled { error } else { error.or_more_telling(entry.told.take()) };
         error.note_attempts(entry.attempts, entry.outcome_unknown);
-        if again && !settled {
+        if !settled && retries(&error) {
             entry.told = Some(error);
             left.push(entry);
         } else {
@@ -433,6 +456,12 @@ impl Kind for Sets {
         ENTRY_BYTES + entry.key.len() + entry.value.len() + entry.context.len()
     }
 
+    fn deduct_wait(entry: &mut proto::BatchSetEntry, waited: Duration) {
+        if entry.ttl_ms > 0 {
+            entry.ttl_ms = millis(Duration::from_millis(entry.ttl_ms).saturating_sub(waited));
+        }
+    }
+
     fn request(&self, entries: Vec<proto::BatchSetEntry>) -> proto::BatchSetRequest {
         let Self { consistency, strict } = *self;
         proto::BatchSetRequest { entries, consistency, strict }
@@ -462,6 +491,16 @@ fn no_result() -> proto::KeyError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn waiting_for_the_throttle_does_not_move_an_expiry() {
+        let left = |ttl_ms| {
+            let mut entry = proto::BatchSetEntry { ttl_ms, ..Default::default() };
+            Sets::deduct_wait(&mut entry, Duration::from_millis(300));
+            entry.ttl_ms
+        };
+        assert_eq!([0, 100, 1000].map(left), [0, 1, 700]);
+    }
 
     #[test]
     fn batches_keep_to_their_limits_and_to_the_order() {

@@ -185,7 +185,7 @@ impl ClientBuilder {
         let nodes = Nodes::new(addresses.into_iter(), dialer, &options)?;
         let router = (!self.ignores_ring).then(Router::default);
         let shared = Shared { nodes, options, follow: Follow::default(), router };
-        Ok(Client { shared: Arc::new(shared) })
+        Ok(Client { shared: Arc::new(shared), throttle: None })
     }
 
     /// Loads the credentials for the addresses that the caller gave.

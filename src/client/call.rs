@@ -10,6 +10,7 @@ use tonic::{Request, Response, Status};
 use super::connection::Connection;
 use super::error::Error;
 use super::follow::{self, Shared};
+use super::kv::Client;
 use super::nodes::{Node, pause_before_attempt};
 use super::trace::Attempt;
 use super::transport::{Effect, is_cut_off, silent};
@@ -45,7 +46,7 @@ pub(super) struct Preference<'a> {
 
 /// Runs a call against one node after the other until one answers it.
 pub(super) async fn run<M, R, F, Called>(
-    shared: &Arc<Shared>,
+    client: &Client,
     Preference { replica, asked }: Preference<'_>,
     method: &'static str,
     message: M,
@@ -58,6 +59,7 @@ where
     F: Fn(KvClient<Connection>, Request<M>) -> Called,
     Called: Future<Output = Result<Response<R>, Status>>,
 {
+    let shared = &client.shared;
     let Shared { nodes, options, .. } = &**shared;
     let all = nodes.all();
     if let Err(error) = nodes.choose_cluster(&all, options, until).await {
@@ -109,7 +111,8 @@ where
         // Who takes no connection, or nothing on any more, was not asked, while there are others.
         let counts = so_far >= all.len() || !turned_away;
         unsent += usize::from(!counts);
-        if (last && counts) || settled || Instant::now() + pause + further_min >= until {
+        let given_up = (last && counts) || client.leaves_to_throttle(&error, so_far);
+        if given_up || settled || Instant::now() + pause + further_min >= until {
             break Tried { answer: Err(error), node, attempts, outcome_unknown };
         }
         told = Some(error);

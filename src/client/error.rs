@@ -6,6 +6,7 @@ use std::time::Duration;
 use tonic::{Code, ConnectError, Status};
 use tonic_types::StatusExt;
 
+use super::throttle::Overload;
 use super::tls::{TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME, TlsError};
 use crate::proto::identity::{WRONG_CLUSTER, WRONG_NODE};
 
@@ -322,6 +323,17 @@ impl Error {
             ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Internal => false,
         };
         kind && self.inner.retry_safe
+    }
+}
+
+impl Overload for Error {
+    fn is_overload(&self) -> bool {
+        self.reason() == "OVERLOADED" && self.inner.retry_safe
+    }
+
+    fn with_prefix(mut self, context: &str) -> Self {
+        self.inner.message = format!("{context}: {}", self.inner.message);
+        self
     }
 }
 

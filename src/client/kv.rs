@@ -12,6 +12,7 @@ use super::error::Error;
 use super::follow::Shared;
 use super::nodes::Node;
 use super::options::{ReadOptions, WriteOptions};
+use super::throttle::{Overload as _, Throttle};
 use super::transport::Effect;
 use crate::proto::kv_client::KvClient;
 use crate::proto::{self, UNCHECKED};
@@ -79,6 +80,7 @@ pub struct WriteReply {
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(super) shared: Arc<Shared>,
+    pub(super) throttle: Option<Arc<Throttle>>,
 }
 
 impl Reading {
@@ -268,6 +270,19 @@ impl Client {
         .await
     }
 
+    /// A client for a bulk command. Its reads, writes and scans slow down while the cluster is
+    /// overloaded, and fail for overload only after `patience` without any progress. Time spent
+    /// waiting does not count against their timeouts.
+    pub(crate) fn throttled(self, patience: Duration) -> Self {
+        Self { throttle: Some(Arc::new(Throttle::new(patience))), ..self }
+    }
+
+    /// Whether the throttle takes over after `asked` attempts. Each node gets its chance first,
+    /// because one overloaded node is no reason to slow down.
+    pub(super) fn leaves_to_throttle(&self, error: &Error, asked: usize) -> bool {
+        self.throttle.is_some() && error.is_overload() && asked >= self.shared.nodes.all().len()
+    }
+
     pub(super) fn consistency(&self, asked: Option<Consistency>) -> i32 {
         number_of(asked.unwrap_or(self.shared.options.consistency)) as i32
     }
@@ -287,9 +302,17 @@ impl Client {
         F: Fn(KvClient<Connection>, Request<M>) -> Called,
         Called: Future<Output = Result<Response<R>, Status>>,
     {
-        let until = within(limit.unwrap_or(self.shared.options.timeout));
-        let preference = Preference { replica: replica.as_ref(), asked: &[] };
-        call::run(&self.shared, preference, method, message, effect, until, &send).await.answer
+        let (replica, send) = (replica.as_ref(), &send);
+        let run = move |message: M| async move {
+            let until = within(limit.unwrap_or(self.shared.options.timeout));
+            let preference = Preference { replica, asked: &[] };
+            call::run(self, preference, method, message, effect, until, send).await.answer
+        };
+        match &self.throttle {
+            // The box keeps the future of an ordinary call small.
+            Some(throttle) => Box::pin(throttle.one(|| run(message.clone()))).await,
+            None => run(message).await,
+        }
     }
 }
 

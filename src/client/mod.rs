@@ -59,6 +59,7 @@ mod options;
 mod partial;
 mod ring;
 mod scan;
+mod throttle;
 mod tls;
 #[cfg(test)]
 mod tls_tests;
@@ -74,6 +75,7 @@ pub use self::kv::{Client, Got, Reading, WriteReply, Written};
 pub use self::options::{BatchOptions, Options, ReadOptions, WriteOptions};
 pub(crate) use self::partial::Gaps;
 pub use self::scan::{Entry, Scan, ScanOptions, ScanPage};
+pub(crate) use self::throttle::{Overload, Throttle};
 pub(crate) use self::tls::{
     TLS_HANDSHAKE_FAILED, TLS_NOT_OFFERED, TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME,
 };

@@ -13,6 +13,7 @@ use super::follow;
 use super::kv::Client;
 use super::nodes::{Node, pause_before_attempt};
 use super::partial::{Gaps, Partial};
+use super::throttle::Overload as _;
 use super::trace::Attempt;
 use super::transport::silent;
 use crate::proto;
@@ -84,6 +85,20 @@ impl Scan {
     /// # Errors
     /// See [`Error`]; only once every attempt has failed, or the time for a page is over.
     pub async fn next(&mut self) -> Result<Option<ScanPage>, Error> {
+        let Some(throttle) = self.client.throttle.clone() else { return self.next_page().await };
+        loop {
+            let (permit, position) = (throttle.admit(1).await, self.options.page_token.clone());
+            match self.next_page().await {
+                Err(error) if error.is_overload() => permit.back_off(error).await?,
+                result => {
+                    permit.count_successes(usize::from(self.options.page_token != position));
+                    return result;
+                }
+            }
+        }
+    }
+
+    async fn next_page(&mut self) -> Result<Option<ScanPage>, Error> {
         if self.ended {
             return Ok(None);
         }
@@ -127,7 +142,7 @@ impl Scan {
             let settled = !error.worth_another_node()
                 && !shared.nodes.dialer.was_outdated(self.credentials, &error);
             let error = if settled { error } else { error.or_more_telling(told.take()) };
-            if given_up || settled {
+            if given_up || settled || self.client.leaves_to_throttle(&error, tried.len()) {
                 (self.failures, self.stalled) = (0, None);
                 return Err(error);
             }

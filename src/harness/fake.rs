@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use tokio_stream::wrappers::TcpListenerStream;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
+use tonic_types::{ErrorDetails, StatusExt as _};
 
 use crate::proto;
 use crate::proto::kv_server::{Kv, KvServer};
@@ -20,28 +22,34 @@ type Map = BTreeMap<Bytes, Bytes>;
 pub struct FakeCluster {
     addresses: Vec<SocketAddr>,
     map: Arc<Mutex<Map>>,
+    refusals: Arc<AtomicUsize>,
 }
 
 struct Server {
     name: String,
     map: Arc<Mutex<Map>>,
+    refusals: Arc<AtomicUsize>,
 }
 
 impl FakeCluster {
     /// Starts `nodes` servers.
     pub async fn start(nodes: usize) -> Self {
         let map = Arc::new(Mutex::new(Map::new()));
-        let mut addresses = Vec::new();
+        let (mut addresses, refusals) = (Vec::new(), Arc::<AtomicUsize>::default());
         for index in 0..nodes {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             addresses.push(listener.local_addr().unwrap());
-            let server = Server { name: format!("node-{index}"), map: map.clone() };
+            let server = Server {
+                name: format!("node-{index}"),
+                map: map.clone(),
+                refusals: refusals.clone(),
+            };
             let serving = tonic::transport::Server::builder()
                 .add_service(KvServer::new(server))
                 .serve_with_incoming(TcpListenerStream::new(listener));
             tokio::spawn(serving);
         }
-        Self { addresses, map }
+        Self { addresses, map, refusals }
     }
 
     /// Where the servers listen.
@@ -64,6 +72,11 @@ impl FakeCluster {
         self.map.lock().unwrap().remove(key)
     }
 
+    /// Refuses the next `calls` batch writes and scans with `OVERLOADED`.
+    pub fn overload(&self, calls: usize) {
+        self.refusals.store(calls, Relaxed);
+    }
+
     /// Loses everything.
     pub fn clear(&self) {
         self.map.lock().unwrap().clear();
@@ -73,6 +86,14 @@ impl FakeCluster {
 impl Server {
     fn map(&self) -> MutexGuard<'_, Map> {
         self.map.lock().unwrap()
+    }
+
+    fn admit(&self) -> Result<(), Status> {
+        if self.refusals.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
+            return Ok(());
+        }
+        let details = ErrorDetails::with_error_info("OVERLOADED", proto::ERROR_DOMAIN, []);
+        Err(Status::with_error_details(Code::ResourceExhausted, "busy", details))
     }
 
     fn receipt(&self) -> proto::Receipt {
@@ -139,12 +160,13 @@ impl Kv for Server {
         request: Request<proto::BatchSetRequest>,
     ) -> Result<Response<proto::BatchSetResponse>, Status> {
         use proto::batch_set_result::Result as Is;
+        self.admit()?;
         let mut results = Vec::new();
         for entry in request.into_inner().entries {
             let result = if entry.key.is_empty() {
                 let message =
                     "key: a key must be 1 to 4096 bytes long, but this one is 0".to_owned();
-                let code = tonic::Code::InvalidArgument as i32;
+                let code = Code::InvalidArgument as i32;
                 Is::Error(proto::KeyError { code, message, ..proto::KeyError::default() })
             } else {
                 self.map().insert(entry.key, entry.value);
@@ -162,6 +184,7 @@ impl Kv for Server {
         &self,
         request: Request<proto::ScanRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
+        self.admit()?;
         let request = request.into_inner();
         let map = self.map();
         let entries: Vec<proto::ScanEntry> = map

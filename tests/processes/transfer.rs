@@ -68,6 +68,26 @@ async fn what_is_imported_through_one_node_is_exported_through_another_byte_for_
     cluster.assert_running();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bulk_commands_slow_down_for_nodes_that_take_few_requests() {
+    let mut cluster = Cluster::start_with(3, "[limits]\nin_flight = 16\n").await;
+    let path = |name| cluster.dir().join(name).to_str().unwrap().to_owned();
+    let (file, backup, address) = (path("records.tsv"), path("backup"), cluster.address(0));
+    let run = async |words: &[&str]| {
+        coterie(&[words, &["--addr", &address, "--pinned"]].concat()).await.exits(0)
+    };
+    let text = records(RECORDS / 3, "busy");
+    std::fs::write(&file, &text).unwrap();
+    run(&["import", &file]).await;
+    run(&["backup", &backup]).await;
+    run(&["restore", &backup, "--overwrite"]).await;
+    run(&["repair"]).await;
+    assert_equal(&run(&["export", "--format", "tsv"]).await.out, &text);
+    let brief = ["--keys", "500", "--clients", "1", "--duration", "100ms", "--warm-up", "1ms"];
+    run(&[&["bench", "--workload", "get", "--verify"], &brief[..]].concat()).await;
+    cluster.assert_running();
+}
+
 /// Waits until node 0 has coordinated so many writes.
 async fn until_written(cluster: &Cluster, count: u64) {
     let written = async || cluster.answer(0).await.counters.unwrap().puts >= count;

@@ -17,7 +17,7 @@ use super::partial::{self, Report};
 use super::sink::{Sink, Summary};
 use crate::cli::args::{self, Consistency, Target};
 use crate::cli::exit::Exit;
-use crate::client::{Options, Scan, ScanOptions};
+use crate::client::{Error as CallError, Options, Overload as _, Scan, ScanOptions};
 use crate::term::{self, Output, Progress};
 
 /// Walks that fail this often in a row, without a page between, are given up.
@@ -87,7 +87,7 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
     let format = Format::choose(args.format, &args.file);
     let started = Instant::now();
     let options = Options { timeout: args.timeout, attempts: 10, ..Options::default() };
-    let client = args.target.client(options)?;
+    let client = args.target.client(options)?.throttled(args.timeout);
     let mut scan = client.scan(ScanOptions {
         prefix: Bytes::from(args.prefix.into_bytes()),
         consistency: Some(args.consistency.into()),
@@ -199,7 +199,7 @@ pub async fn run(
             Ok(Some(page)) => page,
             Ok(None) => break,
             // A cluster that has never answered is not there: only what was begun is worth patience.
-            Err(error) if begun && failures + 1 < FAILURES_MAX && error.retry_is_safe() => {
+            Err(error) if begun && failures + 1 < FAILURES_MAX && is_transient(&error) => {
                 failures += 1;
                 tokio::time::sleep(PAUSE * failures).await;
                 continue;
@@ -225,6 +225,11 @@ pub async fn run(
         progress.finish();
     }
     Ok(summary)
+}
+
+/// The client's throttle has already waited out an overload.
+fn is_transient(error: &CallError) -> bool {
+    error.retry_is_safe() && !error.is_overload()
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use std::io::Read;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -31,7 +31,7 @@ use super::reader::Reader;
 use super::record::{Place, Record};
 use crate::cli::args::{self, Consistency, Target};
 use crate::cli::exit::{self, Coded, Exit};
-use crate::client::{Client, Options, SetEntry};
+use crate::client::{Client, Options, Overload as _, SetEntry};
 use crate::term::{self, Output, Progress};
 
 /// Batches under way at a time: enough that nodes have one to work at while others travel.
@@ -82,7 +82,7 @@ pub struct ImportArgs {
     /// Consistency level: how many replicas must respond
     #[arg(long, value_enum, default_value = "quorum")]
     consistency: Consistency,
-    /// Timeout for each record, including retries
+    /// Timeout for each record, and for an overload during which nothing is written
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = args::duration)]
     timeout: Duration,
     /// Output format of the summary
@@ -176,6 +176,8 @@ struct Counts {
     expired: AtomicU64,
     /// Bytes that were read and have no result yet.
     pending: AtomicU64,
+    /// Whether the cluster stayed overloaded for the whole timeout.
+    overloaded: AtomicBool,
     failures: std::sync::Mutex<Vec<(Place, String)>>,
 }
 
@@ -196,7 +198,7 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<Exit> {
         channels_per_node: 2,
         ..Options::default()
     };
-    let client = args.target.client(options)?;
+    let client = args.target.client(options)?.throttled(args.timeout);
     let reader = Reader::open(source, &args.file, &args.input)?;
     let summary = run(client, reader, args.in_flight, args.failures_max).await?;
     exit::told(match args.output {
@@ -257,7 +259,7 @@ pub async fn run(
     progress.finish();
     let (stopped, warnings) =
         reader.join().unwrap_or_else(|_| (Some("reading failed".to_owned()), Vec::new()));
-    let stopped = unsent.map(too_many_failures).or(stopped);
+    let stopped = unsent.map(|place| counts.stopped_at(place)).or(stopped);
     Ok(Summary { warnings, ..counts.summary(started.elapsed(), stopped) })
 }
 
@@ -285,14 +287,10 @@ fn read(
         let numbered = Numbered::new(place, record);
         counts.pending.fetch_add(numbered.memory(), Relaxed);
         if queue.send(numbered).is_err() {
-            return Some(too_many_failures(place));
+            return Some(counts.stopped_at(place));
         }
     }
     Some(format!("stopped after {}: too many failures", input.place()))
-}
-
-fn too_many_failures(first_unsent: Place) -> String {
-    format!("stopped at {first_unsent}: too many failures")
 }
 
 /// Sorts a window into rounds, each in ring order. The nth line of a key is in the nth round.
@@ -369,7 +367,8 @@ impl Writer<'_> {
             let Some((has_failed, count, began)) = running.next().await else { return flow };
             size.observe(count, began.elapsed());
             // Invalid lines alone stop only the reader, so the lines before them are still written.
-            if has_failed && self.counts.failed.load(Relaxed) >= self.failures_max {
+            let too_many = has_failed && self.counts.failed.load(Relaxed) >= self.failures_max;
+            if too_many || self.counts.overloaded.load(Relaxed) {
                 flow = ControlFlow::Break(());
             }
         }
@@ -399,7 +398,10 @@ impl Writer<'_> {
                     counts.written.fetch_add(1, Relaxed);
                     counts.bytes.fetch_add(bytes, Relaxed);
                 }
-                Err(error) => counts.fail(place, error.to_string()),
+                Err(error) => {
+                    counts.overloaded.fetch_or(error.is_overload(), Relaxed);
+                    counts.fail(place, error.to_string());
+                }
             }
         }
         has_failed
@@ -407,6 +409,15 @@ impl Writer<'_> {
 }
 
 impl Counts {
+    fn stopped_at(&self, first_unsent: Place) -> String {
+        let why = if self.overloaded.load(Relaxed) {
+            "the cluster is overloaded; import the file again later, or raise --timeout"
+        } else {
+            "too many failures"
+        };
+        format!("stopped at {first_unsent}: {why}")
+    }
+
     fn fail(&self, place: Place, why: String) {
         self.failed.fetch_add(1, Relaxed);
         if let Ok(mut failures) = self.failures.lock() {
@@ -570,6 +581,20 @@ mod tests {
         assert_eq!((summary.written, summary.failed), (2, 1));
         assert!(summary.failures[0].starts_with("line 2: "), "{:?}", summary.failures);
         assert_eq!(summary.stopped, None);
+    }
+
+    #[tokio::test]
+    async fn a_lasting_overload_stops_the_import_whatever_the_limit_of_failures() {
+        let fake = FakeCluster::start(1).await;
+        fake.overload(usize::MAX);
+        let client = Client::connect(fake.addresses(), Options::default()).unwrap();
+        let text = Cursor::new("k\tv\n".repeat(1000));
+        let input = Reader::open(text, Path::new("a.tsv"), &InputOptions::default()).unwrap();
+        let client = client.throttled(Duration::from_millis(50));
+        let summary = run(client, input, 8, u64::MAX).await.unwrap();
+        assert_eq!((summary.written, summary.failed), (0, 1));
+        assert!(summary.failures[0].contains("stayed overloaded for 50ms"), "{summary:?}");
+        assert!(summary.stopped.unwrap().contains("line 2: the cluster is overloaded"));
     }
 
     #[tokio::test]

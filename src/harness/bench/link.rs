@@ -97,11 +97,15 @@ impl Link {
         let results = kv.batch_set(request).await?.into_inner().results;
         let failed = results.iter().find_map(|result| match &result.result {
             Some(batch_set_result::Result::Ok(_)) => None,
-            Some(batch_set_result::Result::Error(error)) => Some(error.message.clone()),
-            None => Some("a batch result contains neither a response nor an error".to_owned()),
+            Some(batch_set_result::Result::Error(error)) => {
+                Some(Status::new(error.code.into(), &error.message))
+            }
+            None => {
+                Some(Status::unknown("a batch result contains neither a response nor an error"))
+            }
         });
         match failed {
-            Some(why) => Err(Status::unknown(why)),
+            Some(status) => Err(status),
             None if results.len() != asked => {
                 Err(Status::unknown("a batch response has too few results"))
             }

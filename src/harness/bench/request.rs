@@ -136,14 +136,24 @@ impl Data {
     /// # Errors
     /// That of the call; for a claimed key its outcome counts as unknown.
     pub async fn set(&self, link: &mut Link, at: usize, level: Consistency) -> Result<(), Status> {
-        let Some(book) = &self.book else {
-            return link.set(self.key(at), self.value(), level).await;
-        };
+        self.set_by(at, move |key, value| link.set(key, value, level)).await
+    }
+
+    /// Like [`Data::set`], but `send` writes the key and the value.
+    ///
+    /// # Errors
+    /// That of `send`.
+    pub async fn set_by<Sent: Future<Output = Result<(), Status>>>(
+        &self,
+        at: usize,
+        send: impl FnOnce(Bytes, Bytes) -> Sent,
+    ) -> Result<(), Status> {
+        let Some(book) = &self.book else { return send(self.key(at), self.value()).await };
         let none_left = || Status::aborted("every key has a write with an unknown outcome");
         let claim = book.claim(at).ok_or_else(none_left)?;
         let key = self.key(claim.at);
         let value = book::value(&key, claim.sequence, self.value_bytes);
-        link.set(key, value, level).await?;
+        send(key, value).await?;
         claim.acknowledged();
         Ok(())
     }

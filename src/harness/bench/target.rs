@@ -14,7 +14,7 @@ use tonic::transport::Endpoint;
 use super::book::{Book, Verified};
 use super::link::Link;
 use super::request::{Data, Requests, Workload};
-use crate::client::{Connection, Dialer};
+use crate::client::{Connection, Dialer, Overload as _, Throttle};
 use crate::harness::load::draw::{Choice, Distribution};
 use crate::harness::load::{Load, Measured, Phases, concurrently};
 use crate::metrics::cpu_time;
@@ -30,6 +30,8 @@ const PRELOAD_CLIENTS: usize = 64;
 const LOAD_CLIENTS: usize = 16;
 /// The records and the bytes of such a batch. These fit into a transaction of etcd.
 const LOAD_BATCH: (usize, usize) = (128, 1 << 20);
+/// How long loading and reading back wait for an overloaded cluster that accepts nothing.
+const OVERLOAD_PATIENCE: Duration = Duration::from_secs(15);
 /// The most scans in one run.
 const SCANS_MAX: u64 = 10;
 /// Tries to read a key back before it counts as unread.
@@ -139,10 +141,15 @@ impl Target {
     /// If a write fails.
     pub async fn load(&self) -> anyhow::Result<()> {
         let batch = (LOAD_BATCH.1 / self.data.record_bytes()).clamp(1, LOAD_BATCH.0);
+        let throttle = &Throttle::new(OVERLOAD_PATIENCE);
         let write = |first: usize| async move {
+            let send = |keys: Vec<usize>| async move {
+                let (mut link, count) = (self.link(first / batch), keys.len());
+                let written = self.data.set_many(&mut link, keys, proto::Consistency::Quorum).await;
+                vec![written.map(drop); count]
+            };
             let keys = (first..self.data.len()).take(batch).collect();
-            let mut link = self.link(first / batch);
-            self.data.set_many(&mut link, keys, proto::Consistency::Quorum).await.map(drop)
+            throttle.many(keys, send).await.into_iter().collect::<Result<(), _>>()
         };
         let writes = concurrently(LOAD_CLIENTS, (0..self.data.len()).step_by(batch).map(write));
         writes.try_collect::<()>().await.context("cannot load the records")
@@ -154,8 +161,14 @@ impl Target {
     /// If a write fails.
     pub async fn preload(&self, shape: &Shape) -> anyhow::Result<()> {
         let clients = shape.clients.clamp(PRELOAD_CLIENTS, 4 * PRELOAD_CLIENTS);
-        let write = |at| async move {
-            self.data.set(&mut self.link(at), at, proto::Consistency::Quorum).await
+        let throttle = &Throttle::new(OVERLOAD_PATIENCE);
+        let write = |at| {
+            self.data.set_by(at, move |key, value| {
+                throttle.one(move || {
+                    let (mut link, key, value) = (self.link(at), key.clone(), value.clone());
+                    async move { link.set(key, value, proto::Consistency::Quorum).await }
+                })
+            })
         };
         let writes = concurrently(clients, (0..self.data.len()).map(write));
         writes.try_collect::<()>().await.context("cannot preload the keys")
@@ -239,7 +252,9 @@ impl Target {
     pub async fn read_back(&self) -> Option<Verified> {
         let book = self.data.book.as_ref()?;
         let mut verified = book.totals();
-        let mut reads = concurrently(PRELOAD_CLIENTS, book.written().map(|at| self.values(at)));
+        let throttle = Throttle::new(OVERLOAD_PATIENCE);
+        let reads = book.written().map(|at| self.values(at, &throttle));
+        let mut reads = concurrently(PRELOAD_CLIENTS, reads);
         while let Some(read) = reads.next().await {
             if let Some((at, key, shown)) = read {
                 book.judge(at, &key, &shown, &mut verified);
@@ -252,14 +267,13 @@ impl Target {
     }
 
     /// A key's index, name and values, or `None` if it cannot be read.
-    async fn values(&self, at: usize) -> Option<(usize, Bytes, Vec<Bytes>)> {
-        let key = self.data.key(at);
+    async fn values(&self, at: usize, throttle: &Throttle) -> Option<(usize, Bytes, Vec<Bytes>)> {
+        let read = || async move { self.link(at).siblings(self.data.key(at)).await };
         for attempt in 1..=READ_BACK_TRIES {
-            if let Ok(shown) = self.link(at).siblings(key.clone()).await {
-                return Some((at, key, shown));
-            }
-            if attempt < READ_BACK_TRIES {
-                tokio::time::sleep(READ_BACK_PAUSE).await;
+            match throttle.one(read).await {
+                Ok(shown) => return Some((at, self.data.key(at), shown)),
+                Err(status) if status.is_overload() || attempt == READ_BACK_TRIES => break,
+                Err(_) => tokio::time::sleep(READ_BACK_PAUSE).await,
             }
         }
         None
@@ -341,6 +355,7 @@ pub mod tests {
         assert!(
             format!("{:#}", target.scan(Duration::ZERO).await.unwrap_err()).contains("0 of 10")
         );
+        fake.overload(4);
         target.load().await.unwrap();
         assert!((0..305).all(|at| fake.value(&target.data().key(at)).is_some()));
         assert_eq!(target.scan(Duration::ZERO).await.unwrap().keys, 1);
