@@ -82,6 +82,15 @@ pub fn decode(
         bail!("the input is a tar archive; unpack it, and import the files one by one");
     }
     if let Some(Encoding::Text(encoding)) = asked {
+        // The label `utf-16` stands for both byte orders.
+        let is_utf16 = |encoding| [UTF_16LE, UTF_16BE].contains(&encoding);
+        if let Some((marked, _)) = encoding_rs::Encoding::for_bom(input.head().bytes)
+            && marked != encoding
+            && !(is_utf16(marked) && is_utf16(encoding))
+        {
+            let marked = marked.name();
+            warnings.add(format!("ignored --encoding, because a byte order mark says {marked}"));
+        }
         if ![UTF_8, UTF_16LE, UTF_16BE].contains(&encoding) && is_unmarked_utf8(input.sample()) {
             warnings.add(format!(
                 "the input looks like UTF-8, but was read as {}; if characters are garbled, import \

@@ -7,13 +7,15 @@ use serde::de::IgnoredAny;
 use super::encoding::BOM;
 use super::input::Input;
 use super::lines::{self, RECORD_BYTES_MAX};
-use super::ndjson;
+use super::ndjson::{self, Decoded};
+use super::options::InputOptions;
 use super::record::{Parsed, Place};
-use super::warnings::{Doubt, Warnings};
+use super::warnings::Warnings;
 
 /// The records of NDJSON, of JSON arrays, or of objects that span lines.
 pub struct Json {
     input: Input,
+    options: InputOptions,
     /// Whether each line is a record. Only then can reading continue after a syntax error.
     by_line: bool,
     line_end: u8,
@@ -26,12 +28,21 @@ pub struct Json {
 }
 
 impl Json {
-    pub fn open(mut input: Input) -> Self {
+    pub fn open(mut input: Input, options: &InputOptions) -> Self {
         let line_end = lines::line_end(&mut input);
         let head = input.head().bytes.trim_ascii();
         let by_line = !matches!(head, [b'[', ..] | [b'{'] | [b'{', b'\r', ..]);
-        let place = Place::default();
-        Self { input, by_line, line_end, lines: 0, elements: None, place, text: Vec::new() }
+        let (place, options) = (Place::default(), options.clone());
+        Self {
+            input,
+            options,
+            by_line,
+            line_end,
+            lines: 0,
+            elements: None,
+            place,
+            text: Vec::new(),
+        }
     }
 
     /// Where the last record, or the last error, was found.
@@ -48,11 +59,12 @@ impl Json {
             return Ok(None);
         }
         // Concatenated files have a byte order mark each.
-        match ndjson::decode(self.text.strip_prefix(BOM).unwrap_or(&self.text)) {
-            Ok((record, siblings)) => {
-                if siblings > 0 {
-                    warnings.count(Doubt::Siblings, self.place);
+        match ndjson::decode(self.text.strip_prefix(BOM).unwrap_or(&self.text), &self.options) {
+            Ok(Decoded { record, doubts, ignored }) => {
+                for doubt in doubts {
+                    warnings.count(doubt, self.place);
                 }
+                warnings.count_ignored_fields(ignored.iter().map(AsRef::as_ref), self.place);
                 Ok(Some(Ok(record)))
             }
             // The split may be wrong from here on, and take part of a value for a record.

@@ -6,8 +6,9 @@ use anyhow::bail;
 
 use super::input::Sample;
 use super::options::InputOptions;
-use super::record::excerpt;
+use super::record::{excerpt, list};
 use super::rows::{Dialect, Row, Rows};
+use super::tsv;
 use super::warnings::Warnings;
 use crate::term;
 
@@ -36,11 +37,12 @@ impl Layout {
     /// Key and value, without a header.
     pub const PAIRS: Self = Self { header_line: 0, columns: [0, 1], width: 2 };
 
-    /// The layout of the table that starts with `rows`.
+    /// The layout of the table that starts with `rows`, which are those of `sample`.
     ///
     /// # Errors
     /// If the table is ambiguous, or lacks a column that the user named.
     pub fn find(
+        sample: Sample,
         rows: &[Row],
         dialect: Dialect,
         options: &InputOptions,
@@ -58,8 +60,13 @@ impl Layout {
         let first = first.unwrap_or(0);
         let (index, columns) = match named {
             Some(header) if options.has_header() => header,
-            // `key` is a valid key, and a TSV export has no header.
-            Some((index, _)) if !dialect.quoted && rows[..=index].iter().all(is_pair) => {
+            // `key` and `value` are valid keys, and a TSV export has no header. A header that puts
+            // the value first is followed if it can be, because every record would be reversed.
+            Some((index, columns))
+                if !dialect.quoted
+                    && rows[..=index].iter().all(is_pair)
+                    && (columns == [0, 1] || index > first || tsv::has_export_order(sample)) =>
+            {
                 return Ok(Self::PAIRS);
             }
             Some((index, _)) if index > first => bail!(
@@ -83,30 +90,28 @@ impl Layout {
                 && rows[first].width() > 1
                 && rows[first].used_width() <= 2 =>
             {
-                (first, [0, 1])
+                return Ok(unnamed_header(rows, first, warnings));
             }
             None => bail!(missing_columns(&rows[first], options)),
         };
         let header = &rows[index];
         for column in columns {
             let name = header.cell(column).trim_ascii();
-            if header.cells().filter(|cell| is_named(cell, name)).count() > 1 && named.is_some() {
+            if header.cells().filter(|cell| is_named(cell, name)).count() > 1 {
                 bail!("line {}: several columns are named {}", header.line, excerpt(name));
             }
         }
         let (skipped, line) = (term::count(index as u64, "row"), header.line);
-        // A blank row above this one may have been the header.
-        if named.is_none() && (line > 1 || filled(header) < 2) {
-            let above =
-                if index > 0 { format!(" and skipped {skipped} above it") } else { String::new() };
-            warnings.add(format!(
-                "took line {line} ({}) as the header row{above}; use --no-header to import every row",
-                list(header.cells())
-            ));
-        } else if index > 0 {
+        if index > 0 {
             warnings.add(format!(
                 "skipped {skipped} above the header row in line {line}; use --no-header to import \
                  every row"
+            ));
+        } else if !dialect.quoted && is_pair(header) && !options.has_header() {
+            warnings.add(format!(
+                "took line {line} ({}) as the header row; use --header to confirm, or --no-header \
+                 to import every row",
+                list(header.cells())
             ));
         }
         let others = (0..header.used_width()).filter(|column| !columns.contains(column));
@@ -186,8 +191,12 @@ pub fn looks_like_header(key: &[u8], value: &[u8], first: bool) -> bool {
         names.iter().any(|name| is_named(cell, name.as_bytes()))
     };
     let [keys, values] = USUAL_NAMES;
-    (is_among(key, keys) && is_among(value, values))
-        || (is_named(key, b"value") && is_named(value, b"key"))
+    is_among(key, keys) && is_among(value, values)
+}
+
+/// Whether a record consists of column names, with the value's before the key's.
+pub fn looks_swapped(left: &[u8], right: &[u8], first: bool) -> bool {
+    looks_like_header(right, left, first) && !looks_like_header(left, right, first)
 }
 
 /// Whether a row could be a line of a TSV export.
@@ -202,6 +211,40 @@ pub fn is_title(row: &Row) -> bool {
 
 fn filled(row: &Row) -> usize {
     row.cells().filter(|cell| !cell.is_empty()).count()
+}
+
+/// The layout of two columns whose header, which the user has announced, does not name them.
+/// `rows[first]` is the first row with several cells that is not empty.
+fn unnamed_header(rows: &[Row], first: usize, warnings: &mut Warnings) -> Layout {
+    let row = &rows[first];
+    let (left, right) = (row.cell(0), row.cell(1));
+    let has_names = looks_like_header(left, right, true) || looks_swapped(left, right, true);
+    // An empty row is either the header or padding above it. Only the second guess can lose a record.
+    let empty_row = row.empty_row_above.filter(|_| !has_names);
+    let (header_line, cells) = (empty_row.unwrap_or(row.line), list(row.cells()));
+    let skipped = term::count(first as u64, "row");
+    let above = if first > 0 { format!(" and skipped {skipped} above it") } else { String::new() };
+    if empty_row.is_some() {
+        warnings.add(format!(
+            "took the empty line {header_line} as the header row{above}, and line {} ({cells}) as \
+             a record; if that is the header, name its columns with --key-column and --value-column",
+            row.line
+        ));
+    } else if is_named(left, b"value")
+        || is_named(right, b"key")
+        || looks_swapped(left, right, true)
+    {
+        warnings.add(format!(
+            "took line {header_line} ({cells}) as the header row{above}, and keys from its first \
+             column; to swap the columns, name them with --key-column and --value-column"
+        ));
+    } else if header_line > 1 || filled(row) < 2 {
+        warnings.add(format!(
+            "took line {header_line} ({cells}) as the header row{above}; use --no-header to import \
+             every row"
+        ));
+    }
+    Layout { header_line, ..Layout::PAIRS }
 }
 
 fn headerless(
@@ -253,12 +296,6 @@ fn missing_columns(row: &Row, options: &InputOptions) -> String {
         row.line,
         list(row.cells())
     )
-}
-
-fn list<'a>(mut cells: impl Iterator<Item = &'a [u8]>) -> String {
-    let mut shown: Vec<String> = cells.by_ref().take(8).map(excerpt).collect();
-    shown.extend(cells.next().map(|_| "…".to_owned()));
-    shown.join(", ")
 }
 
 fn delimiter_flag(delimiter: u8) -> String {

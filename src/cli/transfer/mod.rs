@@ -10,6 +10,7 @@
 mod csv;
 mod encoding;
 mod export;
+mod fields;
 mod format;
 mod import;
 mod input;

@@ -4,16 +4,22 @@
 //! names are read whatever the bytes are, so that a producer may use base64 throughout. A value
 //! with a TTL has `expires_ms`, in Unix milliseconds.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde::de::IgnoredAny;
-use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
+use serde::Serialize;
 
-use super::record::{LineError, Record, excerpt};
+use super::fields::Fields;
+use super::options::InputOptions;
+use super::record::{LineError, Record, excerpt, list};
+use super::warnings::Doubt;
 
+/// The fields that `export` and `scan -o json` write.
+const OWN_FIELDS: [&str; 7] =
+    ["key", "key_b64", "value", "value_b64", "expires_ms", "siblings", "context"];
+/// Fields of other programs that hold an expiry. Ignoring one makes the value permanent.
+const EXPIRY_FIELDS: [&str; 5] = ["ttl", "ttl_ms", "expires", "expires_at", "expiry"];
 /// A parser's message can quote a whole value.
 const MESSAGE_CHARS_MAX: usize = 200;
 /// March 1973 in Unix milliseconds, and the year 5138 in Unix seconds.
@@ -37,23 +43,13 @@ pub struct Line {
     expires_ms: Option<u64>,
 }
 
-/// What `export` and `scan -o json` write. Any other field is refused, because ignoring one such
-/// as `ttl` would change the data.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Fields<'a> {
-    #[serde(borrow, alias = "Key")]
-    key: Option<&'a RawValue>,
-    key_b64: Option<String>,
-    #[serde(borrow, alias = "Value")]
-    value: Option<&'a RawValue>,
-    value_b64: Option<String>,
-    #[serde(borrow)]
-    expires_ms: Option<&'a RawValue>,
-    siblings: Option<u64>,
-    /// Only valid in the cluster that issued it.
-    #[serde(rename = "context")]
-    _context: Option<IgnoredAny>,
+/// A record, and what the user should know about it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Decoded<'a> {
+    pub record: Record,
+    pub doubts: Vec<Doubt>,
+    /// The fields that were not imported, and that the user has not chosen to leave out.
+    pub ignored: Vec<Cow<'a, str>>,
 }
 
 impl Line {
@@ -74,11 +70,11 @@ pub fn encode(record: &Record, out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-/// Reads one JSON object. Returns its record, and the number of siblings that it leaves out.
+/// Reads one JSON object.
 ///
 /// # Errors
 /// [`LineError`] if it is not an object with one key and one value.
-pub fn decode(text: &[u8]) -> Result<(Record, u64), LineError> {
+pub(super) fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>, LineError> {
     if !text.trim_ascii_start().starts_with(b"{") {
         return Err(LineError(format!(
             "expected a JSON object with `key` and `value`, but found {}; for CSV or TSV, use \
@@ -89,31 +85,90 @@ pub fn decode(text: &[u8]) -> Result<(Record, u64), LineError> {
     let text = str::from_utf8(text).map_err(|_| {
         LineError::new("the JSON is not UTF-8; use --encoding, such as --encoding windows-1252")
     })?;
-    record_of(text).map_err(|error| {
-        if lacks_key(text) {
-            LineError(format!(
-                "the object has no `key`; name the fields `key` and `value`; {RESHAPE}"
-            ))
-        } else {
-            error
-        }
-    })
-}
-
-fn lacks_key(text: &str) -> bool {
-    serde_json::from_str::<BTreeMap<String, &RawValue>>(text).is_ok_and(|object| {
-        !["key", "Key", "key_b64"].into_iter().any(|name| object.contains_key(name))
-    })
-}
-
-fn record_of(text: &str) -> Result<(Record, u64), LineError> {
-    let fields: Fields = serde_json::from_str(text).map_err(|error| invalid(&error))?;
-    if fields.key.is_some_and(|key| key.get().starts_with(['{', '['])) {
-        return Err(LineError(format!("`key` must be a string or a number; {RESHAPE}")));
+    let mut fields: Fields = serde_json::from_str(text).map_err(|error| invalid(&error))?;
+    let mut doubts = Vec::new();
+    let [key, value] = field_names(&fields, options, &mut doubts)?;
+    let (key, value) =
+        (take_bytes(&mut fields, key, true)?, take_bytes(&mut fields, value, false)?);
+    let record = Record { key, value, expires_ms: take_expiry(&mut fields)? };
+    // A context is only valid in the cluster that issued it.
+    let is_from_scan = fields.names().all(|name| ["siblings", "context"].contains(&name));
+    if is_from_scan {
+        let siblings = fields.take("siblings")?.and_then(|json| json.parse::<u64>().ok());
+        doubts.extend((siblings > Some(0)).then_some(Doubt::Siblings));
+        return Ok(Decoded { record, doubts, ignored: Vec::new() });
     }
-    let key = bytes_of("key", fields.key, fields.key_b64)?;
-    let value = bytes_of("value", fields.value, fields.value_b64)?;
-    let expires_ms = fields.expires_ms.map(|raw| raw.get().parse::<u64>()).transpose();
+    let is_expiry = |name: &str| EXPIRY_FIELDS.iter().any(|it| it.eq_ignore_ascii_case(name));
+    if !options.names_columns()
+        && let Some(name) = fields.names().find(|name| is_expiry(name))
+    {
+        return Err(LineError(format!(
+            "unknown field `{name}` looks like an expiry; give it as `expires_ms`, in Unix \
+             milliseconds, or drop it with --key-column key --value-column value"
+        )));
+    }
+    let ignored = fields.into_names().filter(|name| !options.names_columns() || is_expiry(name));
+    Ok(Decoded { record, doubts, ignored: ignored.collect() })
+}
+
+/// The names of the fields that hold the key and the value.
+fn field_names<'n>(
+    fields: &Fields,
+    options: &'n InputOptions,
+    doubts: &mut Vec<Doubt>,
+) -> Result<[&'n str; 2], LineError> {
+    let has = |name: &str| fields.has(name) || base64_name(name).is_some_and(|it| fields.has(it));
+    // A script can pass the same column flags for CSV files and for exports.
+    let is_own = |name: &str| OWN_FIELDS.iter().any(|own| own.eq_ignore_ascii_case(name));
+    let mut names = options.column_names();
+    let defaults = [("key", Doubt::NoKeyColumn), ("value", Doubt::NoValueColumn)];
+    for (name, (default, doubt)) in names.iter_mut().zip(defaults) {
+        if has(name) {
+            continue;
+        }
+        if !has(default) || !fields.names().all(is_own) {
+            let found = list(fields.names().map(str::as_bytes));
+            return Err(LineError(format!(
+                "the object has no field `{name}` (found: {found}); choose fields with \
+                 --key-column and --value-column; {RESHAPE}"
+            )));
+        }
+        *name = default;
+        doubts.push(doubt);
+    }
+    Ok(names)
+}
+
+/// The field that export writes in place of `name` for bytes that are not UTF-8.
+fn base64_name(name: &str) -> Option<&'static str> {
+    match name {
+        "key" => Some("key_b64"),
+        "value" => Some("value_b64"),
+        _ => None,
+    }
+}
+
+fn take_bytes(fields: &mut Fields, name: &str, is_key: bool) -> Result<Vec<u8>, LineError> {
+    let json = fields.take(name)?;
+    let base64 = base64_name(name).map_or(Ok(None), |name| fields.take(name))?;
+    match (json, base64) {
+        (Some(json), None) if is_key && json.starts_with(['{', '[']) => {
+            Err(LineError(format!("`{name}` must be a string or a number; {RESHAPE}")))
+        }
+        (Some(json), None) => text_of(name, json),
+        (None, Some(json)) if json.starts_with('"') => STANDARD
+            .decode(text_of(name, json)?)
+            .map_err(|error| LineError(format!("`{name}_b64` is not valid base64: {error}"))),
+        (None, Some(_)) => Err(LineError(format!("`{name}_b64` must be a string"))),
+        (None, None) => Err(LineError(format!("`{name}` is null, which cannot be stored"))),
+        (Some(_), Some(_)) => {
+            Err(LineError(format!("the record has both `{name}` and `{name}_b64`")))
+        }
+    }
+}
+
+fn take_expiry(fields: &mut Fields) -> Result<Option<u64>, LineError> {
+    let expires_ms = fields.take("expires_ms")?.map(str::parse::<u64>).transpose();
     let expires_ms = expires_ms
         .map_err(|_| LineError::new("`expires_ms` must be a whole number of Unix milliseconds"))?;
     // As in the API, 0 means no expiry.
@@ -124,7 +179,7 @@ fn record_of(text: &str) -> Result<(Record, u64), LineError> {
              Unix milliseconds"
         )));
     }
-    Ok((Record { key, value, expires_ms }, fields.siblings.unwrap_or(0)))
+    Ok(expires_ms)
 }
 
 /// The bytes as text if they are UTF-8, else in base64.
@@ -165,25 +220,6 @@ fn text_of(name: &str, json: &str) -> Result<Vec<u8>, LineError> {
     Ok(json.bytes().filter(is_kept).collect())
 }
 
-fn bytes_of(
-    name: &str,
-    json: Option<&RawValue>,
-    base64: Option<String>,
-) -> Result<Vec<u8>, LineError> {
-    match (json, base64) {
-        (Some(json), None) => text_of(name, json.get()),
-        (None, Some(base64)) => STANDARD
-            .decode(base64)
-            .map_err(|error| LineError(format!("`{name}_b64` is not valid base64: {error}"))),
-        (None, None) => Err(LineError(format!(
-            "`{name}` is missing or null; give the record a `{name}` or `{name}_b64`"
-        ))),
-        (Some(_), Some(_)) => {
-            Err(LineError(format!("the record has both `{name}` and `{name}_b64`")))
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -193,6 +229,10 @@ mod tests {
         let mut line = Vec::new();
         encode(&Record::new(key, value), &mut line);
         String::from_utf8(line).unwrap()
+    }
+
+    fn decode(line: &[u8]) -> Result<Record, LineError> {
+        super::decode(line, &InputOptions::default()).map(|decoded| decoded.record)
     }
 
     #[test]
@@ -222,7 +262,7 @@ mod tests {
 
     #[test]
     fn base64_is_read_for_text_too() {
-        let (record, _) = decode(b"{\"key_b64\":\"aw==\",\"value_b64\":\"\"}").unwrap();
+        let record = decode(b"{\"key_b64\":\"aw==\",\"value_b64\":\"\"}").unwrap();
         assert_eq!(record, Record::new("k", ""));
     }
 
@@ -238,7 +278,7 @@ mod tests {
                 encode(&record, &mut line);
                 prop_assert_eq!(line.pop(), Some(b'\n'));
                 prop_assert!(!line.contains(&b'\n'));
-                prop_assert_eq!(decode(&line), Ok((record, 0)));
+                prop_assert_eq!(decode(&line), Ok(record));
             }
         }
 

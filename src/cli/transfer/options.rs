@@ -18,6 +18,18 @@ pub enum InputFormat {
     Csv,
 }
 
+impl InputFormat {
+    /// Its name in messages.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ndjson => "JSON",
+            Self::Tsv => "TSV",
+            Self::TsvQuoted => "quoted TSV",
+            Self::Csv => "CSV",
+        }
+    }
+}
+
 /// What the user says about the input. The reader detects the rest.
 #[derive(Args, Clone, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "command-line switches")]
@@ -39,10 +51,10 @@ pub struct InputOptions {
     /// The CSV or TSV file has no header row; import every row
     #[arg(long, conflicts_with_all = ["header", "key_column", "value_column"])]
     pub no_header: bool,
-    /// Take keys from the column with this header, instead of `key`
+    /// Take keys from the column or JSON field with this name, instead of `key`
     #[arg(long, value_name = "NAME")]
     pub key_column: Option<String>,
-    /// Take values from the column with this header, instead of `value`
+    /// Take values from the column or JSON field with this name, instead of `value`
     #[arg(long, value_name = "NAME")]
     pub value_column: Option<String>,
     /// The character between CSV fields, or `tab`; by default, detected
@@ -62,6 +74,19 @@ impl InputOptions {
     /// Whether the user said that there is a header row.
     pub fn has_header(&self) -> bool {
         self.header || self.names_columns()
+    }
+
+    /// The flags that were given but have no effect on `format`.
+    pub fn unused_flags(&self, format: InputFormat) -> impl Iterator<Item = &'static str> {
+        let is_json = format == InputFormat::Ndjson;
+        let flags = [
+            ("--literal", self.literal && (is_json || format == InputFormat::TsvQuoted)),
+            ("--header", self.header && is_json),
+            ("--no-header", self.no_header && is_json),
+            ("--delimiter", self.delimiter.is_some() && format != InputFormat::Csv),
+            ("--trim", self.trim && is_json),
+        ];
+        flags.into_iter().filter_map(|(flag, is_unused)| is_unused.then_some(flag))
     }
 
     /// The headers of the key column and the value column.

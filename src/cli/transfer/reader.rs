@@ -36,8 +36,12 @@ impl Reader {
     ) -> anyhow::Result<Self> {
         let mut warnings = Warnings::default();
         let mut input = encoding::decode(Input::new(source), options.encoding, &mut warnings)?;
-        let records = match options.format.unwrap_or_else(|| detect(&mut input, name, options)) {
-            InputFormat::Ndjson => Records::Json(Json::open(input).into()),
+        let format = options.format.unwrap_or_else(|| detect(&mut input, name, options));
+        for flag in options.unused_flags(format) {
+            warnings.add(format!("ignored {flag}, which does not apply to {}", format.name()));
+        }
+        let records = match format {
+            InputFormat::Ndjson => Records::Json(Json::open(input, options).into()),
             format => Records::Table(Table::open(input, format, options, &mut warnings)?.into()),
         };
         Ok(Self { records, warnings })
@@ -73,6 +77,7 @@ fn detect(input: &mut Input, name: &Path, options: &InputOptions) -> InputFormat
     let (has_tab, is_json) = (head.contains(&b'\t'), starts_like_json(head));
     let has_bracket = matches!(head.trim_ascii_start(), [b'{' | b'[', ..]);
     match Format::of_name(name) {
+        Some(Format::Ndjson) if is_json => InputFormat::Ndjson,
         _ if options.delimiter.is_some() => InputFormat::Csv,
         Some(Format::Ndjson) => InputFormat::Ndjson,
         Some(Format::Tsv) if has_tab || !is_json => InputFormat::Tsv,

@@ -14,6 +14,7 @@ use super::reader::Reader;
 use super::record::Record;
 use super::sink::Sink;
 use crate::client::Entry;
+use crate::types::Key;
 
 #[derive(Parser)]
 struct Command {
@@ -216,8 +217,20 @@ fn a_header_with_an_empty_cell_does_not_cost_a_record() {
 }
 
 #[test]
-fn a_header_row_below_a_blank_row_is_reported() {
-    assert_reads("a.csv --header", ",\na,1\nb,2\n", &[("b", "2")], "line 2 (`a`, `1`)");
+fn an_empty_row_is_the_header_unless_column_names_follow_it() {
+    let pairs = [("a", "1"), ("b", "2")];
+    for (name, text) in [
+        ("a.csv", ",\na,1\nb,2\n"),
+        ("a.csv", "\n\"\";\"\"\r\n\r\na;1\r\nb;2\r\n"),
+        ("a.csv", "Users\n,,\n,,\na,1,\nb,2,\n"),
+        ("a.tsv", "\t\na\t1\nb\t2\n"),
+    ] {
+        assert_reads(&format!("{name} --header"), text, &pairs, "took the empty line");
+    }
+    assert_reads("a.csv --header", ",\nkey,value\na,1\nb,2\n", &pairs, "");
+    assert_reads("a.csv --header", ",\nid,name\na,1\nb,2\n", &pairs, "line 2 (`id`, `name`)");
+    assert_reads("a.csv --header", "\nsku,n\na,1\nb,2\n", &pairs, "line 2 (`sku`, `n`)");
+    assert_reads("a.csv --key-column sku --value-column n", ",\nsku,n\na,1\nb,2\n", &pairs, "");
     assert_reads("a.csv --no-header", ",\na,1\nb,2\n", &[("a", "1"), ("b", "2")], "");
 }
 
@@ -233,7 +246,7 @@ fn utf8_that_is_read_in_a_legacy_encoding_is_reported() {
     let command = "a.tsv --encoding windows-1252";
     assert_reads(command, "a\té\n", &[("a", "Ã©")], "looks like UTF-8");
     assert_reads(command, "a\te\n", &[("a", "e")], "");
-    assert_reads(command, "\u{feff}a\té\n", &[("a", "é")], "");
+    assert_reads(command, "\u{feff}a\té\n", &[("a", "é")], "ignored --encoding");
     assert_reads("a.tsv --encoding utf-8", "a\té\n", &[("a", "é")], "");
     assert_eq!(read(command, b"a\t\xe9\n").warnings, [""; 0]);
 }
@@ -265,6 +278,72 @@ fn json_of_other_programs_is_read_or_refused_with_a_remedy() {
     assert_reads("-", r#"{"id":{"0":"a"}}"#, &[], "orient=\"records\"");
     assert_reads("-", r#"{"key":{"0":"a"},"value":{"0":1}}"#, &[], "orient=\"records\"");
     assert_reads("-", r#"{"Key":"k","Value":"v","ttl":1}"#, &[], "unknown field `ttl`");
+}
+
+#[test]
+fn a_tsv_header_that_puts_the_value_first_is_followed() {
+    let pairs = [("user/1", "Ada"), ("user/2", "Grace")];
+    for header in ["value\tkey", "Value\tKey", "\n\t\nVALUE\tKEY", "Users\t\nvalue\tkey"] {
+        let text = format!("{header}\nAda\tuser/1\nGrace\tuser/2\n");
+        assert_reads("a.tsv", &text, &pairs, "--no-header");
+        assert_reads("-", &text, &pairs, "--no-header");
+    }
+    assert_reads("a.tsv --header", "value\tkey\nAda\tuser/1\n", &pairs[..1], "");
+    let unswapped = [("value", "id"), ("Ada", "1")];
+    assert_reads("a.tsv", "value\tid\nAda\t1\n", &unswapped, "put the value first");
+    assert_reads("a.csv --header", "value,id\nAda,1\n", &unswapped[1..], "to swap the columns");
+}
+
+#[test]
+fn a_tsv_export_that_starts_like_a_header_is_imported_exactly() {
+    for partitions in [1, 7, 4096] {
+        let place =
+            |key: &[u8]| (Key::new(key.to_vec()).unwrap().partition(partitions), key.to_vec());
+        let mut records: Vec<_> = (0..200).map(|i| Record::new(format!("w\t{i}"), "v")).collect();
+        records.retain(|record| place(&record.key) > place(b"value"));
+        records.push(Record::new("value", "key"));
+        records.sort_by_key(|record| place(&record.key));
+        assert!(records.len() > 2);
+        for records in [&records[..1], &records[..]] {
+            assert_eq!(read("a.tsv", export(Format::Tsv, records)).records, records);
+        }
+    }
+}
+
+#[test]
+fn column_flags_choose_json_fields() {
+    let command = "- --key-column id --value-column name";
+    for text in [r#"{"id":7,"name":"Ada"}"#, r#"[{"Name":"Ada","ID":"7","key":"k","value":1}]"#] {
+        assert_reads(command, text, &[("7", "Ada")], "");
+    }
+    assert_reads("- --key-column id", r#"{"id":7,"value_b64":"QQ=="}"#, &[("7", "A")], "");
+    assert_reads("-", r#"{"id":7,"name":"Ada"}"#, &[], "(found: `id`, `name`); choose fields with");
+    assert_reads(command, r#"{"id":7,"value":1,"nom":"Ada"}"#, &[], "no field `name`");
+    assert_reads(command, r#"{"id":7,"name":null}"#, &[], "`name` is null");
+    let exported = r#"{"key":"k","value":"v"}"#;
+    assert_reads("- --key-column id", exported, &[("k", "v")], "--key-column names");
+    assert_reads("- --value-column name", exported, &[("k", "v")], "--value-column names");
+}
+
+#[test]
+fn other_json_fields_are_skipped_with_a_warning() {
+    let text = "{\"key\":1,\"value\":2,\"at\":3}\n{\"by\":{},\"at\":3,\"KEY\":4,\"value\":5}\n";
+    let warning = "2 records with other fields (first at line 1): ignored `at`, `by`";
+    assert_reads("-", text, &[("1", "2"), ("4", "5")], warning);
+    assert_reads("-", r#"{"key":1,"value":2,"key":3}"#, &[], "several fields are named `key`");
+    let expiring = r#"{"key":1,"value":2,"ttl":3}"#;
+    assert_reads("-", expiring, &[], "--key-column key --value-column value");
+    assert_reads("- --key-column key --value-column value", expiring, &[("1", "2")], "`ttl`");
+}
+
+#[test]
+fn a_flag_that_does_not_apply_is_named_in_a_warning() {
+    for flag in ["--literal", "--header", "--no-header", "--trim", "--delimiter ;"] {
+        let warning = format!("ignored {}, which does not", flag.trim_end_matches(" ;"));
+        assert_reads(&format!("a.json {flag}"), r#"{"key":1,"value":2}"#, &[("1", "2")], &warning);
+    }
+    let command = "- --format tsv-quoted --no-header --literal";
+    assert_reads(command, "a\t1\n", &[("a", "1")], "ignored --literal");
 }
 
 #[test]

@@ -4,6 +4,8 @@ use std::fmt;
 
 /// Characters of the input that a message quotes.
 const EXCERPT_CHARS_MAX: usize = 40;
+/// Names that a message lists.
+pub const LISTED_MAX: usize = 8;
 
 /// A key and its value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,4 +68,11 @@ pub fn excerpt(bytes: &[u8]) -> String {
     let start: String = text.chars().take(EXCERPT_CHARS_MAX).collect();
     let more = if start.len() < text.len() { "…" } else { "" };
     format!("`{}{more}`", crate::term::shown(start.as_bytes()))
+}
+
+/// The first few names of columns or fields, for a message.
+pub fn list<'a>(mut names: impl Iterator<Item = &'a [u8]>) -> String {
+    let mut shown: Vec<String> = names.by_ref().take(LISTED_MAX).map(excerpt).collect();
+    shown.extend(names.next().map(|_| "…".to_owned()));
+    shown.join(", ")
 }

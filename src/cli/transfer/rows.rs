@@ -46,6 +46,8 @@ pub struct Row {
     /// Where the row starts.
     pub line: u64,
     pub fault: Option<Fault>,
+    /// The line of a row of empty cells, such as `,`, that was skipped just before this row.
+    pub empty_row_above: Option<u64>,
     text: Vec<u8>,
     cells: Vec<Cell>,
 }
@@ -117,6 +119,7 @@ impl<R: BufRead> Rows<R> {
     /// # Errors
     /// If reading fails, or the row is too long.
     pub fn read(&mut self, row: &mut Row) -> io::Result<bool> {
+        row.empty_row_above = None;
         loop {
             row.cells.clear();
             (row.line, row.fault) = (self.lines + 1, None);
@@ -126,6 +129,9 @@ impl<R: BufRead> Rows<R> {
             }
             if row.fault.is_some() || !row.is_blank() {
                 return Ok(true);
+            }
+            if row.width() > 1 {
+                row.empty_row_above = Some(row.line);
             }
         }
     }

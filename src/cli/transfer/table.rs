@@ -51,13 +51,17 @@ impl Table {
         // TSV that starts with a record needs no sample, so a slow producer is not kept waiting.
         let starts_with_record = !quoted && !options.has_header() && {
             let head = layout::first_rows(input.head(), dialect);
-            head.first().is_some_and(|row| layout::is_pair(row) && !layout::is_title(row))
+            head.first().is_some_and(|row| {
+                let is_swapped = layout::looks_swapped(row.cell(0), row.cell(1), false);
+                layout::is_pair(row) && !layout::is_title(row) && !is_swapped
+            })
         };
         let mut layout = Layout::PAIRS;
         if !starts_with_record {
-            let mut rows = layout::first_rows(input.sample(), dialect);
+            let sample = input.sample();
+            let mut rows = layout::first_rows(sample, dialect);
             rows.retain(|row| hint.is_none() || row.line > 1);
-            layout = Layout::find(&rows, dialect, options, warnings)?;
+            layout = Layout::find(sample, &rows, dialect, options, warnings)?;
             layout.header_line = layout.header_line.max(hint.is_some().into());
         }
         let (rows, row) = (Rows::new(input, dialect), Row::default());
@@ -135,6 +139,10 @@ impl Table {
             (
                 Doubt::Header,
                 !options.no_header && layout::looks_like_header(key, value, self.first),
+            ),
+            (
+                Doubt::SwappedHeader,
+                !options.no_header && layout::looks_swapped(key, value, self.first),
             ),
             (
                 if is_tsv { Doubt::Escapes } else { Doubt::Apostrophe },

@@ -10,6 +10,12 @@
 
 use super::input::Sample;
 use super::record::{LineError, Record};
+use crate::types::Key;
+
+/// The largest `replication.partitions`.
+const PARTITIONS_MAX: u16 = 16_384;
+/// Keys whose order is checked.
+const ORDERED_KEYS_MAX: usize = 50;
 
 /// Appends the record's line, line feed included.
 pub fn encode(record: &Record, out: &mut Vec<u8>) {
@@ -29,6 +35,20 @@ pub(super) fn could_be_export(sample: Sample) -> bool {
         && !bytes.contains(&b'\r')
         && (if sample.whole { rest.is_empty() } else { tabs(rest) <= 1 })
         && lines.all(|line| tabs(line) == 1 && unescape(line).is_ok())
+}
+
+/// Whether the sample could be an export by its order too: by partition, then by key. Other files
+/// have that order only by chance, which is negligible beyond a few lines.
+pub(super) fn has_export_order(sample: Sample) -> bool {
+    let lines = sample.bytes.split(|&byte| byte == b'\n');
+    let keys = lines.filter_map(|line| {
+        let tab = line.iter().position(|&byte| byte == b'\t')?;
+        Key::new(unescape(&line[..tab]).ok()?).ok()
+    });
+    let keys: Vec<Key> = keys.take(ORDERED_KEYS_MAX).collect();
+    let is_sorted =
+        |count| keys.is_sorted_by_key(|key| (key.partition(count), key.bytes().clone()));
+    could_be_export(sample) && (1..=PARTITIONS_MAX).any(is_sorted)
 }
 
 /// Appends a field as it is written.

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::record::Place;
+use super::record::{LISTED_MAX, Place, list};
 use crate::term;
 
 /// A reason to doubt that a record was stored as its author meant it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Doubt {
     Header,
+    SwappedHeader,
     Escapes,
     Quotes,
     Apostrophe,
@@ -16,6 +17,9 @@ pub enum Doubt {
     NotUtf8,
     Bom,
     Siblings,
+    OtherFields,
+    NoKeyColumn,
+    NoValueColumn,
 }
 
 impl Doubt {
@@ -26,6 +30,14 @@ impl Doubt {
                 "with column names",
                 "imported as data; use --header to skip a header row, or --no-header if it is data",
             ),
+            Self::SwappedHeader => (
+                "with column names that put the value first",
+                "imported as data, and every key was taken from the first column; use --header for \
+                 a header row, or --no-header if it is data",
+            ),
+            Self::OtherFields => ("with other fields", "ignored"),
+            Self::NoKeyColumn => ("without the field that --key-column names", "used `key`"),
+            Self::NoValueColumn => ("without the field that --value-column names", "used `value`"),
             Self::Escapes => (
                 "with backslash escapes",
                 "\\t, \\n, \\r and \\\\ were decoded; use --literal to keep backslashes",
@@ -64,6 +76,8 @@ pub struct Warnings {
     file: Vec<String>,
     /// The first place, and the number of records.
     records: BTreeMap<Doubt, (Place, u64)>,
+    /// The first few names, and one more if there are others.
+    ignored_fields: Vec<String>,
 }
 
 impl Warnings {
@@ -75,11 +89,30 @@ impl Warnings {
         self.records.entry(doubt).or_insert((place, 0)).1 += 1;
     }
 
+    /// Counts a JSON record, if it has fields that were not imported.
+    pub fn count_ignored_fields<'a>(
+        &mut self,
+        names: impl ExactSizeIterator<Item = &'a str>,
+        place: Place,
+    ) {
+        if names.len() > 0 {
+            self.count(Doubt::OtherFields, place);
+        }
+        for name in names {
+            let known = &mut self.ignored_fields;
+            if known.len() <= LISTED_MAX && !known.iter().any(|known| known == name) {
+                known.push(name.to_owned());
+            }
+        }
+    }
+
     pub fn into_sentences(self) -> Vec<String> {
+        let fields = list(self.ignored_fields.iter().map(String::as_bytes));
         let counted = self.records.into_iter().map(|(doubt, (place, count))| {
             let ((what, done), records) = (doubt.words(), term::count(count, "record"));
             let first = if count > 1 { "first at " } else { "" };
-            format!("{records} {what} ({first}{place}): {done}")
+            let sentence = format!("{records} {what} ({first}{place}): {done}");
+            if doubt == Doubt::OtherFields { format!("{sentence} {fields}") } else { sentence }
         });
         self.file.into_iter().chain(counted).collect()
     }

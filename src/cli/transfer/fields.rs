@@ -1,0 +1,70 @@
+//! The fields of a JSON object, with their values unparsed.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
+
+use super::record::{LineError, excerpt};
+
+/// The fields that have not been taken yet, in the order of the input.
+pub struct Fields<'a>(Vec<(Name<'a>, &'a RawValue)>);
+
+/// Borrows from the input unless it has escapes.
+#[derive(Deserialize)]
+struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
+
+impl<'a> Fields<'a> {
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(name, _)| &*name.0)
+    }
+
+    pub fn into_names(self) -> impl Iterator<Item = Cow<'a, str>> {
+        self.0.into_iter().map(|(name, _)| name.0)
+    }
+
+    /// Whether a field has this name, in any case.
+    pub fn has(&self, name: &str) -> bool {
+        self.names().any(|it| it.eq_ignore_ascii_case(name))
+    }
+
+    /// Removes the field with this name, or else with this name in another case. Returns its JSON
+    /// text, unless it is missing or null.
+    ///
+    /// # Errors
+    /// If several fields match equally well.
+    pub fn take(&mut self, name: &str) -> Result<Option<&'a str>, LineError> {
+        let has_exact = self.names().any(|it| it == name);
+        let matches = |it: &str| if has_exact { it == name } else { it.eq_ignore_ascii_case(name) };
+        let Some(at) = self.names().position(matches) else { return Ok(None) };
+        let json = self.0.remove(at).1.get();
+        if self.names().any(matches) {
+            let name = excerpt(name.as_bytes());
+            return Err(LineError(format!("several fields are named {name}")));
+        }
+        Ok(Some(json).filter(|&json| json != "null"))
+    }
+}
+
+impl<'a> Deserialize<'a> for Fields<'a> {
+    fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'a> Visitor<'a> for Fields<'a> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON object")
+    }
+
+    fn visit_map<M: MapAccess<'a>>(mut self, mut map: M) -> Result<Self, M::Error> {
+        while let Some(field) = map.next_entry()? {
+            self.0.push(field);
+        }
+        Ok(self)
+    }
+}
