@@ -14,6 +14,10 @@ use crate::types::Key;
 
 /// The largest `replication.partitions`.
 const PARTITIONS_MAX: u16 = 16_384;
+/// This many keys often fit the order of some small ring by chance.
+const FEW_KEYS: usize = 5;
+/// They are therefore compared only with rings of at least this size.
+const USUAL_PARTITIONS_MIN: u16 = 64;
 /// Keys whose order is checked.
 const ORDERED_KEYS_MAX: usize = 50;
 
@@ -48,7 +52,9 @@ pub(super) fn has_export_order(sample: Sample) -> bool {
     let keys: Vec<Key> = keys.take(ORDERED_KEYS_MAX).collect();
     let is_sorted =
         |count| keys.is_sorted_by_key(|key| (key.partition(count), key.bytes().clone()));
-    could_be_export(sample) && (1..=PARTITIONS_MAX).any(is_sorted)
+    let fewest = if keys.len() > FEW_KEYS { 2 } else { USUAL_PARTITIONS_MIN };
+    // One partition gives the order of `sort`.
+    could_be_export(sample) && (fewest..=PARTITIONS_MAX).chain([1]).any(is_sorted)
 }
 
 /// Appends a field as it is written.
