@@ -51,7 +51,7 @@ impl<B: Backend> Cluster for ClusterService<B> {
     ) -> Result<Response<proto::ClusterHealth>, Status> {
         let max_age = Duration::from_millis(request.get_ref().max_age_ms.into()).min(AGE_MAX);
         let view = self.view(CollectRequest::default(), Some(max_age)).await?;
-        Ok(Response::new(health::flag_permissive(health::judge(view), &self.0.permissive_nodes())))
+        Ok(Response::new(verdict(&self.0, view)))
     }
 
     async fn can_restart(
@@ -76,6 +76,13 @@ impl<B: Backend> Cluster for ClusterService<B> {
         let view = self.view(request, None).await?;
         Ok(Response::new(if grant.may_monitor() { view } else { discovery::view(view) }))
     }
+}
+
+/// Judges a view that this node has collected, and adds the security warnings.
+pub(crate) fn verdict(backend: &impl Backend, view: ClusterView) -> proto::ClusterHealth {
+    let (permissive, vitals) = (backend.permissive_nodes(), backend.vitals());
+    let security = health::SecurityNotes::new(&view.nodes, &permissive, &vitals, health::now_ms());
+    security.add_to(health::judge(view))
 }
 
 /// This node's status, as the `Admin` service returns it.

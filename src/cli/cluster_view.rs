@@ -5,7 +5,7 @@
 
 use super::nodes::ask_any;
 use crate::client::{Client, Error};
-use crate::health::{self, Reply};
+use crate::health::{self, Reply, SecurityNotes};
 use crate::proto::{
     CanRestartRequest, CanRestartResponse, ClusterHealth, ClusterHealthRequest, ClusterView,
     CollectRequest, MemberStatus, NodeView,
@@ -23,13 +23,13 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<ClusterHealth> {
             async |mut it, request| it.health(request).await,
         );
         let verdict = answer.await?;
-        let permissive = verdict.as_ref().map(health::permissive_nodes).unwrap_or_default();
+        let security = verdict.as_ref().map(SecurityNotes::of).unwrap_or_default();
         let view = match verdict {
             Some(verdict) if verdict.view.as_ref().is_some_and(is_complete) => return Ok(verdict),
             verdict => verdict.and_then(|verdict| verdict.view),
         };
         let view = complete(&client, &address, &CollectRequest::default(), view).await;
-        view.map(|view| health::flag_permissive(health::judge(view), &permissive))
+        view.map(|view| security.add_to(health::judge(view)))
     };
     ask_any(client, ask).await
 }

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::builds::{Build, ClusterLevel};
-use super::permissive;
+use super::security::{self, SecurityWarning};
 use super::under_way::UnderWay;
 use crate::proto::{ClusterHealth, NodeHealth, NodeView, StatusResponse, node_health};
 
@@ -32,6 +32,9 @@ pub struct Health {
     /// The members whose `security.mode` is permissive.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub permissive: Vec<String>,
+    /// They change neither the verdict nor an exit code.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) security_warnings: Vec<SecurityWarning>,
     /// Every member, the worst first.
     pub members: Vec<Row>,
 }
@@ -135,7 +138,7 @@ impl From<ClusterHealth> for Health {
         let mut members: Vec<Row> = verdict.nodes.into_iter().zip(&view.nodes).map(row).collect();
         members.sort_by(|a, b| (a.grade, &a.name).cmp(&(b.grade, &b.name)));
         let asked = view.asked();
-        let flagged = members.iter().filter(|row| permissive::is_flagged(&row.note));
+        let flagged = members.iter().filter(|row| security::is_permissive(&row.note));
         Self {
             cluster_id: asked.cluster_id.clone(),
             cluster_name: asked.cluster_name.clone(),
@@ -151,6 +154,9 @@ impl From<ClusterHealth> for Health {
             tolerance: verdict.tolerance,
             change: UnderWay::in_view(&view),
             permissive: flagged.map(|row| row.name.clone()).collect(),
+            security_warnings: SecurityWarning::collect(
+                members.iter().map(|row| (row.name.as_str(), row.note.as_str())),
+            ),
             members,
         }
     }

@@ -333,8 +333,9 @@ fn the_wrong_clock_is_named_whichever_node_is_asked() {
 #[test]
 fn permissive_nodes_are_flagged_and_the_cluster_stays_healthy() {
     let ids = ["node-0".to_owned(), "node-2".to_owned()];
-    let verdict = super::flag_permissive(super::judge(view(&cluster())), &ids);
-    assert_eq!(super::permissive_nodes(&verdict), ids);
+    let view = view(&cluster());
+    let notes = super::SecurityNotes::new(&view.nodes, &ids, &std::collections::BTreeMap::new(), 0);
+    let verdict = notes.add_to(super::judge(view));
     let health = Health::from(verdict);
     let summary = "OK: all 3 nodes are healthy; security is PERMISSIVE on node-0, node-2";
     assert_eq!((health.fine, health.summary.as_str()), (true, summary));

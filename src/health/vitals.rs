@@ -25,9 +25,22 @@ pub struct Vitals {
     pub(crate) gc_records: u64,
     /// The peers whose gossip arrives although they are not connected.
     pub(crate) hears: Vec<String>,
+    /// `None` if security is off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) security: Option<Posture>,
     /// Oldest first. The console's document has them in one timeline instead.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) events: Vec<Event>,
+}
+
+/// What an operator should know about a secured node's files.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Posture {
+    /// The name of each certificate that the node depends on, and its expiry in Unix seconds.
+    pub(crate) certificates: Vec<(String, i64)>,
+    /// Why the files on disk are not in effect.
+    pub(crate) rejected: Option<String>,
 }
 
 /// The file system of the data directory, in bytes.

@@ -42,7 +42,7 @@ use self::index::INDEX;
 use crate::api::backend::Backend;
 use crate::api::connection::Patience;
 use crate::config::budget::Files;
-use crate::health::{Health, flag_permissive, judge};
+use crate::health::Health;
 use crate::metrics;
 use crate::proto::CollectRequest;
 use crate::protocol::step::ReadFailed;
@@ -180,7 +180,7 @@ type AskedFormat = (Result<Query<ViewQuery>, QueryRejection>, HeaderMap);
 async fn cluster_status<B: Backend>(State(backend): State<B>, asked: AskedFormat) -> Response {
     match backend.cluster_view(CollectRequest::default(), Some(VIEW_AGE_MAX)).await {
         Some(view) => {
-            let verdict = flag_permissive(judge(view), &backend.permissive_nodes());
+            let verdict = crate::api::cluster::verdict(&backend, view);
             written(&serde_json::json!(Health::from(verdict)), asked)
         }
         None => unavailable(NO_PEERS),

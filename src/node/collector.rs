@@ -113,7 +113,16 @@ pub(super) fn permissive_nodes(node: &impl LocalNode) -> Vec<String> {
 
 /// Implements [`Backend::vitals`].
 pub(super) fn vitals(node: &impl LocalNode) -> BTreeMap<String, Vitals> {
-    let all = node.collector().calls.vitals().into_iter().chain([(node.id(), node.own_vitals())]);
+    let Collector { calls, peers, .. } = node.collector();
+    let mut all = calls.vitals();
+    // An older build reports no posture, but only a secured node speaks TLS.
+    let permissive = calls.permissive();
+    for (id, vitals) in &mut all {
+        if peers.is_encrypted(*id) || permissive.contains(id) {
+            vitals.security.get_or_insert_default();
+        }
+    }
+    let all = all.into_iter().chain([(node.id(), node.own_vitals())]);
     all.map(|(id, vitals)| (id.to_string(), vitals)).collect()
 }
 

@@ -222,8 +222,11 @@ impl<W: DataCore, K: ControlCore + Reports> LocalNode for NodeHandle<W, K> {
     }
 
     fn own_vitals(&self) -> Vitals {
-        let Shared { node, meters, store, settings, .. } = &*self.0;
-        vitals::read(node, &meters.calls, &**store, &settings.node.data)
+        let Shared { node, meters, store, settings, security, .. } = &*self.0;
+        Vitals {
+            security: security.as_ref().map(vitals::posture),
+            ..vitals::read(node, &meters.calls, &**store, &settings.node.data)
+        }
     }
 }
 

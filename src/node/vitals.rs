@@ -6,7 +6,8 @@ use super::handle::Reports;
 use super::host::DataCore;
 use super::wires::Switchboard;
 use crate::api::calls::Calls;
-use crate::health::vitals::{Disk, Hints, Vitals};
+use crate::health::vitals::{Disk, Hints, Posture, Vitals};
+use crate::security::{Concerns, Security};
 use crate::store::Store;
 use crate::sync::lock;
 
@@ -40,6 +41,11 @@ pub(super) fn read<W: DataCore, K: Reports>(
         sum.bytes += bytes;
     }
     vitals
+}
+
+pub(super) fn posture(security: &Security) -> Posture {
+    let Concerns { certificates, rejected } = security.concerns();
+    Posture { certificates, rejected }
 }
 
 fn disk(store: &dyn Store, directory: &Path) -> Option<Disk> {

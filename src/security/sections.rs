@@ -49,7 +49,7 @@ impl Sections {
                 }
                 None => match label(line, BEGIN) {
                     Some(label) => {
-                        open = Some(Section { line: number, label, body: String::new() })
+                        open = Some(Section { line: number, label, body: String::new() });
                     }
                     None if is_fragment(line) => return Err(damaged(number)),
                     None => {}
@@ -74,10 +74,10 @@ impl Sections {
             }
             "ENCRYPTED PRIVATE KEY" => self.has_encrypted_key = true,
             _ if section.body.starts_with("Proc-Type: 4,ENCRYPTED") => {
-                self.has_encrypted_key = true
+                self.has_encrypted_key = true;
             }
             "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" => {
-                self.keys.push(section.decode()?)
+                self.keys.push(section.decode()?);
             }
             // Tools write these beside a key or a certificate. They affect neither.
             "EC PARAMETERS" | "DH PARAMETERS" | "PUBLIC KEY" | "CERTIFICATE REQUEST" => {}

@@ -177,11 +177,8 @@ fn print_status(health: &Health) -> anyhow::Result<()> {
         health.durability,
         level.label(),
     ))?;
-    if !health.permissive.is_empty() {
-        term::line(
-            "\nWarning: permissive nodes accept plaintext and callers without credentials. When \
-             every node and\nclient uses TLS, set security.mode = \"enforced\".\n",
-        )?;
+    for warning in &health.security_warnings {
+        term::line(format_args!("Warning on {}: {}", warning.nodes.join(", "), warning.message))?;
     }
     if !level.blockers().is_empty() {
         let blockers = level.blockers().join("\n  ");
@@ -233,7 +230,8 @@ fn cells(row: &Row) -> Vec<String> {
     let counted = |of: &dyn Fn(crate::proto::Counters) -> u64| {
         told(&|status| term::grouped(of(status.counters.unwrap_or_default())))
     };
-    let remarks = [&row.note].into_iter().chain(&row.troubles).filter(|text| !text.is_empty());
+    let note = crate::health::short_note(&row.note);
+    let remarks = [&note].into_iter().chain(&row.troubles).filter(|text| !text.is_empty());
     let remarks: Vec<&str> = remarks.map(String::as_str).collect();
     vec![
         row.name.clone(),

@@ -22,7 +22,7 @@ use crate::api::admin::locate;
 use crate::api::backend::Backend;
 use crate::api::cache::Cache;
 use crate::health::explain::document::Document;
-use crate::health::{self, console, explain};
+use crate::health::{console, explain};
 use crate::metrics::LATENCIES;
 use crate::proto::CollectRequest;
 use crate::protocol::control::Difference;
@@ -120,7 +120,7 @@ async fn encoded_state(backend: &impl Backend) -> Option<Bytes> {
         let relayed = backend.gossip().get_mut("differences").map(serde_json::Value::take);
         differences = relayed.and_then(|it| serde_json::from_value(it).ok()).unwrap_or_default();
     }
-    let verdict = health::flag_permissive(health::judge(view), &backend.permissive_nodes());
+    let verdict = crate::api::cluster::verdict(backend, view);
     let ring = backend.view();
     let state =
         console::State::new(verdict, backend.vitals(), &differences, ring.as_deref(), LATENCIES);
