@@ -167,19 +167,18 @@ impl<'a> Revocation<'a> {
         let Certificate { serial, issuer, .. } = certificate;
         let mut others = self.known.iter().map(|it| &it.certificate);
         let is_shared = others.any(|it| it.serial == *serial && it.issuer != *issuer);
-        let needs_issuer = is_shared || serial.len() < RANDOM_SERIAL_DIGITS;
+        // With a single CA, the serial number suffices, and older builds can read the file.
+        let has_other_ca = self.issuers().iter().any(|other| other != issuer);
+        let needs_issuer = is_shared || (has_other_ca && serial.len() < RANDOM_SERIAL_DIGITS);
         self.push(serial.clone(), needs_issuer.then(|| issuer.clone()));
         Ok(())
     }
 
     /// Finds the issuer of a serial number, and refuses to guess.
     fn add_serial(&mut self, serial: String) -> Result<()> {
-        let bundle = files::parse(&self.directory.ca_file(), certificates).unwrap_or_default();
-        let cas: Vec<_> = bundle.iter().filter_map(|der| Certificate::parse(der).ok()).collect();
-        let known = || self.known.iter().map(|it| &it.certificate);
-        let found: Vec<_> = known().filter(|it| it.serial == serial).cloned().collect();
-        let issuers = cas.iter().map(|ca| &ca.subject).chain(known().map(|it| &it.issuer));
-        let issuers: BTreeSet<&String> = issuers.collect();
+        let (cas, issuers) = (self.cas(), self.issuers());
+        let known = self.known.iter().map(|it| &it.certificate);
+        let found: Vec<_> = known.filter(|it| it.serial == serial).cloned().collect();
         let is_random = serial.len() >= RANDOM_SERIAL_DIGITS;
         let is_ambiguous = match &found[..] {
             [first, rest @ ..] if rest.iter().any(|it| it.issuer != first.issuer) => true,
@@ -200,6 +199,17 @@ impl<'a> Revocation<'a> {
             (None, None) => self.push(serial, None),
         }
         Ok(())
+    }
+
+    fn cas(&self) -> Vec<Certificate> {
+        let bundle = files::parse(&self.directory.ca_file(), certificates).unwrap_or_default();
+        bundle.iter().filter_map(|der| Certificate::parse(der).ok()).collect()
+    }
+
+    /// The names of the trusted CAs, and of those that have issued a known certificate.
+    fn issuers(&self) -> BTreeSet<String> {
+        let known = self.known.iter().map(|it| it.certificate.issuer.clone());
+        self.cas().into_iter().map(|ca| ca.subject).chain(known).collect()
     }
 
     fn push(&mut self, serial: String, issuer: Option<String>) {

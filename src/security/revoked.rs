@@ -30,8 +30,9 @@ impl Revoked {
 impl Issuer {
     /// Also accepts the output of `openssl x509 -noout -issuer`.
     pub(super) fn new(name: &str) -> Self {
-        let name =
-            name.to_lowercase().replace(|c: char| c.is_whitespace() || "\"\\".contains(c), "");
+        let name = unescape(name)
+            .to_lowercase()
+            .replace(|c: char| c.is_whitespace() || "\"\\".contains(c), "");
         let name = name.trim_start_matches("issuer=").replace("emailaddress=", "email=");
         Self(
             name.split([',', '/', '+'])
@@ -40,4 +41,17 @@ impl Issuer {
                 .collect(),
         )
     }
+}
+
+/// Decodes the `\XX` escapes in which OpenSSL prints each byte of a character beyond ASCII.
+fn unescape(name: &str) -> String {
+    let mut parts = name.split('\\');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let byte = part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        let byte = byte.filter(|byte| !byte.is_ascii());
+        bytes.extend(byte);
+        bytes.extend(part[if byte.is_some() { 2 } else { 0 }..].bytes());
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -16,6 +16,8 @@ const TOKEN_DIGITS_MIN: usize = 16;
 const GOSSIP_KEY_CHARS: usize = 43;
 /// A line of PEM, or `openssl rand -hex 32`.
 const RANDOM_CHARS: usize = 64;
+/// Paths of a URL that hold no secret: none, and those of the OTLP standard.
+const PUBLIC_PATHS: [&str; 3] = ["", "v1/traces", "v1/metrics"];
 /// What precedes the credentials of an HTTP header.
 const HEADER_STARTS: [&str; 5] =
     ["authorization:", "authorization=", "bearer ", "api-key:", "api-key="];
@@ -72,7 +74,7 @@ fn certain(text: &str) -> Vec<Range<usize>> {
     let mut secrets = Vec::new();
     for (at, _) in text.match_indices(TOKEN_PREFIX) {
         let digits =
-            text[at + TOKEN_PREFIX.len()..].bytes().take_while(u8::is_ascii_alphanumeric).count();
+            text[at + TOKEN_PREFIX.len()..].bytes().take_while(u8::is_ascii_hexdigit).count();
         if digits >= TOKEN_DIGITS_MIN {
             secrets.push(at..at + TOKEN_PREFIX.len() + digits);
         }
@@ -111,7 +113,7 @@ fn url_suffix(word: &str) -> Option<usize> {
     let (scheme, rest) = word.split_once("://")?;
     let host = rest.rfind('@').map_or(0, |at| at + 1);
     let start = host + rest[host..].find(['/', '?', '#'])? + 1;
-    (scheme.to_ascii_lowercase().contains("http") && start < rest.len())
+    (scheme.to_ascii_lowercase().contains("http") && !PUBLIC_PATHS.contains(&&rest[start..]))
         .then_some(word.len() - rest.len() + start)
 }
 
@@ -195,6 +197,8 @@ mod tests {
             "/Volumes/DATA/COTERIE/PROD/nodes/node0/data1",
             "dns:///db:7401",
             "http://c:1/",
+            "http://collector:4318/v1/traces",
+            "/srv/apricot_productioncluster/data",
         ] {
             assert!(!holds_secret(value), "{value}");
         }

@@ -80,7 +80,12 @@ impl Sections {
                 self.keys.push(section.decode()?);
             }
             // Tools write these beside a key or a certificate. They affect neither.
-            "EC PARAMETERS" | "DH PARAMETERS" | "PUBLIC KEY" | "CERTIFICATE REQUEST" => {}
+            "EC PARAMETERS"
+            | "DH PARAMETERS"
+            | "PUBLIC KEY"
+            | "RSA PUBLIC KEY"
+            | "CERTIFICATE REQUEST"
+            | "NEW CERTIFICATE REQUEST" => {}
             "X509 CRL" => {
                 return Err(section.error("is a CRL, which is not supported: remove it"));
             }
@@ -132,7 +137,10 @@ fn label<'a>(line: &'a str, prefix: &str) -> Option<&'a str> {
 fn is_fragment(line: &str) -> bool {
     let is_boundary = ["-BEGIN", "-END", "CERTIFICATE-", "KEY-"].iter().any(|it| line.contains(it));
     let is_body = line.len() >= BODY_LINE_MIN
-        && line.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte))
+        && line
+            .trim_end_matches('=')
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"+/".contains(&byte))
         && line.bytes().any(|byte| byte.is_ascii_alphabetic() && !byte.is_ascii_hexdigit());
     !line.starts_with('#') && (is_body || (is_boundary && line.contains("--")))
 }

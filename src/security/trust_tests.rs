@@ -221,6 +221,28 @@ fn revoking_a_serial_number_spares_the_same_number_of_another_ca() {
 }
 
 #[test]
+fn with_one_ca_a_revocation_stays_readable_for_older_builds() {
+    let ca = Issued::ca("ca", 200, None);
+    let (site, leaked) = (Site::new(&[&ca], &[&ca.issue("node-0.node.coterie")]), ca.issue("app"));
+    site.plan(Target::File(&site.write("app.pem", &leaked.pem))).unwrap().apply().unwrap();
+    let access = fs::read_to_string(site.0.directory.path().join("access.toml")).unwrap();
+    assert!(access.contains("1000") && !access.contains("revoked_certificates"), "{access}");
+}
+
+#[test]
+fn an_issuer_matches_with_the_escapes_that_openssl_prints() {
+    use super::revoked::Issuer;
+    assert!(Issuer::new(r"issuer=O = M\C3\BCller, CN = ca") == Issuer::new("O=Müller, CN=ca"));
+}
+
+#[test]
+fn the_attributes_that_openssl_prints_before_a_certificate_are_skipped() {
+    let subject = "subject=/C=US/ST=California/L=Sunnyvale/O=Example/OU=Platform/CN=node0";
+    let text = format!("{subject}\n{}", Issued::ca("ca", 200, None).pem);
+    assert_eq!(certificates(text.as_bytes()).unwrap().len(), 1);
+}
+
+#[test]
 fn revoking_warns_of_a_certificate_in_use_and_of_the_last_admin() {
     let site = Site(Fixture::new(&["node-0"]));
     let (directory, year) = (&site.0.directory, Duration::from_secs(365 * DAY));

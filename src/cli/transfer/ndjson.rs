@@ -18,8 +18,6 @@ use super::warnings::Doubt;
 /// The fields that `export` and `scan -o json` write.
 const OWN_FIELDS: [&str; 7] =
     ["key", "key_b64", "value", "value_b64", "expires_ms", "siblings", "context"];
-/// Fields of other programs that hold an expiry. Ignoring one makes the value permanent.
-const EXPIRY_FIELDS: [&str; 5] = ["ttl", "ttl_ms", "expires", "expires_at", "expiry"];
 /// A parser's message can quote a whole value.
 const MESSAGE_CHARS_MAX: usize = 200;
 /// March 1973 in Unix milliseconds, and the year 5138 in Unix seconds.
@@ -98,7 +96,6 @@ pub(super) fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decod
         doubts.extend((siblings > Some(0)).then_some(Doubt::Siblings));
         return Ok(Decoded { record, doubts, ignored: Vec::new() });
     }
-    let is_expiry = |name: &str| EXPIRY_FIELDS.iter().any(|it| it.eq_ignore_ascii_case(name));
     if !options.names_columns()
         && let Some(name) = fields.names().find(|name| is_expiry(name))
     {
@@ -165,6 +162,12 @@ fn take_bytes(fields: &mut Fields, name: &str, is_key: bool) -> Result<Vec<u8>, 
             Err(LineError(format!("the record has both `{name}` and `{name}_b64`")))
         }
     }
+}
+
+/// Whether another program may keep an expiry in this field. Ignoring it makes the value permanent.
+fn is_expiry(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    name.contains("expir") || name.starts_with("ttl") || name.ends_with("ttl")
 }
 
 fn take_expiry(fields: &mut Fields) -> Result<Option<u64>, LineError> {
@@ -254,6 +257,7 @@ mod tests {
             "{\"key\":\"k\",\"key_b64\":\"aw==\",\"value\":\"\"}",
             "{\"key\":\"k\",\"value_b64\":\"?\"}",
             "{\"key\":\"k\",\"value\":\"v\",\"ttl\":1}",
+            "{\"key\":\"k\",\"value\":\"v\",\"expiresAt\":1}",
             "{\"key\":\"k\",\"value\":\"v\"} x",
         ] {
             assert!(decode(line.as_bytes()).is_err(), "accepted {line}");
