@@ -481,11 +481,14 @@ mod tests {
             records.rotate_memtable_and_wait().unwrap();
             memtable
         };
+        // A compaction would refresh the view.
+        let no_compaction = store.trees.take_turn();
         let (seen, unseen) = (write_a_table(), write_a_table());
         // The view and the store each have a handle.
         let is_done = || unseen.strong_count() == 0 && seen.strong_count() <= 2;
         (0..100).take_while(|_| !is_done()).for_each(|_| drop(write_a_table()));
         assert_eq!((seen.strong_count(), unseen.strong_count()), (2, 0));
+        drop(no_compaction);
         for _ in (0..3000).take_while(|_| seen.strong_count() > 0) {
             store.tidy();
             std::thread::sleep(Duration::from_millis(10));
