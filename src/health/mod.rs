@@ -8,28 +8,33 @@
 //! The node that receives a request runs this code. The CLI runs it only for nodes of older builds.
 //! Everything except `collect` is pure.
 
+mod availability;
 mod builds;
 mod collect;
 pub(crate) mod console;
 mod document;
 pub(crate) mod explain;
+mod headline;
 mod judge;
 #[cfg(test)]
 mod judge_tests;
 mod only_copy;
 mod permissive;
+mod replicas;
 mod restart;
 mod skew;
 mod under_way;
 mod view;
 pub(crate) mod vitals;
 
+pub(crate) use availability::{Availability, Counts, PartitionState};
 pub(crate) use builds::Build;
 pub(crate) use collect::{ANSWER_WITHIN, Reply, check_identity, collect, now_ms};
 pub(crate) use document::{Grade, Health, Row};
 pub(crate) use judge::{has_no_room, judge};
 pub(crate) use only_copy::{in_sync_without, removal_risks};
 pub(crate) use permissive::{flag_permissive, permissive_nodes};
+pub(crate) use replicas::{DISK_FULL, Layout};
 pub(crate) use restart::{can_restart, not_in_sync};
 pub(crate) use skew::label as skew_label;
 pub(crate) use under_way::UnderWay;

@@ -1,4 +1,4 @@
-//! What a node tells the console beyond its report. It travels between nodes as JSON, and every
+//! What a node tells other nodes beyond its report. It travels between nodes as JSON, and every
 //! field has a default, so builds with different fields understand each other.
 
 use std::collections::BTreeMap;
@@ -25,9 +25,33 @@ pub struct Vitals {
     pub(crate) gc_records: u64,
     /// The peers whose gossip arrives although they are not connected.
     pub(crate) hears: Vec<String>,
+    /// `None` from a build that does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) replica: Option<ReplicaState>,
     /// Oldest first. The console's document has them in one timeline instead.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) events: Vec<Event>,
+}
+
+/// What decides whether a node's replicas count toward a quorum, beyond its status.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ReplicaState {
+    /// The partitions in which its copy of some key may be incomplete.
+    pub(crate) rebuilding: Vec<u16>,
+    /// Whether a majority has confirmed, since its start, that its disk was not rolled back.
+    pub(crate) is_confirmed: bool,
+    pub(crate) disk: Option<DiskFault>,
+}
+
+/// Why a disk fails requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum DiskFault {
+    /// It has less free space than `storage.min_free`.
+    Full,
+    /// A read has failed recently.
+    Unreadable,
 }
 
 /// The file system of the data directory, in bytes.

@@ -1,0 +1,271 @@
+//! The state of every partition: can each live node reach a quorum of its in-sync replicas?
+//!
+//! `status`, `can-restart`, the metrics and the console are all derived from this. It follows the
+//! request path of the core:
+//!
+//! - The node that a client calls coordinates a read. It needs a majority of the replicas in the
+//!   placement version that it reads, and a replica that is being rebuilt does not count.
+//! - A replica that is in sync coordinates a strict write, so other nodes forward it. That replica
+//!   reads a majority, and then writes to a majority in every live placement version.
+//!
+//! Hints are ignored. A request that is not strict may still succeed on a sloppy quorum.
+//! `coterie sim --verdict` compares this model with the core.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::replicas::{Coordinates, Layout, Node, Nodes, Serves, Version};
+use super::vitals::Vitals;
+use crate::proto::ClusterView;
+use crate::protocol::quorum::majority;
+
+/// The state of one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum PartitionState {
+    /// Every replica is in sync, and reaches the others.
+    FullyReplicated,
+    /// A replica is missing, but every live node reaches a quorum.
+    UnderReplicated,
+    /// Quorum reads or strict writes fail through at least one live node.
+    Unavailable,
+}
+
+/// How many partitions are in each bad state. No partition is counted twice.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Counts {
+    pub(crate) under_replicated: u32,
+    pub(crate) unavailable: u32,
+}
+
+/// The availability of every partition. It has no partitions if the placement is unknown.
+#[derive(Debug, Default)]
+pub(crate) struct Availability {
+    nodes: Vec<Node>,
+    versions: Vec<Version>,
+    states: Vec<PartitionState>,
+    spare: isize,
+}
+
+/// Which replicas count toward a quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Standard {
+    /// Those that serve requests. A node that only others can reach is assumed to.
+    Serving,
+    /// Those that have reported that they serve requests.
+    Reported,
+    /// Those that are known to be in sync, over links that both ends report as working.
+    InSync,
+}
+
+/// The quorums of one partition, optionally with one node stopped.
+#[derive(Clone, Copy)]
+struct Quorums<'a> {
+    cluster: &'a Availability,
+    partition: usize,
+    standard: Standard,
+    stopped: Option<usize>,
+}
+
+impl Availability {
+    /// `layouts` are the live placement versions, oldest first. `vitals` is by node ID.
+    pub(crate) fn new(
+        view: &ClusterView,
+        layouts: &[Layout],
+        vitals: &BTreeMap<String, Vitals>,
+    ) -> Self {
+        let Nodes { nodes, versions } = Nodes::new(view, layouts, vitals);
+        let mut this = Self { nodes, versions, ..Self::default() };
+        let spares: Vec<isize> =
+            this.quorums(Standard::Serving, None).map(Quorums::spare).collect();
+        let state = |(partition, &spare): (usize, &isize)| {
+            if spare < 0 {
+                PartitionState::Unavailable
+            } else if this.missing(partition).is_empty() {
+                PartitionState::FullyReplicated
+            } else {
+                PartitionState::UnderReplicated
+            }
+        };
+        this.states = spares.iter().enumerate().map(state).collect();
+        this.spare = spares.into_iter().min().unwrap_or(0);
+        this
+    }
+
+    /// The state of each partition, in order.
+    pub(crate) fn states(&self) -> &[PartitionState] {
+        &self.states
+    }
+
+    /// `None` if the placement is unknown, as before bootstrap.
+    pub(crate) fn counts(&self) -> Option<Counts> {
+        let count = |state| narrow(self.states.iter().filter(|it| **it == state).count());
+        (!self.states.is_empty()).then(|| Counts {
+            under_replicated: count(PartitionState::UnderReplicated),
+            unavailable: count(PartitionState::Unavailable),
+        })
+    }
+
+    /// The names of a partition's replicas, in any live version, that are not known to be in sync or
+    /// that another of its replicas cannot reach. They are sorted.
+    pub(crate) fn missing(&self, partition: usize) -> Vec<&str> {
+        let replicas = self.versions.iter().flat_map(|version| version.replicas(partition));
+        let mut replicas: Vec<usize> = replicas.copied().collect();
+        replicas.sort_unstable();
+        replicas.dedup();
+        let is_in_sync = |at: usize| {
+            self.nodes[at].problem.is_none() && !self.nodes[at].rebuilding.contains(partition)
+        };
+        let is_cut_off = |at: usize| {
+            let mut others = replicas.iter().map(|&other| &self.nodes[other]);
+            others.any(|other| other.takes_requests() && !other.reaches[at] && !other.is_isolated)
+        };
+        let missing = replicas.iter().filter(|&&at| !is_in_sync(at) || is_cut_off(at));
+        missing.map(|&at| self.nodes[at].name.as_str()).collect()
+    }
+
+    /// The partitions for which quorum reads or strict writes may fail through the node `name`.
+    pub(crate) fn unavailable_through(&self, name: &str) -> Vec<usize> {
+        let Some(node) = self.position(name) else { return Vec::new() };
+        let short = self.quorums(Standard::Serving, None).filter(|it| it.spare_through(node) < 0);
+        short.map(|it| it.partition).collect()
+    }
+
+    /// The nodes that take client requests.
+    pub(crate) fn coordinators(&self) -> impl Iterator<Item = &str> {
+        self.nodes.iter().filter(|node| node.takes_requests()).map(|node| node.name.as_str())
+    }
+
+    /// The partitions that would lack a quorum of in-sync replicas if the node `name` stopped.
+    pub(crate) fn short_without(&self, name: &str) -> Vec<usize> {
+        let short = self.quorums(Standard::InSync, self.position(name)).filter(|it| it.spare() < 0);
+        short.map(|it| it.partition).collect()
+    }
+
+    /// How many nodes of any choice can fail before a partition becomes unavailable.
+    pub(super) fn spare_nodes(&self) -> usize {
+        usize::try_from(self.spare).unwrap_or(0)
+    }
+
+    /// The same, if the nodes that sent no report do not serve.
+    pub(super) fn verified_spare_nodes(&self) -> usize {
+        if self.unverified().next().is_none() {
+            return self.spare_nodes();
+        }
+        let spare = self.quorums(Standard::Reported, None).map(Quorums::spare).min();
+        spare.and_then(|spare| usize::try_from(spare).ok()).unwrap_or(0)
+    }
+
+    /// The nodes that are assumed to serve, although they sent no report.
+    pub(super) fn unverified(&self) -> impl Iterator<Item = &str> {
+        let assumed = self.nodes.iter().filter(|it| it.takes_requests() && !it.has_reported);
+        assumed.map(|node| node.name.as_str())
+    }
+
+    /// The smallest replication factor of any live version.
+    pub(super) fn replication_factor(&self) -> usize {
+        self.versions.iter().map(|version| version.factor).min().unwrap_or(0)
+    }
+
+    /// The members of all live versions, sorted by name.
+    pub(super) fn nodes(&self) -> &[Node] {
+        &self.nodes
+    }
+
+    pub(super) fn node(&self, name: &str) -> Option<&Node> {
+        self.position(name).map(|at| &self.nodes[at])
+    }
+
+    fn position(&self, name: &str) -> Option<usize> {
+        self.nodes.iter().position(|node| node.name == name)
+    }
+
+    fn quorums(
+        &self,
+        standard: Standard,
+        stopped: Option<usize>,
+    ) -> impl Iterator<Item = Quorums<'_>> {
+        let partitions = self.versions.iter().map(Version::partitions).min().unwrap_or(0);
+        (0..partitions).map(move |partition| Quorums {
+            cluster: self,
+            partition,
+            standard,
+            stopped,
+        })
+    }
+}
+
+/// A *spare* is how many more replicas answer than a quorum needs. It is negative if too few do.
+impl Quorums<'_> {
+    /// The smallest spare of any live node.
+    fn spare(self) -> isize {
+        let live = (0..self.cluster.nodes.len())
+            .filter(|&at| Some(at) != self.stopped && self.node(at).takes_requests());
+        live.map(|at| self.spare_through(at)).min().unwrap_or(-1)
+    }
+
+    /// The spare of quorum reads and strict writes that clients send to one node.
+    fn spare_through(self, at: usize) -> isize {
+        let node = self.node(at);
+        let read = self.spare_in(node.reads, at, |replica| self.is_readable(replica));
+        if node.coordinates != Coordinates::Everything {
+            return read;
+        }
+        if !node.is_confirmed {
+            return -1;
+        }
+        let replicas = self.cluster.versions[node.reads].replicas(self.partition);
+        if replicas.contains(&at) && self.is_readable(node) {
+            return read.min(self.write_spare(at));
+        }
+        // The write goes to the fastest replica that accepts it, which may be any of them.
+        let accepts = |&&other: &&usize| {
+            let replica = self.node(other);
+            self.answers(at, other)
+                && self.is_readable(replica)
+                && replica.is_confirmed
+                && replica.coordinates == Coordinates::Everything
+        };
+        let forwarded = replicas.iter().filter(accepts).map(|&other| self.write_spare(other)).min();
+        read.min(forwarded.unwrap_or_else(|| self.write_spare(at)))
+    }
+
+    /// The spare of a strict write that the node `at` coordinates itself.
+    fn write_spare(self, at: usize) -> isize {
+        let node = self.node(at);
+        let read = self.spare_in(node.reads, at, |it| self.is_readable(it) && it.is_confirmed);
+        let write = |&version| self.spare_in(version, at, |it| it.serves == Serves::Everything);
+        node.writes.iter().map(write).fold(read, isize::min)
+    }
+
+    fn spare_in(self, version: usize, from: usize, serves: impl Fn(&Node) -> bool) -> isize {
+        let replicas = self.cluster.versions[version].replicas(self.partition);
+        let answering =
+            replicas.iter().filter(|&&to| self.answers(from, to) && serves(self.node(to)));
+        answering.count().cast_signed() - majority(replicas.len()).cast_signed()
+    }
+
+    fn answers(self, from: usize, to: usize) -> bool {
+        let replica = self.node(to);
+        let counts = match self.standard {
+            Standard::Serving => true,
+            Standard::Reported => replica.has_reported,
+            Standard::InSync => replica.problem.is_none() && replica.reaches[from],
+        };
+        counts && Some(to) != self.stopped && self.node(from).reaches[to]
+    }
+
+    fn is_readable(self, replica: &Node) -> bool {
+        replica.serves != Serves::Nothing && !replica.rebuilding.contains(self.partition)
+    }
+
+    fn node(&self, at: usize) -> &Node {
+        &self.cluster.nodes[at]
+    }
+}
+
+/// A number of partitions, as the API carries it.
+pub(super) fn narrow(partitions: usize) -> u32 {
+    u32::try_from(partitions).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,340 @@
+//! Turns the reports of a view into what availability is computed from: the placement, what each
+//! member can serve, and which members it reaches.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::vitals::{DiskFault, ReplicaState, Vitals};
+use crate::proto::{ClusterView, MemberStatus, NodeView, RingResponse, StatusResponse};
+use crate::protocol::control::WAITING_TO_REPLACE;
+use crate::protocol::placement::Placement;
+use crate::text::count;
+
+/// Why a node is not ready after it has refused a write. Other builds recognize this text.
+pub(crate) const DISK_FULL: &str = "storage is rejecting writes: the disk is too full";
+
+/// One placement version.
+#[derive(Clone, Debug)]
+pub(crate) struct Layout {
+    /// `number:hash`.
+    tag: String,
+    members: Vec<String>,
+    factor: usize,
+    /// For each partition, `factor` indexes into `members`.
+    table: Vec<usize>,
+}
+
+/// A [`Layout`] whose indexes refer to [`Nodes::nodes`].
+#[derive(Debug)]
+pub(super) struct Version {
+    pub(super) factor: usize,
+    table: Vec<usize>,
+}
+
+/// The members of all live versions, sorted by name, and those versions.
+pub(super) struct Nodes {
+    pub(super) nodes: Vec<Node>,
+    pub(super) versions: Vec<Version>,
+}
+
+/// A member of the ring. A replacement that has not been admitted is not the member.
+#[derive(Debug, Default)]
+pub(super) struct Node {
+    pub(super) name: String,
+    pub(super) has_reported: bool,
+    pub(super) coordinates: Coordinates,
+    pub(super) serves: Serves,
+    /// Whether it may take part in strict requests.
+    pub(super) is_confirmed: bool,
+    pub(super) rebuilding: Rebuilding,
+    /// Why none of its replicas is known to be in sync, as the rest of a sentence about it.
+    pub(super) problem: Option<String>,
+    /// The hints that other nodes hold for it.
+    pub(super) pending_hints: u64,
+    pub(super) disk_fault: Option<DiskFault>,
+    /// Whether it reaches each of the nodes, itself included.
+    pub(super) reaches: Vec<bool>,
+    /// Whether other members have reported, and none of them reaches it.
+    pub(super) is_isolated: bool,
+    /// The version that it reads, and the versions that it writes to.
+    pub(super) reads: usize,
+    pub(super) writes: Vec<usize>,
+}
+
+/// Which client requests a node takes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Coordinates {
+    /// It is down or not ready.
+    #[default]
+    Nothing,
+    /// It is joining or leaving, and refers strict requests to other nodes.
+    Reads,
+    Everything,
+}
+
+/// What a node does as a replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Serves {
+    #[default]
+    Nothing,
+    /// Its disk is full.
+    Reads,
+    Everything,
+}
+
+/// The partitions whose copies on a node may be incomplete.
+#[derive(Debug, Default)]
+pub(super) enum Rebuilding {
+    #[default]
+    Nothing,
+    These(BTreeSet<usize>),
+    /// The node has reported only how many they are, so none of its copies counts.
+    Unknown,
+}
+
+impl Layout {
+    pub(crate) fn new(placement: &Placement) -> Self {
+        Self {
+            tag: placement.tag.to_string(),
+            members: placement.members.iter().map(|member| member.name.to_string()).collect(),
+            factor: placement.replicas.into(),
+            table: placement.table.iter().map(|&member| member.into()).collect(),
+        }
+    }
+
+    /// The newest version, as the `Ring` call returns it. `None` if the response is inconsistent.
+    pub(crate) fn of_ring(ring: &RingResponse) -> Option<Self> {
+        let factor = ring.replicas as usize;
+        let table: Vec<usize> = ring.homes.iter().map(|&member| member as usize).collect();
+        let is_valid = !table.is_empty()
+            && table.len() == ring.partitions as usize * factor
+            && table.iter().all(|&member| member < ring.members.len());
+        is_valid.then(|| Self {
+            tag: format!("{}:{}", ring.number, ring.hash),
+            members: ring.members.iter().map(|member| member.name.clone()).collect(),
+            factor,
+            table,
+        })
+    }
+}
+
+impl Version {
+    pub(super) fn partitions(&self) -> usize {
+        self.table.len() / self.factor
+    }
+
+    pub(super) fn replicas(&self, partition: usize) -> &[usize] {
+        self.table.chunks(self.factor).nth(partition).unwrap_or_default()
+    }
+}
+
+impl Rebuilding {
+    pub(super) fn contains(&self, partition: usize) -> bool {
+        match self {
+            Self::Nothing => false,
+            Self::These(partitions) => partitions.contains(&partition),
+            Self::Unknown => true,
+        }
+    }
+
+    fn new(status: &StatusResponse, state: Option<&ReplicaState>) -> Self {
+        let is_rebuilding = !status.rebuilding.is_empty()
+            || status.counters.unwrap_or_default().partitions_lost > 0
+            || status.repair.as_ref().is_some_and(|repair| repair.rebuilding > 0);
+        match state.map(|state| &state.rebuilding) {
+            Some(these) if !these.is_empty() => {
+                Self::These(these.iter().map(|&partition| partition.into()).collect())
+            }
+            None if is_rebuilding => Self::Unknown,
+            Some(_) | None => Self::Nothing,
+        }
+    }
+}
+
+impl Nodes {
+    pub(super) fn new(
+        view: &ClusterView,
+        layouts: &[Layout],
+        vitals: &BTreeMap<String, Vitals>,
+    ) -> Self {
+        let names: BTreeSet<&str> =
+            layouts.iter().flat_map(|layout| &layout.members).map(String::as_str).collect();
+        let names: Vec<&str> = names.into_iter().collect();
+        let version = |layout: &Layout| {
+            let position = |name: &String| names.partition_point(|it| *it < name.as_str());
+            let positions: Vec<usize> = layout.members.iter().map(position).collect();
+            let table = layout.table.iter().map(|&member| positions[member]).collect();
+            Version { factor: layout.factor, table }
+        };
+        let members: Vec<_> = names.iter().map(|name| view.ring_member(name)).collect();
+        let reports = Reports { view, layouts, vitals, members: &members };
+        let node = |(name, member): (&&str, &Option<&NodeView>)| reports.node(name, *member);
+        Self {
+            nodes: names.iter().zip(&members).map(node).collect(),
+            versions: layouts.iter().map(version).collect(),
+        }
+    }
+}
+
+impl Node {
+    pub(super) fn takes_requests(&self) -> bool {
+        self.coordinates != Coordinates::Nothing
+    }
+}
+
+struct Reports<'a> {
+    view: &'a ClusterView,
+    layouts: &'a [Layout],
+    vitals: &'a BTreeMap<String, Vitals>,
+    /// In the order of [`Nodes::nodes`]. `None` if the view has no node with the member's node ID.
+    members: &'a [Option<&'a NodeView>],
+}
+
+impl Reports<'_> {
+    fn node(&self, name: &str, member: Option<&NodeView>) -> Node {
+        let own = member.and_then(NodeView::status);
+        let (reads, writes) = self.versions_of(own.unwrap_or(self.view.asked()));
+        let reaches = |other: &Option<&NodeView>| member.zip(*other).is_some_and(reaches);
+        let mut node = Node {
+            name: name.to_owned(),
+            has_reported: own.is_some(),
+            is_confirmed: true,
+            pending_hints: self.pending_hints(name),
+            reaches: self.members.iter().map(reaches).collect(),
+            is_isolated: member.is_some_and(|member| self.view.is_isolated(member.member())),
+            reads,
+            writes,
+            ..Node::default()
+        };
+        match (member, own) {
+            (Some(member), Some(status)) => self.add_report(&mut node, member, status),
+            (Some(member), None) => {
+                node.problem = Some(format!("is not responding: {}", member.error));
+                if self.is_running_unseen(member) {
+                    (node.coordinates, node.serves) = (self.role(&node), Serves::Everything);
+                }
+            }
+            (None, _) if self.view.nodes.iter().any(|other| other.member().name == name) => {
+                node.problem = Some("has a new node ID that has not been admitted".to_owned());
+            }
+            (None, _) => node.problem = Some("is not responding: its address is unknown".into()),
+        }
+        node
+    }
+
+    fn add_report(&self, node: &mut Node, member: &NodeView, status: &StatusResponse) {
+        let state = self.vitals_of(member).and_then(|vitals| vitals.replica.as_ref());
+        let has_refused = status.not_ready_because == DISK_FULL;
+        let is_up = status.ready || has_refused;
+        let is_replica = is_up || waits_for_ring_change(status);
+        node.disk_fault = state.and_then(|it| it.disk).or(has_refused.then_some(DiskFault::Full));
+        node.is_confirmed = state.is_none_or(|state| state.is_confirmed);
+        node.rebuilding = Rebuilding::new(status, state);
+        node.coordinates = if is_up { self.role(node) } else { Coordinates::Nothing };
+        node.serves = match node.disk_fault {
+            None if is_replica => Serves::Everything,
+            Some(DiskFault::Full) if is_replica => Serves::Reads,
+            None | Some(DiskFault::Full | DiskFault::Unreadable) => Serves::Nothing,
+        };
+        let (asked, failed_reads) =
+            (self.view.asked(), status.counters.unwrap_or_default().store_reads_failed);
+        node.problem = if !is_replica {
+            Some(format!("is not ready: {}", status.not_ready_because))
+        } else if node.disk_fault == Some(DiskFault::Full) {
+            Some("has a full disk".to_owned())
+        } else if node.disk_fault.is_some() || failed_reads > 0 {
+            Some("could not read its disk".to_owned())
+        } else if !shares_placement(asked, status) {
+            let (theirs, ours) = (status.placement_number, asked.placement_number);
+            Some(format!("has placement version {theirs}, but {} has version {ours}", asked.name))
+        } else if node.is_isolated {
+            Some("is not reachable from the other members".to_owned())
+        } else {
+            (node.pending_hints > 0).then(|| pending_hints(node.pending_hints))
+        };
+    }
+
+    /// Whether a node sent no report only because the collecting node has no way to ask it.
+    fn is_running_unseen(&self, node: &NodeView) -> bool {
+        let member = node.member();
+        let is_behind_cut = !member.reachable
+            && member.state == "alive"
+            && self.view.observers(member).any(|(_, reaches)| reaches);
+        node.is_unverified() || is_behind_cut
+    }
+
+    /// A node serves strict requests if it is in the newest version, and in the one that it reads or
+    /// the next.
+    fn role(&self, node: &Node) -> Coordinates {
+        let is_member = |&version: &usize| self.layouts[version].members.contains(&node.name);
+        let mut read = node.writes.iter().filter(|&&version| version >= node.reads).take(2);
+        if node.writes.last().is_some_and(is_member) && read.any(is_member) {
+            Coordinates::Everything
+        } else {
+            Coordinates::Reads
+        }
+    }
+
+    /// The version that a node reads and those that it writes to, as far as their layouts are known.
+    fn versions_of(&self, status: &StatusResponse) -> (usize, Vec<usize>) {
+        let position = |tag: &String| self.layouts.iter().position(|layout| layout.tag == *tag);
+        let live = status.change.iter().flat_map(|change| &change.live);
+        let mut writes: Vec<usize> = live.filter_map(position).collect();
+        if writes.is_empty() {
+            writes.extend(0..self.layouts.len());
+        }
+        let reads = status.change.as_ref().and_then(|change| position(&change.reads));
+        (reads.or(writes.first().copied()).unwrap_or(0), writes)
+    }
+
+    fn pending_hints(&self, target: &str) -> u64 {
+        let held = |holder: &NodeView| {
+            if let Some(counted) = &holder.report.as_ref()?.hints {
+                return counted.targets.iter().find(|it| it.target == target).map(|it| it.hints);
+            }
+            self.vitals_of(holder)?.hints.get(target).map(|hints| hints.count)
+        };
+        self.view.nodes.iter().filter_map(held).sum()
+    }
+
+    /// Vitals come only with a report over the internal port. Any others are from an earlier call.
+    fn vitals_of(&self, node: &NodeView) -> Option<&Vitals> {
+        self.vitals.get(&node.member().node_id).filter(|_| node.report.is_some() && !node.direct)
+    }
+}
+
+/// Whether one node reaches another. If it has not reported, the other end's view of the link is
+/// used. A link between two nodes that have not reported is assumed to work.
+fn reaches((from, to): (&NodeView, &NodeView)) -> bool {
+    let sees = |observer: &NodeView, other: &NodeView| {
+        let is_reached = |it: &MemberStatus| it.reachable && it.node_id == other.member().node_id;
+        observer.status().map(|status| status.members.iter().any(is_reached))
+    };
+    std::ptr::eq(from, to) || sees(from, to).or_else(|| sees(to, from)).unwrap_or(true)
+}
+
+/// What is said about the target of hints.
+pub(super) fn pending_hints(hints: u64) -> String {
+    format!("has {} pending on other nodes", count(hints, "hint"))
+}
+
+/// Whether a node waits to be admitted in place of a member's disk.
+pub(super) fn is_replacement(status: &StatusResponse) -> bool {
+    status.not_ready_because.starts_with(WAITING_TO_REPLACE)
+}
+
+/// Whether a node is not ready only because it is joining or leaving. Those reasons start with its
+/// name in every build; failures such as a full disk do not.
+pub(super) fn waits_for_ring_change(status: &StatusResponse) -> bool {
+    let own = status.members.iter().find(|member| member.node_id == status.node_id);
+    let is_moving = |own: &MemberStatus| {
+        !own.home || (own.relay && status.not_ready_because.starts_with(&status.name))
+    };
+    !status.ready && !is_replacement(status) && own.is_some_and(is_moving)
+}
+
+/// Whether two nodes use a common placement version. A new version reaches them at different times.
+pub(super) fn shares_placement(a: &StatusResponse, b: &StatusResponse) -> bool {
+    let live = a.change.as_ref().zip(b.change.as_ref());
+    a.placement_hash == b.placement_hash
+        || live.is_some_and(|(a, b)| a.live.iter().any(|version| b.live.contains(version)))
+}
