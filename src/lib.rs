@@ -42,6 +42,10 @@ pub mod proto {
     /// The response metadata that reports unchecked writes: `true` for one, a count for a batch.
     pub(crate) const UNCHECKED: &str = "coterie-unchecked";
 
+    /// The response metadata of `Health` and `CanRestart` with the counts of partitions.
+    pub(crate) const UNDER_REPLICATED: &str = "coterie-under-replicated-partitions";
+    pub(crate) const UNAVAILABLE: &str = "coterie-unavailable-partitions";
+
     /// The request metadata that asks for a partial scan. A node that supports those echoes it.
     pub(crate) const ALLOW_PARTIAL: &str = "coterie-allow-partial";
 

@@ -30,6 +30,8 @@ const NEIGHBOURS: &[(&str, &str)] = &[
     ("api", "telemetry"),
     // The admin port shows what the services' backend knows.
     ("http", "api"),
+    // The simulator builds the reports of its nodes as a real node does.
+    ("sim", "api"),
     // Gossip and streams share the control core's driver.
     ("gossip", "peers"),
 ];

@@ -153,7 +153,7 @@ pub(super) fn key(bytes: bytes::Bytes) -> Result<Key, Status> {
     key.ok_or_else(|| fields.into_status())
 }
 
-fn ring(name: String, placement: &Placement) -> proto::RingResponse {
+pub(crate) fn ring(name: String, placement: &Placement) -> proto::RingResponse {
     let members = placement.members.iter().zip(placement.loads());
     let members = members.map(|(member, load)| proto::RingMember {
         name: member.name.to_string(),
@@ -254,7 +254,7 @@ fn change(report: ChangeReport) -> proto::Change {
     }
 }
 
-pub(super) fn status(status: NodeStatus) -> proto::StatusResponse {
+pub(crate) fn status(status: NodeStatus) -> proto::StatusResponse {
     proto::StatusResponse {
         repair: Some(repair(&status.repair)),
         change: Some(change(status.change)),

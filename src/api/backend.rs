@@ -12,9 +12,11 @@ use super::calls::Calls;
 use crate::health::vitals::Vitals;
 use crate::metrics::Page;
 use crate::proto::{ClusterView, CollectRequest};
-use crate::protocol::control::{Agreed, ChangeReport, FeatureReport, Order, Refusal};
+use crate::protocol::control::{
+    Agreed, ChangeReport, FeatureReport, MemberReport, MemberState, Order, Refusal,
+};
 use crate::protocol::op::{Failure, Op, Outcome};
-use crate::protocol::placement::View;
+use crate::protocol::placement::{Placement, View};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::scan::{ProbeQuery, ScanQuery};
 use crate::protocol::step::{MergedPage, ReadFailed, RepairReport, Stats};
@@ -115,6 +117,13 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Who owns what, once this node knows that the cluster is founded.
     fn view(&self) -> Option<Arc<View>>;
+
+    /// The live placement versions, oldest first. A node knows them even while it waits to replace
+    /// a member. By default they are those of [`Backend::view`].
+    fn placements(&self) -> Vec<Arc<Placement>> {
+        let view = self.view();
+        view.iter().flat_map(|view| view.live()).map(|it| it.placement.clone()).collect()
+    }
 
     /// The time by which values count as expired. By default it is the system's wall clock.
     fn expiry_time(&self) -> Wall {
@@ -312,4 +321,31 @@ pub struct MemberStatus {
     pub zone: String,
     /// Its share of the data relative to others', as it says; 0 if it was never heard of.
     pub weight: u32,
+}
+
+impl MemberStatus {
+    pub(crate) fn new(member: MemberReport) -> Self {
+        Self {
+            name: member.name,
+            node_id: member.id,
+            state: match member.state {
+                MemberState::Alive => "alive",
+                MemberState::Suspect => "suspect",
+                MemberState::Down => "down",
+                MemberState::Unknown => "unknown",
+            }
+            .into(),
+            reachable: member.reachable,
+            internal_address: member.internal_address,
+            client_address: member.client_address,
+            admin_address: member.admin_address,
+            generation: member.generation,
+            incarnation: member.incarnation.into(),
+            since_ms: member.since_ms,
+            home: member.home,
+            relay: member.relay,
+            zone: member.zone,
+            weight: member.weight,
+        }
+    }
 }

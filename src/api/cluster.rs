@@ -9,7 +9,7 @@ use super::admin::{self, AdminService};
 use super::backend::Backend;
 use super::discovery;
 use super::upgrade::UpgradeService;
-use crate::health;
+use crate::health::{self, Availability};
 use crate::proto::admin_server::Admin;
 use crate::proto::cluster_server::Cluster;
 use crate::proto::upgrade_server::Upgrade;
@@ -51,7 +51,9 @@ impl<B: Backend> Cluster for ClusterService<B> {
     ) -> Result<Response<proto::ClusterHealth>, Status> {
         let max_age = Duration::from_millis(request.get_ref().max_age_ms.into()).min(AGE_MAX);
         let view = self.view(CollectRequest::default(), Some(max_age)).await?;
-        Ok(Response::new(health::flag_permissive(health::judge(view), &self.0.permissive_nodes())))
+        let availability = availability(&self.0, &view);
+        let verdict = health::judge(view, &availability);
+        Ok(with_counts(health::flag_permissive(verdict, &self.0.permissive_nodes()), &availability))
     }
 
     async fn can_restart(
@@ -59,7 +61,9 @@ impl<B: Backend> Cluster for ClusterService<B> {
         request: Request<proto::CanRestartRequest>,
     ) -> Result<Response<proto::CanRestartResponse>, Status> {
         let view = self.view(CollectRequest::replicas(), None).await?;
-        Ok(Response::new(health::can_restart(&request.get_ref().name, view)))
+        let availability = availability(&self.0, &view);
+        let answer = health::can_restart(&request.get_ref().name, view, &availability);
+        Ok(with_counts(answer, &availability))
     }
 
     async fn collect(
@@ -76,6 +80,20 @@ impl<B: Backend> Cluster for ClusterService<B> {
         let view = self.view(request, None).await?;
         Ok(Response::new(if grant.may_monitor() { view } else { discovery::view(view) }))
     }
+}
+
+/// The availability of every partition in a view that this node has collected.
+pub(crate) fn availability(backend: &impl Backend, view: &ClusterView) -> Availability {
+    Availability::with_placements(view, &backend.placements(), &backend.vitals())
+}
+
+fn with_counts<T>(message: T, availability: &Availability) -> Response<T> {
+    let mut response = Response::new(message);
+    if let Some(counts) = availability.counts() {
+        response.metadata_mut().insert(proto::UNDER_REPLICATED, counts.under_replicated.into());
+        response.metadata_mut().insert(proto::UNAVAILABLE, counts.unavailable.into());
+    }
+    response
 }
 
 /// This node's status, as the `Admin` service returns it.

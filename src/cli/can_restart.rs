@@ -15,10 +15,10 @@ use crate::term::{self, Output};
 /// Check whether a node can be stopped without any partition losing its quorum
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The command queries every member. The answer is yes if, without this node, every partition still
-has a majority of replicas that are live and in sync. A replica counts only if its node responds,
-is ready, is not rebuilding, has no pending hints, and has the same placement version as the
-others. During a ring change the answer is always no.
+The command queries every member. The answer is yes if, without this node, every other live node
+still reaches a majority of in-sync replicas for every partition. A replica counts only if its node
+responds, is ready, has a working disk with free space, is not rebuilding it, has no pending hints,
+and has the same placement version as the others. During a ring change the answer is always no.
 
 Exit codes: 0 the node can be stopped, 3 no such member, 4 it cannot be stopped, or too few nodes
 responded to decide.
@@ -91,8 +91,8 @@ fn print(verdict: &Verdict, ring: &RingResponse) -> anyhow::Result<()> {
         ))?;
     } else {
         term::line(format_args!(
-            "no: without {name}, {} of {} would have fewer than {majority} replicas live and in \
-             sync",
+            "no: without {name}, {} of {} would have fewer than {majority} replicas reachable and \
+             in sync",
             term::grouped((*short).into()),
             term::count((*partitions).into(), "partition")
         ))?;

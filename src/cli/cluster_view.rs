@@ -1,35 +1,43 @@
 //! Gets the state of the whole cluster through any one node.
 //!
-//! That node collects and judges. The CLI dials advertised addresses in two cases, both caused by
-//! older builds: the node has no `Cluster` service, or it could not query a connected peer.
+//! That node collects and judges. The CLI judges instead if the node is an older build, which sends
+//! no counts of partitions, or if it could not query a connected peer. The CLI dials advertised
+//! addresses only to get what such a node could not provide.
+
+use tonic::Response;
 
 use super::nodes::ask_any;
 use crate::client::{Client, Error};
-use crate::health::{self, Reply};
+use crate::health::{self, Availability, Counts, Health, Reply};
 use crate::proto::{
-    CanRestartRequest, CanRestartResponse, ClusterHealth, ClusterHealthRequest, ClusterView,
-    CollectRequest, MemberStatus, NodeView,
+    self, CanRestartRequest, CanRestartResponse, ClusterHealthRequest, ClusterView, CollectRequest,
+    MemberStatus, NodeView, RingResponse,
 };
 
 /// The current health of the cluster.
 ///
 /// # Errors
 /// If no node answers.
-pub(super) async fn health(client: &Client) -> anyhow::Result<ClusterHealth> {
+pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
     let ask = |client: Client, address: String| async move {
         let answer = client.ask_cluster(
             &address,
             ClusterHealthRequest::default(),
-            async |mut it, request| it.health(request).await,
+            async |mut it, request| it.health(request).await.map(with_counts),
         );
-        let verdict = answer.await?;
-        let permissive = verdict.as_ref().map(health::permissive_nodes).unwrap_or_default();
-        let view = match verdict {
-            Some(verdict) if verdict.view.as_ref().is_some_and(is_complete) => return Ok(verdict),
-            verdict => verdict.and_then(|verdict| verdict.view),
+        let verdict = match answer.await? {
+            Some((verdict, Some(counts))) if verdict.view.as_ref().is_some_and(is_complete) => {
+                return Ok(Health::new(verdict, Some(counts)));
+            }
+            answer => answer.map(|(verdict, _)| verdict),
         };
-        let view = complete(&client, &address, &CollectRequest::default(), view).await;
-        view.map(|view| health::flag_permissive(health::judge(view), &permissive))
+        let permissive = verdict.as_ref().map(health::permissive_nodes).unwrap_or_default();
+        let view = verdict.and_then(|verdict| verdict.view);
+        let view = complete(&client, &address, &CollectRequest::default(), view).await?;
+        let ring = ring(&client, &address, &view).await?;
+        let availability = Availability::with_ring(&view, ring.as_ref());
+        let verdict = health::flag_permissive(health::judge(view, &availability), &permissive);
+        Ok(Health::new(verdict, availability.counts()))
     };
     ask_any(client, ask).await
 }
@@ -44,16 +52,17 @@ pub(super) async fn can_restart(client: &Client, name: &str) -> anyhow::Result<C
         async move {
             let request = CanRestartRequest { name: name.clone() };
             let answer = client.ask_cluster(&address, request, async |mut it, request| {
-                it.can_restart(request).await
+                it.can_restart(request).await.map(with_counts)
             });
             let view = match answer.await? {
-                Some(verdict) if verdict.view.as_ref().is_some_and(is_complete) => {
+                Some((verdict, Some(_))) if verdict.view.as_ref().is_some_and(is_complete) => {
                     return Ok(verdict);
                 }
-                verdict => verdict.and_then(|verdict| verdict.view),
+                answer => answer.and_then(|(verdict, _)| verdict.view),
             };
             let view = complete(&client, &address, &CollectRequest::replicas(), view).await?;
-            Ok(health::can_restart(&name, view))
+            let availability = Availability::with_ring(&view, view.ring.as_ref());
+            Ok(health::can_restart(&name, view, &availability))
         }
     };
     ask_any(client, ask).await
@@ -83,6 +92,31 @@ pub(super) async fn collect_at(
         .ask_cluster(&address, request.clone(), async |mut it, request| it.collect(request).await);
     let view = view.await?;
     complete(&client, &address, &request, view).await
+}
+
+/// Adds the counts in a response's metadata to its message.
+fn with_counts<T>(response: Response<T>) -> Response<(T, Option<Counts>)> {
+    let number = |key: &str| response.metadata().get(key)?.to_str().ok()?.parse::<u32>().ok();
+    let counts = number(proto::UNDER_REPLICATED).zip(number(proto::UNAVAILABLE));
+    let counts =
+        counts.map(|(under_replicated, unavailable)| Counts { under_replicated, unavailable });
+    response.map(|message| (message, counts))
+}
+
+/// The ring of the node at `address`. If that node has none, a member's is used if it can be had.
+async fn ring(
+    client: &Client,
+    address: &str,
+    view: &ClusterView,
+) -> Result<Option<RingResponse>, Error> {
+    if view.asked().placement_number > 0 {
+        return client.ring(address).await.map(Some);
+    }
+    let has_ring = |node: &&NodeView| {
+        node.member().home && node.status().is_some_and(|status| status.placement_number > 0)
+    };
+    let Some(member) = view.nodes.iter().find(has_ring) else { return Ok(None) };
+    Ok(client.ring(&member.member().client_address).await.ok())
 }
 
 fn is_complete(view: &ClusterView) -> bool {

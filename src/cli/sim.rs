@@ -24,7 +24,8 @@ Examples:
   coterie sim --seeds 1000                 run seeds 0 to 999
   coterie sim --seeds 1000 --first 5000    run seeds 5000 to 5999
   coterie sim --seed 42 --trace            print every event of one run
-  coterie sim --story riak-1754            run a scenario in which Riak lost data, with 100 seeds")]
+  coterie sim --story riak-1754            run a scenario in which Riak lost data, with 100 seeds
+  coterie sim --verdict --seeds 5000       check `status` and `can-restart` against real requests")]
 pub struct SimArgs {
     /// Number of seeds to run
     #[arg(
@@ -66,6 +67,9 @@ pub struct SimArgs {
     /// and write ten keys.
     #[arg(long)]
     story: Option<Story>,
+    /// Check the verdicts of `status` and `can-restart` in settled states with faults
+    #[arg(long, conflicts_with_all = ["hashes", "nodes", "ops", "faults", "story"])]
+    verdict: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
@@ -144,6 +148,7 @@ struct CountsDocument {
 /// If standard output is closed.
 pub fn sim(args: &SimArgs) -> anyhow::Result<Exit> {
     match args.seed {
+        Some(seed) if args.verdict => verdicts(seed, 1, args),
         Some(seed) => one(seed, args),
         None if args.trace => {
             let first = args.first;
@@ -151,6 +156,7 @@ pub fn sim(args: &SimArgs) -> anyhow::Result<Exit> {
                 format!("--trace requires --seed, for example: coterie sim --seed {first} --trace");
             Err(Coded::error(Exit::Usage, sentence))
         }
+        None if args.verdict => verdicts(args.first, args.seeds, args),
         None => many(args),
     }
 }
@@ -183,11 +189,39 @@ fn one(seed: u64, args: &SimArgs) -> anyhow::Result<Exit> {
     Ok(verdict(good))
 }
 
-fn many(args: &SimArgs) -> anyhow::Result<Exit> {
-    let threads = match args.threads {
+fn threads(args: &SimArgs) -> usize {
+    match args.threads {
         0 => std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
         threads => threads,
-    };
+    }
+}
+
+fn verdicts(first: u64, count: u64, args: &SimArgs) -> anyhow::Result<Exit> {
+    let trace = if args.trace { TraceMode::Lines } else { TraceMode::Hash };
+    let progress = Progress::start("simulating", Some(count), "seeds");
+    let seeds = first..first.saturating_add(count);
+    let checked =
+        sim::check_verdicts(seeds, threads(args), trace, &|done| progress.show(done, "seeds"));
+    progress.finish();
+    if args.output == Output::Json {
+        term::json(&checked)?;
+        return Ok(verdict(checked.failures.is_empty()));
+    }
+    for line in &checked.trace {
+        term::line(line)?;
+    }
+    for (case, runs) in &checked.covered {
+        term::line(format_args!("{:>7}  {case}", term::grouped(*runs)))?;
+    }
+    for (seed, failure) in &checked.failures {
+        term::line(format_args!("coterie sim --verdict --seed {seed} --trace\n  {failure}"))?;
+    }
+    let (seeds, failed) = (term::count(checked.seeds, "seed"), checked.failures.len());
+    term::line(format_args!("{seeds}, {failed} with a wrong verdict"))?;
+    Ok(verdict(failed == 0))
+}
+
+fn many(args: &SimArgs) -> anyhow::Result<Exit> {
     let progress = Progress::start("simulating", Some(args.seeds), "seeds");
     let show = |done, failed: &[u64]| {
         let which: Vec<String> = failed.iter().map(u64::to_string).collect();
@@ -206,7 +240,7 @@ fn many(args: &SimArgs) -> anyhow::Result<Exit> {
     let (summary, sequential) = sim::run_many_judged(
         args.first,
         args.seeds,
-        threads,
+        threads(args),
         &options(args.story, TraceMode::Hash, Limits::default()),
         &show,
         &keep_hash,

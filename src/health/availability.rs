@@ -12,12 +12,14 @@
 //! `coterie sim --verdict` compares this model with the core.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::Serialize;
 
 use super::replicas::{Coordinates, Layout, Node, Nodes, Serves, Version};
 use super::vitals::Vitals;
-use crate::proto::ClusterView;
+use crate::proto::{ClusterView, RingResponse};
+use crate::protocol::placement::Placement;
 use crate::protocol::quorum::majority;
 
 /// The state of one partition.
@@ -69,6 +71,24 @@ struct Quorums<'a> {
 }
 
 impl Availability {
+    /// On a node, which knows the live `placements`. They may be newer than the view.
+    pub(crate) fn with_placements(
+        view: &ClusterView,
+        placements: &[Arc<Placement>],
+        vitals: &BTreeMap<String, Vitals>,
+    ) -> Self {
+        let live = view.asked().change.as_ref().map_or(&[][..], |change| &change.live);
+        let was_live = |placement: &&Arc<Placement>| live.contains(&placement.tag.to_string());
+        let is_outdated = !live.is_empty() && !placements.iter().any(|it| was_live(&it));
+        let placements = placements.iter().filter(|it| is_outdated || was_live(it));
+        Self::new(view, &placements.map(|it| Layout::new(it)).collect::<Vec<_>>(), vitals)
+    }
+
+    /// In a client, which gets only the newest placement version, and no vitals.
+    pub(crate) fn with_ring(view: &ClusterView, ring: Option<&RingResponse>) -> Self {
+        Self::new(view, ring.and_then(Layout::of_ring).as_slice(), &BTreeMap::new())
+    }
+
     /// `layouts` are the live placement versions, oldest first. `vitals` is by node ID.
     pub(crate) fn new(
         view: &ClusterView,
@@ -125,7 +145,7 @@ impl Availability {
         missing.map(|&at| self.nodes[at].name.as_str()).collect()
     }
 
-    /// The partitions for which quorum reads or strict writes may fail through the node `name`.
+    /// The partitions for which quorum reads or strict writes may fail through the member `name`.
     pub(crate) fn unavailable_through(&self, name: &str) -> Vec<usize> {
         let Some(node) = self.position(name) else { return Vec::new() };
         let short = self.quorums(Standard::Serving, None).filter(|it| it.spare_through(node) < 0);

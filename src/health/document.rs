@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use super::availability::Counts;
 use super::builds::{Build, ClusterLevel};
 use super::permissive;
 use super::under_way::UnderWay;
@@ -19,6 +20,11 @@ pub struct Health {
     pub durability: String,
     #[serde(flatten)]
     pub level: ClusterLevel,
+    /// `ok`, `changing`, `degraded`, `unavailable` or `not_bootstrapped`.
+    pub verdict: String,
+    /// `None` if the placement is unknown.
+    pub under_replicated_partitions: Option<u32>,
+    pub unavailable_partitions: Option<u32>,
     /// Whether everything is as it should be.
     pub fine: bool,
     /// Whether another node can be lost with every key still readable and writable by quorum.
@@ -129,8 +135,10 @@ fn serialize_says<S: serde::Serializer>(
     says.serialize(serializer)
 }
 
-impl From<ClusterHealth> for Health {
-    fn from(verdict: ClusterHealth) -> Self {
+impl Health {
+    pub(crate) fn new(verdict: ClusterHealth, counts: Option<Counts>) -> Self {
+        let headline = headline(&verdict.summary, counts);
+        let word = headline.split(':').next().unwrap_or_default();
         let view = verdict.view.unwrap_or_default();
         let mut members: Vec<Row> = verdict.nodes.into_iter().zip(&view.nodes).map(row).collect();
         members.sort_by(|a, b| (a.grade, &a.name).cmp(&(b.grade, &b.name)));
@@ -145,6 +153,9 @@ impl From<ClusterHealth> for Health {
             partitions: asked.partitions,
             durability: asked.durability.clone(),
             level: ClusterLevel::of(members.iter().filter_map(|row| row.build.as_ref())),
+            verdict: word.to_lowercase().replace(' ', "_"),
+            under_replicated_partitions: counts.map(|counts| counts.under_replicated),
+            unavailable_partitions: counts.map(|counts| counts.unavailable),
             fine: verdict.healthy,
             can_lose_another: verdict.can_lose_another,
             summary: verdict.summary,
@@ -154,6 +165,18 @@ impl From<ClusterHealth> for Health {
             members,
         }
     }
+
+    /// The first line of `coterie status`.
+    pub(crate) fn headline(&self) -> String {
+        let counts = self.under_replicated_partitions.zip(self.unavailable_partitions);
+        let counts =
+            counts.map(|(under_replicated, unavailable)| Counts { under_replicated, unavailable });
+        headline(&self.summary, counts)
+    }
+}
+
+fn headline(summary: &str, counts: Option<Counts>) -> String {
+    counts.map_or_else(|| summary.to_owned(), |counts| counts.headline(summary))
 }
 
 impl From<node_health::Grade> for Grade {

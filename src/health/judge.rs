@@ -1,38 +1,33 @@
-//! Judges a collected view: is the cluster healthy, and can it tolerate a node failure?
+//! Judges a collected view: the warnings of each node, and the summary of the cluster.
 
-use std::cmp::Ordering;
-
-use super::skew;
-use super::under_way::UnderWay;
-use crate::proto::node_health::Grade;
-use crate::proto::{
-    ClusterHealth, ClusterView, MemberStatus, NodeHealth, NodeView, Repair, StatusResponse,
+use super::availability::{Availability, Counts};
+use super::replicas::{
+    Node, is_replacement, pending_hints, shares_placement, waits_for_ring_change,
 };
-use crate::protocol::control::WAITING_TO_REPLACE;
+use super::skew;
+use super::tolerance::tolerance;
+use super::under_way::UnderWay;
+use super::vitals::DiskFault;
+use crate::proto::node_health::Grade;
+use crate::proto::{ClusterHealth, ClusterView, NodeHealth, NodeView, Repair, StatusResponse};
 use crate::text::{count, grouped};
 
 /// A write can reach a new replica before the placement version does, and then leaves a hint. Such
 /// hints are expected during a ring change and for this long after it.
 const HANDOFF_AFTER_CHANGE_MS: u64 = 10_000;
 
-const NOTHING_LOST: &str = " No acknowledged write is lost";
-
-/// Whether a node's replicas can serve requests.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Replicas {
-    Available,
-    Unavailable,
-    Unknown,
-}
-
-/// Judges a cluster by the reports of its nodes.
-pub(crate) fn judge(view: ClusterView) -> ClusterHealth {
+/// Judges a cluster by the reports of its nodes, and by the availability that follows from them.
+pub(crate) fn judge(view: ClusterView, availability: &Availability) -> ClusterHealth {
     let (asked, change, median) = (view.asked(), UnderWay::in_view(&view), skew::median(&view));
     let judge_node = |node: &NodeView| {
-        let (mut health, replicas) = if is_outside_ring(&view, node) {
-            (outsider(node), Replicas::Unavailable)
+        let replica = availability.node(&node.member().name);
+        let is_outside_ring = !availability.nodes().is_empty()
+            && replica.is_none()
+            && !node.status().is_some_and(is_replacement);
+        let mut health = if is_outside_ring {
+            outsider(node)
         } else {
-            member(&view, node, change.is_some())
+            member(&view, node, replica, change.is_some())
         };
         health.clock_skew_ms = node.clock_offset_ms.map(|offset| offset.saturating_sub(median));
         let warning = health.clock_skew_ms.and_then(|ms| skew::warning(ms, view.max_skew_ms));
@@ -40,20 +35,24 @@ pub(crate) fn judge(view: ClusterView) -> ClusterHealth {
         if health.grade() == Grade::Fine && !health.warnings.is_empty() {
             health.set_grade(Grade::Impaired);
         }
-        (health, replicas)
+        health
     };
-    let (nodes, replicas): (Vec<_>, Vec<_>) = view.nodes.iter().map(judge_node).unzip();
-    let (summary, healthy, (tolerance, can_lose_another)) = if is_replacement(asked) {
-        let tolerance = format!("Unknown: {} is not a member yet; ask another node.", asked.name);
-        (needs_operator(&view).unwrap_or_else(|| waiting(asked)), false, (tolerance, false))
-    } else if asked.placement_number == 0 {
-        let because = &asked.not_ready_because;
-        let summary =
-            format!("NOT BOOTSTRAPPED: the cluster does not serve requests yet ({because})");
-        (summary, false, ("Nothing is stored yet.".to_owned(), false))
-    } else {
-        let (summary, healthy) = summary(&view, &nodes, change.as_ref());
-        (needs_operator(&view).unwrap_or(summary), healthy, fault_tolerance(&view, &replicas))
+    let nodes: Vec<NodeHealth> = view.nodes.iter().map(judge_node).collect();
+    let ((summary, healthy), (tolerance, can_lose_another)) = match availability.counts() {
+        Some(counts) => {
+            (summary(&view, &nodes, change.as_ref(), counts), tolerance(&view, availability))
+        }
+        None if is_replacement(asked) => {
+            let unknown = format!("Unknown: {} is not a member yet; ask another node.", asked.name);
+            let summary = format!("DEGRADED: a node is {}", asked.not_ready_because);
+            ((summary, false), (unknown, false))
+        }
+        None => {
+            let because = &asked.not_ready_because;
+            let summary =
+                format!("NOT BOOTSTRAPPED: the cluster does not serve requests yet ({because})");
+            ((summary, false), ("Nothing is stored yet.".to_owned(), false))
+        }
     };
     ClusterHealth { healthy, can_lose_another, summary, tolerance, nodes, view: Some(view) }
 }
@@ -64,26 +63,16 @@ pub fn has_no_room(bytes: u64, bytes_max: u64) -> bool {
     bytes_max > 0 && bytes >= bytes_max / 10 * 9
 }
 
-/// Whether a node waits to join or has just left. A replacement for a member's lost disk is neither.
-fn is_outside_ring(view: &ClusterView, node: &NodeView) -> bool {
-    view.asked().placement_number > 0
-        && view.ring_member(&node.member().name).is_none()
-        && !node.status().is_some_and(is_replacement)
-}
-
-/// Whether a node waits to be admitted in place of a member's disk.
-fn is_replacement(status: &StatusResponse) -> bool {
-    status.not_ready_because.starts_with(WAITING_TO_REPLACE)
-}
-
-/// The summary of a cluster in which a replacement names a `[recovery]` setting as its way out.
+/// The reason of a replacement that names a `[recovery]` setting as its way out.
 fn needs_operator(view: &ClusterView) -> Option<String> {
     let names_setting = |status: &&StatusResponse| status.not_ready_because.contains("recovery.");
-    view.statuses().filter(|status| is_replacement(status)).find(names_setting).map(waiting)
+    let waiting = view.statuses().filter(|status| is_replacement(status)).find(names_setting);
+    waiting.map(|status| format!("a node is {}", status.not_ready_because))
 }
 
-fn waiting(replacement: &StatusResponse) -> String {
-    format!("DEGRADED: a node is {}", replacement.not_ready_because)
+/// Whether pending hints are a normal effect of a ring change.
+fn expects_hints(view: &ClusterView, is_changing: bool) -> bool {
+    is_changing || view.since_change_ms.is_some_and(|ms| ms < HANDOFF_AFTER_CHANGE_MS)
 }
 
 /// No data depends on a node outside the ring, so its state is not a warning.
@@ -94,7 +83,13 @@ fn outsider(node: &NodeView) -> NodeHealth {
     NodeHealth { name, grade: Grade::Fine.into(), note, ..NodeHealth::default() }
 }
 
-fn member(view: &ClusterView, node: &NodeView, is_changing: bool) -> (NodeHealth, Replicas) {
+/// `replica` is the ring member with the node's name, which the node may only be waiting to replace.
+fn member(
+    view: &ClusterView,
+    node: &NodeView,
+    replica: Option<&Node>,
+    is_changing: bool,
+) -> NodeHealth {
     let member = node.member();
     let (mut warnings, mut notes) = (Vec::new(), Vec::new());
     match member.state.as_str() {
@@ -104,59 +99,51 @@ fn member(view: &ClusterView, node: &NodeView, is_changing: bool) -> (NodeHealth
     }
     let cut_off = view.observers(member).filter(|(_, reaches)| !reaches);
     warnings.extend(cut_off.map(|(observer, _)| format!("{observer} cannot reach it")));
-    let (grade, replicas) = match node.status() {
+    let grade = match node.status() {
         None if node.is_unverified() && warnings.is_empty() => {
             let error = &node.error;
             warnings
                 .push(format!("is connected, but not reachable at its client address: {error}"));
-            (Grade::Impaired, Replicas::Unknown)
+            Grade::Impaired
         }
         None => {
             warnings.push("does not answer".to_owned());
-            (Grade::Down, Replicas::Unavailable)
+            Grade::Down
         }
         Some(status) => {
-            let is_moving = is_changing && waits_for_ring_change(status);
-            if is_moving {
+            if is_changing && member.home && waits_for_ring_change(status) {
                 notes.push(status.not_ready_because.clone());
             } else if !status.ready {
                 warnings.push(format!("not ready: {}", status.not_ready_because));
             }
-            let hints = status.counters.unwrap_or_default().hints_held;
-            if hints > 0 {
-                let holds = format!("holds {} for other nodes", count(hints, "hint"));
-                let has_changed =
-                    view.since_change_ms.is_some_and(|ms| ms < HANDOFF_AFTER_CHANGE_MS);
-                let list = if is_changing || has_changed { &mut notes } else { &mut warnings };
-                list.push(holds);
-            }
             warnings.extend(own_troubles(view.asked(), status));
-            // A copy that is being rebuilt does not count toward a quorum.
-            let is_rebuilding = !status.rebuilding.is_empty()
-                || status.repair.as_ref().is_some_and(|repair| repair.rebuilding > 0);
-            let serves = (status.ready || is_moving) && !is_rebuilding && !view.is_isolated(member);
-            (Grade::Fine, if serves { Replicas::Available } else { Replicas::Unavailable })
+            Grade::Fine
         }
     };
+    match replica {
+        Some(replica) if member.home => {
+            if node.status().is_some_and(|status| status.ready) {
+                warnings.extend(replica_troubles(replica));
+            }
+            let list = if expects_hints(view, is_changing) { &mut notes } else { &mut warnings };
+            list.extend((replica.pending_hints > 0).then(|| pending_hints(replica.pending_hints)));
+        }
+        Some(_) if !node.status().is_some_and(is_replacement) => {
+            warnings.push("has the name of a member, but another node ID".to_owned());
+        }
+        Some(_) | None => {}
+    }
     let (name, grade, note) = (member.name.clone(), grade.into(), notes.join("; "));
-    (NodeHealth { name, grade, warnings, note, clock_skew_ms: None }, replicas)
+    NodeHealth { name, grade, warnings, note, clock_skew_ms: None }
 }
 
-/// Whether a node is not ready only because it is joining or leaving. Those reasons start with its
-/// name in every build; failures such as a full disk do not.
-fn waits_for_ring_change(status: &StatusResponse) -> bool {
-    let own = status.members.iter().find(|member| member.node_id == status.node_id);
-    let is_moving = |own: &MemberStatus| {
-        !own.home || (own.relay && status.not_ready_because.starts_with(&status.name))
-    };
-    !status.ready && !is_replacement(status) && own.is_some_and(is_moving)
-}
-
-/// Whether two nodes use a common placement version. A new version reaches them at different times.
-fn shares_placement(a: &StatusResponse, b: &StatusResponse) -> bool {
-    let live = a.change.as_ref().zip(b.change.as_ref());
-    a.placement_hash == b.placement_hash
-        || live.is_some_and(|(a, b)| a.live.iter().any(|version| b.live.contains(version)))
+/// What keeps a node out of quorums although it is ready.
+fn replica_troubles(replica: &Node) -> impl Iterator<Item = String> {
+    let troubles = [
+        (replica.disk_fault == Some(DiskFault::Full), "has a full disk (storage.min_free)"),
+        (!replica.is_confirmed, "serves no strict requests until a majority has confirmed it"),
+    ];
+    troubles.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned())
 }
 
 fn own_troubles(asked: &StatusResponse, status: &StatusResponse) -> Vec<String> {
@@ -195,8 +182,13 @@ fn own_troubles(asked: &StatusResponse, status: &StatusResponse) -> Vec<String> 
     troubles
 }
 
-/// The first line of the verdict, and whether the cluster is healthy.
-fn summary(view: &ClusterView, nodes: &[NodeHealth], change: Option<&UnderWay>) -> (String, bool) {
+/// The summary, and whether the cluster is healthy.
+fn summary(
+    view: &ClusterView,
+    nodes: &[NodeHealth],
+    change: Option<&UnderWay>,
+    counts: Counts,
+) -> (String, bool) {
     let names = |select: &dyn Fn(&NodeHealth) -> bool| {
         let selected = nodes.iter().filter(|node| select(node));
         selected.map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ")
@@ -204,90 +196,35 @@ fn summary(view: &ClusterView, nodes: &[NodeHealth], change: Option<&UnderWay>) 
     let down = names(&|node| node.grade() == Grade::Down);
     let impaired = names(&|node| node.grade() == Grade::Impaired);
     let moving = names(&|node| view.ring_member(&node.name).is_none());
-    let is_settled = nodes.iter().all(|node| node.note.is_empty());
+    let causes = [("down: ", down), ("warnings on ", impaired)].into_iter();
+    let causes = causes.filter(|(_, names)| !names.is_empty());
+    let causes: Vec<String> = causes.map(|(label, names)| format!("{label}{names}")).collect();
+    let cause = needs_operator(view)
+        .or_else(|| (!causes.is_empty()).then(|| causes.join("; ")))
+        .or_else(|| (counts.unavailable > 0).then(|| "too few replicas are in sync".to_owned()));
+    // The target of a hint is unknown if its holder was queried at its client address.
+    let has_hints = view.statuses().any(|it| it.counters.unwrap_or_default().hints_held > 0)
+        || nodes.iter().any(|node| !node.note.is_empty());
     let all = match nodes.len() {
         1 => "the only node is healthy".to_owned(),
         all => format!("all {all} nodes are healthy"),
     };
-    let summary = match (down.is_empty(), impaired.is_empty(), change) {
-        (true, true, None) if is_settled => return (format!("OK: {all}"), true),
-        (true, true, None) if moving.is_empty() => {
-            format!("CHANGING: {all}, and hints from the ring change are being delivered")
-        }
-        (true, true, None) => format!("CHANGING: {all}; joining or leaving: {moving}"),
-        (true, true, Some(change)) => {
+    let summary = match (cause, change) {
+        (Some(cause), _) => format!("DEGRADED: {}{cause}", counts.outage()),
+        (None, Some(change)) => {
             format!("CHANGING: {all}, and the ring is changing {}", change.way())
         }
-        (true, false, _) => format!("DEGRADED: warnings on {impaired}"),
-        (false, true, _) => format!("DEGRADED: down: {down}"),
-        (false, false, _) => format!("DEGRADED: down: {down}; warnings on {impaired}"),
+        (None, None) if !moving.is_empty() => {
+            format!("CHANGING: {all}; joining or leaving: {moving}")
+        }
+        (None, None) if has_hints && expects_hints(view, false) => {
+            format!("CHANGING: {all}, and hints from the ring change are being delivered")
+        }
+        (None, None) if has_hints => "DEGRADED: hints are pending".to_owned(),
+        (None, None) if counts.under_replicated > 0 => {
+            "DEGRADED: some replicas are not in sync".to_owned()
+        }
+        (None, None) => return (format!("OK: {all}"), true),
     };
     (summary, false)
-}
-
-/// `states` is in the order of the view's nodes.
-fn fault_tolerance(view: &ClusterView, states: &[Replicas]) -> (String, bool) {
-    // While N changes, the smallest N of the live versions applies.
-    let ring = view.asked().change.clone().unwrap_or_default();
-    let replicas = if ring.replicas > 0 { ring.replicas } else { view.asked().replicas } as usize;
-    let members = || view.nodes.iter().zip(states).filter(|(node, _)| node.member().home);
-    let with = |state: Replicas| members().filter(move |(_, it)| **it == state);
-    // A removed node owns replicas until the ring has changed.
-    let removed = (ring.members as usize).saturating_sub(members().count());
-    let out = removed + with(Replicas::Unavailable).count();
-    let unknown: Vec<&str> =
-        with(Replicas::Unknown).map(|(node, _)| node.member().name.as_str()).collect();
-    let (best, worst) = (tolerance(replicas, out), tolerance(replicas, out + unknown.len()));
-    match (best.1, worst.1) {
-        (true, false) => (format!("Unknown: could not query {}.", unknown.join(", ")), false),
-        (true, true) => worst,
-        // A node that waits for an operator has no intact disk.
-        (false, _) => match best.0.split_once(NOTHING_LOST) {
-            Some((state, _)) if needs_operator(view).is_some() => (state.to_owned(), false),
-            _ => best,
-        },
-    }
-}
-
-/// What N replicas of which `out` nodes are not there can bear. In the worst case all of `out` are
-/// homes of one key.
-pub(super) fn tolerance(replicas: usize, out: usize) -> (String, bool) {
-    let quorum = replicas / 2 + 1;
-    let spare = replicas - quorum.min(replicas);
-    match out.cmp(&spare) {
-        Ordering::Less => {
-            let more = spare - out;
-            let nodes =
-                if more == 1 { "one more node".to_owned() } else { format!("{more} more nodes") };
-            let sentence = format!(
-                "Yes: {nodes} can fail, and every key stays readable and writable (N = \
-                 {replicas}, quorum {quorum})."
-            );
-            (sentence, true)
-        }
-        Ordering::Equal if replicas == 1 => {
-            let sentence = "No: each key has only one replica (N = 1).";
-            (sentence.to_owned(), false)
-        }
-        Ordering::Equal => {
-            let sentence = format!(
-                "No: if another node fails, some keys will have fewer than {quorum} of their \
-                 {replicas} replicas."
-            );
-            (sentence, false)
-        }
-        Ordering::Greater => {
-            let nodes = count(out as u64, "node");
-            let homes = match replicas {
-                1 => "have no available replica".to_owned(),
-                _ => format!("have fewer than {quorum} of their {replicas} replicas"),
-            };
-            let them = if out == 1 { "it" } else { "them" };
-            let sentence = format!(
-                "No: with {nodes} unavailable, some keys already {homes}.{NOTHING_LOST} while the \
-                 disks are intact: bring {them} back."
-            );
-            (sentence, false)
-        }
-    }
 }

@@ -1,21 +1,32 @@
-use super::judge::tolerance;
-use super::{Grade, Health};
+use super::{Availability, Grade, Health};
 use crate::proto::{
-    Change, ClusterView, Counters, Left, MemberStatus, NodeReport, Repair, StatusResponse, Wait,
+    Change, ClusterHealth, ClusterView, Counters, Left, MemberStatus, NodeReport, Repair,
+    RingMember, RingResponse, StatusResponse, Wait,
 };
 
 /// The view of the first node, if only these nodes answer.
 fn view(answers: &[StatusResponse]) -> ClusterView {
     let mut view = ClusterView::pending(answers[0].clone());
     for node in &mut view.nodes {
-        let status = answers.iter().find(|it| it.name == node.member().name).cloned();
+        let status = answers.iter().find(|it| it.node_id == node.member().node_id).cloned();
         node.report = status.map(|it| NodeReport { status: Some(it), ..NodeReport::default() });
     }
     view
 }
 
 fn judge(answers: &[StatusResponse]) -> Health {
-    super::judge(view(answers)).into()
+    Health::new(verdict(view(answers)), None)
+}
+
+/// Judges a cluster with one partition, which the first N members replicate.
+fn verdict(view: ClusterView) -> ClusterHealth {
+    let StatusResponse { members, replicas, placement_number, .. } = view.asked().clone();
+    let member = |it: MemberStatus| RingMember { name: it.name, ..RingMember::default() };
+    let members = members.into_iter().filter(|it| it.home).map(member).collect();
+    let homes = (0..replicas).collect();
+    let ring = RingResponse { replicas, partitions: 1, members, homes, ..RingResponse::default() };
+    let availability = Availability::with_ring(&view, (placement_number > 0).then_some(&ring));
+    super::judge(view, &availability)
 }
 
 fn member(name: &str) -> MemberStatus {
@@ -80,7 +91,12 @@ fn a_silent_node_is_down_comes_first_and_no_other_can_be_lost() {
 fn a_replacement_that_needs_an_operator_is_the_summary_whichever_node_is_asked() {
     let why = "waiting to replace node-2 (node ID 1): set recovery.accept_loss";
     let mut cluster = cluster();
-    cluster.iter_mut().for_each(|status| status.members[2].home = false);
+    let new = MemberStatus { node_id: "new".to_owned(), home: false, ..member("node-2") };
+    for status in &mut cluster {
+        status.members[2].reachable = false;
+        status.members.push(new.clone());
+    }
+    cluster[2].node_id = new.node_id;
     (cluster[2].ready, cluster[2].placement_number) = (false, 0);
     cluster[2].not_ready_because = why.to_owned();
     for _ in 0..cluster.len() {
@@ -98,6 +114,7 @@ fn only_a_node_that_has_started_and_does_not_wait_for_a_member_can_stand_in_for_
     for (at, (partitions, waits_for)) in repairs.into_iter().enumerate() {
         let waits_for = vec![waits_for.to_owned()];
         cluster[at].node_id = format!("{at:032x}");
+        cluster[0].members[at].node_id = format!("{at:032x}");
         cluster[at].repair = Some(Repair { partitions, waits_for, ..Repair::default() });
     }
     let in_sync = super::in_sync_without(&view(&cluster), "node-9");
@@ -128,7 +145,7 @@ fn a_disk_that_could_not_be_read_is_degraded_and_says_what_to_do() {
 fn hints_and_unreadiness_are_degraded() {
     let health = counting(Counters { hints_held: 7, ..Counters::default() });
     assert!(!health.fine && health.can_lose_another);
-    assert_eq!(health.members[0].grade, Grade::Impaired);
+    assert_eq!(health.members[0].grade, Grade::Fine, "the holder is not at fault");
 
     let waits_for = vec!["node-0".to_owned(), "node-2".to_owned()];
     let repair = Repair { partitions: 64, rebuilding: 12, waits_for, ..Repair::default() };
@@ -183,27 +200,6 @@ fn a_change_under_way_is_not_fine_and_tells_who_holds_it_up() {
 }
 
 #[test]
-fn who_was_removed_counts_as_out_until_the_ring_has_changed() {
-    let mut cluster = cluster();
-    let live = vec!["1:0a".to_owned(), "2:0b".to_owned()];
-    for status in &mut cluster {
-        status.change =
-            Some(Change { live: live.clone(), members: 4, replicas: 3, ..Change::default() });
-    }
-    let health = judge(&cluster);
-    assert!(!health.can_lose_another, "{health:?}");
-}
-
-#[test]
-fn while_n_grows_no_more_can_be_lost_than_before() {
-    let mut cluster = cluster();
-    cluster[0].replicas = 5;
-    cluster[0].change = Some(Change { replicas: 3, members: 3, ..Change::default() });
-    let health = judge(&cluster);
-    assert!(health.tolerance.contains("one more node"), "{}", health.tolerance);
-}
-
-#[test]
 fn who_is_no_member_and_does_not_live_is_not_missed() {
     let mut cluster = cluster();
     let mut stranger = member("node-9");
@@ -227,18 +223,17 @@ fn a_lost_disk_is_told_once() {
 }
 
 #[test]
-fn what_can_be_lost_follows_from_n() {
-    assert!(tolerance(3, 0).1);
-    assert!(!tolerance(3, 1).1);
-    assert!(!tolerance(3, 2).1);
-    assert!(tolerance(5, 1).1);
-    assert!(!tolerance(5, 2).1);
-    assert!(!tolerance(1, 0).1);
-    let (sentence, _) = tolerance(1, 1);
-    assert!(
-        sentence.starts_with("No: with 1 node unavailable, some keys already have no"),
-        "{sentence}"
-    );
+fn five_replicas_tolerate_two_failures() {
+    let mut cluster = cluster();
+    for name in ["node-3", "node-4"] {
+        let (name, node_id) = (name.to_owned(), name.to_owned());
+        cluster.iter_mut().for_each(|status| status.members.push(member(&name)));
+        cluster.push(StatusResponse { name, node_id, ..cluster[0].clone() });
+    }
+    cluster[0].replicas = 5;
+    assert!(judge(&cluster).tolerance.starts_with("Yes: 2 more nodes"));
+    assert!(judge(&cluster[..4]).tolerance.starts_with("Yes: one more node"));
+    assert!(judge(&cluster[..3]).tolerance.starts_with("No: if another node fails"));
 }
 
 /// Three members and `node-3`, which is not ready for `reason`.
@@ -276,7 +271,7 @@ fn hints_are_no_warning_during_a_ring_change_and_shortly_after_it() {
     let summary = |mut cluster: Vec<StatusResponse>, since_change_ms| {
         cluster[1].counters = Some(Counters { hints_held: 1, ..Counters::default() });
         let view = ClusterView { since_change_ms, ..view(&cluster) };
-        let health = super::judge(view);
+        let health = verdict(view);
         assert!(!health.healthy);
         health.summary
     };
@@ -297,7 +292,7 @@ fn a_connected_node_that_cannot_be_queried_is_neither_down_nor_counted() {
     let cluster = cluster();
     let mut view = view(&cluster[..1]);
     view.nodes.iter_mut().for_each(|node| node.direct = true);
-    let health = super::judge(view);
+    let health = verdict(view);
     assert_eq!(health.summary, "DEGRADED: warnings on node-1, node-2");
     assert_eq!(health.tolerance, "Unknown: could not query node-1, node-2.");
     assert!(!health.can_lose_another);
@@ -319,7 +314,7 @@ fn the_wrong_clock_is_named_whichever_node_is_asked() {
         for (node, offset) in view.nodes.iter_mut().zip(offsets) {
             node.clock_offset_ms = Some(offset);
         }
-        super::judge(view)
+        verdict(view)
     };
     assert!(judged([0, 60_000, -60_000]).healthy);
     assert_eq!(judged([0, 0, -60_001]).summary, "DEGRADED: warnings on node-2");
@@ -333,9 +328,9 @@ fn the_wrong_clock_is_named_whichever_node_is_asked() {
 #[test]
 fn permissive_nodes_are_flagged_and_the_cluster_stays_healthy() {
     let ids = ["node-0".to_owned(), "node-2".to_owned()];
-    let verdict = super::flag_permissive(super::judge(view(&cluster())), &ids);
+    let verdict = super::flag_permissive(verdict(view(&cluster())), &ids);
     assert_eq!(super::permissive_nodes(&verdict), ids);
-    let health = Health::from(verdict);
+    let health = Health::new(verdict, None);
     let summary = "OK: all 3 nodes are healthy; security is PERMISSIVE on node-0, node-2";
     assert_eq!((health.fine, health.summary.as_str()), (true, summary));
     assert_eq!(health.permissive, ids);

@@ -1,14 +1,17 @@
 //! The state of the whole cluster: collecting a report from every node, and judging the result.
 //!
 //! ```text
-//!   collect ──▶ ClusterView ──▶ judge ──▶ ClusterHealth ──▶ document (CLI and HTTP)
-//!                    └────────▶ restart ──▶ CanRestartResponse
+//!   collect ──▶ ClusterView ──▶ replicas ──▶ Availability ──▶ metrics, console
+//!                                             ├──▶ judge ──▶ ClusterHealth ──▶ document (CLI and HTTP)
+//!                                             └──▶ restart ──▶ CanRestartResponse
 //! ```
 //!
 //! The node that receives a request runs this code. The CLI runs it only for nodes of older builds.
 //! Everything except `collect` is pure.
 
 mod availability;
+#[cfg(test)]
+mod availability_tests;
 mod builds;
 mod collect;
 pub(crate) mod console;
@@ -23,6 +26,7 @@ mod permissive;
 mod replicas;
 mod restart;
 mod skew;
+mod tolerance;
 mod under_way;
 mod view;
 pub(crate) mod vitals;

@@ -38,6 +38,7 @@ use self::evicting::Evicting;
 use self::guard::Origin;
 use self::index::INDEX;
 use crate::api::backend::Backend;
+use crate::api::cluster;
 use crate::api::connection::Patience;
 use crate::config::budget::Files;
 use crate::health::{Health, flag_permissive, judge};
@@ -167,8 +168,9 @@ type AskedFormat = (Result<Query<ViewQuery>, QueryRejection>, HeaderMap);
 async fn cluster_status<B: Backend>(State(backend): State<B>, asked: AskedFormat) -> Response {
     match backend.cluster_view(CollectRequest::default(), Some(VIEW_AGE_MAX)).await {
         Some(view) => {
-            let verdict = flag_permissive(judge(view), &backend.permissive_nodes());
-            written(&serde_json::json!(Health::from(verdict)), asked)
+            let availability = cluster::availability(&backend, &view);
+            let verdict = flag_permissive(judge(view, &availability), &backend.permissive_nodes());
+            written(&serde_json::json!(Health::new(verdict, availability.counts())), asked)
         }
         None => unavailable(NO_PEERS),
     }

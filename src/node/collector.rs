@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use super::availability::LastGauges;
 use super::membership_log::Timeline;
 use super::peer_calls::PeerCalls;
+use super::vitals::ReadFailures;
 use crate::api::backend::Backend;
 use crate::api::cache::Cache;
 use crate::api::cluster;
@@ -19,7 +21,7 @@ use crate::gossip::Outlet;
 use crate::health::vitals::Vitals;
 use crate::health::{self, ANSWER_WITHIN, Reply};
 use crate::peers::Peers;
-use crate::proto::{ClusterView, CollectRequest, MemberStatus, NodeReport};
+use crate::proto::{ClusterView, CollectRequest, MemberStatus, NodeReport, NodeView};
 use crate::protocol::control::GossipReport;
 use crate::security::Mode;
 use crate::sync::lock;
@@ -40,6 +42,8 @@ pub(super) trait LocalNode: Backend {
 pub(super) struct Collector {
     pub(super) calls: PeerCalls,
     pub(super) timeline: Timeline,
+    pub(super) gauges: LastGauges,
+    pub(super) read_failures: ReadFailures,
     peers: Peers,
     mode: Mode,
     cache: Cache<ClusterView>,
@@ -64,6 +68,8 @@ impl Collector {
         Self {
             calls: PeerCalls::new(mode == Mode::Permissive),
             timeline: Timeline::new(&settings.node.name),
+            gauges: LastGauges::default(),
+            read_failures: ReadFailures::default(),
             peers,
             mode,
             cache: Cache::default(),
@@ -81,6 +87,17 @@ impl Collector {
         } else if matches!(*ring, RingChange::InProgress) {
             *ring = RingChange::Ended(Instant::now());
         }
+    }
+
+    /// Every build that speaks TLS answers calls.
+    fn answers_calls(&self, peer: NodeId) -> bool {
+        self.calls.is_supported(peer) || self.peers.is_encrypted(peer)
+    }
+
+    fn forget_departed(&self, view: &ClusterView) {
+        self.calls.keep_vitals(|id| {
+            view.nodes.iter().any(|it| it.member().node_id.parse().is_ok_and(|listed| id == listed))
+        });
     }
 
     fn since_change_ms(&self) -> Option<u64> {
@@ -103,6 +120,20 @@ pub(super) async fn view(
         Some(max_age) => node.collector().cache.get(max_age, fresh).await,
         None => fresh.await,
     }
+}
+
+/// A view for which no connection is opened: only the peers that answer calls are queried.
+pub(super) async fn connected_view(node: &impl LocalNode) -> ClusterView {
+    let mut view = ClusterView::pending(cluster::status(node));
+    let answers = |id| node.id() == id || node.collector().answers_calls(id);
+    for peer in &mut view.nodes {
+        peer.direct = !peer.member().node_id.parse().is_ok_and(answers);
+    }
+    let wanted = |peer: &NodeView| peer.member().reachable && !peer.direct;
+    let query = |member| ask(node.clone(), member, CollectRequest::default());
+    health::collect(&mut view, wanted, query).await;
+    node.collector().forget_departed(&view);
+    view
 }
 
 /// Implements [`Backend::permissive_nodes`].
@@ -142,10 +173,7 @@ async fn collect(node: &impl LocalNode, request: CollectRequest) -> ClusterView 
     let mut view = ClusterView::pending(cluster::status(node));
     view.max_skew_ms = node.collector().max_skew_ms;
     health::collect(&mut view, |_| true, |member| ask(node.clone(), member, request.clone())).await;
-    let is_listed = |id: NodeId| {
-        view.nodes.iter().any(|it| it.member().node_id.parse().is_ok_and(|listed| id == listed))
-    };
-    node.collector().calls.keep_vitals(is_listed);
+    node.collector().forget_departed(&view);
     view.since_change_ms = node.collector().since_change_ms();
     // Older builds do not report their clock, but every control message carries it.
     if view.nodes.iter().any(|peer| peer.direct && peer.member().reachable)
@@ -160,13 +188,12 @@ async fn collect(node: &impl LocalNode, request: CollectRequest) -> ClusterView 
 }
 
 async fn ask(node: impl LocalNode, member: MemberStatus, request: CollectRequest) -> Reply {
-    let Collector { calls, peers, mode, queries, .. } = node.collector();
+    let Collector { calls, mode, queries, .. } = node.collector();
     match member.node_id.parse() {
         Ok(id) if node.id() == id => {
             Reply { direct: false, report: cluster::report(&node, request).await }
         }
-        // Every build that speaks TLS answers calls.
-        Ok(id) if member.reachable && (calls.is_supported(id) || peers.is_encrypted(id)) => {
+        Ok(id) if member.reachable && node.collector().answers_calls(id) => {
             Reply { direct: false, report: calls.call(node.outlet(), id, request).await }
         }
         // This call is plaintext. A permissive node makes it only to a plaintext peer.

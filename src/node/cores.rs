@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -13,15 +14,15 @@ use crate::api::backend::MemberStatus;
 use crate::config::{Seed, Settings};
 use crate::gossip::ControlCore;
 use crate::protocol::control::{
-    ChangeReport, Control, ControlEffect, ControlInput, FeatureReport, MemberReport, MemberState,
-    SeedKind, Site,
+    ChangeReport, Control, ControlEffect, ControlInput, FeatureReport, SeedKind, Site,
 };
 #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
 use crate::protocol::defect::Defect;
 use crate::protocol::feature::FeatureLevel;
+use crate::protocol::placement::Placement;
 use crate::protocol::step::{Effect, Input, RepairReport, Stats};
 use crate::protocol::worker::{Worker, WorkerConfig};
-use crate::types::{Mono, NodeId, NodeName, Now, Wall};
+use crate::types::{Mono, NodeId, NodeName, Now, Partition, Wall};
 use crate::{api, http};
 
 /// Runs one node as the configuration says, until `shutdown` or until it fails: see [`run`].
@@ -127,6 +128,10 @@ impl DataCore for Worker {
     fn hints_by_target(&self) -> Vec<(NodeName, u64, u64)> {
         self.hint_usage()
     }
+
+    fn rebuilding_partitions(&self) -> Vec<Partition> {
+        self.incomplete_partitions()
+    }
 }
 
 impl ControlCore for Control {
@@ -149,7 +154,7 @@ impl ControlCore for Control {
 
 impl Reports for Control {
     fn members(&self, now: Now) -> Vec<MemberStatus> {
-        Control::members(self, now).into_iter().map(status).collect()
+        Control::members(self, now).into_iter().map(MemberStatus::new).collect()
     }
 
     fn not_ready(&self, _: Now) -> Option<String> {
@@ -158,6 +163,14 @@ impl Reports for Control {
 
     fn has_placement(&self) -> bool {
         self.cluster().is_some()
+    }
+
+    fn placements(&self) -> Vec<Arc<Placement>> {
+        self.live_placements()
+    }
+
+    fn is_confirmed(&self) -> bool {
+        self.conditions().confirmed
     }
 
     fn began_anew(&self) -> Option<(Wall, NodeId)> {
@@ -191,30 +204,5 @@ impl Reports for Control {
     fn gossip_report(&self, now: Now) -> serde_json::Value {
         // A report has only text for keys: nothing in it cannot be written.
         serde_json::to_value(Control::gossip_report(self, now)).unwrap_or_default()
-    }
-}
-
-fn status(member: MemberReport) -> MemberStatus {
-    MemberStatus {
-        name: member.name,
-        node_id: member.id,
-        state: match member.state {
-            MemberState::Alive => "alive",
-            MemberState::Suspect => "suspect",
-            MemberState::Down => "down",
-            MemberState::Unknown => "unknown",
-        }
-        .into(),
-        reachable: member.reachable,
-        internal_address: member.internal_address,
-        client_address: member.client_address,
-        admin_address: member.admin_address,
-        generation: member.generation,
-        incarnation: member.incarnation.into(),
-        since_ms: member.since_ms,
-        home: member.home,
-        relay: member.relay,
-        zone: member.zone,
-        weight: member.weight,
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::json;
 
+use super::availability;
 use super::collector::{self, Collector, LocalNode};
 use super::disk_watch::{self, DiskWatch, STUCK_AFTER};
 use super::host::DataCore;
@@ -17,16 +18,18 @@ use super::vitals;
 use super::watched_store::WatchedStore;
 use super::wires::{Completions, Switchboard};
 use super::write_window::WriteWindow;
+use crate::api::admin;
 use crate::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus, Reply};
 use crate::api::calls::Calls;
 use crate::config::Settings;
 use crate::gossip::{ControlCore, Outlet};
+use crate::health::DISK_FULL;
 use crate::health::vitals::Vitals;
 use crate::metrics::{Limit, Page, process};
 use crate::proto::{ClusterView, CollectRequest};
 use crate::protocol::control::{Agreed, ChangeReport, FeatureReport, Order, Refusal};
 use crate::protocol::op::{Failure, Op, Outcome, Reason};
-use crate::protocol::placement::View;
+use crate::protocol::placement::{Placement, View};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::scan::{ProbeQuery, ScanQuery};
 use crate::protocol::step::{Input, MergedPage, ReadFailed};
@@ -52,6 +55,16 @@ pub trait Reports {
 
     /// Whether workers are to be told of a placement before they can serve.
     fn has_placement(&self) -> bool;
+
+    /// The live placement versions, oldest first.
+    fn placements(&self) -> Vec<Arc<Placement>> {
+        Vec::new()
+    }
+
+    /// Whether a majority has confirmed that this node's disk was not rolled back.
+    fn is_confirmed(&self) -> bool {
+        true
+    }
 
     /// Since when this disk has been rebuilt, and the id of the one that it replaces.
     fn began_anew(&self) -> Option<(Wall, NodeId)> {
@@ -180,7 +193,7 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
         let shared = &*self.0;
         let refused = shared.completions.refused();
         let is_full = refused.is_some_and(|at| age(shared.node.clock.mono(), at) < REFUSED_FOR);
-        let full = || is_full.then(|| "storage is rejecting writes: the disk is too full".into());
+        let full = || is_full.then(|| DISK_FULL.into());
         self.not_serving().or_else(full)
     }
 
@@ -223,7 +236,7 @@ impl<W: DataCore, K: ControlCore + Reports> LocalNode for NodeHandle<W, K> {
 
     fn own_vitals(&self) -> Vitals {
         let Shared { node, meters, store, settings, .. } = &*self.0;
-        vitals::read(node, &meters.calls, &**store, &settings.node.data)
+        vitals::read(node, &meters.calls, &**store, settings)
     }
 }
 
@@ -310,6 +323,10 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
 
     fn view(&self) -> Option<Arc<View>> {
         self.0.node.host.view()
+    }
+
+    fn placements(&self) -> Vec<Arc<Placement>> {
+        self.core().placements()
     }
 
     fn expiry_time(&self) -> Wall {
@@ -446,6 +463,9 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         let (status, mut page) = (self.status(), Page::default());
         metrics::node(&status, self.stuck().is_some(), &mut page);
         metrics::cluster(&status, self.view().as_deref(), &mut page);
+        if let Some(gauges) = availability::gauges(self, admin::status(status.clone())) {
+            metrics::availability(gauges, &mut page);
+        }
         let help = "Cluster feature level whose formats this node writes.";
         page.gauge("coterie_feature_level", help, u32::from(self.features().level));
         meters.calls.write(&mut page);

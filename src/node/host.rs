@@ -72,6 +72,11 @@ pub trait DataCore: Send + 'static {
     fn hints_by_target(&self) -> Vec<(NodeName, u64, u64)> {
         Vec::new()
     }
+
+    /// The partitions in which its copy of some key may be incomplete.
+    fn rebuilding_partitions(&self) -> Vec<Partition> {
+        Vec::new()
+    }
 }
 
 /// What the host needs of the committer.
@@ -429,6 +434,12 @@ impl<C: DataCore> Host<C> {
     pub(super) fn hints_by_target(&self) -> Vec<(NodeName, u64, u64)> {
         let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
         states.flat_map(|state| state.core.hints_by_target()).collect()
+    }
+
+    /// [`DataCore::rebuilding_partitions`] of every worker.
+    pub(super) fn rebuilding_partitions(&self) -> Vec<Partition> {
+        let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
+        states.flat_map(|state| state.core.rebuilding_partitions()).collect()
     }
 
     /// How many writes this node has acknowledged as unchecked.

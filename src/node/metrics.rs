@@ -1,11 +1,11 @@
 //! Everything that a node counts, as a page of metrics. Read when somebody wants it; nothing is kept
 //! for it but what the drivers count anyway.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use super::availability::Gauges;
 use crate::api::backend::{MemberStatus, NodeStatus};
 use crate::api::calls::Calls;
 use crate::gossip;
@@ -14,12 +14,11 @@ use crate::peers;
 use crate::protocol::control::ChangeReport;
 use crate::protocol::placement::View;
 use crate::protocol::progress::Waiting;
-use crate::protocol::quorum::majority;
 use crate::protocol::step::{RepairReport, Stats};
 use crate::security::{Mode, Security};
 use crate::store::{Beat, Committer, Store};
 use crate::telemetry;
-use crate::types::{Partition, Wall};
+use crate::types::Wall;
 
 /// The states that gossip knows.
 const STATES: [&str; 4] = ["alive", "suspect", "down", "unknown"];
@@ -77,7 +76,7 @@ pub(super) fn node(status: &NodeStatus, stuck: bool, page: &mut Page) {
     page.counter("coterie_log_lines_dropped_total", help, telemetry::log_queue::dropped_lines());
 }
 
-/// Which cluster this node belongs to, and whether it reaches a quorum there.
+/// Which cluster this node belongs to.
 pub(super) fn cluster(status: &NodeStatus, view: Option<&View>, page: &mut Page) {
     // The first 12 digits are short enough to read, and enough to tell clusters apart.
     let fingerprint = view.and_then(View::fingerprint).map(|it| format!("{:012x}", it >> 80));
@@ -88,24 +87,17 @@ pub(super) fn cluster(status: &NodeStatus, view: Option<&View>, page: &mut Page)
     let help = "This node's cluster. The fingerprint differs between clusters of the same name, and \
          is empty until the node has found its cluster.";
     page.family("coterie_cluster_info", Kind::Gauge, help).sample(&labels, 1_u8);
-    if let Some(view) = view {
-        let help = "Partitions for which this node cannot reach a majority of the replicas.";
-        let partitions = partitions_without_quorum(view, &status.members);
-        page.gauge("coterie_partitions_without_quorum", help, partitions);
-    }
 }
 
-/// Counts in the placement that serves reads, so a node that is still joining is no replica yet.
-fn partitions_without_quorum(view: &View, members: &[MemberStatus]) -> usize {
-    let reachable = members.iter().filter(|member| member.home && member.reachable);
-    let reachable: BTreeSet<&str> = reachable.map(|member| member.name.as_str()).collect();
-    let version = view.reads();
-    let lacks_quorum = |partition: &Partition| {
-        let replicas = version.home_names(*partition);
-        let reached = replicas.filter(|name| reachable.contains(name.as_str())).count();
-        reached < majority(version.homes(*partition).len())
-    };
-    (0..view.partitions()).map(Partition).filter(lacks_quorum).count()
+/// The counts of `coterie status`, and the part of them that concerns this node's clients.
+pub(super) fn availability(gauges: Gauges, page: &mut Page) {
+    let help = "Partitions that have a quorum, but lack an in-sync replica, as this node sees it.";
+    page.gauge("coterie_partitions_under_replicated", help, gauges.cluster.under_replicated);
+    let help = "Partitions for which some live node cannot reach a quorum of in-sync replicas, as \
+         this node sees it.";
+    page.gauge("coterie_partitions_unavailable", help, gauges.cluster.unavailable);
+    let help = "Partitions for which this node cannot reach a quorum of in-sync replicas.";
+    page.gauge("coterie_partitions_without_quorum", help, gauges.without_quorum);
 }
 
 /// The security mode, certificate expiry and reloads.

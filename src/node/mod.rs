@@ -16,6 +16,7 @@
 //! what is queued, write the mark, close. A store that failed, or a defect, stops the node at
 //! once and loudly; from then on it acknowledges nothing.
 
+mod availability;
 #[cfg(test)]
 mod capture_tests;
 #[cfg(test)]

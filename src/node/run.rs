@@ -9,6 +9,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
+use super::availability;
 use super::collector;
 use super::disk_watch;
 use super::ending::{ComesBack, Ending, Failed};
@@ -155,6 +156,7 @@ async fn live<C: Cores>(
             })
         };
     admin.spawn(collector::answer_peers(node.handle.clone(), close.clone()));
+    admin.spawn(availability::watch(node.handle.clone(), close.clone()));
     admin.spawn(hint_age::watch(node.handle.clone(), close.clone()));
     let metrics = logs.as_ref().and_then(telemetry::Guard::metrics).map(|metrics| {
         let handle = node.handle.clone();

@@ -24,7 +24,7 @@
 //! A rule of the protocol that can be told as a story is a [`Scenario`]; see its tests.
 //!
 //! Imports point one way: `model` ← `observer` ← `world` ← `faults`, `workload` ← `checks`, `story`
-//! ← `report` ← `run`, `scenarios`.
+//! ← `report` ← `run`, `scenarios`, `verdict`.
 //!
 //! What this cannot see: the storage engine, the transports and the kernel. Real processes under
 //! test cover those.
@@ -41,6 +41,7 @@ mod report;
 mod run;
 mod scenarios;
 mod story;
+mod verdict;
 mod workload;
 mod world;
 
@@ -55,5 +56,6 @@ pub use self::run::draw::RunOptions;
 pub use self::run::runner::run;
 pub use self::scenarios::script::{Begun, KeptDisk, Scenario};
 pub use self::story::Story;
+pub(crate) use self::verdict::check_verdicts;
 pub(crate) use self::workload::sequential::Judged;
 pub use self::world::state::{Counts, Tap};

@@ -23,8 +23,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Show cluster health, and whether the cluster can tolerate a node failure
 #[derive(Args, Debug)]
 #[command(after_help = "\
-The first two lines give the health and the fault tolerance of the cluster. The table lists each node
-with its build, unhealthy nodes first.
+The first line gives the verdict, and counts the under-replicated and the unavailable partitions.
+UNAVAILABLE means that some live node cannot reach a quorum. DEGRADED means that every key is still
+served. The second line gives the fault tolerance. The table lists each node, unhealthy nodes first.
 
 During a ring change, the output shows its progress and the nodes that it waits for. During an
 upgrade, it shows why the feature level has not risen.
@@ -87,7 +88,7 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<Exit> {
     let until = Instant::now() + args.timeout;
     let (mut told, mut rebuild) = (String::new(), Rebuild::default());
     let health = loop {
-        let seen = cluster_view::health(&client).await.map(Health::from);
+        let seen = cluster_view::health(&client).await;
         let fine = seen.as_ref().is_ok_and(|health| health.fine);
         let is_denied = seen.as_ref().is_err_and(super::failure::is_denial);
         if fine || is_denied || !args.exit_when_healthy || Instant::now() >= until {
@@ -98,7 +99,7 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<Exit> {
             rebuild.show(members.filter_map(|row| row.status.as_ref()));
         }
         let summary = match seen {
-            Ok(health) => health.summary,
+            Ok(health) => health.headline(),
             Err(error) => error.to_string(),
         };
         if summary != told && args.show.output == Output::Text {
@@ -165,7 +166,7 @@ pub async fn members(args: MembersArgs) -> anyhow::Result<Exit> {
 
 fn print_status(health: &Health) -> anyhow::Result<()> {
     let level = &health.level;
-    term::line(&health.summary)?;
+    term::line(health.headline())?;
     term::line(format_args!("Can the cluster tolerate a node failure? {}", health.tolerance))?;
     term::line(format_args!(
         "\ncluster {} ({})  placement {}  N = {}  Q = {}  durability {}  feature level {}",

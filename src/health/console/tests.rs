@@ -36,7 +36,13 @@ fn state(view: ClusterView, events: &[(&str, u64, &str, &str)], differences: Val
         vitals.get_mut(&format!("id-{observer}")).unwrap().events.push(event);
     }
     let differences: Vec<Difference> = serde_json::from_value(differences).unwrap();
-    json!(State::new(judge(view), vitals, &differences, None, &[]))
+    json!(State::new(
+        judge(view, &crate::health::Availability::default()),
+        vitals,
+        &differences,
+        None,
+        &[]
+    ))
 }
 
 fn column(state: &Value, field: &str) -> Value {

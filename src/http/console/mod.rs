@@ -120,7 +120,9 @@ async fn encoded_state(backend: &impl Backend) -> Option<Bytes> {
         let relayed = backend.gossip().get_mut("differences").map(serde_json::Value::take);
         differences = relayed.and_then(|it| serde_json::from_value(it).ok()).unwrap_or_default();
     }
-    let verdict = health::flag_permissive(health::judge(view), &backend.permissive_nodes());
+    let availability = crate::api::cluster::availability(backend, &view);
+    let verdict = health::judge(view, &availability);
+    let verdict = health::flag_permissive(verdict, &backend.permissive_nodes());
     let ring = backend.view();
     let state =
         console::State::new(verdict, backend.vitals(), &differences, ring.as_deref(), LATENCIES);

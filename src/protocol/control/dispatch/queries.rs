@@ -10,7 +10,7 @@ use crate::protocol::control::report::{GossipReport, MemberReport, Queued, Roste
 use crate::protocol::control::topology::report::{ChangeReport, change_report, why_not_in_ring};
 use crate::protocol::control::upgrade::FeatureReport;
 use crate::protocol::control::wire::messages::Hello;
-use crate::protocol::placement::View;
+use crate::protocol::placement::{Placement, View};
 use crate::protocol::step::Conditions;
 use crate::types::{ClusterId, Mono, NodeId, NodeName, Now, Wall};
 
@@ -45,6 +45,11 @@ impl Control {
     #[must_use]
     pub fn view(&self) -> Option<&Arc<View>> {
         self.view.current()
+    }
+
+    /// The live placement versions, oldest first. Unlike the view, a waiting replacement has them.
+    pub(crate) fn live_placements(&self) -> Vec<Arc<Placement>> {
+        self.topology.live().to_vec()
     }
 
     /// The conditions that workers were last told.

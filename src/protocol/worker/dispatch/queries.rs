@@ -48,6 +48,12 @@ impl Worker {
         usage.map(|(target, usage)| (target.clone(), usage.count, usage.bytes)).collect()
     }
 
+    /// The partitions in which this worker's copy of some key does not count toward a read quorum.
+    pub(crate) fn incomplete_partitions(&self) -> Vec<Partition> {
+        let all = (0..self.cx.env.view().map_or(0, |view| view.partitions())).map(Partition);
+        all.filter(|&it| self.cx.is_any_rebuilding(it) && self.cx.env.is_replica(it)).collect()
+    }
+
     /// Which of this worker's partitions are known to be in sync, and since when.
     pub fn repair_report(&mut self) -> RepairReport {
         rebuild::repair_report(&self.trees, &mut self.cx)

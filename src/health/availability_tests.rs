@@ -1,0 +1,287 @@
+//! Named states of a cluster. `sim::verdict` checks random ones against the core.
+
+use std::collections::BTreeMap;
+
+use super::vitals::{DiskFault, Hints, ReplicaState, Vitals};
+use super::{Availability, DISK_FULL, Health, Layout, PartitionState, can_restart, judge};
+use crate::proto::{
+    CanRestartResponse, Change, ClusterView, Counters, HintsResponse, MemberStatus, NodeReport,
+    RingMember, RingResponse, StatusResponse, TargetHints,
+};
+
+const NAMES: [&str; 4] = ["a", "b", "c", "d"];
+const A: usize = 0;
+const B: usize = 1;
+const C: usize = 2;
+const D: usize = 3;
+
+/// Four members. Partition 0 is on a, b and c, and partition 1 on b, c and d. Node a is asked.
+struct Cluster {
+    statuses: Vec<StatusResponse>,
+    silent: Vec<usize>,
+    vitals: BTreeMap<String, Vitals>,
+    rings: Vec<RingResponse>,
+}
+
+fn ring(number: u32, replicas: u32, homes: &[u32]) -> RingResponse {
+    let member = |name: &str| RingMember { name: name.to_owned(), ..RingMember::default() };
+    let (members, homes) = (NAMES.map(member).to_vec(), homes.to_vec());
+    RingResponse { number, replicas, partitions: 2, members, homes, ..RingResponse::default() }
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let member = |name: &str| MemberStatus {
+            name: name.to_owned(),
+            node_id: name.to_owned(),
+            state: "alive".to_owned(),
+            reachable: true,
+            home: true,
+            ..MemberStatus::default()
+        };
+        let status = |name: &str| StatusResponse {
+            name: name.to_owned(),
+            node_id: name.to_owned(),
+            ready: true,
+            placement_number: 1,
+            members: NAMES.map(member).to_vec(),
+            ..StatusResponse::default()
+        };
+        let rings = vec![ring(1, 3, &[0, 1, 2, 1, 2, 3])];
+        Self {
+            statuses: NAMES.map(status).to_vec(),
+            silent: vec![],
+            vitals: BTreeMap::new(),
+            rings,
+        }
+    }
+
+    fn with(mut self, node: usize, change: impl FnOnce(&mut StatusResponse)) -> Self {
+        change(&mut self.statuses[node]);
+        self
+    }
+
+    fn state(mut self, node: usize, change: impl FnOnce(&mut ReplicaState)) -> Self {
+        let vitals = self.vitals.entry(NAMES[node].to_owned()).or_default();
+        change(vitals.replica.insert(ReplicaState { is_confirmed: true, ..Default::default() }));
+        self
+    }
+
+    fn blind(self, from: usize, to: usize) -> Self {
+        self.with(from, |status| status.members[to].reachable = false)
+    }
+
+    fn cut(self, one: usize, other: usize) -> Self {
+        self.blind(one, other).blind(other, one)
+    }
+
+    fn isolate(self, node: usize) -> Self {
+        (0..4).filter(|&other| other != node).fold(self, |cluster, other| cluster.cut(node, other))
+    }
+
+    fn silence(mut self, node: usize) -> Self {
+        self.silent.push(node);
+        self
+    }
+
+    fn kill(self, node: usize) -> Self {
+        self.isolate(node).silence(node)
+    }
+
+    fn view(&self) -> ClusterView {
+        let mut view = ClusterView::pending(self.statuses[A].clone());
+        view.ring = self.rings.last().cloned();
+        for (at, node) in view.nodes.iter_mut().enumerate() {
+            let report =
+                NodeReport { status: Some(self.statuses[at].clone()), ..Default::default() };
+            (node.report, node.error) = (Some(report), "refused".to_owned());
+            node.report.take_if(|_| self.silent.contains(&at));
+        }
+        view
+    }
+
+    fn availability(&self) -> Availability {
+        let layouts: Vec<Layout> = self.rings.iter().filter_map(Layout::of_ring).collect();
+        Availability::new(&self.view(), &layouts, &self.vitals)
+    }
+
+    fn health(&self) -> Health {
+        let availability = self.availability();
+        Health::new(judge(self.view(), &availability), availability.counts())
+    }
+
+    /// The numbers of under-replicated and of unavailable partitions.
+    fn counts(&self) -> (u32, u32) {
+        self.availability().counts().map(|it| (it.under_replicated, it.unavailable)).unwrap()
+    }
+
+    fn restart(&self, name: &str) -> CanRestartResponse {
+        can_restart(name, self.view(), &self.availability())
+    }
+
+    /// The nodes that may be stopped.
+    fn spared(&self) -> String {
+        NAMES.into_iter().filter(|name| self.restart(name).can_restart).collect()
+    }
+}
+
+#[test]
+fn a_healthy_cluster_can_spare_any_member() {
+    let cluster = Cluster::new();
+    let line = "OK: 0 under-replicated and 0 unavailable partitions; all 4 nodes are healthy";
+    assert_eq!((cluster.health().headline().as_str(), cluster.spared().as_str()), (line, "abcd"));
+    let unknown = cluster.restart("e");
+    assert!(!unknown.is_member && !unknown.can_restart);
+}
+
+#[test]
+fn dead_nodes_affect_only_their_partitions() {
+    let cluster = Cluster::new().kill(D);
+    let availability = cluster.availability();
+    let states = [PartitionState::FullyReplicated, PartitionState::UnderReplicated];
+    assert_eq!((availability.states(), availability.missing(1)), (&states[..], vec!["d"]));
+    assert_eq!((cluster.health().verdict.as_str(), cluster.spared().as_str()), ("degraded", "ad"));
+    assert_eq!(cluster.restart("b").not_counted["d"], "is not responding: refused");
+
+    let health = cluster.kill(C).health();
+    let line = "UNAVAILABLE: 1 under-replicated and 1 unavailable partitions; down: c, d";
+    assert_eq!((health.headline().as_str(), health.verdict.as_str()), (line, "unavailable"));
+    assert_eq!(health.summary, "DEGRADED: 1 partition UNAVAILABLE; down: c, d");
+}
+
+#[test]
+fn a_cut_link_forbids_stopping_the_node_that_bridges_it() {
+    let cluster = Cluster::new().cut(B, C);
+    assert_eq!((cluster.counts(), cluster.spared().as_str()), ((2, 0), "bc"));
+    assert!(!cluster.health().can_lose_another);
+    assert_eq!(cluster.restart("a").not_counted["b"], "is not reachable from c");
+    assert_eq!(Cluster::new().blind(B, C).spared(), "bc", "one end has not noticed yet");
+}
+
+#[test]
+fn a_live_node_without_a_quorum_is_an_outage_and_is_named() {
+    let health = Cluster::new().isolate(D).health();
+    assert_eq!(health.unavailable_partitions, Some(2));
+    assert!(health.tolerance.starts_with("No: requests through d "), "{}", health.tolerance);
+    assert_eq!(Cluster::new().isolate(D).spared(), "d");
+
+    let health = Cluster::new().isolate(A).silence(B).silence(C).silence(D).health();
+    assert_eq!(health.verdict, "unavailable");
+    assert!(health.tolerance.contains("a answered, and it reaches no other member"));
+}
+
+#[test]
+fn a_node_that_only_others_reach_serves_but_is_not_relied_on() {
+    let cluster = Cluster::new().cut(A, B).silence(B);
+    assert_eq!((cluster.counts(), cluster.spared().as_str()), ((2, 0), "b"));
+}
+
+#[test]
+fn a_node_with_a_new_id_is_not_the_member() {
+    let mut cluster = Cluster::new();
+    for status in &mut cluster.statuses {
+        status.members[B].home = false;
+        status.members[C].home = false;
+    }
+    let health = cluster.health();
+    assert!(health.headline().starts_with("UNAVAILABLE: 0 under-replicated and 2 unavailable"));
+    assert_eq!(health.members[0].troubles, ["has the name of a member, but another node ID"]);
+}
+
+#[test]
+fn only_the_copies_that_are_being_rebuilt_do_not_count() {
+    let lost = Some(Counters { partitions_lost: 1, ..Counters::default() });
+    let cluster = Cluster::new().kill(D).with(B, |status| status.counters = lost);
+    assert_eq!(cluster.counts(), (1, 1), "an older build does not say which they are");
+    let cluster = cluster.state(B, |state| state.rebuilding = vec![0]);
+    assert_eq!((cluster.counts(), cluster.spared().as_str()), ((2, 0), "d"));
+    assert_eq!(cluster.restart("a").not_counted["b"], "is rebuilding 1 partition");
+}
+
+#[test]
+fn full_and_unreadable_disks_do_not_count() {
+    let refusing = Cluster::new().with(B, |status| {
+        (status.ready, status.not_ready_because) = (false, DISK_FULL.to_owned());
+    });
+    let idle = Cluster::new().state(B, |state| state.disk = Some(DiskFault::Full));
+    let unreadable = Cluster::new().state(B, |state| state.disk = Some(DiskFault::Unreadable));
+    for cluster in [refusing, idle, unreadable] {
+        assert_eq!((cluster.counts(), cluster.spared().as_str()), ((2, 0), "b"));
+        assert!(!cluster.health().fine);
+        assert_eq!(cluster.kill(D).counts(), (1, 1));
+    }
+}
+
+#[test]
+fn a_full_disk_still_answers_the_read_before_a_write() {
+    // Only b can complete the read quorum, and only c the write quorum.
+    let cluster = Cluster::new().state(B, |state| state.disk = Some(DiskFault::Full));
+    assert_eq!(cluster.state(C, |state| state.rebuilding = vec![0, 1]).counts(), (2, 0));
+}
+
+#[test]
+fn hints_are_a_warning_about_their_target_and_delay_health() {
+    let held = Some(Counters { hints_held: 2, ..Counters::default() });
+    let mut cluster = Cluster::new().with(D, |status| status.counters = held);
+    let health = cluster.health();
+    assert_eq!((health.fine, health.summary.as_str()), (false, "DEGRADED: hints are pending"));
+
+    let hints = [("b".to_owned(), Hints { count: 2, bytes: 9 })].into();
+    cluster.vitals.insert("d".to_owned(), Vitals { hints, ..Vitals::default() });
+    let health = cluster.health();
+    assert_eq!(health.summary, "DEGRADED: warnings on b");
+    assert_eq!(health.members[0].troubles, ["has 2 hints pending on other nodes"]);
+    assert_eq!((health.can_lose_another, cluster.spared().as_str()), (true, "b"));
+
+    let mut view = Cluster::new().view();
+    let targets = vec![TargetHints { target: "b".to_owned(), hints: 1, ..Default::default() }];
+    view.nodes[D].report.as_mut().unwrap().hints =
+        Some(HintsResponse { targets, ..Default::default() });
+    assert_eq!(super::not_in_sync(&view)["b"], "has 1 hint pending on other nodes");
+}
+
+#[test]
+fn a_replica_that_is_not_known_to_be_in_sync_is_not_relied_on() {
+    let failed = Some(Counters { store_reads_failed: 1, ..Counters::default() });
+    for cluster in [
+        Cluster::new().with(B, |status| status.ready = false),
+        Cluster::new().with(B, |status| status.rebuilding = "a disk".to_owned()),
+        Cluster::new().with(B, |status| status.placement_hash = "another".to_owned()),
+        Cluster::new().with(B, |status| status.counters = failed),
+    ] {
+        assert_eq!((cluster.restart("a").short_partitions, cluster.spared().as_str()), (1, "b"));
+    }
+}
+
+#[test]
+fn a_write_needs_a_quorum_in_every_live_version() {
+    let mut cluster = Cluster::new();
+    cluster.rings.push(ring(2, 3, &[0, 2, 3, 0, 2, 3]));
+    let (live, reads) = (vec!["1:".to_owned(), "2:".to_owned()], "1:".to_owned());
+    let change = Some(Change { live, reads, ..Change::default() });
+    cluster.statuses.iter_mut().for_each(|status| status.change.clone_from(&change));
+    assert_eq!((cluster.counts(), cluster.spared().as_str()), ((0, 0), ""));
+    assert_eq!(cluster.restart("a").changing, "from version 1 to 2");
+    assert_eq!(cluster.kill(C).kill(D).counts(), (0, 2));
+}
+
+#[test]
+fn while_n_grows_or_a_removed_node_is_in_a_version_less_can_be_lost() {
+    let mut cluster = Cluster::new();
+    cluster.rings.insert(0, ring(0, 1, &[0, 1]));
+    assert!(!cluster.health().can_lose_another);
+    cluster.rings[0] = ring(0, 3, &[0, 1, 2, 1, 2, 3]);
+    cluster.rings[0].members[D].name = "removed".to_owned();
+    assert_eq!((cluster.counts(), cluster.health().can_lose_another), ((1, 0), false));
+}
+
+#[test]
+fn small_replication_factors_and_invalid_rings_allow_no_restart() {
+    let with = |ring| Cluster { rings: vec![ring], ..Cluster::new() };
+    assert_eq!(with(ring(1, 2, &[0, 1, 2, 3])).restart("a").short_partitions, 1);
+    let health = with(ring(1, 1, &[0, 1])).health();
+    assert_eq!(health.tolerance, "No: each key has only one replica (N = 1).");
+    for invalid in [ring(1, 2, &[0, 1, 2]), ring(1, 1, &[0, 9]), ring(1, 0, &[])] {
+        assert_eq!(with(invalid).spared(), "");
+    }
+}

@@ -1,0 +1,58 @@
+//! The second line of `coterie status`: can the cluster tolerate a node failure?
+
+use super::availability::Availability;
+use super::replicas::is_replacement;
+use crate::proto::ClusterView;
+use crate::protocol::quorum::majority;
+use crate::text::count;
+
+/// The answer as a sentence, and whether it is yes.
+pub(super) fn tolerance(view: &ClusterView, availability: &Availability) -> (String, bool) {
+    let unavailable = availability.counts().unwrap_or_default().unavailable;
+    if unavailable > 0 {
+        return (outage(view, availability, unavailable), false);
+    }
+    let replicas = availability.replication_factor();
+    let (quorum, spare) = (majority(replicas), availability.verified_spare_nodes());
+    let sentence = match spare {
+        0 if availability.spare_nodes() > 0 => {
+            let unverified: Vec<&str> = availability.unverified().collect();
+            format!("Unknown: could not query {}.", unverified.join(", "))
+        }
+        0 if replicas == 1 => "No: each key has only one replica (N = 1).".to_owned(),
+        0 => format!(
+            "No: if another node fails, some keys will have fewer than {quorum} of their \
+             {replicas} replicas."
+        ),
+        _ => {
+            let nodes =
+                if spare == 1 { "one more node".into() } else { format!("{spare} more nodes") };
+            format!(
+                "Yes: {nodes} can fail, and every key stays readable and writable (N = \
+                 {replicas}, quorum {quorum})."
+            )
+        }
+    };
+    (sentence, spare > 0)
+}
+
+/// Names the nodes through which requests fail, unless they fail through all.
+fn outage(view: &ClusterView, availability: &Availability, unavailable: u32) -> String {
+    let (serving, failing): (Vec<&str>, Vec<&str>) = availability
+        .coordinators()
+        .partition(|name| availability.unavailable_through(name).is_empty());
+    let through =
+        if serving.is_empty() { String::new() } else { format!(" through {}", failing.join(", ")) };
+    let partitions = count(unavailable.into(), "partition");
+    let mut sentences =
+        vec![format!("No: requests{through} already miss a quorum in {partitions}.")];
+    let asked = view.asked();
+    let mut others = asked.members.iter().filter(|it| it.home && it.node_id != asked.node_id);
+    if others.clone().next().is_some() && !others.any(|member| member.reachable) {
+        sentences.push(format!("{} answered, and it reaches no other member.", asked.name));
+    }
+    if !view.statuses().any(|status| is_replacement(status) || !status.rebuilding.is_empty()) {
+        sentences.push("No acknowledged write is lost while the disks are intact.".to_owned());
+    }
+    sentences.join(" ")
+}

@@ -1,0 +1,83 @@
+//! Compares one node's answers with a probe, partition by partition.
+//!
+//! A complete view must agree in both directions. A node that cannot query every peer must still
+//! report its own failed reads, and must not allow a restart that harms the nodes that it knows of.
+
+use std::collections::BTreeSet;
+
+use super::probe::Failures;
+use super::reports::{Access, Collected};
+use crate::health::{self, Health, PartitionState};
+
+/// Returns the case that was covered, or the disagreement.
+pub(super) fn status(collected: &Collected, failures: &Failures) -> Result<&'static str, String> {
+    let Collected { view, availability, .. } = collected;
+    let states = availability.states().iter().enumerate();
+    let unavailable = states.filter(|(_, state)| **state == PartitionState::Unavailable);
+    let unavailable: BTreeSet<usize> = unavailable.map(|(partition, _)| partition).collect();
+    let disagree = |partition: &usize| {
+        let state = availability.states()[*partition];
+        let truth = failures.describe(*partition);
+        format!("{} calls partition {partition} {state:?}, but {truth}", who(collected))
+    };
+    if !collected.is_complete {
+        let asked = view.asked();
+        let own = failures.partitions(|it| it.through == asked.name && !it.is_write);
+        let missed = own.difference(&unavailable).next().filter(|_| asked.ready);
+        return missed.map_or(Ok("status from an incomplete view"), |it| Err(disagree(it)));
+    }
+    let failed = failures.partitions(|_| true);
+    if let Some(partition) = failed.symmetric_difference(&unavailable).next() {
+        return Err(disagree(partition));
+    }
+    for name in availability.coordinators() {
+        let expected = availability.unavailable_through(name).into_iter().collect();
+        let failed = failures.partitions(|it| it.through == name);
+        if let Some(partition) = failed.difference(&expected).next() {
+            return Err(format!("{} misses that {name} fails in {partition}", who(collected)));
+        }
+    }
+    let health = Health::new(health::judge(view.clone(), availability), availability.counts());
+    match (health.verdict.as_str(), failed.is_empty()) {
+        ("unavailable", false) => Ok("status is UNAVAILABLE"),
+        ("degraded", true) => Ok("status is DEGRADED"),
+        ("ok" | "changing", true) => Ok("status is OK or CHANGING"),
+        _ => Err(format!("{} says {}, but {failed:?} fail", who(collected), health.headline())),
+    }
+}
+
+/// The same for the answer to `can-restart name`, and the probe after that node was stopped.
+pub(super) fn restart(
+    collected: &Collected,
+    name: &str,
+    failures: &Failures,
+) -> Result<&'static str, String> {
+    let Collected { view, availability, .. } = collected;
+    let answer = health::can_restart(name, view.clone(), availability);
+    // A peer at its client address reports neither a full disk nor that it is unconfirmed.
+    let is_informed = collected.is_complete || collected.access == Access::Connected;
+    if !is_informed || !collected.knows_ring || !answer.is_member || !answer.changing.is_empty() {
+        return Ok("can-restart not compared for some view");
+    }
+    let short: BTreeSet<usize> = availability.short_without(name).into_iter().collect();
+    let failed = failures.partitions(|it| availability.coordinators().any(|at| at == it.through));
+    // A replica with pending hints serves requests, but a restart must not rely on it.
+    let has_hints = view.statuses().any(|it| it.counters.unwrap_or_default().hints_held > 0);
+    let is_exact = collected.is_complete && !has_hints;
+    let wrong = failed.difference(&short).chain(short.difference(&failed).filter(|_| is_exact));
+    if let Some(partition) = wrong.min() {
+        let (has, truth) = (!short.contains(partition), failures.describe(*partition));
+        let who = who(collected);
+        return Err(format!("{who}: without {name}, {partition} has a quorum: {has}; but {truth}"));
+    }
+    match (answer.can_restart, short.is_empty()) {
+        (true, true) => Ok("can-restart says yes"),
+        (false, false) if is_exact => Ok("can-restart says no"),
+        (false, false) => Ok("can-restart says no, with hints or an incomplete view"),
+        (yes, _) => Err(format!("{} answers {yes} for {name}, with {short:?}", who(collected))),
+    }
+}
+
+fn who(collected: &Collected) -> String {
+    format!("{} ({:?})", collected.view.asked().name, collected.access)
+}

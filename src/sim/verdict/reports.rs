@@ -1,0 +1,152 @@
+//! The reports of simulated nodes, and the views that each node would collect from them.
+//!
+//! The cores provide the facts, and the API's own conversions build the messages. Only the calls
+//! between nodes and the measurement of free disk space are modelled here.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::api::admin;
+use crate::api::backend::{MemberStatus, NodeStatus};
+use crate::health::Availability;
+use crate::health::vitals::{DiskFault, ReplicaState, Vitals};
+use crate::proto::{ClusterView, NodeReport, StatusResponse};
+use crate::protocol::placement::Placement;
+use crate::protocol::worker::Worker;
+use crate::sim::world::state::World;
+
+/// What one running node reports.
+#[derive(Clone)]
+pub(super) struct Report {
+    pub(super) node: usize,
+    pub(super) status: StatusResponse,
+    pub(super) vitals: Vitals,
+    pub(super) placements: Vec<Arc<Placement>>,
+}
+
+/// The reports of all running nodes.
+pub(super) struct Reports(pub(super) Vec<Report>);
+
+/// Which peers a node can query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    /// Only those that it is connected to, as in a secured cluster.
+    Connected,
+    /// Also the others, at their client addresses. They send no vitals.
+    Direct,
+}
+
+/// What one node has collected and computed.
+pub(super) struct Collected {
+    pub(super) access: Access,
+    pub(super) view: ClusterView,
+    pub(super) availability: Availability,
+    /// Whether the node knows the placement versions that the ready nodes use.
+    pub(super) knows_ring: bool,
+    /// Whether it also has everything that the members could have told it.
+    pub(super) is_complete: bool,
+}
+
+impl Report {
+    fn of(world: &World, at: usize) -> Option<Self> {
+        let node = &world.nodes[at];
+        let process = node.process.as_ref()?;
+        let (control, now) = (&process.brain.mind()?.control, node.clock.now(world.time));
+        let newest = process.view.as_ref().map(|view| &view.newest().placement);
+        let is_loading = || !process.workers.iter().all(Worker::serves);
+        let status = admin::status(NodeStatus {
+            node_id: node.id.to_string(),
+            name: node.name.to_string(),
+            placement_number: newest.map_or(0, |it| it.tag.number),
+            placement_hash: newest.map(|it| format!("{:016x}", it.tag.hash)).unwrap_or_default(),
+            not_ready: control.not_ready().or_else(|| is_loading().then(|| "loading".to_owned())),
+            members: control.members(now).into_iter().map(MemberStatus::new).collect(),
+            stats: node.stats(),
+            change: control.change_report(now),
+            ..NodeStatus::default()
+        });
+        let rebuilding = process.workers.iter().flat_map(Worker::incomplete_partitions);
+        let replica = ReplicaState {
+            rebuilding: rebuilding.map(|partition| partition.0).collect(),
+            is_confirmed: control.conditions().confirmed,
+            disk: node.disk.full.then_some(DiskFault::Full),
+        };
+        let mut vitals = Vitals { replica: Some(replica), ..Vitals::default() };
+        for (target, count, _) in process.workers.iter().flat_map(Worker::hint_usage) {
+            vitals.hints.entry(target.to_string()).or_default().count += count;
+        }
+        Some(Self { node: at, status, vitals, placements: control.live_placements() })
+    }
+
+    /// Everything that affects requests, except the link to the node `ignored`.
+    fn essence(&self, ignored: &str) -> impl PartialEq {
+        let links = self.status.members.iter().filter(|it| it.reachable && it.name != ignored);
+        let links: Vec<_> = links.map(|it| (it.node_id.clone(), it.home)).collect();
+        let versions = self.status.change.clone().map(|change| (change.live, change.reads));
+        (self.node, self.status.ready, links, versions, self.vitals.replica.clone())
+    }
+
+    /// Whether its vitals say nothing that its status does not.
+    fn is_plain(&self) -> bool {
+        self.vitals.replica == Some(ReplicaState { is_confirmed: true, ..ReplicaState::default() })
+    }
+}
+
+impl Reports {
+    pub(super) fn of(world: &World) -> Self {
+        Self((0..world.config.nodes).filter_map(|at| Report::of(world, at)).collect())
+    }
+
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        self.is_same_without(other, "")
+    }
+
+    /// Whether the two states differ only in the node `name`.
+    pub(super) fn is_same_without(&self, other: &Self, name: &str) -> bool {
+        let others = |it: &&Report| it.status.name != name;
+        let (ours, theirs) = (self.0.iter().filter(others), other.0.iter().filter(others));
+        ours.map(|it| it.essence(name)).eq(theirs.map(|it| it.essence(name)))
+    }
+
+    /// The view of every node that knows a placement, with each kind of access.
+    pub(super) fn views(&self, accesses: [Access; 2], falsify: fn(&mut Report)) -> Vec<Collected> {
+        let mut told = Self(self.0.clone());
+        told.0.iter_mut().for_each(falsify);
+        let asked = told.0.iter().filter(|it| !it.placements.is_empty());
+        asked.flat_map(|asked| accesses.map(|access| told.collect(asked, access))).collect()
+    }
+
+    fn collect(&self, asked: &Report, access: Access) -> Collected {
+        let (mut view, mut vitals) = (ClusterView::pending(asked.status.clone()), BTreeMap::new());
+        let newest = asked.placements.last();
+        view.ring = newest.map(|it| admin::ring(asked.status.name.clone(), it));
+        for node in &mut view.nodes {
+            let (id, is_connected) = (node.member().node_id.clone(), node.member().reachable);
+            node.direct = !is_connected && access == Access::Direct;
+            let peer = self.0.iter().find(|it| it.status.node_id == id);
+            if let Some(peer) = peer.filter(|_| is_connected || node.direct) {
+                let status = Some(peer.status.clone());
+                node.report = Some(NodeReport { status, ..NodeReport::default() });
+                vitals.insert(id, peer.vitals.clone());
+            }
+        }
+        let is_heard = |peer: &Report| {
+            let node = view.ring_member(&peer.status.name);
+            let node = node.filter(|it| it.member().node_id == peer.status.node_id);
+            node.is_some_and(|it| it.report.is_some() && (!it.direct || peer.is_plain()))
+        };
+        let is_member = |peer: &&Report| {
+            peer.status.members.iter().any(|it| it.home && it.node_id == peer.status.node_id)
+        };
+        let mut ready = self.0.iter().filter(|it| it.status.ready);
+        let knows_ring =
+            ready.all(|it| it.placements.iter().all(|it| asked.placements.contains(it)));
+        Collected {
+            access,
+            is_complete: knows_ring && self.0.iter().filter(is_member).all(is_heard),
+            knows_ring,
+            availability: Availability::with_placements(&view, &asked.placements, &vitals),
+            view,
+        }
+    }
+}

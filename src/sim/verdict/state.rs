@@ -1,0 +1,121 @@
+//! Draws a cluster and its faults, and lets it settle.
+
+use rand::RngExt;
+use rand::rngs::ChaCha8Rng;
+
+use super::reports::Reports;
+use crate::protocol::control::WAITING_TO_REPLACE;
+use crate::protocol::step::Tuning;
+use crate::sim::faults::inject::Fault;
+use crate::sim::model::clock::{PACE, SECOND, Time};
+use crate::sim::model::ring::Move;
+use crate::sim::model::trace::TraceMode;
+use crate::sim::world::state::{World, WorldConfig};
+
+/// A state is settled if the reports stay the same for this long, in the nodes' time. That is longer
+/// than a cut stream takes to break, and than a replacement waits for its predecessor.
+const QUIET: Time = 15 * SECOND;
+/// Bounds the wait, in periods of [`QUIET`].
+const PERIODS_MAX: usize = 8;
+
+/// A bootstrapped cluster with one spare node, after up to four faults.
+pub(super) fn draw(seed: u64, trace: TraceMode, rng: &mut ChaCha8Rng) -> World {
+    let founders = rng.random_range(3..=6);
+    let replicas = match rng.random_range(0..10) {
+        0 => rng.random_range(1..=2),
+        1..=3 if founders >= 5 => 5,
+        _ => 3,
+    };
+    let mut world = World::new(WorldConfig {
+        seed,
+        nodes: founders + 1,
+        founders,
+        auto_join: false,
+        replicas,
+        partitions: 16,
+        workers: rng.random_range(1..=2),
+        pace: PACE,
+        control: true,
+        tuning: Tuning::default(),
+        trace,
+        #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
+        defect: None,
+    });
+    (0..founders).for_each(|node| world.start(node));
+    world.begin_streams();
+    run(&mut world, 8 * SECOND);
+    for _ in 0..rng.random_range(1..=4) {
+        inflict_one(&mut world, rng);
+        run(&mut world, rng.random_range(0..2 * SECOND));
+    }
+    world
+}
+
+fn inflict_one(world: &mut World, rng: &mut ChaCha8Rng) {
+    let (founders, nodes) = (world.config.founders, world.config.nodes);
+    let node = rng.random_range(0..founders);
+    let other = (node + rng.random_range(1..founders)) % founders;
+    let faults = match rng.random_range(0..16) {
+        0..=1 => vec![Fault::Kill(node)],
+        2 => vec![Fault::PowerLoss(node)],
+        3..=5 => return cut(world, [(node, other), (other, node)]),
+        6..=7 => return cut(world, [(node, other)]),
+        8 => return cut(world, (0..nodes).filter(|&it| it != node).map(|it| (it, node))),
+        9..=10 => vec![Fault::Wipe(node), Fault::Start(node)],
+        11 => vec![Fault::Wipe(node), Fault::Wipe(other), Fault::Start(node), Fault::Start(other)],
+        12 => vec![Fault::Kill(node), Fault::Start(node)],
+        13 => vec![Fault::Full(node, true)],
+        14 => vec![Fault::Ring(Move::Leave(node))],
+        _ => {
+            world.start(founders);
+            run(world, 2 * SECOND);
+            vec![Fault::Ring(Move::Join(founders))]
+        }
+    };
+    faults.iter().for_each(|fault| world.inflict(fault));
+}
+
+fn cut(world: &mut World, links: impl IntoIterator<Item = (usize, usize)>) {
+    for (from, to) in links {
+        world.trace.say(world.time, None, || format!("cut from node-{from} to node-{to}"));
+        world.network.set_cut(from, to, true);
+    }
+}
+
+/// Runs until the reports stop changing, and returns them.
+pub(super) fn settle(world: &mut World) -> Reports {
+    let mut reports = Reports::of(world);
+    for _ in 0..PERIODS_MAX {
+        run(world, QUIET);
+        let before = std::mem::replace(&mut reports, Reports::of(world));
+        if reports.is_same(&before) {
+            break;
+        }
+    }
+    reports
+}
+
+/// Lets time pass, as the nodes count it.
+fn run(world: &mut World, time: Time) {
+    let until = world.time + world.paced(time);
+    while world.next(until).is_some() {}
+}
+
+/// The faults that a settled state has.
+pub(super) fn cases(world: &World, reports: &Reports) -> impl Iterator<Item = &'static str> {
+    let live = || reports.0.iter();
+    let pairs = || live().flat_map(|a| live().map(|b| (a.node, b.node)));
+    let is_cut = |(a, b)| (world.network.is_cut(a, b), world.network.is_cut(b, a));
+    let states = || live().filter_map(|it| it.vitals.replica.as_ref());
+    let is_waiting = live().any(|it| it.status.not_ready_because.starts_with(WAITING_TO_REPLACE));
+    let cases = [
+        ("a dead node", world.nodes[..world.config.founders].iter().any(|it| !it.is_live())),
+        ("a cut link", pairs().any(|pair| is_cut(pair) == (true, true))),
+        ("a one-way cut", pairs().any(|pair| is_cut(pair) == (true, false))),
+        ("a waiting replacement", is_waiting),
+        ("a rebuild", states().any(|state| !state.rebuilding.is_empty())),
+        ("a full disk", states().any(|state| state.disk.is_some())),
+        ("a ring change", live().any(|it| it.placements.len() > 1)),
+    ];
+    cases.into_iter().filter_map(|(case, applies)| applies.then_some(case))
+}

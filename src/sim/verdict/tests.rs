@@ -1,0 +1,54 @@
+use super::*;
+
+const SEEDS: Range<u64> = 0..48;
+
+#[test]
+fn the_verdict_agrees_with_quorum_reads_and_strict_writes() {
+    let checked = check_verdicts(SEEDS, 2, TraceMode::Hash, &|_| {});
+    assert!(checked.failures.is_empty(), "{:#?}", checked.failures);
+    for case in [
+        "a dead node",
+        "a cut link",
+        "a one-way cut",
+        "a waiting replacement",
+        "a rebuild",
+        "a full disk",
+        "a ring change",
+        "status is DEGRADED",
+        "status is UNAVAILABLE",
+        "can-restart says yes",
+        "can-restart says no",
+    ] {
+        assert!(checked.covered.contains_key(case), "no run has {case}: {:#?}", checked.covered);
+    }
+}
+
+/// The first disagreement if every report is changed by `falsify`.
+fn disagreement(falsify: fn(&mut Report)) -> String {
+    let failure = |seed| check(seed, TraceMode::Hash, falsify).failures.remove(&seed);
+    SEEDS.into_iter().find_map(failure).expect("the check has noticed nothing")
+}
+
+#[test]
+fn a_verdict_that_ignores_cut_links_is_caught() {
+    let found = disagreement(|report| {
+        report.status.members.iter_mut().for_each(|member| member.reachable = true);
+    });
+    assert!(found.contains("fail"), "{found}");
+}
+
+#[test]
+fn a_verdict_that_counts_rebuilding_replicas_is_caught() {
+    let found = disagreement(|report| {
+        report.vitals.replica.iter_mut().for_each(|state| state.rebuilding.clear());
+    });
+    assert!(found.contains("fail"), "{found}");
+}
+
+#[test]
+fn a_verdict_that_is_too_pessimistic_is_caught() {
+    let found = disagreement(|report| {
+        report.vitals.replica.iter_mut().for_each(|state| state.rebuilding.push(0));
+    });
+    assert!(found.contains("every request succeeded"), "{found}");
+}
