@@ -38,7 +38,9 @@ pub(crate) use document::{Grade, Health, Row};
 pub(crate) use judge::{has_no_room, judge};
 pub(crate) use only_copy::{in_sync_without, removal_risks};
 pub(crate) use permissive::{flag_permissive, permissive_nodes};
-pub(crate) use replicas::{DISK_FULL, Layout};
+pub(crate) use replicas::DISK_FULL;
+#[cfg(test)]
+pub(crate) use replicas::Layout;
 pub(crate) use restart::{can_restart, not_in_sync};
 pub(crate) use skew::label as skew_label;
 pub(crate) use under_way::UnderWay;

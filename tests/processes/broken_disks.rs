@@ -66,6 +66,6 @@ async fn a_node_whose_reads_hang_fails_its_probes_and_status_says_why() {
     let cause = "a disk read has made no progress for";
     assert_says(&http_get(admin, "/healthz").await.unwrap().1, &[cause]);
     let status = coterie(&["status", "--addr", &cluster.place(0).client.to_string()]).await;
-    assert_says(&status.out, &["DEGRADED", cause]);
+    assert_says(&status.out, &["UNAVAILABLE", cause]);
     read.abort();
 }

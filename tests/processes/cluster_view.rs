@@ -73,6 +73,28 @@ async fn every_command_works_through_one_address() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_disk_counts_before_any_write_is_refused() {
+    let mut cluster = Cluster::start_with(3, "partitions = 64\n").await;
+    cluster.kill(2);
+    cluster.place_mut(2).more.push_str("[storage]\nmin_free = \"1000TiB\"\n");
+    cluster.start_nodes([2]).await;
+    let status = status_until(&cluster, |status| {
+        status["members"][0]["troubles"]
+            == serde_json::json!(["has a full disk (storage.min_free)"])
+    });
+    assert_eq!(status.await["under_replicated_partitions"], 64);
+    assert!(run(&cluster, "can-restart node-1").await.exits(4).out.contains("has a full disk"));
+
+    cluster.kill(1);
+    status_until(&cluster, |status| status["verdict"] == "unavailable").await;
+    let said = run(&cluster, "status").await.exits(4).out;
+    assert!(said.starts_with("UNAVAILABLE: 0 under-replicated and 64 unavailable"), "{said}");
+    assert_ne!(run(&cluster, "set k v --strict").await.code, Some(0));
+    let served: Value = serde_json::from_str(&page(&cluster, 2, "/cluster/status").await).unwrap();
+    assert_eq!(served["unavailable_partitions"], 64);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stranger_at_the_address_of_a_dead_node_does_not_answer_for_it() {
     let mut cluster = Cluster::start(3).await;
     succeeds(&cluster, "can-restart node-0").await;

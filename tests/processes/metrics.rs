@@ -420,10 +420,13 @@ async fn a_lost_quorum_shows_in_the_partitions_and_in_the_keys_of_batches() {
     cluster.kill(2);
     Scrape::until(&cluster, 0, "coterie_members{state=\"alive\"}", 2).await;
     Scrape::until(&cluster, 0, WITHOUT_QUORUM, 0).await;
+    let partitions = cluster.answer(0).await.partitions;
+    Scrape::until(&cluster, 0, "coterie_partitions_under_replicated", partitions).await;
     write_and_read(3).await;
 
     cluster.kill(1);
-    Scrape::until(&cluster, 0, WITHOUT_QUORUM, cluster.answer(0).await.partitions).await;
+    Scrape::until(&cluster, 0, WITHOUT_QUORUM, partitions).await;
+    Scrape::until(&cluster, 0, "coterie_partitions_unavailable", partitions).await;
     write_and_read(5).await;
     let scrape = Scrape::of(&cluster, 0).await;
     for method in ["BatchSet", "BatchGet"] {

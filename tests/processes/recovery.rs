@@ -47,7 +47,7 @@ async fn a_start_on_an_unmounted_volume_does_not_fence_the_only_copy() {
     cluster.spawn(1);
     let way_out = format!("recovery.accept_loss={old}");
     let summary = summary_with(&cluster, 0, &way_out).await;
-    assert_says(&summary, &["DEGRADED", "node-1", "Mount the original volume"]);
+    assert_says(&summary, &["UNAVAILABLE", "node-1", "Mount the original volume"]);
     assert_says(&cluster.place(1).log_text(), &[&way_out]);
 
     cluster.kill(1);
@@ -86,7 +86,7 @@ async fn a_cluster_restored_from_snapshots_of_different_times_resumes_with_conse
     }
     // Until the restarted nodes have connected, each knows only of itself.
     let summary = summary_with(&cluster, 2, "rolled back or empty: node-0, node-1").await;
-    assert_says(&summary, &["DEGRADED", "was rolled back", "recovery.accept_rollback=true"]);
+    assert_says(&summary, &["UNAVAILABLE", "was rolled back", "recovery.accept_rollback=true"]);
 
     for node in 0..3 {
         cluster.kill(node);

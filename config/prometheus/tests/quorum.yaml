@@ -180,3 +180,37 @@ tests:
       - eval_time: 4m
         expr: count_over_time(ALERTS{alertname=~"CoterieQuorumLost"}[1h])
         exp_samples: []
+
+  # In cluster a, both nodes see that a1 misses a quorum. In cluster b, only the isolated b1 does.
+  - name: unavailable partitions fire the alert although one node reaches a quorum
+    interval: 15s
+    input_series:
+      - series: 'coterie_cluster_info{instance="a0", cluster_name="c", cluster_fingerprint="a"}'
+        values: 1x9
+      - series: 'coterie_partitions_without_quorum{instance="a0"}'
+        values: 0x9
+      - series: 'coterie_partitions_unavailable{instance="a0"}'
+        values: 64x9
+      - series: 'coterie_cluster_info{instance="a1", cluster_name="c", cluster_fingerprint="a"}'
+        values: 1x9
+      - series: 'coterie_partitions_without_quorum{instance="a1"}'
+        values: 64x9
+      - series: 'coterie_partitions_unavailable{instance="a1"}'
+        values: 64x9
+      - series: 'coterie_cluster_info{instance="b0", cluster_name="c", cluster_fingerprint="b"}'
+        values: 1x9
+      - series: 'coterie_partitions_without_quorum{instance="b0"}'
+        values: 0x9
+      - series: 'coterie_partitions_unavailable{instance="b0"}'
+        values: 0x9
+      - series: 'coterie_cluster_info{instance="b1", cluster_name="c", cluster_fingerprint="b"}'
+        values: 1x9
+      - series: 'coterie_partitions_without_quorum{instance="b1"}'
+        values: 4096x9
+      - series: 'coterie_partitions_unavailable{instance="b1"}'
+        values: 4096x9
+    promql_expr_test:
+      - eval_time: 1m
+        expr: group by (alertname, cluster_fingerprint) (ALERTS{alertstate="firing", alertname=~"CoterieQuorumLost"})
+        exp_samples:
+          - {value: 1, labels: '{alertname="CoterieQuorumLost", cluster_fingerprint="a"}'}

@@ -31,10 +31,12 @@ spec:
             )
         - record: coterie:node:info
           expr: group without () (coterie:node:last_seen_seconds)
-        # 1 or 0. Older builds do not count partitions, so they need to reach half of their peers.
+        # 1 or 0. Older builds count only their own links. The oldest do not count partitions, so they
+        # need to reach half of their peers.
         - record: coterie:node:has_quorum
           expr: |
-            coterie_partitions_without_quorum == bool 0
+            coterie_partitions_unavailable == bool 0
+            or on (job, namespace, cluster, instance) coterie_partitions_without_quorum == bool 0
             or on (job, namespace, cluster, instance) (
               avg without (peer) (max without (peer_id) (coterie_peer_reachable)) >= bool 0.5
               unless on (job, namespace, cluster, instance) coterie_cluster_info{cluster_fingerprint=""}
@@ -113,7 +115,7 @@ spec:
           labels: {severity: critical}
           annotations:
             summary: The cluster {{ $labels.cluster_name }} has lost its quorum.
-            description: No node reaches a majority of replicas for all partitions, or no node can be scraped. Run `coterie status`, and restart the nodes that are down.
+            description: Every node reports unavailable partitions, or no node can be scraped. Run `coterie status` to see which nodes are down, cut off, rebuilding or full.
         # A peer is fine if its cluster reaches its name, or if any node reaches its ID. The ID links older
         # and upgraded nodes. An older node that does not know the ID defers to the upgraded nodes.
         - alert: CoteriePeerUnreachable
