@@ -1,5 +1,6 @@
 //! The service that reports on the whole cluster, and this node's part in such a report.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tonic::{Request, Response, Status};
@@ -9,7 +10,8 @@ use super::admin::{self, AdminService};
 use super::backend::Backend;
 use super::discovery;
 use super::upgrade::UpgradeService;
-use crate::health;
+use crate::health::vitals::Vitals;
+use crate::health::{self, Availability};
 use crate::proto::admin_server::Admin;
 use crate::proto::cluster_server::Cluster;
 use crate::proto::upgrade_server::Upgrade;
@@ -51,7 +53,8 @@ impl<B: Backend> Cluster for ClusterService<B> {
     ) -> Result<Response<proto::ClusterHealth>, Status> {
         let max_age = Duration::from_millis(request.get_ref().max_age_ms.into()).min(AGE_MAX);
         let view = self.view(CollectRequest::default(), Some(max_age)).await?;
-        Ok(Response::new(verdict(&self.0, view)))
+        let (verdict, availability) = verdict(&self.0, view, &self.0.vitals());
+        Ok(with_counts(verdict, &availability))
     }
 
     async fn can_restart(
@@ -59,7 +62,9 @@ impl<B: Backend> Cluster for ClusterService<B> {
         request: Request<proto::CanRestartRequest>,
     ) -> Result<Response<proto::CanRestartResponse>, Status> {
         let view = self.view(CollectRequest::replicas(), None).await?;
-        Ok(Response::new(health::can_restart(&request.get_ref().name, view)))
+        let availability = Availability::with_placements(&view, &self.0.placements(), &self.0.vitals());
+        let answer = health::can_restart(&request.get_ref().name, view, &availability);
+        Ok(with_counts(answer, &availability))
     }
 
     async fn collect(
@@ -79,10 +84,24 @@ impl<B: Backend> Cluster for ClusterService<B> {
 }
 
 /// Judges a view that this node has collected, and adds the security warnings.
-pub(crate) fn verdict(backend: &impl Backend, view: ClusterView) -> proto::ClusterHealth {
-    let (permissive, vitals) = (backend.permissive_nodes(), backend.vitals());
-    let security = health::SecurityNotes::new(&view.nodes, &permissive, &vitals, health::now_ms());
-    security.add_to(health::judge(view))
+pub(crate) fn verdict(
+    backend: &impl Backend,
+    view: ClusterView,
+    vitals: &BTreeMap<String, Vitals>,
+) -> (proto::ClusterHealth, Availability) {
+    let availability = Availability::with_placements(&view, &backend.placements(), vitals);
+    let permissive = backend.permissive_nodes();
+    let security = health::SecurityNotes::new(&view.nodes, &permissive, vitals, health::now_ms());
+    (security.add_to(health::judge(view, &availability)), availability)
+}
+
+fn with_counts<T>(message: T, availability: &Availability) -> Response<T> {
+    let mut response = Response::new(message);
+    if let Some(counts) = availability.counts() {
+        response.metadata_mut().insert(proto::UNDER_REPLICATED, counts.under_replicated.into());
+        response.metadata_mut().insert(proto::UNAVAILABLE, counts.unavailable.into());
+    }
+    response
 }
 
 /// This node's status, as the `Admin` service returns it.

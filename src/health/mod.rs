@@ -1,34 +1,43 @@
 //! The state of the whole cluster: collecting a report from every node, and judging the result.
 //!
 //! ```text
-//!   collect ──▶ ClusterView ──▶ judge ──▶ ClusterHealth ──▶ document (CLI and HTTP)
-//!                    └────────▶ restart ──▶ CanRestartResponse
+//!   collect ──▶ ClusterView ──▶ replicas ──▶ Availability ──▶ metrics, console
+//!                                             ├──▶ judge ──▶ ClusterHealth ──▶ document (CLI and HTTP)
+//!                                             └──▶ restart ──▶ CanRestartResponse
 //! ```
 //!
 //! The node that receives a request runs this code. The CLI runs it only for nodes of older builds.
 //! Everything except `collect` is pure.
 
+mod availability;
+#[cfg(test)]
+mod availability_tests;
 mod builds;
 mod collect;
 pub(crate) mod console;
 mod document;
 pub(crate) mod explain;
+mod headline;
 mod judge;
 #[cfg(test)]
 mod judge_tests;
 mod only_copy;
+mod replicas;
 mod restart;
 mod security;
 mod skew;
+mod tolerance;
 mod under_way;
 mod view;
 pub(crate) mod vitals;
 
+pub(crate) use availability::{Availability, Counts, PartitionState};
 pub(crate) use builds::Build;
 pub(crate) use collect::{ANSWER_WITHIN, Reply, check_identity, collect, now_ms};
 pub(crate) use document::{Grade, Health, Row};
 pub(crate) use judge::{has_no_room, judge};
 pub(crate) use only_copy::{in_sync_without, removal_risks};
+pub(crate) use replicas::DISK_FULL;
 pub(crate) use restart::{can_restart, not_in_sync};
 pub(crate) use security::{SecurityNotes, short_note};
 pub(crate) use skew::label as skew_label;

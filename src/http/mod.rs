@@ -40,6 +40,7 @@ use self::guard::Origin;
 pub(crate) use self::hosts::Hosts;
 use self::index::INDEX;
 use crate::api::backend::Backend;
+use crate::api::cluster;
 use crate::api::connection::Patience;
 use crate::config::budget::Files;
 use crate::health::Health;
@@ -180,8 +181,8 @@ type AskedFormat = (Result<Query<ViewQuery>, QueryRejection>, HeaderMap);
 async fn cluster_status<B: Backend>(State(backend): State<B>, asked: AskedFormat) -> Response {
     match backend.cluster_view(CollectRequest::default(), Some(VIEW_AGE_MAX)).await {
         Some(view) => {
-            let verdict = crate::api::cluster::verdict(&backend, view);
-            written(&serde_json::json!(Health::from(verdict)), asked)
+            let (verdict, availability) = cluster::verdict(&backend, view, &backend.vitals());
+            written(&serde_json::json!(Health::new(verdict, availability.counts())), asked)
         }
         None => unavailable(NO_PEERS),
     }

@@ -120,7 +120,8 @@ async fn encoded_state(backend: &impl Backend) -> Option<Bytes> {
         let relayed = backend.gossip().get_mut("differences").map(serde_json::Value::take);
         differences = relayed.and_then(|it| serde_json::from_value(it).ok()).unwrap_or_default();
     }
-    let verdict = crate::api::cluster::verdict(backend, view);
+    let vitals = backend.vitals();
+    let (verdict, availability) = crate::api::cluster::verdict(backend, view, &vitals);
     let ring = backend.view();
     let state =
         console::State::new(verdict, backend.vitals(), &differences, ring.as_deref(), LATENCIES);
