@@ -1,5 +1,5 @@
-# Where pods find each other: every address, ready or not, for founding needs all of them before
-# any of them is ready. It also gives each pod the name under which clients are told of it.
+# Pods find each other here. It must list unready pods too, because no pod is ready until it has
+# reached others. It also gives each pod the DNS name that it advertises to clients.
 apiVersion: v1
 kind: Service
 metadata:

@@ -7,7 +7,7 @@ metadata:
 spec:
   replicas: 3
   serviceName: coterie-gossip
-  # Founding waits for all: one after the other would wait for ever.
+  # No pod is ready until it has reached others, so starting them one by one would wait forever.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -98,7 +98,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
-          # Whether this node serves. Never whether there is a quorum or disk space: all would vanish together.
+          # Passes once this process has reached a majority, so a rolling update stops at a pod that finds
+          # no peers. It keeps passing if peers go away or the disk fills up, or all pods would drop out together.
           readinessProbe:
             httpGet: {path: /servingz, port: admin}
             periodSeconds: 2

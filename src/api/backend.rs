@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::{self, Stream, StreamExt as _};
 use serde::{Deserialize, Serialize};
 
 use super::calls::Calls;
@@ -40,6 +41,19 @@ pub trait Backend: Clone + Send + Sync + 'static {
         timeout: Duration,
         trace: Option<TraceContext>,
     ) -> impl Future<Output = Vec<Outcome>> + Send;
+
+    /// Like [`Backend::run_many`], but yields each outcome with its position as soon as it is known.
+    /// By default that is when all have ended.
+    #[doc(hidden)]
+    fn run_each(
+        &self,
+        ops: Vec<Op>,
+        timeout: Duration,
+        trace: Option<TraceContext>,
+    ) -> impl Stream<Item = (usize, Outcome)> + Send {
+        let all = stream::once(self.run_many(ops, timeout, trace));
+        all.flat_map(|outcomes| stream::iter(outcomes.into_iter().enumerate()))
+    }
 
     /// Like [`Backend::run`] for a write, and also says whether it was unchecked.
     fn write(
@@ -167,7 +181,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// Why the node cannot serve now; none if it can. Asked often, by probes.
     fn not_ready(&self) -> Option<String>;
 
-    /// Like [`Backend::not_ready`], but a node whose disk is full still serves.
+    /// Why a load balancer should not use the node. Unlike for [`Backend::not_ready`], a full disk is
+    /// no reason, but not having reached a majority since the start is one.
     fn not_serving(&self) -> Option<String> {
         self.not_ready()
     }

@@ -31,25 +31,7 @@ pub(super) const KEYS_MAX: usize = 1_000;
 /// Bytes of a batch of writes, where values are not larger than usual.
 const BYTES_MAX: usize = 4 << 20;
 /// Bytes of an answer to a batch of reads: clients take messages of 4 MiB unless told otherwise.
-const ANSWER_BYTES_MAX: usize = 3 << 20;
-
-/// Keys of a batch that are read before it is known how large their values are: of the usual largest ones, 32 MiB.
-const READS_AT_FIRST: usize = 32;
-
-/// How many keys of a batch to read next, after these; none if the answer is full.
-pub(super) fn next_reads(outcomes: &[Outcome]) -> usize {
-    let bytes = |outcome: &Outcome| match outcome {
-        Outcome::Read(read) => read.visible.iter().map(|sibling| sibling.value.len()).sum(),
-        Outcome::Written(_) | Outcome::Failed(_) => 0,
-    };
-    let bytes: usize = outcomes.iter().map(bytes).sum();
-    let Some(room) = ANSWER_BYTES_MAX.checked_sub(bytes).filter(|room| *room > 0) else { return 0 };
-    match outcomes.len() {
-        0 => READS_AT_FIRST,
-        // Twice what fits by the mean, so that few rounds are needed.
-        read => (2 * room * read / bytes.max(1)).max(READS_AT_FIRST),
-    }
-}
+pub(super) const ANSWER_BYTES_MAX: usize = 3 << 20;
 
 /// A batch, taken apart.
 pub(super) struct Batch {
@@ -151,7 +133,7 @@ impl Batch {
     /// The results of reads: as many as the answer has room for, and at least one.
     pub(super) fn got(
         self,
-        outcomes: Vec<Outcome>,
+        outcomes: Vec<Option<Outcome>>,
         cluster: ClusterId,
         all_siblings: bool,
     ) -> Vec<proto::BatchGetResult> {
@@ -166,9 +148,8 @@ impl Batch {
             bytes += more;
             Ok(answer)
         };
-        // Those for which there was no room were not even read.
         let full = || error::answer_full(ANSWER_BYTES_MAX);
-        let results = self.results(outcomes, full, got);
+        let results = self.results(outcomes.into_iter(), full, got);
         let result = |result| match result {
             Ok(answer) => Is::Ok(answer),
             Err(status) => Is::Error(key_error(&status)),
@@ -184,7 +165,7 @@ impl Batch {
         use proto::batch_set_result::Result as Is;
         let unanswered = || error::defect("a key of the batch has no result");
         let written = |asked: Answering, outcome| convert::written(outcome, cluster, &asked);
-        let results = self.results(outcomes, unanswered, written);
+        let results = self.results(outcomes.into_iter().map(Some), unanswered, written);
         let result = |result| match result {
             Ok((context, receipt)) => {
                 Is::Ok(proto::SetResponse { context, receipt: Some(receipt) })
@@ -196,14 +177,13 @@ impl Batch {
 
     fn results<T>(
         self,
-        outcomes: Vec<Outcome>,
+        mut outcomes: impl Iterator<Item = Option<Outcome>>,
         unanswered: impl Fn() -> Status,
         mut answer: impl FnMut(Answering, Outcome) -> Result<T, Status>,
     ) -> impl Iterator<Item = Result<T, Status>> {
-        let mut outcomes = outcomes.into_iter();
         self.slots.into_iter().map(move |slot| {
             let asked = slot?;
-            answer(asked, outcomes.next().ok_or_else(&unanswered)?)
+            answer(asked, outcomes.next().flatten().ok_or_else(&unanswered)?)
         })
     }
 }

@@ -1,4 +1,4 @@
-//! The health service of gRPC: a node serves if it is ready.
+//! The gRPC health service. The name `serving` answers like `/servingz`, and the others like `/readyz`.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -17,12 +17,39 @@ use crate::metrics::Limit;
 /// The services that can be asked about; the empty name is the node as a whole.
 const SERVICES: [&str; 5] =
     ["", "coterie.v1.Kv", "coterie.v1.Admin", "coterie.v1.Cluster", "coterie.v1.Upgrade"];
+/// The name for load balancers.
+const SERVING: &str = "serving";
 /// How often readiness is checked, once for all watches.
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 
+/// The result of both checks.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Checks {
+    is_ready: bool,
+    is_serving: bool,
+}
+
+impl Checks {
+    fn of(backend: &impl Backend) -> Self {
+        Self {
+            is_ready: backend.not_ready().is_none(),
+            is_serving: backend.not_serving().is_none(),
+        }
+    }
+
+    fn status(self, service: &str) -> ServingStatus {
+        let passes = match service {
+            SERVING => self.is_serving,
+            _ if SERVICES.contains(&service) => self.is_ready,
+            _ => return ServingStatus::ServiceUnknown,
+        };
+        if passes { ServingStatus::Serving } else { ServingStatus::NotServing }
+    }
+}
+
 pub(super) struct HealthService<B> {
     backend: B,
-    status: Arc<watch::Sender<ServingStatus>>,
+    status: Arc<watch::Sender<Checks>>,
     /// Every connection may have one watch. Further ones, such as those that a proxy multiplexes,
     /// share this pool.
     extra_watches: Arc<Semaphore>,
@@ -32,7 +59,7 @@ pub(super) struct HealthService<B> {
 impl<B: Backend> HealthService<B> {
     /// Must be called within a tokio runtime.
     pub(super) fn server(backend: B, extra_watches_max: usize) -> HealthServer<Self> {
-        let status = Arc::new(watch::Sender::new(ServingStatus::Unknown));
+        let status = Arc::new(watch::Sender::new(Checks::default()));
         tokio::spawn(keep_current(backend.clone(), Arc::downgrade(&status)));
         let extra_watches = Arc::new(Semaphore::new(extra_watches_max));
         HealthServer::new(Self { backend, status, extra_watches, extra_watches_max })
@@ -40,7 +67,7 @@ impl<B: Backend> HealthService<B> {
 }
 
 /// Runs until the service is dropped.
-async fn keep_current<B: Backend>(backend: B, status: Weak<watch::Sender<ServingStatus>>) {
+async fn keep_current<B: Backend>(backend: B, status: Weak<watch::Sender<Checks>>) {
     loop {
         tokio::time::sleep(WATCH_EVERY).await;
         let Some(status) = status.upgrade() else { return };
@@ -50,16 +77,9 @@ async fn keep_current<B: Backend>(backend: B, status: Weak<watch::Sender<Serving
     }
 }
 
-fn refresh<B: Backend>(backend: &B, status: &watch::Sender<ServingStatus>) {
-    let current = health(backend);
+fn refresh<B: Backend>(backend: &B, status: &watch::Sender<Checks>) {
+    let current = Checks::of(backend);
     status.send_if_modified(|known| std::mem::replace(known, current) != current);
-}
-
-fn health<B: Backend>(backend: &B) -> ServingStatus {
-    match backend.not_ready() {
-        None => ServingStatus::Serving,
-        Some(_) => ServingStatus::NotServing,
-    }
 }
 
 fn response(status: ServingStatus) -> HealthCheckResponse {
@@ -72,11 +92,12 @@ impl<B: Backend> Health for HealthService<B> {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
-        if !SERVICES.contains(&request.get_ref().service.as_str()) {
-            let told = format!("known services are {}", SERVICES[1..].join(", "));
+        let status = Checks::of(&self.backend).status(&request.get_ref().service);
+        if status == ServingStatus::ServiceUnknown {
+            let told = format!("known services are {}, {SERVING}", SERVICES[1..].join(", "));
             return Err(Status::not_found(told));
         }
-        Ok(Response::new(response(health(&self.backend))))
+        Ok(Response::new(response(status)))
     }
 
     type WatchStream = ReceiverStream<Result<HealthCheckResponse, Status>>;
@@ -91,7 +112,7 @@ impl<B: Backend> Health for HealthService<B> {
             Limit::HealthWatches.reached(self.extra_watches_max);
             return Err(super::error::too_much("extra health watches", self.extra_watches_max));
         };
-        let known = SERVICES.contains(&request.get_ref().service.as_str());
+        let service = request.into_inner().service;
         let (sender, receiver) = mpsc::channel(1);
         refresh(&self.backend, &self.status);
         let mut current = self.status.subscribe();
@@ -99,11 +120,7 @@ impl<B: Backend> Health for HealthService<B> {
             let _place = place;
             let mut told = None;
             loop {
-                let status = if known {
-                    *current.borrow_and_update()
-                } else {
-                    ServingStatus::ServiceUnknown
-                };
+                let status = current.borrow_and_update().status(&service);
                 if told != Some(status) {
                     told = Some(status);
                     if sender.send(Ok(response(status))).await.is_err() {

@@ -1,7 +1,7 @@
 //! The service of keys.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio_stream::StreamExt as _;
@@ -12,6 +12,7 @@ use tonic::{Request, Response, Status};
 use super::access::Grant;
 use super::backend::{Backend, Reply};
 use super::batch::{self, Batch};
+use super::batch_reads::read_until_full;
 use super::convert::{Answering, PutParts, get, put, shown, written};
 use super::error;
 use super::gate::{Gate, Place};
@@ -23,7 +24,7 @@ use super::usage::Usage;
 use crate::metrics::Limit;
 use crate::proto::kv_server::Kv;
 use crate::proto::{self, ALLOW_PARTIAL, UNCHECKED};
-use crate::protocol::op::{Action, Failure, Op, Outcome, Reason};
+use crate::protocol::op::{Action, Failure, Outcome, Reason};
 use crate::types::ClusterId;
 
 /// Walks over all keys that a node carries out at a time: each reads several partitions ahead.
@@ -173,7 +174,10 @@ impl<B: Backend> KvService<B> {
         let _place = Gate::enter(&self.requests, message.keys.len())?;
         let common = self.common(message.consistency, message.strict)?;
         let mut batch = Batch::of_gets(message.keys, common, &call.grant);
-        let outcomes = self.read_what_fits(call, std::mem::take(&mut batch.ops)).await;
+        let ops = std::mem::take(&mut batch.ops);
+        let outcomes =
+            read_until_full(&self.backend, ops, call.timeout, call.traced.context()).await;
+        call.note_batch(outcomes.iter().flatten());
         let results = batch.got(outcomes, common.cluster, message.all_siblings);
         Ok(proto::BatchGetResponse { results })
     }
@@ -200,28 +204,9 @@ impl<B: Backend> KvService<B> {
         let unchecked = replies.iter().filter(|reply| reply.unchecked).count();
         call.unchecked = (unchecked > 0).then(|| unchecked.into());
         let outcomes: Vec<Outcome> = replies.into_iter().map(|it: Reply| it.outcome).collect();
-        call.note_batch(&outcomes);
+        call.note_batch(outcomes.iter());
         let results = batch.written(outcomes, common.cluster);
         Ok(proto::BatchSetResponse { results })
-    }
-
-    /// Reads the first keys of a batch, as many as an answer has room for: what it has none for would only be held in memory.
-    async fn read_what_fits(&self, call: &mut Call, mut ops: Vec<Op>) -> Vec<Outcome> {
-        let until = Instant::now() + call.timeout;
-        let mut outcomes = Vec::with_capacity(ops.len());
-        while !ops.is_empty() {
-            let count = batch::next_reads(&outcomes);
-            if count == 0 {
-                break;
-            }
-            let rest = ops.split_off(count.min(ops.len()));
-            let left = until.saturating_duration_since(Instant::now());
-            let read = self.backend.run_many(ops, left, call.traced.context()).await;
-            call.note_batch(&read);
-            outcomes.extend(read);
-            ops = rest;
-        }
-        outcomes
     }
 
     fn walk(
@@ -343,9 +328,9 @@ impl Call {
 
     /// Notes the acknowledgements of a batch, and marks its span as failed if the server failed one
     /// of its keys.
-    fn note_batch(&mut self, outcomes: &[Outcome]) {
-        self.traced.note_outcomes(outcomes);
-        let mut failures = outcomes.iter().filter_map(|outcome| match outcome {
+    fn note_batch<'a>(&mut self, outcomes: impl Iterator<Item = &'a Outcome> + Clone) {
+        self.traced.note_outcomes(outcomes.clone());
+        let mut failures = outcomes.filter_map(|outcome| match outcome {
             Outcome::Failed(failure) => Some(error::failed(failure, &Action::Get)),
             Outcome::Read(_) | Outcome::Written(_) => None,
         });

@@ -18,6 +18,7 @@ pub(crate) mod admin;
 mod arriving;
 pub mod backend;
 mod batch;
+mod batch_reads;
 pub(crate) mod cache;
 pub mod calls;
 mod changes;

@@ -11,7 +11,7 @@ coterie: the admin port of a node
 /ui             the console: the whole cluster, live, in a browser
 /healthz        liveness: 200, or 503 with the part of the node that is stuck
 /readyz         readiness: 200, or 503 with the reason
-/servingz       for load balancers: like /readyz, but 200 also when the disk is full
+/servingz       for load balancers: 200 once the node has reached a majority, even if its disk is full
 /metrics        Prometheus metrics
 /cluster/status the health of the whole cluster, as `coterie status` reports it
 /debug/gossip   the members as this node sees them, and where the nodes' views differ

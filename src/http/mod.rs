@@ -5,7 +5,7 @@
 //! | `/ui` | the console |
 //! | `/healthz` | 200 if the node's loops and its disk make progress, 503 with what stands still; peers do not matter |
 //! | `/readyz` | 200 if the node serves, 503 with why not; quorums do not matter |
-//! | `/servingz` | the same, but 200 also with a full disk: for load balancers |
+//! | `/servingz` | for load balancers: 200 also with a full disk, but only once the node has reached a majority |
 //! | `/metrics` | everything that the node counts, for Prometheus |
 //! | `/cluster/status` | the health of the whole cluster, as `coterie status` reports it: JSON, or a table |
 //! | `/debug/gossip` | the cluster as this node sees it: JSON, or a table for people |
@@ -131,8 +131,8 @@ async fn readyz<B: Backend>(State(backend): State<B>) -> (StatusCode, String) {
     readiness(backend.not_ready())
 }
 
-/// Replicas fill up together. A load balancer that dropped them all would keep out the deletes that
-/// make room.
+/// Replicas fill up together, and lose their majority together. A load balancer that dropped them all
+/// would keep out the requests that still work, such as the deletes that make room.
 async fn servingz<B: Backend>(State(backend): State<B>) -> (StatusCode, String) {
     readiness(backend.not_serving())
 }

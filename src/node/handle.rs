@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::{self, FuturesUnordered, Stream, StreamExt as _};
 use serde_json::json;
 
 use super::collector::{self, Collector, LocalNode};
@@ -13,13 +14,14 @@ use super::disk_watch::{self, DiskWatch, STUCK_AFTER};
 use super::host::DataCore;
 use super::inspect;
 use super::metrics::{self, Meters, OldestHint};
+use super::readiness::{self, MajorityLatch};
 use super::vitals;
 use super::watched_store::WatchedStore;
 use super::wires::{Completions, Switchboard};
 use super::write_window::WriteWindow;
 use crate::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus, Reply};
 use crate::api::calls::Calls;
-use crate::config::Settings;
+use crate::config::{Seed, Settings};
 use crate::gossip::{ControlCore, Outlet};
 use crate::health::vitals::Vitals;
 use crate::metrics::{Limit, Page, process};
@@ -109,6 +111,7 @@ struct Shared<W, K> {
     /// Hints are counted by one at a time: it reads all of them.
     counting: tokio::sync::Mutex<()>,
     writes: WriteWindow,
+    majority: MajorityLatch,
 }
 
 /// A running node. Cheap to clone; outlives the node, and then says that it has stopped.
@@ -130,7 +133,7 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
         store: Arc<WatchedStore>,
         writes: WriteWindow,
     ) -> Self {
-        let (meters, disk, counting) = Default::default();
+        let (meters, disk, counting, majority) = Default::default();
         Self(Arc::new(Shared {
             settings,
             security,
@@ -142,6 +145,7 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
             disk,
             counting,
             writes,
+            majority,
         }))
     }
 
@@ -181,11 +185,23 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
         let refused = shared.completions.refused();
         let is_full = refused.is_some_and(|at| age(shared.node.clock.mono(), at) < REFUSED_FOR);
         let full = || is_full.then(|| "storage is rejecting writes: the disk is too full".into());
-        self.not_serving().or_else(full)
+        self.obstacle().or_else(full)
+    }
+
+    pub(super) fn has_reached_majority(&self) -> bool {
+        self.0.majority.update(&*self.core())
+    }
+
+    pub(super) fn members(&self) -> Vec<MemberStatus> {
+        self.core().members(self.0.node.clock.now())
+    }
+
+    pub(super) fn seeds(&self) -> &[Seed] {
+        &self.0.settings.bootstrap.seeds
     }
 
     /// Why the node cannot even serve reads and deletes.
-    fn not_serving(&self) -> Option<String> {
+    fn obstacle(&self) -> Option<String> {
         let shared = &*self.0;
         if let Some(reason) = shared.node.ending.reason() {
             return Some(format!("the node has failed: {reason}"));
@@ -241,6 +257,23 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         let outcomes = self.0.node.host.run_many(ops, micros(timeout), trace).await;
         self.0.meters.calls.count_keys_read(outcomes.iter());
         outcomes
+    }
+
+    fn run_each(
+        &self,
+        ops: Vec<Op>,
+        timeout: Duration,
+        trace: Option<TraceContext>,
+    ) -> impl Stream<Item = (usize, Outcome)> + Send {
+        let begun = stream::once(self.0.node.host.begin_all(ops, micros(timeout), trace));
+        begun.flat_map(move |replies| {
+            let outcomes = replies.into_iter().enumerate().map(|(at, reply)| async move {
+                let Reply { outcome, .. } = reply.await;
+                self.0.meters.calls.count_keys_read(std::iter::once(&outcome));
+                (at, outcome)
+            });
+            outcomes.collect::<FuturesUnordered<_>>()
+        })
     }
 
     async fn write(&self, op: Op, timeout: Duration, trace: Option<TraceContext>) -> Reply {
@@ -339,7 +372,9 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
     }
 
     fn not_serving(&self) -> Option<String> {
-        NodeHandle::not_serving(self)
+        let no_majority =
+            || (!self.has_reached_majority()).then(|| readiness::no_majority(self.members()));
+        self.obstacle().or_else(no_majority)
     }
 
     fn status(&self) -> NodeStatus {

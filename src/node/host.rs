@@ -238,30 +238,39 @@ impl<C: DataCore> Host<C> {
         timeout_micros: u64,
         trace: Option<TraceContext>,
     ) -> Vec<Reply> {
-        let Some(partitions) = self.partitions() else {
-            // Every worker gives the same answer; or the placement comes in the middle of it.
-            let mut outcomes = Vec::with_capacity(ops.len());
-            for op in ops {
-                outcomes.push(self.reply(op, timeout_micros, trace).await);
-            }
-            return outcomes;
-        };
-        let mut answers = Vec::with_capacity(ops.len());
+        let mut replies = Vec::with_capacity(ops.len());
+        for reply in self.begin_all(ops, timeout_micros, trace).await {
+            replies.push(reply.await);
+        }
+        replies
+    }
+
+    /// Starts requests together, and returns their future replies in order.
+    pub(super) async fn begin_all(
+        &self,
+        ops: Vec<Op>,
+        timeout_micros: u64,
+        trace: Option<TraceContext>,
+    ) -> Vec<impl Future<Output = Reply> + use<C>> {
+        let partitions = self.partitions();
+        let mut replies = Vec::with_capacity(ops.len());
         let mut groups: Vec<Vec<_>> = self.0.workers.iter().map(|_| Vec::new()).collect();
         for op in ops {
             let (answer, answered) = oneshot::channel();
-            answers.push((matches!(op.action, Action::Put(_)), answered));
-            groups[self.index(op.partition(partitions))].push((op, answer));
+            let is_put = matches!(op.action, Action::Put(_));
+            replies.push(async move {
+                answered.await.unwrap_or_else(|_| Outcome::Failed(cut_off(is_put)).into())
+            });
+            match partitions {
+                Some(partitions) => groups[self.index(op.partition(partitions))].push((op, answer)),
+                // The placement may arrive at any moment, so each request finds its own worker.
+                None => drop(answer.send(self.reply(op, timeout_micros, trace).await)),
+            }
         }
         for (index, group) in groups.into_iter().enumerate() {
             self.begin_many(index, group, timeout_micros, trace);
         }
-        let mut outcomes = Vec::with_capacity(answers.len());
-        for (is_put, answered) in answers {
-            let outcome = answered.await;
-            outcomes.push(outcome.unwrap_or_else(|_| Outcome::Failed(cut_off(is_put)).into()));
-        }
-        outcomes
+        replies
     }
 
     /// Hands requests to their worker, in turns that leave room for others between them.

@@ -1,21 +1,65 @@
-//! Logs when a node becomes ready, and what it waits for until then.
+//! Whether a node has found its cluster since it started, and the log lines about that.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::handle::{NodeHandle, Reports};
 use super::host::DataCore;
-use crate::api::backend::{Backend, MemberStatus};
+use crate::api::backend::MemberStatus;
+use crate::config::Seed;
 use crate::gossip::ControlCore;
 
 /// How often readiness is checked until the node is ready.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
+/// How often a node checks for a majority, until it has reached one.
+const MAJORITY_CHECK_EVERY: Duration = Duration::from_millis(100);
 /// A normal start takes less than this, and logs no wait.
 const LOG_AFTER: Duration = Duration::from_secs(2);
 /// An unchanged wait is logged again after this.
 const REPEAT_AFTER: Duration = Duration::from_secs(30);
+/// Nodes that start together find each other within this time.
+const ALONE_WARNING_AFTER: Duration = Duration::from_secs(8);
+/// The warning that a node is alone is repeated this often.
+const ALONE_WARNING_EVERY: Duration = Duration::from_secs(60);
+
+/// Whether this process has ever reached a majority of the members while it was ready.
+///
+/// It is never reset. Otherwise a load balancer would drop the survivors of an outage, which can
+/// still serve some requests.
+#[derive(Default)]
+pub(super) struct MajorityLatch(AtomicBool);
+
+impl MajorityLatch {
+    /// Sets the latch if the core reaches a majority now, and returns whether it is set.
+    pub(super) fn update(&self, core: &impl ControlCore) -> bool {
+        if !self.0.load(Ordering::Relaxed) && core.settled() {
+            self.0.store(true, Ordering::Relaxed);
+        }
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Why a ready node does not pass `/servingz` yet.
+pub(super) fn no_majority(members: Vec<MemberStatus>) -> String {
+    format!(
+        "the node has not reached a majority of the members since it started; it cannot reach {}",
+        unreachable(members).join(", ")
+    )
+}
+
+/// Runs for as long as the node does.
+pub(super) async fn watch<W: DataCore, K: ControlCore + Reports>(handle: NodeHandle<W, K>) {
+    // The latch must be set even if no probe arrives while the majority is there.
+    let set_latch = async {
+        while !handle.has_reached_majority() {
+            tokio::time::sleep(MAJORITY_CHECK_EVERY).await;
+        }
+    };
+    tokio::join!(set_latch, log_progress(&handle), log_isolation(&handle));
+}
 
 /// Runs until the node is ready and has reached every member once.
-pub(super) async fn log_progress<W: DataCore, K: ControlCore + Reports>(handle: NodeHandle<W, K>) {
+async fn log_progress<W: DataCore, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
     let start = Instant::now();
     let mut log = WaitLog { at: start, line: None };
     while let Some(why) = handle.not_ready() {
@@ -25,18 +69,68 @@ pub(super) async fn log_progress<W: DataCore, K: ControlCore + Reports>(handle: 
     let after_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
     tracing::info!(after_ms, "ready");
 
-    let mut missing = unreachable(handle.status().members);
+    let mut missing = unreachable(handle.members());
     while !missing.is_empty() {
         log.note(|| format!("waiting to connect to {}", missing.join(", ")));
         tokio::time::sleep(LOG_AFTER).await;
-        let still = unreachable(handle.status().members);
+        let still = unreachable(handle.members());
         missing.retain(|name| still.contains(name));
     }
+}
+
+/// Warns while the node knows of other nodes and reaches none of them.
+async fn log_isolation<W: DataCore, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
+    let mut isolation = Isolation::default();
+    loop {
+        // The node lists itself as reachable.
+        let members = handle.members();
+        let reachable = members.iter().filter(|member| member.reachable).count();
+        let is_alone = members.len() > 1 && reachable <= 1;
+        if let Some(alone_for) = isolation.warning(is_alone, Instant::now()) {
+            tracing::warn!("{}", alone(alone_for, handle.seeds()));
+        }
+        tokio::time::sleep(LOG_AFTER).await;
+    }
+}
+
+fn alone(alone_for: Duration, seeds: &[Seed]) -> String {
+    let seeds: Vec<String> = seeds.iter().map(Seed::to_string).collect();
+    let advice = if seeds.is_empty() {
+        "bootstrap.seeds is empty; if the other nodes are running, set it to their internal \
+         addresses and restart this node"
+            .to_owned()
+    } else {
+        format!(
+            "check that the other nodes are running, and that bootstrap.seeds leads to one of \
+             them: {}",
+            seeds.join(", ")
+        )
+    };
+    format!("this node has reached no other node for {} s: {advice}", alone_for.as_secs())
 }
 
 fn unreachable(members: Vec<MemberStatus>) -> Vec<String> {
     let members = members.into_iter().filter(|member| member.home && !member.reachable);
     members.map(|member| member.name).collect()
+}
+
+/// Since when the node has been alone, and when the next warning is due.
+#[derive(Default)]
+struct Isolation(Option<(Instant, Instant)>);
+
+impl Isolation {
+    /// How long the node has been alone, if it is time to warn.
+    fn warning(&mut self, is_alone: bool, now: Instant) -> Option<Duration> {
+        if !is_alone {
+            self.0 = None;
+            return None;
+        }
+        let (since, due) = self.0.get_or_insert((now, now + ALONE_WARNING_AFTER));
+        (now >= *due).then(|| {
+            *due = now + ALONE_WARNING_EVERY;
+            now - *since
+        })
+    }
 }
 
 /// The last wait that was logged, and when.
@@ -55,5 +149,21 @@ impl WaitLog {
             tracing::info!("{line}");
             *self = Self { at: Instant::now(), line: Some(line) };
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lone_node_warns_once_a_minute_and_a_peer_restarts_the_count() {
+        let (start, mut isolation) = (Instant::now(), Isolation::default());
+        let warning = |second| {
+            let alone_for = isolation.warning(second != 150, start + Duration::from_secs(second));
+            alone_for.map(|alone_for| (second, alone_for.as_secs()))
+        };
+        let warnings: Vec<_> = (0..200).filter_map(warning).collect();
+        assert_eq!(warnings, [(8, 8), (68, 68), (128, 128), (159, 8)]);
     }
 }

@@ -197,7 +197,7 @@ async fn until_told<W: DataCore, K: ControlCore + Reports>(
     node: &Node<W, K>,
     shutdown: impl Future<Output = ()>,
 ) {
-    let ready = tokio::spawn(readiness::log_progress(node.handle.clone()));
+    let ready = tokio::spawn(readiness::watch(node.handle.clone()));
     let reports = tokio::spawn(rebuild_reports::collect(node.handle.clone()));
     tokio::select! {
         () = shutdown => tracing::info!("stopping: no longer accepting requests"),

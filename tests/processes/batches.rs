@@ -3,13 +3,17 @@
 use std::time::Duration;
 
 use coterie::client::{
-    BatchOptions, ErrorKind, Options, ReadOptions, ScanOptions, SetEntry, WriteOptions,
+    BatchOptions, Client, Consistency, ErrorKind, Options, ReadOptions, ScanOptions, SetEntry,
+    WriteOptions,
 };
+use coterie::proto::BatchGetRequest;
+use coterie::proto::batch_get_result::Result as Got;
+use coterie::proto::kv_client::KvClient;
 use coterie::types::Key;
 
 use crate::cluster::Cluster;
 use crate::common::{assert_says, scan_keys};
-use crate::process::coterie;
+use crate::process::{Signal, coterie};
 
 /// Entries of the larger batches: each partition of a real ring has few of them.
 const ENTRIES: usize = 3_000;
@@ -92,6 +96,56 @@ async fn a_batch_written_through_one_node_is_read_through_another_with_siblings_
     assert_eq!((said.code, said.out.as_str()), (Some(3), ""), "{}", said.err);
     crate::tour::tour(&one).await.unwrap();
     cluster.assert_running();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_without_a_quorum_do_not_fail_the_other_keys_of_their_batch() {
+    let mut cluster = Cluster::start(5).await;
+    let client = cluster.client_of(0);
+    let keys = |tag: &str, count| (0..count).map(|i| format!("{tag}/{i}")).collect::<Vec<_>>();
+    // The large values fill three responses.
+    let (small, large) = (keys("small", 400), keys("large", 60));
+    let all = BatchOptions { consistency: Some(Consistency::All), ..BatchOptions::default() };
+    for (keys, bytes) in [(&small, 1), (&large, 150_000)] {
+        let entries = keys.iter().map(|key| SetEntry::set(key.clone(), vec![b'v'; bytes]));
+        assert!(client.set_many_with(entries, &all).await.iter().all(Result::is_ok));
+    }
+    cluster.wait_without_hints().await;
+    let ring = client.ring(&cluster.address(0)).await.unwrap();
+    let has_quorum = |key: &String| {
+        let partition =
+            Key::new(key.clone()).unwrap().partition(ring.partitions.try_into().unwrap());
+        let replicas = ring.homes.chunks(3).nth(partition.0.into()).unwrap();
+        replicas.iter().filter(|node| **node < 3).count() >= 2
+    };
+    let quorums = |keys: &[String]| keys.iter().map(has_quorum).collect::<Vec<_>>();
+    assert!(quorums(&small[..32]).contains(&false) && quorums(&large[..32]).contains(&false));
+    cluster.kill(3);
+    cluster.signal(4, Signal::STOP);
+
+    let mut kv = KvClient::connect(format!("http://{}", cluster.address(0))).await.unwrap();
+    let keys = small.iter().cloned().map(Into::into).collect();
+    let response = kv.batch_get(BatchGetRequest { keys, ..BatchGetRequest::default() }).await;
+    for (key, result) in small.iter().zip(response.unwrap().into_inner().results) {
+        match result.result.unwrap() {
+            Got::Ok(found) => assert!(has_quorum(key) && found.value == "v", "{key}"),
+            Got::Error(error) => {
+                assert!(!has_quorum(key), "{key}: {error:?}");
+                assert_eq!(error.reached.len(), 1, "{key}: {error:?}");
+            }
+        }
+    }
+
+    let timeout = Duration::from_secs(30);
+    let options = Options { attempts: 1, pinned: true, timeout, ..Options::default() };
+    let client = Client::connect([cluster.address(0)], options).unwrap();
+    let strict = BatchOptions { strict: Some(true), ..BatchOptions::default() };
+    let entries = small.iter().map(|key| SetEntry::set(key.clone(), "new"));
+    let (read, written) =
+        tokio::join!(client.get_many(large.clone()), client.set_many_with(entries, &strict));
+    assert_eq!(read.iter().map(Result::is_ok).collect::<Vec<_>>(), quorums(&large));
+    assert_eq!(written.iter().map(Result::is_ok).collect::<Vec<_>>(), quorums(&small));
+    cluster.signal(4, Signal::CONT);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -47,6 +47,7 @@ mod open_files;
 mod otlp;
 mod pause;
 mod process;
+mod readiness;
 mod recovery;
 mod reused_addresses;
 mod ring;

@@ -61,6 +61,7 @@ async fn a_node_that_stops_is_unready_at_once_and_ends_what_is_under_way() {
         tokio::time::sleep(LOOK_EVERY).await;
     };
     assert!(body.contains("the node is shutting down"), "it says why: {body}");
+    assert_eq!(http_get(admin, "/servingz").await.unwrap(), (503, body));
     assert_eq!(http_get(admin, "/healthz").await.unwrap().0, 200, "it is not stuck");
 
     // The others wake up in time, and what was under way is acknowledged by the stopping node.
