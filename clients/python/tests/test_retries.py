@@ -135,6 +135,18 @@ def test_the_timeout_covers_all_attempts_and_ends_a_batch(connect, fake):
     assert isinstance(caught.value.results[-1], UnavailableError)
 
 
+def test_a_key_without_a_quorum_does_not_end_a_batch(connect, fake):
+    no_quorum = entry_error(StatusCode.UNAVAILABLE, "QUORUM_NOT_REACHED", known=True)
+
+    def serve(request, context):
+        return batch(*(no_quorum if it.key == b"0" else OK for it in request.entries))
+
+    client = connect(fake(serve).address, timeout=1)
+    with pytest.raises(BatchError) as caught:
+        client.set_many({str(number): "v" for number in range(600)})
+    assert list(caught.value.errors) == [0]
+
+
 def test_each_request_of_a_batch_has_its_own_timeout(connect, fake):
     client = connect(fake(slow(0.2, batch(*[OK] * 256))).address, timeout=1.5)
     assert len(client.set_many({str(number): "v" for number in range(256 * 8)})) == 256 * 8

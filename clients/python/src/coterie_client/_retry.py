@@ -130,7 +130,7 @@ class Progress(Generic[T]):
 
 
 class Call:
-    """The requests of one call. Each has its own timeout, and none follows one that ran out."""
+    """The requests of one call. Each has its own timeout. None follows a total failure."""
 
     def __init__(
         self, pool: Pool[Any], slots: Slots, timeout: float, attempt_timeout: float
@@ -204,7 +204,9 @@ class Call:
                 yield Pause(pause)
             else:
                 self._start_clock()  # Keys that did not fit in the response are a new request.
-        self._exhausted = bool(pending)
+        # If an entry succeeded, the others may only lack a quorum, so later requests are sent.
+        all_failed = all(isinstance(it, CoterieError) for it in done.values())
+        self._exhausted = bool(pending) and all_failed
         done.update({at: progress.error(closed=self._closed) for at, progress in pending.items()})
         return [done[at] for at in range(len(entries))]
 
