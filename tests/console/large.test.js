@@ -32,17 +32,22 @@ function grown(real, second) {
       hears: isCut(at, DEAF) ? [`node-${DEAF}`] : [],
       read_repairs: at * second,
     },
-    ...(at === DOWN && { grade: "down", report: null, vitals: null, sees: numbers.map(() => null) }),
+    ...(at === DOWN && { grade: "down", downtime: { ms: 600_000, is_lower_bound: true }, report: null, vitals: null, sees: numbers.map(() => null) }),
     ...(at === DOWN && { warnings: ["down in gossip", ...numbers.map((other) => `node-${other} cannot reach it`), "does not answer"] }),
   });
   const owner = (at) => ({ name: `node-${at}`, zone: zone(at), weight: 1, partitions: 410, partitions_before: at === JOINING ? 0 : 424 });
   const stage = "of 30 members, 30 have acknowledged the new version, 0 have transferred their data, 0 read from it";
   const change = { way: "from version 4 to 5", stage, waits: ["node-7 (sync for 9 s)"], transfers: 1230, transfers_left: 1000 - second };
+  const partitions = [...Array(4096).keys()];
+  const drawing = {
+    states: partitions.map((at) => Number([DOWN, DOWN - 1, DOWN - 2].includes(at % 30))).join(""),
+    first_replicas: partitions.map((at) => at % 30),
+    causes: [{ state: 1, missing: [`node-${DOWN}`], partitions: 410 }],
+  };
   return {
     ...real,
-    healthy: false,
-    summary: "DEGRADED: down: node-7; warnings on node-0, node-1, node-2",
-    can_lose_another: false,
+    summary: "DEGRADED: 410 under-replicated and 0 unavailable partitions; down: node-7",
+    security_warnings: [{ nodes: ["node-1", "node-2"], message: `a certificate expires soon ${MARKUP}` }],
     tolerance: "No: if another node fails, some keys will have fewer than 2 of their 3 replicas.",
     nodes: numbers.map(node),
     events: [DOWN, JOINING].map((at) => ({
@@ -51,7 +56,7 @@ function grown(real, second) {
       kind: at === DOWN ? "down" : "joined",
       seen_by: numbers.filter((other) => other !== at).map((other) => `node-${other}`),
     })),
-    ring: { ...real.ring, version: 5, replicas: 3, owners: numbers.map(owner), change },
+    ring: { ...real.ring, version: 5, replicas: 3, owners: numbers.map(owner), ...drawing, change },
   };
 }
 
@@ -69,6 +74,8 @@ for (const [name, options] of Object.entries({
     await sees(".card:has(.chart)", "Read requests/s26,100p50 0.5 ms · p99 3.8 ms");
     await sees("tbody tr:first-child", "node-7✕ down");
     await sees("td", MARKUP);
+    await sees("td", "at least 10 min");
+    await sees("li", `node-1, node-2: a certificate expires soon ${MARKUP}`);
 
     await go("Gossip");
     await sees("li", "Gossip from node-12 reaches node-0, node-1, node-2, but nothing arrives");
@@ -77,7 +84,7 @@ for (const [name, options] of Object.entries({
     await sees(".card", /of 1,230 transfers done · about \d+ min left/);
 
     // Updates keep the focus, and what the reader has opened.
-    await page.locator("summary").press("Enter");
+    await page.locator("summary", { hasText: "Waiting for" }).press("Enter");
     await page.waitForResponse("**/ui/api/state");
     await page.waitForResponse("**/ui/api/state");
     assert.equal(await page.locator("details[open] > summary:focus").count(), 1);

@@ -8,6 +8,7 @@ import { setTimeout } from "node:timers/promises";
 import { VIEWS, openPage } from "./browser.js";
 import { startCluster } from "./cluster.js";
 
+const HEALTHY = "OK 0 under-replicated and 0 unavailable partitions; all 3 nodes are healthy";
 const MARKUP = `<img src=x onerror="alert(1)"></code><script>alert(2)</script> &amp; #?+é`;
 
 test("a node goes down, and its hints rise and drain", async (t) => {
@@ -15,7 +16,7 @@ test("a node goes down, and its hints rise and drain", async (t) => {
   const cluster = await startCluster(t);
   await page.goto(new URL("/", cluster.url).href);
   await page.getByRole("link", { name: "/ui" }).click();
-  await sees(".verdict", "OK all 3 nodes are healthy");
+  await sees(".verdict", HEALTHY);
   await sees(".verdict", "Yes one more node can fail");
   await sees(".card:has(.chart)", /^Write requests\/s0p50/);
   await cluster.run(["set", "cart", "secret-value"]);
@@ -25,7 +26,7 @@ test("a node goes down, and its hints rise and drain", async (t) => {
 
   cluster.signal(2, "SIGKILL");
   await go("Overview");
-  await sees(".verdict", "DEGRADED down: node-2");
+  await sees(".verdict", "DEGRADED 4,096 under-replicated and 0 unavailable partitions; down: node-2");
   await sees(".verdict", "No if another node fails");
   await go("Gossip");
   await page.getByRole("cell", { name: "node-1 sees node-2: down" }).waitFor();
@@ -38,6 +39,9 @@ test("a node goes down, and its hints rise and drain", async (t) => {
   await cluster.run(["set", "cart", "another-secret-value"]);
   await sees(".figure", /^500$/);
   await sees("tr", /^node-\dnode-2 ✕ down.*rising/);
+  await go("Overview");
+  await sees(".card:has(.chart)", /^Hints500.*5000\d+ s agonow$/);
+  for (const holder of ["node-0", "node-1"]) await sees("tr", `${holder}✓ healthy`);
   const explained = await explain("cart");
   assert.match(explained, /node-2 did not respond/);
   assert.match(explained, /hint for node-2/);
@@ -75,8 +79,57 @@ test("a node goes down, and its hints rise and drain", async (t) => {
       resume();
     });
     await page.locator("#view:not(.stale)").waitFor();
-    await sees(".verdict", "OK all 3 nodes are healthy");
+    await sees(".verdict", HEALTHY);
   }
+  finish();
+});
+
+test("the ring shows which partitions survive the loss of one and of three of five nodes", async (t) => {
+  const { page, sees, go, screenshot, finish } = await openPage(t);
+  const cluster = await startCluster(t, { nodes: 5 });
+  await page.goto(cluster.url);
+  /** Waits for a verdict, and checks that the ring and its legend agree with it. */
+  const expect = async (name, verdict, down) => {
+    await go("Overview");
+    await sees(".verdict", verdict);
+    for (const node of down) await sees("tr", new RegExp(`^${node} ✕ down127\\.0\\.0\\.1:\\d+(at least )?\\d+ sStart it`));
+    await screenshot(`${name}-overview`);
+    await go("Ring");
+    await sees(".ring", `${5 - down.length} of 5 nodes up`);
+    const [, under, unavailable] = (await page.innerText(".verdict")).match(/([\d,]+) under-replicated and ([\d,]+) unavailable/);
+    const titles = await page.locator(".ring .segment title").allTextContents();
+    for (const [state, partitions] of Object.entries({ "under-replicated": under, unavailable })) {
+      await sees(".states strong", new RegExp(`^${partitions} ${state}$`));
+      const drawn = titles.filter((title) => title.endsWith(state)).reduce((total, title) => total + parseInt(title.replace(",", "")), 0);
+      assert.equal(drawn.toLocaleString("en"), partitions);
+    }
+    assert.deepEqual(await page.locator(".ring .node.bad title").allTextContents(), down.map((node) => `${node} is down`));
+    await screenshot(`${name}-ring`);
+  };
+  await expect("none-down", "OK 0 under-replicated and 0 unavailable", []);
+  cluster.signal(3, "SIGKILL");
+  await expect("one-down", /DEGRADED [1-9][\d,]+ under-replicated and 0 unavailable/, ["node-3"]);
+  await sees("p", "coterie remove NAME --force");
+  [2, 4].forEach((node) => cluster.signal(node, "SIGKILL"));
+  await expect("three-down", /UNAVAILABLE .* down: node-2, node-3, node-4/, ["node-2", "node-3", "node-4"]);
+  await sees("p", "No node can be replaced or removed until a majority is running");
+  finish();
+});
+
+test("the Key view labels siblings and names the one that a Get returns", async (t) => {
+  const { page, explain, screenshot, finish } = await openPage(t);
+  const cluster = await startCluster(t, { nodes: 1 });
+  await page.goto(cluster.url);
+  await cluster.run(["set", "cart", "first"]);
+  assert.match(await explain("cart"), /one value, and a Get returns it/);
+  const { context } = JSON.parse(await cluster.run(["get", "cart", "-o", "json"]));
+  for (const value of ["abc", "abcdefg"]) await cluster.run(["set", "cart", value, "--causal-context", context]);
+  assert.match(await explain("cart"), /2 siblings.* A Get returns sibling 2[^]*sibling 1 of 2.*3 B/);
+  assert.match(await page.innerText("tr:has-text('Get returns this')"), /sibling 2 of 2.*7 B/);
+  assert.equal((await cluster.run(["get", "cart"])).trim(), "abcdefg");
+  await screenshot("siblings");
+  await cluster.run(["delete", "cart"]);
+  assert.match(await explain("cart"), /A Get finds no value/);
   finish();
 });
 
@@ -133,7 +186,7 @@ test("a join and a rebuild show their progress", async (t) => {
   await sees(".card", /^Ring change from version 1 to 2.* of 9,216 transfers done/);
   await sees("tr", /^node-3 ↻ joining.*0 → 3,072/);
   await screenshot("join");
-  await sees(".card", "stable Version 2");
+  await sees(".card", /^PlacementVersion 2 .* No ring change/);
   await sees("tr", /^node-3 +25\.0%3,072/);
   finish();
 });

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::health::vitals::{Event, Vitals};
-use crate::proto::{ClusterView, NodeView};
+use crate::proto::{ClusterView, MemberStatus, NodeView};
 use crate::protocol::control::{Difference, MemberState};
 
 /// Nodes that see the same change within this time have seen one event.
 const SAME_EVENT_MS: u64 = 15_000;
+/// A node that learns of a failure this soon after its start may have missed the failure itself.
+const STARTUP_MS: u64 = 10_000;
 const ENTRIES_MAX: usize = 100;
 
 /// How one node sees another.
@@ -30,6 +32,42 @@ pub(super) struct Entry {
     #[serde(flatten)]
     event: Event,
     seen_by: Vec<String>,
+}
+
+/// How long a node has been down.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct Downtime {
+    ms: u64,
+    /// Whether it was already down when the node that has run longest started.
+    is_lower_bound: bool,
+}
+
+impl Downtime {
+    /// The longest time that any node reports, because a node that restarts forgets it.
+    pub(super) fn of(view: &ClusterView, node: &NodeView) -> Option<Self> {
+        if node.report.is_some() {
+            return None;
+        }
+        let MemberStatus { name, node_id, .. } = node.member();
+        let mut longest: Option<Self> = None;
+        for observer in view.statuses() {
+            let mut members = observer.members.iter();
+            let Some(seen) = members.find(|it| it.name == *name && it.node_id == *node_id) else {
+                continue;
+            };
+            let (ms, is_lower_bound) = match state(&seen.state) {
+                MemberState::Alive | MemberState::Suspect => return None,
+                MemberState::Down => {
+                    (seen.since_ms, observer.uptime_ms.saturating_sub(seen.since_ms) < STARTUP_MS)
+                }
+                MemberState::Unknown => (observer.uptime_ms, true),
+            };
+            if longest.is_none_or(|longest| longest.ms < ms) {
+                longest = Some(Self { ms, is_lower_bound });
+            }
+        }
+        longest
+    }
 }
 
 impl Sight {

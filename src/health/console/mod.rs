@@ -1,6 +1,7 @@
 //! The document that the console shows. `http/console/assets/types.d.ts` describes it for the scripts.
 
 mod gossip;
+mod key;
 mod ring;
 #[cfg(test)]
 mod tests;
@@ -9,8 +10,10 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use self::gossip::{Entry, Sight};
+use self::gossip::{Downtime, Entry, Sight};
+pub(crate) use self::key::KeyDocument;
 use self::ring::Ring;
+use super::Availability;
 use super::builds::Build;
 use super::document::Grade;
 use super::vitals::Vitals;
@@ -23,9 +26,8 @@ use crate::protocol::placement::View;
 pub(crate) struct State {
     served_by: String,
     cluster: String,
-    healthy: bool,
+    /// The first line of `coterie status`.
     summary: String,
-    can_lose_another: bool,
     tolerance: String,
     /// The bounds of the latency buckets.
     latency_bounds_micros: &'static [u64],
@@ -43,6 +45,10 @@ struct Node {
     /// Differs after a restart, when the counters start from zero again.
     process: String,
     zone: String,
+    /// Where clients reach it. It is empty if the collecting node has never seen it.
+    address: String,
+    /// `None` if it answered, or no node has declared it down yet.
+    downtime: Option<Downtime>,
     grade: Grade,
     warnings: Vec<String>,
     note: String,
@@ -69,6 +75,7 @@ impl State {
     /// `vitals` is by node ID. `differences` and `ring` are those of the collecting node.
     pub(crate) fn new(
         verdict: ClusterHealth,
+        availability: &Availability,
         mut vitals: BTreeMap<String, Vitals>,
         differences: &[Difference],
         ring: Option<&View>,
@@ -82,6 +89,8 @@ impl State {
             Node {
                 process: format!("{id}/{}", own.unwrap_or(node.member()).generation),
                 zone: node.member().zone.clone(),
+                address: node.member().client_address.clone(),
+                downtime: Downtime::of(&view, node),
                 grade: health.grade().into(),
                 name: health.name,
                 warnings: health.warnings,
@@ -95,13 +104,14 @@ impl State {
             nodes: verdict.nodes.into_iter().zip(&view.nodes).map(node).collect(),
             served_by: view.asked().name.clone(),
             cluster: view.asked().cluster_name.clone(),
-            healthy: verdict.healthy,
-            summary: verdict.summary,
-            can_lose_another: verdict.can_lose_another,
+            summary: match availability.counts() {
+                Some(counts) => counts.headline(&verdict.summary),
+                None => verdict.summary,
+            },
             tolerance: verdict.tolerance,
             latency_bounds_micros,
             events,
-            ring: ring.map(|ring| Ring::new(ring, &view)),
+            ring: ring.map(|ring| Ring::new(ring, &view, availability)),
         }
     }
 }

@@ -1,13 +1,16 @@
-//! Who owns what, and how far a ring change is.
+//! The state of the partitions, who owns them, and how far a ring change is.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::health::UnderWay;
+use crate::health::{Availability, PartitionState, UnderWay};
 use crate::proto::{Change, ClusterView, NodeView};
 use crate::protocol::placement::{Placement, View};
 use crate::types::{NodeName, Partition};
+
+/// A large cluster with several failures has hundreds of causes, and the largest tell the story.
+const CAUSES_MAX: usize = 10;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Ring {
@@ -16,7 +19,21 @@ pub(super) struct Ring {
     partitions: u16,
     /// The members of the oldest and the newest version, in order of name.
     owners: Vec<Owner>,
+    /// The [`severity`] of each partition's state, as one digit.
+    states: String,
+    /// For each partition, the position in `owners` of its first replica in the newest version.
+    first_replicas: Vec<usize>,
+    /// The worst and largest first.
+    causes: Vec<Cause>,
     change: Option<Progress>,
+}
+
+/// The partitions that are in the same bad state, and miss the same replicas.
+#[derive(Debug, Serialize)]
+struct Cause {
+    state: u8,
+    missing: Vec<String>,
+    partitions: u32,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -42,13 +59,22 @@ struct Progress {
 }
 
 impl Ring {
-    pub(super) fn new(ring: &View, view: &ClusterView) -> Self {
+    pub(super) fn new(ring: &View, view: &ClusterView, availability: &Availability) -> Self {
         let (oldest, newest) = (&ring.oldest().placement, &ring.newest().placement);
         let mut owners = BTreeMap::new();
         add_owners(&mut owners, oldest, |owner| &mut owner.partitions_before);
         add_owners(&mut owners, newest, |owner| &mut owner.partitions);
         let change = UnderWay::in_view(view).filter(|_| ring.is_changing());
+        let names: Vec<&NodeName> = owners.keys().collect();
+        let first_replica = |partition| {
+            let first = ring.newest().home_names(Partition(partition)).next();
+            first.and_then(|name| names.binary_search(&name).ok()).unwrap_or(0)
+        };
+        let digit = |state: &PartitionState| char::from(b'0' + severity(*state));
         Self {
+            states: availability.states().iter().map(digit).collect(),
+            first_replicas: (0..newest.partitions).map(first_replica).collect(),
+            causes: causes(availability),
             version: newest.tag.number,
             replicas: newest.replicas.into(),
             partitions: newest.partitions,
@@ -56,6 +82,32 @@ impl Ring {
             change: change.map(|change| Progress::new(&change, ring, view)),
         }
     }
+}
+
+fn severity(state: PartitionState) -> u8 {
+    match state {
+        PartitionState::FullyReplicated => 0,
+        PartitionState::UnderReplicated => 1,
+        PartitionState::Unavailable => 2,
+    }
+}
+
+fn causes(availability: &Availability) -> Vec<Cause> {
+    let mut counts: BTreeMap<(u8, Vec<&str>), u32> = BTreeMap::new();
+    for (partition, &state) in availability.states().iter().enumerate() {
+        if state != PartitionState::FullyReplicated {
+            *counts.entry((severity(state), availability.missing(partition))).or_default() += 1;
+        }
+    }
+    let cause = |((state, missing), partitions): ((u8, Vec<&str>), u32)| Cause {
+        state,
+        missing: missing.into_iter().map(str::to_owned).collect(),
+        partitions,
+    };
+    let mut causes: Vec<Cause> = counts.into_iter().map(cause).collect();
+    causes.sort_by_key(|cause| std::cmp::Reverse((cause.state, cause.partitions)));
+    causes.truncate(CAUSES_MAX);
+    causes
 }
 
 fn add_owners(

@@ -1,10 +1,18 @@
 use serde_json::{Value, json};
 
+use super::key::Read;
 use super::ring::transfers_left;
 use super::*;
+use crate::health::explain::held::{Held, Holding};
+use crate::health::explain::judge::{Elsewhere, Findings, Home};
 use crate::health::judge;
 use crate::health::vitals::Event;
-use crate::proto::{Change, ClusterView, Left, MemberStatus, NodeReport, StatusResponse, Wait};
+use crate::proto::stored_sibling::Kind;
+use crate::proto::{
+    Change, ClusterView, Left, MemberStatus, NodeReport, StatusResponse, StoredCopy, StoredSibling,
+    Wait, stored_copy,
+};
+use crate::types::{Actor, Dot, Stamp};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -36,13 +44,9 @@ fn state(view: ClusterView, events: &[(&str, u64, &str, &str)], differences: Val
         vitals.get_mut(&format!("id-{observer}")).unwrap().events.push(event);
     }
     let differences: Vec<Difference> = serde_json::from_value(differences).unwrap();
-    json!(State::new(
-        judge(view, &crate::health::Availability::default()),
-        vitals,
-        &differences,
-        None,
-        &[]
-    ))
+    let availability = Availability::default();
+    let verdict = judge(view, &availability);
+    json!(State::new(verdict, &availability, vitals, &differences, None, &[]))
 }
 
 fn column(state: &Value, field: &str) -> Value {
@@ -80,6 +84,69 @@ fn a_member_whose_id_is_not_known_here_is_matched_by_name() {
     let mut view = view(&[], &["c"]);
     view.nodes[2].member.as_mut().unwrap().node_id.clear();
     assert_eq!(column(&state(view, &[], json!([])), "sees")[1][2], "alive");
+}
+
+#[test]
+fn a_downtime_is_the_longest_that_any_node_has_seen() {
+    // How a and b see c: its state, the time in that state, and their own uptime.
+    let downtime = |sights: [(&str, u64, u64); 2]| {
+        let mut view = view(&[], &["c"]);
+        for (node, (state, since_ms, uptime_ms)) in view.nodes.iter_mut().zip(sights) {
+            let status = node.report.as_mut().unwrap().status.as_mut().unwrap();
+            status.uptime_ms = uptime_ms;
+            (status.members[2].state, status.members[2].since_ms) = (state.into(), since_ms);
+        }
+        column(&state(view, &[], json!([])), "downtime")[2].clone()
+    };
+    let restarted = ("unknown", 0, 5_000);
+    let (exact, bound) = (
+        |ms| json!({ "ms": ms, "is_lower_bound": false }),
+        |ms| json!({ "ms": ms, "is_lower_bound": true }),
+    );
+    assert_eq!(downtime([restarted, ("down", 60_000, 900_000)]), exact(60_000));
+    assert_eq!(downtime([restarted, ("down", 60_000, 61_000)]), bound(60_000));
+    assert_eq!(downtime([restarted, restarted]), bound(5_000));
+    assert_eq!(downtime([restarted, ("alive", 60_000, 900_000)]), Value::Null);
+}
+
+#[test]
+fn a_get_returns_the_last_live_sibling_of_the_copies_that_a_read_uses() {
+    let dot = |actor, stamp| format!("{:?}", Dot::new(Actor(actor), Stamp(stamp)));
+    let copy = |siblings: &[(u64, u64, Kind)]| {
+        let mut copy =
+            StoredCopy { state: stored_copy::State::Record.into(), ..Default::default() };
+        for &(actor, stamp, kind) in siblings {
+            copy.seen.push(crate::proto::Seen { actor, stamp });
+            copy.siblings.push(StoredSibling {
+                actor,
+                stamp,
+                kind: kind.into(),
+                ..Default::default()
+            });
+        }
+        Held::of(Some(&copy)).unwrap()
+    };
+    let home =
+        |name: &str, held| Home { name: name.into(), own: Ok(Holding { held, rebuilding: false }) };
+    let current = copy(&[(1, 20, Kind::Value), (2, 30, Kind::Value), (3, 40, Kind::Expired)]);
+    let hint = copy(&[(4, 50, Kind::Value)]);
+    let mut findings = Findings {
+        homes: vec![
+            home("a", copy(&[(1, 10, Kind::Value)])),
+            home("b", current),
+            home("c", Held::Nothing),
+        ],
+        elsewhere: vec![Elsewhere { holder: "d".into(), target: Some("c".into()), held: hint }],
+        silent: vec![],
+    };
+    let read = json!(Read::of(&findings));
+    assert_eq!(read, json!({ "values": [dot(1, 20), dot(2, 30)], "superseded": [dot(1, 10)] }));
+
+    findings.homes[2].own = Err("it is down".into());
+    assert_eq!(json!(Read::of(&findings))["values"], json!([dot(1, 20), dot(2, 30), dot(4, 50)]));
+    findings.homes.drain(..2);
+    findings.elsewhere.clear();
+    assert!(Read::of(&findings).is_none());
 }
 
 #[test]

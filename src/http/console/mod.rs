@@ -51,11 +51,13 @@ const FILES: &[(&str, &str, &str)] = &[
     asset!("api.js", SCRIPT),
     asset!("app.js", SCRIPT),
     asset!("dom.js", SCRIPT),
+    asset!("down.js", SCRIPT),
     asset!("format.js", SCRIPT),
     asset!("gossip.js", SCRIPT),
     asset!("history.js", SCRIPT),
     asset!("key.js", SCRIPT),
     asset!("overview.js", SCRIPT),
+    asset!("partitions.js", SCRIPT),
     asset!("parts.js", SCRIPT),
     asset!("repair.js", SCRIPT),
     asset!("ring.js", SCRIPT),
@@ -124,8 +126,14 @@ async fn encoded_state(backend: &impl Backend) -> Option<Bytes> {
     let verdict = health::judge(view, &availability);
     let verdict = health::flag_permissive(verdict, &backend.permissive_nodes());
     let ring = backend.view();
-    let state =
-        console::State::new(verdict, backend.vitals(), &differences, ring.as_deref(), LATENCIES);
+    let state = console::State::new(
+        verdict,
+        &availability,
+        backend.vitals(),
+        &differences,
+        ring.as_deref(),
+        LATENCIES,
+    );
     serde_json::to_vec(&state).ok().map(Bytes::from)
 }
 
@@ -153,5 +161,6 @@ async fn key<B: Backend>(
     };
     let findings = explain::findings(&located, &view);
     let verdict = explain::judge::judge(&findings);
-    Json(Document::new(&located, &findings, &verdict).redacted()).into_response()
+    Json(console::KeyDocument::new(Document::new(&located, &findings, &verdict), &findings))
+        .into_response()
 }

@@ -2,7 +2,7 @@
 
 /** @import { Content } from "./types" */
 
-const SVG_TAGS = ["svg", "polyline", "polygon"];
+const SVG_TAGS = ["svg", "circle", "g", "path", "pattern", "polygon", "polyline", "rect", "text", "title"];
 /** Control and formatting characters, which could hide or reorder the text around them. */
 const INVISIBLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
 

@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { UNKNOWN, bytes, count, time } from "./format.js";
 import { badge, card, muted, table } from "./parts.js";
 
-/** @import { Content, Explanation, Replica, Sibling, Tone } from "./types" */
+/** @import { Content, Explanation, Read, Replica, Sibling, Tone } from "./types" */
 
 const KEY_BYTES_MAX = 4096;
 
@@ -32,18 +32,19 @@ export async function explain(typed, isBase64) {
   const reply = await fetchJson(`key?key_b64=${encodeURIComponent(encoded)}`);
   if (!reply.ok) return failure(`The lookup failed: ${reply.message}.`);
   const found = /** @type {Explanation} */ (reply.body);
-  const headings = ["Node", "Role", "State", "Write", "Kind", "#Size", "Written", "Expires"];
+  const headings = ["Node", "Role", "State", "Sibling", "Write", "Kind", "#Size", "Written", "Expires"];
   const rows = [
-    ...found.homes.flatMap((home, at) => copy([home.name, `replica ${at + 1}`, replicaState(home)], home.siblings)),
+    ...found.homes.flatMap((home, at) => copy([home.name, `replica ${at + 1}`, replicaState(home)], home.siblings, found.read)),
     ...found.elsewhere.flatMap(({ holder, hint_for, damaged, siblings }) =>
-      copy([holder, hint_for ? `hint for ${hint_for}` : "not a replica", damaged ? badge("bad", "corrupt") : badge("none", "stored")], siblings),
+      copy([holder, hint_for ? `hint for ${hint_for}` : "not a replica", damaged ? badge("bad", "corrupt") : badge("none", "stored")], siblings, found.read),
     ),
-    ...found.unknown_fallbacks.flatMap((name) => copy([name, "fallback", badge("warn", "unknown")], [])),
+    ...found.unknown_fallbacks.flatMap((name) => copy([name, "fallback", badge("warn", "unknown")], [], null)),
   ];
   return card(
     "Replicas",
     h("p", {}, h("code", { id: "explained" }, typed)),
     h("p", { class: "verdict" }, found.agree ? badge("good", "in sync") : badge("warn", "warning"), " ", h("span", {}, found.verdict)),
+    h("p", { id: "get" }, getResult(found)),
     table("Replicas", headings, rows),
     muted(`Partition ${found.partition}, as of ${time(Date.now())}. A write in flight can make a replica look stale, so check again to be sure.`),
   );
@@ -51,6 +52,27 @@ export async function explain(typed, isBase64) {
 
 /** @type {(message: string) => Content} */
 const failure = (message) => h("p", { class: "card failure" }, badge("bad", "error"), " ", message);
+
+/** @type {(found: Explanation) => string} */
+function getResult({ read, agree }) {
+  if (!read) return "No replica that is in sync answered, so the result of a Get is not known.";
+  const all = read.values.length;
+  const result =
+    all > 1
+      ? `The key has ${all} siblings, which were written concurrently. A Get returns sibling ${all}, the last one written, or all of them with all_siblings.`
+      : all
+        ? "The key has one value, and a Get returns it."
+        : "A Get finds no value.";
+  return agree ? result : `${result} This assumes that the Get reaches its quorum and reads the newest of these copies.`;
+}
+
+/** The same write has the same label in every copy. @type {(dot: string, read: Read | null) => Content} */
+function label(dot, read) {
+  if (!read) return UNKNOWN;
+  const [place, all] = [read.values.indexOf(dot) + 1, read.values.length];
+  if (!place) return read.superseded.includes(dot) ? "superseded" : "not returned";
+  return [all > 1 ? `sibling ${place} of ${all} ` : "only value ", place === all && badge("good", "Get returns this")];
+}
 
 /** @type {(replica: Replica) => Content} */
 function replicaState({ state, lacks, superseded, because, rebuilding }) {
@@ -63,11 +85,12 @@ function replicaState({ state, lacks, superseded, because, rebuilding }) {
   return [badge(...STATES[state]), details.length > 0 && muted(details.join("; "))];
 }
 
-/** A row for each sibling. The first one also says where the copy is. @type {(place: Content[], siblings: Sibling[]) => Content[][]} */
-function copy(place, siblings) {
-  if (!siblings.length) return [[...place, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN]];
+/** A row for each sibling. The first one also says where the copy is. @type {(place: Content[], siblings: Sibling[], read: Read | null) => Content[][]} */
+function copy(place, siblings, read) {
+  if (!siblings.length) return [[...place, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN, UNKNOWN]];
   return siblings.map(({ dot, kind, hidden, value_bytes, written_ms, expires_ms }, at) => [
     ...(at ? place.map(() => null) : place),
+    label(dot, read),
     h("code", {}, dot),
     hidden ? "hidden value" : kind,
     bytes(value_bytes),

@@ -1,8 +1,9 @@
 // The verdict, the load and the nodes.
 
 import { h } from "./dom.js";
+import { downNodes } from "./down.js";
 import { UNKNOWN, byName, bytes, duration, latency, number } from "./format.js";
-import { badge, bar, card, muted, table, tile } from "./parts.js";
+import { badge, bar, card, muted, table, tile, verdict } from "./parts.js";
 
 /** @import { History, Kind } from "./history.js" */
 /** @import { ClusterNode, Content, State, Tone } from "./types" */
@@ -24,9 +25,11 @@ export function overview(state, history) {
     h(
       "div",
       { class: "columns" },
-      card("Status", verdict(state.summary, state.healthy ? "good" : state.summary.startsWith("CHANGING") ? "busy" : "warn")),
-      card("Can another node be lost?", verdict(state.tolerance, state.can_lose_another ? "good" : "bad")),
+      card("Status", verdict(state.summary)),
+      card("Can another node be lost?", verdict(state.tolerance)),
     ),
+    downNodes(state),
+    security(state),
     h(
       "div",
       { class: "tiles" },
@@ -39,11 +42,10 @@ export function overview(state, history) {
   ];
 }
 
-/** Shows "WORD: reason" as a badge and a sentence. @type {(sentence: string, tone: Tone) => Content} */
-function verdict(sentence, tone) {
-  const [word = "", ...reason] = sentence.split(": ");
-  if (!reason.length) return h("p", {}, sentence);
-  return h("p", { class: "verdict" }, badge(tone, word), " ", h("span", {}, reason.join(": ")));
+/** These do not change the verdict. @type {(state: State) => Content} */
+function security({ security_warnings = [] }) {
+  const items = security_warnings.map(({ nodes, message }) => h("li", {}, badge("warn", "warning"), " ", nodes.length > 0 && h("strong", {}, `${nodes.join(", ")}: `), message));
+  return items.length > 0 && card("Security", h("ul", { class: "findings" }, items));
 }
 
 /** @type {(node: ClusterNode, history: History) => Content[]} */

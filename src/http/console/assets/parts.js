@@ -1,6 +1,7 @@
 // The pieces that the views share. Each state has a symbol and a word as well as a colour.
 
 import { h } from "./dom.js";
+import { duration, number } from "./format.js";
 import { CHART_WINDOW_MS } from "./history.js";
 
 /** @import { Point } from "./history.js" */
@@ -11,6 +12,16 @@ const SYMBOLS = { good: "✓", warn: "!", bad: "✕", busy: "↻", none: "–" }
 /** @type {(tone: Tone, text: string) => Element} */
 export const badge = (tone, text) =>
   h("span", { class: `badge ${tone}` }, h("span", { "aria-hidden": "true" }, SYMBOLS[tone]), " ", text);
+
+/** The tones of the verdicts, and of the answers to "Can another node be lost?". @type {Record<string, Tone>} */
+const VERDICTS = { OK: "good", Yes: "good", CHANGING: "busy", UNAVAILABLE: "bad", No: "bad" };
+
+/** Shows "WORD: reason" as a badge and a sentence. @type {(sentence: string) => Content} */
+export function verdict(sentence) {
+  const [word = "", ...reason] = sentence.split(": ");
+  if (!reason.length) return h("p", {}, sentence);
+  return h("p", { class: "verdict" }, badge(VERDICTS[word] ?? "warn", word), " ", h("span", {}, reason.join(": ")));
+}
 
 /** @type {(title: string, ...content: Content[]) => Element} */
 export const card = (title, ...content) => h("section", { class: "card" }, h("h2", {}, title), content);
@@ -53,15 +64,24 @@ export function tile(title, figure, detail, series) {
   const points = series.flatMap(({ at, value }) => (value === null ? [] : { at, value }));
   const [first, last] = [points[0]?.at ?? 0, points.at(-1)?.at ?? 0];
   const span = Math.max(last - first, CHART_WINDOW_MS / 4);
-  const top = Math.max(1, ...points.map((point) => point.value));
+  const top = roundUp(Math.max(1, ...points.map((point) => point.value)));
   /** @type {(at: number) => string} */
   const x = (at) => (100 - (100 * (last - at)) / span).toFixed(1);
-  const line = points.map(({ at, value }) => `${x(at)},${(29 - (28 * value) / top).toFixed(1)}`).join(" ");
+  const line = points.map(({ at, value }) => `${x(at)},${(30 - (30 * value) / top).toFixed(1)}`).join(" ");
   const chart = h(
     "svg",
     { class: "chart", viewBox: "0 0 100 30", preserveAspectRatio: "none", "aria-hidden": "true" },
     h("polygon", { points: `${x(first)},30 ${line} 100,30` }),
     h("polyline", { points: line }),
   );
-  return card(title, h("p", { class: "figure" }, figure), muted(detail), chart);
+  /** @type {(axis: string, from: string, to: string) => Element} */
+  const scale = (axis, from, to) => h("div", { class: `scale ${axis}` }, h("span", {}, from), h("span", {}, to));
+  const plot = h("div", { class: "plot muted", "aria-hidden": "true" }, scale("y", number(top), "0"), chart, scale("x", `${duration(span)} ago`, "now"));
+  return card(title, h("p", { class: "figure" }, figure), muted(detail), plot);
+}
+
+/** The next of 1, 2, 5, 10, 20, 50 and so on. @type {(value: number) => number} */
+function roundUp(value) {
+  const power = 10 ** Math.floor(Math.log10(value));
+  return power * ([1, 2, 5].find((step) => step * power >= value) ?? 10);
 }

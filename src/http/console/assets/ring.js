@@ -1,15 +1,18 @@
-// Ownership, and the progress of ring changes and rebuilds.
+// The state of the partitions, ownership, and the progress of ring changes and rebuilds.
 
 import { h } from "./dom.js";
+import { downNodes } from "./down.js";
 import { UNKNOWN, byName, count, duration, names, number, percent } from "./format.js";
 import { sum } from "./history.js";
-import { badge, bar, card, muted, table } from "./parts.js";
+import { partitions } from "./partitions.js";
+import { badge, bar, card, muted, table, verdict } from "./parts.js";
 
 /** @import { History } from "./history.js" */
-/** @import { Content, Owner, Ring, State } from "./types" */
+/** @import { ClusterNode, Content, Owner, Ring, State } from "./types" */
 
 /** @type {(state: State, history: History) => Content} */
-export function ring({ ring, nodes }, history) {
+export function ring(state, history) {
+  const { ring, nodes } = state;
   if (!ring) return card("No ring yet", h("p", {}, "The cluster is not bootstrapped."));
   const { change } = ring;
   const layout = `Version ${ring.version} has ${count(ring.partitions, "partition")} with ${count(ring.replicas, "replica")} each.`;
@@ -24,6 +27,9 @@ export function ring({ ring, nodes }, history) {
       : null,
   );
   return [
+    card("Status", verdict(state.summary)),
+    partitions(ring, nodes),
+    downNodes(state),
     change
       ? card(
           `Ring change ${change.way}`,
@@ -32,9 +38,9 @@ export function ring({ ring, nodes }, history) {
           change.waits.length > 0 &&
             h("details", {}, h("summary", {}, `Waiting for ${count(change.waits.length, "node")}`), change.waits.map((wait) => h("p", {}, wait))),
         )
-      : card("Placement", h("p", {}, badge("good", "stable"), " ", layout)),
+      : card("Placement", h("p", {}, layout, " No ring change is in progress.")),
     rebuilds,
-    ownership(ring),
+    ownership(ring, nodes),
   ];
 }
 
@@ -47,8 +53,8 @@ function progress(unit, all, left, msLeft) {
   ];
 }
 
-/** @type {(ring: Ring) => Content} */
-function ownership({ owners, change }) {
+/** @type {(ring: Ring, nodes: ClusterNode[]) => Content} */
+function ownership({ owners, change }, nodes) {
   /** @type {(some: Owner[]) => number} */
   const held = (some) => sum(some.map((owner) => owner.partitions));
   /** The cells that show what these owners hold. `most` is a full bar. @type {(some: Owner[], most: number) => Content[]} */
@@ -59,7 +65,8 @@ function ownership({ owners, change }) {
   const most = Math.max(...owners.map((owner) => owner.partitions));
   const byNode = owners.toSorted((a, b) => byName(a.name, b.name)).map((owner) => {
     const move = change && (!owner.partitions ? "leaving" : !owner.partitions_before ? "joining" : "");
-    return [[owner.name, " ", move && badge("busy", move)], ...share([owner], most), number(owner.weight), owner.zone || UNKNOWN];
+    const isDown = nodes.some((node) => node.name === owner.name && node.grade === "down");
+    return [[owner.name, " ", move && badge("busy", move), isDown && badge("bad", "down")], ...share([owner], most), number(owner.weight), owner.zone || UNKNOWN];
   });
   const byZone = [...new Set(owners.map((owner) => owner.zone))].sort(byName).map((zone) => {
     const members = owners.filter((owner) => owner.zone === zone);

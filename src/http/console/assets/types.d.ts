@@ -1,12 +1,11 @@
-// The documents of /ui/api/state (health/console) and /ui/api/key (health/explain/document.rs).
+// The documents of /ui/api/state (health/console) and /ui/api/key (health/console/key.rs).
 
 export interface State {
   served_by: string;
   cluster: string;
-  healthy: boolean;
   summary: string;
-  can_lose_another: boolean;
   tolerance: string;
+  security_warnings?: { nodes: string[]; message: string }[];
   latency_bounds_micros: number[];
   nodes: ClusterNode[];
   events: { at_ms: number; member: string; kind: string; seen_by: string[] }[];
@@ -19,6 +18,8 @@ export interface ClusterNode {
   name: string;
   process: string;
   zone: string;
+  address: string;
+  downtime: { ms: number; is_lower_bound: boolean } | null;
   grade: "fine" | "impaired" | "down";
   warnings: string[];
   note: string;
@@ -56,6 +57,9 @@ export interface Ring {
   replicas: number;
   partitions: number;
   owners: Owner[];
+  states: string;
+  first_replicas: number[];
+  causes: { state: number; missing: string[]; partitions: number }[];
   change: { way: string; stage: string; waits: string[]; transfers: number; transfers_left: number } | null;
 }
 
@@ -74,6 +78,12 @@ export interface Explanation {
   homes: Replica[];
   elsewhere: { holder: string; hint_for?: string; damaged: boolean; siblings: Sibling[] }[];
   unknown_fallbacks: string[];
+  read: Read | null;
+}
+
+export interface Read {
+  values: string[];
+  superseded: string[];
 }
 
 export interface Replica {

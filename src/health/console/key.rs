@@ -1,0 +1,71 @@
+//! The document of the Key view: what `coterie explain` shows, and what a Get would return.
+
+use serde::Serialize;
+
+use crate::health::explain::document::Document;
+use crate::health::explain::held::{Held, HeldRecord, Writes};
+use crate::health::explain::judge::Findings;
+use crate::types::Dot;
+
+#[derive(Serialize)]
+pub(crate) struct KeyDocument<'a> {
+    #[serde(flatten)]
+    explanation: Document<'a>,
+    /// `None` if no copy that a read would use is known.
+    read: Option<Read>,
+}
+
+/// The result of a read of every copy that can count toward a quorum. Writes are named by their dots.
+#[derive(Debug, Serialize)]
+pub(super) struct Read {
+    /// Oldest first. A Get returns the last.
+    values: Vec<String>,
+    /// Writes that some copy still stores, although a later write replaced them.
+    superseded: Vec<String>,
+}
+
+impl<'a> KeyDocument<'a> {
+    pub(crate) fn new(explanation: Document<'a>, findings: &Findings) -> Self {
+        Self { explanation: explanation.redacted(), read: Read::of(findings) }
+    }
+}
+
+impl Read {
+    pub(super) fn of(findings: &Findings) -> Option<Self> {
+        let replicas = findings.homes.iter().filter_map(|home| home.own.as_ref().ok());
+        let in_sync = replicas.clone().filter(|own| !own.rebuilding).map(|own| &own.held);
+        // A read uses a hint only in place of a replica that does not answer.
+        let is_silent =
+            |name: &String| findings.homes.iter().any(|it| it.name == *name && it.own.is_err());
+        let hints =
+            findings.elsewhere.iter().filter(|it| it.target.as_ref().is_some_and(is_silent));
+        let copies = in_sync.chain(hints.map(|hint| &hint.held));
+        let copies: Vec<&Held> = copies.filter(|held| **held != Held::Damaged).collect();
+        if copies.is_empty() {
+            return None;
+        }
+        let writes = copies.iter().filter_map(|held| held.writes());
+        let merged = writes.fold(Writes::default(), |sum, one| sum.merge(one));
+
+        let all = replicas.map(|own| &own.held).chain(findings.elsewhere.iter().map(|it| &it.held));
+        let stored = all.filter_map(record).flat_map(|record| &record.siblings);
+        let is_readable = |dot: &Dot| {
+            let mut versions = stored.clone().filter(|sibling| sibling.dot == *dot);
+            versions.all(|sibling| sibling.kind == "value" && !sibling.hidden)
+        };
+        let current: Vec<Dot> = merged.siblings().iter().map(|sibling| sibling.dot).collect();
+        let is_superseded = |dot: &Dot| merged.seen().covers(*dot) && !current.contains(dot);
+        let name = |dot: Dot| format!("{dot:?}");
+        Some(Self {
+            values: current.iter().copied().filter(is_readable).map(name).collect(),
+            superseded: stored.clone().map(|it| it.dot).filter(is_superseded).map(name).collect(),
+        })
+    }
+}
+
+fn record(held: &Held) -> Option<&HeldRecord> {
+    match held {
+        Held::Record(record) => Some(record),
+        Held::Nothing | Held::Damaged => None,
+    }
+}
