@@ -42,11 +42,11 @@ function grown(real, second) {
   const drawing = {
     states: partitions.map((at) => Number([DOWN, DOWN - 1, DOWN - 2].includes(at % 30))).join(""),
     first_replicas: partitions.map((at) => at % 30),
-    causes: [{ state: 1, missing: [`node-${DOWN}`], partitions: 410 }],
+    causes: [{ state: 1, missing: [`node-${DOWN}`], partitions: 411 }],
   };
   return {
     ...real,
-    summary: "DEGRADED: 410 under-replicated and 0 unavailable partitions; down: node-7",
+    summary: "DEGRADED: 411 under-replicated and 0 unavailable partitions; down: node-7",
     security_warnings: [{ nodes: ["node-1", "node-2"], message: `a certificate expires soon ${MARKUP}` }],
     tolerance: "No: if another node fails, some keys will have fewer than 2 of their 3 replicas.",
     nodes: numbers.map(node),
