@@ -132,6 +132,7 @@ async fn keys_without_a_quorum_do_not_fail_the_other_keys_of_their_batch() {
             Got::Error(error) => {
                 assert!(!has_quorum(key), "{key}: {error:?}");
                 assert_eq!(error.reached.len(), 1, "{key}: {error:?}");
+                assert_eq!(error.missing, ["node-3", "node-4"], "{key}");
             }
         }
     }

@@ -18,7 +18,7 @@ use rustc_hash::FxHashMap;
 use super::origin::{Origin, has_write_history};
 use super::requests::Coordinator;
 use super::sessions::{Delivery, InboundSessions, OutboundSessions, Permit};
-use super::timing::{SILENCE_MAX, silence_ends};
+use super::timing::{SILENCE_MAX, forwarded_deadline, silence_ends};
 use super::write::ClientWrite;
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{CallId, DataMessage, OpenSession, Pass, PassAnswer, Session};
@@ -340,7 +340,8 @@ impl Forwarder {
             return self.coordinate_here(op, coordinator, cx);
         };
         let (partition, now) = (forwarded.partition, cx.env.now.mono);
-        match self.outbound.acquire((to, partition.lane()), op, forwarded.write.deadline, now) {
+        let deadline = forwarded_deadline(forwarded.write.deadline, now);
+        match self.outbound.acquire((to, partition.lane()), op, deadline, now) {
             Permit::Granted { session, sequence, deadline } => {
                 let patience = forwarded.write.deadline.micros_since(now);
                 let ClientWrite { key, put, consistency, strict, again, trace, .. } =

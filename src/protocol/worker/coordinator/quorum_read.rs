@@ -202,6 +202,8 @@ impl QuorumRead {
             let name = self.route.view.name_of(who.node).cloned();
             match answer {
                 Answer::Received(_) => failure.reached.extend(name),
+                // Most fallbacks have no hint for the key, which is no fault of theirs.
+                Answer::Failed if who.hint => {}
                 Answer::Outstanding | Answer::Late | Answer::Failed => failure.missing.extend(name),
             }
         }

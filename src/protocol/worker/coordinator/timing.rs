@@ -8,6 +8,8 @@ use crate::types::Mono;
 /// Replica timeouts that a write waits for a silent node. With one, a brief stall of a node would
 /// fail every write forwarded to it, and make every hint stored for it count toward W.
 pub const SILENCE_MAX: u64 = 3;
+/// The most time that is reserved for the reply to a forwarded write, in microseconds.
+const REPLY_RESERVE_MAX: u64 = 100_000;
 
 /// The state of a request after an event.
 #[must_use]
@@ -54,6 +56,14 @@ impl RequestTimer {
     pub fn cancel(&self, env: &mut Env) {
         env.timers.cancel(self.key);
     }
+}
+
+/// The deadline for the receiver of a forwarded write. It is up to a tenth earlier than the sender's.
+/// Otherwise the error that names the missing replicas would arrive too late, and the sender would
+/// blame the receiver.
+pub fn forwarded_deadline(deadline: Mono, now: Mono) -> Mono {
+    let left = deadline.micros_since(now);
+    now.after_micros(left - (left / 10).min(REPLY_RESERVE_MAX))
 }
 
 /// When to stop waiting for a silent node: after `timeouts` replica timeouts, or halfway to the

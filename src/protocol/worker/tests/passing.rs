@@ -186,6 +186,20 @@ fn a_passed_write_is_waited_for_until_its_deadline_and_leaves_nothing_behind() {
 }
 
 #[test]
+fn a_forwarded_write_without_a_quorum_blames_the_dead_replicas_even_over_a_slow_link() {
+    let (mut cluster, key, homes, gateway) = Cluster::new(5, 3).with_roles();
+    cluster.kill_all([homes[1], homes[2]]);
+    let ticket = cluster.start(gateway, ClientOp { strict: true, ..put(&key, "v", None, None) });
+    // The link delays what the coordinator sends in the last 20 ms until after the deadline.
+    cluster.pass(5 * SECOND - 20_000);
+    cluster.nodes[homes[0]].down = true;
+    cluster.pass(20_000);
+    let Outcome::Failed(failure) = &cluster.replies[&ticket] else { panic!("it has no quorum") };
+    assert_eq!((&failure.reason, failure.maybe_applied), (&Reason::QuorumNotReached, false));
+    assert_eq!(failure.reached, [name(homes[0])]);
+}
+
+#[test]
 fn nothing_is_passed_to_a_home_that_went_away_while_another_was_asked_for_a_session() {
     let (mut cluster, key, homes, gateway) = Cluster::new(5, 3).with_roles();
     let [first, known, last] = homes[..] else { panic!("three homes") };
