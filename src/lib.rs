@@ -57,6 +57,9 @@ pub mod proto {
         pub(crate) const FINGERPRINT: &str = "coterie-cluster";
         /// Request metadata: the caller of `Status` needs only the nodes and their addresses.
         pub(crate) const DISCOVERY: &str = "coterie-discovery";
+        /// Metadata of `Status`. In a request, it asks for the node IDs of all current and former
+        /// members. In the response, it lists them, separated by commas.
+        pub(crate) const ALL_NODE_IDS: &str = "coterie-all-node-ids";
         /// The error reason for a call that expected another node.
         pub(crate) const WRONG_NODE: &str = "WRONG_NODE";
         /// The error reason for a call that expected another cluster.

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 use super::access::Grant;
 use super::backend::{Backend, HintsHeld, MemberStatus, NodeStatus};
 use super::request::{Fields, timeout};
-use super::{changes, discovery, error, inspection, orders};
+use super::{changes, discovery, error, identity, inspection, orders};
 use crate::proto;
 use crate::proto::admin_server::Admin;
 use crate::protocol::control::{ChangeReport, GaveWay, Order, Waits};
@@ -40,7 +40,11 @@ impl<B: Backend> Admin for AdminService<B> {
     ) -> Result<Response<proto::StatusResponse>, Status> {
         let full = status(self.0.status());
         let may_monitor = Grant::of(&request).may_monitor();
-        Ok(Response::new(if may_monitor { full } else { discovery::status(full) }))
+        let mut response = Response::new(if may_monitor { full } else { discovery::status(full) });
+        if may_monitor {
+            identity::add_all_node_ids(&self.0, request.metadata(), response.metadata_mut());
+        }
+        Ok(response)
     }
 
     async fn members(

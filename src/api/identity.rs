@@ -11,15 +11,20 @@ use std::task::{Context, Poll};
 use axum::http::{HeaderValue, Request, Response};
 use tonic::body::Body;
 use tonic::codegen::Service;
+use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use super::backend::Backend;
 use super::error;
 use crate::proto::identity::{
-    ANY_CLUSTER, EXPECTED_CLUSTER, EXPECTED_NODE, FINGERPRINT, WRONG_CLUSTER, WRONG_NODE,
+    ALL_NODE_IDS, ANY_CLUSTER, EXPECTED_CLUSTER, EXPECTED_NODE, FINGERPRINT, WRONG_CLUSTER,
+    WRONG_NODE,
 };
 use crate::protocol::op::{Action, Failure, Reason};
 use crate::protocol::placement::View;
+
+/// Proxies limit the size of metadata. This many node IDs take about 3 KiB.
+const ALL_NODE_IDS_MAX: usize = 100;
 
 /// Checks the expectations of each call, and then passes the call to `inner`.
 #[derive(Clone)]
@@ -77,6 +82,24 @@ impl<B: Backend, S> IdentityCheck<B, S> {
             status.name, status.node_id
         );
         Err(error::not_begun(WRONG_NODE, Code::Unavailable, message))
+    }
+}
+
+/// Lists the node IDs of all current and former members, if the request asks for them. A list that
+/// is too long is left out, because callers rely on it being complete.
+pub(super) fn add_all_node_ids(
+    backend: &impl Backend,
+    request: &MetadataMap,
+    response: &mut MetadataMap,
+) {
+    if request.contains_key(ALL_NODE_IDS)
+        && let Some(view) = backend.view()
+        && view.ids.len() + view.fenced.len() <= ALL_NODE_IDS_MAX
+    {
+        let ids = view.ids.values().chain(view.fenced.iter()).map(ToString::to_string);
+        if let Ok(ids) = ids.collect::<Vec<_>>().join(",").parse() {
+            response.insert(ALL_NODE_IDS, ids);
+        }
     }
 }
 

@@ -10,10 +10,12 @@ use super::entry::{Entry, Value};
 use super::manifest::{self, Incomplete, MANIFEST, Manifest, Method, Source};
 use super::reader::Backup;
 use super::writer::Writer;
+use crate::store::Visibility;
 use crate::types::Key;
 
 pub(super) const PARTITIONS: u16 = 64;
 
+/// A cluster whose only member has always been `node_id`.
 pub(super) fn source(node_id: &str) -> Source {
     Source {
         method: Method::Online,
@@ -21,7 +23,13 @@ pub(super) fn source(node_id: &str) -> Source {
         cluster_id: "1".to_owned(),
         partitions: PARTITIONS,
         node_ids: vec![node_id.to_owned()],
+        cluster_fingerprint: Some(format!("of {node_id}")),
+        all_node_ids: Some(vec![node_id.to_owned()]),
     }
+}
+
+fn create(dir: &Path, source: Source) -> anyhow::Result<Writer> {
+    Writer::create(dir, source, Visibility::Umask)
 }
 
 /// Entries in backup order, with binary keys, random values, and some siblings and expiries.
@@ -48,7 +56,7 @@ fn add(writer: &mut Writer, entries: &[Entry], first: usize) {
 }
 
 pub(super) fn write(dir: &Path, entries: &[Entry]) -> Manifest {
-    let mut writer = Writer::create(dir, source("a")).unwrap();
+    let mut writer = create(dir, source("a")).unwrap();
     add(&mut writer, entries, 0);
     writer.finish(Incomplete::default()).unwrap()
 }
@@ -66,7 +74,7 @@ fn assert_unreadable(dir: &Path, cause: &str) {
 
 #[track_caller]
 fn assert_refused(dir: &Path, source: Source, cause: &str) {
-    let error = format!("{:#}", Writer::create(dir, source).map(drop).unwrap_err());
+    let error = format!("{:#}", create(dir, source).map(drop).unwrap_err());
     assert!(error.contains(cause), "{error}");
 }
 
@@ -126,14 +134,15 @@ fn swapped_files_are_found() {
 #[test]
 fn a_newer_format_is_not_reported_as_damage() {
     let dir = tempfile::tempdir().unwrap();
-    manifest::store(dir.path(), MANIFEST, &serde_json::json!({ "format": 2 })).unwrap();
+    manifest::store(dir.path(), MANIFEST, &serde_json::json!({ "format": 2 }), Visibility::Umask)
+        .unwrap();
     assert_unreadable(dir.path(), "backup format 2");
 }
 
 #[test]
 fn a_killed_backup_resumes_at_its_checkpoint_and_only_for_its_cluster() {
     let (dir, entries) = (tempfile::tempdir().unwrap(), entries(2_500, 1_000));
-    let mut writer = Writer::create(dir.path(), source("a")).unwrap();
+    let mut writer = create(dir.path(), source("a")).unwrap();
     let id = writer.manifest().id.clone();
     add(&mut writer, &entries[..1_800], 0);
     assert_refused(dir.path(), source("a"), "another process");
@@ -142,7 +151,7 @@ fn a_killed_backup_resumes_at_its_checkpoint_and_only_for_its_cluster() {
     assert_refused(dir.path(), source("b"), "another cluster");
     assert_refused(dir.path(), Source { method: Method::Salvage, ..source("a") }, "unfinished");
 
-    let mut writer = Writer::create(dir.path(), source("a")).unwrap();
+    let mut writer = create(dir.path(), source("a")).unwrap();
     let position = usize::from_le_bytes(writer.position().try_into().unwrap());
     assert!((1_000..1_100).contains(&position), "{position}");
     add(&mut writer, &entries, position);
@@ -154,7 +163,7 @@ fn a_killed_backup_resumes_at_its_checkpoint_and_only_for_its_cluster() {
 #[test]
 fn a_backup_does_not_resume_after_a_damaged_file() {
     let dir = tempfile::tempdir().unwrap();
-    add(&mut Writer::create(dir.path(), source("a")).unwrap(), &entries(1_500, 1_000), 0);
+    add(&mut create(dir.path(), source("a")).unwrap(), &entries(1_500, 1_000), 0);
     fs::write(dir.path().join("data-000001.bin"), "").unwrap();
     assert_refused(dir.path(), source("a"), "cannot be resumed");
 }
@@ -173,9 +182,9 @@ fn a_directory_with_other_files_is_refused() {
 #[test]
 fn a_repeated_salvage_starts_again_and_keeps_its_incomplete_partitions() {
     let (dir, salvage) = (tempfile::tempdir().unwrap(), Method::Salvage);
-    let create = || Writer::create(dir.path(), Source { method: salvage, ..source("a") }).unwrap();
-    add(&mut create(), &entries(2_500, 1_000), 0);
-    create().finish(Incomplete { minority: vec![0, 1, 2, 7], missing: vec![9] }).unwrap();
+    let begin = || create(dir.path(), Source { method: salvage, ..source("a") }).unwrap();
+    add(&mut begin(), &entries(2_500, 1_000), 0);
+    begin().finish(Incomplete { minority: vec![0, 1, 2, 7], missing: vec![9] }).unwrap();
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     let warnings = Backup::open(dir.path()).unwrap().manifest().all_warnings();
     assert!(warnings[0].starts_with("4 of 64 partitions (0-2, 7): read from fewer"));
@@ -185,7 +194,7 @@ fn a_repeated_salvage_starts_again_and_keeps_its_incomplete_partitions() {
 #[test]
 fn keys_out_of_order_are_refused() {
     let (dir, entries) = (tempfile::tempdir().unwrap(), entries(2, 1));
-    let mut writer = Writer::create(dir.path(), source("a")).unwrap();
+    let mut writer = create(dir.path(), source("a")).unwrap();
     writer.add(&entries[1]).unwrap();
     assert!(entries.iter().all(|entry| writer.add(entry).is_err()));
 }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::entry::Entry;
+use crate::store::Visibility;
 use crate::text::{count, grouped};
 
 pub(super) const MANIFEST: &str = "manifest.json";
@@ -48,8 +49,15 @@ pub struct Source {
     pub cluster_name: String,
     pub cluster_id: String,
     pub partitions: u16,
-    /// Tells apart clusters that share an ID because they have the same configuration.
+    /// The members, in the order of their names.
     pub node_ids: Vec<String>,
+    /// Tells apart clusters that share an ID because they have the same configuration. Older
+    /// releases omit and ignore this field and the next.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_fingerprint: Option<String>,
+    /// The members and every former member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub all_node_ids: Option<Vec<String>>,
 }
 
 /// How a backup was made.
@@ -121,13 +129,6 @@ impl Manifest {
     }
 }
 
-impl Source {
-    pub fn is_same_cluster(&self, other: &Self) -> bool {
-        self.cluster_id == other.cluster_id
-            && self.node_ids.iter().any(|id| other.node_ids.contains(id))
-    }
-}
-
 impl Totals {
     pub(super) fn add(&mut self, entry: &Entry) {
         let expiring = entry.values.iter().filter(|value| value.expires_ms.is_some());
@@ -180,11 +181,16 @@ pub(super) fn hex(number: u128) -> String {
 }
 
 /// Replaces a document atomically and durably.
-pub(super) fn store(dir: &Path, name: &str, document: &impl Serialize) -> io::Result<()> {
+pub(super) fn store(
+    dir: &Path,
+    name: &str,
+    document: &impl Serialize,
+    visibility: Visibility,
+) -> io::Result<()> {
     let temporary = dir.join(TEMPORARY);
-    let mut file = File::create(&temporary)?;
-    file.write_all(&encode(document)?)?;
-    file.sync_all()?;
+    let mut file = visibility.create_file(&temporary)?;
+    let written = file.write_all(&encode(document)?).and_then(|()| file.sync_all());
+    written.inspect_err(|_| _ = fs::remove_file(&temporary))?;
     // The data files that the document lists must have durable names first.
     sync_directory(dir)?;
     fs::rename(temporary, dir.join(name))?;

@@ -1,33 +1,86 @@
 //! A series: a directory of backups that are named by their UTC start time, such as
 //! `20261226T020000Z`.
 
-use std::fs::{self, File};
-use std::io;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
 
+use super::lineage::{Lineage, Relation};
 use super::manifest::{self, CHECKPOINT, DataFile, MANIFEST, Manifest, Source};
-use super::writer::{Writer, is_locked};
+use super::retention;
+use super::writer::Writer;
+use crate::store::Visibility;
 use crate::text::count;
 
 /// An unfinished backup is resumed if its last checkpoint is this recent. That covers a restarted
 /// job. After that, its data would be older than the name of a new backup suggests.
 const RESUME_WITHIN: Duration = Duration::from_secs(15 * 60);
 
+/// A backup in a subdirectory. Its data files have not been checked.
+pub struct Stored {
+    pub dir: PathBuf,
+    pub name: String,
+    /// The time that its name stands for. `None` if it is not part of the series.
+    pub time: Option<SystemTime>,
+    pub state: State,
+}
+
+/// What the documents of a backup say.
+pub enum State {
+    Finished(Manifest),
+    Unfinished(Manifest),
+    /// The manifest or checkpoint is missing, damaged or of a newer format.
+    Unreadable(anyhow::Error),
+}
+
+impl Stored {
+    pub fn manifest(&self) -> Option<&Manifest> {
+        match &self.state {
+            State::Finished(manifest) | State::Unfinished(manifest) => Some(manifest),
+            State::Unreadable(_) => None,
+        }
+    }
+
+    pub fn source(&self) -> Option<&Source> {
+        self.manifest().map(|manifest| &manifest.source)
+    }
+
+    /// Whether it was finished, even if its manifest has been damaged since.
+    pub fn may_be_finished(&self) -> bool {
+        self.dir.join(MANIFEST).exists() || !self.dir.join(CHECKPOINT).exists()
+    }
+
+    /// Returns `None` if `dir` is not a backup.
+    fn read(dir: PathBuf, name: String) -> Option<Self> {
+        let state = match manifest::load(&dir, MANIFEST).transpose() {
+            Some(loaded) => loaded.map(State::Finished),
+            None => match manifest::load(&dir, CHECKPOINT).transpose() {
+                Some(loaded) => loaded.map(State::Unfinished),
+                None if has_data(&dir) => Err(anyhow::anyhow!("{MANIFEST} is missing")),
+                None => return None,
+            },
+        };
+        let time = time_of(&name);
+        // Other programs have files named manifest.json too.
+        let is_backup = state.is_ok() || time.is_some();
+        is_backup.then(|| Self { dir, name, time, state: state.unwrap_or_else(State::Unreadable) })
+    }
+}
+
 /// Resumes the newest backup in `root` if it was just interrupted, and otherwise starts a new one.
-pub fn next(root: &Path, source: Source) -> anyhow::Result<Writer> {
+pub fn next(root: &Path, source: Source, visibility: Visibility) -> anyhow::Result<Writer> {
     anyhow::ensure!(
         !root.join(MANIFEST).exists() && !root.join(CHECKPOINT).exists(),
         "{} holds a single backup, which would hide a series: use another directory for --keep",
         root.display()
     );
     let mut time = SystemTime::now();
-    if let Some((newest_time, newest)) = list(root)?.pop() {
+    if let Some(Stored { dir: newest, time: Some(newest_time), .. }) = members(root)?.pop() {
         let written = fs::metadata(newest.join(CHECKPOINT)).and_then(|it| it.modified());
         if written.is_ok_and(|written| written + RESUME_WITHIN > time)
-            && let Ok(writer) = Writer::create(&newest, source.clone())
+            && let Ok(writer) = Writer::create(&newest, source.clone(), visibility)
         {
             return Ok(writer);
         }
@@ -35,94 +88,75 @@ pub fn next(root: &Path, source: Source) -> anyhow::Result<Writer> {
         time = time.max(newest_time + Duration::from_secs(1));
     }
     // Abandoned backups could fill the volume for good. The pruning after the backup reports errors.
-    let _ = prune(root, &source, u32::MAX);
-    let name = humantime::format_rfc3339_seconds(time).to_string().replace(['-', ':'], "");
-    Writer::create(&root.join(name), source)
+    let _ = retention::delete_abandoned(root, &source);
+    let dir =
+        root.join(humantime::format_rfc3339_seconds(time).to_string().replace(['-', ':'], ""));
+    // On a full disk, each attempt would leave an empty directory.
+    Writer::create(&dir, source, visibility).inspect_err(|_| _ = fs::remove_dir(&dir))
 }
 
-/// The finished backups in `root`, oldest first.
-pub fn finished(root: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    let dirs = list(root)?.into_iter().map(|(_, dir)| dir);
-    Ok(dirs.filter(|dir| dir.join(MANIFEST).exists()).collect())
+/// The backups of the series in `root`, oldest first.
+pub fn members(root: &Path) -> anyhow::Result<Vec<Stored>> {
+    Ok(list(root)?.into_iter().filter(|stored| stored.time.is_some()).collect())
 }
 
-/// Refuses to choose the newest backup if an older one is from another cluster. After a disaster, a
-/// scheduled job may already have backed up the new, empty cluster.
-pub fn check_one_cluster(newest: &Path, older: &[PathBuf]) -> anyhow::Result<()> {
-    let load = |dir: &Path| manifest::load::<Manifest>(dir, MANIFEST).ok().flatten();
-    let Some(ours) = load(newest) else { return Ok(()) };
-    // Node IDs change over time, so each backup is compared with the next.
-    let mut later = ours.source;
-    for (dir, theirs) in older.iter().rev().filter_map(|dir| Some((dir, load(dir)?))) {
-        anyhow::ensure!(
-            theirs.source.is_same_cluster(&later),
-            "the series has backups of more than one cluster, so name the one that you want: {} \
-             has {}, and {} has {}",
-            newest.display(),
-            count(ours.totals.keys, "key"),
-            dir.display(),
-            count(theirs.totals.keys, "key"),
-        );
-        later = theirs.source;
-    }
-    Ok(())
-}
-
-/// Deletes the cluster's abandoned backups, and all but its newest `keep` finished ones. Returns
-/// how many it deleted.
-///
-/// Backups of other clusters stay: a new, empty cluster must not displace those of a lost one.
-pub fn prune(root: &Path, source: &Source, keep: u32) -> anyhow::Result<u64> {
-    let (mut kept, mut deleted) = (0, 0);
-    for (_, dir) in list(root)?.into_iter().rev() {
-        let name = if dir.join(MANIFEST).exists() { MANIFEST } else { CHECKPOINT };
-        let Ok(Some(Manifest { source: theirs, .. })) = manifest::load(&dir, name) else {
-            continue;
-        };
-        if theirs.method != source.method || !theirs.is_same_cluster(source) {
-            continue;
-        }
-        if name == MANIFEST && kept < keep {
-            kept += 1;
-        } else if delete(&dir).with_context(|| format!("cannot delete {}", dir.display()))? {
-            deleted += 1;
-        }
-    }
-    Ok(deleted)
-}
-
-/// Deletes a backup unless it is being written. Its manifest goes last, so that the next run still
-/// recognizes the backup if this one is killed.
-fn delete(dir: &Path) -> io::Result<bool> {
-    let lock = File::open(dir)?;
-    if is_locked(&lock) {
-        return Ok(false);
-    }
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        if entry.file_name().to_str().is_some_and(DataFile::is_name) {
-            fs::remove_file(entry.path())?;
-        }
-    }
-    fs::remove_dir_all(dir).map(|()| true)
-}
-
-/// The directories in `root` that are named by a time, oldest first.
-fn list(root: &Path) -> anyhow::Result<Vec<(SystemTime, PathBuf)>> {
+/// Every backup in a subdirectory of `root`: first those with other names, then the series.
+pub fn list(root: &Path) -> anyhow::Result<Vec<Stored>> {
     let unreadable = || format!("cannot read {}", root.display());
     let mut found = Vec::new();
     if root.is_dir() {
         for entry in fs::read_dir(root).with_context(unreadable)? {
             let entry = entry.with_context(unreadable)?;
-            if let Some(time) = entry.file_name().to_str().and_then(time_of)
+            if let Ok(name) = entry.file_name().into_string()
                 && entry.file_type().with_context(unreadable)?.is_dir()
             {
-                found.push((time, entry.path()));
+                found.extend(Stored::read(entry.path(), name));
             }
         }
     }
-    found.sort();
+    found.sort_by(|a, b| (a.time, &a.name).cmp(&(b.time, &b.name)));
     Ok(found)
+}
+
+/// The cluster of the last backup in `backups` that is finished and has a readable manifest.
+pub fn newest_cluster(backups: &[Stored]) -> Option<Lineage> {
+    let newest = backups.iter().rfind(|stored| matches!(stored.state, State::Finished(_)))?;
+    Some(Lineage::of(newest.source()?).with(backups.iter().filter_map(Stored::source)))
+}
+
+/// Refuses to choose the newest of `finished` if an older one is from another cluster. After a
+/// disaster, a scheduled job may already have backed up the new, empty cluster. Returns a warning
+/// if that cannot be ruled out.
+pub fn check_one_cluster(finished: &[Stored]) -> anyhow::Result<Option<String>> {
+    let (Some(newest), Some(cluster)) = (finished.last(), newest_cluster(finished)) else {
+        return Ok(None);
+    };
+    let Some(ours) = newest.manifest() else { return Ok(None) };
+    let describe = |relation| {
+        let is_related =
+            |it: &&Stored| it.source().is_some_and(|it| cluster.relation(it) == relation);
+        let older = finished.iter().rfind(is_related)?;
+        Some(format!(
+            "{} has {}, and {} has {}",
+            newest.dir.display(),
+            count(ours.totals.keys, "key"),
+            older.dir.display(),
+            count(older.manifest()?.totals.keys, "key"),
+        ))
+    };
+    if let Some(both) = describe(Relation::Other) {
+        anyhow::bail!(
+            "the series has backups of more than one cluster, so name the one that you want: \
+             {both}. `coterie backup --delete-before` removes those of a former cluster"
+        );
+    }
+    let warning = |both| format!("the series may have backups of more than one cluster: {both}");
+    Ok(describe(Relation::Unknown).map(warning))
+}
+
+fn has_data(dir: &Path) -> bool {
+    let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.any(|entry| entry.file_name().to_str().is_some_and(DataFile::is_name))
 }
 
 fn time_of(name: &str) -> Option<SystemTime> {
@@ -134,59 +168,60 @@ fn time_of(name: &str) -> Option<SystemTime> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
-    use crate::backup::format_tests::source;
+    use crate::backup::format_tests::{entries, source};
     use crate::backup::manifest::Incomplete;
 
+    pub(in crate::backup) fn start(root: &Path, source: Source) -> Writer {
+        next(root, source, Visibility::Umask).unwrap()
+    }
+
     /// Starts a backup, and leaves it with a checkpoint.
-    fn interrupt(root: &Path) -> PathBuf {
-        let mut writer = next(root, source("a")).unwrap();
+    pub(in crate::backup) fn interrupt(root: &Path) -> PathBuf {
+        let mut writer = start(root, source("a"));
         writer.checkpoint(b"position").unwrap();
         writer.dir().to_owned()
     }
 
-    fn finish(root: &Path, node_id: &str) -> PathBuf {
-        let writer = next(root, source(node_id)).unwrap();
+    pub(in crate::backup) fn finish(root: &Path, source: Source) -> PathBuf {
+        let mut writer = start(root, source);
         let dir = writer.dir().to_owned();
+        writer.add(&entries(1, 10)[0]).unwrap();
         writer.finish(Incomplete::default()).unwrap();
         dir
+    }
+
+    /// What an older release records of a cluster.
+    pub(in crate::backup) fn old_source(node_id: &str) -> Source {
+        Source { cluster_fingerprint: None, all_node_ids: None, ..source(node_id) }
     }
 
     #[test]
     fn only_a_recent_backup_of_the_same_cluster_is_resumed() {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
-        assert_eq!(interrupt(root), finish(root, "a"));
-        assert!(interrupt(root) < finish(root, "b"));
+        assert_eq!(interrupt(root), finish(root, source("a")));
+        assert!(interrupt(root) < finish(root, source("b")));
         let stale = interrupt(root);
-        let checkpoint = File::open(stale.join(CHECKPOINT)).unwrap();
+        let checkpoint = fs::File::open(stale.join(CHECKPOINT)).unwrap();
         checkpoint.set_modified(SystemTime::now() - RESUME_WITHIN).unwrap();
-        assert!(stale < finish(root, "a"));
+        assert!(stale < finish(root, source("a")));
     }
 
     #[test]
     fn a_series_neither_hides_behind_a_single_backup_nor_chooses_between_clusters() {
         let root = tempfile::tempdir().unwrap();
-        let older = [finish(root.path(), "a")];
-        assert!(next(&older[0], source("a")).is_err());
-        assert!(check_one_cluster(&finish(root.path(), "a"), &older).is_ok());
-        let error = check_one_cluster(&finish(root.path(), "b"), &older).unwrap_err();
-        assert!(error.to_string().contains("more than one cluster"), "{error}");
-    }
-
-    #[test]
-    fn pruning_spares_other_clusters_other_files_and_running_backups() {
-        let root = tempfile::tempdir().unwrap();
-        let root = root.path();
-        let unrelated = root.join("20000101T000000Z");
-        fs::create_dir(&unrelated).unwrap();
-        let (_old, abandoned, foreign) = (finish(root, "a"), interrupt(root), finish(root, "b"));
-        let running = next(root, source("a")).unwrap();
-        assert!(!abandoned.exists());
-        let kept = [foreign, finish(root, "a"), finish(root, "a")];
-        assert_eq!(prune(root, &source("a"), 2).unwrap(), 1);
-        assert_eq!(finished(root).unwrap(), kept);
-        assert!(unrelated.exists() && running.dir().exists());
+        let check_after = |source| {
+            finish(root.path(), source);
+            check_one_cluster(&members(root.path()).unwrap())
+        };
+        let first = finish(root.path(), old_source("a"));
+        assert!(next(&first, source("a"), Visibility::Umask).is_err());
+        assert!(check_after(old_source("c")).unwrap().unwrap().contains("may have backups"));
+        let all_node_ids = Some(["a", "c", "d"].map(String::from).into());
+        assert_eq!(check_after(Source { all_node_ids, ..source("d") }).unwrap(), None);
+        let error = check_after(source("b")).unwrap_err();
+        assert!(error.to_string().contains("has backups of more than one cluster"), "{error}");
     }
 }

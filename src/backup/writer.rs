@@ -14,11 +14,13 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::block::BlockEncoder;
 use super::entry::Entry;
+use super::lineage::{Lineage, Relation};
 use super::manifest::{
     self, CHECKPOINT, Checkpoint, DataFile, FORMAT, Incomplete, MANIFEST, Manifest, Method, Source,
     Totals,
 };
 use crate::health::now_ms;
+use crate::store::Visibility;
 use crate::types::{Key, Partition};
 
 /// A file holds a quarter as much data as all files before it, within these bounds. A kill then
@@ -29,6 +31,7 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 /// A backup that is being written.
 pub struct Writer {
     dir: PathBuf,
+    visibility: Visibility,
     /// Held until the writer is dropped.
     _lock: File,
     manifest: Manifest,
@@ -50,8 +53,9 @@ struct OpenFile {
 impl Writer {
     /// Starts a backup in `dir`, or resumes the unfinished online backup of the same cluster that
     /// is there. Refuses a directory with anything else, except an unfinished salvage for a salvage.
-    pub fn create(dir: &Path, source: Source) -> anyhow::Result<Self> {
-        Self::open(dir, source).with_context(|| format!("cannot back up to {}", dir.display()))
+    pub fn create(dir: &Path, source: Source, visibility: Visibility) -> anyhow::Result<Self> {
+        Self::open(dir, source, visibility)
+            .with_context(|| format!("cannot back up to {}", dir.display()))
     }
 
     pub fn dir(&self) -> &Path {
@@ -109,15 +113,15 @@ impl Writer {
         self.close_file().with_context(|| self.unwritable())?;
         self.manifest.incomplete = incomplete;
         self.manifest.finished_ms = now_ms();
-        manifest::store(&self.dir, MANIFEST, &self.manifest)
+        manifest::store(&self.dir, MANIFEST, &self.manifest, self.visibility)
             .and_then(|()| fs::remove_file(self.dir.join(CHECKPOINT)))
             .with_context(|| self.unwritable())?;
         Ok(self.manifest)
     }
 
-    fn open(dir: &Path, source: Source) -> anyhow::Result<Self> {
+    fn open(dir: &Path, source: Source, visibility: Visibility) -> anyhow::Result<Self> {
         ensure!(!dir.is_file(), "it is a file; a backup needs a directory");
-        create_directory(dir)?;
+        create_directory(dir, visibility)?;
         let lock = File::open(dir)?;
         ensure!(!is_locked(&lock), "another process is writing a backup there");
         let (manifest, position) = match resumable(dir, &source)? {
@@ -126,6 +130,7 @@ impl Writer {
         };
         let writer = Self {
             dir: dir.to_owned(),
+            visibility,
             _lock: lock,
             durable_bytes: manifest.totals.bytes,
             manifest,
@@ -148,7 +153,7 @@ impl Writer {
             Some(open) => open,
             none => {
                 let name = DataFile::name_at(self.manifest.files.len());
-                let file = File::create(self.dir.join(name))?;
+                let file = self.visibility.create_file(&self.dir.join(name))?;
                 none.insert(OpenFile { file, hasher: Box::default(), bytes: 0 })
             }
         };
@@ -172,7 +177,7 @@ impl Writer {
 
     fn store_checkpoint(&self) -> io::Result<()> {
         let (manifest, position) = (self.manifest.clone(), STANDARD.encode(&self.position));
-        manifest::store(&self.dir, CHECKPOINT, &Checkpoint { manifest, position })
+        manifest::store(&self.dir, CHECKPOINT, &Checkpoint { manifest, position }, self.visibility)
     }
 
     fn unwritable(&self) -> String {
@@ -187,10 +192,10 @@ pub(super) fn is_locked(dir: &File) -> bool {
 }
 
 /// Creates a directory and its parents durably.
-fn create_directory(dir: &Path) -> io::Result<()> {
+fn create_directory(dir: &Path, visibility: Visibility) -> io::Result<()> {
     let dir = std::path::absolute(dir)?;
     let new = dir.ancestors().take_while(|ancestor| !ancestor.exists()).count();
-    fs::create_dir_all(&dir)?;
+    visibility.create_dir_all(&dir)?;
     dir.ancestors().skip(1).take(new).try_for_each(manifest::sync_directory)
 }
 
@@ -209,9 +214,10 @@ fn resumable(dir: &Path, source: &Source) -> anyhow::Result<Option<Checkpoint>> 
         return Ok(None);
     };
     let earlier = &checkpoint.manifest.source;
+    let is_same_cluster = Lineage::of(source).relation(earlier) == Relation::Same;
     match (earlier.method, source.method) {
         (Method::Salvage, Method::Salvage) => return Ok(None),
-        (Method::Online, Method::Online) if earlier.is_same_cluster(source) => {}
+        (Method::Online, Method::Online) if is_same_cluster => {}
         (Method::Online, Method::Online) => {
             bail!("it holds an unfinished backup of another cluster; use a new directory")
         }

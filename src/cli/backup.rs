@@ -1,4 +1,4 @@
-//! `backup`: takes or verifies a backup.
+//! `backup`: takes, verifies, lists or deletes backups.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -9,12 +9,15 @@ use serde::Serialize;
 use super::args::{self, Target};
 use super::cluster_view;
 use super::exit::{self, Coded, Exit};
-use super::failure;
+use super::nodes::ask_any;
+use super::series::{self, IfUnsure};
+use super::{failure, local_path};
 use crate::backup::hints::HintWait;
 use crate::backup::manifest::Totals;
-use crate::backup::{Backup, Entry, Manifest, Method, Source, Writer, online, series};
+use crate::backup::{Backup, Entry, Manifest, Method, Source, Writer, online, retention};
 use crate::client::{Client, Options};
-use crate::proto::{ClusterView, CollectRequest};
+use crate::proto::{ClusterView, CollectRequest, StatusResponse};
+use crate::store::Visibility;
 use crate::term::{self, Output, Progress};
 
 /// The longest that one call may take. A call that fails is retried until `--timeout`.
@@ -25,6 +28,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Verification updates its progress once per this many keys.
 const PROGRESS_KEYS: u64 = 256;
 
+/// The flags that select what the command does with existing backups.
+const MODE: &str = "mode";
+/// The flags that apply only to taking a backup.
+const ONLINE: [&str; 5] = ["addr", "context", "pinned", "timeout", "hints_timeout"];
+
 /// Back up a running cluster to a directory, or verify a backup
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -32,12 +40,15 @@ The backup is compressed and checksummed, and keeps siblings and expiry times. I
 that a majority of replicas stored before it began, or a later write of the same key. It first
 waits for existing hints, except those for nodes that are down.
 
-DIR must be new or empty. If a backup is interrupted, run the same command again to resume it.
+DIR must be a local directory that is new or empty. If a backup is interrupted, run the same command
+again to resume it.
 
 With --keep, DIR holds a series of backups, each in a subdirectory named by its start time. Given
-such a DIR, --verify and `coterie restore` use the newest finished backup.
+such a DIR, --verify and `coterie restore` use the newest finished backup. --keep never deletes
+the backups of another cluster; use --delete or --delete-before, which need no cluster.
 
-On a secured cluster, the user needs the roles read and monitor.
+On a secured cluster, the user needs the roles read and monitor, and only the owner can read the
+backup.
 
 Exit codes: 0 success, 1 an error or a damaged backup, 4 the cluster is unavailable.
 
@@ -45,17 +56,30 @@ Examples:
   coterie backup /backups/monday
   coterie backup --verify /backups/monday      needs no cluster
   coterie backup /backups/nightly --keep 7
+  coterie backup /backups/nightly --list
+  coterie backup /backups/nightly --delete-before 20261226T020000Z
   coterie restore /backups/monday --addr new-cluster:7400")]
 pub struct BackupArgs {
     /// Directory of the backup
+    #[arg(value_parser = local_path::directory())]
     dir: PathBuf,
     /// Check every file of an existing backup instead of taking one
-    #[arg(long)]
+    #[arg(long, group = MODE)]
     verify: bool,
-    /// Back up to a new subdirectory of DIR, then delete all but the newest N backups there
-    #[arg(long, value_name = "N", conflicts_with = "verify")]
+    /// Back up to a new subdirectory of DIR, then delete those older than the newest N intact ones
+    #[arg(long, value_name = "N", conflicts_with = MODE)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
+    /// List the backups in the subdirectories of DIR, without verifying them
+    #[arg(long, group = MODE, conflicts_with_all = ONLINE)]
+    list: bool,
+    /// Delete the backups in these subdirectories of DIR, comma-separated or repeated
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    #[arg(group = MODE, conflicts_with_all = ONLINE)]
+    delete: Vec<String>,
+    /// Verify the backup NAME of the series in DIR, then delete all older ones, of any cluster
+    #[arg(long, value_name = "NAME", group = MODE, conflicts_with_all = ONLINE)]
+    delete_before: Option<String>,
     /// Stop waiting for hints after this long without progress; 0s does not wait
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = args::duration)]
     hints_timeout: Duration,
@@ -127,24 +151,32 @@ impl<'a> Summary<'a> {
 /// # Errors
 /// If the cluster cannot be read, the directory cannot be used, or the backup is damaged.
 pub async fn backup(args: BackupArgs) -> anyhow::Result<Exit> {
+    if args.list {
+        series::list(&args.dir, args.output)?;
+    } else if let Some(name) = &args.delete_before {
+        series::delete(&retention::older_than(&args.dir, name)?, args.output)?;
+    } else if args.delete.is_empty() {
+        take_or_verify(&args).await?;
+    } else {
+        series::delete(&retention::named(&args.dir, &args.delete)?, args.output)?;
+    }
+    Ok(Exit::Ok)
+}
+
+async fn take_or_verify(args: &BackupArgs) -> anyhow::Result<()> {
     let started = Instant::now();
     let (dir, manifest, resumed) = if args.verify {
-        let backup = verify(&args.dir, |_| ())?;
+        let backup = series::open(&args.dir, IfUnsure::Warn)?;
+        verify(&backup, |_| ())?;
         (backup.dir().to_owned(), backup.manifest().clone(), None)
     } else {
-        let (dir, manifest, resumed) = take(&args).await?;
+        let (dir, manifest, resumed) = take(args).await?;
         (dir, manifest, Some(resumed))
     };
     let took = started.elapsed();
     print_warnings(&manifest);
     if let Some(keep) = args.keep {
-        match series::prune(&args.dir, &manifest.source, keep) {
-            Ok(0) => {}
-            Ok(deleted) => {
-                term::note(format_args!("deleted {}", term::count(deleted, "old backup")));
-            }
-            Err(error) => term::note(format_args!("warning: {error:#}")),
-        }
+        series::prune(&args.dir, &dir, &manifest.source, keep)?;
     }
     exit::told(match args.output {
         Output::Json => term::json(&Document {
@@ -156,23 +188,11 @@ pub async fn backup(args: BackupArgs) -> anyhow::Result<Exit> {
         Output::Text => {
             print(if args.verify { "verified" } else { "backed up" }, &dir, &manifest, took)
         }
-    })?;
-    Ok(Exit::Ok)
+    })
 }
 
-/// Reads the whole backup in `dir`, or the newest one of a series, and shows each entry to `visit`.
-pub(super) fn verify(dir: &Path, mut visit: impl FnMut(&Entry)) -> anyhow::Result<Backup> {
-    let backup = Backup::open(dir).or_else(|error| match series::finished(dir)?.split_last() {
-        None => Err(error),
-        Some((newest, older)) => {
-            term::note(format_args!("using the newest backup, {}", newest.display()));
-            for older in older.iter().rev() {
-                term::note(format_args!("  older: {}", older.display()));
-            }
-            series::check_one_cluster(newest, older)?;
-            Backup::open(newest)
-        }
-    })?;
+/// Reads the whole backup, and shows each entry to `visit`.
+pub(super) fn verify(backup: &Backup, mut visit: impl FnMut(&Entry)) -> anyhow::Result<()> {
     let progress = Progress::start("verify", Some(backup.manifest().totals.keys), "keys");
     let read = (1_u64..).zip(backup.entries()).try_for_each(|(keys, entry)| {
         if keys.is_multiple_of(PROGRESS_KEYS) {
@@ -181,7 +201,7 @@ pub(super) fn verify(dir: &Path, mut visit: impl FnMut(&Entry)) -> anyhow::Resul
         entry.map(|entry| visit(&entry))
     });
     progress.finish();
-    read.map(|()| backup)
+    read
 }
 
 pub(super) fn print_warnings(manifest: &Manifest) {
@@ -191,15 +211,24 @@ pub(super) fn print_warnings(manifest: &Manifest) {
 }
 
 /// Identifies the running cluster.
-pub(super) fn source_of(view: &ClusterView) -> anyhow::Result<Source> {
-    let status = view.asked();
-    let members = status.members.iter().filter(|member| member.home && !member.node_id.is_empty());
+pub(super) async fn source_of(client: &Client) -> anyhow::Result<Source> {
+    let ask = |client: Client, address: String| async move { client.history(&address).await };
+    let history = first_contact(async || {
+        let history = ask_any(client, ask).await?;
+        check_bootstrapped(&history.status)?;
+        Ok(history)
+    });
+    let history = history.await?;
+    let status = history.status;
+    let members = status.members.into_iter().filter(|it| it.home && !it.node_id.is_empty());
     Ok(Source {
         method: Method::Online,
-        cluster_name: status.cluster_name.clone(),
-        cluster_id: status.cluster_id.clone(),
+        cluster_name: status.cluster_name,
+        cluster_id: status.cluster_id,
         partitions: status.partitions.try_into()?,
-        node_ids: members.map(|member| member.node_id.clone()).collect(),
+        node_ids: members.map(|member| member.node_id).collect(),
+        cluster_fingerprint: history.fingerprint,
+        all_node_ids: history.all_node_ids,
     })
 }
 
@@ -216,27 +245,38 @@ pub(super) async fn first_view(
 ) -> anyhow::Result<ClusterView> {
     let collect = async || {
         let view = cluster_view::collect(client, request.clone()).await?;
-        if view.asked().cluster_id.is_empty() {
-            return Err(Coded::error(Exit::Degraded, "the cluster has not bootstrapped yet"));
-        }
+        check_bootstrapped(view.asked())?;
         Ok(view)
     };
+    first_contact(collect).await
+}
+
+async fn first_contact<T>(ask: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     for _ in 1..FIRST_CONTACT_ATTEMPTS {
-        match collect().await {
+        match ask().await {
             Err(error) if !failure::is_denial(&error) => tokio::time::sleep(POLL_INTERVAL).await,
             result => return result,
         }
     }
-    collect().await
+    ask().await
+}
+
+fn check_bootstrapped(status: &StatusResponse) -> anyhow::Result<()> {
+    if status.cluster_id.is_empty() {
+        return Err(Coded::error(Exit::Degraded, "the cluster has not bootstrapped yet"));
+    }
+    Ok(())
 }
 
 /// Returns the directory and manifest of the finished backup, and whether it was resumed.
 async fn take(args: &BackupArgs) -> anyhow::Result<(PathBuf, Manifest, bool)> {
     let client = client(&args.target, args.timeout)?;
-    let view = first_view(&client, CollectRequest::default()).await?;
-    let (status, source) = (view.asked(), source_of(&view)?);
-    let create = if args.keep.is_some() { series::next } else { Writer::create };
-    let mut writer = create(&args.dir, source)?;
+    // This refuses a user without the monitor role before anything is written.
+    let partitions = first_view(&client, CollectRequest::default()).await?.asked().partitions;
+    let source = source_of(&client).await?;
+    let visibility = Visibility::owner_if(client.dialer().uses_tls());
+    let create = if args.keep.is_some() { crate::backup::series::next } else { Writer::create };
+    let mut writer = create(&args.dir, source, visibility)?;
     let (dir, resumed) = (writer.dir().to_owned(), !writer.position().is_empty());
     if resumed {
         let Manifest { began_ms, totals, .. } = writer.manifest();
@@ -245,7 +285,7 @@ async fn take(args: &BackupArgs) -> anyhow::Result<(PathBuf, Manifest, bool)> {
     } else if let Some(warning) = wait_for_hints(&client, args.hints_timeout).await? {
         writer.warn(warning);
     }
-    let progress = Progress::start("backup", Some(status.partitions.into()), "partitions");
+    let progress = Progress::start("backup", Some(partitions.into()), "partitions");
     let show = |partitions: u32, keys| {
         progress.show(partitions.into(), &format!("partitions, {}", term::count(keys, "key")));
     };

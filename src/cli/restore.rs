@@ -9,8 +9,11 @@ use serde::Serialize;
 use super::args::{self, Target};
 use super::backup::{Summary, client, first_view, print_warnings, source_of, verify};
 use super::exit::{self, Coded, Exit};
+use super::local_path;
+use super::series::{self, IfUnsure};
 use crate::backup::Backup;
 use crate::backup::compare::find_other_data;
+use crate::backup::lineage::{Lineage, Relation};
 use crate::backup::restore::{Extremes, Restore, Restored};
 use crate::client::Client;
 use crate::proto::{ClusterView, CollectRequest};
@@ -35,6 +38,7 @@ Examples:
   coterie restore /backups/monday --overwrite      undo later changes to the keys in the backup")]
 pub struct RestoreArgs {
     /// Directory written by `coterie backup` or `coterie salvage`
+    #[arg(value_parser = local_path::directory())]
     dir: PathBuf,
     /// Restore into a cluster that holds other data; keys that are not in the backup are kept
     #[arg(long)]
@@ -69,7 +73,8 @@ struct Document<'a> {
 pub async fn restore(args: RestoreArgs) -> anyhow::Result<Exit> {
     let started = Instant::now();
     let (mut extremes, now_ms) = (Extremes::default(), term::now_ms());
-    let backup = verify(&args.dir, |entry| extremes.observe(entry, now_ms))?;
+    let backup = series::open(&args.dir, IfUnsure::Refuse)?;
+    verify(&backup, |entry| extremes.observe(entry, now_ms))?;
     print_warnings(backup.manifest());
     let restored = write(&args, &backup, &extremes).await.map_err(without_unknown_outcome)?;
     if restored.oversized_keys > 0 {
@@ -132,12 +137,18 @@ async fn refuse_other_data(
     progress.finish();
     let Some(key) = other? else {
         // A scan does not show which keys were deleted after the backup.
-        anyhow::ensure!(
-            !backup.manifest().source.is_same_cluster(&source_of(view)?),
-            "the backup was taken from this cluster, so a restore would bring back keys that were \
-             deleted since; nothing was written. Restore into a new cluster, or use --overwrite"
+        let problem =
+            match Lineage::of(&source_of(client).await?).relation(&backup.manifest().source) {
+                Relation::Other => return Ok(()),
+                Relation::Same => "was taken from this cluster, so a restore would",
+                Relation::Unknown => {
+                    "may be from this cluster before its members changed, so a restore could"
+                }
+            };
+        anyhow::bail!(
+            "the backup {problem} bring back keys that were deleted since; nothing was written. \
+             Restore into a new cluster, or use --overwrite"
         );
-        return Ok(());
     };
     anyhow::bail!(
         "the cluster {} holds data that is not in this backup, such as the value of `{}`; nothing \

@@ -9,8 +9,10 @@ use serde::Serialize;
 
 use super::backup::Summary;
 use super::exit::{self, Coded, Exit};
+use super::local_path;
 use crate::backup::salvage::{DirectoryReport, Salvage};
 use crate::backup::{Incomplete, Manifest, Writer, ranges};
+use crate::store::{DataFolder, Visibility};
 use crate::term::{self, Output, Progress};
 
 use crate::types::Wall;
@@ -33,7 +35,7 @@ pub struct SalvageArgs {
     #[arg(required = true, value_name = "DIRECTORY")]
     directories: Vec<PathBuf>,
     /// New or empty directory for the backup
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = local_path::directory())]
     to: PathBuf,
     /// Write the backup even if writes and deletes may be missing from it
     #[arg(long)]
@@ -102,7 +104,9 @@ fn run(args: &SalvageArgs, salvage: &mut Salvage) -> anyhow::Result<Option<Manif
     // The survey can take long, so a destination that is likely to be refused is tried first.
     let is_occupied =
         args.to.is_file() || args.to.read_dir().is_ok_and(|mut it| it.next().is_some());
-    let create = |salvage: &Salvage| Writer::create(&args.to, salvage.origin());
+    let is_secured = args.directories.iter().any(|path| DataFolder::was_secured(path));
+    let visibility = Visibility::owner_if(is_secured);
+    let create = |salvage: &Salvage| Writer::create(&args.to, salvage.origin(), visibility);
     let writer = (is_occupied || args.accept_loss).then(|| create(salvage)).transpose()?;
 
     let total = Some(salvage.partitions().into());

@@ -238,7 +238,7 @@ impl Client {
         Ok(report)
     }
 
-    async fn ask<M, R, Called>(
+    pub(super) async fn ask<M, R, Called>(
         &self,
         address: &str,
         message: M,

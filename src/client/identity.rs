@@ -66,6 +66,10 @@ impl ClusterIdentity {
         metadata.insert(EXPECTED_CLUSTER, self.fingerprint.get().cloned().unwrap_or_else(any));
     }
 
+    pub(super) fn fingerprint(&self) -> Option<&AsciiMetadataValue> {
+        self.fingerprint.get()
+    }
+
     pub(super) fn has_fingerprint(&self) -> bool {
         self.fingerprint.get().is_some()
     }

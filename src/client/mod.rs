@@ -52,6 +52,7 @@ mod connector;
 mod credentials;
 mod error;
 mod follow;
+mod history;
 mod identity;
 mod kv;
 mod nodes;

@@ -117,8 +117,14 @@ impl Prepared {
             (id, control::forget(durable, has_past, before, id, partitions, since))
         };
         let (node, name) = (&settings.node, &settings.node.name);
+        if security.is_some() {
+            DataFolder::create_private(&node.data)?;
+        }
         let (mut opened, loss) =
             store::open_anew_with(&node.data, name, &options, resources, &begin)?;
+        if let Err(error) = opened.folder.note_security(security.is_some()) {
+            tracing::warn!(%error, "failed to record the security mode in the data directory");
+        }
         let meta = control_meta(&opened)?;
         if control::was_removed(&meta, opened.folder.id()) {
             return Self::begin_empty(settings, opened, &options, resources, &begin, security);

@@ -1,7 +1,8 @@
 //! The data folder of one node: whose it is, who uses it, and in which format.
 //!
 //! ```text
-//!  LOCK        held while a process uses the folder; holds that process's id
+//!  LOCK        held while a process uses the folder; holds that process's id. If only its owner
+//!              can read it, every file and directory is created that way
 //!  FORMAT      one line of text: the folder's format version
 //!  IDENTITY    format ‖ node id ‖ name ‖ secret ‖ crc32: fsynced before it is used; replaced only by a disk
 //!              that has forgotten something
@@ -9,6 +10,7 @@
 //!  MARK        how far the engine had come: see `mark`
 //!  CLUSTER     the name of the cluster, once founded: for who looks without opening the engine,
 //!              which holds the truth
+//!  SECURED     empty; exists if the node last ran with security, so that a salvage is private too
 //!  engine/     the engine's own
 //!  forgotten-N an engine that had lost writes, set aside at opening N; of no further use to the node
 //! ```
@@ -16,8 +18,9 @@
 //! Invariants: nothing is written into a folder that is not ours, nor before the lock is held;
 //! an id that anyone may have heard of is on the disk; no two openings have one generation.
 
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, Read, Write as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -25,6 +28,7 @@ use bytes::{BufMut, Bytes};
 
 use super::point::{Secret, seal, unseal};
 use super::space;
+use super::visibility::Visibility;
 use crate::protocol::codec::{DecodeError, Write};
 use crate::protocol::feature::FeatureLevel;
 use crate::types::{Generation, NodeId, NodeName};
@@ -35,6 +39,7 @@ pub(super) const IDENTITY: &str = "IDENTITY";
 const GENERATION: &str = "GENERATION";
 pub(super) const MARK: &str = "MARK";
 const CLUSTER: &str = "CLUSTER";
+const SECURED: &str = "SECURED";
 pub(super) const ENGINE: &str = "engine";
 /// What the name of a quarantined engine starts with.
 pub(super) const QUARANTINED: &str = "forgotten-";
@@ -191,7 +196,7 @@ impl DataFolder {
     /// # Errors
     /// [`FolderError`]; each says what to do.
     pub fn open(path: &Path, name: &NodeName) -> Result<Self, FolderError> {
-        make(path)?;
+        make(path, Visibility::Umask)?;
         // Before anything is written, the lock file included: is it ours to write into?
         let _ = recognise(path)?;
         let lock = lock_in_time(path)?;
@@ -202,6 +207,37 @@ impl DataFolder {
         let (id, secret) = identity(path, name)?;
         let generation = raise_generation(path)?;
         Ok(Self { path: path.into(), id, name: name.clone(), secret, generation, _lock: lock })
+    }
+
+    /// Makes a new data directory readable only by its owner. Call it before [`Self::open`].
+    ///
+    /// An empty directory, such as a mount point, keeps its mode, but its contents will be private.
+    /// A directory that holds data does not change.
+    pub(crate) fn create_private(path: &Path) -> Result<(), FolderError> {
+        make(path, Visibility::Owner)?;
+        if recognise(path)? == Recognised::Empty {
+            let file = path.join(LOCK);
+            let lock = File::options().append(true).create(true).mode(0o600).open(&file);
+            let lock = lock.map_err(|error| failure("create", &file, error))?;
+            // An interrupted start may have left the file. Some file systems have no modes.
+            let _ = lock.set_permissions(Permissions::from_mode(0o600));
+        }
+        Ok(())
+    }
+
+    /// Records whether the node runs with security.
+    pub(crate) fn note_security(&self, is_secured: bool) -> io::Result<()> {
+        let file = self.path.join(SECURED);
+        match (Self::was_secured(&self.path), is_secured) {
+            (false, true) => replace(&file, b""),
+            (true, false) => std::fs::remove_file(file),
+            (false, false) | (true, true) => Ok(()),
+        }
+    }
+
+    /// Whether the node of the directory at `path` last ran with security.
+    pub(crate) fn was_secured(path: &Path) -> bool {
+        path.join(SECURED).exists()
     }
 
     /// Whether the node `name` could open the folder, as far as can be told without writing: its
@@ -341,6 +377,12 @@ pub(super) fn stored_identity(path: &Path) -> Option<(NodeId, NodeName, Secret)>
     decode_identity(&read(&path.join(IDENTITY)).ok()??).ok()
 }
 
+/// The permissions for a new entry `path` of a data directory: private if the lock file is.
+pub(super) fn visibility_beside(path: &Path) -> Visibility {
+    let lock = std::fs::metadata(path.with_file_name(LOCK));
+    Visibility::owner_if(lock.is_ok_and(|lock| lock.permissions().mode() & 0o777 == 0o600))
+}
+
 /// Replaces a file by `bytes`, whole or not at all, durably.
 ///
 /// # Errors
@@ -349,7 +391,7 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
     let temporary = PathBuf::from(temporary);
-    let mut file = File::create(&temporary)?;
+    let mut file = visibility_beside(path).create_file(&temporary)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     drop(file);
@@ -421,12 +463,12 @@ fn may_write(folder: &Path) -> io::Result<()> {
 }
 
 /// Makes the folder and whatever lies above it, durably.
-fn make(path: &Path) -> Result<(), FolderError> {
+fn make(path: &Path, visibility: Visibility) -> Result<(), FolderError> {
     if is_there(path)? {
         return Ok(());
     }
     let absent: Vec<&Path> = path.ancestors().take_while(|above| !above.exists()).collect();
-    std::fs::create_dir_all(path).map_err(|error| failure("create", path, error))?;
+    visibility.create_dir_all(path).map_err(|error| failure("create", path, error))?;
     for made in absent.into_iter().filter(|made| !made.as_os_str().is_empty()) {
         sync_folder_of(made).map_err(|error| failure("sync", made, error))?;
     }

@@ -29,6 +29,21 @@ fn an_identity_stays_and_the_generation_rises_at_every_opening() {
 }
 
 #[test]
+fn security_changes_no_permissions_in_a_directory_that_holds_data() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path();
+    drop(DataFolder::open(path, &name("node-0")).unwrap());
+    std::fs::set_permissions(path.join(LOCK), Permissions::from_mode(0o644)).unwrap();
+    DataFolder::create_private(path).unwrap();
+    assert_eq!(visibility_beside(&path.join(ENGINE)), Visibility::Umask);
+    let opened = DataFolder::open(path, &name("node-0")).unwrap();
+    for is_secured in [true, false] {
+        opened.note_security(is_secured).unwrap();
+        assert_eq!(DataFolder::was_secured(path), is_secured);
+    }
+}
+
+#[test]
 fn a_second_user_is_refused_and_told_who_the_first_is() {
     let folder = tempfile::tempdir().unwrap();
     let _held = DataFolder::open(folder.path(), &name("node-0")).unwrap();

@@ -51,6 +51,7 @@ mod suite;
 mod testing;
 mod trees;
 mod view;
+mod visibility;
 
 pub use self::committer::{Beat, Committer};
 pub use self::engine::{
@@ -68,3 +69,4 @@ pub(crate) use self::open::open_anew_with;
 pub use self::open::{Amnesia, Begin, OpenError, Opened, open, open_anew, scan_meta, set_aside};
 pub use self::point::{COMMIT_KEY, CommitPoint};
 pub use self::queue::{Completion, Meters, NOTES, Submission};
+pub(crate) use self::visibility::Visibility;

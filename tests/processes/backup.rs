@@ -1,17 +1,20 @@
 //! `backup` and `restore` between real clusters, each through one address.
 
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::Stdio;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
 use coterie::client::{Client, ReadOptions, ScanOptions, SetEntry, WriteOptions};
+use coterie::harness::cluster::{Cluster as Launcher, Durability, Plan};
 use coterie::proto::Sibling;
 
-use crate::cluster::{Cluster, folder};
+use crate::cluster::{Cluster, address, folder};
 use crate::common::{assert_says, wait_until};
-use crate::process::{PROGRAM, Said, coterie};
+use crate::process::{self, PROGRAM, Said, coterie};
+use crate::turn;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const WITHIN: Duration = Duration::from_secs(60);
@@ -139,4 +142,130 @@ async fn a_restore_skips_expired_values_and_stops_at_smaller_limits() {
     assert_says(&said.err, &["2 oversized keys", "large: ", "cart: "]);
     assert_says(&said.out, &["restored 1 key", "1 expired value"]);
     assert_restored(&client, &expected).await;
+}
+
+/// The backups of a series, oldest first.
+fn series(root: &Path) -> Vec<PathBuf> {
+    let mut dirs: Vec<_> = root.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
+    dirs.sort();
+    dirs
+}
+
+/// Removes the fields that older releases did not write from a backup's manifest.
+fn make_old(dir: &Path) {
+    let path = dir.join("manifest.json");
+    let mut manifest: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    manifest.as_object_mut().unwrap().remove("checksum");
+    for field in ["cluster_fingerprint", "all_node_ids"] {
+        manifest["source"].as_object_mut().unwrap().remove(field).unwrap();
+    }
+    let body = &manifest.to_string()[1..];
+    let checksum = xxhash_rust::xxh3::xxh3_128(body.as_bytes());
+    std::fs::write(path, format!("{{\n  \"checksum\": \"{checksum:032x}\",\n{body}")).unwrap();
+}
+
+async fn replace_disk(cluster: &mut Cluster, node: usize) {
+    cluster.kill(node);
+    std::fs::remove_dir_all(&cluster.place(node).data).unwrap();
+    cluster.start_nodes([node]).await;
+    let is_rebuilt = async || {
+        let status = cluster.answer(node).await;
+        status.ready
+            && status.rebuilding.is_empty()
+            && status.counters.unwrap().partitions_lost == 0
+    };
+    wait_until(WITHIN, "the node was not rebuilt", is_rebuilt).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_is_the_same_to_its_backups_after_every_disk_was_replaced() {
+    const SMALL: &str = "partitions = 16\n";
+    let (mut cluster, dir) = (Cluster::start_with(3, SMALL).await, folder());
+    let root = dir.path();
+    cluster.client_of(0).set("deleted", "value").await.unwrap();
+    // These backups have neither the initial members nor any of the last ones.
+    replace_disk(&mut cluster, 0).await;
+    for _ in 0..2 {
+        run(&cluster, "backup", root, &["--keep", "5"]).await.exits(0);
+    }
+    let backups = series(root);
+    make_old(&backups[0]);
+    for node in 0..3 {
+        replace_disk(&mut cluster, node).await;
+    }
+    run(&cluster, "backup", root, &["--keep", "5"]).await.exits(0);
+    let said = coterie(&["backup", "--verify", root.to_str().unwrap()]).await.exits(0);
+    assert!(!said.err.contains("more than one cluster"), "{}", said.err);
+    cluster.client_of(0).delete("deleted").await.unwrap();
+    for backup in &backups {
+        let said = run(&cluster, "restore", backup, &[]).await.exits(1);
+        assert_says(&said.err, &["was taken from this cluster"]);
+    }
+    let copy = folder();
+    process::copy_folder(&backups[0], copy.path());
+    run(&cluster, "backup", root, &["--keep", "1"]).await.exits(0);
+    assert_eq!(series(root).len(), 1);
+
+    // The same configuration gives the same cluster ID.
+    let cluster_id = cluster.answer(0).await.cluster_id;
+    drop(cluster);
+    let twin = Cluster::start_with(3, SMALL).await;
+    assert_eq!(twin.answer(0).await.cluster_id, cluster_id);
+    assert_says(&run(&twin, "restore", copy.path(), &[]).await.exits(0).out, &["1 key"]);
+    let said = run(&twin, "backup", root, &["--keep", "1"]).await.exits(0);
+    assert_says(&said.err, &["kept 1 backup that may be from another cluster"]);
+}
+
+/// Asserts whether `path` is closed to the group and to others.
+#[track_caller]
+fn assert_private(path: &Path, expected: bool) {
+    let mode = path.metadata().unwrap().permissions().mode() & 0o777;
+    assert_eq!(mode % 0o100 == 0, expected, "{} has mode {mode:o}", path.display());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_owner_reads_the_new_files_of_a_secured_cluster() {
+    for secure in [true, false] {
+        let (_turn, dir) = (turn::shared().await, folder());
+        let dir = dir.path();
+        let mut plan = Plan::new(2, dir.to_owned(), 7400, Durability::Buffered).unwrap();
+        (plan.first, plan.program, plan.secure) = (address(2), PROGRAM.into(), secure);
+        let mut cluster = Launcher::new(plan).unwrap();
+        let [new, mounted] = [0, 1].map(|node| cluster.place(node).data.clone());
+        for mount_point in [&mounted, &dir.join("volume")] {
+            std::fs::create_dir_all(mount_point).unwrap();
+            std::fs::set_permissions(mount_point, std::fs::Permissions::from_mode(0o775)).unwrap();
+        }
+        (0..2).for_each(|node| cluster.spawn(node).unwrap());
+        cluster.wait_ready(WITHIN).await.unwrap();
+        let mut target = format!("--addr {}", cluster.address(0));
+        if secure {
+            target += " --ca-file security/ca.crt --token-file security/clients/admin.token";
+        }
+        let shell = async |arguments: String| {
+            let mut command = Command::new("sh");
+            command.args(["-c", &format!("umask 0; \"$0\" {arguments}"), PROGRAM]);
+            process::run(command, |command| command.current_dir(dir)).await.exits(0);
+        };
+        for command in ["set a b", "backup volume", "backup series --keep 1", "export all.tsv"] {
+            shell(format!("{command} {target}")).await;
+        }
+        drop(cluster);
+        shell(format!("salvage '{}' --to rescue --accept-loss", new.display())).await;
+
+        let mut created = vec![dir.join("all.tsv"), dir.join("series"), dir.join("rescue")];
+        for name in ["volume", "series", "rescue"] {
+            created.extend(series(&dir.join(name)));
+        }
+        // The nodes have the umask of the test, which may hide their files anyway.
+        if secure {
+            created.extend(series(&mounted).into_iter().chain([new]));
+        }
+        for path in created {
+            assert_private(&path, secure);
+        }
+        assert_private(&mounted, false);
+        assert_private(&dir.join("volume"), false);
+    }
 }

@@ -102,6 +102,9 @@ impl Salvage {
             cluster_id: cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default(),
             partitions: self.partitions(),
             node_ids: ids.map(ToString::to_string).collect(),
+            cluster_fingerprint: cluster.map(|cluster| manifest::hex(cluster.fingerprint)),
+            all_node_ids: cluster
+                .map(|it| it.ids.values().chain(&it.fenced).map(ToString::to_string).collect()),
         }
     }
 

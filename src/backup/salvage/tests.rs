@@ -47,7 +47,8 @@ impl Fixture {
         let paths: Vec<_> = nodes.iter().map(|node| self.path(node)).collect();
         let (mut salvage, to) = (Salvage::open(&paths).unwrap(), tempfile::tempdir().unwrap());
         salvage.survey(|_| {});
-        let mut writer = Writer::create(to.path(), salvage.origin()).unwrap();
+        let mut writer =
+            Writer::create(to.path(), salvage.origin(), crate::store::Visibility::Umask).unwrap();
         salvage.write(&mut writer, Wall(crate::health::now_ms()), |_| {}).unwrap();
         writer.finish(salvage.incomplete()).unwrap();
         let backup = Backup::open(to.path()).unwrap();

@@ -1,6 +1,5 @@
 //! `export`: a walk over all keys becomes lines of a file.
 
-use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -16,8 +15,10 @@ use super::format::{self, Format};
 use super::partial::{self, Report};
 use super::sink::{Sink, Summary};
 use crate::cli::args::{self, Consistency, Target};
-use crate::cli::exit::Exit;
+use crate::cli::exit::{self, Exit};
+use crate::cli::local_path;
 use crate::client::{Options, Scan, ScanOptions};
+use crate::store::Visibility;
 use crate::term::{self, Output, Progress};
 
 /// Walks that fail this often in a row, without a page between, are given up.
@@ -47,7 +48,7 @@ Examples:
   coterie export rescue.ndjson --allow-partial")]
 pub struct ExportArgs {
     /// Output file, or `-` for standard output
-    #[arg(default_value = "-")]
+    #[arg(default_value = "-", value_parser = local_path::file())]
     file: PathBuf,
     /// File format; by default, TSV for *.tsv, CSV for *.csv, and NDJSON otherwise
     #[arg(long, value_enum)]
@@ -101,7 +102,7 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
         let out = term::Escaping::new(out.lock());
         run(scan, format, &mut BufWriter::with_capacity(1 << 16, out), bar).await
     } else {
-        to_file(scan, format, &args.file).await
+        to_file(scan, format, &args.file, Visibility::owner_if(client.dialer().uses_tls())).await
     };
     let summary = summary.map_err(|error| partial::failure(error, args.allow_partial))?;
     let report = gaps.as_deref().map(Report::of);
@@ -126,19 +127,30 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
 /// Writes to a file. One that is new, or a plain file that is there, gets its name or its new
 /// content only when everything is written; anything else (a device, a pipe, a link) is never
 /// replaced, only written to.
-async fn to_file(scan: Scan, format: Format, path: &Path) -> anyhow::Result<Summary> {
+async fn to_file(
+    scan: Scan,
+    format: Format,
+    path: &Path,
+    visibility: Visibility,
+) -> anyhow::Result<Summary> {
     if std::fs::symlink_metadata(path).is_ok_and(|there| !there.is_file()) {
         let file = std::fs::OpenOptions::new().write(true).truncate(true).open(path);
         let file = file.with_context(|| format!("cannot write {}", path.display()))?;
         let garbled = file.is_terminal() && format::is_gzip_name(path);
         ensure!(!garbled, "cannot write compressed data to a terminal");
-        return write(scan, format, term::Escaping::new(file), path).await;
+        return match write(scan, format, term::Escaping::new(file), path).await {
+            // Only the reader of standard output may stop early without failing the command.
+            Err(error) if exit::is_broken_pipe(&error) && path != Path::new("/dev/stdout") => {
+                anyhow::bail!("the reader of {} closed it before the export ended", path.display())
+            }
+            written => written,
+        };
     }
     // Another export to the same file may be under way.
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".partial-{}", std::process::id()));
     let partial = PathBuf::from(name);
-    let written = to_new_file(scan, format, &partial, path).await;
+    let written = to_new_file(scan, format, &partial, path, visibility).await;
     if written.is_err() {
         // It would be of no use, and it may be what has filled the disk.
         let _ = std::fs::remove_file(&partial);
@@ -156,9 +168,10 @@ async fn to_new_file(
     format: Format,
     partial: &Path,
     path: &Path,
+    visibility: Visibility,
 ) -> anyhow::Result<Summary> {
     let context = || format!("cannot write {}", path.display());
-    let file = File::create(partial).with_context(context)?;
+    let file = visibility.create_file(partial).with_context(context)?;
     let summary = write(scan, format, &file, path).await?;
     file.sync_all().with_context(context)?;
     Ok(summary)
@@ -274,14 +287,18 @@ mod tests {
 
         let nowhere = Client::connect(["127.0.0.1:1"], options).unwrap();
         let scan = nowhere.scan(ScanOptions::default());
-        assert!(to_file(scan, Format::Tsv, &file).await.is_err());
+        assert!(to_file(scan, Format::Tsv, &file, Visibility::Umask).await.is_err());
         assert_eq!(std::fs::read(&file).unwrap(), b"old");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
 
-        to_file(client.scan(ScanOptions::default()), Format::Tsv, &link).await.unwrap();
+        to_file(client.scan(ScanOptions::default()), Format::Tsv, &link, Visibility::Umask)
+            .await
+            .unwrap();
         assert!(std::fs::symlink_metadata(&link).unwrap().is_symlink());
         assert_eq!(std::fs::read(&file).unwrap(), b"key\tvalue\n");
-        to_file(client.scan(ScanOptions::default()), Format::Tsv, &file).await.unwrap();
+        to_file(client.scan(ScanOptions::default()), Format::Tsv, &file, Visibility::Umask)
+            .await
+            .unwrap();
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
     }
 

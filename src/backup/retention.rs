@@ -1,0 +1,238 @@
+//! Deletes backups from a series.
+//!
+//! Invariant: [`prune`] deletes a finished backup only after it has read `keep` newer ones of the
+//! same cluster in full, and found them intact.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+
+use super::lineage::{Lineage, Relation};
+use super::manifest::{DataFile, Source};
+use super::reader::Backup;
+use super::series::{self, State, Stored};
+use super::writer::is_locked;
+
+/// What [`prune`] deleted, and what it left for an operator.
+#[derive(Debug, Default)]
+pub struct Pruned {
+    pub deleted: u64,
+    /// Backups that did not count as one of those to keep, and why.
+    pub damaged: Vec<(PathBuf, anyhow::Error)>,
+    /// Backups that are not known to be from this cluster.
+    pub foreign: u64,
+    /// Deletions that failed.
+    pub failures: Vec<anyhow::Error>,
+}
+
+/// Deletes the cluster's abandoned backups, and those older than its newest `keep` intact ones.
+///
+/// Backups that may be from another cluster stay: a new, empty cluster must not displace those of a
+/// lost one. A damaged backup stays until it is that old, because a read error may be temporary.
+pub fn prune(root: &Path, source: &Source, keep: u32) -> anyhow::Result<Pruned> {
+    let backups = series::members(root)?;
+    let is_ours = ownership(source, &backups);
+    let (mut pruned, mut intact) = (Pruned::default(), 0);
+    for stored in backups.into_iter().rev() {
+        let is_ours = is_ours(&stored);
+        match stored.state {
+            State::Unreadable(error) => pruned.damaged.push((stored.dir, error)),
+            State::Finished(_) | State::Unfinished(_) if !is_ours => pruned.foreign += 1,
+            State::Finished(_) if intact < keep => match verify(&stored.dir) {
+                Ok(()) => intact += 1,
+                Err(error) => pruned.damaged.push((stored.dir, error)),
+            },
+            State::Finished(_) | State::Unfinished(_) => match delete_unless_running(&stored.dir) {
+                Ok(deleted) => pruned.deleted += u64::from(deleted),
+                Err(error) => pruned.failures.push(error),
+            },
+        }
+    }
+    Ok(pruned)
+}
+
+/// Deletes the cluster's unfinished backups that no process is writing.
+pub(super) fn delete_abandoned(root: &Path, source: &Source) -> anyhow::Result<()> {
+    let backups = series::members(root)?;
+    let is_ours = ownership(source, &backups);
+    let unfinished = backups.iter().filter(|it| matches!(it.state, State::Unfinished(_)));
+    unfinished.filter(|it| is_ours(it)).try_for_each(|it| delete_unless_running(&it.dir).map(drop))
+}
+
+/// The backups in `root` that have these names. Fails if one of the names is not a backup.
+pub fn named(root: &Path, names: &[String]) -> anyhow::Result<Vec<Stored>> {
+    let mut backups = series::list(root)?;
+    names.iter().try_for_each(|name| position(root, &backups, name).map(drop))?;
+    backups.retain(|stored| names.contains(&stored.name));
+    Ok(backups)
+}
+
+/// The backups of the series that are older than the one called `name`. Fails unless that is intact.
+pub fn older_than(root: &Path, name: &str) -> anyhow::Result<Vec<Stored>> {
+    let mut backups = series::members(root)?;
+    let at = position(root, &backups, name)?;
+    verify(&backups[at].dir).context("the backup to keep is not intact, so nothing was deleted")?;
+    backups.truncate(at);
+    Ok(backups)
+}
+
+/// Deletes a backup of any cluster.
+pub fn delete(stored: &Stored) -> anyhow::Result<()> {
+    let dir = &stored.dir;
+    ensure!(delete_unless_running(dir)?, "cannot delete {}: it is being written", dir.display());
+    Ok(())
+}
+
+/// A test of whether one of `backups` was certainly made from `source`, by the same command.
+fn ownership(source: &Source, backups: &[Stored]) -> impl Fn(&Stored) -> bool + use<> {
+    let cluster = Lineage::of(source).with(backups.iter().filter_map(Stored::source));
+    let method = source.method;
+    move |stored| {
+        let is_ours = |it: &Source| it.method == method && cluster.relation(it) == Relation::Same;
+        stored.source().is_some_and(is_ours)
+    }
+}
+
+fn position(root: &Path, backups: &[Stored], name: &str) -> anyhow::Result<usize> {
+    backups.iter().position(|stored| stored.name == name).with_context(|| {
+        let root = root.display();
+        format!(
+            "{root} has no backup named `{name}`, so nothing was deleted; --list shows the names"
+        )
+    })
+}
+
+fn verify(dir: &Path) -> anyhow::Result<()> {
+    Backup::open(dir)?.entries().try_for_each(|entry| entry.map(drop))
+}
+
+/// Returns whether the backup was deleted. Its manifest goes last, so that the next run still
+/// recognizes the backup if this one is killed.
+fn delete_unless_running(dir: &Path) -> anyhow::Result<bool> {
+    let delete = || -> io::Result<bool> {
+        let lock = File::open(dir)?;
+        if is_locked(&lock) {
+            return Ok(false);
+        }
+        for entry in fs::read_dir(dir)? {
+            let entry = entry?;
+            let is_data = entry.file_name().to_str().is_some_and(DataFile::is_name);
+            if is_data && !entry.file_type()?.is_dir() {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        fs::remove_dir_all(dir).map(|()| true)
+    };
+    delete().with_context(|| format!("cannot delete {}", dir.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::format_tests::source;
+    use crate::backup::manifest::{self, MANIFEST, Manifest};
+    use crate::backup::series::tests::{finish, interrupt, old_source, start};
+    use crate::store::Visibility;
+
+    const DATA: &str = "data-000001.bin";
+
+    fn dirs(backups: Vec<Stored>) -> Vec<PathBuf> {
+        backups.into_iter().map(|stored| stored.dir).collect()
+    }
+
+    fn name(dir: &Path) -> String {
+        dir.file_name().unwrap().to_str().unwrap().to_owned()
+    }
+
+    fn flip_last_bit(path: &Path) {
+        let mut bytes = fs::read(path).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        fs::write(path, bytes).unwrap();
+    }
+
+    #[test]
+    fn pruning_spares_other_clusters_other_files_and_running_backups() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        let unrelated = root.join("20000101T000000Z");
+        fs::create_dir(&unrelated).unwrap();
+        let (_old, abandoned) = (finish(root, source("a")), interrupt(root));
+        let foreign = finish(root, source("b"));
+        let running = start(root, source("a"));
+        assert!(!abandoned.exists());
+        let newest = [finish(root, source("a")), finish(root, source("a"))];
+        let pruned = prune(root, &source("a"), 2).unwrap();
+        assert_eq!((pruned.deleted, pruned.foreign), (1, 1));
+        let kept = [[foreign, running.dir().to_owned()], newest].concat();
+        assert_eq!(dirs(series::list(root).unwrap()), kept);
+        assert!(unrelated.exists());
+    }
+
+    #[test]
+    fn pruning_spares_a_backup_that_may_be_from_another_cluster() {
+        let root = tempfile::tempdir().unwrap();
+        let (old, live) = (finish(root.path(), old_source("c")), source("a"));
+        finish(root.path(), live.clone());
+        prune(root.path(), &Source { all_node_ids: None, ..live.clone() }, 1).unwrap();
+        assert!(old.exists());
+        let all_node_ids = Some(vec!["a".to_owned(), "c".to_owned()]);
+        prune(root.path(), &Source { all_node_ids, ..live }, 1).unwrap();
+        assert!(!old.exists());
+    }
+
+    #[test]
+    fn no_kind_of_damage_displaces_an_intact_backup() {
+        let damages: [fn(&Path); 6] = [
+            |dir| fs::write(dir.join(DATA), "short").unwrap(),
+            |dir| flip_last_bit(&dir.join(DATA)),
+            |dir| fs::remove_file(dir.join(DATA)).unwrap(),
+            |dir| flip_last_bit(&dir.join(MANIFEST)),
+            |dir| fs::remove_file(dir.join(MANIFEST)).unwrap(),
+            |dir| {
+                let mut listed: Manifest = manifest::load(dir, MANIFEST).unwrap().unwrap();
+                listed.files.clear();
+                manifest::store(dir, MANIFEST, &listed, Visibility::Umask).unwrap();
+            },
+        ];
+        for damage in damages {
+            let root = tempfile::tempdir().unwrap();
+            let [oldest, kept @ ..] = [(); 4].map(|()| finish(root.path(), source("a")));
+            damage(&kept[1]);
+            let pruned = prune(root.path(), &source("a"), 2).unwrap();
+            assert!(matches!(&pruned.damaged[..], [(dir, _)] if *dir == kept[1]), "{pruned:?}");
+            assert_eq!(dirs(series::list(root.path()).unwrap()), kept);
+            assert!(!oldest.exists());
+        }
+    }
+
+    #[test]
+    fn a_damaged_backup_is_deleted_once_enough_newer_ones_are_intact() {
+        let root = tempfile::tempdir().unwrap();
+        let [damaged, intact] = [(); 2].map(|()| finish(root.path(), source("a")));
+        flip_last_bit(&damaged.join(DATA));
+        prune(root.path(), &source("a"), 1).unwrap();
+        assert_eq!(dirs(series::list(root.path()).unwrap()), [intact]);
+    }
+
+    #[test]
+    fn an_operator_deletes_only_backups_and_only_before_an_intact_one() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        let [old, new, damaged] = ["a", "b", "b"].map(|id| finish(root, source(id)));
+        flip_last_bit(&damaged.join(DATA));
+        assert!(older_than(root, &name(&damaged)).is_err());
+        assert_eq!(dirs(older_than(root, &name(&new)).unwrap()), std::slice::from_ref(&old));
+
+        fs::create_dir(root.join("site")).unwrap();
+        fs::write(root.join("site").join(MANIFEST), "{}").unwrap();
+        for other in ["site", "..", ".", ""] {
+            assert!(named(root, &[name(&old), other.to_owned()]).is_err(), "{other}");
+        }
+        let running = start(root, source("b"));
+        let chosen = named(root, &[name(&old), name(running.dir())]).unwrap();
+        assert!(delete(&chosen[0]).is_ok() && !old.exists());
+        assert!(delete(&chosen[1]).is_err() && running.dir().exists());
+    }
+}

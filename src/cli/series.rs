@@ -1,0 +1,132 @@
+//! The parts of `backup` and `restore` that work on a series: choosing, listing and deleting backups.
+
+use std::path::Path;
+
+use serde::Serialize;
+
+use super::backup::Summary;
+use super::exit;
+use crate::backup::lineage::Relation;
+use crate::backup::series::{self, State, Stored};
+use crate::backup::{Backup, Source, retention};
+use crate::term::{self, Output};
+
+/// What to do with a series whose backups may be from different clusters.
+#[derive(Clone, Copy)]
+pub(super) enum IfUnsure {
+    Warn,
+    Refuse,
+}
+
+#[derive(Serialize)]
+struct Row<'a> {
+    name: &'a str,
+    state: &'static str,
+    /// Compared with the cluster of the newest finished backup.
+    cluster: Relation,
+    backup: Option<Summary<'a>>,
+}
+
+/// Opens the backup in `dir`, or the newest finished one if `dir` is a series.
+pub(super) fn open(dir: &Path, if_unsure: IfUnsure) -> anyhow::Result<Backup> {
+    let error = match Backup::open(dir) {
+        Ok(backup) => return Ok(backup),
+        Err(error) => error,
+    };
+    let mut finished = series::members(dir)?;
+    finished.retain(Stored::may_be_finished);
+    let Some((newest, older)) = finished.split_last() else { return Err(error) };
+    term::note(format_args!("using the newest backup, {}", newest.dir.display()));
+    for older in older.iter().rev() {
+        term::note(format_args!("  older: {}", older.dir.display()));
+    }
+    match (series::check_one_cluster(&finished)?, if_unsure) {
+        (Some(doubt), IfUnsure::Refuse) => anyhow::bail!("{doubt}. Name the one that you want"),
+        (Some(doubt), IfUnsure::Warn) => term::note(format_args!("warning: {doubt}")),
+        (None, _) => {}
+    }
+    Backup::open(&newest.dir)
+}
+
+/// Applies `--keep` after the backup in `newest` was taken from `source`. Fails only if that backup
+/// is damaged.
+pub(super) fn prune(root: &Path, newest: &Path, source: &Source, keep: u32) -> anyhow::Result<()> {
+    let warn = |text: &dyn std::fmt::Display| term::note(format_args!("warning: {text:#}"));
+    let Ok(pruned) = retention::prune(root, source, keep).inspect_err(|error| warn(error)) else {
+        return Ok(());
+    };
+    if pruned.deleted > 0 {
+        term::note(format_args!("deleted {}", term::count(pruned.deleted, "old backup")));
+    }
+    for failure in &pruned.failures {
+        warn(failure);
+    }
+    for (dir, error) in &pruned.damaged {
+        let (name, cause) = (dir.display(), error.root_cause());
+        anyhow::ensure!(dir != newest, "the new backup {name} cannot be read back: {cause}");
+        warn(&format!("{name} does not count toward --keep, and --delete removes it: {cause}"));
+    }
+    if pruned.foreign > 0 {
+        warn(&format!(
+            "kept {} that may be from another cluster; see --list and --delete-before",
+            term::count(pruned.foreign, "backup")
+        ));
+    }
+    Ok(())
+}
+
+/// `backup --list`.
+pub(super) fn list(root: &Path, output: Output) -> anyhow::Result<()> {
+    let backups = series::list(root)?;
+    anyhow::ensure!(!backups.is_empty(), "no subdirectory of {} holds a backup", root.display());
+    let newest = series::newest_cluster(&backups);
+    let rows = backups.iter().map(|stored| Row {
+        name: &stored.name,
+        state: match stored.state {
+            State::Finished(_) => "finished",
+            State::Unfinished(_) => "unfinished",
+            State::Unreadable(_) => "unreadable",
+        },
+        cluster: match (&newest, stored.source()) {
+            (Some(newest), Some(source)) => newest.relation(source),
+            _ => Relation::Unknown,
+        },
+        backup: stored.manifest().map(Summary::of),
+    });
+    let rows: Vec<Row> = rows.collect();
+    if output == Output::Json {
+        return term::json(&serde_json::json!({ "backups": rows }));
+    }
+    let mut table = term::table(&["NAME", "STATE", "KEYS", "STORED BYTES", "CLUSTER"]);
+    for (row, stored) in rows.iter().zip(&backups) {
+        let sizes =
+            stored.manifest().map(|it| [it.totals.keys, it.stored_bytes()].map(term::grouped));
+        let [keys, bytes] = sizes.unwrap_or_else(|| ["-", "-"].map(String::from));
+        let cluster = match row.cluster {
+            Relation::Same => "same as newest",
+            Relation::Other => "other",
+            Relation::Unknown => "unknown",
+        };
+        table.add_row([row.name, row.state, &keys, &bytes, cluster]);
+    }
+    Ok(term::line(table.trim_fmt())?)
+}
+
+/// `backup --delete` and `--delete-before`.
+pub(super) fn delete(backups: &[Stored], output: Output) -> anyhow::Result<()> {
+    let mut deleted: Vec<&str> = Vec::new();
+    for stored in backups {
+        retention::delete(stored)?;
+        deleted.push(&stored.name);
+        if output == Output::Text {
+            term::note(format_args!("deleted {}", stored.dir.display()));
+        }
+    }
+    exit::told(match output {
+        Output::Json => term::json(&serde_json::json!({ "deleted": deleted })),
+        Output::Text => {
+            let count = term::count(deleted.len() as u64, "backup");
+            term::line(format_args!("deleted {count}")).map_err(Into::into)
+        }
+    })
+}

@@ -1,0 +1,41 @@
+//! Asks a node for what identifies its cluster over time. Backups record it.
+
+use tonic::Request;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
+
+use super::connection::Connection;
+use super::error::Error;
+use super::kv::Client;
+use crate::proto::admin_client::AdminClient;
+use crate::proto::identity::{ALL_NODE_IDS, FINGERPRINT};
+use crate::proto::{StatusRequest, StatusResponse};
+
+/// A node's status, and the permanent identity of its cluster as far as the node reports it.
+pub(crate) struct History {
+    pub(crate) status: StatusResponse,
+    pub(crate) fingerprint: Option<String>,
+    /// The node IDs of all current and former members.
+    pub(crate) all_node_ids: Option<Vec<String>>,
+}
+
+impl Client {
+    /// Asks the node at `address`.
+    pub(crate) async fn history(&self, address: &str) -> Result<History, Error> {
+        let rpc = async |mut admin: AdminClient<Connection>, mut request: Request<_>| {
+            request.metadata_mut().insert(ALL_NODE_IDS, AsciiMetadataValue::from_static("true"));
+            let response = admin.status(request).await?;
+            let metadata = response.metadata().clone();
+            Ok(response.map(|status| (status, metadata)))
+        };
+        let (status, metadata): (_, MetadataMap) = self.ask(address, StatusRequest {}, rpc).await?;
+        let cluster = &self.shared.nodes.cluster;
+        // A client that knows the fingerprint states it instead of asking, and the node checks it.
+        let fingerprint = metadata.get(FINGERPRINT).or(cluster.fingerprint());
+        let ids = metadata.get(ALL_NODE_IDS).and_then(|ids| ids.to_str().ok());
+        Ok(History {
+            status,
+            fingerprint: fingerprint.and_then(|it| it.to_str().ok()).map(String::from),
+            all_node_ids: ids.map(|ids| ids.split(',').map(String::from).collect()),
+        })
+    }
+}
