@@ -183,6 +183,15 @@ def check_backup(cron_job, documents):
     volume = {one["name"]: one for one in pod["volumes"]}[mount["name"]]
     claim = volume["persistentVolumeClaim"]["claimName"]
     demand(("PersistentVolumeClaim", claim) in named, f"there is no claim {claim}")
+    # The StatefulSet's claims get the labels of its selector.
+    nodes = named["StatefulSet", "coterie"]["spec"]["selector"]["matchLabels"]
+    backups = named["PersistentVolumeClaim", claim]["metadata"]["labels"]
+    teardowns = re.findall(r"delete pvc -l (\S+)", credentials.MANUAL.read_text())
+    demand(teardowns, "the manual has no teardown that keeps the backups")
+    for teardown in teardowns:
+        selector = {"matchLabels": dict(pair.split("=") for pair in teardown.split(","))}
+        spares = flows.matches(selector, nodes) and not flows.matches(selector, backups)
+        demand(spares, f"{teardown} must select the nodes' claims, and not that of the backups")
     writable = "fsGroup" in pod["securityContext"] and not mount.get("readOnly")
     demand(writable, f"it cannot write to {directory}")
 

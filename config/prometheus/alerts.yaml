@@ -343,3 +343,17 @@ groups:
         annotations:
           summary: Tombstone GC on {{ $labels.instance }} has been blocked for a day.
           description: A member is unreachable, or hints for a member are pending. The log names it. No data is lost while GC waits.
+  # These series come from kube-state-metrics, and exist only with the Kubernetes backup component.
+  - name: coterie-backup
+    rules:
+      # A day between backups, and two hours for one that takes longer than the one before.
+      - alert: CoterieBackupMissed
+        expr: |
+          time() - (
+            max by (namespace) (kube_cronjob_status_last_successful_time{cronjob="coterie-backup"})
+            or max by (namespace) (kube_cronjob_created{cronjob="coterie-backup"})
+          ) > 26 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: No backup has succeeded in the namespace {{ $labels.namespace }} for 26 hours.
+          description: Check whether the CronJob coterie-backup is suspended, and read the logs of its Jobs.
