@@ -62,7 +62,8 @@ impl<B: Backend> Cluster for ClusterService<B> {
         request: Request<proto::CanRestartRequest>,
     ) -> Result<Response<proto::CanRestartResponse>, Status> {
         let view = self.view(CollectRequest::replicas(), None).await?;
-        let availability = Availability::with_placements(&view, &self.0.placements(), &self.0.vitals());
+        let availability =
+            Availability::with_placements(&view, &self.0.placements(), &self.0.vitals());
         let answer = health::can_restart(&request.get_ref().name, view, &availability);
         Ok(with_counts(answer, &availability))
     }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use super::collector::{self, LocalNode};
-use crate::api::cluster;
 use crate::health::{Availability, Counts};
 use crate::proto::{ClusterView, NodeReport, StatusResponse};
 use crate::sync::lock;
@@ -47,7 +46,9 @@ pub(super) async fn watch(node: impl LocalNode, end: CancellationToken) {
     let run = async {
         loop {
             let view = collector::connected_view(&node).await;
-            let gauges = Gauges::new(&view, &cluster::availability(&node, &view));
+            let availability =
+                Availability::with_placements(&view, &node.placements(), &node.vitals());
+            let gauges = Gauges::new(&view, &availability);
             *lock(&node.collector().gauges.0) = gauges.map(|it| (OwnState::new(view.asked()), it));
             let nodes = u32::try_from(view.nodes.len()).unwrap_or(u32::MAX);
             let is_healthy = gauges.is_some_and(|it| it.cluster == Counts::default());

@@ -253,7 +253,7 @@ impl<W: DataCore, K: ControlCore + Reports> LocalNode for NodeHandle<W, K> {
     fn own_vitals(&self) -> Vitals {
         let Shared { node, meters, store, settings, security, .. } = &*self.0;
         Vitals {
-            security: security.as_ref().map(Security::concerns),
+            security: security.as_ref().map(Security::posture),
             ..vitals::read(node, &meters.calls, &**store, settings)
         }
     }

@@ -72,7 +72,7 @@ struct State {
     supported: BTreeSet<NodeId>,
     /// Those of them that run in permissive mode.
     permissive: BTreeSet<NodeId>,
-    /// From each peer's last answer. They are decoded only if a console asks.
+    /// From each peer's last answer. They are JSON.
     vitals: BTreeMap<NodeId, Bytes>,
     waiting: BTreeMap<(NodeId, u64), oneshot::Sender<Report>>,
 }

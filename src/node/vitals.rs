@@ -72,11 +72,6 @@ pub(super) fn read<W: DataCore, K: Reports>(
     vitals
 }
 
-pub(super) fn posture(security: &Security) -> Posture {
-    let Concerns { certificates, rejected } = security.concerns();
-    Posture { certificates, rejected }
-}
-
 fn disk(store: &dyn Store, directory: &Path) -> Option<Disk> {
     let found = rustix::fs::statvfs(directory).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);

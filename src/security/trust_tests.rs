@@ -117,11 +117,7 @@ fn admits(node: &Security, client: &Issued) -> Result<(), AuthError> {
 /// Each certificate of the node's concerns, and in how many days it expires.
 fn watched(node: &Security) -> Vec<String> {
     let left = |end: i64| (end.cast_unsigned() + DAY / 2 - day(0).as_secs()) / DAY;
-    node.concerns()
-        .certificates
-        .iter()
-        .map(|(name, end)| format!("{name} {}", left(*end)))
-        .collect()
+    node.posture().certificates.iter().map(|(name, end)| format!("{name} {}", left(*end))).collect()
 }
 
 #[test]
@@ -161,7 +157,7 @@ fn only_the_chain_in_use_counts_for_expiry() {
         "the CA certificate \"root\" 200",
     ];
     assert_eq!(watched(&node), expected);
-    let end = node.concerns().certificates[1].1;
+    let end = node.posture().certificates[1].1;
     assert_contains(metrics_of(&node), &format!("{{certificate=\"ca\"}} {end}\n"));
 
     admits(&node, &other.issue("app")).unwrap();
@@ -182,12 +178,12 @@ fn a_rejected_file_is_a_concern_until_it_is_fixed() {
     site.write("access.toml", &format!("{secret} = 1"));
     node.reload();
     assert_contains(
-        node.concerns().rejected.unwrap(),
+        node.posture().rejected.unwrap(),
         "access.toml: line 1: unknown field `<redacted>`",
     );
     site.write("access.toml", USERS);
     node.reload();
-    assert_eq!(node.concerns().rejected, None);
+    assert_eq!(node.posture().rejected, None);
 }
 
 #[test]

@@ -16,6 +16,7 @@ use self::ring::Ring;
 use super::Availability;
 use super::builds::Build;
 use super::document::Grade;
+use super::security::SecurityWarning;
 use super::vitals::Vitals;
 use crate::proto::{ClusterHealth, NodeHealth, NodeView, Repair};
 use crate::protocol::control::Difference;
@@ -29,6 +30,7 @@ pub(crate) struct State {
     /// The first line of `coterie status`.
     summary: String,
     tolerance: String,
+    security_warnings: Vec<SecurityWarning>,
     /// The bounds of the latency buckets.
     latency_bounds_micros: &'static [u64],
     /// In order of name.
@@ -82,6 +84,8 @@ impl State {
         latency_bounds_micros: &'static [u64],
     ) -> Self {
         let view = verdict.view.unwrap_or_default();
+        let notes = verdict.nodes.iter().map(|node| (node.name.as_str(), node.note.as_str()));
+        let security_warnings = SecurityWarning::collect(notes);
         let events = gossip::timeline(&view, &mut vitals);
         let node = |(health, node): (NodeHealth, &NodeView)| {
             let id = &node.member().node_id;
@@ -109,6 +113,7 @@ impl State {
                 None => verdict.summary,
             },
             tolerance: verdict.tolerance,
+            security_warnings,
             latency_bounds_micros,
             events,
             ring: ring.map(|ring| Ring::new(ring, &view, availability)),

@@ -128,7 +128,7 @@ async fn encoded_state(backend: &impl Backend) -> Option<Bytes> {
     let state = console::State::new(
         verdict,
         &availability,
-        backend.vitals(),
+        vitals,
         &differences,
         ring.as_deref(),
         LATENCIES,

@@ -43,7 +43,7 @@ export function overview(state, history) {
 }
 
 /** These do not change the verdict. @type {(state: State) => Content} */
-function security({ security_warnings = [] }) {
+function security({ security_warnings }) {
   const items = security_warnings.map(({ nodes, message }) => h("li", {}, badge("warn", "warning"), " ", nodes.length > 0 && h("strong", {}, `${nodes.join(", ")}: `), message));
   return items.length > 0 && card("Security", h("ul", { class: "findings" }, items));
 }

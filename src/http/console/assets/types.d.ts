@@ -5,7 +5,7 @@ export interface State {
   cluster: string;
   summary: string;
   tolerance: string;
-  security_warnings?: { nodes: string[]; message: string }[];
+  security_warnings: { nodes: string[]; message: string }[];
   latency_bounds_micros: number[];
   nodes: ClusterNode[];
   events: { at_ms: number; member: string; kind: string; seen_by: string[] }[];
