@@ -59,10 +59,15 @@ kube create -f - <<<"$manifest" >&2
 echo "Waiting. If its pod does not start, see: kubectl -n $namespace describe pod -l job-name=$job" >&2
 
 # `kubectl wait` takes one condition, so it would sit out its timeout on a failed Job.
-conditions=""
+conditions="" failures=0
 until [[ $conditions =~ (^| )(Complete|Failed)( |$) ]]; do
     sleep "${POLL_SECONDS:-2}"
-    conditions=$(kube get job "$job" -o 'jsonpath={.status.conditions[?(@.status=="True")].type}')
+    if conditions=$(kube get job "$job" -o 'jsonpath={.status.conditions[?(@.status=="True")].type}'); then
+        failures=0
+    elif ((++failures >= 30)); then
+        echo "cannot read job/$job; it may still be running" >&2
+        exit 1
+    fi
 done
 result=${BASH_REMATCH[2]}
 kube logs -l "job-name=$job" --tail=-1 || true

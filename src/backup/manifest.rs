@@ -18,7 +18,7 @@ use crate::text::{count, grouped};
 pub(super) const MANIFEST: &str = "manifest.json";
 pub(super) const CHECKPOINT: &str = "checkpoint.json";
 /// A document has this name until it is durable.
-const TEMPORARY: &str = ".document.tmp";
+pub(super) const TEMPORARY: &str = ".document.tmp";
 /// The format that this build writes, and the only one that it reads.
 pub(super) const FORMAT: u32 = 1;
 /// Partition ranges that a warning names. The manifest lists all of them.

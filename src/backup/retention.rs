@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 
 use super::lineage::{Lineage, Relation};
-use super::manifest::{DataFile, Source};
+use super::manifest::{CHECKPOINT, DataFile, MANIFEST, Source, TEMPORARY};
 use super::reader::Backup;
 use super::series::{self, State, Stored};
 use super::writer::is_locked;
@@ -44,7 +44,7 @@ pub fn prune(root: &Path, source: &Source, keep: u32) -> anyhow::Result<Pruned> 
                 Ok(()) => intact += 1,
                 Err(error) => pruned.damaged.push((stored.dir, error)),
             },
-            State::Finished(_) | State::Unfinished(_) => match delete_unless_running(&stored.dir) {
+            State::Finished(_) | State::Unfinished(_) => match delete_unless_running(&stored) {
                 Ok(deleted) => pruned.deleted += u64::from(deleted),
                 Err(error) => pruned.failures.push(error),
             },
@@ -58,7 +58,7 @@ pub(super) fn delete_abandoned(root: &Path, source: &Source) -> anyhow::Result<(
     let backups = series::members(root)?;
     let is_ours = ownership(source, &backups);
     let unfinished = backups.iter().filter(|it| matches!(it.state, State::Unfinished(_)));
-    unfinished.filter(|it| is_ours(it)).try_for_each(|it| delete_unless_running(&it.dir).map(drop))
+    unfinished.filter(|it| is_ours(it)).try_for_each(|it| delete_unless_running(it).map(drop))
 }
 
 /// The backups in `root` that have these names. Fails if one of the names is not a backup.
@@ -75,13 +75,23 @@ pub fn older_than(root: &Path, name: &str) -> anyhow::Result<Vec<Stored>> {
     let at = position(root, &backups, name)?;
     verify(&backups[at].dir).context("the backup to keep is not intact, so nothing was deleted")?;
     backups.truncate(at);
+    // An unreadable directory may belong to another program, or to a later release.
+    backups.retain(|stored| !matches!(stored.state, State::Unreadable(_)));
     Ok(backups)
 }
 
-/// Deletes a backup of any cluster.
+/// Deletes a backup of any cluster, unless its directory also holds other files.
 pub fn delete(stored: &Stored) -> anyhow::Result<()> {
     let dir = &stored.dir;
-    ensure!(delete_unless_running(dir)?, "cannot delete {}: it is being written", dir.display());
+    for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        ensure!(
+            DataFile::is_name(&name) || [MANIFEST, CHECKPOINT, TEMPORARY].contains(&&*name),
+            "cannot delete {}: it contains {name:?}, which is not part of a backup",
+            dir.display()
+        );
+    }
+    ensure!(delete_unless_running(stored)?, "cannot delete {}: it is being written", dir.display());
     Ok(())
 }
 
@@ -110,10 +120,14 @@ fn verify(dir: &Path) -> anyhow::Result<()> {
 
 /// Returns whether the backup was deleted. Its manifest goes last, so that the next run still
 /// recognizes the backup if this one is killed.
-fn delete_unless_running(dir: &Path) -> anyhow::Result<bool> {
+fn delete_unless_running(stored: &Stored) -> anyhow::Result<bool> {
+    let dir = &stored.dir;
     let delete = || -> io::Result<bool> {
         let lock = File::open(dir)?;
-        if is_locked(&lock) {
+        // Another process may have finished it since it was listed.
+        let has_finished =
+            || matches!(stored.state, State::Unfinished(_)) && dir.join(MANIFEST).exists();
+        if is_locked(&lock) || has_finished() {
             return Ok(false);
         }
         for entry in fs::read_dir(dir)? {
@@ -132,7 +146,7 @@ fn delete_unless_running(dir: &Path) -> anyhow::Result<bool> {
 mod tests {
     use super::*;
     use crate::backup::format_tests::source;
-    use crate::backup::manifest::{self, MANIFEST, Manifest};
+    use crate::backup::manifest::{self, Manifest};
     use crate::backup::series::tests::{finish, interrupt, old_source, start};
     use crate::store::Visibility;
 
@@ -214,6 +228,30 @@ mod tests {
         flip_last_bit(&damaged.join(DATA));
         prune(root.path(), &source("a"), 1).unwrap();
         assert_eq!(dirs(series::list(root.path()).unwrap()), [intact]);
+    }
+
+    #[test]
+    fn a_backup_that_finished_after_it_was_listed_is_not_abandoned() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = interrupt(root.path());
+        let listed = series::list(root.path()).unwrap();
+        fs::write(dir.join(MANIFEST), "{}").unwrap();
+        assert!(!delete_unless_running(&listed[0]).unwrap() && dir.exists());
+    }
+
+    #[test]
+    fn an_operator_does_not_delete_the_files_of_other_programs() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        let foreign = root.join("20000101T000000Z");
+        fs::create_dir(&foreign).unwrap();
+        fs::write(foreign.join(MANIFEST), "{}").unwrap();
+        let [old, new] = [(); 2].map(|()| finish(root, source("a")));
+        fs::create_dir(old.join(".ssh")).unwrap();
+        let older = older_than(root, &name(&new)).unwrap();
+        assert!(delete(&older[0]).unwrap_err().to_string().contains(".ssh"));
+        assert_eq!(dirs(older), std::slice::from_ref(&old));
+        verify(&old).unwrap();
     }
 
     #[test]

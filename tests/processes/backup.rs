@@ -221,7 +221,7 @@ async fn a_cluster_is_the_same_to_its_backups_after_every_disk_was_replaced() {
 #[track_caller]
 fn assert_private(path: &Path, expected: bool) {
     let mode = path.metadata().unwrap().permissions().mode() & 0o777;
-    assert_eq!(mode % 0o100 == 0, expected, "{} has mode {mode:o}", path.display());
+    assert_eq!(mode.is_multiple_of(0o100), expected, "{} has mode {mode:o}", path.display());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

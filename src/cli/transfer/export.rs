@@ -136,6 +136,10 @@ async fn to_file(
     if std::fs::symlink_metadata(path).is_ok_and(|there| !there.is_file()) {
         let file = std::fs::OpenOptions::new().write(true).truncate(true).open(path);
         let file = file.with_context(|| format!("cannot write {}", path.display()))?;
+        if visibility == Visibility::Owner && file.metadata()?.is_file() {
+            file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))
+                .with_context(|| format!("cannot make {} private", path.display()))?;
+        }
         let garbled = file.is_terminal() && format::is_gzip_name(path);
         ensure!(!garbled, "cannot write compressed data to a terminal");
         return match write(scan, format, term::Escaping::new(file), path).await {
