@@ -41,6 +41,8 @@ const BYTES: usize = 2 << 20;
 const ENTRY_BYTES: usize = 64;
 /// Batches of one call that are under way at a time.
 const AT_A_TIME: usize = 8;
+/// Bounds how soon a slow batch makes way for another, so that a busy cluster is not flooded.
+const WAVES_MAX: u32 = 8;
 /// A call is split by replica if that leaves each node this many keys on average. With fewer, the
 /// additional calls cost more than the hops that they save.
 const KEYS_PER_REPLICA_MIN: usize = 32;
@@ -224,14 +226,25 @@ impl Client {
                 None => vec![],
             };
         }
+        // A key without a quorum is retried until the deadline, and must not keep later batches
+        // from starting. Each wave of batches therefore holds its permits for a share of the time.
+        let waves = u32::try_from(batches.len().div_ceil(AT_A_TIME)).unwrap_or(u32::MAX);
+        let hold = until.saturating_duration_since(Instant::now()) / (2 * waves.min(WAVES_MAX));
         let mut tasks = JoinSet::new();
         let room = Arc::new(Semaphore::new(AT_A_TIME));
         for Batch { replica, places, entries, .. } in batches {
             let (client, kind, room) = (self.clone(), kind.clone(), room.clone());
             tasks.spawn(async move {
                 // The semaphore is never closed; without a permit it would only be quicker.
-                let _permit = room.acquire().await;
-                places.into_iter().zip(run(&client, &kind, replica, entries, until).await)
+                let permit = room.acquire().await;
+                let mut running = std::pin::pin!(run(&client, &kind, replica, entries, until));
+                let early = tokio::time::timeout(hold, &mut running).await;
+                drop(permit);
+                let results = match early {
+                    Ok(results) => results,
+                    Err(_) => running.await,
+                };
+                places.into_iter().zip(results)
             });
         }
         let mut results: Vec<_> = (0..count).map(|_| None).collect();

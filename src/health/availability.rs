@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use super::replicas::{Coordinates, Layout, Node, Nodes, Serves, Version};
+use super::replicas::{Coordinates, Evidence, Layout, Node, Nodes, Serves, Version};
 use super::vitals::Vitals;
 use crate::proto::{ClusterView, RingResponse};
 use crate::protocol::placement::Placement;
@@ -135,7 +135,9 @@ impl Availability {
         replicas.sort_unstable();
         replicas.dedup();
         let is_in_sync = |at: usize| {
-            self.nodes[at].problem.is_none() && !self.nodes[at].rebuilding.contains(partition)
+            let node = &self.nodes[at];
+            let is_assumed = node.evidence == Evidence::Connection && node.pending_hints == 0;
+            (node.problem.is_none() || is_assumed) && !node.rebuilding.contains(partition)
         };
         let is_cut_off = |at: usize| {
             let mut others = replicas.iter().map(|&other| &self.nodes[other]);
@@ -179,7 +181,8 @@ impl Availability {
 
     /// The nodes that are assumed to serve, although they sent no report.
     pub(super) fn unverified(&self) -> impl Iterator<Item = &str> {
-        let assumed = self.nodes.iter().filter(|it| it.takes_requests() && !it.has_reported);
+        let assumed =
+            self.nodes.iter().filter(|it| it.takes_requests() && it.evidence != Evidence::Report);
         assumed.map(|node| node.name.as_str())
     }
 
@@ -270,7 +273,7 @@ impl Quorums<'_> {
         let replica = self.node(to);
         let counts = match self.standard {
             Standard::Serving => true,
-            Standard::Reported => replica.has_reported,
+            Standard::Reported => replica.evidence == Evidence::Report,
             Standard::InSync => replica.problem.is_none() && replica.reaches[from],
         };
         counts && Some(to) != self.stopped && self.node(from).reaches[to]

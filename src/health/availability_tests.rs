@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use super::replicas::Layout;
 use super::vitals::{DiskFault, Hints, ReplicaState, Vitals};
-use super::{Availability, DISK_FULL, Health, Layout, PartitionState, can_restart, judge};
+use super::{Availability, DISK_FULL, Health, PartitionState, can_restart, judge};
 use crate::proto::{
     CanRestartResponse, Change, ClusterView, Counters, HintsResponse, MemberStatus, NodeReport,
     RingMember, RingResponse, StatusResponse, TargetHints,

@@ -36,11 +36,21 @@ pub(super) struct Nodes {
     pub(super) versions: Vec<Version>,
 }
 
+/// What the judgment of a node rests on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Evidence {
+    Report,
+    /// It is connected, but could not be asked for a report.
+    Connection,
+    #[default]
+    None,
+}
+
 /// A member of the ring. A replacement that has not been admitted is not the member.
 #[derive(Debug, Default)]
 pub(super) struct Node {
     pub(super) name: String,
-    pub(super) has_reported: bool,
+    pub(super) evidence: Evidence,
     pub(super) coordinates: Coordinates,
     pub(super) serves: Serves,
     /// Whether it may take part in strict requests.
@@ -167,9 +177,9 @@ impl Nodes {
         };
         let members: Vec<_> = names.iter().map(|name| view.ring_member(name)).collect();
         let reports = Reports { view, layouts, vitals, members: &members };
-        let node = |(name, member): (&&str, &Option<&NodeView>)| reports.node(name, *member);
+        let node = |(name, member): (&&str, Option<&NodeView>)| reports.node(name, member);
         Self {
-            nodes: names.iter().zip(&members).map(node).collect(),
+            nodes: names.iter().zip(members.iter().copied()).map(node).collect(),
             versions: layouts.iter().map(version).collect(),
         }
     }
@@ -193,13 +203,17 @@ impl Reports<'_> {
     fn node(&self, name: &str, member: Option<&NodeView>) -> Node {
         let own = member.and_then(NodeView::status);
         let (reads, writes) = self.versions_of(own.unwrap_or(self.view.asked()));
-        let reaches = |other: &Option<&NodeView>| member.zip(*other).is_some_and(reaches);
+        let reaches = |other: Option<&NodeView>| member.zip(other).is_some_and(reaches);
         let mut node = Node {
             name: name.to_owned(),
-            has_reported: own.is_some(),
+            evidence: match member {
+                _ if own.is_some() => Evidence::Report,
+                Some(member) if member.is_unverified() => Evidence::Connection,
+                Some(_) | None => Evidence::None,
+            },
             is_confirmed: true,
             pending_hints: self.pending_hints(name),
-            reaches: self.members.iter().map(reaches).collect(),
+            reaches: self.members.iter().copied().map(reaches).collect(),
             is_isolated: member.is_some_and(|member| self.view.is_isolated(member.member())),
             reads,
             writes,
@@ -241,7 +255,7 @@ impl Reports<'_> {
             Some(format!("is not ready: {}", status.not_ready_because))
         } else if node.disk_fault == Some(DiskFault::Full) {
             Some("has a full disk".to_owned())
-        } else if node.disk_fault.is_some() || failed_reads > 0 {
+        } else if node.disk_fault.is_some() || (state.is_none() && failed_reads > 0) {
             Some("could not read its disk".to_owned())
         } else if !shares_placement(asked, status) {
             let (theirs, ours) = (status.placement_number, asked.placement_number);

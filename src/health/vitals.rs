@@ -61,7 +61,7 @@ pub(crate) struct ReplicaState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum DiskFault {
-    /// It has less free space than `storage.min_free`.
+    /// It refuses values for lack of space.
     Full,
     /// A read has failed recently.
     Unreadable,

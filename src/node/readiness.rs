@@ -78,14 +78,14 @@ async fn log_progress<W: DataCore, K: ControlCore + Reports>(handle: &NodeHandle
     }
 }
 
-/// Warns while the node knows of other nodes and reaches none of them.
+/// Warns while the node reaches no other node, unless it is a cluster of one.
 async fn log_isolation<W: DataCore, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
     let mut isolation = Isolation::default();
     loop {
         // The node lists itself as reachable.
         let members = handle.members();
         let reachable = members.iter().filter(|member| member.reachable).count();
-        let is_alone = members.len() > 1 && reachable <= 1;
+        let is_alone = reachable <= 1 && (members.len() > 1 || !handle.has_reached_majority());
         if let Some(alone_for) = isolation.warning(is_alone, Instant::now()) {
             tracing::warn!("{}", alone(alone_for, handle.seeds()));
         }

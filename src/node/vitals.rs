@@ -44,7 +44,7 @@ pub(super) fn read<W: DataCore, K: Reports>(
     {
         Some(DiskFault::Unreadable)
     } else {
-        disk.is_some_and(|disk| disk.free < settings.storage.min_free).then_some(DiskFault::Full)
+        store.reserve().is_some_and(|reserve| reserve.is_full).then_some(DiskFault::Full)
     };
     let rebuilding = node.host.rebuilding_partitions().iter().map(|it| it.0).collect();
     let mut vitals = Vitals {

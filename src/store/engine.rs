@@ -66,6 +66,8 @@ pub struct DiskReserve {
     pub reserved: u64,
     /// Estimated bytes of garbage that the last attempt failed to reclaim.
     pub unreclaimable: u64,
+    /// Whether values are refused for lack of space.
+    pub(crate) is_full: bool,
 }
 
 /// An ordered, atomic, durable set of maps.

@@ -420,8 +420,12 @@ impl Store for FjallStore {
     }
 
     fn reserve(&self) -> Option<DiskReserve> {
-        let reserved = self.trees.disk.reserved_bytes();
-        Some(DiskReserve { reserved, unreclaimable: self.reclaimer.unreclaimable_bytes() })
+        let (disk, unreclaimable) = (&self.trees.disk, self.reclaimer.unreclaimable_bytes());
+        Some(DiskReserve {
+            reserved: disk.reserved_bytes(),
+            unreclaimable,
+            is_full: disk.is_full(),
+        })
     }
 }
 

@@ -57,7 +57,7 @@ pub(super) fn probe(world: &mut World, reports: &Reports) -> Failures {
     let failed = |(op, request): (usize, Failed)| {
         while world.history.ops[op].end.is_none() && world.next(Time::MAX).is_some() {}
         let Some(End::Failed(failure)) = &world.history.ops[op].end else { return None };
-        let reason = failure.as_ref().map(|failure| failure.reason.clone());
+        let reason = failure.as_ref().map(|failure| failure.reason);
         // A joining or leaving node refers strict requests to other nodes, and clients retry there.
         (reason != Some(Reason::NotMember)).then_some(Failed { reason, ..request })
     };

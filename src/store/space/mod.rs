@@ -72,6 +72,8 @@ pub(super) struct Disk {
     min_free: u64,
     /// The last [`Reserve`], for readers that must not wait.
     reserved: AtomicU64,
+    /// The free space, as the file system reports it, below which values were last refused.
+    needed: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -117,7 +119,8 @@ impl Disk {
     pub fn new(directory: &Path, min_free: u64) -> Self {
         let state =
             State { ballast: Ballast::open(directory), merge: None, wanted: 0, logged: None };
-        Self { directory: directory.into(), min_free, reserved: 0.into(), state: state.into() }
+        let (reserved, needed) = (0.into(), min_free.into());
+        Self { directory: directory.into(), min_free, reserved, needed, state: state.into() }
     }
 
     pub fn directory(&self) -> &Path {
@@ -126,6 +129,11 @@ impl Disk {
 
     pub fn reserved_bytes(&self) -> u64 {
         self.reserved.load(Ordering::Relaxed)
+    }
+
+    /// Whether a value would be refused now. It does not wait for a commit.
+    pub fn is_full(&self) -> bool {
+        free_bytes(&self.directory).is_some_and(|free| free < self.needed.load(Ordering::Relaxed))
     }
 
     pub fn read(&self, usage: Usage) -> Reading {
@@ -209,9 +217,11 @@ impl Disk {
         let (available, min_free) = (free + state.ballast.bytes(), usage.min_free(self.min_free));
         let reserve = Reserve::new(available, min_free);
         self.reserved.store(reserve.bytes(), Ordering::Relaxed);
+        let min_free = min_free.max(state.wanted);
+        self.needed.store(min_free.saturating_sub(free - free_now), Ordering::Relaxed);
         Reading {
             free,
-            min_free: min_free.max(state.wanted),
+            min_free,
             reserve,
             merge_room: available.saturating_sub(usage.unflushed + OVERHEAD_BYTES) / 8 * 7,
             is_blocked: state.wanted > 0,
@@ -314,6 +324,17 @@ mod tests {
         }
         let sealed = record.seal(Partition(0), &Key::new("k").unwrap());
         Change { space, key: "k".into(), value: Some(sealed.stored().clone()) }
+    }
+
+    #[test]
+    fn a_disk_is_full_while_compaction_needs_more_than_the_configured_minimum() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = Disk::new(directory.path(), 1);
+        for (wanted, is_full) in [(0, false), (u64::MAX / 4, true), (0, false)] {
+            disk.want(wanted, Usage::default());
+            disk.read(Usage::default());
+            assert_eq!(disk.is_full(), is_full);
+        }
     }
 
     #[test]
