@@ -55,7 +55,7 @@ fn inflict_one(world: &mut World, rng: &mut ChaCha8Rng) {
     let (founders, nodes) = (world.config.founders, world.config.nodes);
     let node = rng.random_range(0..founders);
     let other = (node + rng.random_range(1..founders)) % founders;
-    let faults = match rng.random_range(0..16) {
+    let faults = match rng.random_range(0..18) {
         0..=1 => vec![Fault::Kill(node)],
         2 => vec![Fault::PowerLoss(node)],
         3..=5 => return cut(world, [(node, other), (other, node)]),
@@ -66,6 +66,11 @@ fn inflict_one(world: &mut World, rng: &mut ChaCha8Rng) {
         12 => vec![Fault::Kill(node), Fault::Start(node)],
         13 => vec![Fault::Full(node, true)],
         14 => vec![Fault::Ring(Move::Leave(node))],
+        // The rebuild cannot finish without `other`.
+        15..=16 => {
+            replace_disk(world, node);
+            vec![Fault::Kill(other)]
+        }
         _ => {
             world.start(founders);
             run(world, 2 * SECOND);
@@ -73,6 +78,18 @@ fn inflict_one(world: &mut World, rng: &mut ChaCha8Rng) {
         }
     };
     faults.iter().for_each(|fault| world.inflict(fault));
+}
+
+/// Restarts the node with an empty disk, and runs until it starts to rebuild.
+fn replace_disk(world: &mut World, node: usize) {
+    world.inflict(&Fault::Wipe(node));
+    world.inflict(&Fault::Start(node));
+    let is_rebuilding = |world: &World| {
+        let mut workers = world.nodes[node].process.iter().flat_map(|it| &it.workers);
+        workers.any(|worker| !worker.incomplete_partitions().is_empty())
+    };
+    let deadline = world.time + world.paced(QUIET);
+    while !is_rebuilding(world) && world.next(deadline).is_some() {}
 }
 
 fn cut(world: &mut World, links: impl IntoIterator<Item = (usize, usize)>) {

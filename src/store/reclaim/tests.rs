@@ -90,9 +90,13 @@ fn live_data_is_not_rewritten_for_a_little_garbage() {
 fn garbage_is_reported_while_there_is_no_room_to_reclaim_it() {
     let volume = Volume::new(1 << 40);
     volume.load(600, 50_000);
+    // Obsolete files would make room later, and a merge must not start before the volume is full.
+    step(&volume, Load::Quiet);
+    let turn = volume.store.trees().take_turn();
     volume.remove(0..200);
     volume.store.trees().disk.fit_ballast(volume.store.trees().usage());
     volume.leave_free(0);
+    drop(turn);
     let unreclaimable = || volume.store.reserve().unwrap().unreclaimable;
     volume.until("it is reported", || unreclaimable() > 8 * MIB);
     volume.leave_free(MIN_FREE - MIB);
