@@ -13,7 +13,7 @@ use crate::peers::frame::{self, Decoder, Frame, PREAMBLE};
 use crate::protocol::codec::Checked as _;
 use crate::protocol::context::Context;
 use crate::protocol::control::{Hello, Said};
-use crate::protocol::message::Envelope;
+use crate::protocol::message::Packet;
 use crate::protocol::placement::Placement;
 use crate::protocol::record::{Content, Record, Sealed, Sibling};
 use crate::store::point::{BatchPoint, Secret};
@@ -175,14 +175,14 @@ fn reseal_frames(input: &[u8]) -> Vec<u8> {
 }
 
 fn data_message(bytes: Bytes) -> bool {
-    let mut envelopes = Vec::new();
-    if Envelope::decode_all(bytes, &mut envelopes).is_err() {
+    let mut packets = Vec::new();
+    if Packet::decode_all(bytes, &mut packets).is_err() {
         return false;
     }
-    for envelope in envelopes {
+    for packet in packets {
         let mut again = Vec::new();
-        envelope.encode(&mut again);
-        assert_eq!(Envelope::decode(again.into()), Ok(envelope));
+        packet.encode(&mut again);
+        assert_eq!(Packet::decode(again.into()), Ok(packet));
     }
     true
 }

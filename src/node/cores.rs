@@ -21,7 +21,7 @@ use crate::protocol::defect::Defect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::placement::Placement;
 use crate::protocol::step::{Effect, Input, RepairReport, Stats};
-use crate::protocol::worker::{Worker, WorkerConfig};
+use crate::protocol::worker::{Worker, WorkerConfig, WorkerEffect, WorkerInput};
 use crate::types::{Mono, NodeId, NodeName, Now, Partition, Wall};
 use crate::{api, http};
 
@@ -110,6 +110,10 @@ pub(crate) fn seeded_defect() -> Option<Defect> {
 impl DataCore for Worker {
     fn step(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) {
         Worker::step(self, now, input, out);
+    }
+
+    fn handle(&mut self, now: Now, input: WorkerInput, out: &mut Vec<WorkerEffect>) {
+        Worker::handle(self, now, input, out);
     }
 
     fn next_timer(&self) -> Option<Mono> {

@@ -36,8 +36,8 @@ use crate::config::budget::Threads;
 use crate::gossip::{Mailbox, SystemClock};
 use crate::peers::quiet::Quiet;
 use crate::peers::{Peers, Wake};
-use crate::protocol::message::{Envelope, Message};
-use crate::protocol::op::{Action, Failure, Op, Outcome, Reason};
+use crate::protocol::message::Packet;
+use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progresses;
 use crate::protocol::quorum::Consistency;
@@ -46,6 +46,7 @@ use crate::protocol::step::{
     Change, Conditions, Effect, Input, MergedPage, Reach, ReadFailed, RepairReport, Space, Stats,
     Ticket, Token,
 };
+use crate::protocol::worker::{WorkerEffect, WorkerInput};
 use crate::store::{Store, StoreError};
 use crate::sync::lock;
 use crate::telemetry::Traces;
@@ -55,6 +56,14 @@ use crate::types::{CommitNumber, Mono, NodeId, NodeName, Now, Partition, Stamp, 
 pub trait DataCore: Send + 'static {
     /// Takes one input.
     fn step(&mut self, now: Now, input: Input, out: &mut Vec<Effect>);
+
+    /// Like [`DataCore::step`], for all inputs and effects. By default, only released inputs are taken.
+    fn handle(&mut self, now: Now, input: WorkerInput, out: &mut Vec<WorkerEffect>) {
+        let mut effects = Vec::new();
+        let WorkerInput::Released(input) = input;
+        self.step(now, input, &mut effects);
+        out.extend(effects.into_iter().map(WorkerEffect::from));
+    }
 
     /// When to step with [`Input::Tick`] at the latest.
     fn next_timer(&self) -> Option<Mono>;
@@ -199,7 +208,7 @@ impl<C: DataCore> Host<C> {
         timeout_micros: u64,
         trace: Option<TraceContext>,
     ) -> Reply {
-        let is_put = matches!(op.action, Action::Put(_));
+        let is_put = op.action.is_write();
         let (answer, answered) = oneshot::channel();
         let mut request = Some((op, answer));
         while let Some((op, _)) = &request {
@@ -212,7 +221,7 @@ impl<C: DataCore> Host<C> {
                 again = partitions.is_none() && self.partitions().is_some();
                 let Some((op, answer)) = request.take_if(|_| !again) else { return };
                 let deadline = turn.now.mono.after_micros(timeout_micros);
-                let ticket = turn.state.expect(Waiter::Op { answer, unchecked: false });
+                let ticket = turn.state.expect(Waiter::Op(answer));
                 turn.input(Input::Client { ticket, op, deadline, trace });
             });
             if !again {
@@ -262,7 +271,7 @@ impl<C: DataCore> Host<C> {
         let mut groups: Vec<Vec<_>> = self.0.workers.iter().map(|_| Vec::new()).collect();
         for op in ops {
             let (answer, answered) = oneshot::channel();
-            let is_put = matches!(op.action, Action::Put(_));
+            let is_put = op.action.is_write();
             replies.push(async move {
                 answered.await.unwrap_or_else(|_| Outcome::Failed(cut_off(is_put)).into())
             });
@@ -292,7 +301,7 @@ impl<C: DataCore> Host<C> {
             self.turn(index, |turn| {
                 let deadline = turn.now.mono.after_micros(timeout_micros);
                 for (op, answer) in some {
-                    let ticket = turn.state.expect(Waiter::Op { answer, unchecked: false });
+                    let ticket = turn.state.expect(Waiter::Op(answer));
                     turn.input(Input::Client { ticket, op, deadline, trace });
                 }
             });
@@ -333,7 +342,7 @@ impl<C: DataCore> Host<C> {
         let (answer, answered) = oneshot::channel();
         self.turn(self.index(partition), |turn| {
             let deadline = turn.now.mono.after_micros(timeout_micros);
-            let ticket = turn.state.expect(Waiter::Scan { answer, is_complete: true });
+            let ticket = turn.state.expect(Waiter::Scan(answer));
             turn.input(input(ticket, deadline));
         });
         answered.await.unwrap_or_else(|_| Err(cut_off(false)))
@@ -359,7 +368,7 @@ impl<C: DataCore> Host<C> {
     }
 
     /// Hands over the data messages of one peer; others are left in `batch`.
-    pub fn messages(&self, batch: &mut Vec<Envelope>) {
+    pub fn messages(&self, batch: &mut Vec<Packet>) {
         let mut rest = std::mem::take(batch).into_iter().peekable();
         while let Some(first) = rest.next_if(|_| true) {
             let Some(index) = self.worker_of(&first) else {
@@ -528,11 +537,8 @@ impl<C: DataCore> Host<C> {
         partition.worker(self.0.workers.len())
     }
 
-    fn worker_of(&self, envelope: &Envelope) -> Option<usize> {
-        match &envelope.message {
-            Message::Data(partition, _) => Some(self.index(*partition)),
-            Message::Control(_) => None,
-        }
+    fn worker_of(&self, packet: &Packet) -> Option<usize> {
+        packet.partition().map(|partition| self.index(partition))
     }
 
     /// Locks a worker for some inputs, and looks after its timer and the streams afterwards. Does

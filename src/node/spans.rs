@@ -28,7 +28,6 @@ use opentelemetry::trace::SpanKind;
 
 use self::tables::{Call, Calls, ENTRIES_MAX, Recent};
 use crate::protocol::message::{CallId, DataMessage, PassAnswer, WriteAnswer};
-use crate::protocol::op::Action;
 use crate::protocol::placement::View;
 use crate::protocol::record::Sealed;
 use crate::protocol::step::{Change, CommitId, Input, Reach, Space};
@@ -202,7 +201,7 @@ impl Spans {
         match input {
             Input::Client { trace: Some(trace), op, deadline, .. } if trace.is_sampled() => {
                 self.current = Some(*trace);
-                let is_read = matches!(op.action, Action::Get);
+                let is_read = !op.action.is_write();
                 self.requests.insert(trace.span, Request { deadline: *deadline, is_read });
             }
             Input::Committed(through) => {

@@ -25,7 +25,7 @@ use crate::gossip::{ControlCore, Mail, Mailbox, Outlet, SystemClock};
 use crate::peers::{Inbox, Peers};
 use crate::protocol::control::{Agreed, ConnId, ControlInput, OrderId, Refusal};
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::{Envelope, Message};
+use crate::protocol::message::{Body, Envelope, Message, Packet};
 use crate::protocol::placement::View;
 use crate::protocol::step::{Change, CommitId, Conditions, Input, Reach};
 use crate::store::{Committer, Completion, NOTES, Submission};
@@ -176,8 +176,8 @@ pub(super) struct SyncedBoard {
 }
 
 impl SyncedBoard {
-    fn note(&self, peer: NodeId, batch: &[Envelope]) {
-        let Some(synced) = batch.iter().map(|envelope| envelope.synced).max() else { return };
+    fn note(&self, peer: NodeId, batch: &[Packet]) {
+        let Some(synced) = batch.iter().map(|packet| packet.header.synced).max() else { return };
         let mut numbers = lock(&self.numbers);
         let known = numbers.entry(peer).or_default();
         if synced > known.0 {
@@ -221,10 +221,14 @@ pub(super) struct Switchboard<W, K> {
 
 impl<W: DataCore, K: ControlCore> Inbox for Switchboard<W, K> {
     fn messages(&self, from: NodeId, batch: &mut Vec<Envelope>) {
+        self.packets(from, &mut batch.drain(..).map(Packet::from).collect());
+    }
+
+    fn packets(&self, from: NodeId, batch: &mut Vec<Packet>) {
         self.synced.note(from, batch);
         self.host.messages(batch);
-        for envelope in batch.drain(..) {
-            if let Message::Control(bytes) = envelope.message
+        for packet in batch.drain(..) {
+            if let Body::Released(Message::Control(bytes)) = packet.body
                 && !self.collector.calls.receive(self, from, &bytes)
             {
                 self.mailbox.input(ControlInput::Message(from, bytes));

@@ -18,7 +18,7 @@ use super::pool::Account;
 use super::queue::Queue;
 use crate::metrics::Limit;
 use crate::protocol::control::ConnId;
-use crate::protocol::message::Envelope;
+use crate::protocol::message::Packet;
 use crate::security;
 use crate::sync::lock;
 use crate::types::NodeId;
@@ -181,13 +181,13 @@ impl Link {
     }
 
     /// Encodes a message straight into the queue.
-    pub(super) fn send(self: &Arc<Self>, envelope: &Envelope, may_share: bool) -> Queued {
+    pub(super) fn send(self: &Arc<Self>, packet: &Packet, may_share: bool) -> Queued {
         if let Some(bound) = self.account.reached_bound() {
             Limit::PeerQueue.reached(bound);
             return Queued::Dropped;
         }
         let (was_empty, pushed) =
-            self.enqueue(|queue| (queue.size() == 0, queue.push(envelope, may_share)));
+            self.enqueue(|queue| (queue.size() == 0, queue.push(packet, may_share)));
         match pushed {
             Ok(()) if was_empty => Queued::First(Wake(self.clone())),
             Ok(()) => Queued::Another,
@@ -341,7 +341,7 @@ impl ReadHalf {
             let result = self.batch(peer, &mut batch, inbox, counters);
             counters.received.fetch_add(batch.len() as u64, Ordering::Relaxed);
             if !batch.is_empty() {
-                inbox.messages(peer, &mut batch);
+                inbox.packets(peer, &mut batch);
                 batch.clear();
             }
             if let Err(ended) = result {
@@ -361,7 +361,7 @@ impl ReadHalf {
     fn batch(
         &mut self,
         peer: NodeId,
-        batch: &mut Vec<Envelope>,
+        batch: &mut Vec<Packet>,
         inbox: &dyn Inbox,
         counters: &Counters,
     ) -> Result<(), Ended> {
@@ -373,7 +373,7 @@ impl ReadHalf {
                 Frame::Hello(_) => return Err(FrameError::OutOfPlace("a second hello").into()),
             };
             let first = batch.len();
-            match Envelope::decode_all(message, batch).map(|()| batch[first].from) {
+            match Packet::decode_all(message, batch).map(|()| batch[first].header.from) {
                 Ok(from) if from == peer => {}
                 Ok(from) => {
                     batch.truncate(first);

@@ -7,7 +7,7 @@
 use bytes::BytesMut;
 
 use super::frame::{self, MessageTooLarge};
-use crate::protocol::message::{Envelope, Header};
+use crate::protocol::message::{Header, Packet};
 
 /// A frame of this size takes no more messages. Any one of them keeps all of it in the receiver's
 /// memory.
@@ -27,20 +27,16 @@ impl Queue {
     }
 
     /// Appends a message. If it is too large, it is dropped with those that share its frame.
-    pub(super) fn push(
-        &mut self,
-        envelope: &Envelope,
-        may_share: bool,
-    ) -> Result<(), MessageTooLarge> {
-        let header = envelope.data_header().filter(|_| may_share);
+    pub(super) fn push(&mut self, packet: &Packet, may_share: bool) -> Result<(), MessageTooLarge> {
+        let header = (may_share && packet.partition().is_some()).then_some(packet.header);
         let start = match self.open {
             Some((start, open)) if Some(open) == header => {
-                envelope.encode_next(&mut self.bytes);
+                packet.encode_body(&mut self.bytes);
                 start
             }
             _ => {
                 let start = frame::begin_message(self.frames());
-                envelope.encode(&mut self.bytes);
+                packet.encode(&mut self.bytes);
                 start
             }
         };
@@ -62,7 +58,9 @@ impl Queue {
 mod tests {
     use super::*;
     use crate::peers::frame::{Decoder, Frame, PREAMBLE};
-    use crate::protocol::message::{CallId, DataMessage, Message, PlacementTag, WriteRequest};
+    use crate::protocol::message::{
+        CallId, DataMessage, Envelope, Message, PlacementTag, WriteRequest,
+    };
     use crate::protocol::record::Sealed;
     use crate::types::{CommitNumber, Key, NodeId, Partition, RoundNumber};
 
@@ -82,14 +80,15 @@ mod tests {
 
     /// Checks that the messages arrive as they were sent, and returns how many each frame held.
     fn frame_sizes(sent: &[Envelope], may_share: bool) -> Vec<usize> {
+        let sent: Vec<_> = sent.iter().cloned().map(Packet::from).collect();
         let mut queue = Queue::default();
         queue.frames().extend_from_slice(&PREAMBLE);
-        sent.iter().for_each(|envelope| queue.push(envelope, may_share).unwrap());
+        sent.iter().for_each(|packet| queue.push(packet, may_share).unwrap());
         let (mut decoder, mut received, mut sizes) = (Decoder::default(), vec![], vec![]);
         decoder.trust();
         while let Some(Frame::Message(bytes)) = decoder.next(queue.frames()).unwrap() {
             let before = received.len();
-            Envelope::decode_all(bytes, &mut received).unwrap();
+            Packet::decode_all(bytes, &mut received).unwrap();
             sizes.push(received.len() - before);
         }
         assert!(received == sent, "the messages have changed");

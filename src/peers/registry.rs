@@ -21,7 +21,7 @@ use super::pool::Pool;
 use super::transport::{self, Socket, Tls};
 use crate::metrics::Limit;
 use crate::protocol::control::{ConnId, ControlInput};
-use crate::protocol::message::Envelope;
+use crate::protocol::message::{Envelope, Packet};
 use crate::security::Security;
 use crate::security::gossip::{Session, Sessions, TlsPeer};
 use crate::types::NodeId;
@@ -273,10 +273,15 @@ impl Peers {
 
     /// Queues a message for a peer. The writer must be woken if this says so.
     pub fn send(&self, to: NodeId, envelope: &Envelope) -> Option<Wake> {
+        self.send_packet(to, &envelope.clone().into())
+    }
+
+    /// Like [`Self::send`], for any message.
+    pub(crate) fn send_packet(&self, to: NodeId, packet: &Packet) -> Option<Wake> {
         let routes = self.0.routes.read().unwrap_or_else(PoisonError::into_inner);
         let counters = &self.0.counters;
         let may_share = self.0.shares_frames.load(Ordering::Relaxed);
-        let count = match routes.get(&to).map(|link| link.send(envelope, may_share)) {
+        let count = match routes.get(&to).map(|link| link.send(packet, may_share)) {
             Some(Queued::First(wake)) => {
                 counters.sent.fetch_add(1, Ordering::Relaxed);
                 return Some(wake);

@@ -84,9 +84,10 @@ proptest! {
         let messages = samples(&records[0]).into_iter();
         let sent: Vec<_> = messages.map(|it| envelope(Message::Data(PARTITION, it))).collect();
         let mut shared = bytes(&sent[0]).to_vec();
-        sent[1..].iter().for_each(|next| next.encode_next(&mut shared));
+        let sent: Vec<_> = sent.into_iter().map(super::message::Packet::from).collect();
+        sent[1..].iter().for_each(|next| next.encode_body(&mut shared));
         let mut received = vec![];
-        prop_assert_eq!(Envelope::decode_all(shared.into(), &mut received), Ok(()));
+        prop_assert_eq!(super::message::Packet::decode_all(shared.into(), &mut received), Ok(()));
         prop_assert_eq!(received, sent);
     }
 

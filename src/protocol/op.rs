@@ -174,6 +174,16 @@ pub enum Reason {
     NotMember,
 }
 
+impl Action {
+    /// Whether it can change what is stored.
+    pub(crate) fn is_write(&self) -> bool {
+        match self {
+            Self::Get => false,
+            Self::Put(_) => true,
+        }
+    }
+}
+
 impl Op {
     /// A get.
     #[must_use]

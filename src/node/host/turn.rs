@@ -14,19 +14,18 @@ use crate::node::events;
 use crate::node::spans::Spans;
 use crate::peers::Wake;
 use crate::protocol::control::ControlInput;
-use crate::protocol::message::{Envelope, Message, PlacementTag};
+use crate::protocol::message::{Body, Header, Message, Packet, PlacementTag};
 use crate::protocol::op::{Failure, Outcome, Reason};
-use crate::protocol::step::{
-    Effect, Event, Input, MergedPage, Page, ReadFailed, Space, Ticket, Token,
-};
+use crate::protocol::step::{Effect, Input, MergedPage, Page, ReadFailed, Space, Ticket, Token};
+use crate::protocol::worker::{WorkerEffect, WorkerInput};
 use crate::store::{Store, StoreError};
 use crate::telemetry::Traces;
-use crate::types::{CommitNumber, Mono, Now, Partition};
+use crate::types::{CommitNumber, Mono, NodeId, Now, Partition, TraceContext};
 
 /// One worker and whatever its steps touch.
 pub(super) struct State<C> {
     pub core: C,
-    effects: Vec<Effect>,
+    effects: Vec<WorkerEffect>,
     /// Answers of the store that the worker has not been given yet.
     answers: VecDeque<Input>,
     pub waiting: FxHashMap<Ticket, Waiter>,
@@ -40,8 +39,9 @@ pub(super) struct State<C> {
 
 /// Who waits for an answer.
 pub(super) enum Waiter {
-    Op { answer: oneshot::Sender<Reply>, unchecked: bool },
-    Scan { answer: oneshot::Sender<Result<(MergedPage, bool), Failure>>, is_complete: bool },
+    Op(oneshot::Sender<Reply>),
+    /// A page, and whether R replicas contributed to it.
+    Scan(oneshot::Sender<Result<(MergedPage, bool), Failure>>),
     Probe(oneshot::Sender<Vec<Partition>>),
 }
 
@@ -102,29 +102,55 @@ impl<'a, C: DataCore> Turn<'a, C> {
         self.wakeups
     }
 
-    pub fn message(&mut self, envelope: Envelope) {
-        let Envelope { from, placement, confirmed, trace, message, synced: _ } = envelope;
-        if let Message::Data(partition, message) = message {
-            let trace = self.state.spans.received(self.now.mono, from, trace, partition, &message);
-            self.input(Input::Message { from, placement, confirmed, trace, partition, message });
+    pub fn message(&mut self, packet: Packet) {
+        let Header { from, placement, confirmed, trace, synced: _ } = packet.header;
+        match packet.body {
+            Body::Released(Message::Data(partition, message)) => {
+                let spans = &mut self.state.spans;
+                let trace = spans.received(self.now.mono, from, trace, partition, &message);
+                self.input(Input::Message {
+                    from,
+                    placement,
+                    confirmed,
+                    trace,
+                    partition,
+                    message,
+                });
+            }
+            Body::Released(Message::Control(_)) => {}
         }
     }
 
     /// Steps the worker, and carries out what it says until nothing is left.
-    pub fn input(&mut self, input: Input) {
-        let mut effects = std::mem::take(&mut self.state.effects);
-        self.state.spans.before(self.now.mono, &input);
+    pub fn input(&mut self, input: impl Into<WorkerInput>) {
+        let (input, mut effects) = (input.into(), std::mem::take(&mut self.state.effects));
+        match &input {
+            WorkerInput::Released(input) => self.state.spans.before(self.now.mono, input),
+        }
         let mut next = Some(input);
         while let Some(input) = next {
-            self.state.core.step(self.now, input, &mut effects);
+            self.state.core.handle(self.now, input, &mut effects);
             effects.drain(..).for_each(|effect| self.carry_out(effect));
-            next = self.state.answers.pop_front();
+            next = self.state.answers.pop_front().map(WorkerInput::from);
         }
         self.state.spans.after();
         self.state.effects = effects;
     }
 
-    fn carry_out(&mut self, effect: Effect) {
+    fn carry_out(&mut self, effect: WorkerEffect) {
+        match effect {
+            WorkerEffect::Released(effect) => self.carry_out_released(effect),
+            WorkerEffect::UncheckedReply(ticket, receipt) => {
+                self.host.0.unchecked.fetch_add(1, Ordering::Relaxed);
+                self.reply(ticket, Reply { outcome: Outcome::Written(receipt), unchecked: true });
+            }
+            WorkerEffect::IncompletePage(ticket, page) => {
+                self.reply_page(ticket, Ok((page, false)))
+            }
+        }
+    }
+
+    fn carry_out_released(&mut self, effect: Effect) {
         let around = &self.host.0.around;
         match effect {
             Effect::Read { token, space, key } => self.read(token, space, key),
@@ -142,42 +168,19 @@ impl<'a, C: DataCore> Turn<'a, C> {
             Effect::Send { to, trace, partition, message } => {
                 let spans = &mut self.state.spans;
                 let trace = spans.sent(self.now.mono, to, trace, partition, &message);
-                let message = Message::Data(partition, message);
-                let State { placement, confirmed, .. } = *self.state;
-                let (from, synced) = (around.me, self.synced);
-                let envelope = Envelope { from, placement, synced, confirmed, trace, message };
-                self.wakeups.streams.extend(around.peers.send(to, &envelope));
+                self.send(to, trace, Body::Released(Message::Data(partition, message)));
             }
             Effect::Reply(ticket, outcome) => {
                 if let Outcome::Failed(failure) = &outcome {
                     count_overload(failure);
                 }
-                if let Some(Waiter::Op { answer, unchecked }) = self.state.waiting.remove(&ticket) {
-                    // A client that has gone away is not told.
-                    let _ = answer.send(Reply { outcome, unchecked });
-                }
-            }
-            Effect::Event(Event::WriteUnchecked(ticket)) => {
-                self.host.0.unchecked.fetch_add(1, Ordering::Relaxed);
-                if let Some(Waiter::Op { unchecked, .. }) = self.state.waiting.get_mut(&ticket) {
-                    *unchecked = true;
-                }
-            }
-            Effect::Event(Event::ScanIncomplete(ticket)) => {
-                if let Some(Waiter::Scan { is_complete, .. }) = self.state.waiting.get_mut(&ticket)
-                {
-                    *is_complete = false;
-                }
+                self.reply(ticket, outcome.into());
             }
             Effect::ScanReply(ticket, page) => {
                 if let Err(failure) = &page {
                     count_overload(failure);
                 }
-                if let Some(Waiter::Scan { answer, is_complete }) =
-                    self.state.waiting.remove(&ticket)
-                {
-                    let _ = answer.send(page.map(|page| (page, is_complete)));
-                }
+                self.reply_page(ticket, page.map(|page| (page, true)));
             }
             Effect::ProbeReply(ticket, empty) => {
                 if let Some(Waiter::Probe(answer)) = self.state.waiting.remove(&ticket) {
@@ -195,6 +198,26 @@ impl<'a, C: DataCore> Turn<'a, C> {
                 }
             }
             Effect::Event(event) => events::log(&event, |id| self.host.name(id)),
+        }
+    }
+
+    fn send(&mut self, to: NodeId, trace: Option<TraceContext>, body: Body) {
+        let (around, State { placement, confirmed, .. }) = (&self.host.0.around, &*self.state);
+        let (from, placement, confirmed) = (around.me, *placement, *confirmed);
+        let header = Header { from, placement, synced: self.synced, confirmed, trace };
+        self.wakeups.streams.extend(around.peers.send_packet(to, &Packet { header, body }));
+    }
+
+    fn reply(&mut self, ticket: Ticket, reply: Reply) {
+        if let Some(Waiter::Op(answer)) = self.state.waiting.remove(&ticket) {
+            // A client that has gone away is not told.
+            let _ = answer.send(reply);
+        }
+    }
+
+    fn reply_page(&mut self, ticket: Ticket, page: Result<(MergedPage, bool), Failure>) {
+        if let Some(Waiter::Scan(answer)) = self.state.waiting.remove(&ticket) {
+            let _ = answer.send(page);
         }
     }
 

@@ -25,6 +25,7 @@
 //! cannot read an envelope drops it and counts it.
 
 mod fields;
+mod packet;
 mod round;
 mod scan;
 mod sync;
@@ -34,6 +35,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
+pub(crate) use self::packet::{Body, Header, Packet};
 pub use self::round::{Reached, RoundMessage};
 pub use self::scan::{ProbeAnswer, ProbeRequest};
 pub use self::sync::{SyncAnswer, SyncAsk, SyncDifference, SyncRange};
@@ -93,16 +95,6 @@ pub struct Envelope {
     pub trace: Option<TraceContext>,
     /// What is said.
     pub message: Message,
-}
-
-/// All of an envelope but its message. Data messages with equal headers can share a frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Header {
-    from: NodeId,
-    placement: PlacementTag,
-    synced: CommitNumber,
-    confirmed: bool,
-    trace: Option<TraceContext>,
 }
 
 /// What one node says to another.

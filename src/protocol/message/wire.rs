@@ -1,15 +1,13 @@
 //! The encoding of messages.
 
-use bytes::Bytes;
-
 use super::fields::{
     decode_key, decode_records, decode_sealed, encode_records, encode_sealed, list, option,
 };
 use super::scan::{ProbeAnswer, ProbeRequest, decode_filter, encode_filter};
 use super::{
-    CallId, DataMessage, Envelope, FORMAT, Header, Known, Message, OpenSession, PartialRecord,
-    PartialSibling, Pass, PassAnswer, PlacementTag, ReadAnswer, ReadRequest, Refusal, RoundMessage,
-    ScanAnswer, ScanRequest, Session, WriteAnswer, WriteRequest, sync,
+    CallId, DataMessage, Known, OpenSession, PartialRecord, PartialSibling, Pass, PassAnswer,
+    ReadAnswer, ReadRequest, Refusal, RoundMessage, ScanAnswer, ScanRequest, Session, WriteAnswer,
+    WriteRequest, sync,
 };
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::context::ContextError;
@@ -17,99 +15,9 @@ use crate::protocol::op::{Failure, Outcome, Put, Reason, Receipt};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Sibling, VersionVector};
 use crate::protocol::scan::ScanFilter;
-use crate::types::{
-    Actor, Boot, CommitNumber, Dot, Mono, NodeId, NodeName, Partition, RecordHash, RequestId,
-    RoundNumber, Stamp, TraceContext,
-};
+use crate::types::{Actor, Boot, Dot, Mono, NodeName, RecordHash, RequestId, RoundNumber, Stamp};
 
-impl Envelope {
-    /// Appends the encoding.
-    pub fn encode(&self, out: &mut impl Write) {
-        out.put_u8(FORMAT);
-        out.put_u128_le(self.from.0);
-        out.put_u32_le(self.placement.number);
-        out.put_u64_le(self.placement.hash);
-        out.put_u64_le(self.synced.0);
-        out.bool(self.confirmed);
-        out.bool(self.trace.is_some());
-        if let Some(trace) = self.trace {
-            out.put_u128_le(trace.trace);
-            out.put_u64_le(trace.span);
-            out.put_u8(trace.flags);
-        }
-        match &self.message {
-            Message::Control(bytes) => {
-                out.put_u8(0);
-                out.put_slice(bytes);
-            }
-            Message::Data(..) => {
-                out.put_u8(1);
-                self.encode_next(out);
-            }
-        }
-    }
-
-    /// The header, if this is a data message.
-    pub(crate) fn data_header(&self) -> Option<Header> {
-        let &Self { from, placement, synced, confirmed, trace, .. } = self;
-        let is_data = matches!(self.message, Message::Data(..));
-        is_data.then_some(Header { from, placement, synced, confirmed, trace })
-    }
-
-    /// Appends a data message to the encoding of one with the same [header](Self::data_header).
-    /// Only nodes at feature level 2 can read that.
-    pub(crate) fn encode_next(&self, out: &mut impl Write) {
-        if let Message::Data(partition, message) = &self.message {
-            out.put_u16_le(partition.0);
-            encode_data(message, out);
-        }
-    }
-
-    /// Reads an envelope; byte strings in it share the input's memory.
-    ///
-    /// # Errors
-    /// [`DecodeError`] if it is not one, or is of a newer format.
-    pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
-        let (envelope, rest) = Self::decode_first(bytes)?;
-        rest.end().map(|()| envelope)
-    }
-
-    /// Reads an envelope and the messages that share its header, and appends them to `out`. After
-    /// an error, `out` may hold some of them.
-    pub(crate) fn decode_all(bytes: Bytes, out: &mut Vec<Self>) -> Result<(), DecodeError> {
-        let (first, mut rest) = Self::decode_first(bytes)?;
-        let Self { from, placement, synced, confirmed, trace, .. } = first;
-        out.push(first);
-        while !rest.is_at_end() {
-            let message = Message::Data(Partition(rest.u16()?), decode_data(&mut rest)?);
-            out.push(Self { from, placement, synced, confirmed, trace, message });
-        }
-        Ok(())
-    }
-
-    fn decode_first(bytes: Bytes) -> Result<(Self, Reader), DecodeError> {
-        let mut r = Reader::new(bytes);
-        match r.u8()? {
-            FORMAT => {}
-            other => return Err(DecodeError::Version(other)),
-        }
-        let from = NodeId(r.u128()?);
-        let placement = PlacementTag { number: r.u32()?, hash: r.u64()? };
-        let synced = CommitNumber(r.u64()?);
-        let confirmed = r.bool()?;
-        let trace = option(&mut r, |r| {
-            Ok(TraceContext { trace: r.u128()?, span: r.u64()?, flags: r.u8()? })
-        })?;
-        let (message, rest) = match r.u8()? {
-            0 => (Message::Control(r.rest()), Reader::new(Bytes::new())),
-            1 => (Message::Data(Partition(r.u16()?), decode_data(&mut r)?), r),
-            _ => return Err(DecodeError::Malformed("message")),
-        };
-        Ok((Self { from, placement, synced, confirmed, trace, message }, rest))
-    }
-}
-
-fn encode_data(message: &DataMessage, out: &mut impl Write) {
+pub(super) fn encode_data(message: &DataMessage, out: &mut impl Write) {
     match message {
         DataMessage::Read(read) => {
             out.put_u8(1);
@@ -187,8 +95,8 @@ fn encode_data(message: &DataMessage, out: &mut impl Write) {
     }
 }
 
-fn decode_data(r: &mut Reader) -> Result<DataMessage, DecodeError> {
-    Ok(match r.u8()? {
+pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<DataMessage, DecodeError> {
+    Ok(match tag {
         1 => DataMessage::Read(decode_read(r)?),
         32 => DataMessage::ReadDigest(decode_read(r)?),
         2 => DataMessage::ReadReply(

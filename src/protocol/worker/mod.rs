@@ -5,6 +5,7 @@
 //! | Module | Role |
 //! |---|---|
 //! | `dispatch` | [`Worker`]: owns the components, and routes each input to one of them |
+//! | `interface` | The inputs and effects, which wrap the released ones |
 //! | `coordinator` | Client requests: quorum reads, replication, read repair, scans, forwarding |
 //! | `replica` | Reads and writes that other coordinators request |
 //! | `replica::scan` | Pages and prefix probes that other coordinators request |
@@ -25,6 +26,7 @@ mod coordinator;
 mod dispatch;
 mod hinted_handoff;
 pub mod inspect;
+mod interface;
 mod rebalance;
 mod rebuild;
 mod replica;
@@ -34,6 +36,7 @@ mod tests;
 mod tombstone_gc;
 
 pub use self::dispatch::Worker;
+pub(crate) use self::interface::{WorkerEffect, WorkerInput};
 pub use self::services::WorkerConfig;
 pub(crate) use self::services::{LOST_RECORD_PREFIX, ROUNDS_PREFIX, RecordId};
 pub(crate) use self::tombstone_gc::{CUTS_PREFIX, QUARANTINE_PREFIX};

@@ -5,7 +5,8 @@ use std::fmt::Write as _;
 use super::node::SimNode;
 use super::place::Place;
 use crate::protocol::message::{
-    DataMessage, Message, PassAnswer, ReadAnswer, ScanAnswer, SyncAnswer, SyncAsk, WriteAnswer,
+    Body, DataMessage, Message, PassAnswer, ReadAnswer, ScanAnswer, SyncAnswer, SyncAsk,
+    WriteAnswer,
 };
 use crate::protocol::op::{Action, Failure, Op, Outcome, Put};
 use crate::protocol::record::{Content, Record, Sealed, VersionVector};
@@ -108,10 +109,10 @@ pub(crate) fn failure(failed: &Failure) -> String {
 }
 
 /// A message between nodes.
-pub(crate) fn message(message: &Message) -> String {
-    match message {
-        Message::Control(bytes) => format!("control, {} bytes", bytes.len()),
-        Message::Data(partition, data) => data_message(*partition, data),
+pub(crate) fn body(body: &Body) -> String {
+    match body {
+        Body::Released(Message::Control(bytes)) => format!("control, {} bytes", bytes.len()),
+        Body::Released(Message::Data(partition, data)) => data_message(*partition, data),
     }
 }
 

@@ -17,8 +17,8 @@ use crate::protocol::control::ControlInput;
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progresses;
 use crate::protocol::record::Record;
-use crate::protocol::step::{Input, Space, Stats};
-use crate::protocol::worker::Worker;
+use crate::protocol::step::{Space, Stats};
+use crate::protocol::worker::{Worker, WorkerInput};
 use crate::types::{Boot, NodeId, NodeName, Stamp};
 
 /// A node's place in the world.
@@ -72,7 +72,7 @@ pub(crate) struct Process {
 }
 
 pub(crate) enum Todo {
-    Worker(usize, Input),
+    Worker(usize, WorkerInput),
     Control(ControlInput),
     Reachable(NodeId, bool),
 }

@@ -23,6 +23,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::clock::Time;
 use crate::protocol::control::ControlEffect;
 use crate::protocol::step::{Change, Effect};
+use crate::protocol::worker::WorkerEffect;
 
 /// Lines kept at most: a trace of a whole run stays below some hundred megabytes.
 const LINES_MAX: usize = 2_000_000;
@@ -88,7 +89,16 @@ impl Trace {
     }
 
     /// Hashes an effect of a worker. Messages are hashed where they are encoded.
-    pub(crate) fn effect(&mut self, time: Time, node: usize, effect: &Effect) {
+    pub(crate) fn effect(&mut self, time: Time, node: usize, effect: &WorkerEffect) {
+        if let WorkerEffect::Released(effect) = effect {
+            return self.released_effect(time, node, effect);
+        }
+        let mut released = Vec::new();
+        effect.clone().into_released(&mut released);
+        released.iter().for_each(|effect| self.released_effect(time, node, effect));
+    }
+
+    fn released_effect(&mut self, time: Time, node: usize, effect: &Effect) {
         self.event(time, node, b'E', &[]);
         match effect {
             Effect::Send { to, .. } => self.hasher.update(&to.0.to_le_bytes()),

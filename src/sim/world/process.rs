@@ -12,10 +12,11 @@ use rand::RngExt;
 use super::state::World;
 use crate::protocol;
 use crate::protocol::control::ControlInput;
-use crate::protocol::message::{Envelope, Message};
+use crate::protocol::message::{Body, Header, Message, Packet};
+use crate::protocol::op::Outcome;
 use crate::protocol::progress::Progresses;
 use crate::protocol::step::{Change, CommitId, Effect, Input, Page, ReadFailed, Space, Token};
-use crate::protocol::worker::{Worker, WorkerConfig};
+use crate::protocol::worker::{Worker, WorkerConfig, WorkerEffect, WorkerInput};
 use crate::sim::model::brain::Brain;
 use crate::sim::model::clock::Time;
 use crate::sim::model::describe;
@@ -170,9 +171,9 @@ impl World {
     }
 
     /// Hands an input to a worker; it is handled by [`World::settle`].
-    pub(crate) fn feed(&mut self, at: usize, worker: usize, input: Input) {
+    pub(crate) fn feed(&mut self, at: usize, worker: usize, input: impl Into<WorkerInput>) {
         if let Some(process) = &mut self.nodes[at].process {
-            process.todo.push_back(Todo::Worker(worker, input));
+            process.todo.push_back(Todo::Worker(worker, input.into()));
         }
     }
 
@@ -203,7 +204,7 @@ impl World {
             match process.todo.pop_front() {
                 None => break,
                 Some(Todo::Worker(index, input)) => {
-                    process.workers[index].step(now, input, &mut effects);
+                    process.workers[index].handle(now, input, &mut effects);
                     for effect in effects.drain(..) {
                         self.carry(at, index, effect);
                     }
@@ -259,8 +260,20 @@ impl World {
     }
 
     /// Carries out one effect of a worker.
-    fn carry(&mut self, at: usize, worker: usize, effect: Effect) {
+    fn carry(&mut self, at: usize, worker: usize, effect: WorkerEffect) {
         self.trace.effect(self.time, at, &effect);
+        match effect {
+            WorkerEffect::Released(effect) => self.carry_released(at, worker, effect),
+            WorkerEffect::UncheckedReply(ticket, receipt) => {
+                self.trace.say(self.time, Some(at), || "skips a majority check".into());
+                self.unchecked(ticket);
+                self.reply(at, ticket, Outcome::Written(receipt));
+            }
+            WorkerEffect::IncompletePage(ticket, page) => self.page_leaves(at, ticket, Ok(page)),
+        }
+    }
+
+    fn carry_released(&mut self, at: usize, worker: usize, effect: Effect) {
         match effect {
             Effect::Read { token, space, key } => self.begin_read(at, worker, token, space, key),
             Effect::Scan { token, space, prefix, after, bytes_max } => {
@@ -279,7 +292,7 @@ impl World {
                 self.commit(at, Source::Worker(worker, id), changes, clock);
             }
             Effect::Send { to, trace, partition, message } => {
-                self.send_data(at, to, trace, Message::Data(partition, message));
+                self.send_data(at, to, trace, Body::Released(Message::Data(partition, message)));
             }
             Effect::Reply(ticket, outcome) => self.reply(at, ticket, outcome),
             Effect::ScanReply(ticket, page) => self.page_leaves(at, ticket, page),
@@ -303,7 +316,6 @@ impl World {
                     protocol::step::Event::PassedAgain(request) => {
                         self.observer.passed_again(request);
                     }
-                    protocol::step::Event::WriteUnchecked(ticket) => self.unchecked(ticket),
                     _ => {}
                 }
                 self.trace.say(self.time, Some(at), || describe::event(&event, &self.nodes));
@@ -327,22 +339,21 @@ impl World {
         }
     }
 
-    fn send_data(&mut self, at: usize, to: NodeId, trace: Option<TraceContext>, message: Message) {
+    fn send_data(&mut self, at: usize, to: NodeId, trace: Option<TraceContext>, body: Body) {
         let node = &self.nodes[at];
         let Some(process) = &node.process else { return };
         let Some(view) = &process.view else { return };
         if process.brain.mind().is_some_and(|mind| !mind.streams.contains_key(&to)) {
             return self.trace.say(self.time, Some(at), || "✗ (no stream)".into());
         }
-        let envelope = Envelope {
+        let header = Header {
             from: node.id,
             placement: view.newest().tag(),
             synced: node.disk.announced(),
             confirmed: process.brain.conditions().confirmed,
             trace,
-            message,
         };
-        self.send(at, to, &envelope);
+        self.send(at, to, &Packet { header, body });
     }
 
     /// A message arrives: it is decoded, and goes to the worker of its partition.
@@ -353,26 +364,28 @@ impl World {
         if self.nodes[to].process.is_none() {
             return;
         }
-        let Ok(envelope) = Envelope::decode(bytes) else {
+        let Ok(Packet { header, body }) = Packet::decode(bytes) else {
             return self.observer.undecodable(self.time, from);
         };
-        self.trace.say(self.time, Some(to), || {
-            format!("← node-{from} {}", describe::message(&envelope.message))
-        });
-        if self.is_twin(sender.0) && !self.is_accepted(to, envelope.from, sender) {
+        self.trace.say(self.time, Some(to), || format!("← node-{from} {}", describe::body(&body)));
+        if self.is_twin(sender.0) && !self.is_accepted(to, header.from, sender) {
             // It may think that it has a stream, until it reads that it was turned away.
             return;
         }
-        if let Message::Data(partition, message) = envelope.message {
-            let worker = partition.worker(self.config.workers);
-            let Envelope { from, placement, confirmed, trace, synced, .. } = envelope;
-            if self.is_accepted(to, from, sender) {
-                self.hear_synced(to, from, synced);
+        let Header { from, placement, confirmed, trace, synced } = header;
+        let (partition, input) = match body {
+            Body::Released(Message::Control(_)) => return,
+            Body::Released(Message::Data(partition, message)) => {
+                let input =
+                    Input::Message { from, placement, confirmed, trace, partition, message };
+                (partition, WorkerInput::from(input))
             }
-            let input = Input::Message { from, placement, confirmed, trace, partition, message };
-            self.feed(to, worker, input);
-            self.settle(to);
+        };
+        if self.is_accepted(to, from, sender) {
+            self.hear_synced(to, from, synced);
         }
+        self.feed(to, partition.worker(self.config.workers), input);
+        self.settle(to);
     }
 
     /// The committer of a node goes one step on.

@@ -23,9 +23,10 @@ use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
 use crate::protocol::control::{Consent, ControlEffect};
-use crate::protocol::message::{DataMessage, Envelope, Message, PlacementTag};
+use crate::protocol::message::{Body, DataMessage, Message, Packet, PlacementTag};
 use crate::protocol::placement::{Member as Named, Placement};
-use crate::protocol::step::{Effect, Tuning};
+use crate::protocol::step::Tuning;
+use crate::protocol::worker::WorkerEffect;
 use crate::sim::model::agenda::Agenda;
 use crate::sim::model::clock::Time;
 use crate::sim::model::event::{Event, Frame};
@@ -130,7 +131,7 @@ pub(crate) struct World {
     pub(crate) orders: Orders,
     pub(crate) views: Views,
     /// What cores want done is written here: empty between two steps, and not made anew for each.
-    pub(crate) scratch: (Vec<Effect>, Vec<ControlEffect>),
+    pub(crate) scratch: (Vec<WorkerEffect>, Vec<ControlEffect>),
 }
 
 /// One end of a stream.
@@ -251,16 +252,16 @@ impl World {
     }
 
     /// Sends what a node says to another through the network.
-    pub(crate) fn send(&mut self, from: usize, to: NodeId, envelope: &Envelope) {
+    pub(crate) fn send(&mut self, from: usize, to: NodeId, packet: &Packet) {
         let Some(&to) = self.ids.get(&to) else { return };
         let process = self.nodes[from].starts;
         self.counts.messages += 1;
         let mut bytes = Vec::with_capacity(128);
-        envelope.encode(&mut bytes);
+        packet.encode(&mut bytes);
         self.trace.event(self.time, from, b'S', &bytes);
         let bytes = Bytes::from(bytes);
-        let tap = match (&mut self.tap, &envelope.message) {
-            (Some(tap), Message::Data(_, message)) => tap(from, to, message),
+        let tap = match (&mut self.tap, &packet.body) {
+            (Some(tap), Body::Released(Message::Data(_, message))) => tap(from, to, message),
             _ => Tap::Pass,
         };
         match tap {
@@ -293,7 +294,7 @@ impl World {
 
     /// The frame's checksum keeps damage from the decoder; the decoder must survive it anyway.
     fn decode_damaged(&mut self, bytes: &Bytes) {
-        let _ = Envelope::decode(self.damage_bytes(bytes));
+        let _ = Packet::decode(self.damage_bytes(bytes));
     }
 
     /// Some bytes with some bits flipped, perhaps cut short.

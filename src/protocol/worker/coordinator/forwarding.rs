@@ -80,8 +80,13 @@ impl Forwarder {
         if let Some(reason) = self.refusal(request.strict, coordinator, &cx.env) {
             return origin.reject(reason, &mut cx.env);
         }
-        let Op { key, consistency, strict, action: Action::Put(put) } = request else {
-            return coordinator.get(origin, request, deadline, trace, cx);
+        let Op { key, consistency, strict, action } = request;
+        let put = match action {
+            Action::Put(put) => put,
+            Action::Get => {
+                let get = Op { key, consistency, strict, action: Action::Get };
+                return coordinator.get(origin, get, deadline, trace, cx);
+            }
         };
         let write = ClientWrite {
             key,

@@ -3,7 +3,8 @@
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{CallId, DataMessage, PassAnswer};
 use crate::protocol::op::{Failure, Outcome, Reason, Receipt};
-use crate::protocol::step::{Effect, Event, Ticket};
+use crate::protocol::step::{Effect, Ticket};
+use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::Env;
 use crate::types::{NodeId, Partition};
 
@@ -43,16 +44,16 @@ impl Origin {
     /// Acknowledges a write that missed its majority check, and says so if the receiver can
     /// understand it.
     pub fn reply_unchecked(self, receipt: Receipt, env: &mut Env) {
-        match self {
-            Self::Client(ticket) => env.event(Event::WriteUnchecked(ticket)),
+        let effect = match self {
+            Self::Client(ticket) => WorkerEffect::UncheckedReply(ticket, receipt),
             Self::Peer { from, call, partition } if has_write_history(env) => {
-                env.stats.puts += 1;
                 let message = DataMessage::PassReply(call, PassAnswer::Unchecked(receipt));
-                return env.send(from, partition, None, message);
+                Effect::Send { to: from, trace: None, partition, message }.into()
             }
-            Self::Peer { .. } => {}
-        }
-        self.reply(Outcome::Written(receipt), env);
+            Self::Peer { .. } => return self.reply(Outcome::Written(receipt), env),
+        };
+        env.stats.puts += 1;
+        env.emit(effect);
     }
 }
 

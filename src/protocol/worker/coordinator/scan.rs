@@ -16,8 +16,9 @@ use crate::protocol::message::{DataMessage, ScanAnswer, ScanRequest};
 use crate::protocol::op::{Failure, Reason};
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::scan::{ScanFilter, ScanQuery};
-use crate::protocol::step::{Effect, Event, MergedPage, Page, ReadFailed, Ticket};
+use crate::protocol::step::{Effect, MergedPage, Page, ReadFailed, Ticket};
 use crate::protocol::worker::continuation::{OpId, Purpose, Reading, RecordId};
+use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::{Context, Env, Route, page_as_stored};
 use crate::types::{Key, Mono, NodeId, Partition, RoundNumber};
 
@@ -198,8 +199,9 @@ impl PageScan {
         while self.query.partial && !self.pages.is_empty() {
             match self.merge() {
                 Ok(page) => {
-                    cx.env.event(Event::ScanIncomplete(self.ticket));
-                    return self.reply(Ok(page), &mut cx.env);
+                    self.timer.cancel(&mut cx.env);
+                    cx.env.emit(WorkerEffect::IncompletePage(self.ticket, page));
+                    return Status::Done;
                 }
                 Err(corrupt) => self.discard(corrupt, cx),
             }

@@ -14,6 +14,7 @@ use super::anti_entropy::{AntiEntropy, MerkleTrees};
 use super::continuation::{Goal, Reading, Sender, Signal, Timer};
 use super::coordinator::{Coordinator, Forwarder};
 use super::hinted_handoff::HintedHandoff;
+use super::interface::{WorkerEffect, WorkerInput};
 use super::rebalance::{Movers, Rebalance};
 use super::rebuild::Rebuild;
 use super::replica::{self, Replica};
@@ -63,9 +64,18 @@ impl Worker {
 
     /// Handles one input, and appends its effects to `out` in order.
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) {
+        let mut effects = Vec::new();
+        self.handle(now, input.into(), &mut effects);
+        effects.into_iter().for_each(|effect| effect.into_released(out));
+    }
+
+    /// Like [`Self::step`], for all inputs and effects.
+    pub(crate) fn handle(&mut self, now: Now, input: WorkerInput, out: &mut Vec<WorkerEffect>) {
         self.cx.env.now = now;
         self.cx.env.swap_effects(out);
-        self.on_input(input);
+        match input {
+            WorkerInput::Released(input) => self.on_input(input),
+        }
         self.settle();
         while let Some(timer) = self.cx.env.timers.pop(now.mono) {
             self.on_timer(timer);

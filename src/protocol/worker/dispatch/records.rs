@@ -8,17 +8,13 @@ use super::Worker;
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{Refusal, WriteAnswer};
 use crate::protocol::record::Record;
-use crate::protocol::step::{Change, CommitId, Event, ReadFailed, Space};
+use crate::protocol::step::{Change, CommitId, Event, ReadFailed};
 use crate::protocol::worker::continuation::{
-    Durable, HintChange, Incoming, PeerWaiter, RecordId, Task, Waiter,
+    Durable, HintChange, Incoming, RecordId, Task, Waiter,
 };
+use crate::protocol::worker::replica::merge::{self, Staged};
 use crate::protocol::worker::services::{Commit, Opened, mark_record_lost};
 use crate::protocol::worker::tombstone_gc;
-use crate::types::Partition;
-
-/// A metadata key that never exists. Deleting it costs only an fsync, because a commit that holds
-/// only metadata is always synced, together with all earlier commits.
-const BARRIER: &[u8] = b"barrier";
 
 impl Worker {
     pub(super) fn start_task(&mut self, id: &RecordId, task: Task) {
@@ -152,27 +148,14 @@ impl Worker {
 
     fn merge(&mut self, id: &RecordId, held: &Arc<Record>, incoming: Incoming, waiter: Waiter) {
         let cx = &mut self.cx;
-        let (is_hint, round) = (id.hint_for.is_some(), incoming.round);
-        let belongs_here = is_hint || cx.env.is_replica(id.partition);
-        if !belongs_here || !cx.accepts(id.partition, &id.key, is_hint, round) {
+        let Some(merged) = merge::merged(id, held, incoming, cx) else {
             return match waiter {
                 // The coordinator must not blame the store.
                 Waiter::Replicate { op, ask } => self.coordinator.on_replicate_failed(op, ask, cx),
                 waiter => self.notify(waiter, Some(id), false),
             };
-        }
-        let incoming = if is_hint { incoming } else { cx.without_collected(id, held, incoming) };
-        let merged = if incoming.record.contains(held) {
-            incoming
-        } else {
-            held.merge(&incoming.record).into()
         };
-        if *merged.record != **held {
-            cx.note_merged_round(id.partition, round);
-        }
-        if !is_hint {
-            cx.epochs.check_own_actor(id.partition, held.seen(), merged.record.seen(), &mut cx.env);
-        } else if !self.hints.admit(id, held, &merged, cx) {
+        if id.hint_for.is_some() && !self.hints.admit(id, held, &merged, cx) {
             let full = WriteAnswer::Refused(Refusal::HintsFull);
             return match waiter {
                 Waiter::Replicate { op, ask } => self.coordinator.on_hints_full(op, ask, cx),
@@ -183,16 +166,14 @@ impl Worker {
         self.write(id, merged, waiter);
     }
 
-    /// Replaces a loaded record, and notifies `waiter` when the new value is durable. That holds
-    /// for a write that changes nothing, too: it waits for the commit that it equals.
+    /// Replaces a loaded record, and notifies `waiter` when the new value is durable.
     fn write(&mut self, id: &RecordId, new: Incoming, waiter: Waiter) {
         let cx = &mut self.cx;
         let record = new.record.clone();
-        let Some(update) = cx.store.update(id, new) else {
-            if cx.store.is_durable(id) || cx.env.has(Defect::AckEqualMergeEarly) {
-                return self.notify(waiter, Some(id), true);
-            }
-            return cx.store.add_waiter(id, waiter);
+        let (update, waiter) = match merge::stage(id, new, waiter, cx) {
+            Staged::Durable(waiter) => return self.notify(waiter, Some(id), true),
+            Staged::Pending => return,
+            Staged::Changed(update, waiter) => (update, waiter),
         };
         self.hints.on_change(id, update.hint, cx);
         let value = update.stored.clone();
@@ -227,24 +208,19 @@ impl Worker {
         {
             cx.losses.note_acknowledged(id.partition, &id.key);
         }
-        let answer = |peer: PeerWaiter, partition: Partition| {
-            let refused = WriteAnswer::Refused(Refusal::Store);
-            let answer = if durable { WriteAnswer::Stored(peer.hash) } else { refused };
-            peer.answer(partition, answer)
-        };
         match (waiter, id) {
             (Waiter::Replicate { op, ask }, _) => {
                 self.coordinator.on_local_commit(op, ask, durable, cx);
             }
             (Waiter::HintHolder(peer), Some(id)) if durable => {
-                let key = Bytes::from_static(BARRIER);
-                let barrier = vec![Change { space: Space::Meta, key, value: None }];
-                cx.store.commit(barrier, Waiter::Synced(id.partition, peer), &mut cx.env);
+                merge::acknowledge_after_fsync(peer, id.partition, cx);
             }
             (Waiter::Peer(peer) | Waiter::HintHolder(peer), Some(id)) => {
-                cx.env.emit(answer(peer, id.partition));
+                merge::acknowledge(peer, id.partition, durable, cx);
             }
-            (Waiter::Synced(partition, peer), _) => cx.env.emit(answer(peer, partition)),
+            (Waiter::Synced(partition, peer), _) => {
+                merge::acknowledge(peer, partition, durable, cx)
+            }
             (Waiter::RecordRebuilt(fetch), Some(id)) => {
                 self.rebuild.records.on_merged(fetch, id, durable, cx);
             }

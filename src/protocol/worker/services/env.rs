@@ -20,6 +20,7 @@ use crate::protocol::placement::View;
 use crate::protocol::step::{Conditions, Effect, Event, Page, Stats, Tuning};
 use crate::protocol::timers::Timers;
 use crate::protocol::worker::continuation::{Signal, Timer};
+use crate::protocol::worker::interface::WorkerEffect;
 use crate::types::{Boot, Key, Mono, NodeId, Now, Partition, Stamp, TraceContext, Wall};
 
 /// The delay before retrying work that was refused, unanswered or unreadable, in milliseconds.
@@ -61,7 +62,7 @@ pub struct Env {
     view_epoch: u64,
     /// Routes computed from the current view.
     routes: FxHashMap<Partition, Arc<Route>>,
-    effects: Vec<Effect>,
+    effects: Vec<WorkerEffect>,
     signals: VecDeque<Signal>,
 }
 
@@ -176,8 +177,8 @@ impl Env {
         self.arm(self.now.mono.after_millis(RETRY_MS), timer);
     }
 
-    pub fn emit(&mut self, effect: Effect) {
-        self.effects.push(effect);
+    pub fn emit(&mut self, effect: impl Into<WorkerEffect>) {
+        self.effects.push(effect.into());
     }
 
     pub fn event(&mut self, event: Event) {
@@ -195,13 +196,15 @@ impl Env {
     }
 
     /// Exchanges the effect buffer with the driver's, at the start and the end of a step.
-    pub fn swap_effects(&mut self, out: &mut Vec<Effect>) {
+    pub fn swap_effects(&mut self, out: &mut Vec<WorkerEffect>) {
         std::mem::swap(&mut self.effects, out);
     }
 
     #[cfg(test)]
     pub fn take_effects(&mut self) -> Vec<Effect> {
-        std::mem::take(&mut self.effects)
+        let mut released = Vec::new();
+        self.effects.drain(..).for_each(|effect| effect.into_released(&mut released));
+        released
     }
 
     pub fn signal(&mut self, signal: Signal) {

@@ -1,0 +1,75 @@
+//! What a replica merges into a loaded record, and when it may acknowledge that.
+
+use bytes::Bytes;
+
+use crate::protocol::defect::Defect;
+use crate::protocol::message::{Refusal, WriteAnswer};
+use crate::protocol::record::Record;
+use crate::protocol::step::{Change, Space};
+use crate::protocol::worker::continuation::{Incoming, PeerWaiter, Waiter};
+use crate::protocol::worker::services::{Context, RecordId, Update};
+use crate::types::Partition;
+
+/// A metadata key that never exists. Deleting it costs only an fsync, because a commit that holds
+/// only metadata is always synced, together with all earlier commits.
+const BARRIER: &[u8] = b"barrier";
+
+/// What must happen before a write is acknowledged.
+pub enum Staged {
+    /// Nothing: the record already has this value, durably.
+    Durable(Waiter),
+    /// A pending commit of this value must end. The waiter has joined it.
+    Pending,
+    /// The caller must commit the update.
+    Changed(Update, Waiter),
+}
+
+/// The merge of `held` and `incoming`, or `None` if this node may not store the latter.
+pub fn merged(
+    id: &RecordId,
+    held: &Record,
+    incoming: Incoming,
+    cx: &mut Context,
+) -> Option<Incoming> {
+    let (is_hint, round) = (id.hint_for.is_some(), incoming.round);
+    let belongs_here = is_hint || cx.env.is_replica(id.partition);
+    if !belongs_here || !cx.accepts(id.partition, &id.key, is_hint, round) {
+        return None;
+    }
+    let incoming = if is_hint { incoming } else { cx.without_collected(id, held, incoming) };
+    let merged =
+        if incoming.record.contains(held) { incoming } else { held.merge(&incoming.record).into() };
+    if *merged.record != *held {
+        cx.note_merged_round(id.partition, round);
+    }
+    if !is_hint {
+        cx.epochs.check_own_actor(id.partition, held.seen(), merged.record.seen(), &mut cx.env);
+    }
+    Some(merged)
+}
+
+/// Replaces a loaded record in memory. A write that changes nothing waits for the commit that it
+/// equals.
+pub fn stage(id: &RecordId, new: Incoming, waiter: Waiter, cx: &mut Context) -> Staged {
+    if let Some(update) = cx.store.update(id, new) {
+        Staged::Changed(update, waiter)
+    } else if cx.store.is_durable(id) || cx.env.has(Defect::AckEqualMergeEarly) {
+        Staged::Durable(waiter)
+    } else {
+        cx.store.add_waiter(id, waiter);
+        Staged::Pending
+    }
+}
+
+/// Tells a peer whether its write is durable.
+pub fn acknowledge(peer: PeerWaiter, partition: Partition, durable: bool, cx: &mut Context) {
+    let answer =
+        if durable { WriteAnswer::Stored(peer.hash) } else { WriteAnswer::Refused(Refusal::Store) };
+    cx.env.emit(peer.answer(partition, answer));
+}
+
+/// Acknowledges a committed write after an fsync, even if commits are buffered.
+pub fn acknowledge_after_fsync(peer: PeerWaiter, partition: Partition, cx: &mut Context) {
+    let barrier = Change { space: Space::Meta, key: Bytes::from_static(BARRIER), value: None };
+    cx.store.commit(vec![barrier], Waiter::Synced(partition, peer), &mut cx.env);
+}
