@@ -8,6 +8,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "proto/coterie/v1/admin.proto",
         "proto/coterie/v1/upgrade.proto",
         "proto/coterie/v1/cluster.proto",
+        "proto/coterie/v1/registers.proto",
     ];
     for file in files {
         println!("cargo::rerun-if-changed={file}");
