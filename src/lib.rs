@@ -14,6 +14,7 @@ pub mod gossip;
 pub mod harness;
 mod health;
 pub mod http;
+mod linearizability;
 pub mod metrics;
 pub mod node;
 pub mod peers;
