@@ -186,6 +186,23 @@ impl Key {
 }
 
 impl Partition {
+    /// Set in the number of a register partition. A ring has at most 16,384 partitions.
+    const REGISTERS: u16 = 0x8000;
+
+    /// The partition that holds the registers of this arc. It has the same replicas and lane.
+    pub(crate) fn registers(self) -> Self {
+        Self(self.0 | Self::REGISTERS)
+    }
+
+    /// The partition that holds the ordinary keys of this arc.
+    pub(crate) fn ordinary(self) -> Self {
+        Self(self.0 & !Self::REGISTERS)
+    }
+
+    pub(crate) fn holds_registers(self) -> bool {
+        self.0 & Self::REGISTERS != 0
+    }
+
     /// The lane that the partition belongs to: see [`LANES`].
     #[must_use]
     pub fn lane(self) -> u16 {
@@ -348,7 +365,8 @@ impl fmt::Debug for Key {
 
 impl fmt::Display for Partition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
+        let space = if self.holds_registers() { "/registers" } else { "" };
+        write!(f, "{}{space}", self.ordinary().0)
     }
 }
 

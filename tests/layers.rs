@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 /// The layers, lowest first. A module imports only modules of lower layers (and, within its own
 /// folder, its neighbours).
 const LAYERS: &[&[&str]] = &[
-    &["types", "text", "sync"],
+    &["types", "text", "sync", "linearizability"],
     &["protocol"],
     &["metrics", "health"],
     &["security"],
@@ -199,10 +199,11 @@ fn worker_components_import_only_what_lies_below_them() {
         "replica",
         "rebuild",
         "rebalance",
+        "registers",
     ];
     let may_import = |own: &str, other: &str| match (own, other) {
         ("rebuild", "anti_entropy")
-        | ("rebalance", "anti_entropy" | "hinted_handoff" | "coordinator") => true,
+        | ("rebalance", "anti_entropy" | "hinted_handoff" | "coordinator" | "registers") => true,
         (_, "services") => own != "continuation",
         _ => own == other,
     };

@@ -19,6 +19,7 @@ use crate::protocol::control::{
 use crate::protocol::op::{Failure, Op, Outcome};
 use crate::protocol::placement::{Placement, View};
 use crate::protocol::quorum::Consistency;
+use crate::protocol::register::{self, RegisterError, RegisterResult};
 use crate::protocol::scan::{ProbeQuery, ScanQuery};
 use crate::protocol::step::{MergedPage, ReadFailed, RepairReport, Stats};
 use crate::protocol::worker::inspect::Inspection;
@@ -75,6 +76,17 @@ pub trait Backend: Clone + Send + Sync + 'static {
         trace: Option<TraceContext>,
     ) -> impl Future<Output = Vec<Reply>> + Send {
         async move { self.run_many(ops, timeout, trace).await.into_iter().map(Reply::from).collect() }
+    }
+
+    /// Runs one operation on a register. By default, the cluster has no registers.
+    #[doc(hidden)]
+    fn register(
+        &self,
+        _request: register::Request,
+        _timeout: Duration,
+        _trace: Option<TraceContext>,
+    ) -> impl Future<Output = RegisterResult> + Send {
+        async { Err(RegisterError::NotStarted(register::Refusal::UpgradeRequired)) }
     }
 
     /// One page of a partition, merged from R homes.

@@ -25,7 +25,8 @@ Examples:
   coterie sim --seeds 1000 --first 5000    run seeds 5000 to 5999
   coterie sim --seed 42 --trace            print every event of one run
   coterie sim --story riak-1754            run a scenario in which Riak lost data, with 100 seeds
-  coterie sim --verdict --seeds 5000       check `status` and `can-restart` against real requests")]
+  coterie sim --verdict --seeds 5000       check `status` and `can-restart` against real requests
+  coterie sim --registers --seeds 5000     check that operations on registers are linearizable")]
 pub struct SimArgs {
     /// Number of seeds to run
     #[arg(
@@ -70,6 +71,9 @@ pub struct SimArgs {
     /// Check the verdicts of `status` and `can-restart` in settled states with faults
     #[arg(long, conflicts_with_all = ["hashes", "nodes", "ops", "faults", "story"])]
     verdict: bool,
+    /// Run clients of registers instead of ordinary keys, and check that their histories are linearizable
+    #[arg(long, conflicts_with_all = ["hashes", "nodes", "ops", "faults", "story", "verdict"])]
+    registers: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
@@ -149,6 +153,7 @@ struct CountsDocument {
 pub fn sim(args: &SimArgs) -> anyhow::Result<Exit> {
     match args.seed {
         Some(seed) if args.verdict => verdicts(seed, 1, args),
+        Some(seed) if args.registers => registers(seed, 1, args),
         Some(seed) => one(seed, args),
         None if args.trace => {
             let first = args.first;
@@ -157,6 +162,7 @@ pub fn sim(args: &SimArgs) -> anyhow::Result<Exit> {
             Err(Coded::error(Exit::Usage, sentence))
         }
         None if args.verdict => verdicts(args.first, args.seeds, args),
+        None if args.registers => registers(args.first, args.seeds, args),
         None => many(args),
     }
 }
@@ -194,6 +200,38 @@ fn threads(args: &SimArgs) -> usize {
         0 => std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
         threads => threads,
     }
+}
+
+fn registers(first: u64, count: u64, args: &SimArgs) -> anyhow::Result<Exit> {
+    let trace = if args.trace { TraceMode::Lines } else { TraceMode::Hash };
+    let progress = Progress::start("simulating", Some(count), "seeds");
+    let seeds = first..first.saturating_add(count);
+    let runs =
+        sim::check_registers(seeds, threads(args), trace, &|done| progress.show(done, "seeds"));
+    progress.finish();
+    if args.output == Output::Json {
+        term::json(&runs)?;
+        return Ok(verdict(runs.failures.is_empty()));
+    }
+    for line in &runs.trace {
+        term::line(line)?;
+    }
+    for (seed, failure) in &runs.failures {
+        term::line(format_args!("coterie sim --registers --seed {seed} --trace\n  {failure}"))?;
+    }
+    let [answered, not_started, unknown, histories, undecided] =
+        [runs.answered, runs.not_started, runs.unknown, runs.histories, runs.undecided]
+            .map(term::grouped);
+    term::line(format_args!(
+        "calls: {answered} answered, {not_started} not started, {unknown} unknown"
+    ))?;
+    term::line(format_args!("histories: {histories} checked, {undecided} undecided"))?;
+    term::line(format_args!(
+        "{}, {} failed",
+        term::count(runs.seeds, "seed"),
+        runs.failures.len()
+    ))?;
+    Ok(verdict(runs.failures.is_empty()))
 }
 
 fn verdicts(first: u64, count: u64, args: &SimArgs) -> anyhow::Result<Exit> {

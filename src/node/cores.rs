@@ -21,7 +21,7 @@ use crate::protocol::defect::Defect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::placement::Placement;
 use crate::protocol::step::{Effect, Input, RepairReport, Stats};
-use crate::protocol::worker::{Worker, WorkerConfig, WorkerEffect, WorkerInput};
+use crate::protocol::worker::{RegisterStats, Worker, WorkerConfig, WorkerEffect, WorkerInput};
 use crate::types::{Mono, NodeId, NodeName, Now, Partition, Wall};
 use crate::{api, http};
 
@@ -130,6 +130,10 @@ impl DataCore for Worker {
 
     fn repair_report(&mut self) -> RepairReport {
         Worker::repair_report(self)
+    }
+
+    fn register_stats(&self) -> RegisterStats {
+        Worker::register_stats(self)
     }
 
     fn hints_by_target(&self) -> Vec<(NodeName, u64, u64)> {

@@ -33,6 +33,7 @@ use crate::protocol::control::{Agreed, ChangeReport, FeatureReport, Order, Refus
 use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::{Placement, View};
 use crate::protocol::quorum::Consistency;
+use crate::protocol::register::{self, RegisterError, RegisterResult};
 use crate::protocol::scan::{ProbeQuery, ScanQuery};
 use crate::protocol::step::{Input, MergedPage, ReadFailed};
 use crate::protocol::worker::inspect::Inspection;
@@ -171,6 +172,7 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
     /// Looks after the store; may wait for the disk.
     pub(super) fn tidy_store(&self) {
         self.0.store.tidy();
+        self.0.node.host.set_disk_full(self.0.store.reserve().is_some_and(|it| it.is_full));
     }
 
     /// Checks whether the disk hangs, and returns why the node must stop, if it must. Call it once
@@ -311,6 +313,23 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         };
         self.0.meters.calls.count_keys_written(replies.iter().map(|reply| &reply.outcome));
         replies
+    }
+
+    async fn register(
+        &self,
+        request: register::Request,
+        timeout: Duration,
+        trace: Option<TraceContext>,
+    ) -> RegisterResult {
+        let host = &self.0.node.host;
+        if !request.operation.is_write() {
+            return host.register(request, micros(timeout), trace).await;
+        }
+        let Some(turn) = self.0.writes.enter_register(&request, timeout).await else {
+            Limit::Overload.reached(None);
+            return Err(RegisterError::NotStarted(register::Refusal::Overloaded));
+        };
+        host.register(request, micros(turn.time_left), trace).await
     }
 
     async fn scan(
@@ -511,6 +530,7 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         let help = "Writes without a context that were acknowledged although they did not read, or \
                     were not stored by, a majority of their replicas.";
         page.counter("coterie_writes_unchecked_total", help, node.host.unchecked_writes());
+        metrics::registers(node.host.register_stats(), &mut page);
         metrics::repair(&status.repair, &mut page);
         metrics::hint_age(meters.oldest_hint.age(node.clock.now().wall), &mut page);
         let skew_ms = self.core().clock_skew_ms(node.clock.now());

@@ -41,12 +41,13 @@ use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progresses;
 use crate::protocol::quorum::Consistency;
+use crate::protocol::register::{Refusal, RegisterError, RegisterResult, Request};
 use crate::protocol::scan::ProbeQuery;
 use crate::protocol::step::{
     Change, Conditions, Effect, Input, MergedPage, Reach, ReadFailed, RepairReport, Space, Stats,
     Ticket, Token,
 };
-use crate::protocol::worker::{WorkerEffect, WorkerInput};
+use crate::protocol::worker::{RegisterStats, WorkerEffect, WorkerInput};
 use crate::store::{Store, StoreError};
 use crate::sync::lock;
 use crate::telemetry::Traces;
@@ -60,8 +61,9 @@ pub trait DataCore: Send + 'static {
     /// Like [`DataCore::step`], for all inputs and effects. By default, only released inputs are taken.
     fn handle(&mut self, now: Now, input: WorkerInput, out: &mut Vec<WorkerEffect>) {
         let mut effects = Vec::new();
-        let WorkerInput::Released(input) = input;
-        self.step(now, input, &mut effects);
+        if let WorkerInput::Released(input) = input {
+            self.step(now, input, &mut effects);
+        }
         out.extend(effects.into_iter().map(WorkerEffect::from));
     }
 
@@ -76,6 +78,11 @@ pub trait DataCore: Send + 'static {
 
     /// How whole its copies are.
     fn repair_report(&mut self) -> RepairReport;
+
+    /// What it has done for registers.
+    fn register_stats(&self) -> RegisterStats {
+        RegisterStats::default()
+    }
 
     /// The number and the bytes of its hints for each target that has any.
     fn hints_by_target(&self) -> Vec<(NodeName, u64, u64)> {
@@ -308,6 +315,26 @@ impl<C: DataCore> Host<C> {
         }
     }
 
+    /// Runs one operation on a register to its end.
+    pub(super) async fn register(
+        &self,
+        request: Request,
+        timeout_micros: u64,
+        trace: Option<TraceContext>,
+    ) -> RegisterResult {
+        let not_started = RegisterError::NotStarted;
+        let partitions = self.partitions().ok_or(not_started(Refusal::NotBootstrapped))?;
+        let (is_write, (answer, answered)) = (request.operation.is_write(), oneshot::channel());
+        self.turn(self.index(request.key.partition(partitions)), |turn| {
+            let deadline = turn.now.mono.after_micros(timeout_micros);
+            let ticket = turn.state.expect(Waiter::Register(answer));
+            turn.input(WorkerInput::Register { ticket, request, deadline, trace });
+        });
+        let cut_off =
+            if is_write { RegisterError::Unknown } else { not_started(Refusal::ShuttingDown) };
+        answered.await.unwrap_or(Err(cut_off))
+    }
+
     /// One page of a partition, merged from R homes.
     ///
     /// # Errors
@@ -422,6 +449,17 @@ impl<C: DataCore> Host<C> {
             turn.state.confirmed = conditions.confirmed;
             turn.input(Input::Conditions(conditions));
         });
+    }
+
+    /// Tells every worker whether the store refuses new values.
+    pub(super) fn set_disk_full(&self, is_full: bool) {
+        self.each_turn(|turn| turn.input(WorkerInput::DiskFull(is_full)));
+    }
+
+    /// Sum over the workers.
+    pub(super) fn register_stats(&self) -> RegisterStats {
+        let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
+        states.fold(RegisterStats::default(), |sum, state| sum + state.core.register_stats())
     }
 
     /// The cluster as it was last told.

@@ -15,6 +15,7 @@ use crate::protocol::control::ChangeReport;
 use crate::protocol::placement::View;
 use crate::protocol::progress::Waiting;
 use crate::protocol::step::{RepairReport, Stats};
+use crate::protocol::worker::RegisterStats;
 use crate::security::{Mode, Security};
 use crate::store::{Beat, Committer, Store};
 use crate::telemetry;
@@ -46,6 +47,19 @@ impl OldestHint {
             oldest => Duration::from_millis(now.0.saturating_sub(oldest)),
         }
     }
+}
+
+pub(super) fn registers(stats: RegisterStats, page: &mut Page) {
+    let help = "Times that this node became the proposer of a register partition.";
+    page.counter("coterie_register_takeovers_total", help, stats.takeovers);
+    let help = "Batches of register operations that this node ran as a proposer.";
+    page.counter("coterie_register_batches_total", help, stats.batches);
+    let help = "Register writes of this node's clients that ended with an unknown outcome.";
+    page.counter("coterie_register_unknown_outcomes_total", help, stats.unknown_outcomes);
+    let help = "Register partitions of which this node is the proposer.";
+    page.gauge("coterie_register_partitions_proposing", help, stats.proposing);
+    let help = "Watches that this node coordinates or holds as a proposer.";
+    page.gauge("coterie_register_watches", help, stats.watches);
 }
 
 /// Who this is, and whether it serves.

@@ -16,6 +16,7 @@
 //! An unanswered call ends as failed at its request's deadline, or when its peer becomes
 //! unreachable. The host wakes the worker at [`Spans::next_deadline`], even if it is idle.
 
+mod registers;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -291,7 +292,7 @@ impl Spans {
     fn describe_call(&self, span: &mut OpenSpan, peer: NodeId, partition: Partition) {
         span.tell("coterie.peer.id", peer.to_string());
         span.tell("coterie.peer.name", self.name(peer));
-        span.tell("coterie.partition", i64::from(partition.0));
+        span.tell("coterie.partition", i64::from(partition.ordinary().0));
     }
 
     fn begin_commit(&mut self, id: CommitId, within: TraceContext) -> Option<&mut OpenSpan> {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::protocol::op::{Action, Op};
+use crate::protocol::register::Request;
 
 /// What a write costs besides its key and value, as bytes.
 const OVERHEAD_BYTES: usize = 2 << 10;
@@ -35,8 +36,17 @@ impl WriteWindow {
 
     /// Waits for room, for at most half of `timeout`. The other half is left for the writes.
     pub async fn enter(&self, ops: &[Op], timeout: Duration) -> Option<Turn<'_>> {
-        let bytes = CALL_BYTES + ops.iter().map(cost).sum::<usize>();
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(REQUEST_BYTES_MAX);
+        self.take(ops.iter().map(cost).sum(), timeout).await
+    }
+
+    /// The same for a write to a register.
+    pub async fn enter_register(&self, request: &Request, timeout: Duration) -> Option<Turn<'_>> {
+        let bytes = request.key.stored().bytes().len() + request.operation.value_bytes();
+        self.take(OVERHEAD_BYTES + bytes, timeout).await
+    }
+
+    async fn take(&self, bytes: usize, timeout: Duration) -> Option<Turn<'_>> {
+        let bytes = u32::try_from(CALL_BYTES + bytes).unwrap_or(u32::MAX).min(REQUEST_BYTES_MAX);
         if let Ok(share) = self.0.try_acquire_many(bytes) {
             return Some(Turn { _share: share, time_left: timeout });
         }

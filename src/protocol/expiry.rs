@@ -11,6 +11,9 @@
 use super::record::Record;
 use crate::types::{Now, Wall};
 
+/// Covers the change in a clock comparison that is too small to be published.
+const MARGIN_MS_MIN: u64 = 100;
+
 /// A wall clock, as its reading in milliseconds when the local monotonic clock was zero. It stays
 /// constant until that wall clock is stepped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +37,8 @@ pub(crate) enum ExpiryClock {
         latest: ClockBase,
         /// `clock.max_skew`: clocks within this distance of the local one count as equal to it.
         skew_ms_max: u64,
+        /// How far the slowest member's clock may be behind the local one, up to `skew_ms_max`.
+        lag_ms: u64,
     },
 }
 
@@ -70,6 +75,15 @@ impl ExpiryClock {
         Wall(latest.0.saturating_add(ttl_ms))
     }
 
+    /// How much later than its expiry time a value must expire here, so that it lives for its whole
+    /// TTL whichever member's clock set that time.
+    pub(crate) fn margin_ms(self) -> u64 {
+        match self {
+            Self::Local | Self::Unverified => MARGIN_MS_MIN,
+            Self::Compared { skew_ms_max, lag_ms, .. } => (MARGIN_MS_MIN + lag_ms).min(skew_ms_max),
+        }
+    }
+
     /// Whether only an unverified clock says that a value of the record has expired.
     pub(crate) fn cannot_judge(self, now: Now, record: &Record) -> bool {
         self == Self::Unverified && record.visible(Wall(0)).iter().any(|it| !it.is_live(now.wall))
@@ -89,9 +103,14 @@ impl ExpiryClock {
     pub(crate) fn is_within(self, ms: u64, other: Self) -> bool {
         match (self, other) {
             (
-                Self::Compared { local, earliest, latest, .. },
-                Self::Compared { local: a, earliest: b, latest: c, .. },
-            ) => local.is_within(ms, a) && earliest.is_within(ms, b) && latest.is_within(ms, c),
+                Self::Compared { local, earliest, latest, lag_ms, .. },
+                Self::Compared { local: a, earliest: b, latest: c, lag_ms: d, .. },
+            ) => {
+                local.is_within(ms, a)
+                    && earliest.is_within(ms, b)
+                    && latest.is_within(ms, c)
+                    && lag_ms.abs_diff(d) <= ms
+            }
             _ => self == other,
         }
     }
@@ -131,7 +150,7 @@ mod tests {
     fn compared(earliest_ms: i64, latest_ms: i64) -> ExpiryClock {
         let local = ClockBase::of(START);
         let (earliest, latest) = (local.ahead_by(earliest_ms), local.ahead_by(latest_ms));
-        ExpiryClock::Compared { local, earliest, latest, skew_ms_max: 60_000 }
+        ExpiryClock::Compared { local, earliest, latest, skew_ms_max: 60_000, lag_ms: 0 }
     }
 
     /// The range one second after the comparison, if the local clock then reads `wall`.

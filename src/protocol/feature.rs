@@ -14,8 +14,10 @@ impl FeatureLevel {
     pub(crate) const WRITE_HISTORY: Self = Self(1);
     /// Messages that keep requests cheap on large data sets. docs/upgrades.md lists them.
     pub(crate) const LARGE_DATA: Self = Self(2);
+    /// Register partitions, and the messages about them.
+    pub(crate) const REGISTERS: Self = Self(3);
     /// The highest level that this build supports.
-    pub(crate) const NEWEST: Self = Self::LARGE_DATA;
+    pub(crate) const NEWEST: Self = Self::REGISTERS;
 }
 
 impl fmt::Display for FeatureLevel {

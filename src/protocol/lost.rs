@@ -4,6 +4,9 @@
 //! writes of the partition, but no answer of it counts toward R. It is written for all partitions, in one batch, before the id of an emptied or forgetful disk is used, and removed
 //! once everything that the partition's other homes hold has been merged.
 //!
+//! The mark of an ordinary partition also stands for its register partition. That gets a mark of its own in the commit
+//! that removes the first, unless it has been rebuilt by then.
+//!
 //! Its value is a [`Mark`]; one of them says that the partition lacks nothing, and stays.
 
 use bytes::Bytes;
@@ -14,11 +17,14 @@ use crate::types::{Partition, RoundNumber};
 
 /// What the keys begin with.
 pub const LOST_PREFIX: &[u8] = b"lost/";
+/// The same for register partitions. Builds without registers never read these keys.
+pub(crate) const LOST_REGISTERS_PREFIX: &[u8] = b"lost-registers/";
 
 /// The key that marks a partition.
 #[must_use]
 pub fn lost_marker(partition: Partition) -> Bytes {
-    partition_key(LOST_PREFIX, partition)
+    let prefix = if partition.holds_registers() { LOST_REGISTERS_PREFIX } else { LOST_PREFIX };
+    partition_key(prefix, partition)
 }
 
 /// What is wrong with the copy of a marked partition.
@@ -78,7 +84,7 @@ mod tests {
 
     #[test]
     fn a_marker_names_its_partition_and_other_keys_are_none() {
-        for partition in [0, 1, 255, 256, u16::MAX].map(Partition) {
+        for partition in [0, 1, 255, 256, 16_383].map(Partition) {
             assert_eq!(partition_of(LOST_PREFIX, &lost_marker(partition)), Some(partition));
         }
         for other in [&b"lost/"[..], b"lost/1", b"lost/123", b"rebuilding/\0\x01"] {

@@ -5,6 +5,7 @@
 //!                 worker     reads, writes, hints, repair, collection: one or more a node
 //!   interfaces    step       what goes into a machine, and what comes out
 //!                 op         a client's request and its outcome
+//!                 register   the keys, states and operations of registers
 //!                 scan       requests for pages and prefix probes
 //!                 message    what nodes say to each other
 //!   arithmetic    clock · expiry · record · quorum · tree · rounds · placement · progress · context · timers
@@ -32,6 +33,7 @@ pub mod placement;
 pub mod progress;
 pub mod quorum;
 pub mod record;
+pub(crate) mod register;
 pub mod rounds;
 pub mod scan;
 pub mod spelling;

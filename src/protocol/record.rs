@@ -349,10 +349,9 @@ impl Sealed {
         if crc == self.crc() { Ok(()) } else { Err(DecodeError::Checksum) }
     }
 
-    /// Whether the newest write in the record is a delete. The checksum is not verified.
-    pub(crate) fn is_delete(&self) -> bool {
-        let record = Record::decode(self.stored.slice(CRC_BYTES..)).unwrap_or_default();
-        record.siblings.last().is_some_and(|sibling| sibling.value().is_none())
+    /// The record, or an empty one if it cannot be decoded. The checksum is not verified.
+    pub(crate) fn unverified(&self) -> Record {
+        Record::decode(self.stored.slice(CRC_BYTES..)).unwrap_or_default()
     }
 
     /// The hash by which two replicas find out that they hold the same.

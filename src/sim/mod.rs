@@ -24,7 +24,7 @@
 //! A rule of the protocol that can be told as a story is a [`Scenario`]; see its tests.
 //!
 //! Imports point one way: `model` ← `observer` ← `world` ← `faults`, `workload` ← `checks`, `story`
-//! ← `report` ← `run`, `scenarios`, `verdict`.
+//! ← `report` ← `run` ← `registers`, `scenarios`, `verdict`.
 //!
 //! What this cannot see: the storage engine, the transports and the kernel. Real processes under
 //! test cover those.
@@ -37,6 +37,7 @@ mod defects;
 mod faults;
 mod model;
 mod observer;
+mod registers;
 mod report;
 mod run;
 mod scenarios;
@@ -48,6 +49,7 @@ mod world;
 pub use self::model::tally::{FaultCounts, FaultKind};
 pub use self::model::trace::TraceMode;
 pub use self::observer::violation::{Check, Violation};
+pub(crate) use self::registers::check_registers;
 pub use self::report::shrunk::{Limits, Shrunk, Size};
 pub use self::report::summary::{FAILURES_MAX, Report, RunStats, Summary};
 pub use self::run::batch::{examine, run_many};

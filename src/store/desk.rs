@@ -12,7 +12,7 @@ use super::point::{BatchPoint, COMMIT_KEY, CommitPoint, Secret};
 use super::queue::{Completion, NOTES, Phase, Shared, Submission, chain};
 use super::space::{Demand, change_bytes};
 use crate::sync::lock;
-use crate::types::CommitNumber;
+use crate::types::{CommitNumber, Partition};
 
 /// Bytes of keys and values after which a batch takes no more submissions: about as much as a
 /// disk writes in the time of two or three syncs. One larger submission still goes in whole.
@@ -237,7 +237,13 @@ fn must_sync(submission: &Submission) -> bool {
     let has = |space| submission.changes.iter().any(|change| change.space == space);
     let hints = submission.changes.iter().filter(|change| change.space == Space::Hints);
     let of_itself = submission.source != NOTES && !has(Space::Records) && has(Space::Meta);
-    of_itself || hints.into_iter().any(|change| change.value.is_some())
+    let is_register = |change: &Change| {
+        let partition = change.key.first_chunk().map(|it| Partition(u16::from_be_bytes(*it)));
+        change.space == Space::Records && partition.is_some_and(Partition::holds_registers)
+    };
+    of_itself
+        || submission.changes.iter().any(is_register)
+        || hints.into_iter().any(|change| change.value.is_some())
 }
 
 /// About as many bytes as it takes in a batch.

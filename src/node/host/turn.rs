@@ -16,8 +16,9 @@ use crate::peers::Wake;
 use crate::protocol::control::ControlInput;
 use crate::protocol::message::{Body, Header, Message, Packet, PlacementTag};
 use crate::protocol::op::{Failure, Outcome, Reason};
+use crate::protocol::register::{Refusal, RegisterError, RegisterResult};
 use crate::protocol::step::{Effect, Input, MergedPage, Page, ReadFailed, Space, Ticket, Token};
-use crate::protocol::worker::{WorkerEffect, WorkerInput};
+use crate::protocol::worker::{Sender, WorkerEffect, WorkerInput};
 use crate::store::{Store, StoreError};
 use crate::telemetry::Traces;
 use crate::types::{CommitNumber, Mono, NodeId, Now, Partition, TraceContext};
@@ -43,6 +44,7 @@ pub(super) enum Waiter {
     /// A page, and whether R replicas contributed to it.
     Scan(oneshot::Sender<Result<(MergedPage, bool), Failure>>),
     Probe(oneshot::Sender<Vec<Partition>>),
+    Register(oneshot::Sender<RegisterResult>),
 }
 
 impl<C> State<C> {
@@ -117,6 +119,13 @@ impl<'a, C: DataCore> Turn<'a, C> {
                     message,
                 });
             }
+            Body::Register(partition, message) => {
+                let spans = &mut self.state.spans;
+                let trace =
+                    spans.received_register(self.now.mono, from, trace, partition, &message);
+                let sender = Sender { from, placement, confirmed, trace };
+                self.input(WorkerInput::RegisterMessage(sender, partition, message));
+            }
             Body::Released(Message::Control(_)) => {}
         }
     }
@@ -126,6 +135,8 @@ impl<'a, C: DataCore> Turn<'a, C> {
         let (input, mut effects) = (input.into(), std::mem::take(&mut self.state.effects));
         match &input {
             WorkerInput::Released(input) => self.state.spans.before(self.now.mono, input),
+            WorkerInput::Register { trace, .. } => self.state.spans.before_register(*trace),
+            WorkerInput::RegisterMessage(..) | WorkerInput::DiskFull(_) => {}
         }
         let mut next = Some(input);
         while let Some(input) = next {
@@ -143,6 +154,19 @@ impl<'a, C: DataCore> Turn<'a, C> {
             WorkerEffect::UncheckedReply(ticket, receipt) => {
                 self.host.0.unchecked.fetch_add(1, Ordering::Relaxed);
                 self.reply(ticket, Reply { outcome: Outcome::Written(receipt), unchecked: true });
+            }
+            WorkerEffect::RegisterReply(ticket, result) => {
+                if result == Err(RegisterError::NotStarted(Refusal::Overloaded)) {
+                    Limit::Overload.reached(None);
+                }
+                if let Some(Waiter::Register(answer)) = self.state.waiting.remove(&ticket) {
+                    let _ = answer.send(result);
+                }
+            }
+            WorkerEffect::SendRegister { to, trace, partition, message } => {
+                let spans = &mut self.state.spans;
+                let trace = spans.sent_register(self.now.mono, to, trace, partition, &message);
+                self.send(to, trace, Body::Register(partition, message));
             }
             WorkerEffect::IncompletePage(ticket, page) => {
                 self.reply_page(ticket, Ok((page, false)))

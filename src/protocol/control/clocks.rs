@@ -162,7 +162,15 @@ impl Clocks {
         };
         let local = ClockBase::of(now);
         let (earliest, latest) = (local.ahead_by(earliest), local.ahead_by(latest));
-        ExpiryClock::Compared { local, earliest, latest, skew_ms_max }
+        let has_all = readings.peers.len() + usize::from(readings.is_member) >= members;
+        let lag_ms = if has_all { all().fold(0, i64::min).unsigned_abs() } else { skew_ms_max };
+        ExpiryClock::Compared {
+            local,
+            earliest,
+            latest,
+            skew_ms_max,
+            lag_ms: lag_ms.min(skew_ms_max),
+        }
     }
 }
 

@@ -26,6 +26,7 @@
 
 mod fields;
 mod packet;
+mod register;
 mod round;
 mod scan;
 mod sync;
@@ -36,6 +37,7 @@ use std::fmt;
 use bytes::Bytes;
 
 pub(crate) use self::packet::{Body, Header, Packet};
+pub(crate) use self::register::{Disk, Forward, Grant, Question, RegisterMessage, Vote};
 pub use self::round::{Reached, RoundMessage};
 pub use self::scan::{ProbeAnswer, ProbeRequest};
 pub use self::sync::{SyncAnswer, SyncAsk, SyncDifference, SyncRange};

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use super::fields::option;
+use super::register::{FIRST_TAG, RegisterMessage};
 use super::wire::{decode_data, encode_data};
 use super::{Envelope, FORMAT, Message, PlacementTag};
 use crate::protocol::codec::{DecodeError, Reader, Write};
@@ -34,6 +35,7 @@ pub(crate) struct Header {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Body {
     Released(Message),
+    Register(Partition, RegisterMessage),
 }
 
 impl Packet {
@@ -41,7 +43,9 @@ impl Packet {
     pub(crate) fn partition(&self) -> Option<Partition> {
         match self.body {
             Body::Released(Message::Control(_)) => None,
-            Body::Released(Message::Data(partition, _)) => Some(partition),
+            Body::Released(Message::Data(partition, _)) | Body::Register(partition, _) => {
+                Some(partition)
+            }
         }
     }
 
@@ -59,6 +63,10 @@ impl Packet {
             Body::Released(Message::Data(partition, message)) => {
                 out.put_u16_le(partition.0);
                 encode_data(message, out);
+            }
+            Body::Register(partition, message) => {
+                out.put_u16_le(partition.0);
+                message.encode(out);
             }
         }
     }
@@ -88,6 +96,7 @@ impl Packet {
             Body::Released(message) => {
                 Some(Envelope { from, placement, synced, confirmed, trace, message })
             }
+            Body::Register(..) => None,
         }
     }
 
@@ -105,7 +114,11 @@ impl Packet {
 
 fn decode_body(r: &mut Reader) -> Result<Body, DecodeError> {
     let (partition, tag) = (Partition(r.u16()?), r.u8()?);
-    Ok(Body::Released(Message::Data(partition, decode_data(tag, r)?)))
+    Ok(if tag < FIRST_TAG {
+        Body::Released(Message::Data(partition, decode_data(tag, r)?))
+    } else {
+        Body::Register(partition, RegisterMessage::decode(tag, r)?)
+    })
 }
 
 impl From<Envelope> for Packet {

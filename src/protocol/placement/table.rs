@@ -80,7 +80,7 @@ impl Placement {
     #[must_use]
     pub fn homes(&self, partition: Partition) -> &[u16] {
         let replicas = usize::from(self.replicas);
-        let start = usize::from(partition.0) * replicas;
+        let start = usize::from(partition.ordinary().0) * replicas;
         &self.table[start..start + replicas]
     }
 

@@ -154,7 +154,7 @@ impl Version {
     #[must_use]
     pub fn fallbacks(&self, partition: Partition) -> Vec<u16> {
         let homes = self.homes(partition);
-        let walk = self.ring.walk(partition.0, self.placement.partitions);
+        let walk = self.ring.walk(partition.ordinary().0, self.placement.partitions);
         walk.filter(|member| !homes.contains(member)).collect()
     }
 
@@ -211,7 +211,8 @@ impl View {
             reads: 0,
             removed: Arc::default(),
             names: BTreeMap::new(),
-            feature_level: FeatureLevel::NEWEST,
+            // A driver that knows only the released effects cannot carry register messages.
+            feature_level: FeatureLevel::LARGE_DATA,
             fingerprint: None,
             expiry_clock: ExpiryClock::Local,
         };
@@ -415,5 +416,18 @@ impl View {
     #[must_use]
     pub fn partitions(&self) -> u16 {
         self.newest().placement.partitions
+    }
+
+    /// Whether a partition exists. Register partitions do from feature level 3.
+    pub(crate) fn has_partition(&self, partition: Partition) -> bool {
+        partition.ordinary().0 < self.partitions()
+            && (!partition.holds_registers() || self.feature_level >= FeatureLevel::REGISTERS)
+    }
+
+    /// The partitions of both key spaces, in order.
+    pub(crate) fn all_partitions(&self) -> impl Iterator<Item = Partition> {
+        let ordinary = (0..self.partitions()).map(Partition);
+        let all = ordinary.clone().chain(ordinary.map(Partition::registers));
+        all.filter(|&partition| self.has_partition(partition))
     }
 }

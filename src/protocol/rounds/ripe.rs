@@ -1,6 +1,7 @@
 //! Which records a round is worth its while for, and what it leaves of them.
 
 use crate::protocol::record::{Content, Record};
+use crate::protocol::register::is_register;
 use crate::types::Wall;
 
 /// Whether nothing in a record can ever be read again: every sibling is a tombstone, or has been expired
@@ -30,7 +31,8 @@ pub enum Ripe {
 #[must_use]
 pub fn ripe(record: &Record, wall: Wall, skew_ms_max: u64, bygone_max: usize) -> Option<Ripe> {
     if is_dead(record, wall, skew_ms_max) {
-        return (record.seen().highest().wall() < wall).then_some(Ripe::Dead);
+        let has_passed = is_register(record) || record.seen().highest().wall() < wall;
+        return has_passed.then_some(Ripe::Dead);
     }
     let is_spent = record.bygone() > bygone_max && record.seen().highest().wall() <= wall;
     is_spent.then_some(Ripe::Bygone)

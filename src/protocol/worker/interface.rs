@@ -3,13 +3,27 @@
 //! [`Input`] and [`Effect`] are released and cannot gain variants, so these types wrap them. They
 //! follow the rules in [`crate::protocol::step`].
 
+use super::continuation::Sender;
+use crate::protocol::message::RegisterMessage;
 use crate::protocol::op::{Outcome, Receipt};
+use crate::protocol::register::{RegisterResult, Request};
 use crate::protocol::step::{Effect, Event, Input, MergedPage, Ticket};
+use crate::types::{Mono, NodeId, Partition, TraceContext};
 
 /// What a worker is told.
 #[derive(Clone, Debug)]
 pub enum WorkerInput {
     Released(Input),
+    /// A client's request. The answer is due by `deadline`.
+    Register {
+        ticket: Ticket,
+        request: Request,
+        deadline: Mono,
+        trace: Option<TraceContext>,
+    },
+    RegisterMessage(Sender, Partition, RegisterMessage),
+    /// Whether the store refuses new values has changed.
+    DiskFull(bool),
 }
 
 /// What a worker wants done.
@@ -20,6 +34,13 @@ pub enum WorkerEffect {
     UncheckedReply(Ticket, Receipt),
     /// Answer a partial scan with a page that fewer than R replicas contributed to.
     IncompletePage(Ticket, MergedPage),
+    RegisterReply(Ticket, RegisterResult),
+    SendRegister {
+        to: NodeId,
+        trace: Option<TraceContext>,
+        partition: Partition,
+        message: RegisterMessage,
+    },
 }
 
 impl From<Input> for WorkerInput {
@@ -47,6 +68,8 @@ impl WorkerEffect {
                 Effect::Event(Event::ScanIncomplete(ticket)),
                 Effect::ScanReply(ticket, Ok(page)),
             ]),
+            // No released input leads to these.
+            Self::RegisterReply(..) | Self::SendRegister { .. } => {}
         }
     }
 }

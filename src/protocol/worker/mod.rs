@@ -9,6 +9,7 @@
 //! | `coordinator` | Client requests: quorum reads, replication, read repair, scans, forwarding |
 //! | `replica` | Reads and writes that other coordinators request |
 //! | `replica::scan` | Pages and prefix probes that other coordinators request |
+//! | `registers` | Linearizable operations on the second key space |
 //! | `hinted_handoff` | Stores writes for unreachable replicas, and replays them |
 //! | `anti_entropy` | Merkle trees, and the sessions that compare them |
 //! | `rebuild` | Restores damaged records and lost partitions from other replicas |
@@ -29,6 +30,7 @@ pub mod inspect;
 mod interface;
 mod rebalance;
 mod rebuild;
+mod registers;
 mod replica;
 mod services;
 #[cfg(test)]
@@ -37,6 +39,7 @@ mod tombstone_gc;
 
 pub use self::dispatch::Worker;
 pub(crate) use self::interface::{WorkerEffect, WorkerInput};
+pub(crate) use self::registers::RegisterStats;
 pub use self::services::WorkerConfig;
-pub(crate) use self::services::{LOST_RECORD_PREFIX, ROUNDS_PREFIX, RecordId};
+pub(crate) use self::services::{LOST_RECORD_PREFIX, ROUNDS_PREFIX, RecordId, Sender};
 pub(crate) use self::tombstone_gc::{CUTS_PREFIX, QUARANTINE_PREFIX};

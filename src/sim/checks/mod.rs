@@ -3,4 +3,5 @@
 mod bounds;
 mod reads;
 mod register;
+pub(super) mod registers;
 mod verdict;

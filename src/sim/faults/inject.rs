@@ -111,6 +111,7 @@ impl World {
             Fault::Full(node, full) => {
                 self.trace.say(self.time, Some(*node), || format!("disk full: {full}"));
                 self.nodes[*node].disk.full = *full;
+                self.report_disk(*node);
             }
             Fault::WallClock(node, offset, kind) => {
                 self.trace.say(self.time, Some(*node), || format!("wall clock off by {offset} ms"));
@@ -176,6 +177,7 @@ impl World {
         for node in 0..self.config.nodes {
             self.nodes[node].disk.weather = DiskWeather::calm();
             self.nodes[node].disk.full = false;
+            self.report_disk(node);
             self.nodes[node].clock.set_wall_offset(0, None);
             self.unstall_disk(node);
             for answer in self.nodes[node].hung_reads.take().unwrap_or_default() {

@@ -12,11 +12,13 @@ use rand::seq::SliceRandom;
 use rand::{Rng, RngExt};
 
 use super::inject::{Fault, Shape};
-use crate::sim::model::clock::{SECOND, Time};
+use crate::sim::model::clock::{NodeClock, SECOND, Time};
 use crate::sim::model::disk::DiskWeather;
+use crate::sim::model::event::Event;
 use crate::sim::model::network::Weather;
 use crate::sim::model::ring::Move;
 use crate::sim::model::tally::FaultKind;
+use crate::sim::world::state::World;
 
 /// Clocks are off by at most so much: the largest jump that a well-known test of stores injects.
 const WALL_OFFSET_MAX_MS: i64 = 288_000;
@@ -341,6 +343,32 @@ impl Plan {
 
     fn push(&mut self, at: Time, fault: Fault) {
         self.faults.push((at, fault));
+    }
+}
+
+impl World {
+    /// Draws clocks and distances, starts the nodes that are not late, and schedules the faults.
+    pub(crate) fn begin_run(&mut self, plan: &Plan) {
+        let pace = self.config.pace;
+        for node in 0..self.config.nodes {
+            let drift = self.rng.random_range(-10_000..=10_000);
+            self.nodes[node].clock = NodeClock::new(drift, pace);
+            for other in 0..self.config.nodes {
+                if self.rng.random_ratio(1, 6) {
+                    let far = self.rng.random_range(0..=20_000) / pace;
+                    self.network.stretch(node, other, far);
+                }
+            }
+            if !plan.late.contains(&node) {
+                self.start(node);
+            }
+        }
+        if self.config.control {
+            self.begin_streams();
+        }
+        for at in 0..plan.faults.len() {
+            self.schedule(plan.faults[at].0, Event::Planned(at));
+        }
     }
 }
 

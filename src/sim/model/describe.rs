@@ -113,6 +113,7 @@ pub(crate) fn body(body: &Body) -> String {
     match body {
         Body::Released(Message::Control(bytes)) => format!("control, {} bytes", bytes.len()),
         Body::Released(Message::Data(partition, data)) => data_message(*partition, data),
+        Body::Register(partition, message) => format!("{message:?} in {partition}"),
     }
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::protocol::control::ConnId;
 use crate::protocol::op::Outcome;
+use crate::protocol::register::RegisterResult;
 use crate::protocol::step::{Conditions, Page, Reach, ReadFailed, Space, Token};
 use crate::types::NodeId;
 
@@ -34,6 +35,10 @@ pub(crate) enum Event {
     Retry { op: usize },
     /// A page that a client wants is asked for at its node.
     Page { scan: usize },
+    /// A request for a register arrives at its node.
+    RegisterRequest { call: usize },
+    /// Its result arrives at the client; none: the connection broke.
+    RegisterResult { call: usize, result: Option<RegisterResult> },
     /// A process hears of the cluster.
     News { node: usize, boot: u64, news: News },
     /// A datagram arrives.

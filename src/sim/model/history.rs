@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::clock::Time;
 use crate::protocol::op::{Failure, Op, ReadOutcome, Receipt};
 use crate::protocol::quorum::Consistency;
+use crate::protocol::register::{RegisterResult, Request};
 use crate::protocol::scan::ScanFilter;
 use crate::types::{Key, Partition};
 
@@ -61,12 +62,27 @@ pub(crate) struct ScanRecord {
     pub(crate) answered: bool,
 }
 
+/// One request for a register.
+#[derive(Debug)]
+pub(crate) struct RegisterCall {
+    pub(crate) node: usize,
+    pub(crate) request: Request,
+    /// In the nodes' time.
+    pub(crate) timeout: Time,
+    pub(crate) begin: Time,
+    /// The process that has yet to answer it.
+    pub(crate) process: Option<u64>,
+    /// When it ended, and its result unless the connection broke.
+    pub(crate) end: Option<(Time, Option<RegisterResult>)>,
+}
+
 /// Everything that clients did.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub(crate) ops: Vec<OpRecord>,
     pub(crate) attempts: Vec<Attempt>,
     pub(crate) scans: Vec<ScanRecord>,
+    pub(crate) registers: Vec<RegisterCall>,
 }
 
 impl OpRecord {

@@ -90,19 +90,15 @@ impl Trace {
 
     /// Hashes an effect of a worker. Messages are hashed where they are encoded.
     pub(crate) fn effect(&mut self, time: Time, node: usize, effect: &WorkerEffect) {
-        if let WorkerEffect::Released(effect) = effect {
-            return self.released_effect(time, node, effect);
-        }
-        let mut released = Vec::new();
-        effect.clone().into_released(&mut released);
-        released.iter().for_each(|effect| self.released_effect(time, node, effect));
-    }
-
-    fn released_effect(&mut self, time: Time, node: usize, effect: &Effect) {
         self.event(time, node, b'E', &[]);
         match effect {
-            Effect::Send { to, .. } => self.hasher.update(&to.0.to_le_bytes()),
-            Effect::Commit { id, changes, clock } => self.changes((id, clock), changes),
+            WorkerEffect::Released(Effect::Send { to, .. })
+            | WorkerEffect::SendRegister { to, .. } => {
+                self.hasher.update(&to.0.to_le_bytes());
+            }
+            WorkerEffect::Released(Effect::Commit { id, changes, clock }) => {
+                self.changes((id, clock), changes)
+            }
             other => self.debug(other),
         }
     }

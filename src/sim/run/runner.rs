@@ -11,7 +11,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use rand::RngExt;
 use rand::seq::SliceRandom;
 
 use super::draw::{ROUND, RunOptions, SCRUB, draw_length, draw_world};
@@ -19,8 +18,7 @@ use crate::protocol::op::Op;
 use crate::protocol::quorum::Consistency;
 use crate::sim::faults::inject::Fault;
 use crate::sim::faults::plan::{Cast, Kind, Moves, Plan, Span};
-use crate::sim::model::clock::{NodeClock, SECOND, Time};
-use crate::sim::model::event::Event;
+use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::history::End;
 use crate::sim::observer::violation::Check;
 use crate::sim::report::shrunk::Size;
@@ -237,27 +235,7 @@ impl Runner {
     }
 
     fn begin(&mut self) {
-        let world = &mut self.world;
-        let pace = world.config.pace;
-        for node in 0..world.config.nodes {
-            let drift = world.rng.random_range(-10_000..=10_000);
-            world.nodes[node].clock = NodeClock::new(drift, pace);
-            for other in 0..world.config.nodes {
-                if world.rng.random_ratio(1, 6) {
-                    let far = world.rng.random_range(0..=20_000) / pace;
-                    world.network.stretch(node, other, far);
-                }
-            }
-            if !self.plan.late.contains(&node) {
-                world.start(node);
-            }
-        }
-        if world.config.control {
-            world.begin_streams();
-        }
-        for at in 0..self.plan.faults.len() {
-            world.schedule(self.plan.faults[at].0, Event::Planned(at));
-        }
+        self.world.begin_run(&self.plan);
         self.until(self.plan.span.begin, |_| false);
         self.workload.begin(&mut self.world);
         if let Some(sequential) = &mut self.sequential {
@@ -282,7 +260,7 @@ impl Runner {
             }
             match self.world.next(time.min(look_at)) {
                 None if self.world.time >= time => return done(self),
-                None | Some(Notice::None) => {}
+                None | Some(Notice::None | Notice::RegisterEnded(_)) => {}
                 Some(Notice::Ended(op)) => self.ended(op),
                 Some(Notice::Planned(what)) => self.planned(what),
             }

@@ -29,7 +29,7 @@ use crate::sim::model::place::Place;
 use crate::sim::model::tally::FaultKind;
 use crate::sim::model::trace::TraceMode;
 use crate::sim::observer::violation::Violation;
-use crate::sim::world::state::{Notice, Tap, World, WorldConfig};
+use crate::sim::world::state::{Tap, World, WorldConfig};
 use crate::types::{Dot, Key, NodeId};
 
 /// A cluster has come up after this long.
@@ -534,7 +534,7 @@ impl Scenario {
         let until = self.world.time + millis * 1_000;
         while !done(self) {
             match self.world.next(until) {
-                Some(Notice::None | Notice::Ended(_) | Notice::Planned(_)) => {}
+                Some(_) => {}
                 None => return done(self),
             }
         }

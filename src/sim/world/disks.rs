@@ -3,18 +3,21 @@
 //! Either is the loss of one disk: the claim allows W − 1 between two completed repairs. The node's
 //! next process is another disk in the same place; see the control core's admissions.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use rand::RngExt;
 
 use super::state::World;
 use crate::protocol::control::{goes_on_as, was_removed};
-use crate::protocol::lost::{LOST_PREFIX, Mark};
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX, Mark};
 use crate::protocol::step::Space;
 use crate::sim::model::event::Event;
 use crate::sim::model::node::{SimNode, Snapshot};
 use crate::sim::model::tally::FaultKind;
 use crate::sim::observer::violation::Check;
-use crate::types::NodeId;
+use crate::types::{NodeId, Partition};
 
 /// A process that found that its disk has forgotten something starts again after this.
 const AGAIN: u64 = 50_000;
@@ -110,8 +113,18 @@ impl World {
     /// How many partitions of all members wait for their rebuilding.
     pub(crate) fn partitions_lost(&self) -> usize {
         let lost = |node: &SimNode| {
-            let marks = node.disk.scan(Space::Meta, LOST_PREFIX, b"", usize::MAX).entries;
-            marks.iter().filter(|(_, mark)| Mark::is_loss(mark)).count()
+            let mut marks = node.disk.scan(Space::Meta, LOST_PREFIX, b"", usize::MAX).entries;
+            // Register partitions are rebuilt only from feature level 3.
+            let view = node.process.as_ref().and_then(|process| process.view.as_ref());
+            if view.is_none_or(|view| view.feature_level() >= FeatureLevel::REGISTERS) {
+                marks.extend(
+                    node.disk.scan(Space::Meta, LOST_REGISTERS_PREFIX, b"", usize::MAX).entries,
+                );
+            }
+            let lost = marks.iter().filter(|(_, mark)| Mark::is_loss(mark));
+            let arc =
+                |key: &Bytes| Some(Partition(u16::from_be_bytes(*key.last_chunk()?)).ordinary());
+            lost.map(|(key, _)| arc(key)).collect::<BTreeSet<_>>().len()
         };
         let nodes = self.nodes[..self.config.nodes].iter();
         nodes.filter(|node| self.observer.is_member(&node.name)).map(lost).sum()

@@ -40,6 +40,10 @@ impl World {
             Event::Patience { attempt } => return self.patience_ends(attempt),
             Event::Retry { op } => self.try_again(op),
             Event::Page { scan } => self.page_is_asked_for(scan),
+            Event::RegisterRequest { call } => self.register_request_arrives(call),
+            Event::RegisterResult { call, result } => {
+                return self.register_result_arrives(call, result);
+            }
             Event::Datagram { to, source, bytes } => self.datagram(to, source, bytes),
             Event::Frame { to, frame } => self.frame(to, frame),
             Event::Dial { node, boot } => self.dial(node, boot),
@@ -66,7 +70,9 @@ impl World {
             Event::ReadDone { at, .. } | Event::Scanned { at, .. } => Some(at.node),
             Event::Request { attempt } => Some(self.history.attempts[*attempt].node),
             Event::Page { scan } => Some(self.history.scans[*scan].node),
+            Event::RegisterRequest { call } => Some(self.history.registers[*call].node),
             Event::Answer { .. }
+            | Event::RegisterResult { .. }
             | Event::Patience { .. }
             | Event::Retry { .. }
             | Event::Streams

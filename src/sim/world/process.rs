@@ -16,7 +16,7 @@ use crate::protocol::message::{Body, Header, Message, Packet};
 use crate::protocol::op::Outcome;
 use crate::protocol::progress::Progresses;
 use crate::protocol::step::{Change, CommitId, Effect, Input, Page, ReadFailed, Space, Token};
-use crate::protocol::worker::{Worker, WorkerConfig, WorkerEffect, WorkerInput};
+use crate::protocol::worker::{Sender, Worker, WorkerConfig, WorkerEffect, WorkerInput};
 use crate::sim::model::brain::Brain;
 use crate::sim::model::clock::Time;
 use crate::sim::model::describe;
@@ -58,7 +58,9 @@ impl World {
         self.trace.set_lane(at, Lane::Runs);
         let workers = (0..self.config.workers).map(|index| {
             let seed = seed.wrapping_add(index as u64);
-            Worker::new(self.worker_config(index, Boot(boot), clock, seed))
+            let mut worker = Worker::new(self.worker_config(index, Boot(boot), clock, seed));
+            worker.seed_defect(self.register_defect);
+            worker
         });
         let workers = workers.collect();
         let process = Process {
@@ -78,7 +80,15 @@ impl World {
         self.trace.say(self.time, Some(at), || {
             format!("starts (boot {boot:016x}), {found} commits on disk")
         });
+        self.report_disk(at);
         self.brain_started(at, seed);
+    }
+
+    /// Tells the workers of a node whether its disk is full.
+    pub(crate) fn report_disk(&mut self, at: usize) {
+        for worker in 0..self.config.workers {
+            self.feed(at, worker, WorkerInput::DiskFull(self.nodes[at].disk.full));
+        }
     }
 
     fn worker_config(&self, index: usize, boot: Boot, clock: Stamp, seed: u64) -> WorkerConfig {
@@ -134,6 +144,7 @@ impl World {
         self.trace.set_lane(at, Lane::Down);
         _ = self.disk_changed(at);
         self.break_clients(at, process.number);
+        self.break_register_calls(at, process.number);
         if !power {
             self.peer_broke(at, process.number);
         }
@@ -269,6 +280,10 @@ impl World {
                 self.unchecked(ticket);
                 self.reply(at, ticket, Outcome::Written(receipt));
             }
+            WorkerEffect::RegisterReply(ticket, result) => self.register_reply(at, ticket, result),
+            WorkerEffect::SendRegister { to, trace, partition, message } => {
+                self.send_data(at, to, trace, Body::Register(partition, message));
+            }
             WorkerEffect::IncompletePage(ticket, page) => self.page_leaves(at, ticket, Ok(page)),
         }
     }
@@ -375,6 +390,10 @@ impl World {
         let Header { from, placement, confirmed, trace, synced } = header;
         let (partition, input) = match body {
             Body::Released(Message::Control(_)) => return,
+            Body::Register(partition, message) => {
+                let sender = Sender { from, placement, confirmed, trace };
+                (partition, WorkerInput::RegisterMessage(sender, partition, message))
+            }
             Body::Released(Message::Data(partition, message)) => {
                 let input =
                     Input::Message { from, placement, confirmed, trace, partition, message };

@@ -29,7 +29,7 @@ impl World {
             return;
         };
         let worker = &process.workers[place.partition.worker(self.config.workers)];
-        let Some(copy) = worker.remembered(&place.key) else { return };
+        let Some(copy) = worker.cached(place.partition, &place.key) else { return };
         if node.disk.read(Space::Records, stored_key).as_ref() != Some(&copy) {
             let what = format!(
                 "the cache of node-{at} disagrees with its store about {}",

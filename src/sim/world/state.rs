@@ -25,6 +25,7 @@ use rand::{RngExt, SeedableRng};
 use crate::protocol::control::{Consent, ControlEffect};
 use crate::protocol::message::{Body, DataMessage, Message, Packet, PlacementTag};
 use crate::protocol::placement::{Member as Named, Placement};
+use crate::protocol::register::RegisterDefect;
 use crate::protocol::step::Tuning;
 use crate::protocol::worker::WorkerEffect;
 use crate::sim::model::agenda::Agenda;
@@ -46,6 +47,8 @@ pub(crate) enum Notice {
     None,
     /// An op has ended.
     Ended(usize),
+    /// A call for a register has ended.
+    RegisterEnded(usize),
     /// What they planned is due.
     Planned(usize),
 }
@@ -124,6 +127,8 @@ pub(crate) struct World {
     pub(crate) counts: Counts,
     took_effect: FaultCounts,
     pub(crate) tap: Option<Tapper>,
+    /// The mistake that the workers of processes that start from now on are to make.
+    pub(crate) register_defect: Option<RegisterDefect>,
     /// From a process of a node, to a node.
     pub(crate) parked: Vec<(usize, u64, usize, Bytes)>,
     pub(crate) streams: Streams,
@@ -219,6 +224,7 @@ impl World {
             counts: Counts::default(),
             took_effect: FaultCounts::default(),
             tap: None,
+            register_defect: None,
             parked: Vec::new(),
             streams: Streams::default(),
             scratch: Default::default(),

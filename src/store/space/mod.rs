@@ -20,7 +20,8 @@ use self::ballast::Ballast;
 pub(super) use self::ballast::release_for_startup;
 pub(super) use self::reserve::{Reserve, Usage};
 use super::engine::{Change, Space, StoreError};
-use crate::protocol::record::Sealed;
+use crate::protocol::record::{Record, Sealed};
+use crate::protocol::register::{Purpose, is_register};
 use crate::sync::lock;
 
 /// How often a full disk is logged again.
@@ -47,12 +48,25 @@ impl Demand {
     pub fn of(changes: &[Change]) -> Self {
         let of_one = |change: &Change| match &change.value {
             Some(value) if change.space != Space::Meta => {
-                let is_delete = Sealed::from_stored(value.clone()).is_ok_and(|it| it.is_delete());
-                if is_delete { Self::Reserve } else { Self::Growth }
+                let record = Sealed::from_stored(value.clone()).map(|it| it.unverified());
+                Self::of_record(&record.unwrap_or_default())
             }
             _ => Self::Nothing,
         };
         changes.iter().map(of_one).max().unwrap_or(Self::Nothing)
+    }
+
+    /// Without promises, no proposer could take over, and so no register could be deleted.
+    fn of_record(record: &Record) -> Self {
+        if is_register(record) {
+            return match Purpose::of(record) {
+                Purpose::Promise => Self::Nothing,
+                Purpose::Settle => Self::Reserve,
+                Purpose::NewValue => Self::Growth,
+            };
+        }
+        let is_delete = record.siblings().last().is_some_and(|newest| newest.value().is_none());
+        if is_delete { Self::Reserve } else { Self::Growth }
     }
 }
 

@@ -20,10 +20,12 @@ impl<'a> Overlap<'a> {
         Self { view, peer }
     }
 
-    /// The shared partitions of a lane, in order.
+    /// The shared partitions of a lane, in order. A lane is named by its first partition, so each key
+    /// space has its own.
     pub fn in_lane(&self, lane: u16) -> impl Iterator<Item = Partition> {
         let is_shared = |partition: &Partition| self.is_shared_in(self.view.live(), *partition);
-        (lane..self.view.partitions()).step_by(LANES.into()).map(Partition).filter(is_shared)
+        let lane = (lane..=u16::MAX).step_by(LANES.into()).map(Partition);
+        lane.take_while(|&partition| self.view.has_partition(partition)).filter(is_shared)
     }
 
     /// Whether a partition is shared only through a version that receives transfers, and does not

@@ -104,7 +104,7 @@ impl Schedule {
             return;
         }
         let overlap = Overlap::new(&view, node);
-        for lane in 0..LANES {
+        for lane in (0..LANES).chain((0..LANES).map(|lane| Partition(lane).registers().0)) {
             if cx.env.owns(Partition(lane)) && overlap.in_lane(lane).next().is_some() {
                 self.request(Goal::Compare(lane), node, cx);
             }

@@ -8,9 +8,12 @@ use super::page::{LocalPage, PAGE_BYTES, open_records, reject};
 use super::trees::MerkleTrees;
 use crate::protocol::message::{CallId, DataMessage, SyncAnswer, SyncAsk};
 use crate::protocol::record::Sealed;
+use crate::protocol::register::RegisterDefect;
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::tree::fold;
-use crate::protocol::worker::continuation::{Reading, RecordId, Sender, ServedKey, ServedPage};
+use crate::protocol::worker::continuation::{
+    Reading, RecordId, Sender, ServedKey, ServedPage, Task,
+};
 use crate::protocol::worker::services::Context;
 use crate::types::{LANES, NodeId, Partition, RoundNumber};
 
@@ -84,6 +87,11 @@ impl Responder {
             SyncAsk::Key(key) => {
                 let (id, round) = (RecordId::own(partition, &key), cx.gc.own_round(partition));
                 let asked = ServedKey { sender, call, id: id.clone(), round };
+                // The peer may have voted for a state that is still queued here, and then lost it.
+                let ignores_queue = cx.env.has_register_defect(RegisterDefect::RebuildIgnoresQueue);
+                if partition.holds_registers() && !ignores_queue {
+                    return cx.store.submit(id, Task::Serve(Box::new(asked)));
+                }
                 return cx.store.read_record(&id, Reading::SyncKey(asked), &mut cx.env);
             }
         };
@@ -137,7 +145,12 @@ fn compare_lane(
     trees: &mut MerkleTrees,
     cx: &Context,
 ) -> SyncAnswer {
-    let Some(view) = cx.env.view().filter(|_| lane < LANES) else { return SyncAnswer::NotMine };
+    let first = Partition(lane);
+    let Some(view) = cx.env.view().filter(|view| {
+        first.ordinary().0 < LANES && (!first.holds_registers() || view.has_partition(first))
+    }) else {
+        return SyncAnswer::NotMine;
+    };
     let shared: Vec<_> = Overlap::new(view, peer).in_lane(lane).collect();
     let Some(roots) = trees.roots(&shared) else { return SyncAnswer::NotNow };
     if fold(roots.iter().copied()) != theirs {

@@ -84,8 +84,10 @@ impl MerkleTrees {
         self.entries.get(&partition).filter(|entry| entry.is_known).map(|entry| &entry.tree)
     }
 
+    /// The arcs of the ring that have an unknown tree in either key space.
     pub fn unknown_count(&self) -> usize {
-        self.partitions.iter().filter(|partition| self.known(**partition).is_none()).count()
+        let unknown = self.partitions.iter().filter(|partition| self.known(**partition).is_none());
+        unknown.map(|partition| partition.ordinary()).collect::<BTreeSet<_>>().len()
     }
 
     /// Whether all saved trees have been read.
@@ -209,7 +211,7 @@ impl MerkleTrees {
         cx: &mut Context,
     ) {
         let Some(view) = cx.env.view() else { return };
-        let all = (0..view.partitions()).map(Partition);
+        let all = view.all_partitions();
         let replicated = all.filter(|&it| cx.env.owns(it) && view.is_home(it)).collect();
         let before = std::mem::replace(&mut self.partitions, replicated);
         let seen = self.entries.keys().chain(&self.dirty_at_start).copied();

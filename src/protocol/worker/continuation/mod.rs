@@ -6,6 +6,7 @@
 mod anti_entropy;
 mod gc;
 mod ids;
+mod registers;
 mod replica;
 
 use std::sync::Arc;
@@ -13,8 +14,9 @@ use std::sync::Arc;
 pub use self::anti_entropy::*;
 pub use self::gc::*;
 pub use self::ids::*;
+pub use self::registers::*;
 pub use self::replica::*;
-use crate::protocol::message::{CallId, DataMessage, RoundMessage, WriteAnswer};
+use crate::protocol::message::{CallId, DataMessage, RegisterMessage, RoundMessage, WriteAnswer};
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::rounds::Ghosts;
 use crate::protocol::step::Effect;
@@ -57,6 +59,7 @@ pub enum Timer {
     GcSweep,
     GcRound(Partition),
     GcStateQuery,
+    Register(RegisterTimer),
 }
 
 /// Who waits for a peer's answer.
@@ -156,6 +159,10 @@ pub enum Task {
     Cut(RecordHash),
     /// Drop the siblings that were superseded by a record that a missed GC round collected.
     Bury(Arc<Ghosts>),
+    /// Answer a proposer's question.
+    Vote(Box<Asked>),
+    /// Send the record, with its queued commits, to a replica that has lost its own.
+    Serve(Box<ServedKey>),
 }
 
 /// Who is told, exactly once, that a change is durable or was refused.
@@ -179,6 +186,8 @@ pub enum Waiter {
     Cleanup(Partition),
     /// The delivery of a hint to all replicas, of which this node is one.
     Delivered(DeliveryId),
+    Vote(Box<Asked>),
+    Serve(Box<ServedKey>, Arc<Record>),
 }
 
 /// An event that another component must react to. The dispatcher delivers it within the same step.
@@ -198,6 +207,10 @@ pub enum Signal {
     GcStateKnown(Partition),
     GcRoundMissed(Partition, RoundNumber),
     Quarantined(Partition),
+    /// A register message from this node to itself.
+    Register(Partition, Option<TraceContext>, Box<RegisterMessage>),
+    /// A peer has left a register message unanswered for a replica timeout.
+    TimedOut(NodeId),
 }
 
 /// A record to merge, with its encoding if that is at hand.

@@ -17,7 +17,6 @@ use rustc_hash::FxHashMap;
 
 use super::origin::{Origin, has_write_history};
 use super::requests::Coordinator;
-use super::sessions::{Delivery, InboundSessions, OutboundSessions, Permit};
 use super::timing::{SILENCE_MAX, forwarded_deadline, silence_ends};
 use super::write::ClientWrite;
 use crate::protocol::defect::Defect;
@@ -28,7 +27,9 @@ use crate::protocol::quorum::{Consistency, majority};
 use crate::protocol::step::{Event, Ticket};
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, Purpose, Sender, Timer};
-use crate::protocol::worker::services::{Context, Env};
+use crate::protocol::worker::services::{
+    Context, Delivery, Env, InboundSessions, OutboundSessions, Permit,
+};
 use crate::types::{Key, Mono, NodeId, Partition, TraceContext};
 
 /// Decides which node coordinates a request, and tracks the writes that other nodes coordinate.

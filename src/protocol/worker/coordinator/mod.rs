@@ -20,7 +20,6 @@ mod read_repair;
 mod replication;
 mod requests;
 mod scan;
-mod sessions;
 #[cfg(test)]
 mod tests;
 mod timing;

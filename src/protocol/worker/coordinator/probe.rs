@@ -72,7 +72,7 @@ impl Probes {
             return cx.env.emit(Effect::ProbeReply(ticket, vec![]));
         };
         let ProbeQuery { partitions, prefix, consistency } = query;
-        let partitions = (partitions.start..partitions.end.min(view.partitions())).map(Partition);
+        let partitions = partitions.map(Partition).take_while(|&it| view.has_partition(it));
         let partitions: Vec<Partition> = partitions.filter(|&it| cx.env.owns(it)).collect();
         let tallies = partitions.iter().map(|&it| (it, Tally::new(&view, it, consistency, cx)));
         let undecided = tallies.collect();

@@ -366,7 +366,7 @@ impl QuorumRead {
     fn read_local(&mut self, ask: usize, id: RecordId, cx: &mut Context) {
         self.lower_round(cx.gc.read_round(id.partition, id.hint_for.is_some()));
         if id.hint_for.is_none()
-            && let Some(stored) = cx.store.cache.get(&id.key)
+            && let Some(stored) = cx.store.cache.get(&id)
         {
             return self.accept_local(ask, &id, Ok(Some(stored)), cx);
         }

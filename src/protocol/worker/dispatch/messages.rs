@@ -1,7 +1,7 @@
 //! Routes messages from peers, and the failures of calls to them.
 
 use super::Worker;
-use crate::protocol::message::{CallId, DataMessage, ProbeAnswer, SyncAnswer};
+use crate::protocol::message::{CallId, DataMessage, ProbeAnswer, RegisterMessage, SyncAnswer};
 use crate::protocol::scan::ScanFilter;
 use crate::protocol::step::Reach;
 use crate::protocol::worker::continuation::{Purpose, Sender};
@@ -16,17 +16,33 @@ impl Worker {
         partition: Partition,
         message: DataMessage,
     ) {
-        let cx = &mut self.cx;
-        if cx.env.is_unknown_peer(sender.from) {
-            cx.env.stats.messages_refused += 1;
-            return;
-        }
-        if cx.rpc.peers.on_message(sender.from, &mut cx.env) {
-            self.hints.on_replica_up(sender.from, cx);
-        }
-        if cx.trusts_gc_state(sender, partition, &message) {
+        if self.hears(sender.from) && self.cx.trusts_gc_state(sender, partition, &message) {
             self.route_message(sender, partition, message);
         }
+    }
+
+    pub(super) fn on_register_message(
+        &mut self,
+        sender: Sender,
+        partition: Partition,
+        message: RegisterMessage,
+    ) {
+        if self.hears(sender.from) && partition.holds_registers() {
+            self.registers.on_message(sender, partition, message, &mut self.cx);
+        }
+    }
+
+    /// Notes a message from a peer. Returns false if the peer must be ignored.
+    fn hears(&mut self, from: NodeId) -> bool {
+        let cx = &mut self.cx;
+        if cx.env.is_unknown_peer(from) {
+            cx.env.stats.messages_refused += 1;
+            return false;
+        }
+        if cx.rpc.peers.on_message(from, &mut cx.env) {
+            self.hints.on_replica_up(from, cx);
+        }
+        true
     }
 
     fn route_message(&mut self, sender: Sender, partition: Partition, message: DataMessage) {
@@ -47,6 +63,12 @@ impl Worker {
             }
             DataMessage::Probe(call, request) => {
                 replica::scan::on_probe(sender, partition, call, request, cx);
+            }
+            DataMessage::OpenSession(open) if partition.holds_registers() => {
+                self.registers.on_open_session(from, partition, open, cx);
+            }
+            DataMessage::Session(session) if partition.holds_registers() => {
+                self.registers.on_session(from, partition, session, cx);
             }
             DataMessage::OpenSession(open) => forwarder.on_open_session(from, partition, open, cx),
             DataMessage::Session(session) => {
@@ -167,6 +189,7 @@ impl Worker {
             self.coordinator.on_peer_away(node, &mut self.cx);
         }
         self.forwarder.on_peer_unreachable(node, &mut self.coordinator, &mut self.cx);
+        self.registers.on_unreachable(node, reach, &mut self.cx);
     }
 
     pub(super) fn on_call_timeout(&mut self, id: CallId) {
@@ -193,7 +216,7 @@ impl Worker {
         }
     }
 
-    fn count_timeout(&mut self, node: NodeId) {
+    pub(super) fn count_timeout(&mut self, node: NodeId) {
         if self.cx.rpc.peers.on_timeout(node, &mut self.cx.env) {
             self.on_unreachable(node, Reach::Silent);
         }

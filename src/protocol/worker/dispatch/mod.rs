@@ -15,12 +15,14 @@ use super::continuation::{Goal, Reading, Sender, Signal, Timer};
 use super::coordinator::{Coordinator, Forwarder};
 use super::hinted_handoff::HintedHandoff;
 use super::interface::{WorkerEffect, WorkerInput};
-use super::rebalance::{Movers, Rebalance};
+use super::rebalance::{InFlight, Movers, Rebalance};
 use super::rebuild::Rebuild;
+use super::registers::Registers;
 use super::replica::{self, Replica};
 use super::services::{Context, WorkerConfig};
 use super::tombstone_gc::{self, TombstoneGc};
 use crate::protocol::placement::View;
+use crate::protocol::register::RegisterDefect;
 use crate::protocol::scan::{ScanFilter, ScanQuery};
 use crate::protocol::step::{Effect, Input, Page, ReadFailed, Token};
 use crate::types::{Mono, Now};
@@ -38,6 +40,7 @@ pub struct Worker {
     pub(super) rebuild: Rebuild,
     pub(super) rebalance: Rebalance,
     pub(super) gc: TombstoneGc,
+    pub(super) registers: Registers,
     /// The newest view, until startup has finished.
     first_view: Option<Arc<View>>,
 }
@@ -57,6 +60,7 @@ impl Worker {
             rebuild: Rebuild::default(),
             rebalance: Rebalance::default(),
             gc: TombstoneGc::default(),
+            registers: Registers::default(),
             first_view: None,
             cx,
         }
@@ -75,6 +79,13 @@ impl Worker {
         self.cx.env.swap_effects(out);
         match input {
             WorkerInput::Released(input) => self.on_input(input),
+            WorkerInput::Register { ticket, request, deadline, trace } => {
+                self.registers.on_request(ticket, request, deadline, trace, &mut self.cx);
+            }
+            WorkerInput::RegisterMessage(sender, partition, message) => {
+                self.on_register_message(sender, partition, message);
+            }
+            WorkerInput::DiskFull(is_full) => self.registers.on_disk_full(is_full),
         }
         self.settle();
         while let Some(timer) = self.cx.env.timers.pop(now.mono) {
@@ -82,6 +93,11 @@ impl Worker {
             self.settle();
         }
         self.cx.env.swap_effects(out);
+    }
+
+    /// Makes this worker commit a mistake, in tests of the simulator's checks. Other builds ignore it.
+    pub(crate) fn seed_defect(&mut self, defect: Option<RegisterDefect>) {
+        self.cx.env.register_defect = defect;
     }
 
     /// When the next timer is due. A late tick is harmless, but a lost one is not.
@@ -145,7 +161,10 @@ impl Worker {
             Input::Refused(id) => self.on_refused(id),
             Input::Reachability(node, reach) => self.on_reachability(node, reach),
             Input::View(view) => self.on_view(view),
-            Input::Conditions(conditions) => cx.env.conditions = conditions,
+            Input::Conditions(conditions) => {
+                let before = std::mem::replace(&mut cx.env.conditions, conditions);
+                self.registers.on_conditions(conditions.draining && !before.draining, cx);
+            }
             Input::Tick => {}
         }
     }
@@ -250,7 +269,8 @@ impl Worker {
             }
             Timer::RebuildPartitions => rebuild.partitions.on_timer(anti_entropy, trees, cx),
             Timer::Rebalance => {
-                self.rebalance.on_timer(coordinator, Movers { anti_entropy, trees, hints }, cx);
+                let requests = InFlight { coordinator, registers: &self.registers };
+                self.rebalance.on_timer(&requests, Movers { anti_entropy, trees, hints }, cx);
             }
             Timer::Cleanup => self.rebalance.cleanup.on_timer(trees, cx),
             Timer::GcSweep => self.gc.on_sweep_timer(cx),
@@ -258,6 +278,7 @@ impl Worker {
             Timer::GcRound(partition) => {
                 self.with_gc(|gc, data, cx| gc.on_round_timer(partition, data, cx));
             }
+            Timer::Register(timer) => self.registers.on_timer(timer, cx),
         }
     }
 
@@ -274,11 +295,13 @@ impl Worker {
             Signal::HintDropped(node) => anti_entropy.on_hint_dropped(node, cx),
             Signal::RecordLost(partition, key) => {
                 self.coordinator.on_local_loss(partition, cx);
+                self.registers.on_local_loss(partition, cx);
                 rebalance.on_data_lost(partition, anti_entropy);
                 rebuild.records.start(partition, &key, cx);
             }
             Signal::PartitionLost(partition) => {
                 self.coordinator.on_local_loss(partition, cx);
+                self.registers.on_local_loss(partition, cx);
                 rebuild.partitions.on_lost(partition, anti_entropy);
                 rebalance.on_data_lost(partition, anti_entropy);
                 trees.invalidate(partition, cx);
@@ -304,8 +327,20 @@ impl Worker {
             }
             Signal::GcRoundMissed(partition, round) => {
                 self.coordinator.lower_gc_round(partition, round);
+                self.registers.on_local_loss(partition, cx);
             }
-            Signal::Quarantined(partition) => trees.forget(partition),
+            Signal::Quarantined(partition) => {
+                trees.forget(partition);
+                self.registers.on_local_loss(partition, cx);
+            }
+            Signal::Register(partition, trace, message) => {
+                let Some(view) = cx.env.view() else { return };
+                let (from, placement) = (view.me, view.newest().tag());
+                let sender =
+                    Sender { from, placement, confirmed: cx.env.conditions.confirmed, trace };
+                self.registers.on_message(sender, partition, *message, cx);
+            }
+            Signal::TimedOut(node) => self.count_timeout(node),
         }
     }
 }

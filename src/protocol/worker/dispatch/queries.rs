@@ -12,7 +12,8 @@ use crate::protocol::worker::coordinator::Coordinator;
 use crate::protocol::worker::hinted_handoff::HintedHandoff;
 use crate::protocol::worker::rebalance::Cleanup;
 use crate::protocol::worker::rebuild::{self, Rebuild};
-use crate::protocol::worker::services::Context;
+use crate::protocol::worker::registers::{RegisterStats, Registers};
+use crate::protocol::worker::services::{Context, RecordId};
 use crate::protocol::worker::tombstone_gc::{LocalData, TombstoneGc};
 use crate::types::{Key, NodeName, Partition, RoundNumber};
 
@@ -28,7 +29,9 @@ impl Worker {
     pub fn stats(&self) -> Stats {
         let (env, hints) = (&self.cx.env, self.hints.usage());
         Stats {
-            in_flight: (self.coordinator.in_flight() + self.forwarder.in_flight()) as u64,
+            in_flight: (self.coordinator.in_flight()
+                + self.forwarder.in_flight()
+                + self.registers.in_flight()) as u64,
             hints_held: hints.count,
             hint_bytes: hints.bytes,
             partitions_rebuilding: rebuild::partitions_rebuilding(&self.cx),
@@ -50,8 +53,13 @@ impl Worker {
 
     /// The partitions in which this worker's copy of some key does not count toward a read quorum.
     pub(crate) fn incomplete_partitions(&self) -> Vec<Partition> {
-        let all = (0..self.cx.env.view().map_or(0, |view| view.partitions())).map(Partition);
-        all.filter(|&it| self.cx.is_any_rebuilding(it) && self.cx.env.is_replica(it)).collect()
+        let all = self.cx.env.view().into_iter().flat_map(|view| view.all_partitions());
+        let all = all.filter(|&it| self.cx.is_any_rebuilding(it) && self.cx.env.is_replica(it));
+        all.map(Partition::ordinary).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    pub(crate) fn register_stats(&self) -> RegisterStats {
+        self.registers.stats()
     }
 
     /// Which of this worker's partitions are known to be in sync, and since when.
@@ -75,7 +83,12 @@ impl Worker {
     /// The cached record of a key.
     #[must_use]
     pub fn remembered(&self, key: &Key) -> Option<Bytes> {
-        self.cx.store.cache.get(key)
+        self.cached(key.partition(self.cx.env.view()?.partitions()), key)
+    }
+
+    /// The same in either key space.
+    pub(crate) fn cached(&self, partition: Partition, key: &Key) -> Option<Bytes> {
+        self.cx.store.cache.get(&RecordId::own(partition, key))
     }
 
     /// The Merkle tree of a partition, if it is known.
@@ -86,14 +99,19 @@ impl Worker {
 
     /// Calls tombstone GC with what it must know about the other components.
     pub(super) fn with_gc(&mut self, call: impl FnOnce(&mut TombstoneGc, &Holders, &mut Context)) {
-        let Self { cx, gc, coordinator, rebuild, hints, trees, rebalance, .. } = self;
-        call(gc, &Holders { coordinator, rebuild, hints, trees, cleanup: &rebalance.cleanup }, cx);
+        let Self { cx, gc, coordinator, rebuild, hints, trees, rebalance, registers, .. } = self;
+        call(
+            gc,
+            &Holders { coordinator, registers, rebuild, hints, trees, cleanup: &rebalance.cleanup },
+            cx,
+        );
     }
 }
 
 /// The components that can hold an old copy of a record.
 pub(super) struct Holders<'a> {
     coordinator: &'a Coordinator,
+    registers: &'a Registers,
     rebuild: &'a Rebuild,
     hints: &'a HintedHandoff,
     trees: &'a MerkleTrees,
@@ -103,6 +121,7 @@ pub(super) struct Holders<'a> {
 impl LocalData for Holders<'_> {
     fn holds_older(&self, partition: Partition, round: RoundNumber) -> bool {
         self.coordinator.holds_record_before(partition, round)
+            || self.registers.holds_older(partition, round)
             || self.rebuild.records.is_fetching(partition)
     }
 

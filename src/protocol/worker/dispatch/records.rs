@@ -9,6 +9,7 @@ use crate::protocol::defect::Defect;
 use crate::protocol::message::{Refusal, WriteAnswer};
 use crate::protocol::record::Record;
 use crate::protocol::step::{Change, CommitId, Event, ReadFailed};
+use crate::protocol::worker::anti_entropy::AntiEntropy;
 use crate::protocol::worker::continuation::{
     Durable, HintChange, Incoming, RecordId, Task, Waiter,
 };
@@ -127,6 +128,13 @@ impl Worker {
                 let waiter = Waiter::Gc(id.partition, Box::new(Durable::Buried));
                 Some((ghosts.dropped_from(&record).into(), waiter))
             }
+            Task::Vote(asked) => {
+                let Some((new, waiter)) = self.registers.on_loaded(id, &record, asked, cx) else {
+                    return;
+                };
+                return self.merge(id, &record, new, waiter);
+            }
+            Task::Serve(asked) => Some(((*record).clone().into(), Waiter::Serve(asked, record))),
         };
         if let Some((new, waiter)) = write {
             self.write(id, new, waiter);
@@ -143,6 +151,8 @@ impl Worker {
             Task::Look { look, at, .. } => self.gc.on_looked(look, at, None, cx),
             Task::Cut(_) => self.gc.on_commit(id.partition, Durable::Cut, false, cx),
             Task::Bury(_) => self.gc.on_commit(id.partition, Durable::Buried, false, cx),
+            Task::Vote(asked) => self.registers.on_unreadable(&asked, cx),
+            Task::Serve(asked) => AntiEntropy::on_served_key(*asked, Err(ReadFailed), cx),
         }
     }
 
@@ -176,6 +186,9 @@ impl Worker {
             Staged::Changed(update, waiter) => (update, waiter),
         };
         self.hints.on_change(id, update.hint, cx);
+        if id.partition.holds_registers() {
+            self.registers.on_record_changed(id, &record, cx);
+        }
         let value = update.stored.clone();
         let mut changes = vec![Change { space: id.space(), key: id.store_key(), value }];
         let tree = id.hint_for.is_none().then(|| {
@@ -203,7 +216,7 @@ impl Worker {
     fn notify(&mut self, waiter: Waiter, id: Option<&RecordId>, durable: bool) {
         let cx = &mut self.cx;
         if durable
-            && !matches!(waiter, Waiter::None | Waiter::RecordRebuilt(_))
+            && !matches!(waiter, Waiter::None | Waiter::RecordRebuilt(_) | Waiter::Serve(..))
             && let Some(id) = id.filter(|id| id.hint_for.is_none())
         {
             cx.losses.note_acknowledged(id.partition, &id.key);
@@ -233,8 +246,21 @@ impl Worker {
             }
             (Waiter::Delivered(delivery), _) => self.hints.on_delivered(delivery, durable, cx),
             (Waiter::Gc(partition, step), _) => self.gc.on_commit(partition, *step, durable, cx),
+            (Waiter::Vote(asked), Some(id)) => self.registers.on_commit(id, asked, durable, cx),
+            (Waiter::Serve(asked, record), _) => {
+                let RecordId { partition, key, .. } = &asked.id;
+                let stored =
+                    (!record.is_empty()).then(|| record.seal(*partition, key).stored().clone());
+                AntiEntropy::on_served_key(*asked, durable.then_some(stored).ok_or(ReadFailed), cx);
+            }
             (Waiter::None, _)
-            | (Waiter::Peer(_) | Waiter::HintHolder(_) | Waiter::RecordRebuilt(_), None) => {}
+            | (
+                Waiter::Peer(_)
+                | Waiter::HintHolder(_)
+                | Waiter::RecordRebuilt(_)
+                | Waiter::Vote(_),
+                None,
+            ) => {}
         }
     }
 }

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::Worker;
-use crate::protocol::lost::LOST_PREFIX;
+use crate::protocol::lost::{LOST_PREFIX, LOST_REGISTERS_PREFIX};
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::anti_entropy::{AntiEntropy, DIRTY_PREFIX, MerkleTrees};
 use crate::protocol::worker::continuation::{Reading, Timer};
@@ -15,11 +15,14 @@ use crate::protocol::worker::tombstone_gc;
 /// A prefix of the metadata, and what loads a page of it.
 type Stage = (&'static [u8], fn(&mut Worker, &Page));
 
-const STAGES: [Stage; 4] = [
+const STAGES: [Stage; 5] = [
     (LOST_RECORD_PREFIX, |worker, page| RecordRebuild::load(page, &mut worker.cx)),
     (ROUNDS_PREFIX, |worker, page| tombstone_gc::load(page, &mut worker.cx)),
     // After the GC rounds, which decide whether a partition must still be quarantined.
-    (LOST_PREFIX, |worker, page| PartitionRebuild::load(page, &mut worker.cx)),
+    (LOST_PREFIX, |worker, page| PartitionRebuild::load(LOST_PREFIX, page, &mut worker.cx)),
+    (LOST_REGISTERS_PREFIX, |worker, page| {
+        PartitionRebuild::load(LOST_REGISTERS_PREFIX, page, &mut worker.cx)
+    }),
     (DIRTY_PREFIX, |worker, page| worker.trees.load_dirty_markers(page, &worker.cx)),
 ];
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::Worker;
 use crate::protocol::placement::{Version, View};
 use crate::protocol::step::Reach;
-use crate::protocol::worker::rebalance::{Movers, Rebalance};
-use crate::types::{NodeId, NodeName};
+use crate::protocol::worker::rebalance::{InFlight, Movers, Rebalance};
+use crate::types::{NodeId, NodeName, Partition};
 
 impl Worker {
     pub(super) fn on_view(&mut self, view: Arc<View>) {
@@ -19,6 +19,8 @@ impl Worker {
         let tags = |view: &View| view.live().iter().map(Version::tag).collect::<Vec<_>>();
         // A version that names this node can arrive before the node knows that the name is its own.
         let moved = tags(&before) != tags(&view) || before.has_my_name() != view.has_my_name();
+        let registers = Partition(0).registers();
+        let moved = moved || before.has_partition(registers) != view.has_partition(registers);
         self.cx.env.set_view(view.clone());
         let is_gone = |(name, id): &(&NodeName, &NodeId)| view.ids.get(*name) != Some(id);
         let gone: Vec<_> = before.ids.iter().filter(is_gone).collect();
@@ -29,6 +31,7 @@ impl Worker {
             Rebalance::end_moved_epochs(&before, &view, &mut self.cx);
             self.update_trees();
         }
+        self.registers.on_view(&mut self.cx);
         self.coordinator.on_nodes_fenced(&fenced, &mut self.cx);
         for (name, id) in gone {
             self.on_node_gone(name, *id, fenced.contains(id));
@@ -49,8 +52,12 @@ impl Worker {
     }
 
     pub(super) fn update_rebalance(&mut self) {
-        let Self { cx, coordinator, anti_entropy, trees, hints, .. } = self;
-        self.rebalance.on_view(coordinator, Movers { anti_entropy, trees, hints }, cx);
+        let Self { cx, coordinator, anti_entropy, trees, hints, registers, .. } = self;
+        self.rebalance.on_view(
+            &InFlight { coordinator, registers },
+            Movers { anti_entropy, trees, hints },
+            cx,
+        );
     }
 
     /// A name now belongs to another node ID, or to none.

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
 use crate::protocol::worker::anti_entropy::{MerkleTrees, PAGE_BYTES, duration, weight};
 use crate::protocol::worker::continuation::{Reading, Timer, Waiter};
-use crate::protocol::worker::services::{Context, Env, RETRY_MS, stored_name};
+use crate::protocol::worker::services::{Context, Env, RETRY_MS, RecordId, stored_name};
 use crate::types::Partition;
 
 const RETRY_MICROS: u64 = RETRY_MS * 1_000;
@@ -99,7 +99,7 @@ impl Cleanup {
         for (key, value) in page.entries {
             bytes += key.len() + value.len();
             if let Some(name) = stored_name(&key) {
-                cx.store.cache.forget(&name);
+                cx.store.cache.forget(&RecordId::own(partition, &name));
             }
             changes.push(Change { space: Space::Records, key, value: None });
         }

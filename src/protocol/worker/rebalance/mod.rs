@@ -38,6 +38,7 @@ use self::transfer::{Transfer, live_index};
 use super::anti_entropy::AntiEntropy;
 use super::continuation::{Purpose, Timer};
 use super::coordinator::Coordinator;
+use super::registers::Registers;
 use super::services::Context;
 use crate::protocol::defect::Defect;
 use crate::protocol::message::PlacementTag;
@@ -57,6 +58,12 @@ pub struct Rebalance {
     synced: PlacementTag,
     transfer: Option<Transfer>,
     is_armed: bool,
+}
+
+/// The components whose running work a ring change waits for.
+pub struct InFlight<'a> {
+    pub coordinator: &'a Coordinator,
+    pub registers: &'a Registers,
 }
 
 impl Rebalance {
@@ -80,7 +87,7 @@ impl Rebalance {
     }
 
     /// Starts or stops a transfer as the new view requires. Must be called for every view.
-    pub fn on_view(&mut self, requests: &Coordinator, mut movers: Movers<'_>, cx: &mut Context) {
+    pub fn on_view(&mut self, requests: &InFlight<'_>, mut movers: Movers<'_>, cx: &mut Context) {
         let Some(view) = cx.env.view().cloned() else { return };
         self.progress.on_view(view.live().iter().map(Version::tag), cx.env.view_epoch());
         let synced = live_index(&view, self.synced).unwrap_or(0);
@@ -99,7 +106,7 @@ impl Rebalance {
         self.poll(requests, &mut movers, cx);
     }
 
-    pub fn on_timer(&mut self, requests: &Coordinator, mut movers: Movers<'_>, cx: &mut Context) {
+    pub fn on_timer(&mut self, requests: &InFlight<'_>, mut movers: Movers<'_>, cx: &mut Context) {
         self.is_armed = false;
         self.poll(requests, &mut movers, cx);
     }
@@ -127,14 +134,16 @@ impl Rebalance {
     }
 
     /// Advances the transfer, reports the progress, and polls again later if work remains.
-    fn poll(&mut self, requests: &Coordinator, movers: &mut Movers<'_>, cx: &mut Context) {
+    fn poll(&mut self, requests: &InFlight<'_>, movers: &mut Movers<'_>, cx: &mut Context) {
         let Some(view) = cx.env.view().cloned() else { return };
         let repairs = cx.rpc.calls().filter(|call| {
             matches!(call.purpose, Purpose::ReadRepair { .. } | Purpose::Replay { .. })
         });
-        let epochs = requests.write_epochs().chain(repairs.map(|call| call.epoch));
+        let epochs = requests.coordinator.write_epochs().chain(repairs.map(|call| call.epoch));
+        let epochs = epochs.chain(requests.registers.leaving_epochs());
         let (acked, ops) = self.progress.acked(epochs.chain(self.cleanup.active_epoch()));
-        let (reads_ended, reads) = self.progress.reads_ended(&view, requests.read_placements());
+        let (reads_ended, reads) =
+            self.progress.reads_ended(&view, requests.coordinator.read_placements());
         let (exchanges, hints) = self.poll_transfer(movers, cx);
         let waiting = Waiting { ops, reads, exchanges, hints };
         let progress = Progress { acked, synced: self.synced, reads_ended, waiting };

@@ -10,12 +10,13 @@
 //! While the loss notice cannot be delivered, the reachable replicas are merged all the same. The
 //! rebuild starts over once it is delivered, and whenever the live placement versions change.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 
 use super::notice::LossNotice;
-use crate::protocol::lost::{LOST_PREFIX, Mark, unmark};
-use crate::protocol::step::{Event, Page};
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::lost::{Mark, unmark};
+use crate::protocol::step::{Change, Event, Page};
 use crate::protocol::worker::anti_entropy::{AntiEntropy, CALL_TIMEOUT, MerkleTrees};
 use crate::protocol::worker::continuation::{Goal, Purpose, RebuildId, Timer, Waiter};
 use crate::protocol::worker::services::Context;
@@ -29,7 +30,7 @@ const NOTICES_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub struct PartitionRebuild {
     /// Rebuilt partitions whose markers are being removed.
-    unmarking: usize,
+    unmarking: BTreeSet<Partition>,
     is_timer_armed: bool,
     /// The loss notice of each partition.
     notices: BTreeMap<Partition, Notice>,
@@ -51,15 +52,17 @@ enum Notice {
 
 impl PartitionRebuild {
     /// Loads a page of lost-partition markers at startup.
-    pub fn load(page: &Page, cx: &mut Context) {
-        for (partition, mark) in cx.env.entries(LOST_PREFIX, page) {
-            match Mark::read(&mark) {
-                Mark::Elsewhere => cx.losses.note_forgotten_rounds(partition),
-                Mark::Lost => cx.losses.note_lost(partition),
-                Mark::Moving(number) => {
-                    cx.losses.note_lost(partition);
-                    cx.gc.mark_late(partition, number);
+    pub fn load(prefix: &[u8], page: &Page, cx: &mut Context) {
+        for (partition, mark) in cx.env.entries(prefix, page) {
+            let mark = Mark::read(&mark);
+            for partition in [partition, partition.registers()] {
+                match mark {
+                    Mark::Elsewhere => cx.losses.note_forgotten_rounds(partition),
+                    Mark::Lost | Mark::Moving(_) => cx.losses.note_lost(partition),
                 }
+            }
+            if let Mark::Moving(number) = mark {
+                cx.gc.mark_late(partition, number);
             }
         }
     }
@@ -72,7 +75,7 @@ impl PartitionRebuild {
         for partition in cx.losses.partitions() {
             self.start(partition, sync, trees, cx);
         }
-        if cx.losses.partition_count() > 0 {
+        if !lost_arcs(cx).is_empty() {
             self.retry_later(cx);
         }
     }
@@ -176,11 +179,18 @@ impl PartitionRebuild {
     /// The commit that removes a partition's marker has ended. If the store refused it, the
     /// partition is rebuilt again, and the disk may have room by then.
     pub fn on_unmarked(&mut self, partition: Partition, durable: bool, cx: &mut Context) {
-        self.unmarking -= 1;
+        self.unmarking.remove(&partition);
         if durable {
-            cx.env.stats.partitions_rebuilt += 1;
-            let remaining = cx.losses.partition_count() + self.unmarking;
-            cx.env.event(Event::PartitionRebuilt(partition, remaining));
+            // Operators see one partition for both key spaces.
+            let arc = partition.ordinary();
+            let is_unmarking = |it| self.unmarking.contains(&it);
+            if ![arc, arc.registers()].into_iter().any(|it| is_due(it, cx) || is_unmarking(it)) {
+                cx.env.stats.partitions_rebuilt += 1;
+                let remaining =
+                    cx.losses.partitions_left(cx.env.has_level(FeatureLevel::REGISTERS))
+                        + self.unmarking.len();
+                cx.env.event(Event::PartitionRebuilt(arc, remaining));
+            }
         } else {
             cx.losses.note_lost(partition);
             self.retry_later(cx);
@@ -243,7 +253,7 @@ impl PartitionRebuild {
             cx.losses.clear_forgotten_rounds(partition);
             // The tree that was saved before the loss must never be loaded.
             let changes = vec![unmark(partition), trees.mark_dirty(partition)];
-            cx.store.commit(changes, Waiter::PartitionRebuilt(partition), &mut cx.env);
+            Self::commit_marker(partition, changes, cx);
         }
     }
 
@@ -259,8 +269,19 @@ impl PartitionRebuild {
             } else {
                 unmark(partition)
             };
-            cx.store.commit(vec![change], Waiter::PartitionRebuilt(partition), &mut cx.env);
+            Self::commit_marker(partition, vec![change], cx);
         }
+    }
+
+    /// Commits the removal of a marker. An ordinary partition's has stood for its registers too.
+    fn commit_marker(partition: Partition, mut changes: Vec<Change>, cx: &mut Context) {
+        let registers = partition.registers();
+        if partition != registers && cx.losses.is_lost(registers) && !cx.gc.is_late(registers) {
+            changes.push(Mark::Lost.set(registers));
+        } else if partition != registers && cx.losses.has_forgotten_rounds(registers) {
+            changes.push(Mark::Elsewhere.set(registers));
+        }
+        cx.store.commit(changes, Waiter::PartitionRebuilt(partition), &mut cx.env);
     }
 
     /// Stops fetching a partition. Returns whether it was lost, and so has a marker to remove.
@@ -269,7 +290,7 @@ impl PartitionRebuild {
         if was_lost {
             sync.cancel_rebuild(partition);
             self.notices.remove(&partition);
-            self.unmarking += 1;
+            self.unmarking.insert(partition);
         }
         was_lost
     }
@@ -285,7 +306,19 @@ impl PartitionRebuild {
 /// The number of partitions that wait for a rebuild. A non-member rebuilds nothing.
 pub fn partitions_rebuilding(cx: &Context) -> u64 {
     let rebuilds = cx.env.view().is_none_or(|view| view.is_member());
-    if rebuilds { cx.losses.partition_count() as u64 } else { 0 }
+    if rebuilds { lost_arcs(cx).len() as u64 } else { 0 }
+}
+
+/// The ordinary partitions that wait for a rebuild, or whose register partitions do.
+pub fn lost_arcs(cx: &Context) -> BTreeSet<Partition> {
+    let lost = cx.losses.partitions().into_iter().filter(|&partition| is_due(partition, cx));
+    lost.map(Partition::ordinary).collect()
+}
+
+/// A lost register partition can be rebuilt only from feature level 3, and nothing needs it before.
+fn is_due(partition: Partition, cx: &Context) -> bool {
+    cx.losses.is_lost(partition)
+        && (!partition.holds_registers() || cx.env.has_level(FeatureLevel::REGISTERS))
 }
 
 fn request_sessions(partition: Partition, sync: &mut AntiEntropy, cx: &mut Context) {

@@ -4,6 +4,11 @@
 //! each other replica was seen to hold the same data. Hints are not covered, because that requires
 //! asking all nodes. Agreement with other replicas is kept in memory, and resets at each start.
 
+use std::collections::BTreeSet;
+use std::iter;
+
+use super::partitions::lost_arcs;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::step::RepairReport;
 use crate::protocol::worker::anti_entropy::MerkleTrees;
 use crate::protocol::worker::services::Context;
@@ -11,18 +16,21 @@ use crate::types::{NodeName, Partition, Wall};
 
 /// The repair state of one worker's partitions.
 pub fn repair_report(trees: &MerkleTrees, cx: &mut Context) -> RepairReport {
-    let mut report = RepairReport {
-        partitions: trees.partitions().len() as u64,
-        rebuilding: cx.losses.partition_count() as u64,
-        ..RepairReport::default()
-    };
-    for partition in cx.losses.partitions() {
-        for replica in awaited_replicas(partition, cx) {
+    let (lost, mut report) = (lost_arcs(cx), RepairReport::default());
+    report.rebuilding = lost.len() as u64;
+    // Operators see one partition for both key spaces.
+    let has_registers = cx.env.has_level(FeatureLevel::REGISTERS);
+    let spaces = |arc: Partition| iter::once(arc).chain(has_registers.then(|| arc.registers()));
+    for arc in lost {
+        let awaited: BTreeSet<_> = spaces(arc).flat_map(|it| awaited_replicas(it, cx)).collect();
+        for replica in awaited {
             *report.waits_for.entry(replica).or_default() += 1;
         }
     }
-    for &partition in trees.partitions() {
-        if let Some(since) = in_sync_since(partition, trees, cx) {
+    for &arc in trees.partitions().iter().filter(|partition| !partition.holds_registers()) {
+        report.partitions += 1;
+        // `None` is the least.
+        if let Some(since) = spaces(arc).map(|it| in_sync_since(it, trees, cx)).min().flatten() {
             report.whole += 1;
             report.whole_since = Some(report.whole_since.unwrap_or(since).min(since));
         } else {

@@ -58,8 +58,8 @@ impl Replica {
             return reply(sender, partition, DataMessage::ReadReply(call, round, answer), cx);
         }
         let version = cx.store.cache.version();
-        let cached = if is_hint { None } else { cx.store.cache.get(&key) };
         let id = RecordId { hint_for, partition, key };
+        let cached = if is_hint { None } else { cx.store.cache.get(&id) };
         let read = ReplicaRead { sender, call, id, known, as_digest, version, round };
         if cached.is_some() {
             return answer_read(read, Ok(cached), cx);

@@ -14,9 +14,10 @@ use crate::protocol::clock::Clock;
 use crate::protocol::defect::Defect;
 use crate::protocol::expiry::ExpiryClock;
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::DataMessage;
+use crate::protocol::message::{DataMessage, RegisterMessage};
 use crate::protocol::meta::partition_of;
 use crate::protocol::placement::View;
+use crate::protocol::register::{RegisterDefect, RegisterKey};
 use crate::protocol::step::{Conditions, Effect, Event, Page, Stats, Tuning};
 use crate::protocol::timers::Timers;
 use crate::protocol::worker::continuation::{Signal, Timer};
@@ -56,6 +57,7 @@ pub struct Env {
     pub stats: Stats,
     pub conditions: Conditions,
     pub timers: Timers<Timer>,
+    pub(crate) register_defect: Option<RegisterDefect>,
     rng: ChaCha8Rng,
     hasher: Seeded,
     view: Option<Arc<View>>,
@@ -77,6 +79,7 @@ impl Env {
             stats: Stats::default(),
             conditions: Conditions::default(),
             timers: Timers::default(),
+            register_defect: None,
             hasher: Seeded::new(rng.next_u64()),
             rng,
             view: None,
@@ -100,6 +103,11 @@ impl Env {
     /// Whether this defect is injected. Always false in a release.
     pub fn has(&self, defect: Defect) -> bool {
         has(&self.config, defect)
+    }
+
+    /// The same for a defect of the register protocol.
+    pub(crate) fn has_register_defect(&self, defect: RegisterDefect) -> bool {
+        cfg!(test) && self.register_defect == Some(defect)
     }
 
     /// The view of the cluster, or `None` until startup has finished.
@@ -129,7 +137,7 @@ impl Env {
         if let Some(route) = self.routes.get(&partition) {
             return Some(route.clone());
         }
-        let view = self.view.clone().filter(|view| partition.0 < view.partitions())?;
+        let view = self.view.clone().filter(|view| view.has_partition(partition))?;
         let only_newest = self.has(Defect::SkipOlderVersion);
         let route = Arc::new(Route::new(view, partition, self.view_epoch, only_newest));
         self.routes.insert(partition, route.clone());
@@ -143,11 +151,17 @@ impl Env {
 
     /// Whether this node is a replica of a partition in any live placement version.
     pub fn is_replica(&self, partition: Partition) -> bool {
-        self.view().is_some_and(|view| partition.0 < view.partitions() && view.is_home(partition))
+        self.view().is_some_and(|view| view.has_partition(partition) && view.is_home(partition))
     }
 
     pub fn key_belongs_to(&self, partition: Partition, key: &Key) -> bool {
-        self.view().is_some_and(|view| key.partition(view.partitions()) == partition)
+        self.view().is_some_and(|view| {
+            if partition.holds_registers() {
+                RegisterKey::belongs_to(key, partition, view.partitions())
+            } else {
+                key.partition(view.partitions()) == partition
+            }
+        })
     }
 
     /// Whether a node ID was replaced, or never belonged to a known name.
@@ -193,6 +207,21 @@ impl Env {
         message: DataMessage,
     ) {
         self.emit(Effect::Send { to, trace, partition, message });
+    }
+
+    /// Sends a register message. One to this node is delivered within the step.
+    pub fn send_register(
+        &mut self,
+        to: NodeId,
+        partition: Partition,
+        trace: Option<TraceContext>,
+        message: RegisterMessage,
+    ) {
+        if self.view().is_some_and(|view| view.me == to) {
+            self.signal(Signal::Register(partition, trace, Box::new(message)));
+        } else {
+            self.emit(WorkerEffect::SendRegister { to, trace, partition, message });
+        }
     }
 
     /// Exchanges the effect buffer with the driver's, at the start and the end of a step.

@@ -50,7 +50,7 @@ impl Context {
     /// which case the caller must commit its marker.
     pub fn note_record_lost(&mut self, id: &RecordId) -> bool {
         let (partition, key) = (id.partition, &id.key);
-        self.store.cache.forget(key);
+        self.store.cache.forget(id);
         self.store.prefetch.forget(&id.store_key());
         if !self.losses.add_record(partition, key) {
             return false;

@@ -14,6 +14,7 @@ mod read_watch;
 mod record_cache;
 mod route;
 mod rpc;
+mod sessions;
 mod storage;
 #[cfg(test)]
 pub mod testing;
@@ -24,7 +25,9 @@ pub use self::env::*;
 pub use self::gc_state::*;
 pub use self::hashing::*;
 pub use self::losses::*;
+pub use self::peers::ping;
 pub use self::route::*;
+pub use self::sessions::*;
 pub use self::storage::*;
 pub use self::transfer::*;
 pub use super::continuation::{RecordId, Sender, put_hint_prefix, stored_hash, stored_name};

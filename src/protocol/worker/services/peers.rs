@@ -13,7 +13,7 @@ use super::route::Route;
 use crate::protocol::message::{DataMessage, OpenSession};
 use crate::protocol::step::{Effect, Event, Reach};
 use crate::protocol::worker::continuation::Timer;
-use crate::types::{NodeId, Partition};
+use crate::types::{Mono, NodeId, Partition};
 
 /// Consecutive timeouts after which a peer is silent.
 const TIMEOUTS_MAX: u32 = 3;
@@ -42,6 +42,7 @@ struct Peer {
     silent: bool,
     probe_armed: bool,
     timeouts: u32,
+    last_heard: Mono,
     /// The mean and mean deviation of the round-trip time, in microseconds.
     mean: u64,
     deviation: u64,
@@ -55,6 +56,11 @@ impl Peers {
     /// Whether there is no stream to the peer.
     pub fn is_away(&self, node: NodeId) -> bool {
         self.by_id.get(&node).is_none_or(|peer| peer.reported == Reach::Away)
+    }
+
+    /// When this worker last received a message from the peer.
+    pub fn last_heard(&self, node: NodeId) -> Mono {
+        self.by_id.get(&node).map_or_else(Mono::default, |peer| peer.last_heard)
     }
 
     /// The mean round-trip time, in microseconds.
@@ -117,7 +123,7 @@ impl Peers {
     /// Records a message from a peer. Returns whether that ended its silence.
     pub fn on_message(&mut self, node: NodeId, env: &mut Env) -> bool {
         let Some(peer) = self.by_id.get_mut(&node) else { return false };
-        peer.timeouts = 0;
+        (peer.timeouts, peer.last_heard) = (0, env.now.mono);
         let was_silent = std::mem::take(&mut peer.silent);
         if was_silent {
             env.emit(Effect::Reachable(node, true));
@@ -158,10 +164,7 @@ impl Peers {
             return;
         }
         self.schedule_probe(node, env);
-        let message = DataMessage::OpenSession(OpenSession { boot: env.config.boot });
-        #[expect(clippy::cast_possible_truncation, reason = "a worker's index is below LANES")]
-        let partition = Partition(env.config.index as u16);
-        env.send(node, partition, None, message);
+        ping(node, env);
     }
 
     /// Counts and logs a record from a peer that is damaged or is not the one requested.
@@ -182,6 +185,14 @@ impl Peers {
             env.event(event(node, what));
         }
     }
+}
+
+/// Sends a peer a request that it answers at once.
+pub fn ping(node: NodeId, env: &mut Env) {
+    let message = DataMessage::OpenSession(OpenSession { boot: env.config.boot });
+    #[expect(clippy::cast_possible_truncation, reason = "a worker's index is below LANES")]
+    let partition = Partition(env.config.index as u16);
+    env.send(node, partition, None, message);
 }
 
 #[cfg(test)]

@@ -14,11 +14,11 @@
 
 use bytes::Bytes;
 use quick_cache::unsync::{Cache, DefaultLifecycle};
-use quick_cache::{OptionsBuilder, Weighter};
+use quick_cache::{Equivalent, OptionsBuilder, Weighter};
 
 use super::hashing::Seeded;
-use crate::protocol::worker::continuation::CacheVersion;
-use crate::types::Key;
+use crate::protocol::worker::continuation::{CacheVersion, RecordId};
+use crate::types::Partition;
 
 /// A larger record is not cached: copying it costs more than finding it.
 const RECORD_BYTES_MAX: usize = 16 << 10;
@@ -27,11 +27,30 @@ const ENTRY_BYTES: u64 = 128;
 /// The typical weight of an entry, from which the expected number follows.
 const EXPECTED_BYTES: u64 = 512;
 
-/// Stored records by key.
+/// The partition tells a register from an ordinary key with the same bytes.
+type CacheKey = (Partition, Bytes);
+
+/// A borrowed [`CacheKey`], with the same hash.
+#[derive(Hash)]
+struct Lookup<'a>(Partition, &'a Bytes);
+
+impl<'a> Lookup<'a> {
+    fn of(id: &'a RecordId) -> Self {
+        Self(id.partition, id.key.bytes())
+    }
+}
+
+impl Equivalent<CacheKey> for Lookup<'_> {
+    fn equivalent(&self, (partition, key): &CacheKey) -> bool {
+        self.0 == *partition && self.1 == key
+    }
+}
+
+/// Stored records by key. Hints are not cached.
 #[derive(Debug)]
 pub struct RecordCache {
     /// `None` if the cache is disabled.
-    copies: Option<Cache<Bytes, Bytes, Weight, Seeded>>,
+    copies: Option<Cache<CacheKey, Bytes, Weight, Seeded>>,
     /// Counts commits and invalidations.
     changes: u64,
 }
@@ -39,8 +58,8 @@ pub struct RecordCache {
 #[derive(Clone, Debug)]
 struct Weight;
 
-impl Weighter<Bytes, Bytes> for Weight {
-    fn weight(&self, key: &Bytes, stored: &Bytes) -> u64 {
+impl Weighter<CacheKey, Bytes> for Weight {
+    fn weight(&self, (_, key): &CacheKey, stored: &Bytes) -> u64 {
         ENTRY_BYTES + key.len() as u64 + stored.len() as u64
     }
 }
@@ -59,8 +78,8 @@ impl RecordCache {
         Self { copies, changes: 0 }
     }
 
-    pub fn get(&self, key: &Key) -> Option<Bytes> {
-        self.copies.as_ref()?.get(key.bytes().as_ref()).cloned()
+    pub fn get(&self, id: &RecordId) -> Option<Bytes> {
+        self.copies.as_ref()?.get(&Lookup::of(id)).cloned()
     }
 
     /// The version to pass to [`Self::keep_read`] for a read that is issued now.
@@ -69,27 +88,27 @@ impl RecordCache {
     }
 
     /// Caches the result of a read that was issued at `version`.
-    pub fn keep_read(&mut self, key: &Key, stored: &Bytes, version: CacheVersion) {
+    pub fn keep_read(&mut self, id: &RecordId, stored: &Bytes, version: CacheVersion) {
         if version == self.version() {
-            self.insert(key, stored);
+            self.insert(id, stored);
         } else if let Some(copies) = &mut self.copies
-            && copies.get(key.bytes().as_ref()).is_some_and(|held| held != stored)
+            && copies.get(&Lookup::of(id)).is_some_and(|held| held != stored)
         {
             // Either may be newer: the read may show a commit that is not reported yet.
-            copies.remove(key.bytes().as_ref());
+            copies.remove(&Lookup::of(id));
         }
     }
 
     /// Caches what a durable commit stored.
-    pub fn keep_committed(&mut self, key: &Key, stored: &Bytes) {
+    pub fn keep_committed(&mut self, id: &RecordId, stored: &Bytes) {
         self.changes += 1;
-        self.insert(key, stored);
+        self.insert(id, stored);
     }
 
-    pub fn forget(&mut self, key: &Key) {
+    pub fn forget(&mut self, id: &RecordId) {
         self.changes += 1;
         if let Some(copies) = &mut self.copies {
-            copies.remove(key.bytes().as_ref());
+            copies.remove(&Lookup::of(id));
         }
     }
 
@@ -100,30 +119,31 @@ impl RecordCache {
         }
     }
 
-    fn insert(&mut self, key: &Key, stored: &Bytes) {
+    fn insert(&mut self, id: &RecordId, stored: &Bytes) {
         let Some(copies) = &mut self.copies else { return };
         if stored.len() > RECORD_BYTES_MAX {
-            copies.remove(key.bytes().as_ref());
+            copies.remove(&Lookup::of(id));
             return;
         }
         let copy = Bytes::copy_from_slice(stored);
         // A larger record needs a full insert, which may evict others.
-        if let Some(mut held) = copies.get_mut(key.bytes().as_ref())
+        if let Some(mut held) = copies.get_mut(&Lookup::of(id))
             && copy.len() <= held.len()
         {
             *held = copy;
             return;
         }
-        copies.insert(Bytes::copy_from_slice(key.bytes()), copy);
+        copies.insert((id.partition, Bytes::copy_from_slice(id.key.bytes())), copy);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::Key;
 
-    fn key(name: &'static str) -> Key {
-        Key::new(Bytes::from_static(name.as_bytes())).unwrap()
+    fn key(name: &'static str) -> RecordId {
+        RecordId::own(Partition(0), &Key::new(name).unwrap())
     }
 
     fn cache(bytes_max: usize) -> RecordCache {
@@ -164,10 +184,18 @@ mod tests {
         let mut cache = cache(64 << 10);
         for n in 0..10_000_u32 {
             let key = Key::new(Bytes::copy_from_slice(&n.to_be_bytes())).unwrap();
-            cache.keep_committed(&key, &Bytes::from(vec![0; 200]));
+            cache.keep_committed(&RecordId::own(Partition(0), &key), &Bytes::from(vec![0; 200]));
         }
         let weight = cache.copies.as_ref().unwrap().weight();
         assert!(weight > 32 << 10 && weight <= 64 << 10, "{weight}");
+    }
+
+    #[test]
+    fn a_register_is_not_the_ordinary_key_with_the_same_bytes() {
+        let mut cache = cache(1 << 20);
+        cache.keep_committed(&key("k"), &Bytes::from_static(b"v"));
+        assert_eq!(cache.get(&RecordId { partition: Partition(0).registers(), ..key("k") }), None);
+        assert_eq!(cache.get(&key("k")).unwrap(), "v");
     }
 
     #[test]

@@ -61,14 +61,18 @@ impl Rpc {
         message: impl FnOnce(CallId) -> DataMessage,
         env: &mut Env,
     ) -> CallId {
-        // With the boot mixed in, an answer to an earlier process matches no call of this one.
-        self.last_call += 1;
-        let call = CallId(env.config.boot.0 ^ (self.last_call << 6) ^ env.config.index as u64);
+        let call = self.next_call(env);
         let (sent, epoch) = (env.now.mono, env.view_epoch());
         let timer = env.timers.set(sent.after_micros(micros), Timer::Call(call));
         self.calls.insert(call, Call { to, late: false, purpose, epoch, sent, timer });
         env.send(to, partition, trace, message(call));
         call
+    }
+
+    /// A new call ID. With the boot mixed in, an answer to an earlier process matches no call of this one.
+    pub fn next_call(&mut self, env: &Env) -> CallId {
+        self.last_call += 1;
+        CallId(env.config.boot.0 ^ (self.last_call << 6) ^ env.config.index as u64)
     }
 
     pub fn get(&self, call: CallId) -> Option<&Call> {

@@ -26,6 +26,7 @@ use super::prefetch::{Prefetch, Prefetched};
 use super::read_watch::ReadWatch;
 use super::record_cache::RecordCache;
 use crate::protocol::defect::Defect;
+use crate::protocol::message::Question;
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::step::{Change, CommitId, Effect, Page, ReadFailed, Space, Token};
 use crate::protocol::worker::continuation::{
@@ -121,7 +122,9 @@ impl Commit {
     /// those of requests count with their overhead.
     fn bytes(&self) -> usize {
         let overhead = match self.waiters.first() {
-            Some(Waiter::Peer(_) | Waiter::Replicate { .. }) => COMMIT_OVERHEAD_BYTES,
+            Some(Waiter::Peer(_) | Waiter::Replicate { .. } | Waiter::Vote(_)) => {
+                COMMIT_OVERHEAD_BYTES
+            }
             _ => 0,
         };
         overhead + self.stored.as_ref().map_or(0, Bytes::len)
@@ -134,6 +137,10 @@ fn peer_write_bytes(task: &Task) -> usize {
         Task::Merge(Incoming { sealed: Some(sealed), .. }, Waiter::Peer(_)) => {
             COMMIT_OVERHEAD_BYTES + sealed.stored().len()
         }
+        Task::Vote(asked) => match &asked.question {
+            Question::Accept { state, .. } => COMMIT_OVERHEAD_BYTES + state.stored().len(),
+            _ => 0,
+        },
         _ => 0,
     }
 }
@@ -313,7 +320,7 @@ impl Storage {
     ) {
         let (None, Ok(Some(stored))) = (&id.hint_for, result) else { return };
         let version = if env.has(Defect::KeepLateRead) { self.cache.version() } else { version };
-        self.cache.keep_read(&id.key, stored, version);
+        self.cache.keep_read(id, stored, version);
     }
 
     fn issue(
@@ -365,7 +372,7 @@ impl Storage {
             Some(Entry::Reading(waiting)) => waiting.push(task),
             None => {
                 if id.hint_for.is_none()
-                    && let Some(stored) = self.cache.get(&id.key)
+                    && let Some(stored) = self.cache.get(id)
                 {
                     return Opened::Cached(Some(stored), task);
                 }
@@ -570,8 +577,8 @@ impl Storage {
         // Records from anti-entropy would evict those that clients use.
         let is_bulk = matches!(commit.waiters[..], [Waiter::Batch(_)]);
         match &commit.stored {
-            Some(stored) if !is_bulk && !has_later => self.cache.keep_committed(&id.key, stored),
-            _ => self.cache.forget(&id.key),
+            Some(stored) if !is_bulk && !has_later => self.cache.keep_committed(id, stored),
+            _ => self.cache.forget(id),
         }
     }
 }

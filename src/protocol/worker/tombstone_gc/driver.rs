@@ -64,7 +64,7 @@ impl Driver {
     /// Resumes open rounds and schedules a sweep of every partition.
     pub fn start(&mut self, cx: &mut Context) {
         self.resume(cx);
-        let partitions = (0..cx.env.view().map_or(0, |view| view.partitions())).map(Partition);
+        let partitions = cx.env.view().into_iter().flat_map(|view| view.all_partitions());
         partitions.filter(|&it| cx.env.owns(it)).for_each(|it| self.sweep.suspect(it, Wall(0)));
         self.sweep.schedule_next_pass(&mut cx.env);
     }

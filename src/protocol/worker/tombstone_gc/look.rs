@@ -89,7 +89,9 @@ pub fn inspect(
         && !cx.is_rebuilding(id.partition, &id.key);
     is_held.then(|| {
         // Later writes must outrank the record even if the wall clock is set back.
-        cx.env.clock.keep_above(record.seen().highest());
+        if !id.partition.holds_registers() {
+            cx.env.clock.keep_above(record.seen().highest());
+        }
         Ghosts::of(record)
     })
 }

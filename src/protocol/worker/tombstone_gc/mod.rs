@@ -241,7 +241,7 @@ impl TombstoneGc {
     ) {
         let (Request { from, partition }, Some(view)) = (request, cx.env.view()) else { return };
         // A non-member holds no data, and any state that it learned would predate its join.
-        if !view.is_member() || view.name_of(from).is_none() || partition.0 >= view.partitions() {
+        if !view.is_member() || view.name_of(from).is_none() || !view.has_partition(partition) {
             return;
         }
         let mut missed = None;
@@ -406,5 +406,5 @@ impl TombstoneGc {
 
 /// Whether a partition that a peer has named exists and belongs to this worker.
 fn is_owned(partition: Partition, cx: &Context) -> bool {
-    cx.env.view().is_some_and(|view| partition.0 < view.partitions()) && cx.env.owns(partition)
+    cx.env.view().is_some_and(|view| view.has_partition(partition)) && cx.env.owns(partition)
 }

@@ -34,7 +34,7 @@ impl StateQueries {
     /// reachable replicas, or `only` one; if none is reachable, every member.
     pub fn ask(&mut self, only: Option<NodeId>, cx: &mut Context) {
         let Some(view) = cx.env.view().cloned() else { return };
-        let owned = (0..view.partitions()).map(Partition).filter(|&it| cx.env.owns(it));
+        let owned = view.all_partitions().filter(|&it| cx.env.owns(it));
         let unknown: Vec<_> =
             owned.filter(|&it| cx.lacks_gc_state(it) && view.is_home(it)).collect();
         // A joining node asks about thousands of partitions, so each lane shares one message.

@@ -13,7 +13,7 @@ use super::stored::{commit, data_prefix};
 use crate::protocol::lost::Mark;
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
 use crate::protocol::worker::continuation::{Durable, Reading};
-use crate::protocol::worker::services::{Context, stored_name};
+use crate::protocol::worker::services::{Context, RecordId, stored_name};
 use crate::types::{NodeName, Partition, RoundNumber};
 
 /// Metadata keys that hold quarantined data: `prefix ‖ round (8 bytes, big-endian) ‖ r or h ‖ key`.
@@ -85,7 +85,7 @@ impl Quarantine {
         let mut changes = Vec::with_capacity(2 * page.entries.len());
         for (key, value) in page.entries {
             if !is_hint && let Some(name) = stored_name(&key) {
-                cx.store.cache.forget(&name);
+                cx.store.cache.forget(&RecordId::own(self.partition, &name));
             }
             let moved = quarantine_key(self.missed, is_hint, &key);
             changes.push(Change { space, key, value: None });

@@ -18,6 +18,10 @@ const SEEN_MAX: usize = 8192;
 /// How long a reading of the receiver's clock is trusted, in microseconds. After that the session
 /// is requested again, and the same session comes back with a new reading.
 const CLOCK_READING_TTL: u64 = 60_000_000;
+/// The same if deadlines allow for drift. The allowance grows with the age of the reading.
+const DRIFTING_READING_TTL: u64 = 10_000_000;
+/// Two monotonic clocks differ in rate by at most one part in this many.
+const DRIFT_DIVISOR: u64 = 50;
 
 /// A peer and a lane.
 pub type Link = (NodeId, u16);
@@ -55,6 +59,10 @@ impl InboundSessions {
         nonce
     }
 
+    pub fn links(&self) -> Vec<Link> {
+        self.0.keys().copied().collect()
+    }
+
     /// Records the arrival of a forwarded write.
     pub fn receive(&mut self, link: Link, nonce: u64, sequence: u64) -> Delivery {
         let Some(session) = self.0.get_mut(&link).filter(|session| session.nonce == nonce) else {
@@ -74,7 +82,10 @@ impl InboundSessions {
 
 /// The sessions that this node has requested from peers.
 #[derive(Debug, Default)]
-pub struct OutboundSessions(BTreeMap<Link, Outbound>);
+pub struct OutboundSessions {
+    links: BTreeMap<Link, Outbound>,
+    allows_for_drift: bool,
+}
 
 #[derive(Debug)]
 enum Outbound {
@@ -94,15 +105,23 @@ pub enum Permit {
 }
 
 impl OutboundSessions {
+    /// Sessions in which a deadline passes at the receiver first, even if its clock runs slowly.
+    pub fn allowing_for_drift() -> Self {
+        Self { links: BTreeMap::new(), allows_for_drift: true }
+    }
+
     /// Allocates a sequence number for a write, or queues the write until a session is open.
     pub fn acquire(&mut self, link: Link, op: OpId, deadline: Mono, now: Mono) -> Permit {
-        match self.0.get_mut(&link) {
+        let ttl = if self.allows_for_drift { DRIFTING_READING_TTL } else { CLOCK_READING_TTL };
+        match self.links.get_mut(&link) {
             Some(Outbound::Open { nonce, issued, received, last_sequence })
-                if now.micros_since(*received) < CLOCK_READING_TTL =>
+                if now.micros_since(*received) < ttl =>
             {
                 // The receiver's clock read `issued` no later than ours read `received`, so it
                 // reaches the translated deadline no later than ours reaches the original.
-                let deadline = issued.after_micros(deadline.micros_since(*received));
+                let span = deadline.micros_since(*received);
+                let drift = if self.allows_for_drift { span / DRIFT_DIVISOR } else { 0 };
+                let deadline = issued.after_micros(span - drift);
                 *last_sequence += 1;
                 Permit::Granted { session: *nonce, sequence: *last_sequence, deadline }
             }
@@ -111,7 +130,7 @@ impl OutboundSessions {
                 Permit::Queued
             }
             Some(Outbound::Open { .. }) | None => {
-                self.0.insert(link, Outbound::Requested { waiting: vec![op] });
+                self.links.insert(link, Outbound::Requested { waiting: vec![op] });
                 Permit::SessionNeeded
             }
         }
@@ -126,28 +145,30 @@ impl OutboundSessions {
         last_sequence: u64,
         now: Mono,
     ) -> Vec<OpId> {
-        let Some(Outbound::Requested { waiting }) = self.0.get_mut(&link) else { return vec![] };
+        let Some(Outbound::Requested { waiting }) = self.links.get_mut(&link) else {
+            return vec![];
+        };
         let waiting = std::mem::take(waiting);
         let Session { nonce, now: issued, .. } = session;
-        self.0.insert(link, Outbound::Open { nonce, issued, received: now, last_sequence });
+        self.links.insert(link, Outbound::Open { nonce, issued, received: now, last_sequence });
         waiting
     }
 
     /// Forgets a session and returns the writes that waited for it.
     pub fn close(&mut self, link: Link) -> Vec<OpId> {
-        match self.0.remove(&link) {
+        match self.links.remove(&link) {
             Some(Outbound::Requested { waiting }) => waiting,
             Some(Outbound::Open { .. }) | None => vec![],
         }
     }
 
     pub fn is_requested(&self, link: Link) -> bool {
-        matches!(self.0.get(&link), Some(Outbound::Requested { .. }))
+        matches!(self.links.get(&link), Some(Outbound::Requested { .. }))
     }
 
     /// The lanes in which a session with `node` was requested and is not open yet.
     pub fn requested_lanes(&self, node: NodeId) -> Vec<u16> {
-        let links = self.0.range((node, 0)..=(node, u16::MAX)).map(|(link, _)| *link);
+        let links = self.links.range((node, 0)..=(node, u16::MAX)).map(|(link, _)| *link);
         links.filter(|link| self.is_requested(*link)).map(|(_, lane)| lane).collect()
     }
 }

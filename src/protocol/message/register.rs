@@ -1,0 +1,433 @@
+//! The messages of register partitions. They are sent from feature level 3.
+//!
+//! ```text
+//!  coordinator            proposer                      every replica
+//!      │ Forward ───────────▶│ Ask{Handover} ───────────────▶│  once for each ballot
+//!      │                     │ Ask{Prepare} ────────────────▶│
+//!      │                     │ Ask{Read} ───────────────────▶│  for each batch, as needed
+//!      │                     │ Ask{Accept} ─────────────────▶│
+//!      │◀───────────── Reply │◀──────────────────────── Vote │
+//! ```
+
+use super::CallId;
+use super::fields::{decode_key, decode_sealed, encode_sealed, list, option};
+use crate::protocol::codec::{DecodeError, Reader, Write};
+use crate::protocol::record::Sealed;
+use crate::protocol::register::{
+    self, Answer, Ballot, Condition, Operation, Refusal, RegisterError, RegisterKey,
+    RegisterResult, Request, Status,
+};
+use crate::types::{Mono, NodeId, RoundNumber, Stamp};
+
+/// Tags from this one on are those of [`RegisterMessage`]. `DataMessage` has the lower ones.
+pub(super) const FIRST_TAG: u8 = 64;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RegisterMessage {
+    Forward(Forward),
+    Reply(CallId, RegisterResult),
+    /// The sender takes no requests in this lane now. The receiver must open a new session.
+    SessionClosed,
+    Ask(CallId, Ballot, Question),
+    Vote(CallId, Disk, Vote),
+}
+
+/// A request for the receiver to run at most once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Forward {
+    pub(crate) call: CallId,
+    pub(crate) session: u64,
+    pub(crate) sequence: u64,
+    /// The start deadline, on the receiver's clock.
+    pub(crate) start_by: Mono,
+    /// For how many microseconds the sender waits.
+    pub(crate) timeout: u64,
+    /// Whether the receiver may forward it to the proposer.
+    pub(crate) may_relay: bool,
+    pub(crate) request: Request,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Question {
+    /// May the sender take over? It has this disk, and asks only the replicas that it `reaches`.
+    Handover {
+        disk: Disk,
+        reaches: Vec<NodeId>,
+    },
+    Prepare,
+    /// Is the ballot still current?
+    Confirm,
+    /// The sender has the state with the stamp `known`, so only a later one needs to travel.
+    Read {
+        key: RegisterKey,
+        known: Stamp,
+    },
+    /// The state derives from no GC round before `round`.
+    Accept {
+        key: RegisterKey,
+        state: Sealed,
+        round: RoundNumber,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Vote {
+    Granted(Grant),
+    /// The voter has this promise, which is too high.
+    Rejected(Ballot),
+    /// The voter's disk has refused the commit.
+    Refused,
+    /// The voter cannot vote now, but may soon.
+    Abstained,
+    /// Answers a handover: this node should remain the proposer.
+    Deferred(NodeId),
+}
+
+/// For a Read, the key's stamp and state, and the GC round in which they were read. For a handover,
+/// the stamp of the voter's promise.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Grant {
+    pub(crate) stamp: Stamp,
+    pub(crate) state: Option<Sealed>,
+    pub(crate) round: RoundNumber,
+}
+
+/// The state of a replica's disk, best first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Disk {
+    Good,
+    /// It refuses new values.
+    Full,
+    /// It has recently stalled or failed.
+    Faulty,
+}
+
+// The encodings of enums without fields are their positions in these tables.
+const DISKS: [Disk; 3] = [Disk::Good, Disk::Full, Disk::Faulty];
+const STATUSES: [Status; 3] = [Status::Unchanged, Status::Changed, Status::ConditionFailed];
+const ERRORS: [RegisterError; 12] = [
+    RegisterError::Unknown,
+    RegisterError::NotAnInteger,
+    RegisterError::Overflow,
+    RegisterError::WrongType,
+    RegisterError::NotStarted(Refusal::Stale),
+    RegisterError::NotStarted(Refusal::NotProposer),
+    RegisterError::NotStarted(Refusal::NoQuorum),
+    RegisterError::NotStarted(Refusal::Overloaded),
+    RegisterError::NotStarted(Refusal::DiskFull),
+    RegisterError::NotStarted(Refusal::NotBootstrapped),
+    RegisterError::NotStarted(Refusal::UpgradeRequired),
+    RegisterError::NotStarted(Refusal::ShuttingDown),
+];
+
+impl RegisterMessage {
+    pub(super) fn encode(&self, out: &mut impl Write) {
+        let mut begin = |tag: u8, call: &CallId| {
+            out.put_u8(FIRST_TAG + tag);
+            out.put_u64_le(call.0);
+        };
+        match self {
+            Self::Forward(forward) => {
+                begin(0, &forward.call);
+                out.put_u64_le(forward.session);
+                for number in [forward.sequence, forward.start_by.0, forward.timeout] {
+                    out.varint(number);
+                }
+                out.bool(forward.may_relay);
+                out.bytes(forward.request.key.stored().bytes());
+                encode_operation(&forward.request.operation, out);
+            }
+            Self::Reply(call, Ok(answer)) => {
+                begin(1, call);
+                encode_listed(&STATUSES, answer.status, out);
+                out.put_u64_le(answer.version);
+                out.bytes(&answer.value);
+                encode_ttl(answer.ttl_ms, out);
+            }
+            Self::Reply(call, Err(error)) => {
+                begin(2, call);
+                encode_listed(&ERRORS, *error, out);
+            }
+            Self::Ask(call, ballot, question) => {
+                begin(3, call);
+                out.put_u32_le(ballot.0);
+                question.encode(out);
+            }
+            Self::Vote(call, disk, vote) => {
+                begin(4, call);
+                encode_listed(&DISKS, *disk, out);
+                vote.encode(out);
+            }
+            Self::SessionClosed => out.put_u8(FIRST_TAG + 5),
+        }
+    }
+
+    pub(super) fn decode(tag: u8, r: &mut Reader) -> Result<Self, DecodeError> {
+        let call = |r: &mut Reader| r.u64().map(CallId);
+        Ok(match tag.wrapping_sub(FIRST_TAG) {
+            0 => Self::Forward(Forward {
+                call: call(r)?,
+                session: r.u64()?,
+                sequence: r.varint()?,
+                start_by: Mono(r.varint()?),
+                timeout: r.varint()?,
+                may_relay: r.bool()?,
+                request: Request { key: decode_register_key(r)?, operation: decode_operation(r)? },
+            }),
+            1 => {
+                let (call, status) = (call(r)?, decode_listed(&STATUSES, r)?);
+                let (version, value, ttl_ms) = (r.u64()?, r.bytes()?, decode_ttl(r)?);
+                Self::Reply(call, Ok(Answer { status, version, value, ttl_ms }))
+            }
+            2 => Self::Reply(call(r)?, Err(decode_listed(&ERRORS, r)?)),
+            3 => Self::Ask(call(r)?, Ballot(r.u32()?), Question::decode(r)?),
+            4 => Self::Vote(call(r)?, decode_listed(&DISKS, r)?, Vote::decode(r)?),
+            5 => Self::SessionClosed,
+            _ => return Err(DecodeError::Malformed("message")),
+        })
+    }
+}
+
+impl Question {
+    /// The register that it is about, if any.
+    pub(crate) fn key(&self) -> Option<&RegisterKey> {
+        match self {
+            Self::Handover { .. } | Self::Prepare | Self::Confirm => None,
+            Self::Read { key, .. } | Self::Accept { key, .. } => Some(key),
+        }
+    }
+
+    fn encode(&self, out: &mut impl Write) {
+        match self {
+            Self::Handover { disk, reaches } => {
+                out.put_u8(0);
+                encode_listed(&DISKS, *disk, out);
+                out.varint(reaches.len() as u64);
+                reaches.iter().for_each(|node| out.put_u128_le(node.0));
+            }
+            Self::Prepare => out.put_u8(1),
+            Self::Confirm => out.put_u8(2),
+            Self::Read { key, known } => {
+                out.put_u8(3);
+                out.bytes(key.stored().bytes());
+                out.put_u64_le(known.0);
+            }
+            Self::Accept { key, state, round } => {
+                out.put_u8(4);
+                out.bytes(key.stored().bytes());
+                encode_sealed(state, out);
+                out.varint(round.0);
+            }
+        }
+    }
+
+    fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(match r.u8()? {
+            0 => Self::Handover {
+                disk: decode_listed(&DISKS, r)?,
+                reaches: list(r, 16, |r| r.u128().map(NodeId))?,
+            },
+            1 => Self::Prepare,
+            2 => Self::Confirm,
+            3 => Self::Read { key: decode_register_key(r)?, known: Stamp(r.u64()?) },
+            4 => Self::Accept {
+                key: decode_register_key(r)?,
+                state: decode_sealed(r)?,
+                round: RoundNumber(r.varint()?),
+            },
+            _ => return Err(DecodeError::Malformed("question")),
+        })
+    }
+}
+
+impl Vote {
+    fn encode(&self, out: &mut impl Write) {
+        match self {
+            Self::Granted(Grant { stamp, state, round }) => {
+                out.put_u8(0);
+                out.varint(stamp.0);
+                out.bool(state.is_some());
+                state.iter().for_each(|state| encode_sealed(state, out));
+                out.varint(round.0);
+            }
+            Self::Rejected(promise) => {
+                out.put_u8(1);
+                out.put_u32_le(promise.0);
+            }
+            Self::Refused => out.put_u8(2),
+            Self::Abstained => out.put_u8(3),
+            Self::Deferred(node) => {
+                out.put_u8(4);
+                out.put_u128_le(node.0);
+            }
+        }
+    }
+
+    fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(match r.u8()? {
+            0 => Self::Granted(Grant {
+                stamp: Stamp(r.varint()?),
+                state: option(r, decode_sealed)?,
+                round: RoundNumber(r.varint()?),
+            }),
+            1 => Self::Rejected(Ballot(r.u32()?)),
+            2 => Self::Refused,
+            3 => Self::Abstained,
+            4 => Self::Deferred(NodeId(r.u128()?)),
+            _ => return Err(DecodeError::Malformed("vote")),
+        })
+    }
+}
+
+fn encode_operation(operation: &Operation, out: &mut impl Write) {
+    let (write, condition) = match operation {
+        Operation::Get => return out.put_u8(0),
+        Operation::Watch { version, micros } => {
+            out.put_u8(1);
+            out.put_u64_le(*version);
+            return out.varint(*micros);
+        }
+        Operation::Write(write, condition) => (write, condition),
+    };
+    match write {
+        register::Write::Set { value, ttl_ms, keep_ttl } => {
+            out.put_u8(2);
+            out.bytes(value);
+            encode_ttl(*ttl_ms, out);
+            out.bool(*keep_ttl);
+        }
+        register::Write::Delete => out.put_u8(3),
+        register::Write::Increment { delta, ttl_ms } => {
+            out.put_u8(4);
+            out.put_i64_le(*delta);
+            encode_ttl(*ttl_ms, out);
+        }
+        register::Write::Expire { ttl_ms } => {
+            out.put_u8(5);
+            encode_ttl(*ttl_ms, out);
+        }
+    }
+    match condition {
+        None => out.put_u8(0),
+        Some(Condition::Exists(exists)) => {
+            out.put_u8(1);
+            out.bool(*exists);
+        }
+        Some(Condition::Version(version)) => {
+            out.put_u8(2);
+            out.put_u64_le(*version);
+        }
+        Some(Condition::Value(value)) => {
+            out.put_u8(3);
+            out.bytes(value);
+        }
+    }
+}
+
+fn decode_operation(r: &mut Reader) -> Result<Operation, DecodeError> {
+    let write = match r.u8()? {
+        0 => return Ok(Operation::Get),
+        1 => return Ok(Operation::Watch { version: r.u64()?, micros: r.varint()? }),
+        2 => {
+            register::Write::Set { value: r.bytes()?, ttl_ms: decode_ttl(r)?, keep_ttl: r.bool()? }
+        }
+        3 => register::Write::Delete,
+        4 => register::Write::Increment { delta: r.u64()?.cast_signed(), ttl_ms: decode_ttl(r)? },
+        5 => register::Write::Expire { ttl_ms: decode_ttl(r)? },
+        _ => return Err(DecodeError::Malformed("operation")),
+    };
+    let condition = match r.u8()? {
+        0 => None,
+        1 => Some(Condition::Exists(r.bool()?)),
+        2 => Some(Condition::Version(r.u64()?)),
+        3 => Some(Condition::Value(r.bytes()?)),
+        _ => return Err(DecodeError::Malformed("condition")),
+    };
+    Ok(Operation::Write(write, condition))
+}
+
+fn encode_ttl(ttl_ms: Option<u64>, out: &mut impl Write) {
+    out.bool(ttl_ms.is_some());
+    ttl_ms.into_iter().for_each(|ttl_ms| out.varint(ttl_ms));
+}
+
+fn decode_ttl(r: &mut Reader) -> Result<Option<u64>, DecodeError> {
+    option(r, Reader::varint)
+}
+
+fn decode_register_key(r: &mut Reader) -> Result<RegisterKey, DecodeError> {
+    RegisterKey::from_stored(decode_key(r)?).ok_or(DecodeError::Malformed("register key"))
+}
+
+fn encode_listed<T: PartialEq>(table: &[T], value: T, out: &mut impl Write) {
+    out.varint(table.iter().position(|it| *it == value).expect("every value is listed") as u64);
+}
+
+fn decode_listed<T: Copy>(table: &[T], r: &mut Reader) -> Result<T, DecodeError> {
+    table.get(usize::from(r.u8()?)).copied().ok_or(DecodeError::Malformed("code"))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    fn samples() -> Vec<RegisterMessage> {
+        let (call, key) = (CallId(7), RegisterKey::new(b"k").unwrap());
+        let state = Sealed::from_stored(Bytes::from_static(b"state")).unwrap();
+        let set = register::Write::Set { value: "v".into(), ttl_ms: Some(300), keep_ttl: true };
+        let add = register::Write::Increment { delta: -2, ttl_ms: None };
+        let operations = [
+            Operation::Get,
+            Operation::Watch { version: 5, micros: 6 },
+            Operation::Write(set, Some(Condition::Exists(false))),
+            Operation::Write(add, Some(Condition::Version(9))),
+            Operation::Write(register::Write::Delete, Some(Condition::Value("w".into()))),
+            Operation::Write(register::Write::Expire { ttl_ms: Some(1) }, None),
+        ];
+        let forward = |operation| {
+            let (start_by, request) = (Mono(3), Request { key: key.clone(), operation });
+            let (session, sequence, timeout, may_relay) = (1, 2, 4, true);
+            Forward { call, session, sequence, start_by, timeout, may_relay, request }
+        };
+        let questions = [
+            Question::Handover { disk: Disk::Full, reaches: vec![NodeId(3)] },
+            Question::Prepare,
+            Question::Confirm,
+            Question::Read { key: key.clone(), known: Stamp(8) },
+            Question::Accept { key: key.clone(), state: state.clone(), round: RoundNumber(2) },
+        ];
+        let votes = [
+            Vote::Granted(Grant { stamp: Stamp(8), state: Some(state), round: RoundNumber(2) }),
+            Vote::Rejected(Ballot(4)),
+            Vote::Refused,
+            Vote::Abstained,
+            Vote::Deferred(NodeId(3)),
+        ];
+        let answer = |status| Ok(Answer { status, version: 5, value: "v".into(), ttl_ms: Some(1) });
+        let results = STATUSES.map(answer).into_iter().chain(ERRORS.map(Err));
+        (operations.map(forward).map(RegisterMessage::Forward).into_iter())
+            .chain(questions.map(|it| RegisterMessage::Ask(call, Ballot(4), it)))
+            .chain(votes.map(|it| RegisterMessage::Vote(call, Disk::Faulty, it)))
+            .chain(results.map(|it| RegisterMessage::Reply(call, it)))
+            .chain([RegisterMessage::SessionClosed])
+            .collect()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<RegisterMessage, DecodeError> {
+        let mut r = Reader::new(Bytes::copy_from_slice(bytes));
+        let message = RegisterMessage::decode(r.u8()?, &mut r)?;
+        r.end().map(|()| message)
+    }
+
+    #[test]
+    fn every_message_comes_back_and_no_part_of_one_is_accepted() {
+        for message in samples() {
+            let mut bytes = Vec::new();
+            message.encode(&mut bytes);
+            assert_eq!(decode(&bytes), Ok(message));
+            assert!((0..bytes.len()).all(|end| decode(&bytes[..end]).is_err()));
+        }
+    }
+}

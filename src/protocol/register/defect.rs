@@ -1,0 +1,53 @@
+//! Seeded defects of the register protocol. They work like those in [`crate::protocol::defect`], whose
+//! enum is released and cannot grow.
+
+/// A mistake that a worker makes on purpose, to show that the simulator notices it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RegisterDefect {
+    /// A replica accepts a state from a ballot below its promise.
+    AcceptIgnoresPromise,
+    /// A replica votes before its commit is durable.
+    AckBeforeSync,
+    /// The ballot of an Accept is checked on arrival, not when its merge runs.
+    BallotCheckedOnArrival,
+    /// A Prepare for the promised ballot is granted again.
+    GrantEqualBallot,
+    /// The proposer answers a read from its own copy alone.
+    ReadWithoutCheck,
+    /// The proposer trusts its own copy from an earlier ballot.
+    TrustColdCopy,
+    /// Equal copies on a majority count as final.
+    EqualMeansChosen,
+    /// The proposer keeps its ballot after one of its records is found corrupt.
+    BallotSurvivesLoss,
+    /// An incomplete copy votes.
+    VoteWhileRebuilding,
+    /// A rebuild copies states but not the promise.
+    RebuildSkipsPromise,
+    /// A record is rebuilt without the queued commits of its sources.
+    RebuildIgnoresQueue,
+    /// Any majority is a quorum, without the proposer's own vote.
+    OwnVoteOptional,
+    /// A vote outlives its disk.
+    FencedVoteCounts,
+    /// A round needs a majority of the newest placement version only.
+    NewestVersionOnly,
+    /// A round keeps its old quorum when a placement version is added.
+    RoundSurvivesView,
+    /// A transfer copies states but not the promise.
+    TransferSkipsPromise,
+    /// The proposer continues after reads have left its placement version.
+    LeavingProposer,
+    /// A rebuild keeps its progress when the live placement versions change.
+    RebuildSurvivesView,
+    /// A state from before a closed GC round is merged.
+    AcceptAfterClose,
+    /// A key that only a majority lacks is reported absent without a tombstone.
+    MissIsFinal,
+    /// A Read is answered without the key's queued commits.
+    ReadIgnoresQueue,
+    /// A write that may have started is sent again.
+    ResendUnknown,
+    /// An expired value is reported absent without a tombstone.
+    ExpiryNotAgreed,
+}

@@ -1,0 +1,95 @@
+//! The keys of register partitions: a tag byte, and then the register's name.
+
+use bytes::Bytes;
+use crc::{CRC_16_XMODEM, Crc};
+
+use crate::types::{KEY_BYTES_MAX, Key, Partition};
+
+const REGISTER_TAG: u8 = 0;
+/// The whole key of a partition's promise. As a record, the promise is copied by every repair,
+/// rebuild and transfer.
+const PROMISE: &[u8] = &[0xff];
+/// Names are hashed to Redis Cluster's key slots, so that its clients can find a key's replicas.
+const SLOTS: u32 = 16_384;
+static SLOT_HASH: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
+
+/// The stored key of a register.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RegisterKey(Key);
+
+impl RegisterKey {
+    pub(crate) const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 1;
+
+    /// `None` if the name is too long. It may be empty.
+    pub(crate) fn new(name: &[u8]) -> Option<Self> {
+        Key::new([&[REGISTER_TAG], name].concat()).ok().map(Self)
+    }
+
+    /// `None` if this key of a register partition does not name a register.
+    pub(crate) fn from_stored(key: Key) -> Option<Self> {
+        (key.bytes()[0] == REGISTER_TAG).then_some(Self(key))
+    }
+
+    /// The key under which each register partition stores its promise.
+    pub(crate) fn promise() -> Key {
+        Key::new(Bytes::from_static(PROMISE)).expect("one byte is a valid key")
+    }
+
+    pub(crate) fn is_promise(key: &Key) -> bool {
+        key.bytes() == PROMISE
+    }
+
+    /// Whether a register partition may store this key.
+    pub(crate) fn belongs_to(key: &Key, partition: Partition, partitions: u16) -> bool {
+        Self::is_promise(key) || partition_of(&key.bytes()[1..], partitions) == partition
+    }
+
+    pub(crate) fn stored(&self) -> &Key {
+        &self.0
+    }
+
+    pub(crate) fn name(&self) -> Bytes {
+        self.0.bytes().slice(1..)
+    }
+
+    /// Its register partition, on a ring of this many partitions.
+    pub(crate) fn partition(&self, partitions: u16) -> Partition {
+        partition_of(&self.0.bytes()[1..], partitions)
+    }
+}
+
+fn partition_of(name: &[u8], partitions: u16) -> Partition {
+    let index = slot(name) * u32::from(partitions) / SLOTS;
+    Partition(u16::try_from(index).expect("it is below `partitions`")).registers()
+}
+
+/// If the name has text between its first `{` and the next `}`, only that text is hashed.
+fn slot(name: &[u8]) -> u32 {
+    let tag = name.iter().position(|&byte| byte == b'{').and_then(|open| {
+        let rest = &name[open + 1..];
+        rest.iter().position(|&byte| byte == b'}').map(|close| &rest[..close])
+    });
+    u32::from(SLOT_HASH.checksum(tag.filter(|tag| !tag.is_empty()).unwrap_or(name))) % SLOTS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_are_those_of_redis_cluster() {
+        assert_eq!([slot(b"123456789"), slot(b"foo"), slot(b"")], [0x31c3, 12_182, 0]);
+        assert_eq!([slot(b"a{foo}b{c}"), slot(b"{foo}")], [12_182; 2]);
+        assert_eq!(slot(b"a{{foo}}"), slot(b"{foo"));
+        assert_ne!(slot(b"a{}{foo}"), 12_182);
+    }
+
+    #[test]
+    fn a_name_may_be_empty_and_leaves_room_for_the_tag() {
+        assert_eq!(RegisterKey::new(b"").unwrap().name(), "");
+        assert!(RegisterKey::new(&[b'k'; 4095]).is_some());
+        assert!(RegisterKey::new(&[b'k'; 4096]).is_none());
+        assert_eq!(RegisterKey::new(b"foo").unwrap().partition(4096), Partition(0x8000 | 3045));
+        assert_eq!(RegisterKey::from_stored(RegisterKey::promise()), None);
+    }
+}

@@ -1,0 +1,288 @@
+//! Operations on a register. Each is a pure function of the register's state and the time.
+
+use bytes::Bytes;
+
+use super::key::RegisterKey;
+use super::state::{State, Value};
+use crate::types::Wall;
+
+/// A client's request for one register.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Request {
+    pub(crate) key: RegisterKey,
+    pub(crate) operation: Operation,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Get,
+    /// A Get whose answer is held back, for at most `micros`, while the register has this version.
+    Watch {
+        version: u64,
+        micros: u64,
+    },
+    Write(Write, Option<Condition>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Write {
+    /// With `keep_ttl`, the TTL applies only if the register does not exist.
+    Set {
+        value: Bytes,
+        ttl_ms: Option<u64>,
+        keep_ttl: bool,
+    },
+    Delete,
+    /// The TTL applies only if the register does not exist.
+    Increment {
+        delta: i64,
+        ttl_ms: Option<u64>,
+    },
+    /// `None` removes the expiry.
+    Expire {
+        ttl_ms: Option<u64>,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Condition {
+    Exists(bool),
+    Version(u64),
+    Value(Bytes),
+}
+
+/// What an operation does to a state.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    Keep,
+    ConditionFailed,
+    Store(Option<Value>),
+}
+
+pub type RegisterResult = Result<Answer, RegisterError>;
+
+/// What an operation did, and the register after it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Answer {
+    pub(crate) status: Status,
+    /// Zero if the register does not exist.
+    pub(crate) version: u64,
+    /// Empty after a successful Set or Expire, whose caller has no use for it.
+    pub(crate) value: Bytes,
+    pub(crate) ttl_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Status {
+    /// A read, or a Delete of a register that does not exist.
+    Unchanged,
+    Changed,
+    ConditionFailed,
+}
+
+/// Why an operation failed. Only after [`Self::Unknown`] may it have changed the register.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RegisterError {
+    NotAnInteger,
+    Overflow,
+    WrongType,
+    /// It was not applied and never will be, so it may be sent again.
+    NotStarted(Refusal),
+    /// The next answer for the register settles whether it took effect.
+    Unknown,
+}
+
+/// Why an operation was not started. Of several reasons, the greatest is the one to report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Refusal {
+    /// The receiver does not know the forwarding session, or the start deadline has passed.
+    Stale,
+    /// The receiver is not the proposer, and cannot become it now.
+    NotProposer,
+    NoQuorum,
+    Overloaded,
+    DiskFull,
+    /// The rest are the coordinator's own.
+    NotBootstrapped,
+    UpgradeRequired,
+    ShuttingDown,
+}
+
+impl Operation {
+    pub(crate) fn is_write(&self) -> bool {
+        match self {
+            Self::Get | Self::Watch { .. } => false,
+            Self::Write(..) => true,
+        }
+    }
+
+    pub(crate) fn is_watch(&self) -> bool {
+        matches!(self, Self::Watch { .. })
+    }
+
+    /// Whether neither its effect nor its answer depends on the register's state.
+    pub(crate) fn is_blind(&self) -> bool {
+        matches!(self, Self::Write(Write::Set { keep_ttl: false, .. }, None))
+    }
+
+    /// The bytes of the values that it carries.
+    pub(crate) fn value_bytes(&self) -> usize {
+        let Self::Write(write, condition) = self else { return 0 };
+        let new = if let Write::Set { value, .. } = write { value.len() } else { 0 };
+        new + if let Some(Condition::Value(value)) = condition { value.len() } else { 0 }
+    }
+
+    /// For how many microseconds its answer may be held back.
+    pub(crate) fn hold(&self) -> u64 {
+        match self {
+            Self::Watch { micros, .. } => *micros,
+            Self::Get | Self::Write(..) => 0,
+        }
+    }
+
+    /// `state` must not have expired. `expiry` turns a TTL into a time.
+    pub(crate) fn evaluate(
+        &self,
+        state: &State,
+        expiry: impl Fn(u64) -> Wall,
+    ) -> Result<Step, RegisterError> {
+        let (write, condition) = match self {
+            Self::Get | Self::Watch { .. } => return plain(state).map(|_| Step::Keep),
+            Self::Write(write, condition) => (write, condition),
+        };
+        let holds = match condition {
+            None => true,
+            Some(Condition::Exists(exists)) => state.value.is_some() == *exists,
+            Some(Condition::Version(version)) => state.version() == *version,
+            Some(Condition::Value(value)) => plain(state)? == Some(value),
+        };
+        if !holds {
+            return Ok(Step::ConditionFailed);
+        }
+        let store = |bytes, ttl_ms: Option<u64>, keep_ttl: bool| {
+            let kept = state.value.as_ref().filter(|_| keep_ttl);
+            let expiry = kept.map_or_else(|| ttl_ms.map(&expiry), |kept| kept.expiry);
+            Step::Store(Some(Value { kind: Value::PLAIN, bytes, expiry }))
+        };
+        Ok(match (write, &state.value) {
+            (Write::Set { value, ttl_ms, keep_ttl }, _) => store(value.clone(), *ttl_ms, *keep_ttl),
+            (Write::Increment { delta, ttl_ms }, _) => {
+                let sum = plain(state)?.map_or(Ok(0), |text| integer(text))?.checked_add(*delta);
+                store(sum.ok_or(RegisterError::Overflow)?.to_string().into(), *ttl_ms, true)
+            }
+            (Write::Delete, None) => Step::Keep,
+            (Write::Delete, Some(_)) => Step::Store(None),
+            (Write::Expire { .. }, None) => Step::ConditionFailed,
+            (Write::Expire { ttl_ms }, Some(value)) => {
+                Step::Store(Some(Value { expiry: ttl_ms.map(&expiry), ..value.clone() }))
+            }
+        })
+    }
+
+    /// The answer of this operation, which has left `state` at the time `now`.
+    pub(crate) fn answer(&self, status: Status, state: &State, now: Wall) -> Answer {
+        let omits_value = status == Status::Changed
+            && matches!(self, Self::Write(Write::Set { .. } | Write::Expire { .. }, _));
+        let value = plain(state).ok().flatten().filter(|_| !omits_value);
+        let expiry = state.value.as_ref().and_then(|value| value.expiry);
+        Answer {
+            status,
+            version: state.version(),
+            value: value.cloned().unwrap_or_default(),
+            ttl_ms: expiry.map(|expiry| expiry.0.saturating_sub(now.0).max(1)),
+        }
+    }
+}
+
+fn plain(state: &State) -> Result<Option<&Bytes>, RegisterError> {
+    match &state.value {
+        Some(value) if value.kind != Value::PLAIN => Err(RegisterError::WrongType),
+        value => Ok(value.as_ref().map(|value| &value.bytes)),
+    }
+}
+
+/// Accepts only what an increment writes: no plus sign, spaces or leading zeros.
+fn integer(text: &[u8]) -> Result<i64, RegisterError> {
+    let number = std::str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok());
+    number.filter(|it| it.to_string().as_bytes() == text).ok_or(RegisterError::NotAnInteger)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::Stamp;
+
+    fn holding(text: &str) -> State {
+        let bytes = Bytes::from(text.to_owned());
+        let value = Some(Value { kind: Value::PLAIN, bytes, expiry: Some(Wall(5)) });
+        State { stamp: Stamp(9), changed: Stamp(7), value }
+    }
+
+    fn run(
+        write: Write,
+        condition: Option<Condition>,
+        state: &State,
+    ) -> Result<Step, RegisterError> {
+        Operation::Write(write, condition).evaluate(state, |ttl_ms| Wall(1000 + ttl_ms))
+    }
+
+    fn stores(text: &'static str, expiry: Option<u64>) -> Step {
+        Step::Store(Some(Value {
+            kind: Value::PLAIN,
+            bytes: text.into(),
+            expiry: expiry.map(Wall),
+        }))
+    }
+
+    #[test]
+    fn an_increment_needs_an_exact_integer_and_keeps_the_expiry() {
+        let add =
+            |delta, state: &State| run(Write::Increment { delta, ttl_ms: Some(1) }, None, state);
+        assert_eq!(add(-3, &State::default()), Ok(stores("-3", Some(1001))));
+        assert_eq!(add(2, &holding("40")), Ok(stores("42", Some(5))));
+        assert_eq!(add(1, &holding(&i64::MAX.to_string())), Err(RegisterError::Overflow));
+        assert_eq!(add(i64::MIN, &holding("-1")), Err(RegisterError::Overflow));
+        for text in ["", "+1", "01", "-0", " 1", "1.0", "9223372036854775808"] {
+            assert_eq!(add(1, &holding(text)), Err(RegisterError::NotAnInteger), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn conditions_see_a_deleted_register_as_absent() {
+        let (present, deleted) = (holding(""), State { value: None, ..holding("") });
+        for (condition, expected) in [
+            (Condition::Exists(true), [true, false]),
+            (Condition::Exists(false), [false, true]),
+            (Condition::Version(7), [true, false]),
+            (Condition::Version(9), [false, false]),
+            (Condition::Version(0), [false, true]),
+            (Condition::Value(Bytes::new()), [true, false]),
+        ] {
+            let holds = |state| {
+                run(Write::Delete, Some(condition.clone()), state) != Ok(Step::ConditionFailed)
+            };
+            assert_eq!([holds(&present), holds(&deleted)], expected, "{condition:?}");
+        }
+    }
+
+    #[test]
+    fn a_set_replaces_the_expiry_unless_it_keeps_it() {
+        let set = |keep_ttl| Write::Set { value: "v".into(), ttl_ms: None, keep_ttl };
+        assert_eq!(run(set(false), None, &holding("a")), Ok(stores("v", None)));
+        assert_eq!(run(set(true), None, &holding("a")), Ok(stores("v", Some(5))));
+        let expire = Write::Expire { ttl_ms: Some(8) };
+        assert_eq!(run(expire.clone(), None, &holding("a")), Ok(stores("a", Some(1008))));
+        assert_eq!(run(expire, None, &State::default()), Ok(Step::ConditionFailed));
+    }
+
+    #[test]
+    fn another_type_can_only_be_replaced_expired_or_deleted() {
+        let mut state = holding("1");
+        state.value.as_mut().unwrap().kind = 1;
+        let wrong = Err(RegisterError::WrongType);
+        assert_eq!(Operation::Get.evaluate(&state, Wall), wrong);
+        assert_eq!(run(Write::Increment { delta: 1, ttl_ms: None }, None, &state), wrong);
+        assert_eq!(run(Write::Delete, Some(Condition::Value("1".into())), &state), wrong);
+        assert_eq!(run(Write::Delete, None, &state), Ok(Step::Store(None)));
+    }
+}

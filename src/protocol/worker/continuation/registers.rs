@@ -1,0 +1,26 @@
+//! Continuations of the register protocol.
+
+use super::ids::{OpId, Sender};
+use crate::protocol::message::{CallId, Grant, Question};
+use crate::protocol::register::{Ballot, RegisterKey};
+use crate::types::Partition;
+
+#[derive(Debug)]
+pub enum RegisterTimer {
+    Request(OpId),
+    Round(Partition, CallId),
+    /// A watch has waited long enough, or its register may have expired.
+    Watch(Partition, RegisterKey, OpId),
+}
+
+/// A proposer's question that waits for the local store.
+#[derive(Debug)]
+pub struct Asked {
+    pub sender: Sender,
+    pub partition: Partition,
+    pub call: CallId,
+    pub ballot: Ballot,
+    pub question: Question,
+    /// The answer, once it only waits for a commit.
+    pub grant: Grant,
+}

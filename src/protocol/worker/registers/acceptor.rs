@@ -1,0 +1,268 @@
+//! The acceptor: a replica's votes.
+//!
+//! A question first waits until the partition's promise is loaded, and is durably at least its ballot.
+//! A Read or an Accept then waits for its key's record, and for the commits of that record.
+//!
+//! Invariants:
+//! - No vote is granted before all that it depends on is durable.
+//! - A state is read or merged only while its ballot is at least the promise, including a queued one.
+
+use std::sync::Arc;
+
+use rustc_hash::FxHashMap;
+
+use super::disks::Disks;
+use crate::protocol::message::{Grant, Question, RegisterMessage, Vote};
+use crate::protocol::record::Record;
+use crate::protocol::register::{Ballot, RegisterDefect, RegisterKey};
+use crate::protocol::worker::continuation::{Asked, Incoming, Task, Waiter};
+use crate::protocol::worker::services::{Context, RecordId};
+use crate::types::{Mono, NodeId, Partition, RoundNumber};
+
+/// For how many replica timeouts after its last question a proposer counts as active.
+const ACTIVE_TIMEOUTS: u64 = 2;
+
+#[derive(Debug, Default)]
+pub struct Acceptor {
+    /// The promises that have been read from the store.
+    promises: FxHashMap<Partition, Promise>,
+}
+
+/// Invariant: `durable ≤ highest`.
+#[derive(Debug, Default)]
+struct Promise {
+    highest: Ballot,
+    durable: Ballot,
+    /// Who last used the ballot, and when.
+    proposer: Option<(NodeId, Mono)>,
+}
+
+impl Acceptor {
+    pub fn on_ask(&mut self, asked: Asked, disks: &Disks, cx: &mut Context) {
+        let Asked { sender, partition, .. } = asked;
+        // A sender that lacks a placement version has not addressed all replicas.
+        let knows_ring = cx.env.view().is_some_and(|view| {
+            let is_member = |name| !view.versions_of(name).is_empty();
+            view.name_of(sender.from).is_some_and(is_member)
+                && !sender.placement.lacks(view.newest().tag())
+        });
+        let key = asked.question.key();
+        let is_misplaced = key.is_some_and(|key| !cx.env.key_belongs_to(partition, key.stored()));
+        if !knows_ring || is_misplaced || !may_vote(&asked, cx) {
+            cx.ask_sender_for_gc_state(sender.from, partition);
+            return vote(&asked, Vote::Abstained, disks, cx);
+        }
+        let is_own = cx.env.view().is_some_and(|view| view.me == sender.from);
+        let is_accept = matches!(asked.question, Question::Accept { .. });
+        if is_accept && !is_own && cx.store.is_backlogged(&cx.env) {
+            return vote(&asked, Vote::Abstained, disks, cx);
+        }
+        match self.promises.get(&partition) {
+            Some(promise) if is_in_term(&asked) && promise.durable >= asked.ballot => {
+                self.on_promised(Box::new(asked), disks, cx);
+            }
+            Some(_) | None => {
+                let id = RecordId::own(partition, &RegisterKey::promise());
+                cx.store.submit(id, Task::Vote(Box::new(asked)));
+            }
+        }
+    }
+
+    /// Returns the merge that must be durable before [`Self::on_durable`]. It may change nothing.
+    pub fn on_loaded(
+        &mut self,
+        id: &RecordId,
+        held: &Arc<Record>,
+        mut asked: Box<Asked>,
+        disks: &Disks,
+        cx: &mut Context,
+    ) -> Option<(Incoming, Waiter)> {
+        let written = if !may_vote(&asked, cx) {
+            Err(Vote::Abstained)
+        } else if RegisterKey::is_promise(&id.key) {
+            self.raise_promise(held, &asked, cx)
+        } else {
+            let is_checked = cx.env.has_register_defect(RegisterDefect::BallotCheckedOnArrival);
+            let checked = if is_checked { Ok(()) } else { self.check_ballot(&asked, cx) };
+            checked.and_then(|()| read_or_accept(id, held, &mut asked, cx))
+        };
+        match written {
+            Ok(new) if skips_sync(id, &asked, cx) => {
+                vote(&asked, Vote::Granted(asked.grant.clone()), disks, cx);
+                Some((new, Waiter::None))
+            }
+            Ok(new) => Some((new, Waiter::Vote(asked))),
+            Err(answer) => {
+                vote(&asked, answer, disks, cx);
+                None
+            }
+        }
+    }
+
+    pub fn on_durable(
+        &mut self,
+        id: &RecordId,
+        mut asked: Box<Asked>,
+        disks: &Disks,
+        cx: &mut Context,
+    ) {
+        let Some(promise) = self.promises.get_mut(&id.partition).filter(|_| may_vote(&asked, cx))
+        else {
+            return vote(&asked, Vote::Abstained, disks, cx);
+        };
+        if RegisterKey::is_promise(&id.key) {
+            promise.durable = promise.durable.max(asked.ballot);
+            if is_in_term(&asked) {
+                return self.on_promised(asked, disks, cx);
+            }
+        }
+        let mut grant = std::mem::take(&mut asked.grant);
+        grant.round = grant.round.min(cx.gc.own_round(id.partition));
+        vote(&asked, Vote::Granted(grant), disks, cx);
+    }
+
+    /// Repairs, rebuilds and transfers raise the promise too.
+    pub fn on_record_changed(&mut self, id: &RecordId, ballot: Ballot) {
+        if RegisterKey::is_promise(&id.key)
+            && let Some(promise) = self.promises.get_mut(&id.partition)
+        {
+            promise.highest = promise.highest.max(ballot);
+        }
+    }
+
+    /// Forgets promises that the store may no longer hold.
+    pub fn forget(&mut self, is_gone: impl Fn(Partition) -> bool) {
+        self.promises.retain(|partition, _| !is_gone(*partition));
+    }
+
+    /// The promise is durably at least the ballot of a Confirm, Read or Accept.
+    fn on_promised(&mut self, asked: Box<Asked>, disks: &Disks, cx: &mut Context) {
+        if let Err(answer) = self.check_ballot(&asked, cx) {
+            return vote(&asked, answer, disks, cx);
+        }
+        if let Some(promise) = self.promises.get_mut(&asked.partition) {
+            promise.proposer = Some((asked.sender.from, cx.env.now.mono));
+        }
+        match asked.question.key().map(|key| RecordId::own(asked.partition, key.stored())) {
+            Some(id) => cx.store.submit(id, Task::Vote(asked)),
+            None => vote(&asked, Vote::Granted(Grant::default()), disks, cx),
+        }
+    }
+
+    /// Returns the promise to store, or the vote if there is none.
+    fn raise_promise(
+        &mut self,
+        held: &Arc<Record>,
+        asked: &Asked,
+        cx: &Context,
+    ) -> Result<Incoming, Vote> {
+        let stored = Ballot::of(held.seen().highest());
+        let promise = self.promises.entry(asked.partition).or_default();
+        promise.highest = promise.highest.max(stored);
+        if let Question::Handover { reaches, .. } = &asked.question {
+            return Err(promise.answer_handover(asked.sender.from, reaches, cx));
+        }
+        self.check_ballot(asked, cx)?;
+        Ok(if stored < asked.ballot { asked.ballot.promise().into() } else { unchanged(held) })
+    }
+
+    fn check_ballot(&self, asked: &Asked, cx: &Context) -> Result<(), Vote> {
+        let promise = self.promises.get(&asked.partition).ok_or(Vote::Abstained)?.highest;
+        let has = |defect| cx.env.has_register_defect(defect);
+        let is_granted = match asked.question {
+            // Each ballot has at most one winner.
+            Question::Prepare if !has(RegisterDefect::GrantEqualBallot) => asked.ballot > promise,
+            Question::Accept { .. } if has(RegisterDefect::AcceptIgnoresPromise) => true,
+            _ => asked.ballot >= promise,
+        };
+        if is_granted { Ok(()) } else { Err(Vote::Rejected(promise)) }
+    }
+}
+
+impl Promise {
+    /// Protects an active proposer that the candidate cannot ask itself. Otherwise the two ends of a
+    /// cut link would depose each other forever.
+    fn answer_handover(&self, candidate: NodeId, reaches: &[NodeId], cx: &Context) -> Vote {
+        let active_for = ACTIVE_TIMEOUTS * cx.env.config.tuning.replica_timeout;
+        match self.proposer {
+            Some((node, at))
+                if node != candidate
+                    && !reaches.contains(&node)
+                    && cx.rpc.peers.is_reachable(node)
+                    && cx.env.now.mono.micros_since(at) < active_for =>
+            {
+                Vote::Deferred(node)
+            }
+            Some(_) | None => {
+                Vote::Granted(Grant { stamp: self.highest.stamp(0), ..Grant::default() })
+            }
+        }
+    }
+}
+
+pub fn vote(asked: &Asked, vote: Vote, disks: &Disks, cx: &mut Context) {
+    let message = RegisterMessage::Vote(asked.call, disks.own(cx), vote);
+    cx.env.send_register(asked.sender.from, asked.partition, asked.sender.trace, message);
+}
+
+/// Whether the question comes from a proposer that has won its ballot.
+fn is_in_term(asked: &Asked) -> bool {
+    match asked.question {
+        Question::Handover { .. } | Question::Prepare => false,
+        Question::Confirm | Question::Read { .. } | Question::Accept { .. } => true,
+    }
+}
+
+/// Whether the local copy has every promise and state that it has voted for.
+fn may_vote(asked: &Asked, cx: &Context) -> bool {
+    let partition = asked.partition;
+    let is_rebuilding = cx.is_rebuilding(partition, &RegisterKey::promise())
+        || asked.question.key().is_some_and(|key| cx.is_rebuilding(partition, key.stored()));
+    cx.env.conditions.confirmed
+        && cx.env.is_replica(partition)
+        && !cx.lacks_gc_state(partition)
+        && (!is_rebuilding || cx.env.has_register_defect(RegisterDefect::VoteWhileRebuilding))
+}
+
+/// Returns the record to store, and notes the answer to a Read in `asked`.
+fn read_or_accept(
+    id: &RecordId,
+    held: &Arc<Record>,
+    asked: &mut Asked,
+    cx: &mut Context,
+) -> Result<Incoming, Vote> {
+    let from = asked.sender.from;
+    match &asked.question {
+        Question::Read { known, .. } => {
+            let stamp = held.seen().highest();
+            let state = (stamp > *known).then(|| held.seal(id.partition, &id.key));
+            asked.grant = Grant { stamp, state, round: cx.gc.own_round(id.partition) };
+            Ok(unchanged(held))
+        }
+        Question::Accept { state, round, .. } => {
+            let Ok(record) = state.open(id.partition, &id.key) else {
+                cx.rpc.peers.reject_record(from, "a register's state", &mut cx.env);
+                return Err(Vote::Abstained);
+            };
+            let ignores_round = cx.env.has_register_defect(RegisterDefect::AcceptAfterClose);
+            let round = if ignores_round { RoundNumber::MAX } else { *round };
+            if !cx.accepts(id.partition, &id.key, false, round) {
+                cx.notify_if_behind(from, id.partition, round);
+                return Err(Vote::Abstained);
+            }
+            Ok(Incoming { record: Arc::new(record), sealed: Some(state.clone()), round })
+        }
+        Question::Handover { .. } | Question::Prepare | Question::Confirm => Err(Vote::Abstained),
+    }
+}
+
+/// A merge that only waits for the record's queued commits.
+fn unchanged(held: &Arc<Record>) -> Incoming {
+    Incoming { record: held.clone(), sealed: None, round: RoundNumber::MAX }
+}
+
+fn skips_sync(id: &RecordId, asked: &Asked, cx: &Context) -> bool {
+    cx.env.has_register_defect(RegisterDefect::AckBeforeSync)
+        && matches!(asked.question, Question::Accept { .. })
+        && !RegisterKey::is_promise(&id.key)
+}

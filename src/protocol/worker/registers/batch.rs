@@ -1,0 +1,289 @@
+//! A batch: the operations on one key that share one Read and one Accept.
+//!
+//! 1. It finds the *base*, the state to start from. That is the proposer's own record if it carries
+//!    the current ballot, and otherwise the highest state of a quorum. A blind Set needs no base.
+//! 2. It applies the operations in order. Each change takes the next stamp as its version.
+//! 3. If the state has changed or the base is not *final*, a quorum must accept the result. Otherwise
+//!    a quorum must confirm the ballot after the batch has formed.
+//!
+//! A base is final if it carries the current ballot, or if all replicas returned the same stamp.
+//! Otherwise some replica may hold a write of an earlier proposer, which a higher stamp must settle.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::disks::Disks;
+use super::round::{Round, Tally};
+use crate::protocol::message::{Grant, Question, Vote};
+use crate::protocol::record::Sealed;
+use crate::protocol::register::{
+    Ballot, Operation, Refusal, RegisterDefect, RegisterError, RegisterKey, RegisterResult, State,
+    Status, Step,
+};
+use crate::protocol::worker::continuation::OpId;
+use crate::protocol::worker::services::{Context, Env, Route};
+use crate::types::{Mono, NodeId, RoundNumber, Stamp, TraceContext, Wall};
+
+/// Requests in order of arrival.
+pub type Requests = BTreeMap<OpId, Queued>;
+
+/// A request that the proposer has taken.
+#[derive(Debug)]
+pub struct Queued {
+    pub operation: Operation,
+    /// It must not be applied from then on, because its sender may have given up.
+    pub start_by: Mono,
+    /// Until when a watch may wait.
+    pub hold_until: Mono,
+    pub trace: Option<TraceContext>,
+}
+
+/// Hands out the stamps of a ballot.
+#[derive(Debug)]
+pub struct Stamps {
+    pub ballot: Ballot,
+    pub used: u32,
+}
+
+#[derive(Debug)]
+pub struct Batch {
+    key: RegisterKey,
+    pub round: Round,
+    /// Those that have not been applied yet.
+    pub requests: Requests,
+    pub results: Vec<(OpId, Queued, RegisterResult)>,
+    /// The lowest GC round that its state derives from.
+    pub gc_round: RoundNumber,
+    /// The version after the last operation, once they are applied.
+    pub version: u64,
+}
+
+/// What a batch borrows from its term.
+pub struct Proposing<'a> {
+    pub stamps: &'a mut Stamps,
+    pub disks: &'a Disks,
+}
+
+/// The state that a batch starts from.
+struct Base {
+    state: State,
+    is_final: bool,
+    /// Whether a quorum has confirmed the ballot since the batch formed.
+    is_confirmed: bool,
+}
+
+/// A batch's operations, applied to a base.
+struct Applied {
+    results: Vec<(OpId, Queued, RegisterResult)>,
+    state: State,
+    /// The last round, if one is needed.
+    question: Option<Question>,
+}
+
+impl Stamps {
+    fn next(&mut self) -> Stamp {
+        self.used = self.used.checked_add(1).expect("a term yields before its stamps run out");
+        self.ballot.stamp(self.used)
+    }
+}
+
+impl Batch {
+    pub fn start(
+        key: RegisterKey,
+        requests: Requests,
+        route: Arc<Route>,
+        term: &mut Proposing<'_>,
+        cx: &mut Context,
+    ) -> Self {
+        let (ballot, gc_round) = (term.stamps.ballot, cx.gc.own_round(route.partition));
+        let trace = requests.values().find_map(|it| it.trace.filter(TraceContext::is_sampled));
+        let is_blind =
+            |first: &Queued| first.operation.is_blind() && cx.env.now.mono < first.start_by;
+        if requests.values().next().is_some_and(is_blind) && term.disks.have_room(&route, cx) {
+            let base = Base { state: State::default(), is_final: false, is_confirmed: false };
+            let Applied { results, state, question } =
+                apply(&key, requests, base, gc_round, &route, term, cx);
+            let question = question.expect("a blind Set changes the state");
+            let round = Round::start(ballot, question, route, trace, cx);
+            let (requests, version) = (Requests::new(), state.version());
+            return Self { key, round, requests, results, gc_round, version };
+        }
+        let round = Round::local(ballot, read(&key, Stamp::default()), route, trace, cx);
+        Self { key, round, requests, results: Vec::new(), gc_round, version: 0 }
+    }
+
+    pub fn on_vote(&mut self, from: NodeId, mut vote: Vote, cx: &mut Context) {
+        let partition = self.round.route().partition;
+        if let (true, Vote::Granted(grant)) = (self.is_reading(), &vote) {
+            let is_intact = |state: &Sealed| state.verify(partition, self.key.stored()).is_ok();
+            if cx.is_below_drained(partition, grant.round)
+                || !grant.state.as_ref().is_none_or(is_intact)
+            {
+                vote = Vote::Abstained;
+            } else {
+                self.gc_round = self.gc_round.min(grant.round);
+            }
+        }
+        self.round.on_vote(from, vote);
+    }
+
+    /// Starts its round over, because the replicas have changed.
+    pub fn restart(&mut self, route: Arc<Route>, cx: &mut Context) {
+        let first = self.is_reading().then(|| read(&self.key, Stamp::default()));
+        self.round.restart(first.unwrap_or_else(|| self.round.question().clone()), route, cx);
+    }
+
+    /// Takes the next step, if the votes allow it. [`Tally::Won`] means that the results are final.
+    pub fn advance(&mut self, term: &mut Proposing<'_>, cx: &mut Context) -> Tally {
+        let tally = self.round.tally(&cx.env);
+        if !self.is_reading() || tally == Tally::Lost {
+            return tally;
+        }
+        let base = match self.find_base(tally, term, cx) {
+            Ok(base) => base,
+            Err(tally) => return tally,
+        };
+        let (route, requests) = (self.round.route().clone(), std::mem::take(&mut self.requests));
+        let trace = requests.values().find_map(|it| it.trace.filter(TraceContext::is_sampled));
+        let applied = apply(&self.key, requests, base, self.gc_round, &route, term, cx);
+        (self.results, self.version) = (applied.results, applied.state.version());
+        let Some(question) = applied.question else { return Tally::Won };
+        self.round.cancel(&mut cx.env);
+        self.round = Round::start(term.stamps.ballot, question, route, trace, cx);
+        Tally::Pending
+    }
+
+    fn is_reading(&self) -> bool {
+        matches!(self.round.question(), Question::Read { .. })
+    }
+
+    /// Returns the base, or why there is none yet.
+    fn find_base(
+        &mut self,
+        tally: Tally,
+        term: &Proposing<'_>,
+        cx: &mut Context,
+    ) -> Result<Base, Tally> {
+        let has = |defect| cx.env.has_register_defect(defect);
+        let (ballot, round) = (term.stamps.ballot, &self.round);
+        let writes = self.requests.values().any(|it| it.operation.is_write());
+        if !round.is_open() {
+            let own = round.own_grant().ok_or(Tally::Pending)?;
+            let is_cold = Ballot::of(own.stamp) < ballot && own.state.is_some();
+            let is_current =
+                Ballot::of(own.stamp) == ballot || is_cold && has(RegisterDefect::TrustColdCopy);
+            // Only new votes can tell that a full disk has room again.
+            if is_current && (!writes || term.disks.have_room(round.route(), cx)) {
+                let is_confirmed = has(RegisterDefect::ReadWithoutCheck);
+                return Ok(Base { state: self.open(own)?, is_final: true, is_confirmed });
+            }
+            let question = read(&self.key, own.stamp);
+            self.round.open(Some(question), cx);
+            // A single replica is its own quorum.
+            return self.find_base(tally, term, cx);
+        }
+        let grants = || round.grants().map(|(_, grant)| grant);
+        let highest = grants().max_by_key(|grant| (grant.stamp, grant.state.is_some()));
+        let highest = highest.filter(|_| tally == Tally::Won).ok_or(Tally::Pending)?;
+        if Ballot::of(highest.stamp) > ballot {
+            return Err(Tally::Lost);
+        }
+        let is_current = Ballot::of(highest.stamp) == ballot;
+        let are_equal = grants().all(|grant| grant.stamp == highest.stamp);
+        // The remaining votes can save a write, or tell of a disk that has room.
+        let lacks_room = writes && !term.disks.have_room(round.route(), cx);
+        if (are_equal && !is_current && !writes || lacks_room) && round.expects_more(cx) {
+            return Err(Tally::Pending);
+        }
+        let state = self.open(highest)?;
+        let is_absent = state.stamp == Stamp::default();
+        let is_enough = round.is_unanimous()
+            || has(if is_absent {
+                RegisterDefect::MissIsFinal
+            } else {
+                RegisterDefect::EqualMeansChosen
+            });
+        let is_own = round.own_grant().is_some_and(|own| own.stamp == highest.stamp);
+        let is_final = is_current && is_own || are_equal && is_enough;
+        Ok(Base { state, is_final, is_confirmed: true })
+    }
+
+    fn open(&self, grant: &Grant) -> Result<State, Tally> {
+        let partition = self.round.route().partition;
+        let record = grant.state.as_ref().map(|it| it.open(partition, self.key.stored()));
+        let state = record.transpose().map_err(|_| Tally::Lost)?.as_ref().map(State::of);
+        Some(state.unwrap_or_default()).filter(|it| it.stamp == grant.stamp).ok_or(Tally::Lost)
+    }
+}
+
+fn read(key: &RegisterKey, known: Stamp) -> Question {
+    Question::Read { key: key.clone(), known }
+}
+
+fn apply(
+    key: &RegisterKey,
+    requests: Requests,
+    base: Base,
+    gc_round: RoundNumber,
+    route: &Route,
+    term: &mut Proposing<'_>,
+    cx: &Context,
+) -> Applied {
+    let (env, has_room) = (&cx.env, term.disks.have_room(route, cx));
+    let (clock, Base { mut state, is_final, is_confirmed }) = (env.expiry_clock(), base);
+    let (now, base_stamp) = (clock.earliest(env.now), state.stamp);
+    if has_expired(&mut state, term.stamps.ballot, now, env) {
+        state.value = None;
+        if !env.has_register_defect(RegisterDefect::ExpiryNotAgreed) {
+            state.stamp = term.stamps.next();
+            state.changed = state.stamp;
+        }
+    }
+    let mut run = |request: &Queued| {
+        let (operation, not_started) = (&request.operation, RegisterError::NotStarted);
+        if operation.is_write() && env.now.mono >= request.start_by {
+            return Err(not_started(Refusal::Stale));
+        }
+        let status = match operation.evaluate(&state, |ttl_ms| clock.expiry(env.now, ttl_ms))? {
+            Step::Keep => Status::Unchanged,
+            Step::ConditionFailed => Status::ConditionFailed,
+            Step::Store(Some(_)) if !has_room => return Err(not_started(Refusal::DiskFull)),
+            Step::Store(value) => {
+                let stamp = term.stamps.next();
+                state = State { stamp, changed: stamp, value };
+                Status::Changed
+            }
+        };
+        Ok(operation.answer(status, &state, now))
+    };
+    let result = |(op, request)| {
+        let result = run(&request);
+        (op, request, result)
+    };
+    let results: Vec<_> = requests.into_iter().map(result).collect();
+    let has_run = results.iter().any(|(.., it)| !matches!(it, Err(RegisterError::NotStarted(_))));
+    let question = if !has_run {
+        None
+    } else if state.stamp != base_stamp || !is_final {
+        if state.stamp == base_stamp {
+            state.stamp = term.stamps.next();
+        }
+        let sealed = state.to_record().seal(route.partition, key.stored());
+        Some(Question::Accept { key: key.clone(), state: sealed, round: gc_round })
+    } else {
+        (!is_confirmed).then_some(Question::Confirm)
+    };
+    Applied { results, state, question }
+}
+
+/// An earlier proposer's clock may have been behind this one, so its expiry times get a margin.
+fn has_expired(state: &mut State, ballot: Ballot, now: Wall, env: &Env) -> bool {
+    let is_inherited = Ballot::of(state.stamp) < ballot;
+    let Some(expiry) = state.value.as_mut().and_then(|value| value.expiry.as_mut()) else {
+        return false;
+    };
+    if is_inherited {
+        expiry.0 = expiry.0.saturating_add(env.expiry_clock().margin_ms());
+    }
+    *expiry <= now
+}

@@ -1,0 +1,71 @@
+//! What a worker knows of its own disk and those of its peers.
+//!
+//! It decides which replica should be the proposer, and lets a write to full disks fail with a known
+//! outcome. Safety does not depend on it.
+
+use std::collections::BTreeMap;
+
+use super::round::is_quorum;
+use crate::protocol::message::Disk;
+use crate::protocol::worker::services::{Context, Env, Route};
+use crate::types::{Mono, NodeId};
+
+/// For how long a disk counts as faulty after it has stalled or failed a read, in milliseconds.
+const FAULTY_MS: u64 = 10_000;
+/// For how long it counts as full after it has refused a commit. By then the driver has reported it.
+const REFUSED_MS: u64 = 2_000;
+
+#[derive(Debug, Default)]
+pub struct Disks {
+    is_full: bool,
+    refused_until: Mono,
+    faulty_until: Mono,
+    /// What each node's last vote said, unless its disk was good.
+    reported: BTreeMap<NodeId, Disk>,
+}
+
+impl Disks {
+    pub fn own(&self, cx: &Context) -> Disk {
+        let now = cx.env.now.mono;
+        if self.is_full || now < self.refused_until {
+            Disk::Full
+        } else if now < self.faulty_until || cx.store.is_stalled(&cx.env) {
+            Disk::Faulty
+        } else {
+            Disk::Good
+        }
+    }
+
+    pub fn of(&self, peer: NodeId) -> Disk {
+        self.reported.get(&peer).copied().unwrap_or(Disk::Good)
+    }
+
+    /// Whether a quorum is expected to store a new value.
+    pub fn have_room(&self, route: &Route, cx: &Context) -> bool {
+        let has_room = |node| {
+            node == route.view.me || self.of(node) != Disk::Full && !cx.rpc.peers.is_away(node)
+        };
+        let is_any_full = route.others().flatten().any(|node| self.of(node) == Disk::Full);
+        self.own(cx) != Disk::Full && (!is_any_full || is_quorum(route, has_room, &cx.env))
+    }
+
+    pub fn set_full(&mut self, is_full: bool) {
+        self.is_full = is_full;
+    }
+
+    pub fn on_refusal(&mut self, env: &Env) {
+        self.refused_until = env.now.mono.after_millis(REFUSED_MS);
+    }
+
+    pub fn on_fault(&mut self, env: &Env) {
+        self.faulty_until = env.now.mono.after_millis(FAULTY_MS);
+    }
+
+    pub fn on_report(&mut self, node: NodeId, disk: Disk) {
+        if disk == Disk::Good {
+            self.reported.remove(&node);
+        } else {
+            self.reported.insert(node, disk);
+        }
+    }
+}

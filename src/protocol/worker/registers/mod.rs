@@ -1,0 +1,252 @@
+//! The register protocol: `CASPaxos` (Rystsov, 2018) with one ballot for each partition.
+//!
+//! ```text
+//!   client ─▶ router ─ ─ ─ Forward ─ ─ ─▶ router ─▶ proposer ─ ─ Ask ─ ─▶ acceptor (each replica)
+//!             any node                    a replica   │ takeover            │ promise
+//!                                                     │ batches             │ state of each key
+//! ```
+//!
+//! Replicas agree on each key's whole state, without a log. One replica of a partition, the
+//! *proposer*, runs all its reads and writes. A *quorum* is the proposer itself and a majority of the
+//! replicas in every live placement version. docs/register-protocol.md has the rules and their reasons.
+
+mod acceptor;
+mod batch;
+mod disks;
+mod proposer;
+mod round;
+mod router;
+mod takeover;
+mod term;
+
+use std::sync::Arc;
+
+use self::acceptor::Acceptor;
+use self::proposer::Proposer;
+use self::router::Router;
+use super::continuation::{Asked, Incoming, RegisterTimer, Waiter};
+use super::services::{Context, RecordId, Sender};
+use crate::protocol::message::{
+    DataMessage, Grant, OpenSession, Question, RegisterMessage, Session, Vote,
+};
+use crate::protocol::record::Record;
+use crate::protocol::register::{Ballot, RegisterDefect, Request};
+use crate::protocol::step::{Reach, Ticket};
+use crate::types::{Mono, NodeId, Partition, RoundNumber, TraceContext};
+
+/// One worker's part in the register protocol.
+#[derive(Debug, Default)]
+pub struct Registers {
+    router: Router,
+    proposer: Proposer,
+    acceptor: Acceptor,
+}
+
+/// Counters since the start, and current gauges.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RegisterStats {
+    pub takeovers: u64,
+    pub batches: u64,
+    pub unknown_outcomes: u64,
+    /// Partitions of which this node is the proposer.
+    pub proposing: u64,
+    pub watches: u64,
+}
+
+impl Registers {
+    pub fn on_request(
+        &mut self,
+        ticket: Ticket,
+        request: Request,
+        deadline: Mono,
+        trace: Option<TraceContext>,
+        cx: &mut Context,
+    ) {
+        self.router.on_request(ticket, request, deadline, trace, &mut self.proposer, cx);
+        self.settle(cx);
+    }
+
+    /// Handles a message of a peer, or one that this worker has sent to itself.
+    pub fn on_message(
+        &mut self,
+        sender: Sender,
+        partition: Partition,
+        message: RegisterMessage,
+        cx: &mut Context,
+    ) {
+        let Self { router, proposer, acceptor } = self;
+        match message {
+            RegisterMessage::Forward(forward) => {
+                router.on_forward(sender, partition, forward, proposer, cx);
+            }
+            RegisterMessage::Reply(call, result) => {
+                router.on_reply(sender.from, call, result, proposer, cx);
+            }
+            RegisterMessage::SessionClosed => {
+                router.on_session_closed(sender.from, partition.lane(), proposer, cx);
+            }
+            RegisterMessage::Ask(call, ballot, question) => {
+                let stays = matches!(question, Question::Handover { disk, .. }
+                    if proposer.on_handover(sender.from, disk, partition, cx));
+                let grant = Grant::default();
+                let asked = Asked { sender, partition, call, ballot, question, grant };
+                match cx.env.view().filter(|_| stays) {
+                    Some(view) => {
+                        acceptor::vote(&asked, Vote::Deferred(view.me), &proposer.disks, cx)
+                    }
+                    None => acceptor.on_ask(asked, &proposer.disks, cx),
+                }
+            }
+            RegisterMessage::Vote(call, disk, vote) => {
+                proposer.disks.on_report(sender.from, disk);
+                proposer.on_vote(partition, call, sender.from, vote, cx);
+            }
+        }
+        self.settle(cx);
+    }
+
+    /// A peer requests a forwarding session.
+    pub fn on_open_session(
+        &mut self,
+        from: NodeId,
+        partition: Partition,
+        open: OpenSession,
+        cx: &mut Context,
+    ) {
+        match self.router.issue_session(from, partition, open, cx) {
+            Some(session) => cx.env.send(from, partition, None, DataMessage::Session(session)),
+            None => cx.env.send_register(from, partition, None, RegisterMessage::SessionClosed),
+        }
+    }
+
+    pub fn on_session(
+        &mut self,
+        from: NodeId,
+        partition: Partition,
+        session: Session,
+        cx: &mut Context,
+    ) {
+        self.router.on_session(from, partition.lane(), session, &mut self.proposer, cx);
+        self.settle(cx);
+    }
+
+    pub fn on_timer(&mut self, timer: RegisterTimer, cx: &mut Context) {
+        match timer {
+            RegisterTimer::Request(op) => self.router.on_timer(op, &mut self.proposer, cx),
+            RegisterTimer::Round(partition, call) => self.proposer.on_timer(partition, call, cx),
+            RegisterTimer::Watch(partition, key, op) => self.proposer.wake(partition, &key, op, cx),
+        }
+        self.settle(cx);
+    }
+
+    /// The record that a question waits for is loaded. Returns what to merge before it is answered.
+    pub fn on_loaded(
+        &mut self,
+        id: &RecordId,
+        held: &Arc<Record>,
+        asked: Box<Asked>,
+        cx: &mut Context,
+    ) -> Option<(Incoming, Waiter)> {
+        self.acceptor.on_loaded(id, held, asked, &self.proposer.disks, cx)
+    }
+
+    /// The record that a question waits for cannot be read.
+    pub fn on_unreadable(&mut self, asked: &Asked, cx: &mut Context) {
+        self.proposer.disks.on_fault(&cx.env);
+        acceptor::vote(asked, Vote::Abstained, &self.proposer.disks, cx);
+    }
+
+    /// The commit that a question waits for is durable, or was refused.
+    pub fn on_commit(&mut self, id: &RecordId, asked: Box<Asked>, durable: bool, cx: &mut Context) {
+        if durable {
+            self.acceptor.on_durable(id, asked, &self.proposer.disks, cx);
+        } else {
+            self.proposer.disks.on_refusal(&cx.env);
+            acceptor::vote(&asked, Vote::Refused, &self.proposer.disks, cx);
+        }
+    }
+
+    /// A record of a register partition is about to be committed, whoever wrote it.
+    pub fn on_record_changed(&mut self, id: &RecordId, record: &Record, cx: &mut Context) {
+        let ballot = Ballot::of(record.seen().highest());
+        self.acceptor.on_record_changed(id, ballot);
+        self.proposer.on_ballot_seen(id.partition, ballot, cx);
+        self.settle(cx);
+    }
+
+    /// The local copy of a partition has lost data, or has missed a GC round.
+    pub fn on_local_loss(&mut self, partition: Partition, cx: &mut Context) {
+        self.acceptor.forget(|it| it == partition);
+        if !cx.env.has_register_defect(RegisterDefect::BallotSurvivesLoss) {
+            self.proposer.resign(partition, cx);
+        }
+        self.settle(cx);
+    }
+
+    /// Must be called for every view, before the worker reports its progress in a ring change.
+    pub fn on_view(&mut self, cx: &mut Context) {
+        self.acceptor.forget(|partition| !cx.env.is_replica(partition));
+        self.proposer.review(cx);
+        self.settle(cx);
+    }
+
+    /// The node's conditions have changed. `drains` says that it has just begun to shut down.
+    pub fn on_conditions(&mut self, drains: bool, cx: &mut Context) {
+        if drains {
+            self.router.close_sessions(cx);
+        }
+        self.proposer.review(cx);
+        self.settle(cx);
+    }
+
+    pub fn on_disk_full(&mut self, is_full: bool) {
+        self.proposer.disks.set_full(is_full);
+    }
+
+    pub fn on_unreachable(&mut self, node: NodeId, reach: Reach, cx: &mut Context) {
+        self.proposer.on_unreachable(node, cx);
+        self.router.on_unreachable(node, reach, &mut self.proposer, cx);
+        self.settle(cx);
+    }
+
+    /// The requests that a shutdown must wait for. Watches are not among them.
+    pub fn in_flight(&self) -> usize {
+        self.router.in_flight()
+    }
+
+    /// Whether a running batch may store a state from before this GC round.
+    pub fn holds_older(&self, partition: Partition, round: RoundNumber) -> bool {
+        self.proposer.holds_older(partition, round)
+    }
+
+    /// The view epochs of the terms that must end before the worker acknowledges a later view.
+    pub fn leaving_epochs(&self) -> impl Iterator<Item = u64> {
+        self.proposer.leaving_epochs()
+    }
+
+    pub fn stats(&self) -> RegisterStats {
+        let (unknown_outcomes, watches) = self.router.counts();
+        RegisterStats { unknown_outcomes, watches, ..self.proposer.stats() }
+    }
+
+    /// Passes the proposer's results to the router, which may submit some of the requests again.
+    fn settle(&mut self, cx: &mut Context) {
+        while let Some(done) = self.proposer.next_done() {
+            self.router.on_done(done, &mut self.proposer, cx);
+        }
+    }
+}
+
+impl std::ops::Add for RegisterStats {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            takeovers: self.takeovers + other.takeovers,
+            batches: self.batches + other.batches,
+            unknown_outcomes: self.unknown_outcomes + other.unknown_outcomes,
+            proposing: self.proposing + other.proposing,
+            watches: self.watches + other.watches,
+        }
+    }
+}

@@ -1,0 +1,370 @@
+//! The proposer: begins and ends this worker's terms.
+//!
+//! A takeover starts with a partition's first request. A term *yields* by finishing its running batches
+//! and refusing all other requests, so that a planned change leaves no outcome unknown. It does so for a
+//! better replica, at shutdown and when its node leaves the ring. It ends at once if a round is lost,
+//! if the local copy has lost data, or if reads have moved to other replicas.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::RegisterStats;
+use super::batch::Queued;
+use super::disks::Disks;
+use super::round::is_quorum;
+use super::takeover::{Progress, Takeover, rank};
+use super::term::{Lost, Results, Shared, Term};
+use crate::protocol::message::{CallId, Disk, Vote};
+use crate::protocol::placement::Version;
+use crate::protocol::register::{
+    Ballot, Refusal, RegisterDefect, RegisterError, RegisterKey, RegisterResult,
+};
+use crate::protocol::worker::continuation::OpId;
+use crate::protocol::worker::services::{Context, Env, Route};
+use crate::types::{Mono, NodeId, Partition, RoundNumber};
+
+/// A failed takeover is repeated after this long, or up to twice as long, in microseconds. At that
+/// rate, the ballots last for years of continuous failure.
+const BACKOFF: u64 = 100_000;
+/// For how many replica timeouts requests go to another proposer before it is asked again.
+const DEFER_TIMEOUTS: u64 = 2;
+
+#[derive(Debug, Default)]
+pub struct Proposer {
+    pub disks: Disks,
+    terms: BTreeMap<Partition, Term>,
+    /// The takeovers of the terms that have no ballot yet.
+    takeovers: BTreeMap<Partition, Takeover>,
+    pauses: BTreeMap<Partition, Pause>,
+    /// Terms of a node that is leaving, each with the last view epoch in which it was a member.
+    leaving: BTreeMap<Partition, u64>,
+    results: Results,
+    stats: RegisterStats,
+}
+
+/// A time without takeovers of a partition.
+#[derive(Clone, Copy, Debug)]
+struct Pause {
+    until: Mono,
+    /// Who is or should be the proposer, if that is known.
+    instead: Option<NodeId>,
+}
+
+impl Proposer {
+    /// Takes a request. Its result comes from [`Self::next_done`].
+    pub fn submit(
+        &mut self,
+        partition: Partition,
+        key: &RegisterKey,
+        op: OpId,
+        request: Queued,
+        cx: &mut Context,
+    ) {
+        let route = match self.admit(partition, &request, cx) {
+            Ok(route) => route,
+            Err(refusal) => {
+                return self.results.push_back((op, Err(RegisterError::NotStarted(refusal))));
+            }
+        };
+        if !self.terms.contains_key(&partition) {
+            let takeover = Takeover::start(route.clone(), self.disks.own(cx), request.trace, cx);
+            self.takeovers.insert(partition, takeover);
+            self.terms.insert(partition, Term::new(route));
+        }
+        self.with_term(partition, cx, |term, shared, cx| {
+            term.submit(key, op, request, shared, cx);
+            Ok(())
+        });
+    }
+
+    pub fn next_done(&mut self) -> Option<(OpId, RegisterResult)> {
+        self.results.pop_front()
+    }
+
+    /// Withdraws a request. Returns false if it has been applied.
+    pub fn cancel(
+        &mut self,
+        partition: Partition,
+        key: &RegisterKey,
+        op: OpId,
+        env: &mut Env,
+    ) -> bool {
+        self.terms.get_mut(&partition).is_some_and(|term| term.cancel(key, op, env))
+    }
+
+    /// The replica that this one has stood back for.
+    pub fn instead(&self, partition: Partition, env: &Env) -> Option<NodeId> {
+        self.pause(partition, env)?.instead
+    }
+
+    /// The replica that this one has stood back for has refused a request.
+    pub fn on_refused_by(&mut self, partition: Partition, node: NodeId) {
+        if self.pauses.get(&partition).is_some_and(|pause| pause.instead == Some(node)) {
+            self.pauses.remove(&partition);
+        }
+    }
+
+    /// A candidate asks whether it may take over. Returns true if it must not, or not yet.
+    pub fn on_handover(
+        &mut self,
+        candidate: NodeId,
+        disk: Disk,
+        partition: Partition,
+        cx: &mut Context,
+    ) -> bool {
+        let Some(term) = self.terms.get(&partition) else { return false };
+        let (route, me) = (term.route(), term.route().view.me);
+        if candidate == me {
+            return false;
+        }
+        let is_better = rank(me, self.disks.own(cx), route) < rank(candidate, disk, route);
+        if !(is_better && !term.is_yielding() && reaches_quorum(route, cx)) {
+            self.defer(partition, candidate, &cx.env);
+            self.give_way(partition, cx);
+        }
+        self.terms.contains_key(&partition)
+    }
+
+    pub fn on_vote(
+        &mut self,
+        partition: Partition,
+        call: CallId,
+        from: NodeId,
+        vote: Vote,
+        cx: &mut Context,
+    ) {
+        let promise = if let Vote::Rejected(promise) = vote { promise } else { Ballot::default() };
+        match self.takeovers.get_mut(&partition) {
+            Some(takeover) if takeover.round.call() == call => {
+                let progress = takeover.on_vote(from, vote, &self.disks, cx);
+                self.on_takeover(partition, progress, cx);
+            }
+            Some(_) => {}
+            None => self.with_term(partition, cx, |term, shared, cx| {
+                term.on_round(call, Some((from, vote)), shared, cx)
+            }),
+        }
+        self.on_ballot_seen(partition, promise, cx);
+    }
+
+    pub fn on_timer(&mut self, partition: Partition, call: CallId, cx: &mut Context) {
+        match self.takeovers.get_mut(&partition) {
+            Some(takeover) => {
+                takeover.round.on_timer(cx);
+                let progress = takeover.advance(&self.disks, cx);
+                self.on_takeover(partition, progress, cx);
+            }
+            None => {
+                self.with_term(partition, cx, |term, shared, cx| {
+                    term.on_round(call, None, shared, cx)
+                });
+            }
+        }
+    }
+
+    pub fn wake(&mut self, partition: Partition, key: &RegisterKey, op: OpId, cx: &mut Context) {
+        self.with_term(partition, cx, |term, shared, cx| {
+            term.wake(key, op, shared, cx);
+            Ok(())
+        });
+    }
+
+    /// A higher ballot means that another replica is taking over.
+    pub fn on_ballot_seen(&mut self, partition: Partition, ballot: Ballot, cx: &mut Context) {
+        let preparing = self.takeovers.get(&partition).map(|takeover| takeover.ballot);
+        let own = preparing.or_else(|| self.terms.get(&partition)?.ballot());
+        if own.is_some_and(|own| own != Ballot::default() && own < ballot) {
+            self.back_off(partition, &mut cx.env);
+            self.give_way(partition, cx);
+        }
+    }
+
+    /// Ends a term at once.
+    pub fn resign(&mut self, partition: Partition, cx: &mut Context) {
+        self.end(partition, Refusal::NotProposer, cx);
+    }
+
+    /// Checks every term against the current view and conditions.
+    pub fn review(&mut self, cx: &mut Context) {
+        for partition in self.terms.keys().copied().collect::<Vec<_>>() {
+            let route = cx.env.route(partition).filter(|route| {
+                route.own.is_some() || cx.env.has_register_defect(RegisterDefect::LeavingProposer)
+            });
+            let Some(route) = route.filter(|_| cx.env.conditions.confirmed) else {
+                self.resign(partition, cx);
+                continue;
+            };
+            let Some(term) = self.terms.get_mut(&partition) else { continue };
+            let (before, is_leaving) = (term.route().clone(), is_leaving(&route, &cx.env));
+            let has_moved = has_moved(&before, &route, &cx.env);
+            term.set_route(route, has_moved, cx);
+            if is_leaving {
+                self.leaving.entry(partition).or_insert(before.epoch);
+            }
+            // A Prepare cannot be sent twice, so a takeover does not survive a change of replicas.
+            let is_takeover = self.takeovers.contains_key(&partition);
+            if is_leaving || cx.env.conditions.draining || has_moved && is_takeover {
+                self.give_way(partition, cx);
+            }
+        }
+    }
+
+    pub fn on_unreachable(&mut self, node: NodeId, cx: &mut Context) {
+        self.pauses.retain(|_, pause| pause.instead != Some(node));
+        for partition in self.terms.keys().copied().collect::<Vec<_>>() {
+            match self.takeovers.get_mut(&partition) {
+                Some(takeover) => {
+                    let progress = takeover.advance(&self.disks, cx);
+                    self.on_takeover(partition, progress, cx);
+                }
+                None => self.with_term(partition, cx, Term::advance_all),
+            }
+        }
+    }
+
+    pub fn holds_older(&self, partition: Partition, round: RoundNumber) -> bool {
+        self.terms.get(&partition).is_some_and(|term| term.holds_older(round))
+    }
+
+    pub fn leaving_epochs(&self) -> impl Iterator<Item = u64> {
+        self.leaving.values().copied()
+    }
+
+    pub fn stats(&self) -> RegisterStats {
+        RegisterStats { proposing: (self.terms.len() - self.takeovers.len()) as u64, ..self.stats }
+    }
+
+    /// Returns the partition's route if this node can run the request, or can try to take over.
+    fn admit(
+        &mut self,
+        partition: Partition,
+        request: &Queued,
+        cx: &mut Context,
+    ) -> Result<Arc<Route>, Refusal> {
+        if self.terms.get(&partition).is_some_and(Term::is_exhausted) {
+            self.give_way(partition, cx);
+        }
+        let route = cx.env.route(partition).ok_or(Refusal::NotProposer)?;
+        let has = |defect| cx.env.has_register_defect(defect);
+        let term = self.terms.get(&partition);
+        let is_complete = !cx.is_any_rebuilding(partition) && !cx.lacks_gc_state(partition)
+            || has(RegisterDefect::VoteWhileRebuilding);
+        let may_propose = route.own.is_some()
+            && !is_leaving(&route, &cx.env)
+            && cx.env.conditions.confirmed
+            && !cx.env.conditions.draining
+            && is_complete
+            && term
+                .map_or_else(|| self.pause(partition, &cx.env).is_none(), |it| !it.is_yielding());
+        if !may_propose {
+            Err(Refusal::NotProposer)
+        } else if !reaches_quorum(&route, cx) {
+            Err(Refusal::NoQuorum)
+        } else if request.operation.is_write() && cx.store.is_backlogged(&cx.env) {
+            Err(Refusal::Overloaded)
+        } else {
+            Ok(route)
+        }
+    }
+
+    fn on_takeover(&mut self, partition: Partition, progress: Progress, cx: &mut Context) {
+        match progress {
+            Progress::Pending => {}
+            Progress::Won(ballot) => {
+                self.stats.takeovers += 1;
+                self.takeovers.remove(&partition).inspect(|it| it.round.cancel(&mut cx.env));
+                self.with_term(partition, cx, |term, shared, cx| {
+                    term.begin(ballot, shared, cx);
+                    Ok(())
+                });
+            }
+            Progress::Failed(Some(node)) => {
+                self.defer(partition, node, &cx.env);
+                self.resign(partition, cx);
+            }
+            Progress::Failed(None) => {
+                if self.takeovers.get(&partition).is_some_and(|it| it.round.lacks_own_vote()) {
+                    self.disks.on_fault(&cx.env);
+                }
+                self.back_off(partition, &mut cx.env);
+                self.end(partition, Refusal::NoQuorum, cx);
+            }
+        }
+    }
+
+    /// Runs `step` on a term, and ends the term if it has lost a round or has finished yielding.
+    fn with_term(
+        &mut self,
+        partition: Partition,
+        cx: &mut Context,
+        step: impl FnOnce(&mut Term, &mut Shared<'_>, &mut Context) -> Result<(), Lost>,
+    ) {
+        let Self { terms, disks, results, stats, .. } = self;
+        let Some(term) = terms.get_mut(&partition) else { return };
+        if step(term, &mut Shared { disks, results, batches: &mut stats.batches }, cx).is_err() {
+            self.back_off(partition, &mut cx.env);
+            self.end(partition, Refusal::NoQuorum, cx);
+        } else if term.is_yielding() && !term.is_busy() {
+            self.resign(partition, cx);
+        }
+    }
+
+    fn give_way(&mut self, partition: Partition, cx: &mut Context) {
+        self.with_term(partition, cx, |term, shared, cx| {
+            term.start_yielding(Refusal::NotProposer, shared.results, &mut cx.env);
+            Ok(())
+        });
+    }
+
+    fn end(&mut self, partition: Partition, refusal: Refusal, cx: &mut Context) {
+        self.leaving.remove(&partition);
+        if let Some(takeover) = self.takeovers.remove(&partition) {
+            takeover.round.cancel(&mut cx.env);
+        }
+        if let Some(term) = self.terms.remove(&partition) {
+            term.end(refusal, &mut self.results, &mut cx.env);
+        }
+    }
+
+    fn pause(&self, partition: Partition, env: &Env) -> Option<&Pause> {
+        self.pauses.get(&partition).filter(|pause| env.now.mono < pause.until)
+    }
+
+    fn defer(&mut self, partition: Partition, to: NodeId, env: &Env) {
+        let until = env.now.mono.after_micros(DEFER_TIMEOUTS * env.config.tuning.replica_timeout);
+        self.pauses.insert(partition, Pause { until, instead: Some(to) });
+    }
+
+    fn back_off(&mut self, partition: Partition, env: &mut Env) {
+        if self.pause(partition, env).is_none() {
+            let until = env.now.mono.after_micros(BACKOFF + env.random() % BACKOFF);
+            self.pauses.insert(partition, Pause { until, instead: None });
+        }
+    }
+}
+
+fn reaches_quorum(route: &Route, cx: &Context) -> bool {
+    is_quorum(route, |node| node == route.view.me || cx.rpc.peers.is_reachable(node), &cx.env)
+}
+
+/// Whether this node leaves the ring, and some replica stays. Nobody waits for such a node before a
+/// placement version retires, so it could miss that and go on proposing.
+fn is_leaving(route: &Route, env: &Env) -> bool {
+    let newest = route.view.newest();
+    let stays = |name| newest.placement.member(name).is_some();
+    newest.my_member().is_none()
+        && route.view.reads().home_names(route.partition).any(stays)
+        && !env.has_register_defect(RegisterDefect::LeavingProposer)
+}
+
+/// Whether votes that were counted under one route may be wrong under the other.
+fn has_moved(before: &Route, after: &Route, env: &Env) -> bool {
+    let tags = |route: &Route| route.view.live().iter().map(Version::tag).collect::<Vec<_>>();
+    let disks = |route: &Route| route.targets.iter().map(|it| it.node).collect::<Vec<_>>();
+    if tags(before) == tags(after) {
+        disks(before) != disks(after) && !env.has_register_defect(RegisterDefect::FencedVoteCounts)
+    } else {
+        let is_added = before.view.newest().tag() != after.view.newest().tag();
+        !(is_added && env.has_register_defect(RegisterDefect::RoundSurvivesView))
+    }
+}

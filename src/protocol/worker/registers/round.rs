@@ -1,0 +1,215 @@
+//! A round: one question of a proposer to the replicas of its partition, and their votes.
+
+use std::sync::Arc;
+
+use crate::protocol::message::{CallId, Grant, Question, RegisterMessage, Vote};
+use crate::protocol::quorum::Consistency;
+use crate::protocol::register::{Ballot, RegisterDefect};
+use crate::protocol::timers::TimerKey;
+use crate::protocol::worker::continuation::{RegisterTimer, Signal, Timer};
+use crate::protocol::worker::services::{Context, Env, Route};
+use crate::types::{NodeId, TraceContext};
+
+/// The replica timeouts after which a question is sent again to those that have not voted.
+const RESEND_AFTER: [u64; 3] = [1, 3, 7];
+/// The replica timeouts after which a round is lost. That ends its ballot, and leaves the outcome of
+/// its writes unknown, so it must outlast a slow fsync.
+const LOST_AFTER: u64 = 12;
+
+#[derive(Debug)]
+pub struct Round {
+    call: CallId,
+    ballot: Ballot,
+    question: Question,
+    route: Arc<Route>,
+    trace: Option<TraceContext>,
+    /// The last vote of each replica. A grant is final.
+    votes: Vec<(NodeId, Vote)>,
+    /// Whether the other replicas have been asked.
+    is_open: bool,
+    timeouts: u64,
+    timer: TimerKey,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tally {
+    Pending,
+    Won,
+    Lost,
+}
+
+impl Round {
+    /// Asks the local replica only. [`Self::open`] asks the others.
+    pub fn local(
+        ballot: Ballot,
+        question: Question,
+        route: Arc<Route>,
+        trace: Option<TraceContext>,
+        cx: &mut Context,
+    ) -> Self {
+        let call = cx.rpc.next_call(&cx.env);
+        let timer = arm(&route, call, &mut cx.env);
+        let (votes, is_open, timeouts) = (Vec::new(), false, 0);
+        let round = Self { call, ballot, question, route, trace, votes, is_open, timeouts, timer };
+        round.ask(round.route.view.me, cx);
+        round
+    }
+
+    /// Asks all replicas.
+    pub fn start(
+        ballot: Ballot,
+        question: Question,
+        route: Arc<Route>,
+        trace: Option<TraceContext>,
+        cx: &mut Context,
+    ) -> Self {
+        let mut round = Self::local(ballot, question, route, trace, cx);
+        round.open(None, cx);
+        round
+    }
+
+    /// Asks the other replicas, with a new wording of the question if one is given.
+    pub fn open(&mut self, question: Option<Question>, cx: &mut Context) {
+        if let Some(question) = question {
+            self.question = question;
+        }
+        self.is_open = true;
+        self.route.others().flatten().for_each(|node| self.ask(node, cx));
+    }
+
+    /// Starts over with other replicas. Earlier votes no longer count.
+    pub fn restart(&mut self, question: Question, route: Arc<Route>, cx: &mut Context) {
+        self.cancel(&mut cx.env);
+        let mut round = Self::local(self.ballot, question, route, self.trace, cx);
+        if self.is_open {
+            round.open(None, cx);
+        }
+        *self = round;
+    }
+
+    pub fn cancel(&self, env: &mut Env) {
+        env.timers.cancel(self.timer);
+    }
+
+    pub fn call(&self) -> CallId {
+        self.call
+    }
+
+    pub fn question(&self) -> &Question {
+        &self.question
+    }
+
+    pub fn route(&self) -> &Arc<Route> {
+        &self.route
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.is_open
+    }
+
+    pub fn on_vote(&mut self, from: NodeId, vote: Vote) {
+        if self.grant(from).is_none() && self.route.targets.iter().any(|it| it.node == Some(from)) {
+            self.votes.retain(|(node, _)| *node != from);
+            self.votes.push((from, vote));
+        }
+    }
+
+    /// A replica timeout has passed.
+    pub fn on_timer(&mut self, cx: &mut Context) {
+        self.timeouts += 1;
+        self.timer = arm(&self.route, self.call, &mut cx.env);
+        if !RESEND_AFTER.contains(&self.timeouts) {
+            return;
+        }
+        let me = self.route.view.me;
+        for node in self.route.others().flatten().filter(|_| self.is_open).chain([me]) {
+            match self.vote(node) {
+                None if node != me => {
+                    cx.env.signal(Signal::TimedOut(node));
+                    // A second Prepare would be rejected while the first waits for its fsync.
+                    if self.question != Question::Prepare {
+                        self.ask(node, cx);
+                    }
+                }
+                Some(Vote::Abstained) => self.ask(node, cx),
+                None | Some(_) => {}
+            }
+        }
+    }
+
+    pub fn tally(&self, env: &Env) -> Tally {
+        let may_grant =
+            |node| matches!(self.vote(node), None | Some(Vote::Granted(_) | Vote::Abstained));
+        if is_quorum(&self.route, |node| self.grant(node).is_some(), env) {
+            Tally::Won
+        } else if self.timeouts >= LOST_AFTER
+            || self.vote(self.route.view.me) == Some(&Vote::Abstained)
+            || !is_quorum(&self.route, may_grant, env)
+        {
+            Tally::Lost
+        } else {
+            Tally::Pending
+        }
+    }
+
+    /// Whether a replica that has not voted is worth waiting for: it is reachable, and the first
+    /// replica timeout has not passed.
+    pub fn expects_more(&self, cx: &Context) -> bool {
+        let is_expected = |node| self.vote(node).is_none() && cx.rpc.peers.is_reachable(node);
+        self.timeouts == 0 && self.route.others().flatten().any(is_expected)
+    }
+
+    pub fn is_unanimous(&self) -> bool {
+        self.route.targets.iter().all(|it| it.node.is_some_and(|node| self.grant(node).is_some()))
+    }
+
+    /// Whether the local disk has let a replica timeout pass without an answer.
+    pub fn lacks_own_vote(&self) -> bool {
+        self.timeouts > 0 && self.vote(self.route.view.me).is_none()
+    }
+
+    pub fn grants(&self) -> impl Iterator<Item = (NodeId, &Grant)> {
+        self.votes.iter().filter_map(|(node, _)| Some((*node, self.grant(*node)?)))
+    }
+
+    pub fn own_grant(&self) -> Option<&Grant> {
+        self.grant(self.route.view.me)
+    }
+
+    fn grant(&self, node: NodeId) -> Option<&Grant> {
+        if let Vote::Granted(grant) = self.vote(node)? { Some(grant) } else { None }
+    }
+
+    fn vote(&self, node: NodeId) -> Option<&Vote> {
+        self.votes.iter().find(|(voter, _)| *voter == node).map(|(_, vote)| vote)
+    }
+
+    fn ask(&self, node: NodeId, cx: &mut Context) {
+        if node == self.route.view.me || !cx.rpc.peers.is_away(node) {
+            let message = RegisterMessage::Ask(self.call, self.ballot, self.question.clone());
+            cx.env.send_register(node, self.route.partition, self.trace, message);
+        }
+    }
+}
+
+/// Whether the nodes that `counts` selects are this node and a majority in every live version.
+///
+/// The proposer's own vote is needed because any other may be lost with its disk before the round
+/// ends. That disk is then rebuilt from the proposer, among others.
+pub fn is_quorum(route: &Route, counts: impl Fn(NodeId) -> bool, env: &Env) -> bool {
+    let newest = route.view.live().len() - 1;
+    let count = |place: usize| {
+        if place < newest && env.has_register_defect(RegisterDefect::NewestVersionOnly) {
+            return usize::MAX;
+        }
+        let replicas = route.targets.iter().filter(|it| it.versions.contains(place));
+        replicas.filter(|it| it.node.is_some_and(&counts)).count()
+    };
+    (counts(route.view.me) || env.has_register_defect(RegisterDefect::OwnVoteOptional))
+        && route.needed(Consistency::Quorum, true).met(count)
+}
+
+fn arm(route: &Route, call: CallId, env: &mut Env) -> TimerKey {
+    let due = env.now.mono.after_micros(env.config.tuning.replica_timeout);
+    env.timers.set(due, Timer::Register(RegisterTimer::Round(route.partition, call)))
+}

@@ -1,0 +1,548 @@
+//! The router: brings a request to the proposer of its partition, and the result back.
+//!
+//! A request goes to the reachable replicas in order of preference, until one starts it. A replica
+//! that has stood back for another relays the request to it, once. If all refuse, the coordinator starts
+//! over after a pause, until the deadline.
+//!
+//! Each attempt has a *start deadline*, after which it is refused. Invariants:
+//! - A write is sent again only on proof that it was not started.
+//! - An unknown outcome is reported only after the write has started, or after its start deadline. It
+//!   therefore cannot overtake the client's next request.
+
+use std::collections::BTreeMap;
+
+use rustc_hash::FxHashMap;
+
+use super::batch::Queued;
+use super::proposer::Proposer;
+use super::takeover::rank;
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::message::{
+    CallId, DataMessage, Disk, Forward, OpenSession, RegisterMessage, Session,
+};
+use crate::protocol::register::{
+    Operation, Refusal, RegisterDefect, RegisterError, RegisterResult, Request,
+};
+use crate::protocol::step::{Reach, Ticket};
+use crate::protocol::timers::TimerKey;
+use crate::protocol::worker::continuation::{OpId, RegisterTimer, Signal, Timer};
+use crate::protocol::worker::interface::WorkerEffect;
+use crate::protocol::worker::services::{
+    Context, Delivery, Env, InboundSessions, OutboundSessions, Permit, Sender, ping,
+};
+use crate::types::{Mono, NodeId, Partition, TraceContext};
+
+/// The replica timeouts from an attempt to its start deadline. A silent node is awaited as long.
+const START_TIMEOUTS: u64 = 3;
+/// The last start deadline leaves this part of the time, so that a refusal still arrives.
+const RESERVE_DIVISOR: u64 = 10;
+/// The pause after all replicas have refused starts at this and doubles, in microseconds.
+const PAUSE_MIN: u64 = 5_000;
+/// Overload or a full disk is reported after this many passes. By then a better replica has taken over.
+const PASSES_MIN: u32 = 4;
+
+#[derive(Debug)]
+pub struct Router {
+    requests: BTreeMap<OpId, Routed>,
+    /// The request of each forward that awaits its reply.
+    calls: FxHashMap<CallId, OpId>,
+    inbound: InboundSessions,
+    outbound: OutboundSessions,
+    last_op: u64,
+    watches: usize,
+    unknown_outcomes: u64,
+}
+
+#[derive(Debug)]
+struct Routed {
+    origin: Origin,
+    request: Request,
+    partition: Partition,
+    trace: Option<TraceContext>,
+    deadline: Mono,
+    /// No attempt has a later start deadline.
+    last_start: Mono,
+    /// Until when a watch may wait, over all attempts.
+    hold_until: Mono,
+    /// The replicas that are left to try in this pass, the next one last.
+    candidates: Vec<NodeId>,
+    passes: u32,
+    /// The best reason that any replica has given.
+    refusal: Refusal,
+    attempt: Attempt,
+    timer: Option<TimerKey>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Origin {
+    Client(Ticket),
+    Peer { from: NodeId, call: CallId, may_relay: bool },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Attempt {
+    /// It waits for the next pass.
+    Paused,
+    Local,
+    /// It waits for a session with this node.
+    Opening(NodeId),
+    Sent(Sent),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Sent {
+    to: NodeId,
+    call: CallId,
+    at: Mono,
+    start_by: Mono,
+    /// Whether the connection has broken since, so that no reply can be expected.
+    is_cut_off: bool,
+}
+
+impl Default for Router {
+    fn default() -> Self {
+        Self {
+            requests: BTreeMap::new(),
+            calls: FxHashMap::default(),
+            inbound: InboundSessions::default(),
+            outbound: OutboundSessions::allowing_for_drift(),
+            last_op: 0,
+            watches: 0,
+            unknown_outcomes: 0,
+        }
+    }
+}
+
+impl Router {
+    pub fn in_flight(&self) -> usize {
+        self.requests.len() - self.watches
+    }
+
+    /// The unknown outcomes that clients were told, and the running watches.
+    pub fn counts(&self) -> (u64, u64) {
+        (self.unknown_outcomes, self.watches as u64)
+    }
+
+    pub fn on_request(
+        &mut self,
+        ticket: Ticket,
+        request: Request,
+        deadline: Mono,
+        trace: Option<TraceContext>,
+        proposer: &mut Proposer,
+        cx: &mut Context,
+    ) {
+        let partition = match cx.env.view() {
+            _ if cx.env.conditions.draining => Err(Refusal::ShuttingDown),
+            None => Err(Refusal::NotBootstrapped),
+            Some(_) if !cx.env.has_level(FeatureLevel::REGISTERS) => Err(Refusal::UpgradeRequired),
+            Some(_) if self.is_overloaded(&request, &cx.env) => Err(Refusal::Overloaded),
+            Some(view) => Ok(request.key.partition(view.partitions())),
+        };
+        match partition {
+            Ok(partition) => {
+                let left = deadline.micros_since(cx.env.now.mono);
+                let last_start = cx.env.now.mono.after_micros(left - left / RESERVE_DIVISOR);
+                let origin = Origin::Client(ticket);
+                let op =
+                    self.insert(origin, request, partition, trace, deadline, last_start, &cx.env);
+                self.start_pass(op, proposer, cx);
+            }
+            Err(refusal) => {
+                cx.env.emit(WorkerEffect::RegisterReply(
+                    ticket,
+                    Err(RegisterError::NotStarted(refusal)),
+                ));
+            }
+        }
+    }
+
+    pub fn on_forward(
+        &mut self,
+        sender: Sender,
+        partition: Partition,
+        forward: Forward,
+        proposer: &mut Proposer,
+        cx: &mut Context,
+    ) {
+        let Sender { from, trace, .. } = sender;
+        let Forward { call, session, sequence, start_by, timeout, may_relay, request } = forward;
+        let now = cx.env.now.mono;
+        let refusal = match self.inbound.receive((from, partition.lane()), session, sequence) {
+            // The first delivery was or will be answered.
+            Delivery::Duplicate => return,
+            Delivery::UnknownSession => Refusal::Stale,
+            Delivery::First if now >= start_by => Refusal::Stale,
+            Delivery::First if cx.env.conditions.draining => Refusal::NotProposer,
+            Delivery::First if !cx.env.key_belongs_to(partition, request.key.stored()) => {
+                Refusal::NotProposer
+            }
+            Delivery::First if self.is_overloaded(&request, &cx.env) => Refusal::Overloaded,
+            Delivery::First => {
+                let (origin, deadline) =
+                    (Origin::Peer { from, call, may_relay }, now.after_micros(timeout));
+                let op =
+                    self.insert(origin, request, partition, trace, deadline, start_by, &cx.env);
+                return self.run_locally(op, proposer, cx);
+            }
+        };
+        let reply = RegisterMessage::Reply(call, Err(RegisterError::NotStarted(refusal)));
+        cx.env.send_register(from, partition, trace, reply);
+    }
+
+    /// The local proposer has a result.
+    pub fn on_done(
+        &mut self,
+        (op, result): (OpId, RegisterResult),
+        proposer: &mut Proposer,
+        cx: &mut Context,
+    ) {
+        let Some(it) = self.requests.get_mut(&op) else { return };
+        let may_relay = !matches!(it.origin, Origin::Peer { may_relay: false, .. });
+        if let Some(node) = proposer.instead(it.partition, &cx.env).filter(|_| may_relay) {
+            it.candidates.retain(|&other| other != node);
+            it.candidates.push(node);
+        }
+        self.on_result(op, result, proposer, cx);
+    }
+
+    pub fn on_reply(
+        &mut self,
+        from: NodeId,
+        call: CallId,
+        result: RegisterResult,
+        proposer: &mut Proposer,
+        cx: &mut Context,
+    ) {
+        let Some(&op) = self.calls.get(&call) else { return };
+        let Some(it) = self.requests.get(&op) else { return };
+        if !matches!(it.attempt, Attempt::Sent(sent) if sent.to == from) {
+            return;
+        }
+        if let Err(RegisterError::NotStarted(refusal)) = result {
+            if refusal < Refusal::Overloaded {
+                proposer.on_refused_by(it.partition, from);
+            }
+            // A new session also brings a new reading of the receiver's clock.
+            let link = (from, it.partition.lane());
+            if refusal == Refusal::Stale && !self.outbound.is_requested(link) {
+                self.outbound.close(link);
+            }
+        }
+        self.on_result(op, result, proposer, cx);
+    }
+
+    /// Returns `None` if this node takes no requests now.
+    pub fn issue_session(
+        &mut self,
+        from: NodeId,
+        partition: Partition,
+        open: OpenSession,
+        cx: &mut Context,
+    ) -> Option<Session> {
+        (!cx.env.conditions.draining).then(|| {
+            let nonce = self.inbound.issue((from, partition.lane()), open.boot, || cx.env.random());
+            Session { boot: open.boot, nonce, now: cx.env.now.mono }
+        })
+    }
+
+    /// Tells peers to forward nothing more. A write that arrives as this node exits would get no reply.
+    pub fn close_sessions(&mut self, cx: &mut Context) {
+        for (node, lane) in self.inbound.links() {
+            let partition = Partition(lane).registers();
+            cx.env.send_register(node, partition, None, RegisterMessage::SessionClosed);
+        }
+    }
+
+    pub fn on_session(
+        &mut self,
+        from: NodeId,
+        lane: u16,
+        session: Session,
+        proposer: &mut Proposer,
+        cx: &mut Context,
+    ) {
+        if session.boot == cx.env.config.boot {
+            // Each sequence number is used by one call, so none exceeds the number of calls.
+            let (last_sequence, now) = (cx.rpc.calls_made(), cx.env.now.mono);
+            for op in self.outbound.open((from, lane), session, last_sequence, now) {
+                if self.requests.get(&op).is_some_and(|it| it.attempt == Attempt::Opening(from)) {
+                    self.forward(op, from, proposer, cx);
+                }
+            }
+        }
+    }
+
+    pub fn on_session_closed(
+        &mut self,
+        node: NodeId,
+        lane: u16,
+        proposer: &mut Proposer,
+        cx: &mut Context,
+    ) {
+        for op in self.outbound.close((node, lane)) {
+            if let Some(it) =
+                self.requests.get(&op).filter(|it| it.attempt == Attempt::Opening(node))
+            {
+                proposer.on_refused_by(it.partition, node);
+                self.try_next(op, proposer, cx);
+            }
+        }
+    }
+
+    pub fn on_unreachable(
+        &mut self,
+        node: NodeId,
+        reach: Reach,
+        proposer: &mut Proposer,
+        cx: &mut Context,
+    ) {
+        for lane in self.outbound.requested_lanes(node) {
+            self.on_session_closed(node, lane, proposer, cx);
+        }
+        let mut affected = Vec::new();
+        for (op, it) in &mut self.requests {
+            if let Attempt::Sent(sent) = &mut it.attempt
+                && sent.to == node
+            {
+                sent.is_cut_off |= reach == Reach::Away;
+                affected.extend((!it.request.operation.is_write()).then_some(*op));
+            }
+        }
+        affected.into_iter().for_each(|op| self.try_next(op, proposer, cx));
+    }
+
+    pub fn on_timer(&mut self, op: OpId, proposer: &mut Proposer, cx: &mut Context) {
+        let Some(it) = self.requests.get_mut(&op) else { return };
+        let (now, lane) = (cx.env.now.mono, it.partition.lane());
+        match it.attempt {
+            Attempt::Paused => self.start_pass(op, proposer, cx),
+            Attempt::Local if proposer.cancel(it.partition, &it.request.key, op, &mut cx.env) => {
+                self.on_result(op, Err(RegisterError::NotStarted(Refusal::NoQuorum)), proposer, cx);
+            }
+            Attempt::Local if now < it.deadline => it.arm(op, it.deadline, &mut cx.env),
+            Attempt::Local => self.on_silence(op, proposer, cx),
+            Attempt::Opening(node) => {
+                cx.env.signal(Signal::TimedOut(node));
+                self.try_next(op, proposer, cx);
+                self.on_session_closed(node, lane, proposer, cx);
+            }
+            Attempt::Sent(sent) if it.is_hopeless(sent, cx) => self.on_silence(op, proposer, cx),
+            Attempt::Sent(sent) => {
+                let timeout = cx.env.config.tuning.replica_timeout;
+                let silence = now.micros_since(sent.at.max(cx.rpc.peers.last_heard(sent.to)));
+                // A reply can take long. An unanswered ping tells a frozen node from a busy one.
+                if silence >= timeout {
+                    ping(sent.to, &mut cx.env);
+                }
+                if silence >= 2 * timeout {
+                    cx.env.signal(Signal::TimedOut(sent.to));
+                }
+                it.arm(op, now.after_micros(timeout), &mut cx.env);
+            }
+        }
+    }
+
+    fn is_overloaded(&self, request: &Request, env: &Env) -> bool {
+        let running = if request.operation.is_watch() { self.watches } else { self.in_flight() };
+        running >= env.config.tuning.in_flight_max
+    }
+
+    fn insert(
+        &mut self,
+        origin: Origin,
+        request: Request,
+        partition: Partition,
+        trace: Option<TraceContext>,
+        deadline: Mono,
+        last_start: Mono,
+        env: &Env,
+    ) -> OpId {
+        self.last_op += 1;
+        self.watches += usize::from(request.operation.is_watch());
+        let routed = Routed {
+            hold_until: env.now.mono.after_micros(request.operation.hold()),
+            origin,
+            request,
+            partition,
+            trace,
+            deadline,
+            last_start,
+            candidates: Vec::new(),
+            passes: 0,
+            refusal: Refusal::Stale,
+            attempt: Attempt::Paused,
+            timer: None,
+        };
+        self.requests.insert(OpId(self.last_op), routed);
+        OpId(self.last_op)
+    }
+
+    fn start_pass(&mut self, op: OpId, proposer: &mut Proposer, cx: &mut Context) {
+        let Some(it) = self.requests.get_mut(&op) else { return };
+        if let Some(route) = cx.env.route(it.partition) {
+            it.candidates.extend(route.slots.iter().filter_map(|slot| slot.1));
+            it.candidates.sort_by_key(|&node| std::cmp::Reverse(rank(node, Disk::Good, &route)));
+        }
+        it.passes += 1;
+        self.try_next(op, proposer, cx);
+    }
+
+    /// Starts the next attempt. The last one must have been refused, unless the request is a read.
+    fn try_next(&mut self, op: OpId, proposer: &mut Proposer, cx: &mut Context) {
+        let Some(it) = self.requests.get_mut(&op) else { return };
+        if let Attempt::Sent(sent) = std::mem::replace(&mut it.attempt, Attempt::Paused) {
+            self.calls.remove(&sent.call);
+        }
+        let (now, me) = (cx.env.now.mono, cx.env.view().map(|view| view.me));
+        if let Operation::Watch { micros, .. } = &mut it.request.operation {
+            *micros = it.hold_until.micros_since(now);
+        }
+        while let Some(node) = it.candidates.pop().filter(|_| now < it.last_start) {
+            if Some(node) == me {
+                return self.run_locally(op, proposer, cx);
+            } else if cx.rpc.peers.is_reachable(node) {
+                return self.forward(op, node, proposer, cx);
+            }
+        }
+        let pause = (PAUSE_MIN << it.passes.min(8)).min(cx.env.config.tuning.replica_timeout / 2);
+        let resume = now.after_micros(pause / 2 + cx.env.random() % pause.max(1));
+        let is_client = matches!(it.origin, Origin::Client(_));
+        let is_final = it.refusal >= Refusal::Overloaded && it.passes >= PASSES_MIN;
+        if is_client && !is_final && resume < it.last_start {
+            return it.arm(op, resume, &mut cx.env);
+        }
+        let refusal = if is_client {
+            it.refusal.max(Refusal::NoQuorum)
+        } else {
+            it.refusal.max(Refusal::NotProposer)
+        };
+        self.finish(op, Err(RegisterError::NotStarted(refusal)), &mut cx.env);
+    }
+
+    fn run_locally(&mut self, op: OpId, proposer: &mut Proposer, cx: &mut Context) {
+        let Some(it) = self.requests.get_mut(&op) else { return };
+        let (operation, start_by) = (it.request.operation.clone(), it.start_deadline(&cx.env));
+        it.attempt = Attempt::Local;
+        it.arm(op, start_by.after_micros(operation.hold()), &mut cx.env);
+        let queued = Queued { operation, start_by, hold_until: it.hold_until, trace: it.trace };
+        proposer.submit(it.partition, &it.request.key, op, queued, cx);
+    }
+
+    fn forward(&mut self, op: OpId, to: NodeId, proposer: &mut Proposer, cx: &mut Context) {
+        let Some(it) = self.requests.get_mut(&op) else { return };
+        let (now, partition, start_by) =
+            (cx.env.now.mono, it.partition, it.start_deadline(&cx.env));
+        if now >= start_by {
+            return self.try_next(op, proposer, cx);
+        }
+        it.arm(op, now.after_micros(cx.env.config.tuning.replica_timeout), &mut cx.env);
+        it.attempt = Attempt::Opening(to);
+        match self.outbound.acquire((to, partition.lane()), op, start_by, now) {
+            Permit::Granted { session, sequence, deadline } => {
+                let call = cx.rpc.next_call(&cx.env);
+                self.calls.insert(call, op);
+                it.attempt = Attempt::Sent(Sent { to, call, at: now, start_by, is_cut_off: false });
+                let forward = Forward {
+                    call,
+                    session,
+                    sequence,
+                    start_by: deadline,
+                    timeout: it.deadline.micros_since(now),
+                    may_relay: matches!(it.origin, Origin::Client(_)),
+                    request: it.request.clone(),
+                };
+                cx.env.send_register(to, partition, it.trace, RegisterMessage::Forward(forward));
+            }
+            Permit::Queued => {}
+            Permit::SessionNeeded => {
+                let open = OpenSession { boot: cx.env.config.boot };
+                cx.env.send(to, partition, None, DataMessage::OpenSession(open));
+            }
+        }
+    }
+
+    /// An attempt has ended without a result.
+    fn on_silence(&mut self, op: OpId, proposer: &mut Proposer, cx: &mut Context) {
+        let is_write = self.requests.get(&op).is_some_and(|it| it.request.operation.is_write());
+        let error = if is_write {
+            RegisterError::Unknown
+        } else {
+            RegisterError::NotStarted(Refusal::NoQuorum)
+        };
+        self.on_result(op, Err(error), proposer, cx);
+    }
+
+    fn on_result(
+        &mut self,
+        op: OpId,
+        result: RegisterResult,
+        proposer: &mut Proposer,
+        cx: &mut Context,
+    ) {
+        let Some(it) = self.requests.get_mut(&op) else { return };
+        match result {
+            Err(RegisterError::NotStarted(refusal)) => {
+                it.refusal = it.refusal.max(refusal);
+                self.try_next(op, proposer, cx);
+            }
+            Err(RegisterError::Unknown)
+                if cx.env.has_register_defect(RegisterDefect::ResendUnknown) =>
+            {
+                self.try_next(op, proposer, cx);
+            }
+            result => self.finish(op, result, &mut cx.env),
+        }
+    }
+
+    fn finish(&mut self, op: OpId, result: RegisterResult, env: &mut Env) {
+        let Some(it) = self.requests.remove(&op) else { return };
+        self.watches -= usize::from(it.request.operation.is_watch());
+        it.timer.into_iter().for_each(|timer| env.timers.cancel(timer));
+        if let Attempt::Sent(sent) = it.attempt {
+            self.calls.remove(&sent.call);
+        }
+        match it.origin {
+            Origin::Client(ticket) => {
+                self.unknown_outcomes += u64::from(result == Err(RegisterError::Unknown));
+                env.emit(WorkerEffect::RegisterReply(ticket, result));
+            }
+            Origin::Peer { from, call, .. } => {
+                env.send_register(
+                    from,
+                    it.partition,
+                    it.trace,
+                    RegisterMessage::Reply(call, result),
+                );
+            }
+        }
+    }
+}
+
+impl Routed {
+    fn start_deadline(&self, env: &Env) -> Mono {
+        let micros = START_TIMEOUTS * env.config.tuning.replica_timeout;
+        env.now.mono.after_micros(micros).min(self.last_start)
+    }
+
+    /// Whether to stop waiting for the reply to a forward.
+    fn is_hopeless(&self, sent: Sent, cx: &Context) -> bool {
+        let (now, peers) = (cx.env.now.mono, &cx.rpc.peers);
+        let patience = START_TIMEOUTS * cx.env.config.tuning.replica_timeout;
+        let operation = &self.request.operation;
+        // The message may have been lost. Each pass waits longer, in case the proposer is only slow.
+        let is_overdue = !operation.is_write()
+            && now.micros_since(sent.start_by)
+                > operation.hold() + patience * u64::from(self.passes);
+        let is_gone =
+            sent.is_cut_off || now.micros_since(sent.at.max(peers.last_heard(sent.to))) >= patience;
+        now >= sent.start_by && (is_gone || is_overdue || now >= self.deadline)
+    }
+
+    /// The timer never fires after the deadline, unless the request cannot end by then.
+    fn arm(&mut self, op: OpId, due: Mono, env: &mut Env) {
+        let due = if env.now.mono < self.deadline { due.min(self.deadline) } else { due };
+        let timer = env.timers.set(due, Timer::Register(RegisterTimer::Request(op)));
+        self.timer.replace(timer).into_iter().for_each(|old| env.timers.cancel(old));
+    }
+}

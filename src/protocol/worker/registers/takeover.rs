@@ -1,0 +1,105 @@
+//! A takeover: how a replica becomes the proposer of a partition. No keys move.
+//!
+//! 1. *Handover.* It asks the reachable replicas for their promises. A better or busy proposer makes it
+//!    stand back, so a planned change interrupts no write. Without a quorum, no promise is raised.
+//! 2. *Prepare.* It syncs a higher promise, and wins once a quorum has done the same.
+
+use std::sync::Arc;
+
+use super::disks::Disks;
+use super::round::{Round, Tally};
+use crate::protocol::message::{Disk, Question, Vote};
+use crate::protocol::register::Ballot;
+use crate::protocol::worker::services::{Context, Route};
+use crate::types::{NodeId, TraceContext};
+
+#[derive(Debug)]
+pub struct Takeover {
+    pub round: Round,
+    /// Zero during the handover.
+    pub ballot: Ballot,
+    trace: Option<TraceContext>,
+}
+
+pub enum Progress {
+    Pending,
+    Won(Ballot),
+    /// With the replica that should be the proposer instead, if one is known.
+    Failed(Option<NodeId>),
+}
+
+impl Takeover {
+    pub fn start(
+        route: Arc<Route>,
+        disk: Disk,
+        trace: Option<TraceContext>,
+        cx: &mut Context,
+    ) -> Self {
+        let reaches = route.others().flatten().filter(|&node| cx.rpc.peers.is_reachable(node));
+        let (ballot, question) =
+            (Ballot::default(), Question::Handover { disk, reaches: reaches.collect() });
+        Self { round: Round::start(ballot, question, route, trace, cx), ballot, trace }
+    }
+
+    pub fn on_vote(
+        &mut self,
+        from: NodeId,
+        vote: Vote,
+        disks: &Disks,
+        cx: &mut Context,
+    ) -> Progress {
+        if let Vote::Deferred(node) = vote {
+            return Progress::Failed(Some(node));
+        }
+        self.round.on_vote(from, vote);
+        self.advance(disks, cx)
+    }
+
+    pub fn advance(&mut self, disks: &Disks, cx: &mut Context) -> Progress {
+        let round = &mut self.round;
+        let is_handover = self.ballot == Ballot::default();
+        match round.tally(&cx.env) {
+            Tally::Lost => Progress::Failed(None),
+            _ if is_handover && round.expects_more(cx) => Progress::Pending,
+            Tally::Won if is_handover => self.prepare(disks, cx),
+            Tally::Won => Progress::Won(self.ballot),
+            Tally::Pending => {
+                if !round.is_open() && round.own_grant().is_some() {
+                    round.open(None, cx);
+                }
+                Progress::Pending
+            }
+        }
+    }
+
+    fn prepare(&mut self, disks: &Disks, cx: &mut Context) -> Progress {
+        let (route, own) = (self.round.route().clone(), disks.own(cx));
+        let is_better = |&node: &NodeId| {
+            disks.of(node) < own && route.slots.iter().any(|slot| slot.1 == Some(node))
+        };
+        let peers = self.round.grants().map(|(node, _)| node).filter(|&node| node != route.view.me);
+        if let Some(better) =
+            peers.filter(is_better).min_by_key(|&node| rank(node, disks.of(node), &route))
+        {
+            return Progress::Failed(Some(better));
+        }
+        let promise = self.round.grants().map(|(_, grant)| Ballot::of(grant.stamp)).max();
+        let now = cx.env.expiry_clock().earliest(cx.env.now);
+        let Some(ballot) = promise.unwrap_or_default().next(now) else {
+            return Progress::Failed(None);
+        };
+        self.round.cancel(&mut cx.env);
+        self.round = Round::local(ballot, Question::Prepare, route, self.trace, cx);
+        self.ballot = ballot;
+        Progress::Pending
+    }
+}
+
+/// Orders the replicas by how well they suit as the proposer, best first: by their disk, then by whether
+/// they remain a replica after a ring change, and then by the preference list.
+pub fn rank(node: NodeId, disk: Disk, route: &Route) -> impl Ord + use<> {
+    let newest = route.view.live().len() - 1;
+    let position = route.targets.iter().position(|target| target.node == Some(node));
+    let stays = position.is_some_and(|at| route.targets[at].versions.contains(newest));
+    (disk, !stays, position.unwrap_or(usize::MAX))
+}

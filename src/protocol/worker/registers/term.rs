@@ -1,0 +1,291 @@
+//! A term: one replica's time as the proposer of a partition, from its takeover until its ballot ends.
+//!
+//! Invariants:
+//! - A key has at most one running batch.
+//! - A batch is never abandoned within its ballot. The proposer's own record of the current ballot has
+//!   therefore been accepted by a quorum whenever the next batch reads it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use rustc_hash::FxHashMap;
+
+use super::batch::{Batch, Proposing, Queued, Requests, Stamps};
+use super::disks::Disks;
+use super::round::{Round, Tally};
+use crate::protocol::message::{CallId, Vote};
+use crate::protocol::register::{
+    Answer, Ballot, Operation, Refusal, RegisterError, RegisterKey, RegisterResult, Status,
+};
+use crate::protocol::timers::TimerKey;
+use crate::protocol::worker::continuation::{OpId, RegisterTimer, Timer};
+use crate::protocol::worker::services::{Context, Env, Route};
+use crate::types::{NodeId, RoundNumber};
+
+/// A term yields after this many stamps. Its running batches cannot use up the rest.
+const STAMPS_MAX: u32 = 1 << 31;
+
+/// The results that the router has yet to take.
+pub type Results = VecDeque<(OpId, RegisterResult)>;
+
+#[derive(Debug)]
+pub struct Term {
+    route: Arc<Route>,
+    /// `None` until the takeover is won.
+    stamps: Option<Stamps>,
+    /// The keys that have requests.
+    keys: BTreeMap<RegisterKey, KeyQueue>,
+    /// The key of each running round.
+    rounds: FxHashMap<CallId, RegisterKey>,
+    /// Whether it only finishes its running batches.
+    is_yielding: bool,
+}
+
+#[derive(Debug, Default)]
+struct KeyQueue {
+    batch: Option<Batch>,
+    waiting: Requests,
+    /// Watches that have seen their version, and wait for the next change.
+    parked: BTreeMap<OpId, (Queued, TimerKey)>,
+}
+
+/// What a term borrows from the proposer.
+pub struct Shared<'a> {
+    pub disks: &'a mut Disks,
+    pub results: &'a mut Results,
+    pub batches: &'a mut u64,
+}
+
+/// A round was lost, so the term must end.
+pub struct Lost;
+
+impl Term {
+    pub fn new(route: Arc<Route>) -> Self {
+        let (keys, rounds) = (BTreeMap::new(), FxHashMap::default());
+        Self { route, stamps: None, keys, rounds, is_yielding: false }
+    }
+
+    pub fn route(&self) -> &Arc<Route> {
+        &self.route
+    }
+
+    pub fn ballot(&self) -> Option<Ballot> {
+        self.stamps.as_ref().map(|stamps| stamps.ballot)
+    }
+
+    pub fn is_busy(&self) -> bool {
+        !self.rounds.is_empty()
+    }
+
+    pub fn is_yielding(&self) -> bool {
+        self.is_yielding
+    }
+
+    pub fn is_exhausted(&self) -> bool {
+        self.stamps.as_ref().is_some_and(|stamps| stamps.used >= STAMPS_MAX)
+    }
+
+    pub fn holds_older(&self, round: RoundNumber) -> bool {
+        self.keys.values().flat_map(|queue| &queue.batch).any(|batch| batch.gc_round < round)
+    }
+
+    /// The takeover is won.
+    pub fn begin(&mut self, ballot: Ballot, shared: &mut Shared<'_>, cx: &mut Context) {
+        self.stamps = Some(Stamps { ballot, used: 0 });
+        for key in self.keys.keys().cloned().collect::<Vec<_>>() {
+            self.start_batch(&key, shared, cx);
+        }
+    }
+
+    pub fn submit(
+        &mut self,
+        key: &RegisterKey,
+        op: OpId,
+        request: Queued,
+        shared: &mut Shared<'_>,
+        cx: &mut Context,
+    ) {
+        self.keys.entry(key.clone()).or_default().waiting.insert(op, request);
+        self.start_batch(key, shared, cx);
+    }
+
+    /// Withdraws a request. Returns false if it has been applied.
+    pub fn cancel(&mut self, key: &RegisterKey, op: OpId, env: &mut Env) -> bool {
+        let Some(queue) = self.keys.get_mut(key) else { return false };
+        let unapplied = queue.batch.as_mut().and_then(|batch| batch.requests.remove(&op));
+        let found =
+            unapplied.or_else(|| queue.waiting.remove(&op)).or_else(|| queue.unpark(op, env));
+        if queue.is_idle() {
+            self.keys.remove(key);
+        }
+        found.is_some()
+    }
+
+    /// Reads the register of a parked watch again.
+    pub fn wake(&mut self, key: &RegisterKey, op: OpId, shared: &mut Shared<'_>, cx: &mut Context) {
+        if let Some(request) = self.keys.get_mut(key).and_then(|it| it.unpark(op, &mut cx.env)) {
+            self.submit(key, op, request, shared, cx);
+        }
+    }
+
+    /// Counts a vote, or a timeout if there is none, and advances the round's batch.
+    pub fn on_round(
+        &mut self,
+        call: CallId,
+        vote: Option<(NodeId, Vote)>,
+        shared: &mut Shared<'_>,
+        cx: &mut Context,
+    ) -> Result<(), Lost> {
+        self.advance(call, shared, cx, |batch, cx| match vote {
+            Some((from, vote)) => batch.on_vote(from, vote, cx),
+            None => batch.round.on_timer(cx),
+        })
+    }
+
+    /// Advances the batches that may have waited for a replica that is now unreachable.
+    pub fn advance_all(&mut self, shared: &mut Shared<'_>, cx: &mut Context) -> Result<(), Lost> {
+        let calls: Vec<CallId> = self.running().map(Round::call).collect();
+        calls.into_iter().try_for_each(|call| self.advance(call, shared, cx, |_, _| {}))
+    }
+
+    /// Takes a newer route. If it has other replicas, the running rounds must `restart`.
+    pub fn set_route(&mut self, route: Arc<Route>, restart: bool, cx: &mut Context) {
+        self.route = route;
+        if restart {
+            self.rounds.clear();
+            for (key, queue) in &mut self.keys {
+                if let Some(batch) = &mut queue.batch {
+                    batch.restart(self.route.clone(), cx);
+                    self.rounds.insert(batch.round.call(), key.clone());
+                }
+            }
+        }
+    }
+
+    /// Refuses the requests that are in no batch, and all later ones.
+    pub fn start_yielding(&mut self, refusal: Refusal, results: &mut Results, env: &mut Env) {
+        self.is_yielding = true;
+        self.keys.retain(|_, queue| {
+            queue.unpark_all(env);
+            let waiting = std::mem::take(&mut queue.waiting).into_keys();
+            results.extend(waiting.map(|op| (op, Err(RegisterError::NotStarted(refusal)))));
+            queue.batch.is_some()
+        });
+    }
+
+    /// Ends the term. Only the writes that have changed a state have an unknown outcome.
+    pub fn end(mut self, refusal: Refusal, results: &mut Results, env: &mut Env) {
+        self.start_yielding(refusal, results, env);
+        let not_started = RegisterError::NotStarted(refusal);
+        for batch in self.keys.into_values().filter_map(|queue| queue.batch) {
+            batch.round.cancel(env);
+            results.extend(batch.requests.into_keys().map(|op| (op, Err(not_started))));
+            results.extend(batch.results.into_iter().map(|(op, _, result)| {
+                let has_changed = result.is_ok_and(|answer| answer.status == Status::Changed);
+                (op, Err(if has_changed { RegisterError::Unknown } else { not_started }))
+            }));
+        }
+    }
+
+    fn running(&self) -> impl Iterator<Item = &Round> {
+        self.keys.values().flat_map(|queue| &queue.batch).map(|batch| &batch.round)
+    }
+
+    fn start_batch(&mut self, key: &RegisterKey, shared: &mut Shared<'_>, cx: &mut Context) {
+        let (Some(queue), Some(stamps)) = (self.keys.get_mut(key), &mut self.stamps) else {
+            return;
+        };
+        if queue.is_idle() {
+            self.keys.remove(key);
+        } else if queue.batch.is_none() && !queue.waiting.is_empty() {
+            *shared.batches += 1;
+            let (requests, route) = (std::mem::take(&mut queue.waiting), self.route.clone());
+            let mut term = Proposing { stamps, disks: shared.disks };
+            let batch = Batch::start(key.clone(), requests, route, &mut term, cx);
+            self.rounds.insert(batch.round.call(), key.clone());
+            queue.batch = Some(batch);
+        }
+    }
+
+    fn advance(
+        &mut self,
+        call: CallId,
+        shared: &mut Shared<'_>,
+        cx: &mut Context,
+        update: impl FnOnce(&mut Batch, &mut Context),
+    ) -> Result<(), Lost> {
+        let Some(key) = self.rounds.remove(&call) else { return Ok(()) };
+        let (Some(queue), Some(stamps)) = (self.keys.get_mut(&key), &mut self.stamps) else {
+            unreachable!("a round belongs to a key of a won term");
+        };
+        let Some(batch) = &mut queue.batch else { unreachable!("a round belongs to a batch") };
+        update(batch, cx);
+        match batch.advance(&mut Proposing { stamps, disks: shared.disks }, cx) {
+            Tally::Pending => _ = self.rounds.insert(batch.round.call(), key),
+            Tally::Lost => {
+                if batch.round.lacks_own_vote() {
+                    shared.disks.on_fault(&cx.env);
+                }
+                return Err(Lost);
+            }
+            Tally::Won => {
+                queue.finish(&key, !self.is_yielding, shared.results, &mut cx.env);
+                self.start_batch(&key, shared, cx);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl KeyQueue {
+    fn is_idle(&self) -> bool {
+        self.batch.is_none() && self.waiting.is_empty() && self.parked.is_empty()
+    }
+
+    /// Reports the results of the batch. Watches that have seen no change are parked if they `may_wait`.
+    fn finish(&mut self, key: &RegisterKey, may_wait: bool, results: &mut Results, env: &mut Env) {
+        let Some(batch) = self.batch.take() else { return };
+        batch.round.cancel(env);
+        // All parked watches know the same version.
+        if self.parked.values().next().is_some_and(|(request, _)| !watches(request, batch.version))
+        {
+            self.unpark_all(env);
+        }
+        let (now, partition) = (env.now.mono, batch.round.route().partition);
+        for (op, request, result) in batch.results {
+            match result {
+                Ok(Answer { version, ttl_ms, .. })
+                    if may_wait && watches(&request, version) && now < request.hold_until =>
+                {
+                    if version != batch.version {
+                        // A later operation of the batch has changed the register.
+                        self.waiting.insert(op, request);
+                        continue;
+                    }
+                    let due = now.after_millis(ttl_ms.unwrap_or(u64::MAX)).min(request.hold_until);
+                    let timer = Timer::Register(RegisterTimer::Watch(partition, key.clone(), op));
+                    self.parked.insert(op, (request, env.timers.set(due, timer)));
+                }
+                result => results.push_back((op, result)),
+            }
+        }
+    }
+
+    fn unpark(&mut self, op: OpId, env: &mut Env) -> Option<Queued> {
+        let (request, timer) = self.parked.remove(&op)?;
+        env.timers.cancel(timer);
+        Some(request)
+    }
+
+    fn unpark_all(&mut self, env: &mut Env) {
+        for (op, (request, timer)) in std::mem::take(&mut self.parked) {
+            env.timers.cancel(timer);
+            self.waiting.insert(op, request);
+        }
+    }
+}
+
+/// Whether the request is a watch that waits while the register has this version.
+fn watches(request: &Queued, version: u64) -> bool {
+    matches!(request.operation, Operation::Watch { version: known, .. } if known == version)
+}
