@@ -205,6 +205,11 @@ impl Grant {
         )
     }
 
+    /// Unlike [`Self::read`], a refusal is not audited.
+    pub(super) fn may_read(&self, key: &[u8]) -> bool {
+        self.0.as_ref().and_then(|it| it.principal.as_deref()).is_none_or(|user| user.may_read(key))
+    }
+
     /// Whether the caller may see the state of the cluster.
     pub(super) fn may_monitor(&self) -> bool {
         self.0.as_ref().and_then(|it| it.principal.as_deref()).is_none_or(Principal::may_monitor)

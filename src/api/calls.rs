@@ -61,6 +61,7 @@ const STATUSES: [&str; 17] = [
 const OTHER: &str = "_OTHER";
 /// The start of the names of the methods that read and write keys.
 const KV: &str = "coterie.v1.Kv/";
+const REGISTERS: &str = "coterie.v1.Registers/";
 
 /// The calls of clients that have ended, by method and status.
 #[derive(Debug)]
@@ -138,18 +139,21 @@ impl Calls {
 
     /// The calls that read keys, for the console.
     pub(crate) fn reads(&self) -> Requests {
-        self.requests(["Get", "BatchGet", "Scan"], &self.keys_read)
+        self.requests(&["Get", "BatchGet", "Scan"], &self.keys_read)
     }
 
     /// The calls that write keys, for the console.
     pub(crate) fn writes(&self) -> Requests {
-        self.requests(["Set", "Delete", "BatchSet"], &self.keys_written)
+        self.requests(&["Set", "Delete", "BatchSet", "Increment", "Expire"], &self.keys_written)
     }
 
-    fn requests(&self, names: [&str; 3], keys: &ResultCounts) -> Requests {
+    fn requests(&self, names: &[&str], keys: &ResultCounts) -> Requests {
         let mut sum = Requests { buckets: vec![0; LATENCIES.len() + 1], failed: keys.failures() };
-        for name in names {
-            let method = &self.methods[self.method(&format!("/{KV}{name}"))];
+        let is_named = |method: &&Method| {
+            let name = method.name.strip_prefix(KV).or_else(|| method.name.strip_prefix(REGISTERS));
+            name.is_some_and(|name| names.contains(&name))
+        };
+        for method in self.methods.iter().filter(is_named) {
             let buckets = method.durations[Code::Ok as usize].buckets();
             sum.buckets.iter_mut().zip(buckets).for_each(|(sum, count)| *sum += count);
             sum.failed += method.results.failures();
@@ -181,11 +185,23 @@ impl Calls {
     }
 
     fn write_results(&self, page: &mut Page) {
-        let help = "Calls of the Kv service, by method and result. A batch is one call.";
-        let family = page.family("coterie_requests_total", Kind::Counter, help);
-        for method in &self.methods {
-            if let Some(name) = method.name.strip_prefix(KV) {
-                method.results.write(name, family);
+        for (prefix, metric, help) in [
+            (
+                KV,
+                "coterie_requests_total",
+                "Calls of the Kv service, by method and result. A batch is one call.",
+            ),
+            (
+                REGISTERS,
+                "coterie_register_requests_total",
+                "Calls of the Registers service, by method and result.",
+            ),
+        ] {
+            let family = page.family(metric, Kind::Counter, help);
+            for method in &self.methods {
+                if let Some(name) = method.name.strip_prefix(prefix) {
+                    method.results.write(name, family);
+                }
             }
         }
         let help = "Keys that batches tried to read or write, by method and result.";

@@ -17,16 +17,21 @@ use axum::http::HeaderMap;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, FieldViolation, StatusExt};
 
+use super::backend::Backend;
 use crate::metrics::RequestResult;
 use crate::proto::ERROR_DOMAIN;
 use crate::protocol::context::ContextError;
+use crate::protocol::control::FeatureReport;
 use crate::protocol::op::{Action, Failure, Outcome, Reason};
 use crate::protocol::placement::PlanRefused;
+use crate::protocol::register::{Refusal, RegisterError};
 use crate::protocol::step::ReadFailed;
 use crate::types::NodeName;
 
 /// Timeouts that the client causes: it sent or read too slowly, or gave a scan too little time.
 const CLIENT_TIMEOUTS: [&str; 3] = ["REQUEST_NOT_WHOLE", "SCAN_NOT_READ", "OUT_OF_TIME"];
+/// The nodes that an error lists as needing an upgrade. The message travels in a header.
+const BLOCKERS_MAX: usize = 16;
 
 /// What can be told of a reason alone.
 struct Told {
@@ -47,6 +52,65 @@ pub(super) fn failed(failure: &Failure, action: &Action) -> Status {
     let safe = failure.retry_is_safe(action);
     let delay = told.retry_after.filter(|_| safe);
     status(told.name, code, sentence(failure, safe), metadata(failure, safe), delay)
+}
+
+/// The status of an operation on a register that failed.
+pub(super) fn register_failed(error: RegisterError, backend: &impl Backend) -> Status {
+    let rejected = |name, why: &str| {
+        not_begun(name, Code::FailedPrecondition, format!("{why}; nothing was changed"))
+    };
+    let refused = |reason: Reason, why: &str| {
+        let Told { name, code, retry_after } = told(reason);
+        status(name, code, format!("{why}; nothing was changed"), nothing_begun(), retry_after)
+    };
+    match error {
+        RegisterError::NotAnInteger => {
+            rejected("NOT_AN_INTEGER", "the register's value is not a decimal 64-bit integer")
+        }
+        RegisterError::Overflow => rejected("OVERFLOW", "the sum would not fit a 64-bit integer"),
+        RegisterError::WrongType => {
+            rejected("WRONG_TYPE", "the register does not hold a plain value")
+        }
+        RegisterError::NotStarted(Refusal::UpgradeRequired) => {
+            let FeatureReport { level, blockers, .. } = backend.features();
+            let why =
+                format!("registers need feature level 3, but the cluster is at level {level}");
+            rejected(
+                "UPGRADE_REQUIRED",
+                &[why]
+                    .into_iter()
+                    .chain(blockers.into_iter().take(BLOCKERS_MAX))
+                    .collect::<Vec<_>>()
+                    .join("; "),
+            )
+        }
+        RegisterError::NotStarted(Refusal::Stale | Refusal::NotProposer | Refusal::NoQuorum) => {
+            refused(
+                Reason::QuorumNotReached,
+                "a majority of the register's replicas is not available (see `coterie status`)",
+            )
+        }
+        RegisterError::NotStarted(Refusal::DiskFull) => refused(
+            Reason::StoreRefused,
+            "too many of the register's replicas have a full disk, so only reads and deletes work",
+        ),
+        RegisterError::NotStarted(Refusal::Overloaded) => {
+            refused(Reason::Overloaded, "the node or the register's proposer is overloaded")
+        }
+        RegisterError::NotStarted(Refusal::ShuttingDown) => {
+            refused(Reason::ShuttingDown, "the node is shutting down")
+        }
+        RegisterError::NotStarted(Refusal::NotBootstrapped) => {
+            let why = backend.not_ready().unwrap_or_else(|| "it is starting".to_owned());
+            refused(Reason::NotFounded, &format!("this node is not ready: {why}"))
+        }
+        RegisterError::Unknown => {
+            let message = "outcome unknown: a replica failed during the write, which may have taken \
+                           effect; read the register to find out";
+            let verdict = verdict("unknown", "unsafe");
+            status("OUTCOME_UNKNOWN", Code::DeadlineExceeded, message.to_owned(), verdict, None)
+        }
+    }
 }
 
 /// The status of a request with fields that are not valid; nothing was begun.

@@ -15,8 +15,14 @@ use super::usage::Usage;
 use crate::metrics::Limit;
 
 /// The services that can be asked about; the empty name is the node as a whole.
-const SERVICES: [&str; 5] =
-    ["", "coterie.v1.Kv", "coterie.v1.Admin", "coterie.v1.Cluster", "coterie.v1.Upgrade"];
+const SERVICES: [&str; 6] = [
+    "",
+    "coterie.v1.Kv",
+    "coterie.v1.Registers",
+    "coterie.v1.Admin",
+    "coterie.v1.Cluster",
+    "coterie.v1.Upgrade",
+];
 /// The name for load balancers.
 const SERVING: &str = "serving";
 /// How often readiness is checked, once for all watches.

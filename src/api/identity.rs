@@ -54,7 +54,10 @@ impl<B: Backend, S> IdentityCheck<B, S> {
             match &view {
                 Some(view) => check_cluster(expected, view)?,
                 // The node could join another cluster before the request has arrived.
-                None if request.uri().path().starts_with("/coterie.v1.Kv/") => {
+                None if ["/coterie.v1.Kv/", "/coterie.v1.Registers/"]
+                    .iter()
+                    .any(|service| request.uri().path().starts_with(service)) =>
+                {
                     return Err(error::failed(&Failure::before(Reason::NotFounded), &Action::Get));
                 }
                 None => {}

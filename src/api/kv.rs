@@ -17,7 +17,7 @@ use super::convert::{Answering, PutParts, get, put, shown, written};
 use super::error;
 use super::gate::{Gate, Place};
 use super::request::{self, Fields};
-use super::scan;
+use super::scan::{self, KeySpace};
 use super::settings::Settings;
 use super::trace::{Sampling, Traced};
 use super::usage::Usage;
@@ -39,26 +39,26 @@ pub(super) fn bytes_max(settings: &Settings) -> usize {
 }
 
 pub(super) struct KvService<B> {
-    backend: B,
-    settings: Settings,
-    requests: Gate,
+    pub(super) backend: B,
+    pub(super) settings: Settings,
+    pub(super) requests: Gate,
     scans: Arc<Gate>,
     sampling: Arc<Sampling>,
 }
 
 /// A call that has begun. Every answer ends it, a refusal like any other.
-struct Call {
-    metadata: MetadataMap,
-    grant: Grant,
+pub(super) struct Call {
+    pub(super) metadata: MetadataMap,
+    pub(super) grant: Grant,
     /// How long it may take.
-    timeout: Duration,
-    traced: Traced,
+    pub(super) timeout: Duration,
+    pub(super) traced: Traced,
     /// The value of [`UNCHECKED`] in the response, if it has one.
     unchecked: Option<MetadataValue<tonic::metadata::Ascii>>,
 }
 
 /// A request with a consistency level.
-trait Leveled {
+pub(super) trait Leveled {
     /// Its `consistency` and `strict` fields.
     fn level(&self) -> (i32, bool);
 }
@@ -89,7 +89,7 @@ impl PutParts {
 }
 
 /// How many places a write of so many bytes takes among the requests under way.
-fn places(bytes: usize) -> usize {
+pub(super) fn places(bytes: usize) -> usize {
     bytes.div_ceil(PLACE_BYTES).max(1)
 }
 
@@ -111,7 +111,7 @@ impl<B: Backend> KvService<B> {
     }
 
     /// Begins a call: before anything can refuse it.
-    fn begin<M: Leveled>(&self, method: &'static str, request: Request<M>) -> (Call, M) {
+    pub(super) fn begin<M: Leveled>(&self, method: &'static str, request: Request<M>) -> (Call, M) {
         let grant = Grant::of(&request);
         let (metadata, mut extensions, message) = request.into_parts();
         let timeout = request::timeout(&metadata, self.settings.request_timeout);
@@ -209,16 +209,46 @@ impl<B: Backend> KvService<B> {
         Ok(proto::BatchSetResponse { results })
     }
 
+    pub(super) fn scan_pages(
+        &self,
+        call: Call,
+        message: proto::ScanRequest,
+        space: KeySpace,
+    ) -> Result<Response<BoxStream<proto::ScanResponse>>, Status> {
+        let prefix = message.prefix.clone();
+        match self.walk(&call, message, space) {
+            // It ends with its last answer.
+            Ok((walk, place)) => {
+                let is_partial = walk.is_partial();
+                let (grant, backend) = (call.grant, self.backend.clone());
+                // Checked as a page leaves, because it may have been read long before.
+                let pages = walk.start(backend, place, call.traced).map(move |page| {
+                    grant.renew()?.scan(&prefix)?;
+                    page
+                });
+                let mut response = Response::<BoxStream<_>>::new(Box::pin(pages));
+                if is_partial {
+                    response
+                        .metadata_mut()
+                        .insert(ALLOW_PARTIAL, MetadataValue::from_static("true"));
+                }
+                Ok(response)
+            }
+            Err(status) => call.end(Err(status)),
+        }
+    }
+
     fn walk(
         &self,
         call: &Call,
         message: proto::ScanRequest,
+        space: KeySpace,
     ) -> Result<(scan::Walk, Place<Arc<Gate>>), Status> {
         call.grant.scan(&message.prefix)?;
         let place = Gate::enter(self.scans.clone(), 1)?;
         let (cluster, partitions) = self.cluster()?;
         let settings = &self.settings;
-        let walk = scan::Walk::new(message, &call.metadata, cluster, partitions, settings)?;
+        let walk = scan::Walk::new(message, space, &call.metadata, cluster, partitions, settings)?;
         Ok((walk, place))
     }
 
@@ -292,32 +322,12 @@ impl<B: Backend> Kv for KvService<B> {
         request: Request<proto::ScanRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
         let (call, message) = self.begin("coterie.v1.Kv/Scan", request);
-        let prefix = message.prefix.clone();
-        match self.walk(&call, message) {
-            // It ends with its last answer.
-            Ok((walk, place)) => {
-                let is_partial = walk.is_partial();
-                let (grant, backend) = (call.grant, self.backend.clone());
-                // Checked as a page leaves, because it may have been read long before.
-                let pages = walk.start(backend, place, call.traced).map(move |page| {
-                    grant.renew()?.scan(&prefix)?;
-                    page
-                });
-                let mut response = Response::<Self::ScanStream>::new(Box::pin(pages));
-                if is_partial {
-                    response
-                        .metadata_mut()
-                        .insert(ALLOW_PARTIAL, MetadataValue::from_static("true"));
-                }
-                Ok(response)
-            }
-            Err(status) => call.end(Err(status)),
-        }
+        self.scan_pages(call, message, KeySpace::Ordinary)
     }
 }
 
 impl Call {
-    fn end<T>(self, answer: Result<T, Status>) -> Result<Response<T>, Status> {
+    pub(super) fn end<T>(self, answer: Result<T, Status>) -> Result<Response<T>, Status> {
         self.traced.end(&answer);
         let mut response = Response::new(answer?);
         if let Some(unchecked) = self.unchecked {
@@ -343,6 +353,6 @@ impl Call {
 /// Comes back unless the client has given the call up already: it is dropped then. A node that stood still for a while finds
 /// requests whose clients have long written elsewhere, and newer values since; whoever serves HTTP/2 looks for that after the first
 /// wait of a call.
-async fn unless_given_up() {
+pub(super) async fn unless_given_up() {
     tokio::task::yield_now().await;
 }

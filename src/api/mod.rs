@@ -4,7 +4,7 @@
 //!  connection ──▶ Guard ──▶ Dispatch ──▶ Kv     parse ─▶ Backend::run / scan ─▶ answer or error
 //!  (bounded, TLS) (roles)   (timed)
 //!                              │
-//!                              └───────▶ Admin · Cluster · Upgrade · health · reflection
+//!                              └───────▶ Registers · Admin · Cluster · Upgrade · health · reflection
 //! ```
 //!
 //! - Whatever a client sends is answered by a status that names what is wrong; nothing panics.
@@ -38,6 +38,7 @@ mod identity;
 mod inspection;
 mod kv;
 mod orders;
+mod registers;
 pub(crate) mod remote;
 mod request;
 mod scan;
@@ -76,6 +77,7 @@ use self::gzip::Decompressed;
 use self::health::HealthService;
 use self::identity::IdentityCheck;
 use self::kv::KvService;
+use self::registers::RegisterService;
 pub use self::settings::Settings;
 use self::upgrade::UpgradeService;
 use self::usage::{STREAMS_PER_CONNECTION, Usage, WaitingCall};
@@ -84,6 +86,7 @@ use crate::proto;
 use crate::proto::admin_server::AdminServer;
 use crate::proto::cluster_server::ClusterServer;
 use crate::proto::kv_server::KvServer;
+use crate::proto::registers_server::RegistersServer;
 use crate::proto::upgrade_server::UpgradeServer;
 use crate::security::Port;
 
@@ -167,6 +170,7 @@ fn server() -> Server {
 #[derive(Clone)]
 struct Dispatch<B: Backend> {
     kv: KvServer<KvService<B>>,
+    registers: RegistersServer<RegisterService<B>>,
     kv_bytes_max: usize,
     rest: Routes,
     calls: Arc<Calls>,
@@ -186,9 +190,11 @@ impl<B: Backend> Dispatch<B> {
             .add_service(ClusterServer::new(ClusterService(backend.clone())))
             .add_service(HealthService::server(backend.clone(), settings.connections_max));
         let rest = with_reflection(rest);
-        let kv = KvServer::new(KvService::new(backend, settings));
-        let kv = kv.max_decoding_message_size(kv_bytes_max);
-        Self { kv, kv_bytes_max, rest: rest.prepare(), calls, room, probe_within }
+        let keys = Arc::new(KvService::new(backend, settings));
+        let kv = KvServer::from_arc(keys.clone()).max_decoding_message_size(kv_bytes_max);
+        let registers = RegistersServer::new(RegisterService::new(keys));
+        let registers = registers.max_decoding_message_size(kv_bytes_max);
+        Self { kv, registers, kv_bytes_max, rest: rest.prepare(), calls, room, probe_within }
     }
 
     /// Probes need no credentials, so they must not use up the room of authenticated calls.
@@ -276,11 +282,12 @@ impl<B: Backend> Service<http::Request<Body>> for Dispatch<B> {
     fn call(&mut self, mut request: http::Request<Body>) -> Timed<Answer> {
         let path = request.uri().path();
         let (method, is_kv) = (self.calls.method(path), path.starts_with("/coterie.v1.Kv/"));
+        let is_register = path.starts_with("/coterie.v1.Registers/");
         // Who asks for descriptions may take all the time between two questions.
         let is_slow = path.starts_with("/grpc.reflection.");
         let room = self.room_for(path);
         let usage = request.extensions().get::<Arc<Usage>>().cloned();
-        let bytes_max = is_kv.then_some(self.kv_bytes_max);
+        let bytes_max = (is_kv || is_register).then_some(self.kv_bytes_max);
         let is_gzip = gzip::take_header(request.headers_mut());
         let mut decompressed = None;
         let request = request.map(|body| match (is_slow, is_gzip) {
@@ -294,8 +301,13 @@ impl<B: Backend> Service<http::Request<Body>> for Dispatch<B> {
                 Body::new(Decompressed::new(Body::new(body), limit, decompressed.clone()))
             }
         });
-        let pending: Pending =
-            if is_kv { self.kv.call(request) } else { Box::pin(self.rest.call(request)) };
+        let pending: Pending = if is_kv {
+            self.kv.call(request)
+        } else if is_register {
+            self.registers.call(request)
+        } else {
+            Box::pin(self.rest.call(request))
+        };
         let answer =
             Answer { pending, bytes_max, usage, waiting: None, _decompressed: decompressed };
         self.calls.time(method, answer)

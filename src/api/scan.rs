@@ -28,6 +28,7 @@ use tonic::metadata::MetadataMap;
 use super::backend::Backend;
 use super::error;
 use super::gate::{Gate, Place};
+use super::registers;
 use super::request::{self, Fields};
 use super::scan_plan::Plan;
 use super::settings::Settings;
@@ -38,6 +39,7 @@ use crate::protocol::context::Context;
 use crate::protocol::op::{Action, Failure, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
+use crate::protocol::register::{RegisterKey, State};
 use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
 use crate::protocol::step::MergedPage;
 use crate::types::{ClusterId, KEY_BYTES_MAX, Key, Partition, Wall};
@@ -58,6 +60,14 @@ type Sender = mpsc::Sender<Result<proto::ScanResponse, Status>>;
 /// A page, and whether R replicas contributed to it.
 type Read = Result<(MergedPage, bool), Failure>;
 type Ahead = VecDeque<(Partition, JoinHandle<Read>)>;
+
+/// Which keys a scan lists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum KeySpace {
+    Ordinary,
+    /// The `context` of each entry is then the register's version, little-endian.
+    Registers,
+}
 
 /// A walk, and where it stands.
 pub(super) struct Walk {
@@ -83,6 +93,7 @@ pub(super) struct Walk {
 /// What is shown of each key, beside its name.
 #[derive(Clone, Copy)]
 struct Show {
+    space: KeySpace,
     values: bool,
     all_siblings: bool,
     /// For contexts: the cluster that they are of.
@@ -106,14 +117,20 @@ enum End {
 impl Walk {
     pub(super) fn new(
         message: proto::ScanRequest,
+        space: KeySpace,
         metadata: &MetadataMap,
         cluster: ClusterId,
         partitions: u16,
         settings: &Settings,
     ) -> Result<Self, Status> {
         let mut fields = Fields::default();
-        let prefix_hash = token::prefix_hash(&message.prefix);
-        let prefix = fields.prefix(message.prefix);
+        let prefix = match space {
+            KeySpace::Ordinary => fields.prefix(message.prefix),
+            KeySpace::Registers => {
+                registers::key(&mut fields, &message.prefix).map(|key| key.stored().bytes().clone())
+            }
+        };
+        let prefix_hash = token::prefix_hash(prefix.as_deref().unwrap_or_default());
         let consistency = fields.consistency(message.consistency);
         let start = match message.page_token {
             token if token.is_empty() => Some((Partition(0), Bytes::new())),
@@ -130,6 +147,7 @@ impl Walk {
         let whole = || Instant::now() + request::timeout(metadata, Duration::from_secs(86_400));
         let until = asked.then(whole);
         let show = Show {
+            space,
             values: !message.keys_only,
             all_siblings: message.all_siblings,
             contexts: message.contexts.then_some(cluster),
@@ -248,9 +266,11 @@ impl Walk {
     async fn probe<B: Backend>(&self, backend: &B, partitions: Range<u16>) -> Vec<Partition> {
         let (prefix, consistency) = (self.prefix.clone(), self.consistency);
         // Most of the time is left for reading the partitions that the probe could not decide.
-        backend
-            .empty_partitions(ProbeQuery { partitions, prefix, consistency }, self.limit / 4)
-            .await
+        let stored = |index| self.show.space.partition(Partition(index)).0;
+        let partitions = stored(partitions.start)..stored(partitions.end);
+        let query = ProbeQuery { partitions, prefix, consistency };
+        let empty = backend.empty_partitions(query, self.limit / 4).await;
+        empty.into_iter().map(Partition::ordinary).collect()
     }
 
     fn is_due(&self, gathered: &Gathered) -> bool {
@@ -319,7 +339,7 @@ impl Walk {
     ) -> impl Future<Output = Read> + Send + use<B> {
         let omit_values_above = (!self.show.values).then_some(SMALL_RECORD_BYTES);
         let query = ScanQuery {
-            partition,
+            partition: self.show.space.partition(partition),
             // For replicas that do not apply the filter.
             after: after.max(just_before(&self.prefix)),
             bytes_max: PAGE_BYTES,
@@ -381,6 +401,15 @@ fn refused(backend: &impl Backend, failure: &Failure) -> Status {
     error::not_serving(because.as_deref().unwrap_or("it is starting or stopping"))
 }
 
+impl KeySpace {
+    fn partition(self, arc: Partition) -> Partition {
+        match self {
+            Self::Ordinary => arc,
+            Self::Registers => arc.registers(),
+        }
+    }
+}
+
 impl Show {
     /// None if the key is absent to readers.
     fn entry(self, key: &Key, record: &Record, now: Wall) -> Option<proto::ScanEntry> {
@@ -399,11 +428,20 @@ impl Show {
             Context { cluster, key_hash: key.hash(), partial, seen: record.seen().clone() }
         });
         let all = if self.all_siblings { &visible[..] } else { &[] };
+        let (key, context) = match self.space {
+            KeySpace::Ordinary => {
+                (key.bytes().clone(), context.map(|context| context.encode()).unwrap_or_default())
+            }
+            KeySpace::Registers => {
+                let version = State::of(record).version().to_le_bytes();
+                (RegisterKey::from_stored(key.clone())?.name(), Bytes::copy_from_slice(&version))
+            }
+        };
         Some(proto::ScanEntry {
-            key: key.bytes().clone(),
+            key,
             value: value(winner),
             siblings: u32::try_from(visible.len() - 1).unwrap_or(u32::MAX),
-            context: context.map(|context| context.encode()).unwrap_or_default(),
+            context,
             expires_ms: winner.expiry.map_or(0, |expiry| expiry.0),
             all: all.iter().rev().map(sibling).collect(),
         })

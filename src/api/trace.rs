@@ -119,6 +119,13 @@ impl Sampling {
 }
 
 impl Traced {
+    /// The request waits on purpose, so its duration is no reason to trace it.
+    pub(super) fn expect_slow(&mut self) {
+        if matches!(self.state, State::Unsampled(..)) {
+            self.state = State::Off;
+        }
+    }
+
     /// What the request's work is to be told.
     pub(super) fn context(&self) -> Option<TraceContext> {
         match &self.state {

@@ -27,6 +27,7 @@ pub(crate) enum Limit {
     Overload,
     Scans,
     HealthWatches,
+    RegisterWatches,
 }
 
 struct Tally {
@@ -35,7 +36,7 @@ struct Tally {
 }
 
 impl Limit {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 15] = [
         Self::ClientConnections,
         Self::ClientHandshakes,
         Self::AdminConnections,
@@ -50,6 +51,7 @@ impl Limit {
         Self::Overload,
         Self::Scans,
         Self::HealthWatches,
+        Self::RegisterWatches,
     ];
 
     /// Counts one occurrence and logs it, at most once every 10 s for each limit. `max` is the
@@ -114,6 +116,9 @@ impl Limit {
                 ("overload", "refused a request: this node or a replica is overloaded")
             }
             Self::Scans => ("scans", "refused a scan: too many concurrent scans"),
+            Self::RegisterWatches => {
+                ("register_watches", "refused a watch of a register: too many are running")
+            }
             Self::HealthWatches => (
                 "health_watches",
                 "refused a health watch: too many watches beyond the first of each connection",

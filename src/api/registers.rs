@@ -1,0 +1,287 @@
+//! The `Registers` service.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use tokio_stream::StreamExt as _;
+use tonic::codegen::BoxStream;
+use tonic::{Request, Response, Status};
+
+use super::backend::Backend;
+use super::error;
+use super::gate::Gate;
+use super::kv::{Call, KvService, Leveled, places, unless_given_up};
+use super::request::{self, Fields};
+use super::scan::KeySpace;
+use crate::metrics::Limit;
+use crate::proto::register_condition::Kind;
+use crate::proto::registers_server::Registers;
+use crate::proto::{self, RegisterState, RegisterWriteResponse};
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::register::{
+    self, Answer, Condition, Operation, Refusal, RegisterError, RegisterKey, Write,
+};
+
+/// Watches that a node serves at a time. Each reads its register about once a second.
+const WATCHES_MAX: usize = 10_000;
+const WATCH_DEFAULT: Duration = Duration::from_secs(30);
+const WATCH_MAX: Duration = Duration::from_secs(3600);
+/// A watch is a series of requests that each wait this long at most. It therefore soon notices a lost
+/// quorum, a revoked role or a client that has gone.
+const WATCH_STEP: Duration = Duration::from_secs(2);
+
+pub(super) struct RegisterService<B> {
+    /// Registers share the limits and the sampling of ordinary keys.
+    keys: Arc<KvService<B>>,
+    watches: Gate,
+}
+
+macro_rules! at_quorum {
+    ($($request:ident),+) => {$(
+        impl Leveled for proto::$request {
+            fn level(&self) -> (i32, bool) {
+                (proto::Consistency::Quorum.into(), true)
+            }
+        }
+    )+};
+}
+
+at_quorum!(
+    RegisterGetRequest,
+    RegisterSetRequest,
+    RegisterDeleteRequest,
+    RegisterIncrementRequest,
+    RegisterExpireRequest,
+    RegisterWatchRequest,
+    RegisterScanRequest
+);
+
+impl<B: Backend> RegisterService<B> {
+    pub(super) fn new(keys: Arc<KvService<B>>) -> Self {
+        Self { keys, watches: Gate::new(Limit::RegisterWatches, "watches", WATCHES_MAX) }
+    }
+
+    async fn read(&self, call: &Call, name: &Bytes) -> Result<RegisterState, Status> {
+        call.grant.read(name)?;
+        let _place = Gate::enter(&self.keys.requests, 1)?;
+        let mut fields = Fields::default();
+        let Some(key) = key(&mut fields, name) else { return Err(fields.into_status()) };
+        self.run(call, key, Operation::Get, call.timeout).await.map(state)
+    }
+
+    /// `parse` returns `None` after it has refused a field.
+    async fn write(
+        &self,
+        call: &Call,
+        name: &Bytes,
+        condition: Option<proto::RegisterCondition>,
+        parse: impl FnOnce(&mut Fields) -> Option<Write>,
+    ) -> Result<RegisterWriteResponse, Status> {
+        call.grant.write(name)?;
+        let mut fields = Fields::default();
+        let (key, write) = (key(&mut fields, name), parse(&mut fields));
+        let condition = condition.and_then(|it| self.condition(&mut fields, it));
+        let (Some(key), Some(write), false) = (key, write, fields.any_refused()) else {
+            return Err(fields.into_status());
+        };
+        let (is_delete, is_conditional) = (write == Write::Delete, condition.is_some());
+        let operation = Operation::Write(write, condition);
+        if is_conditional || !(is_delete || operation.is_blind()) {
+            call.grant.read(name)?;
+        }
+        let _place =
+            Gate::enter(&self.keys.requests, places(name.len() + operation.value_bytes()))?;
+        unless_given_up().await;
+        let answer = self.run(call, key, operation, call.timeout).await?;
+        let is_changed = answer.status == register::Status::Changed;
+        Ok(RegisterWriteResponse {
+            succeeded: answer.status != register::Status::ConditionFailed,
+            deleted: is_delete && is_changed && call.grant.may_read(name),
+            state: Some(state(answer)),
+        })
+    }
+
+    async fn wait(
+        &self,
+        call: &Call,
+        message: proto::RegisterWatchRequest,
+    ) -> Result<RegisterState, Status> {
+        let proto::RegisterWatchRequest { key: name, version, timeout_ms } = message;
+        call.grant.read(&name)?;
+        let mut fields = Fields::default();
+        let wait = match Duration::from_millis(timeout_ms) {
+            Duration::ZERO => Some(WATCH_DEFAULT),
+            wait if wait <= WATCH_MAX => Some(wait),
+            _ => fields
+                .refuse("timeout_ms", format!("the maximum is {} (1 hour)", WATCH_MAX.as_millis())),
+        };
+        let (Some(key), Some(wait)) = (key(&mut fields, &name), wait) else {
+            return Err(fields.into_status());
+        };
+        let _place = Gate::enter(&self.watches, 1)?;
+        // The wait ends early enough for a last read before the caller's deadline.
+        let limit = request::timeout(&call.metadata, 2 * WATCH_MAX);
+        let (start, reserve) = (Instant::now(), (limit / 4).min(Duration::from_secs(1)));
+        let end = start + wait.min(limit.saturating_sub(reserve));
+        loop {
+            let step = end.saturating_duration_since(Instant::now()).min(WATCH_STEP);
+            let micros = u64::try_from(step.as_micros()).unwrap_or(u64::MAX);
+            let timeout = (step + call.timeout).min(limit.saturating_sub(start.elapsed()));
+            let answer =
+                self.run(call, key.clone(), Operation::Watch { version, micros }, timeout).await?;
+            call.grant.renew()?.read(&name)?;
+            if answer.version != version || Instant::now() >= end {
+                return Ok(state(answer));
+            }
+        }
+    }
+
+    fn condition(
+        &self,
+        fields: &mut Fields,
+        condition: proto::RegisterCondition,
+    ) -> Option<Condition> {
+        let bytes_max = self.keys.settings.value_bytes_max;
+        match condition.kind {
+            Some(Kind::Exists(exists)) => Some(Condition::Exists(exists)),
+            Some(Kind::Version(version)) => Some(Condition::Version(version)),
+            Some(Kind::Value(value)) if value.len() <= bytes_max => Some(Condition::Value(value)),
+            Some(Kind::Value(_)) => {
+                let why = format!("a value is limited to {bytes_max} bytes (limits.value_bytes)");
+                fields.refuse("condition.value", why)
+            }
+            // It may be a kind that only a later release knows, so the write must not run without it.
+            None => fields.refuse("condition", "set one of exists, version and value".to_owned()),
+        }
+    }
+
+    async fn run(
+        &self,
+        call: &Call,
+        key: RegisterKey,
+        operation: Operation,
+        timeout: Duration,
+    ) -> Result<Answer, Status> {
+        let (backend, request) = (&self.keys.backend, register::Request { key, operation });
+        let result = backend.register(request, timeout, call.traced.context()).await;
+        result.map_err(|failure| error::register_failed(failure, backend))
+    }
+}
+
+#[tonic::async_trait]
+impl<B: Backend> Registers for RegisterService<B> {
+    async fn get(
+        &self,
+        request: Request<proto::RegisterGetRequest>,
+    ) -> Result<Response<RegisterState>, Status> {
+        let (call, message) = self.keys.begin("coterie.v1.Registers/Get", request);
+        let answer = self.read(&call, &message.key).await;
+        call.end(answer)
+    }
+
+    async fn set(
+        &self,
+        request: Request<proto::RegisterSetRequest>,
+    ) -> Result<Response<RegisterWriteResponse>, Status> {
+        let (call, message) = self.keys.begin("coterie.v1.Registers/Set", request);
+        let proto::RegisterSetRequest { key, value, ttl_ms, keep_ttl, condition } = message;
+        let parse = |fields: &mut Fields| {
+            let value = fields.value(value, self.keys.settings.value_bytes_max);
+            Some(Write::Set { ttl_ms: fields.ttl(ttl_ms)?, value: value?, keep_ttl })
+        };
+        let answer = self.write(&call, &key, condition, parse).await;
+        call.end(answer)
+    }
+
+    async fn delete(
+        &self,
+        request: Request<proto::RegisterDeleteRequest>,
+    ) -> Result<Response<RegisterWriteResponse>, Status> {
+        let (call, message) = self.keys.begin("coterie.v1.Registers/Delete", request);
+        let answer =
+            self.write(&call, &message.key, message.condition, |_| Some(Write::Delete)).await;
+        call.end(answer)
+    }
+
+    async fn increment(
+        &self,
+        request: Request<proto::RegisterIncrementRequest>,
+    ) -> Result<Response<RegisterWriteResponse>, Status> {
+        let (call, message) = self.keys.begin("coterie.v1.Registers/Increment", request);
+        let proto::RegisterIncrementRequest { key, delta, ttl_ms, condition } = message;
+        let parse =
+            |fields: &mut Fields| Some(Write::Increment { delta, ttl_ms: fields.ttl(ttl_ms)? });
+        let answer = self.write(&call, &key, condition, parse).await;
+        call.end(answer)
+    }
+
+    async fn expire(
+        &self,
+        request: Request<proto::RegisterExpireRequest>,
+    ) -> Result<Response<RegisterWriteResponse>, Status> {
+        let (call, message) = self.keys.begin("coterie.v1.Registers/Expire", request);
+        let proto::RegisterExpireRequest { key, ttl_ms, condition } = message;
+        let parse = |fields: &mut Fields| Some(Write::Expire { ttl_ms: fields.ttl(ttl_ms)? });
+        let answer = self.write(&call, &key, condition, parse).await;
+        call.end(answer)
+    }
+
+    async fn watch(
+        &self,
+        request: Request<proto::RegisterWatchRequest>,
+    ) -> Result<Response<RegisterState>, Status> {
+        let (mut call, message) = self.keys.begin("coterie.v1.Registers/Watch", request);
+        call.traced.expect_slow();
+        let answer = self.wait(&call, message).await;
+        call.end(answer)
+    }
+
+    type ScanStream = BoxStream<proto::RegisterScanResponse>;
+
+    async fn scan(
+        &self,
+        request: Request<proto::RegisterScanRequest>,
+    ) -> Result<Response<Self::ScanStream>, Status> {
+        let (call, message) = self.keys.begin("coterie.v1.Registers/Scan", request);
+        let backend = &self.keys.backend;
+        if backend.view().is_some_and(|view| view.feature_level() < FeatureLevel::REGISTERS) {
+            let refusal = RegisterError::NotStarted(Refusal::UpgradeRequired);
+            return call.end(Err(error::register_failed(refusal, backend)));
+        }
+        let proto::RegisterScanRequest { prefix, page_token, keys_only } = message;
+        let message = proto::ScanRequest { prefix, page_token, keys_only, ..Default::default() };
+        let pages = self.keys.scan_pages(call, message, KeySpace::Registers)?;
+        Ok(pages
+            .map(|pages| Box::pin(pages.map(|page| page.map(scan_response))) as Self::ScanStream))
+    }
+}
+
+pub(super) fn key(fields: &mut Fields, name: &[u8]) -> Option<RegisterKey> {
+    RegisterKey::new(name).or_else(|| {
+        let (most, bytes) = (RegisterKey::NAME_BYTES_MAX, name.len());
+        fields.refuse(
+            "key",
+            format!("a register's key is limited to {most} bytes, but this one has {bytes}"),
+        )
+    })
+}
+
+fn state(answer: Answer) -> RegisterState {
+    RegisterState {
+        version: answer.version,
+        value: answer.value,
+        ttl_ms: answer.ttl_ms.unwrap_or(0),
+    }
+}
+
+fn scan_response(page: proto::ScanResponse) -> proto::RegisterScanResponse {
+    let proto::ScanResponse { entries, page_token, partitions_done, partitions_total } = page;
+    let entry = |proto::ScanEntry { key, value, context, expires_ms, .. }| {
+        let version = context[..].try_into().map_or(0, u64::from_le_bytes);
+        proto::RegisterEntry { key, value, version, expires_ms }
+    };
+    let entries = entries.into_iter().map(entry).collect();
+    proto::RegisterScanResponse { entries, page_token, partitions_done, partitions_total }
+}
