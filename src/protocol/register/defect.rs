@@ -44,7 +44,7 @@ pub(crate) enum RegisterDefect {
     AcceptAfterClose,
     /// A key that only a majority lacks is reported absent without a tombstone.
     MissIsFinal,
-    /// A Read is answered without the key's queued commits.
+    /// A Read is answered before the key's queued commits are durable.
     ReadIgnoresQueue,
     /// A write that may have started is sent again.
     ResendUnknown,

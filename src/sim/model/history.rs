@@ -70,8 +70,8 @@ pub(crate) struct RegisterCall {
     /// In the nodes' time.
     pub(crate) timeout: Time,
     pub(crate) begin: Time,
-    /// The process that has yet to answer it.
-    pub(crate) process: Option<u64>,
+    /// Whether its node has received it, and has not answered yet.
+    pub(crate) is_running: bool,
     /// When it ended, and its result unless the connection broke.
     pub(crate) end: Option<(Time, Option<RegisterResult>)>,
 }

@@ -6,6 +6,12 @@
 mod clients;
 mod run;
 #[cfg(test)]
+mod scenarios;
+#[cfg(test)]
+mod schedules;
+#[cfg(test)]
+mod script;
+#[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;

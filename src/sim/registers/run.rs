@@ -76,11 +76,19 @@ impl Run {
         self.world.begin_run(&self.plan);
         self.world.schedule(self.plan.span.begin, Event::Planned(TURN));
         self.until(self.plan.span.heal);
+        if self.world.level_limit(0).is_some() {
+            // The node that holds the feature level down is upgraded at last.
+            self.world.kill(0);
+        }
         self.world.heal();
         let limit = self.world.time + self.world.paced(RECOVERY_MAX);
         while !self.is_over() {
             if self.world.time >= limit {
-                return Err(format!("no recovery after healing; unread: {:?}", self.unread));
+                return Err(format!(
+                    "no recovery after healing: {} registers unread, {} partitions lost",
+                    self.unread.len(),
+                    self.world.partitions_lost()
+                ));
             }
             for key in self.unread.clone() {
                 let node = self.world.rng.random_range(0..self.world.config.nodes);
@@ -102,7 +110,7 @@ impl Run {
         while let Some(notice) = self.world.next(time) {
             match notice {
                 Notice::Planned(what) if self.world.time < self.plan.span.heal => {
-                    self.planned(what)
+                    self.planned(what);
                 }
                 Notice::RegisterEnded(call) => self.ended(call),
                 Notice::None | Notice::Ended(_) | Notice::Planned(_) => {}

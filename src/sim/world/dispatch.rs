@@ -7,17 +7,22 @@ use crate::sim::model::event::Event;
 impl World {
     /// The next event happens; none if nothing ever will, or not before `until`.
     pub(crate) fn next(&mut self, until: Time) -> Option<Notice> {
+        self.take_event(until).map(|event| self.dispatch(event))
+    }
+
+    /// Advances the time to the next event, and returns it unhandled.
+    pub(crate) fn take_event(&mut self, until: Time) -> Option<Event> {
         let Some((at, event)) = self.agenda.next(until) else {
             self.time = self.time.max(until);
             return None;
         };
         self.time = at;
         self.counts.events += 1;
-        Some(self.dispatch(event))
+        Some(event)
     }
 
     /// Handles an event, or holds it while its node is stopped.
-    fn dispatch(&mut self, event: Event) -> Notice {
+    pub(crate) fn dispatch(&mut self, event: Event) -> Notice {
         if let Some(node) = self.node_of(&event) {
             let holder = &mut self.nodes[node];
             if holder.paused && holder.process.is_some() {

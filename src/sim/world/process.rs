@@ -128,8 +128,8 @@ impl World {
             }
         }
         self.trace.event(self.time, at, b'-', &[power.into()]);
+        let held = self.take_held(at);
         let node = &mut self.nodes[at];
-        node.held.clear();
         node.paused = false;
         node.disk_life += 1;
         let unreported = node.disk.backlog();
@@ -144,7 +144,7 @@ impl World {
         self.trace.set_lane(at, Lane::Down);
         _ = self.disk_changed(at);
         self.break_clients(at, process.number);
-        self.break_register_calls(at, process.number);
+        self.break_register_calls(at, &held);
         if !power {
             self.peer_broke(at, process.number);
         }

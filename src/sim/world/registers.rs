@@ -1,6 +1,9 @@
 //! Delivery of register requests and their results. A call ends with its result, or when its node's
 //! process does.
 
+use std::collections::VecDeque;
+use std::mem::take;
+
 use super::state::{Notice, World};
 use crate::protocol::register::{Refusal, RegisterError, RegisterResult, Request};
 use crate::protocol::step::Ticket;
@@ -16,7 +19,7 @@ impl World {
     /// A client sends a request to a node. `timeout` is in the nodes' time.
     pub(crate) fn call_register(&mut self, node: usize, request: Request, timeout: Time) -> usize {
         let (call, begin) = (self.history.registers.len(), self.time);
-        let record = RegisterCall { node, request, timeout, begin, process: None, end: None };
+        let record = RegisterCall { node, request, timeout, begin, is_running: false, end: None };
         self.history.registers.push(record);
         self.schedule(WAY, Event::RegisterRequest { call });
         call
@@ -25,11 +28,11 @@ impl World {
     pub(super) fn register_request_arrives(&mut self, call: usize) {
         let record = &mut self.history.registers[call];
         let (node, request) = (record.node, record.request.clone());
-        let Some(process) = &self.nodes[node].process else {
+        if self.nodes[node].process.is_none() {
             let result = Some(Err(RegisterError::NotStarted(Refusal::ShuttingDown)));
             return self.schedule(WAY, Event::RegisterResult { call, result });
-        };
-        record.process = Some(process.number);
+        }
+        record.is_running = true;
         let deadline = self.nodes[node].clock.now(self.time).mono.after_micros(record.timeout);
         self.trace.event(self.time, node, b'r', request.key.stored().bytes());
         self.trace.say(self.time, Some(node), || format!("← call {call} {request:?}"));
@@ -41,11 +44,10 @@ impl World {
 
     pub(super) fn register_reply(&mut self, node: usize, ticket: Ticket, result: RegisterResult) {
         let call = usize::try_from(ticket.0).unwrap_or(usize::MAX);
-        let Some(record) = self.history.registers.get_mut(call).filter(|it| it.process.is_some())
-        else {
+        let Some(record) = self.history.registers.get_mut(call).filter(|it| it.is_running) else {
             return self.observer.foreign_answer(self.time, node, ticket);
         };
-        record.process = None;
+        record.is_running = false;
         self.trace.say(self.time, Some(node), || format!("→ call {call} {result:?}"));
         self.schedule(WAY, Event::RegisterResult { call, result: Some(result) });
     }
@@ -59,11 +61,13 @@ impl World {
         Notice::RegisterEnded(call)
     }
 
-    /// The connections of clients to a process break.
-    pub(super) fn break_register_calls(&mut self, node: usize, process: u64) {
+    /// The connections of clients to a node break, also those whose requests it has not read yet.
+    pub(super) fn break_register_calls(&mut self, node: usize, held: &VecDeque<Event>) {
         for call in 0..self.history.registers.len() {
             let record = &mut self.history.registers[call];
-            if record.node == node && record.process.take_if(|it| *it == process).is_some() {
+            let is_held =
+                |it: &Event| matches!(it, Event::RegisterRequest { call: it } if *it == call);
+            if record.node == node && (take(&mut record.is_running) || held.iter().any(is_held)) {
                 self.schedule(WAY, Event::RegisterResult { call, result: None });
             }
         }

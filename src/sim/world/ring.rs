@@ -57,9 +57,14 @@ impl World {
         if matches!(what, Move::Leave(_) | Move::Remove(_)) {
             self.ring.left.extend(name);
         }
+        self.count(what.kind());
+        self.add_version(next);
+    }
+
+    /// Makes a successor of the newest version live.
+    pub(crate) fn add_version(&mut self, next: Placement) {
         self.ring.live.push(Arc::new(next));
         self.observer.set_live(self.ring.live());
-        self.count(what.kind());
         self.ring_moved();
     }
 

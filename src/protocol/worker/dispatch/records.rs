@@ -111,6 +111,9 @@ impl Worker {
         let write = match task {
             Task::Write(op) => self.coordinator.apply_write(op, &record, cx),
             Task::Consult(op) => return self.coordinator.on_local_hint(op, &record, cx),
+            Task::Merge(_, waiter) if merge::skips_promise(id, cx) => {
+                return self.notify(waiter, Some(id), true);
+            }
             Task::Merge(incoming, waiter) => return self.merge(id, &record, incoming, waiter),
             Task::DropHint(hash) => {
                 let unchanged = record.seal(id.partition, &id.key).hash() == hash;

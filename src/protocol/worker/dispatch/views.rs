@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::Worker;
 use crate::protocol::placement::{Version, View};
+use crate::protocol::register::RegisterDefect;
 use crate::protocol::step::Reach;
 use crate::protocol::worker::rebalance::{InFlight, Movers, Rebalance};
 use crate::types::{NodeId, NodeName, Partition};
@@ -42,7 +43,11 @@ impl Worker {
         if moved {
             self.gc.on_members_changed(&view, cx);
             self.hints.schedule_all(cx);
-            self.rebuild.partitions.restart_all(&mut self.anti_entropy, &mut self.trees, cx);
+            let Self { rebuild, anti_entropy, trees, .. } = self;
+            if cx.env.has_register_defect(RegisterDefect::RebuildSurvivesView) {
+                return rebuild.partitions.start_all(anti_entropy, trees, cx);
+            }
+            rebuild.partitions.restart_all(anti_entropy, trees, cx);
         }
     }
 

@@ -262,7 +262,10 @@ fn unchanged(held: &Arc<Record>) -> Incoming {
 }
 
 fn skips_sync(id: &RecordId, asked: &Asked, cx: &Context) -> bool {
-    cx.env.has_register_defect(RegisterDefect::AckBeforeSync)
-        && matches!(asked.question, Question::Accept { .. })
-        && !RegisterKey::is_promise(&id.key)
+    let defect = match asked.question {
+        Question::Accept { .. } => RegisterDefect::AckBeforeSync,
+        Question::Read { .. } => RegisterDefect::ReadIgnoresQueue,
+        Question::Handover { .. } | Question::Prepare | Question::Confirm => return false,
+    };
+    cx.env.has_register_defect(defect) && !RegisterKey::is_promise(&id.key)
 }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{Refusal, WriteAnswer};
 use crate::protocol::record::Record;
+use crate::protocol::register::{RegisterDefect, RegisterKey};
 use crate::protocol::step::{Change, Space};
 use crate::protocol::worker::continuation::{Incoming, PeerWaiter, Waiter};
 use crate::protocol::worker::services::{Context, RecordId, Update};
@@ -46,6 +47,14 @@ pub fn merged(
         cx.epochs.check_own_actor(id.partition, held.seen(), merged.record.seen(), &mut cx.env);
     }
     Some(merged)
+}
+
+/// Whether a seeded defect discards this copy of a register partition's promise.
+pub fn skips_promise(id: &RecordId, cx: &Context) -> bool {
+    let has = |defect| cx.env.has_register_defect(defect);
+    let is_skipped = has(RegisterDefect::TransferSkipsPromise)
+        || has(RegisterDefect::RebuildSkipsPromise) && cx.losses.is_lost(id.partition);
+    is_skipped && id.partition.holds_registers() && RegisterKey::is_promise(&id.key)
 }
 
 /// Replaces a loaded record in memory. A write that changes nothing waits for the commit that it

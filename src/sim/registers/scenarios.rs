@@ -1,0 +1,170 @@
+//! What clients see of registers under single faults, with the default settings.
+
+use super::script::{A, B, C, D, Kind, Script, add, delete, get, set};
+use crate::protocol::control::Consent;
+use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterResult, Status};
+use crate::protocol::step::{Conditions, Input, Tuning};
+use crate::sim::faults::inject::Fault;
+use crate::sim::model::clock::{SECOND, Time};
+
+fn cluster(control: bool) -> Script {
+    Script::new(control, Tuning::default(), None)
+}
+
+fn refused(refusal: Refusal) -> RegisterResult {
+    Err(RegisterError::NotStarted(refusal))
+}
+
+fn duration(s: &mut Script, run: impl FnOnce(&mut Script)) -> Time {
+    let start = s.world.time;
+    run(s);
+    s.world.time - start
+}
+
+fn watch(version: u64) -> Operation {
+    Operation::Watch { version, micros: 10 * SECOND }
+}
+
+#[test]
+fn a_write_succeeds_soon_after_its_proposer_is_killed_or_frozen() {
+    for (fault, limit) in [(Fault::Kill(A), SECOND / 2), (Fault::Pause(A), 2 * SECOND)] {
+        let mut s = cluster(true);
+        assert_eq!(s.value(C, add()), "2");
+        s.world.inflict(&fault);
+        s.run(5);
+        let took = duration(&mut s, |s| assert!((0..2).any(|_| s.ask(C, add()).is_ok())));
+        assert!(took < limit, "{fault:?}: {took} µs");
+        assert_eq!((s.value(B, get()), s.violation()), ("3".into(), None));
+    }
+}
+
+#[test]
+fn without_a_majority_requests_fail_with_a_known_outcome() {
+    let mut s = cluster(true);
+    s.world.kill(B);
+    s.world.kill(C);
+    s.run(100);
+    for operation in [get(), add(), watch(0)] {
+        assert_eq!(s.ask(A, operation), refused(Refusal::NoQuorum));
+    }
+    s.restart(C);
+    s.run(5_000);
+    assert_eq!(s.value(C, add()), "2");
+}
+
+#[test]
+fn both_ends_of_a_cut_link_are_served_by_one_proposer() {
+    for link in [(A, B), (A, C), (B, C)] {
+        let mut s = cluster(false);
+        s.cut(|from, to| (from, to) == link);
+        for count in 2..60 {
+            assert_eq!(s.value(count % 3, add()), count.to_string());
+            s.run(50);
+        }
+        let takeovers = |node: usize| {
+            s.world.nodes[node].process.as_ref().unwrap().workers[0].register_stats().takeovers
+        };
+        assert!((A..=C).map(takeovers).sum::<u64>() <= 2, "{link:?}");
+    }
+}
+
+#[test]
+fn one_full_disk_refuses_nothing_and_two_refuse_only_new_values() {
+    let mut s = cluster(false);
+    s.world.inflict(&Fault::Full(A, true));
+    assert_eq!([s.value(A, add()), s.value(C, add())], ["2", "3"]);
+    s.world.inflict(&Fault::Full(C, true));
+    assert_eq!(s.value(B, get()), "3");
+    assert_eq!(s.ask(B, add()), refused(Refusal::DiskFull));
+    s.world.inflict(&Fault::Full(B, true));
+    s.restart(B);
+    assert_eq!(s.ask(A, set("9", None)), refused(Refusal::DiskFull));
+    assert_eq!(s.value(C, get()), "3");
+    assert_eq!(s.answer(C, delete()).status, Status::Changed);
+    (A..=C).for_each(|node| s.world.inflict(&Fault::Full(node, false)));
+    s.run(3_000);
+    assert_eq!((s.value(B, add()), s.violation()), ("1".into(), None));
+}
+
+#[test]
+fn a_proposer_that_shuts_down_leaves_no_outcome_unknown() {
+    let mut s = cluster(false);
+    s.hold(|_, _, kind| kind == Kind::Vote);
+    let mut calls = vec![s.begin(B, add()), s.begin(C, add())];
+    let conditions = Conditions { confirmed: true, clock_suspect: false, draining: true };
+    s.feed(A, &Input::Conditions(conditions));
+    calls.push(s.send(C, add()));
+    s.release();
+    assert!(s.wait(|s| s.world.nodes[A].stats().in_flight == 0));
+    s.world.kill(A);
+    for call in calls {
+        assert!(s.result(call).unwrap().is_ok());
+    }
+    assert_eq!(s.value(B, get()), "4");
+}
+
+#[test]
+fn a_new_proposer_whose_clock_is_ahead_does_not_end_a_lease_early() {
+    let mut s = cluster(true);
+    s.world.nodes[B].clock.set_wall_offset(30_000, None);
+    s.run(20_000);
+    s.answer(A, set("held", Some(10_000)));
+    s.world.kill(A);
+    s.run(9_000);
+    assert_eq!(s.value(B, get()), "held");
+    s.run(3_000);
+    assert_eq!((s.answer(B, get()).version, s.violation()), (0, None));
+}
+
+#[test]
+fn a_restart_of_all_nodes_rewrites_no_register() {
+    let mut s = cluster(false);
+    let before = s.stored(A);
+    (A..=C).for_each(|node| s.restart(node));
+    s.run(4_000);
+    assert_eq!((s.value(B, get()), s.stored(A)), ("1".into(), before));
+}
+
+#[test]
+fn a_watch_returns_after_a_change_an_expiry_and_a_takeover() {
+    let mut s = cluster(false);
+    let version = s.answer(A, get()).version;
+    let call = s.begin(D, watch(version));
+    s.run(2_000);
+    assert!(!s.has_ended(call));
+    let version = s.answer(B, set("x", Some(1_000))).version;
+    assert_eq!(s.result(call).unwrap().unwrap().version, version);
+    let took = duration(&mut s, |s| assert_eq!(s.answer(D, watch(version)).version, 0));
+    assert!((SECOND * 9 / 10..SECOND * 11 / 10).contains(&took), "{took} µs");
+    let call = s.begin(D, watch(0));
+    s.world.kill(A);
+    s.run(500);
+    s.answer(C, add());
+    let took = duration(&mut s, |s| assert_eq!(s.result(call).unwrap().unwrap().value, "1"));
+    assert!(took < SECOND / 10, "{took} µs");
+}
+
+#[test]
+fn after_an_accepted_rollback_no_version_is_used_twice() {
+    let mut s = cluster(true);
+    s.world.snapshot(A);
+    s.world.snapshot(B);
+    s.answer(A, add());
+    s.run(500);
+    s.world.snapshot(C);
+    let mut forgotten = 0;
+    for _ in 0..3 {
+        s.restart(A);
+        s.run(3_000);
+        forgotten = s.answer(A, add()).version;
+    }
+    (A..=C).for_each(|node| assert!(s.world.restore(node)));
+    (A..=C).for_each(|node| s.world.start(node));
+    s.run(10_000);
+    assert!(s.ask(A, get()).is_err());
+    s.world.orders.consent = Consent { rollback: true, ..Consent::default() };
+    (A..=C).for_each(|node| s.restart(node));
+    let answer = (0..20).find_map(|_| s.ask(A, add()).map_err(|_| s.run(2_000)).ok()).unwrap();
+    assert_eq!(answer.value, "3", "the newest snapshot had 2");
+    assert!(answer.version > forgotten);
+}

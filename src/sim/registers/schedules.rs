@@ -1,0 +1,368 @@
+//! One schedule for each seeded defect. It must pass without the defect, and be caught with it.
+
+use super::script::{A, B, C, D, E, F, Kind, Script, add, delete, get, replicas, set};
+use crate::protocol::register::{RegisterDefect, RegisterError, RegisterKey, Status};
+use crate::protocol::step::Tuning;
+use crate::sim::model::clock::SECOND;
+
+macro_rules! schedules {
+    ($($defect:ident: $name:ident,)+) => {
+        /// The match is exhaustive, so every defect has a schedule.
+        fn schedule(defect: RegisterDefect) -> fn(&mut Script) {
+            match defect {
+                $(RegisterDefect::$defect => $name,)+
+            }
+        }
+
+        mod rule {$(
+            #[test]
+            fn $name() {
+                super::check(super::RegisterDefect::$defect);
+            }
+        )+}
+    };
+}
+
+schedules! {
+    AcceptIgnoresPromise: a_deposed_proposer_cannot_write,
+    AckBeforeSync: a_vote_survives_a_crash,
+    BallotCheckedOnArrival: a_ballot_is_checked_after_the_disk_read,
+    GrantEqualBallot: a_ballot_has_one_winner,
+    ReadWithoutCheck: a_deposed_proposer_cannot_read,
+    TrustColdCopy: a_new_proposer_reads_a_quorum,
+    EqualMeansChosen: a_read_settles_an_unknown_write,
+    BallotSurvivesLoss: a_corrupt_record_ends_the_ballot,
+    VoteWhileRebuilding: an_empty_disk_does_not_vote,
+    RebuildSkipsPromise: a_rebuilt_disk_has_the_promise,
+    RebuildIgnoresQueue: a_rebuild_waits_for_queued_commits,
+    OwnVoteOptional: a_quorum_includes_the_proposer,
+    FencedVoteCounts: a_vote_is_lost_with_its_disk,
+    NewestVersionOnly: a_quorum_covers_the_old_replicas,
+    RoundSurvivesView: a_running_round_reaches_the_new_replicas,
+    TransferSkipsPromise: a_transfer_carries_the_promise,
+    LeavingProposer: a_proposer_stops_when_reads_move_away,
+    RebuildSurvivesView: a_rebuild_starts_over_after_a_ring_change,
+    AcceptAfterClose: a_late_accept_does_not_undo_a_collected_delete,
+    MissIsFinal: a_miss_settles_an_unknown_write,
+    ReadIgnoresQueue: a_read_reports_only_what_is_durable,
+    ResendUnknown: a_write_runs_at_most_once,
+    ExpiryNotAgreed: an_expired_value_stays_expired,
+}
+
+fn check(defect: RegisterDefect) {
+    use RegisterDefect::{
+        AcceptAfterClose, FencedVoteCounts, MissIsFinal, RebuildSkipsPromise, RebuildSurvivesView,
+        VoteWhileRebuilding,
+    };
+    // Rounds outlast a rebuild or a transfer, and every use of a record reads the disk.
+    let mut tuning =
+        Tuning { replica_timeout: 2 * SECOND, recent_bytes_max: 0, ..Tuning::default() };
+    if matches!(defect, AcceptAfterClose | MissIsFinal) {
+        (tuning.collect_interval, tuning.collect_rest, tuning.skew_ms_max) =
+            (2 * SECOND, 1_000, 1_000);
+    } else if defect == RebuildSurvivesView {
+        tuning.scrub_interval = 2 * SECOND;
+    }
+    // Only control cores admit a replaced disk.
+    let control = matches!(defect, VoteWhileRebuilding | RebuildSkipsPromise | FencedVoteCounts);
+    for seeded in [None, Some(defect)] {
+        let mut s = Script::new(control, tuning.clone(), seeded);
+        s.repairs = false;
+        schedule(defect)(&mut s);
+        let violation = s.violation();
+        assert_eq!(violation.is_some(), seeded.is_some(), "{seeded:?}: {violation:?}");
+    }
+}
+
+/// Reads with just these nodes. The read may fail.
+fn get_from(s: &mut Script, nodes: &[usize]) {
+    s.repairs = false;
+    s.only(nodes);
+    s.discard();
+    _ = s.ask(nodes[0], get());
+}
+
+fn add_with(s: &mut Script, nodes: &[usize]) {
+    s.only(nodes);
+    assert_eq!(s.answer(nodes[0], add()).status, Status::Changed);
+}
+
+/// Leaves a write on A alone, with an unknown outcome.
+fn strand_write(s: &mut Script) {
+    s.hold_accepts(&[B, C]);
+    assert_eq!(s.ask(A, add()), Err(RegisterError::Unknown));
+    s.discard();
+}
+
+/// Replaces a node's disk, and waits until the others have admitted the new one.
+fn replace_disk(s: &mut Script, node: usize) {
+    s.world.wipe(node);
+    s.world.start(node);
+    let is_admitted = |s: &Script| {
+        let view = |other: usize| s.world.nodes[other].process.as_ref()?.view.clone();
+        let id = s.world.nodes[node].id;
+        (A..=C).all(|other| view(other).is_some_and(|view| view.name_of(id).is_some()))
+    };
+    assert!(s.wait(is_admitted));
+    s.run(2_000);
+}
+
+fn wait_for_rebuild(s: &mut Script) {
+    assert!(s.wait(|s| s.world.partitions_lost() == 0));
+}
+
+fn delete_and_collect(s: &mut Script) {
+    s.answer(A, delete());
+    s.repairs = true;
+    assert!(s.wait(|s| (A..=C).all(|node| s.stored(node).is_none())));
+    s.repairs = false;
+}
+
+/// Lets D replace A as a replica, and begins a write that only A and B have accepted. All nodes still read
+/// the old placement.
+fn write_after_transfer(s: &mut Script) {
+    let next = s.plan(&[A, B, C, D]);
+    s.repairs = true;
+    s.use_key(|key| !replicas(&next, key).contains(&A));
+    s.transfer_to(&[A, B, C, D]);
+    s.hold(|_, to, kind| kind == Kind::View || kind == Kind::Accept && to != B);
+    // D would prefer a replica that stays.
+    s.cut(|from, to| from == D && to != A);
+    s.begin(D, add());
+    s.connect_all();
+}
+
+fn a_deposed_proposer_cannot_write(s: &mut Script) {
+    add_with(s, &[B, C]);
+    s.only(&[A, C]);
+    _ = s.ask(A, add());
+}
+
+fn a_vote_survives_a_crash(s: &mut Script) {
+    s.only(&[A, B]);
+    s.hold(|node, _, kind| (node, kind) == (B, Kind::Commit));
+    s.begin(A, add());
+    s.restart(B);
+    get_from(s, &[B, C]);
+}
+
+/// A key's tasks run in order, so the new proposer would see the late write. Clients cannot tell, and the
+/// schedule looks at the disk instead.
+fn a_ballot_is_checked_after_the_disk_read(s: &mut Script) {
+    s.only(&[A, C]);
+    s.hold(|node, _, kind| (node, kind) == (C, Kind::Load));
+    s.begin(A, add());
+    s.only(&[B, C]);
+    s.begin(B, get());
+    s.only(&[]);
+    s.release();
+    if s.stored(C) == s.stored(A) {
+        s.faults.push("C accepted a state below its promise".into());
+    }
+}
+
+fn a_ballot_has_one_winner(s: &mut Script) {
+    s.restart(A);
+    s.cut(|from, to| (from, to) == (A, B));
+    s.run(5_000);
+    s.hold(|_, _, kind| kind == Kind::Prepare);
+    let calls = [s.send(A, add()), s.begin(B, add())];
+    s.release();
+    for call in calls {
+        s.result(call);
+    }
+}
+
+fn a_deposed_proposer_cannot_read(s: &mut Script) {
+    add_with(s, &[B, C]);
+    get_from(s, &[A, C]);
+}
+
+fn a_new_proposer_reads_a_quorum(s: &mut Script) {
+    add_with(s, &[A, C]);
+    get_from(s, &[B, C]);
+}
+
+fn a_read_settles_an_unknown_write(s: &mut Script) {
+    strand_write(s);
+    get_from(s, &[B, C]);
+    get_from(s, &[A, C]);
+}
+
+fn a_corrupt_record_ends_the_ballot(s: &mut Script) {
+    s.hold_accepts(&[B, C]);
+    s.begin(A, add());
+    s.repairs = true;
+    s.damage(A);
+    s.hold_accepts(&[C]);
+    get_from(s, &[A, C]);
+}
+
+fn an_empty_disk_does_not_vote(s: &mut Script) {
+    add_with(s, &[A, C]);
+    s.connect_all();
+    replace_disk(s, C);
+    get_from(s, &[B, C]);
+}
+
+fn a_rebuilt_disk_has_the_promise(s: &mut Script) {
+    add_with(s, &[B, C]);
+    // A must not learn of B's ballot.
+    s.hold(|from, to, kind| kind == Kind::Sync && (from, to) != (C, A) && (from, to) != (C, B));
+    s.connect_all();
+    s.repairs = true;
+    replace_disk(s, C);
+    wait_for_rebuild(s);
+    s.only(&[A, C]);
+    _ = s.ask(A, add());
+}
+
+fn a_rebuild_waits_for_queued_commits(s: &mut Script) {
+    s.hold(|_, to, kind| [(A, Kind::Commit), (C, Kind::Accept)].contains(&(to, kind)));
+    s.begin(A, add());
+    s.repairs = true;
+    s.damage(B);
+    s.hold_accepts(&[C]);
+    get_from(s, &[B, C]);
+}
+
+fn a_quorum_includes_the_proposer(s: &mut Script) {
+    s.hold_accepts(&[C]);
+    s.world.nodes[A].disk.full = true;
+    s.begin(A, add());
+    s.world.nodes[A].disk.full = false;
+    s.repairs = true;
+    s.damage(B);
+    s.release();
+    get_from(s, &[A, B]);
+}
+
+fn a_vote_is_lost_with_its_disk(s: &mut Script) {
+    s.hold(|_, to, kind| [(A, Kind::Load), (C, Kind::Accept)].contains(&(to, kind)));
+    s.begin(A, set("5", None));
+    s.hold(|_, to, kind| (to, kind) == (A, Kind::Load) || kind == Kind::Accept);
+    s.repairs = true;
+    replace_disk(s, B);
+    wait_for_rebuild(s);
+    s.hold_accepts(&[B, C]);
+    get_from(s, &[B, C]);
+}
+
+fn a_quorum_covers_the_old_replicas(s: &mut Script) {
+    add_with(s, &[B, C]);
+    s.connect_all();
+    s.world.add_version(s.plan(&[A, D, E]));
+    s.run(5_000);
+    get_from(s, &[A, D]);
+}
+
+fn a_running_round_reaches_the_new_replicas(s: &mut Script) {
+    let is_held = |to, kind| (to, kind) == (A, Kind::Load) || kind == Kind::Accept && to <= C;
+    s.hold(move |_, to, kind| is_held(to, kind));
+    s.begin(A, set("5", None));
+    s.repairs = true;
+    s.transfer_to(&[A, D, E]);
+    s.repairs = false;
+    s.hold(|_, _, kind| kind == Kind::View);
+    s.release();
+    assert!(s.wait(|s| s.world.ring.is_still()));
+    s.run(1_000);
+    get_from(s, &[D, E]);
+}
+
+fn a_transfer_carries_the_promise(s: &mut Script) {
+    s.repairs = true;
+    s.transfer_to(&[D, E, F]);
+    // Clocks that are right would keep the ballot high enough.
+    (D..=F).for_each(|node| s.world.nodes[node].clock.set_wall_offset(-3_600_000, None));
+    assert!(s.wait(|s| s.world.ring.is_still()));
+    s.run(1_000);
+    s.answer(D, set("5", None));
+}
+
+fn a_proposer_stops_when_reads_move_away(s: &mut Script) {
+    write_after_transfer(s);
+    s.hold_accepts(&[C, D]);
+    assert!(s.wait(|s| s.world.ring.is_still()));
+    let is_held = |to, kind| (to, kind) == (A, Kind::View) || (to, kind) == (D, Kind::Accept);
+    s.hold(move |_, to, kind| is_held(to, kind) || kind == Kind::Accept);
+    s.run(500);
+    s.damage(B);
+    s.hold(move |_, to, kind| is_held(to, kind));
+    get_from(s, &[B, D]);
+}
+
+fn a_rebuild_starts_over_after_a_ring_change(s: &mut Script) {
+    write_after_transfer(s);
+    let is_held = |from, to, kind| match kind {
+        Kind::Sync => from != B || to == A,
+        kind => kind == Kind::View || kind == Kind::Accept && to != C,
+    };
+    s.hold(move |from, to, kind| is_held(from, to, kind) || kind == Kind::Accept);
+    // B loses its whole copy, and merges those of C and D.
+    let place = s.place();
+    assert!(s.world.nodes[B].disk.forget(&place.stored_key()));
+    s.world.observer.vanished(B, place.partition, place.stored_key());
+    assert!(s.wait(|s| s.stored(B).is_some()));
+    s.run(1_000);
+    s.hold(is_held);
+    s.hold(move |from, to, kind| is_held(from, to, kind) && kind != Kind::View);
+    assert!(s.wait(|s| s.world.ring.is_still()));
+    wait_for_rebuild(s);
+    s.run(1_000);
+    get_from(s, &[B, D]);
+}
+
+fn a_late_accept_does_not_undo_a_collected_delete(s: &mut Script) {
+    s.hold_accepts(&[C]);
+    s.answer(A, add());
+    // C learns of the delete by repair, and the first Accept arrives alone.
+    let late = s.take_held();
+    delete_and_collect(s);
+    s.discard();
+    late.into_iter().for_each(|event| _ = s.world.dispatch(event));
+    s.run(100);
+    get_from(s, &[A, C]);
+}
+
+fn a_miss_settles_an_unknown_write(s: &mut Script) {
+    delete_and_collect(s);
+    strand_write(s);
+    get_from(s, &[B, C]);
+    get_from(s, &[A, C]);
+}
+
+fn a_read_reports_only_what_is_durable(s: &mut Script) {
+    strand_write(s);
+    let other = RegisterKey::new(&[&s.key.name()[..], b"-other"].concat()).unwrap();
+    let key = std::mem::replace(&mut s.key, other);
+    get_from(s, &[B, C]);
+    s.key = key;
+    s.hold(|node, _, kind| kind == Kind::Commit && node != A);
+    s.repair(A, B);
+    s.repair(A, C);
+    // D reaches only B, which remains the proposer.
+    s.cut(|from, to| from == D && to != B);
+    s.begin(D, get());
+    s.only(&[]);
+    s.restart(B);
+    s.restart(C);
+    get_from(s, &[B, C]);
+}
+
+fn a_write_runs_at_most_once(s: &mut Script) {
+    s.hold(|_, _, kind| kind == Kind::Vote);
+    let call = s.begin(B, add());
+    s.world.kill(A);
+    s.only(&[B, C]);
+    s.discard();
+    s.result(call);
+}
+
+fn an_expired_value_stays_expired(s: &mut Script) {
+    s.guarantees.ttls = false;
+    s.answer(A, set("5", Some(30_000)));
+    s.world.nodes[A].clock.set_wall_offset(40_000, None);
+    assert_eq!(s.answer(A, get()).version, 0);
+    get_from(s, &[B, C]);
+}
