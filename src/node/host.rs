@@ -36,7 +36,7 @@ use crate::config::budget::Threads;
 use crate::gossip::{Mailbox, SystemClock};
 use crate::peers::quiet::Quiet;
 use crate::peers::{Peers, Wake};
-use crate::protocol::message::Packet;
+use crate::protocol::message::{Envelope, Packet};
 use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progresses;
@@ -395,7 +395,14 @@ impl<C: DataCore> Host<C> {
     }
 
     /// Hands over the data messages of one peer; others are left in `batch`.
-    pub fn messages(&self, batch: &mut Vec<Packet>) {
+    pub fn messages(&self, batch: &mut Vec<Envelope>) {
+        let mut packets = batch.drain(..).map(Packet::from).collect();
+        self.packets(&mut packets);
+        batch.extend(packets.into_iter().filter_map(Packet::into_envelope));
+    }
+
+    /// Like [`Self::messages`], for all kinds of messages.
+    pub(crate) fn packets(&self, batch: &mut Vec<Packet>) {
         let mut rest = std::mem::take(batch).into_iter().peekable();
         while let Some(first) = rest.next_if(|_| true) {
             let Some(index) = self.worker_of(&first) else {

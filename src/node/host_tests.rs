@@ -13,7 +13,7 @@ use super::host::{Commits, DataCore, Host, Surroundings};
 use crate::gossip::{Mailbox, SystemClock};
 use crate::peers::{Limits, Peers};
 use crate::protocol::message::{
-    CallId, DataMessage, Envelope, Message, OpenSession, Packet, PlacementTag, ScanAnswer,
+    CallId, DataMessage, Envelope, Message, OpenSession, PlacementTag, ScanAnswer,
 };
 use crate::protocol::op::{Action, Failure, Op, Outcome, ReadOutcome, Reason};
 use crate::protocol::placement::{Member, Placement, View};
@@ -403,10 +403,9 @@ async fn messages_go_to_the_worker_of_their_partition_and_others_are_left() {
     let control = envelope(Message::Control("c".into()));
     let far = DataMessage::ScanReply(CallId(1), ScanAnswer::NotMine);
     let far = envelope(Message::Data(Partition(u16::MAX), far));
-    let batch = vec![data(0), data(4), control.clone(), data(1), far, data(64)];
-    let mut batch: Vec<_> = batch.into_iter().map(Packet::from).collect();
+    let mut batch = vec![data(0), data(4), control.clone(), data(1), far, data(64)];
     host.messages(&mut batch);
-    assert_eq!(batch, [control.into()]);
+    assert_eq!(batch, [control]);
     assert_eq!(host.stats().passed, 5);
 }
 

@@ -226,7 +226,7 @@ impl<W: DataCore, K: ControlCore> Inbox for Switchboard<W, K> {
 
     fn packets(&self, from: NodeId, batch: &mut Vec<Packet>) {
         self.synced.note(from, batch);
-        self.host.messages(batch);
+        self.host.packets(batch);
         for packet in batch.drain(..) {
             if let Body::Released(Message::Control(bytes)) = packet.body
                 && !self.collector.calls.receive(self, from, &bytes)
