@@ -483,6 +483,12 @@ impl Disk {
         self.spaces[index(Space::Records)].remove(key).is_some()
     }
 
+    /// Stores metadata behind the process's back.
+    #[cfg(test)]
+    pub(crate) fn put_meta(&mut self, change: Change) {
+        self.spaces[index(Space::Meta)].extend(change.value.map(|value| (change.key, value)));
+    }
+
     /// What is stored of one record is written to the place of another, too; the key of that
     /// place, if there are two.
     pub(crate) fn misdirect(&mut self, rng: &mut impl Rng) -> Option<Bytes> {

@@ -4,6 +4,7 @@ use super::script::{A, B, C, D, Kind, Script, add, delete, get, set};
 use crate::protocol::control::Consent;
 use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterResult, Status};
 use crate::protocol::step::{Conditions, Input, Tuning};
+use crate::protocol::worker::WorkerInput;
 use crate::sim::faults::inject::Fault;
 use crate::sim::model::clock::{SECOND, Time};
 
@@ -69,21 +70,36 @@ fn both_ends_of_a_cut_link_are_served_by_one_proposer() {
 }
 
 #[test]
-fn one_full_disk_refuses_nothing_and_two_refuse_only_new_values() {
+fn one_full_disk_refuses_nothing_and_more_refuse_only_new_values() {
     let mut s = cluster(false);
-    s.world.inflict(&Fault::Full(A, true));
+    // Such a disk still has its reserve.
+    let fill = |s: &mut Script, node| {
+        s.world.feed(node, 0, WorkerInput::DiskFull(true));
+        s.world.settle(node);
+    };
+    fill(&mut s, A);
     assert_eq!([s.value(A, add()), s.value(C, add())], ["2", "3"]);
-    s.world.inflict(&Fault::Full(C, true));
+    fill(&mut s, C);
     assert_eq!(s.value(B, get()), "3");
     assert_eq!(s.ask(B, add()), refused(Refusal::DiskFull));
-    s.world.inflict(&Fault::Full(B, true));
     s.restart(B);
+    fill(&mut s, B);
     assert_eq!(s.ask(A, set("9", None)), refused(Refusal::DiskFull));
     assert_eq!(s.value(C, get()), "3");
     assert_eq!(s.answer(C, delete()).status, Status::Changed);
+    (A..=C).for_each(|node| s.world.report_disk(node));
+    assert_eq!((s.value(B, add()), s.violation()), ("1".into(), None));
+}
+
+#[test]
+fn disks_that_store_nothing_at_all_are_named_as_the_cause() {
+    let mut s = cluster(false);
+    s.restart(A);
+    (A..=C).for_each(|node| s.world.inflict(&Fault::Full(node, true)));
+    assert_eq!(s.ask(B, add()), refused(Refusal::DiskFull));
     (A..=C).for_each(|node| s.world.inflict(&Fault::Full(node, false)));
     s.run(3_000);
-    assert_eq!((s.value(B, add()), s.violation()), ("1".into(), None));
+    assert_eq!((s.value(B, add()), s.violation()), ("2".into(), None));
 }
 
 #[test]
@@ -150,7 +166,7 @@ fn after_an_accepted_rollback_no_version_is_used_twice() {
     s.world.snapshot(A);
     s.world.snapshot(B);
     s.answer(A, add());
-    s.run(500);
+    s.run(4_000);
     s.world.snapshot(C);
     let mut forgotten = 0;
     for _ in 0..3 {

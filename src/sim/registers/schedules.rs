@@ -1,6 +1,7 @@
 //! One schedule for each seeded defect. It must pass without the defect, and be caught with it.
 
 use super::script::{A, B, C, D, E, F, Kind, Script, add, delete, get, replicas, set};
+use crate::protocol::lost::Mark;
 use crate::protocol::register::{RegisterDefect, RegisterError, RegisterKey, Status};
 use crate::protocol::step::Tuning;
 use crate::sim::model::clock::SECOND;
@@ -51,8 +52,7 @@ schedules! {
 
 fn check(defect: RegisterDefect) {
     use RegisterDefect::{
-        AcceptAfterClose, FencedVoteCounts, MissIsFinal, RebuildSkipsPromise, RebuildSurvivesView,
-        VoteWhileRebuilding,
+        AcceptAfterClose, FencedVoteCounts, MissIsFinal, RebuildSkipsPromise, VoteWhileRebuilding,
     };
     // Rounds outlast a rebuild or a transfer, and every use of a record reads the disk.
     let mut tuning =
@@ -60,8 +60,6 @@ fn check(defect: RegisterDefect) {
     if matches!(defect, AcceptAfterClose | MissIsFinal) {
         (tuning.collect_interval, tuning.collect_rest, tuning.skew_ms_max) =
             (2 * SECOND, 1_000, 1_000);
-    } else if defect == RebuildSurvivesView {
-        tuning.scrub_interval = 2 * SECOND;
     }
     // Only control cores admit a replaced disk.
     let control = matches!(defect, VoteWhileRebuilding | RebuildSkipsPromise | FencedVoteCounts);
@@ -264,6 +262,8 @@ fn a_running_round_reaches_the_new_replicas(s: &mut Script) {
     s.transfer_to(&[A, D, E]);
     s.repairs = false;
     s.hold(|_, _, kind| kind == Kind::View);
+    // Replicas ignore the first Accept, whose sender lacked the new placement. A sends it again.
+    s.run(3_000);
     s.release();
     assert!(s.wait(|s| s.world.ring.is_still()));
     s.run(1_000);
@@ -282,13 +282,12 @@ fn a_transfer_carries_the_promise(s: &mut Script) {
 
 fn a_proposer_stops_when_reads_move_away(s: &mut Script) {
     write_after_transfer(s);
-    s.hold_accepts(&[C, D]);
+    // All read the new placement, so the old one retires. A does not hear of that.
+    s.tell_view(&[A, B, C, D]);
     assert!(s.wait(|s| s.world.ring.is_still()));
-    let is_held = |to, kind| (to, kind) == (A, Kind::View) || (to, kind) == (D, Kind::Accept);
-    s.hold(move |_, to, kind| is_held(to, kind) || kind == Kind::Accept);
-    s.run(500);
+    s.tell_view(&[B, C, D]);
     s.damage(B);
-    s.hold(move |_, to, kind| is_held(to, kind));
+    s.hold(|_, to, kind| kind == Kind::View || (to, kind) == (D, Kind::Accept));
     get_from(s, &[B, D]);
 }
 
@@ -303,6 +302,12 @@ fn a_rebuild_starts_over_after_a_ring_change(s: &mut Script) {
     let place = s.place();
     assert!(s.world.nodes[B].disk.forget(&place.stored_key()));
     s.world.observer.vanished(B, place.partition, place.stored_key());
+    s.world.nodes[B].disk.put_meta(Mark::Lost.set(place.partition));
+    s.world.kill(B);
+    s.world.start(B);
+    s.hold(move |from, to, kind| {
+        is_held(from, to, kind) && (to, kind) != (B, Kind::View) || kind == Kind::Accept
+    });
     assert!(s.wait(|s| s.stored(B).is_some()));
     s.run(1_000);
     s.hold(is_held);

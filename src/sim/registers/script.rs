@@ -275,6 +275,14 @@ impl Script {
         assert!(self.wait(|s| s.world.ring.news.1 == 2), "the transfer did not end");
     }
 
+    /// Gives these nodes the current view, even if views are held back.
+    pub(super) fn tell_view(&mut self, nodes: &[usize]) {
+        for &node in nodes {
+            let boot = self.world.nodes[node].starts;
+            self.world.dispatch(Event::News { node, boot, news: News::View });
+        }
+    }
+
     /// What a node durably holds of the register.
     pub(super) fn stored(&self, node: usize) -> Option<State> {
         held_at(&self.world.nodes[node], &self.place()).as_ref().map(State::of)

@@ -211,6 +211,8 @@ pub enum Signal {
     Register(Partition, Option<TraceContext>, Box<RegisterMessage>),
     /// A peer has left a register message unanswered for a replica timeout.
     TimedOut(NodeId),
+    /// A peer has not answered a ping.
+    Silent(NodeId),
 }
 
 /// A record to merge, with its encoding if that is at hand.

@@ -24,7 +24,7 @@ use super::tombstone_gc::{self, TombstoneGc};
 use crate::protocol::placement::View;
 use crate::protocol::register::RegisterDefect;
 use crate::protocol::scan::{ScanFilter, ScanQuery};
-use crate::protocol::step::{Effect, Input, Page, ReadFailed, Token};
+use crate::protocol::step::{Effect, Input, Page, Reach, ReadFailed, Token};
 use crate::types::{Mono, Now};
 
 /// The data path for some of a node's partitions.
@@ -341,6 +341,11 @@ impl Worker {
                 self.registers.on_message(sender, partition, *message, cx);
             }
             Signal::TimedOut(node) => self.count_timeout(node),
+            Signal::Silent(node) => {
+                if cx.rpc.peers.on_silence(node, &mut cx.env) {
+                    self.on_unreachable(node, Reach::Silent);
+                }
+            }
         }
     }
 }

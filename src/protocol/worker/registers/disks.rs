@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::round::is_quorum;
+use super::round::{is_majority, is_quorum};
 use crate::protocol::message::Disk;
 use crate::protocol::worker::services::{Context, Env, Route};
 use crate::types::{Mono, NodeId};
@@ -47,6 +47,12 @@ impl Disks {
         };
         let is_any_full = route.others().flatten().any(|node| self.of(node) == Disk::Full);
         self.own(cx) != Disk::Full && (!is_any_full || is_quorum(route, has_room, &cx.env))
+    }
+
+    /// Whether so many disks are full that every quorum has one.
+    pub fn block_quorum(&self, route: &Route, cx: &Context) -> bool {
+        let disk = |node| if node == route.view.me { self.own(cx) } else { self.of(node) };
+        !is_majority(route, |node| disk(node) != Disk::Full, &cx.env)
     }
 
     pub fn set_full(&mut self, is_full: bool) {

@@ -286,8 +286,7 @@ impl Proposer {
                 if self.takeovers.get(&partition).is_some_and(|it| it.round.lacks_own_vote()) {
                     self.disks.on_fault(&cx.env);
                 }
-                self.back_off(partition, &mut cx.env);
-                self.end(partition, Refusal::NoQuorum, cx);
+                self.fail(partition, cx);
             }
         }
     }
@@ -302,11 +301,18 @@ impl Proposer {
         let Self { terms, disks, results, stats, .. } = self;
         let Some(term) = terms.get_mut(&partition) else { return };
         if step(term, &mut Shared { disks, results, batches: &mut stats.batches }, cx).is_err() {
-            self.back_off(partition, &mut cx.env);
-            self.end(partition, Refusal::NoQuorum, cx);
+            self.fail(partition, cx);
         } else if term.is_yielding() && !term.is_busy() {
             self.resign(partition, cx);
         }
+    }
+
+    /// Ends a term that has lost a round.
+    fn fail(&mut self, partition: Partition, cx: &mut Context) {
+        let is_full = |term: &Term| self.disks.block_quorum(term.route(), cx);
+        let is_full = self.terms.get(&partition).is_some_and(is_full);
+        self.back_off(partition, &mut cx.env);
+        self.end(partition, if is_full { Refusal::DiskFull } else { Refusal::NoQuorum }, cx);
     }
 
     fn give_way(&mut self, partition: Partition, cx: &mut Context) {

@@ -197,6 +197,11 @@ impl Round {
 /// The proposer's own vote is needed because any other may be lost with its disk before the round
 /// ends. That disk is then rebuilt from the proposer, among others.
 pub fn is_quorum(route: &Route, counts: impl Fn(NodeId) -> bool, env: &Env) -> bool {
+    (counts(route.view.me) || env.has_register_defect(RegisterDefect::OwnVoteOptional))
+        && is_majority(route, counts, env)
+}
+
+pub fn is_majority(route: &Route, counts: impl Fn(NodeId) -> bool, env: &Env) -> bool {
     let newest = route.view.live().len() - 1;
     let count = |place: usize| {
         if place < newest && env.has_register_defect(RegisterDefect::NewestVersionOnly) {
@@ -205,8 +210,7 @@ pub fn is_quorum(route: &Route, counts: impl Fn(NodeId) -> bool, env: &Env) -> b
         let replicas = route.targets.iter().filter(|it| it.versions.contains(place));
         replicas.filter(|it| it.node.is_some_and(&counts)).count()
     };
-    (counts(route.view.me) || env.has_register_defect(RegisterDefect::OwnVoteOptional))
-        && route.needed(Consistency::Quorum, true).met(count)
+    route.needed(Consistency::Quorum, true).met(count)
 }
 
 fn arm(route: &Route, call: CallId, env: &mut Env) -> TimerKey {

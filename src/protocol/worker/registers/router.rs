@@ -48,6 +48,8 @@ pub struct Router {
     calls: FxHashMap<CallId, OpId>,
     inbound: InboundSessions,
     outbound: OutboundSessions,
+    /// When each peer was last pinged.
+    pinged: FxHashMap<NodeId, Mono>,
     last_op: u64,
     watches: usize,
     unknown_outcomes: u64,
@@ -106,6 +108,7 @@ impl Default for Router {
             calls: FxHashMap::default(),
             inbound: InboundSessions::default(),
             outbound: OutboundSessions::allowing_for_drift(),
+            pinged: FxHashMap::default(),
             last_op: 0,
             watches: 0,
             unknown_outcomes: 0,
@@ -297,6 +300,7 @@ impl Router {
         proposer: &mut Proposer,
         cx: &mut Context,
     ) {
+        self.pinged.remove(&node);
         for lane in self.outbound.requested_lanes(node) {
             self.on_session_closed(node, lane, proposer, cx);
         }
@@ -329,17 +333,23 @@ impl Router {
             }
             Attempt::Sent(sent) if it.is_hopeless(sent, cx) => self.on_silence(op, proposer, cx),
             Attempt::Sent(sent) => {
-                let timeout = cx.env.config.tuning.replica_timeout;
-                let silence = now.micros_since(sent.at.max(cx.rpc.peers.last_heard(sent.to)));
-                // A reply can take long. An unanswered ping tells a frozen node from a busy one.
-                if silence >= timeout {
-                    ping(sent.to, &mut cx.env);
-                }
-                if silence >= 2 * timeout {
-                    cx.env.signal(Signal::TimedOut(sent.to));
-                }
-                it.arm(op, now.after_micros(timeout), &mut cx.env);
+                it.arm(op, now.after_micros(cx.env.config.tuning.replica_timeout), &mut cx.env);
+                self.probe(sent.to, cx);
             }
+        }
+    }
+
+    /// A reply can take long. An unanswered ping tells a frozen node from a busy one.
+    fn probe(&mut self, node: NodeId, cx: &mut Context) {
+        let (now, timeout) = (cx.env.now.mono, cx.env.config.tuning.replica_timeout);
+        let heard = cx.rpc.peers.last_heard(node);
+        match self.pinged.get(&node).filter(|&&at| at > heard) {
+            Some(&at) if now.micros_since(at) >= timeout => cx.env.signal(Signal::Silent(node)),
+            None if now.micros_since(heard) >= timeout / 2 => {
+                self.pinged.insert(node, now);
+                ping(node, &mut cx.env);
+            }
+            Some(_) | None => {}
         }
     }
 

@@ -135,10 +135,14 @@ impl Peers {
     pub fn on_timeout(&mut self, node: NodeId, env: &mut Env) -> bool {
         let peer = self.by_id.entry(node).or_default();
         peer.timeouts = peer.timeouts.saturating_add(1);
-        if peer.timeouts < TIMEOUTS_MAX || peer.silent {
+        peer.timeouts >= TIMEOUTS_MAX && self.on_silence(node, env)
+    }
+
+    /// Marks a peer as silent. Returns false if it already was.
+    pub fn on_silence(&mut self, node: NodeId, env: &mut Env) -> bool {
+        if std::mem::replace(&mut self.by_id.entry(node).or_default().silent, true) {
             return false;
         }
-        peer.silent = true;
         env.emit(Effect::Reachable(node, false));
         self.schedule_probe(node, env);
         true
