@@ -5,7 +5,7 @@
 //! better replica, at shutdown and when its node leaves the ring. It ends at once if a round is lost,
 //! if the local copy has lost data, or if reads have moved to other replicas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::RegisterStats;
@@ -366,7 +366,7 @@ fn is_leaving(route: &Route, env: &Env) -> bool {
 /// Whether votes that were counted under one route may be wrong under the other.
 fn has_moved(before: &Route, after: &Route, env: &Env) -> bool {
     let tags = |route: &Route| route.view.live().iter().map(Version::tag).collect::<Vec<_>>();
-    let disks = |route: &Route| route.targets.iter().map(|it| it.node).collect::<Vec<_>>();
+    let disks = |route: &Route| route.targets.iter().map(|it| it.node).collect::<BTreeSet<_>>();
     if tags(before) == tags(after) {
         disks(before) != disks(after) && !env.has_register_defect(RegisterDefect::FencedVoteCounts)
     } else {
