@@ -40,6 +40,10 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" => ANY_USER,
         "Kv/Get" | "Kv/Scan" | "Admin/Inspect" | "/ui/api/key" => &["reader"],
         "Kv/Set" | "Kv/Delete" => &["writer"],
+        "Registers/Get" | "Registers/Watch" | "Registers/Scan" => &["reader"],
+        "Registers/Set" | "Registers/Delete" => &["writer"],
+        // These reveal the state, so they need both roles.
+        "Registers/Increment" | "Registers/Expire" => &[],
         // The outsider's batch is answered, with an error for each key.
         "Kv/BatchGet" => &["reader", "outsider"],
         "Kv/BatchSet" => &["writer", "outsider"],
@@ -110,7 +114,7 @@ fn http_routes() -> Vec<String> {
 async fn call(channel: &Channel, path: &str, user: Option<&str>) -> Code {
     let bytes = if path.ends_with("/BatchSet") {
         BatchSetEntry { key: KEY.into(), ..BatchSetEntry::default() }.encode_to_vec()
-    } else if path.contains(".Kv/") || path.ends_with("/Locate") || path.ends_with("/Inspect") {
+    } else if [".Kv/", ".Registers/", "/Locate", "/Inspect"].iter().any(|it| path.contains(it)) {
         KEY.into()
     } else {
         Vec::new()
