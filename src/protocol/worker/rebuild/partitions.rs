@@ -276,10 +276,13 @@ impl PartitionRebuild {
     /// Commits the removal of a marker. An ordinary partition's has stood for its registers too.
     fn commit_marker(partition: Partition, mut changes: Vec<Change>, cx: &mut Context) {
         let registers = partition.registers();
-        if partition != registers && cx.losses.is_lost(registers) && !cx.gc.is_late(registers) {
-            changes.push(Mark::Lost.set(registers));
-        } else if partition != registers && cx.losses.has_forgotten_rounds(registers) {
-            changes.push(Mark::Elsewhere.set(registers));
+        // A quarantine has stored a marker of its own.
+        if partition != registers && !cx.gc.is_quarantined(registers) {
+            if cx.losses.is_lost(registers) {
+                changes.push(Mark::Lost.set(registers));
+            } else if cx.losses.has_forgotten_rounds(registers) {
+                changes.push(Mark::Elsewhere.set(registers));
+            }
         }
         cx.store.commit(changes, Waiter::PartitionRebuilt(partition), &mut cx.env);
     }

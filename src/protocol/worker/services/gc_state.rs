@@ -23,6 +23,8 @@ pub struct GcState {
     rounds: FxHashMap<Partition, Rounds>,
     /// Partitions that missed a round and are catching up. Only `CatchUp` changes this set.
     late: BTreeSet<Partition>,
+    /// The late partitions whose marker says that they are being quarantined.
+    quarantined: BTreeSet<Partition>,
     /// Quarantines that a restart interrupted, each with the round that was missed.
     interrupted: BTreeMap<Partition, RoundNumber>,
     /// Rounds that are being drained. Anything older is already refused. Only `Drains` changes this.
@@ -101,13 +103,23 @@ impl GcState {
             self.late.insert(partition);
         } else {
             self.late.remove(&partition);
+            self.quarantined.remove(&partition);
         }
+    }
+
+    pub fn is_quarantined(&self, partition: Partition) -> bool {
+        self.quarantined.contains(&partition)
+    }
+
+    pub fn set_quarantined(&mut self, partition: Partition) {
+        self.quarantined.insert(partition);
     }
 
     /// Records, at startup, that a partition was being quarantined for missing round `closed`.
     pub fn mark_late(&mut self, partition: Partition, closed: RoundNumber) {
         if closed > self.closed(partition) {
             self.interrupted.insert(partition, closed);
+            self.set_quarantined(partition);
         }
     }
 

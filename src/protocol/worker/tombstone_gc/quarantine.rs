@@ -58,6 +58,7 @@ impl Quarantine {
             return Progress::Running;
         }
         if !self.is_marked {
+            cx.gc.set_quarantined(self.partition);
             let mark = Mark::Moving(self.missed).set(self.partition);
             commit(self.partition, vec![mark], Durable::Quarantine, cx);
             return Progress::Running;
