@@ -3,6 +3,7 @@
 //! Every identifier, number and instant of the system has a type of its own, made where the
 //! value enters the system and never checked again. This module imports nothing of ours.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -201,6 +202,11 @@ impl Partition {
 
     pub(crate) fn holds_registers(self) -> bool {
         self.0 & Self::REGISTERS != 0
+    }
+
+    /// The size of a set as operators see it: a partition and its register partition count as one.
+    pub(crate) fn count_ordinary(set: &BTreeSet<Self>) -> usize {
+        set.iter().filter(|it| !it.holds_registers() || !set.contains(&it.ordinary())).count()
     }
 
     /// The lane that the partition belongs to: see [`LANES`].

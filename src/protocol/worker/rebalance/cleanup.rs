@@ -49,7 +49,7 @@ impl Cleanup {
     }
 
     pub fn pending_count(&self) -> usize {
-        self.pending.len()
+        Partition::count_ordinary(&self.pending)
     }
 
     /// The view epoch in which work on the current page started.

@@ -67,7 +67,7 @@ impl Transfer {
         for partition in batch {
             self.push(partition, synced, movers, cx);
         }
-        self.remaining.len() as u64
+        Partition::count_ordinary(&self.remaining) as u64
     }
 
     pub fn mark_done(&mut self, partition: Partition, node: NodeId) {
