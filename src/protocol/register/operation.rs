@@ -162,7 +162,8 @@ impl Operation {
         let store = |bytes, ttl_ms: Option<u64>, keep_ttl: bool| {
             let kept = state.value.as_ref().filter(|_| keep_ttl);
             let expiry = kept.map_or_else(|| ttl_ms.map(&expiry), |kept| kept.expiry);
-            Step::Store(Some(Value { kind: Value::PLAIN, bytes, expiry }))
+            let margin_ms = kept.map_or(0, |kept| kept.margin_ms);
+            Step::Store(Some(Value { kind: Value::PLAIN, bytes, expiry, margin_ms }))
         };
         Ok(match (write, &state.value) {
             (Write::Set { value, ttl_ms, keep_ttl }, _) => store(value.clone(), *ttl_ms, *keep_ttl),
@@ -173,9 +174,11 @@ impl Operation {
             (Write::Delete, None) => Step::Keep,
             (Write::Delete, Some(_)) => Step::Store(None),
             (Write::Expire { .. }, None) => Step::ConditionFailed,
-            (Write::Expire { ttl_ms }, Some(value)) => {
-                Step::Store(Some(Value { expiry: ttl_ms.map(&expiry), ..value.clone() }))
-            }
+            (Write::Expire { ttl_ms }, Some(value)) => Step::Store(Some(Value {
+                expiry: ttl_ms.map(&expiry),
+                margin_ms: 0,
+                ..value.clone()
+            })),
         })
     }
 
@@ -214,7 +217,7 @@ mod tests {
 
     fn holding(text: &str) -> State {
         let bytes = Bytes::from(text.to_owned());
-        let value = Some(Value { kind: Value::PLAIN, bytes, expiry: Some(Wall(5)) });
+        let value = Some(Value { kind: Value::PLAIN, bytes, expiry: Some(Wall(5)), margin_ms: 0 });
         State { stamp: Stamp(9), changed: Stamp(7), value }
     }
 

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   stamp    ballot (31 bits) ‖ sequence number (32 bits)
-//!   header   format (1) ‖ type (1) ‖ zero (6) ‖ version (8, little-endian)
+//!   header   format (1) ‖ type (1) ‖ margin (4) ‖ zero (2) ‖ version (8), all little-endian
 //! ```
 //!
 //! Invariant: two records of a key with equal stamps have equal bytes, because only one proposer wins
@@ -43,6 +43,8 @@ pub struct Value {
     pub(crate) kind: u8,
     pub(crate) bytes: Bytes,
     pub(crate) expiry: Option<Wall>,
+    /// How much of `expiry` later proposers have added for clock skew, in milliseconds.
+    pub(crate) margin_ms: u32,
 }
 
 /// Why a record of a register partition is stored. A full disk refuses only some of them.
@@ -82,6 +84,15 @@ impl Ballot {
 impl Value {
     /// The type of a plain value, which every operation accepts.
     pub(crate) const PLAIN: u8 = 0;
+
+    /// Postpones the expiry until it includes at least this margin.
+    pub(crate) fn extend_margin(&mut self, margin_ms: u64) {
+        let margin_ms = u32::try_from(margin_ms).unwrap_or(u32::MAX).max(self.margin_ms);
+        if let Some(expiry) = &mut self.expiry {
+            expiry.0 = expiry.0.saturating_add((margin_ms - self.margin_ms).into());
+            self.margin_ms = margin_ms;
+        }
+    }
 }
 
 impl State {
@@ -91,9 +102,10 @@ impl State {
         let Some(sibling) = record.siblings().last() else {
             return Self { stamp, ..Self::default() };
         };
-        let [_format, kind, _, _, _, _, _, _, changed @ ..] =
+        let [_format, kind, m0, m1, m2, m3, _, _, changed @ ..] =
             sibling.request.map_or([0; 16], |header| header.0);
-        let value = |bytes: &Bytes| Value { kind, bytes: bytes.clone(), expiry: sibling.expiry };
+        let (expiry, margin_ms) = (sibling.expiry, u32::from_le_bytes([m0, m1, m2, m3]));
+        let value = |bytes: &Bytes| Value { kind, bytes: bytes.clone(), expiry, margin_ms };
         Self {
             stamp,
             changed: Stamp(u64::from_le_bytes(changed)),
@@ -103,7 +115,9 @@ impl State {
 
     pub(crate) fn to_record(&self) -> Record {
         let mut header = [0; 16];
-        header[..2].copy_from_slice(&[FORMAT, self.value.as_ref().map_or(0, |value| value.kind)]);
+        let (kind, margin_ms) = self.value.as_ref().map_or((0, 0), |it| (it.kind, it.margin_ms));
+        header[..2].copy_from_slice(&[FORMAT, kind]);
+        header[2..6].copy_from_slice(&margin_ms.to_le_bytes());
         header[8..].copy_from_slice(&self.changed.0.to_le_bytes());
         let (content, expiry) = match &self.value {
             Some(value) => (Content::Value(value.bytes.clone()), value.expiry),
@@ -151,7 +165,12 @@ mod tests {
     use super::*;
 
     fn state(stamp: Stamp, changed: Stamp, bytes: Option<&'static str>) -> State {
-        let value = bytes.map(|it| Value { kind: 3, bytes: it.into(), expiry: Some(Wall(9)) });
+        let value = bytes.map(|it| Value {
+            kind: 3,
+            bytes: it.into(),
+            expiry: Some(Wall(9)),
+            margin_ms: 4,
+        });
         State { stamp, changed, value }
     }
 

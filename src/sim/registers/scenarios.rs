@@ -133,6 +133,20 @@ fn a_new_proposer_whose_clock_is_ahead_does_not_end_a_lease_early() {
 }
 
 #[test]
+fn repeated_takeovers_extend_a_lease_only_once() {
+    let mut s = cluster(true);
+    s.answer(A, set("held", Some(30_000)));
+    s.world.kill(C);
+    for _ in 0..3 {
+        // After a restart, A has no reading of the dead node's clock.
+        s.restart(A);
+        s.run(3_000);
+        let ttl_ms = s.answer(A, get()).ttl_ms.unwrap();
+        assert!((60_000..90_000).contains(&ttl_ms), "{ttl_ms} ms");
+    }
+}
+
+#[test]
 fn a_restart_of_all_nodes_rewrites_no_register() {
     let mut s = cluster(false);
     let before = s.stored(A);

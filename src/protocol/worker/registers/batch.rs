@@ -279,11 +279,9 @@ fn apply(
 /// An earlier proposer's clock may have been behind this one, so its expiry times get a margin.
 fn has_expired(state: &mut State, ballot: Ballot, now: Wall, env: &Env) -> bool {
     let is_inherited = Ballot::of(state.stamp) < ballot;
-    let Some(expiry) = state.value.as_mut().and_then(|value| value.expiry.as_mut()) else {
-        return false;
-    };
+    let Some(value) = &mut state.value else { return false };
     if is_inherited {
-        expiry.0 = expiry.0.saturating_add(env.expiry_clock().margin_ms());
+        value.extend_margin(env.expiry_clock().margin_ms());
     }
-    *expiry <= now
+    value.expiry.is_some_and(|expiry| expiry <= now)
 }
