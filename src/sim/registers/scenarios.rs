@@ -70,6 +70,23 @@ fn both_ends_of_a_cut_link_are_served_by_one_proposer() {
 }
 
 #[test]
+fn a_proposer_that_was_deposed_unnoticed_causes_no_unknown_outcome() {
+    let mut s = cluster(false);
+    s.cut(|from, to| (from, to) == (A, B));
+    for count in 2..10 {
+        let took = duration(&mut s, |s| assert_eq!(s.value(count % 2, add()), count.to_string()));
+        assert!(took < SECOND / 2, "{took} µs");
+        s.run(1_000);
+    }
+    s.answer(A, get());
+    s.only(&[B, C]);
+    s.answer(B, add());
+    s.connect_all();
+    s.run(1_000);
+    s.answer(A, set("0", None));
+}
+
+#[test]
 fn one_full_disk_refuses_nothing_and_more_refuse_only_new_values() {
     let mut s = cluster(false);
     // Such a disk still has its reserve.

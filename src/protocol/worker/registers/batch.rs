@@ -62,6 +62,8 @@ pub struct Batch {
 pub struct Proposing<'a> {
     pub stamps: &'a mut Stamps,
     pub disks: &'a Disks,
+    /// Whether another replica may have taken over unnoticed.
+    pub is_in_doubt: bool,
 }
 
 /// The state that a batch starts from.
@@ -87,6 +89,14 @@ impl Stamps {
     }
 }
 
+impl Proposing<'_> {
+    /// Whether to apply a write without asking the replicas first. If they then refused it, its outcome
+    /// would be unknown.
+    fn expects_success(&self, route: &Route, cx: &Context) -> bool {
+        !self.is_in_doubt && self.disks.have_room(route, cx)
+    }
+}
+
 impl Batch {
     pub fn start(
         key: RegisterKey,
@@ -99,7 +109,7 @@ impl Batch {
         let trace = requests.values().find_map(|it| it.trace.filter(TraceContext::is_sampled));
         let is_blind =
             |first: &Queued| first.operation.is_blind() && cx.env.now.mono < first.start_by;
-        if requests.values().next().is_some_and(is_blind) && term.disks.have_room(&route, cx) {
+        if requests.values().next().is_some_and(is_blind) && term.expects_success(&route, cx) {
             let base = Base { state: State::default(), is_final: false, is_confirmed: false };
             let Applied { results, state, question } =
                 apply(&key, requests, base, gc_round, &route, term, cx);
@@ -135,7 +145,7 @@ impl Batch {
 
     /// Takes the next step, if the votes allow it. [`Tally::Won`] means that the results are final.
     pub fn advance(&mut self, term: &mut Proposing<'_>, cx: &mut Context) -> Tally {
-        let tally = self.round.tally(&cx.env);
+        let tally = self.round.tally(cx);
         if !self.is_reading() || tally == Tally::Lost {
             return tally;
         }
@@ -172,8 +182,7 @@ impl Batch {
             let is_cold = Ballot::of(own.stamp) < ballot && own.state.is_some();
             let is_current =
                 Ballot::of(own.stamp) == ballot || is_cold && has(RegisterDefect::TrustColdCopy);
-            // Only new votes can tell that a full disk has room again.
-            if is_current && (!writes || term.disks.have_room(round.route(), cx)) {
+            if is_current && (!writes || term.expects_success(round.route(), cx)) {
                 let is_confirmed = has(RegisterDefect::ReadWithoutCheck);
                 return Ok(Base { state: self.open(own)?, is_final: true, is_confirmed });
             }
@@ -192,7 +201,7 @@ impl Batch {
         let are_equal = grants().all(|grant| grant.stamp == highest.stamp);
         // The remaining votes can save a write, or tell of a disk that has room.
         let lacks_room = writes && !term.disks.have_room(round.route(), cx);
-        if (are_equal && !is_current && !writes || lacks_room) && round.expects_more(cx) {
+        if (are_equal && !is_current && !writes || lacks_room) && round.expects_more(1, cx) {
             return Err(Tally::Pending);
         }
         let state = self.open(highest)?;

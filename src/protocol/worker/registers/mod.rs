@@ -12,6 +12,7 @@
 
 mod acceptor;
 mod batch;
+mod contact;
 mod disks;
 mod proposer;
 mod round;

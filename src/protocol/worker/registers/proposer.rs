@@ -217,7 +217,9 @@ impl Proposer {
                     let progress = takeover.advance(&self.disks, cx);
                     self.on_takeover(partition, progress, cx);
                 }
-                None => self.with_term(partition, cx, Term::advance_all),
+                None => self.with_term(partition, cx, |term, shared, cx| {
+                    term.on_unreachable(node, shared, cx)
+                }),
             }
         }
     }

@@ -137,9 +137,20 @@ impl Round {
         }
     }
 
-    pub fn tally(&self, env: &Env) -> Tally {
-        let may_grant =
-            |node| matches!(self.vote(node), None | Some(Vote::Granted(_) | Vote::Abstained));
+    pub fn tally(&self, cx: &Context) -> Tally {
+        // After a rejection the ballot is over, and waiting for stragglers would only delay the next one.
+        let is_rejected = self.votes.iter().any(|(_, vote)| matches!(vote, Vote::Rejected(_)));
+        let is_awaited = |node| {
+            !is_rejected
+                || node == self.route.view.me
+                || self.timeouts == 0 && cx.rpc.peers.is_reachable(node)
+        };
+        let may_grant = |node| match self.vote(node) {
+            Some(Vote::Granted(_)) => true,
+            None | Some(Vote::Abstained) => is_awaited(node),
+            Some(Vote::Rejected(_) | Vote::Refused | Vote::Deferred(_)) => false,
+        };
+        let env = &cx.env;
         if is_quorum(&self.route, |node| self.grant(node).is_some(), env) {
             Tally::Won
         } else if self.timeouts >= LOST_AFTER
@@ -152,11 +163,11 @@ impl Round {
         }
     }
 
-    /// Whether a replica that has not voted is worth waiting for: it is reachable, and the first
-    /// replica timeout has not passed.
-    pub fn expects_more(&self, cx: &Context) -> bool {
+    /// Whether a replica that has not voted is worth waiting for: it is reachable, and this many replica
+    /// timeouts have not passed.
+    pub fn expects_more(&self, timeouts: u64, cx: &Context) -> bool {
         let is_expected = |node| self.vote(node).is_none() && cx.rpc.peers.is_reachable(node);
-        self.timeouts == 0 && self.route.others().flatten().any(is_expected)
+        self.timeouts < timeouts && self.route.others().flatten().any(is_expected)
     }
 
     pub fn is_unanimous(&self) -> bool {

@@ -544,8 +544,8 @@ impl Routed {
         let is_overdue = !operation.is_write()
             && now.micros_since(sent.start_by)
                 > operation.hold() + patience * u64::from(self.passes);
-        let is_gone =
-            sent.is_cut_off || now.micros_since(sent.at.max(peers.last_heard(sent.to))) >= patience;
+        let silence = now.micros_since(sent.at.max(peers.last_heard(sent.to)));
+        let is_gone = sent.is_cut_off || !peers.is_reachable(sent.to) && silence >= patience;
         now >= sent.start_by && (is_gone || is_overdue || now >= self.deadline)
     }
 

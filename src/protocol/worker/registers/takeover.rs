@@ -13,6 +13,9 @@ use crate::protocol::register::Ballot;
 use crate::protocol::worker::services::{Context, Route};
 use crate::types::{NodeId, TraceContext};
 
+/// For how many replica timeouts a candidate waits for a reachable replica, which may be a busy proposer.
+const HANDOVER_TIMEOUTS: u64 = 2;
+
 #[derive(Debug)]
 pub struct Takeover {
     pub round: Round,
@@ -58,9 +61,9 @@ impl Takeover {
     pub fn advance(&mut self, disks: &Disks, cx: &mut Context) -> Progress {
         let round = &mut self.round;
         let is_handover = self.ballot == Ballot::default();
-        match round.tally(&cx.env) {
+        match round.tally(cx) {
             Tally::Lost => Progress::Failed(None),
-            _ if is_handover && round.expects_more(cx) => Progress::Pending,
+            _ if is_handover && round.expects_more(HANDOVER_TIMEOUTS, cx) => Progress::Pending,
             Tally::Won if is_handover => self.prepare(disks, cx),
             Tally::Won => Progress::Won(self.ballot),
             Tally::Pending => {

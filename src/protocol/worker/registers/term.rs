@@ -11,6 +11,7 @@ use std::sync::Arc;
 use rustc_hash::FxHashMap;
 
 use super::batch::{Batch, Proposing, Queued, Requests, Stamps};
+use super::contact::Contact;
 use super::disks::Disks;
 use super::round::{Round, Tally};
 use crate::protocol::message::{CallId, Vote};
@@ -39,6 +40,7 @@ pub struct Term {
     rounds: FxHashMap<CallId, RegisterKey>,
     /// Whether it only finishes its running batches.
     is_yielding: bool,
+    contact: Contact,
 }
 
 #[derive(Debug, Default)]
@@ -62,7 +64,7 @@ pub struct Lost;
 impl Term {
     pub fn new(route: Arc<Route>) -> Self {
         let (keys, rounds) = (BTreeMap::new(), FxHashMap::default());
-        Self { route, stamps: None, keys, rounds, is_yielding: false }
+        Self { route, stamps: None, keys, rounds, is_yielding: false, contact: Contact::default() }
     }
 
     pub fn route(&self) -> &Arc<Route> {
@@ -92,6 +94,7 @@ impl Term {
     /// The takeover is won.
     pub fn begin(&mut self, ballot: Ballot, shared: &mut Shared<'_>, cx: &mut Context) {
         self.stamps = Some(Stamps { ballot, used: 0 });
+        self.contact.on_win(&self.route, cx);
         for key in self.keys.keys().cloned().collect::<Vec<_>>() {
             self.start_batch(&key, shared, cx);
         }
@@ -142,8 +145,17 @@ impl Term {
         })
     }
 
-    /// Advances the batches that may have waited for a replica that is now unreachable.
-    pub fn advance_all(&mut self, shared: &mut Shared<'_>, cx: &mut Context) -> Result<(), Lost> {
+    /// Advances the batches that may have waited for a node that is now unreachable.
+    pub fn on_unreachable(
+        &mut self,
+        node: NodeId,
+        shared: &mut Shared<'_>,
+        cx: &mut Context,
+    ) -> Result<(), Lost> {
+        if !self.route.others().any(|other| other == Some(node)) {
+            return Ok(());
+        }
+        self.contact.on_unreachable();
         let calls: Vec<CallId> = self.running().map(Round::call).collect();
         calls.into_iter().try_for_each(|call| self.advance(call, shared, cx, |_, _| {}))
     }
@@ -200,7 +212,8 @@ impl Term {
         } else if queue.batch.is_none() && !queue.waiting.is_empty() {
             *shared.batches += 1;
             let (requests, route) = (std::mem::take(&mut queue.waiting), self.route.clone());
-            let mut term = Proposing { stamps, disks: shared.disks };
+            let is_in_doubt = self.contact.is_in_doubt(&route, cx);
+            let mut term = Proposing { stamps, disks: shared.disks, is_in_doubt };
             let batch = Batch::start(key.clone(), requests, route, &mut term, cx);
             self.rounds.insert(batch.round.call(), key.clone());
             queue.batch = Some(batch);
@@ -220,7 +233,8 @@ impl Term {
         };
         let Some(batch) = &mut queue.batch else { unreachable!("a round belongs to a batch") };
         update(batch, cx);
-        match batch.advance(&mut Proposing { stamps, disks: shared.disks }, cx) {
+        let is_in_doubt = self.contact.is_in_doubt(&self.route, cx);
+        match batch.advance(&mut Proposing { stamps, disks: shared.disks, is_in_doubt }, cx) {
             Tally::Pending => _ = self.rounds.insert(batch.round.call(), key),
             Tally::Lost => {
                 if batch.round.lacks_own_vote() {
@@ -229,6 +243,7 @@ impl Term {
                 return Err(Lost);
             }
             Tally::Won => {
+                self.contact.on_win(&self.route, cx);
                 queue.finish(&key, !self.is_yielding, shared.results, &mut cx.env);
                 self.start_batch(&key, shared, cx);
             }
