@@ -90,6 +90,8 @@ pub struct Grant {
     pub(crate) stamp: Stamp,
     pub(crate) state: Option<Sealed>,
     pub(crate) round: RoundNumber,
+    /// In a handover, whether the voter could be the proposer itself.
+    pub(crate) may_propose: bool,
 }
 
 /// The state of a replica's disk, best first.
@@ -243,12 +245,13 @@ impl Question {
 impl Vote {
     fn encode(&self, out: &mut impl Write) {
         match self {
-            Self::Granted(Grant { stamp, state, round }) => {
+            Self::Granted(Grant { stamp, state, round, may_propose }) => {
                 out.put_u8(0);
                 out.varint(stamp.0);
                 out.bool(state.is_some());
                 state.iter().for_each(|state| encode_sealed(state, out));
                 out.varint(round.0);
+                out.bool(*may_propose);
             }
             Self::Rejected(promise) => {
                 out.put_u8(1);
@@ -269,6 +272,7 @@ impl Vote {
                 stamp: Stamp(r.varint()?),
                 state: option(r, decode_sealed)?,
                 round: RoundNumber(r.varint()?),
+                may_propose: r.bool()?,
             }),
             1 => Self::Rejected(Ballot(r.u32()?)),
             2 => Self::Refused,
@@ -399,7 +403,12 @@ mod tests {
             Question::Accept { key: key.clone(), state: state.clone(), round: RoundNumber(2) },
         ];
         let votes = [
-            Vote::Granted(Grant { stamp: Stamp(8), state: Some(state), round: RoundNumber(2) }),
+            Vote::Granted(Grant {
+                stamp: Stamp(8),
+                state: Some(state),
+                round: RoundNumber(2),
+                may_propose: true,
+            }),
             Vote::Rejected(Ballot(4)),
             Vote::Refused,
             Vote::Abstained,

@@ -8,6 +8,8 @@ use crate::protocol::worker::WorkerInput;
 use crate::sim::faults::inject::Fault;
 use crate::sim::model::clock::{SECOND, Time};
 
+const DRAINING: Conditions = Conditions { confirmed: true, clock_suspect: false, draining: true };
+
 fn cluster(control: bool) -> Script {
     Script::new(control, Tuning::default(), None)
 }
@@ -99,6 +101,9 @@ fn one_full_disk_refuses_nothing_and_more_refuse_only_new_values() {
     fill(&mut s, C);
     assert_eq!(s.value(B, get()), "3");
     assert_eq!(s.ask(B, add()), refused(Refusal::DiskFull));
+    // The only disk with room cannot be the proposer's.
+    s.feed(B, &Input::Conditions(DRAINING));
+    assert_eq!(s.value(A, get()), "3");
     s.restart(B);
     fill(&mut s, B);
     assert_eq!(s.ask(A, set("9", None)), refused(Refusal::DiskFull));
@@ -124,8 +129,7 @@ fn a_proposer_that_shuts_down_leaves_no_outcome_unknown() {
     let mut s = cluster(false);
     s.hold(|_, _, kind| kind == Kind::Vote);
     let mut calls = vec![s.begin(B, add()), s.begin(C, add())];
-    let conditions = Conditions { confirmed: true, clock_suspect: false, draining: true };
-    s.feed(A, &Input::Conditions(conditions));
+    s.feed(A, &Input::Conditions(DRAINING));
     calls.push(s.send(C, add()));
     s.release();
     assert!(s.wait(|s| s.world.nodes[A].stats().in_flight == 0));

@@ -160,7 +160,7 @@ impl Acceptor {
         let promise = self.promises.entry(asked.partition).or_default();
         promise.highest = promise.highest.max(stored);
         if let Question::Handover { reaches, .. } = &asked.question {
-            return Err(promise.answer_handover(asked.sender.from, reaches, cx));
+            return Err(promise.answer_handover(asked, reaches, cx));
         }
         self.check_ballot(asked, cx)?;
         Ok(if stored < asked.ballot { asked.ballot.promise().into() } else { unchanged(held) })
@@ -182,11 +182,11 @@ impl Acceptor {
 impl Promise {
     /// Protects an active proposer that the candidate cannot ask itself. Otherwise the two ends of a
     /// cut link would depose each other forever.
-    fn answer_handover(&self, candidate: NodeId, reaches: &[NodeId], cx: &Context) -> Vote {
+    fn answer_handover(&self, asked: &Asked, reaches: &[NodeId], cx: &Context) -> Vote {
         let active_for = ACTIVE_TIMEOUTS * cx.env.config.tuning.replica_timeout;
         match self.proposer {
             Some((node, at))
-                if node != candidate
+                if node != asked.sender.from
                     && !reaches.contains(&node)
                     && cx.rpc.peers.is_reachable(node)
                     && cx.env.now.mono.micros_since(at) < active_for =>
@@ -194,7 +194,7 @@ impl Promise {
                 Vote::Deferred(node)
             }
             Some(_) | None => {
-                Vote::Granted(Grant { stamp: self.highest.stamp(0), ..Grant::default() })
+                Vote::Granted(Grant { stamp: self.highest.stamp(0), ..asked.grant.clone() })
             }
         }
     }
@@ -236,7 +236,8 @@ fn read_or_accept(
         Question::Read { known, .. } => {
             let stamp = held.seen().highest();
             let state = (stamp > *known).then(|| held.seal(id.partition, &id.key));
-            asked.grant = Grant { stamp, state, round: cx.gc.own_round(id.partition) };
+            let round = cx.gc.own_round(id.partition);
+            asked.grant = Grant { stamp, state, round, ..Grant::default() };
             Ok(unchanged(held))
         }
         Question::Accept { state, round, .. } => {

@@ -89,11 +89,13 @@ impl Registers {
             RegisterMessage::Ask(call, ballot, question) => {
                 let stays = matches!(question, Question::Handover { disk, .. }
                     if proposer.on_handover(sender.from, disk, partition, cx));
-                let grant = Grant::default();
+                let may_propose = matches!(question, Question::Handover { .. })
+                    && proposer::is_eligible(partition, cx);
+                let grant = Grant { may_propose, ..Grant::default() };
                 let asked = Asked { sender, partition, call, ballot, question, grant };
                 match cx.env.view().filter(|_| stays) {
                     Some(view) => {
-                        acceptor::vote(&asked, Vote::Deferred(view.me), &proposer.disks, cx)
+                        acceptor::vote(&asked, Vote::Deferred(view.me), &proposer.disks, cx);
                     }
                     None => acceptor.on_ask(asked, &proposer.disks, cx),
                 }

@@ -247,15 +247,8 @@ impl Proposer {
             self.give_way(partition, cx);
         }
         let route = cx.env.route(partition).ok_or(Refusal::NotProposer)?;
-        let has = |defect| cx.env.has_register_defect(defect);
         let term = self.terms.get(&partition);
-        let is_complete = !cx.is_any_rebuilding(partition) && !cx.lacks_gc_state(partition)
-            || has(RegisterDefect::VoteWhileRebuilding);
-        let may_propose = route.own.is_some()
-            && !is_leaving(&route, &cx.env)
-            && cx.env.conditions.confirmed
-            && !cx.env.conditions.draining
-            && is_complete
+        let may_propose = is_eligible(partition, cx)
             && term
                 .map_or_else(|| self.pause(partition, &cx.env).is_none(), |it| !it.is_yielding());
         if !may_propose {
@@ -349,6 +342,18 @@ impl Proposer {
             self.pauses.insert(partition, Pause { until, instead: None });
         }
     }
+}
+
+/// Whether this node is a complete replica in the version that reads use, and is not about to go.
+pub fn is_eligible(partition: Partition, cx: &mut Context) -> bool {
+    let Some(route) = cx.env.route(partition) else { return false };
+    let is_complete = !cx.is_any_rebuilding(partition) && !cx.lacks_gc_state(partition)
+        || cx.env.has_register_defect(RegisterDefect::VoteWhileRebuilding);
+    route.own.is_some()
+        && is_complete
+        && !is_leaving(&route, &cx.env)
+        && cx.env.conditions.confirmed
+        && !cx.env.conditions.draining
 }
 
 fn reaches_quorum(route: &Route, cx: &Context) -> bool {

@@ -77,10 +77,9 @@ impl Takeover {
 
     fn prepare(&mut self, disks: &Disks, cx: &mut Context) -> Progress {
         let (route, own) = (self.round.route().clone(), disks.own(cx));
-        let is_better = |&node: &NodeId| {
-            disks.of(node) < own && route.slots.iter().any(|slot| slot.1 == Some(node))
-        };
-        let peers = self.round.grants().map(|(node, _)| node).filter(|&node| node != route.view.me);
+        let is_better = |&node: &NodeId| disks.of(node) < own;
+        let peers = self.round.grants().filter(|(_, grant)| grant.may_propose);
+        let peers = peers.map(|(node, _)| node).filter(|&node| node != route.view.me);
         if let Some(better) =
             peers.filter(is_better).min_by_key(|&node| rank(node, disks.of(node), &route))
         {
