@@ -50,4 +50,21 @@ pub(crate) enum RegisterDefect {
     ResendUnknown,
     /// An expired value is reported absent without a tombstone.
     ExpiryNotAgreed,
+    /// A vote still counts after its replica has reported a loss.
+    LossNoticeIgnored,
+}
+
+impl RegisterDefect {
+    /// Whether a worker with this defect also has `other`. Loss notices are a second defence against some.
+    pub(crate) fn includes(self, other: Self) -> bool {
+        let is_hidden = matches!(
+            self,
+            Self::RebuildIgnoresQueue
+                | Self::OwnVoteOptional
+                | Self::FencedVoteCounts
+                | Self::LeavingProposer
+                | Self::RebuildSurvivesView
+        );
+        self == other || is_hidden && other == Self::LossNoticeIgnored
+    }
 }

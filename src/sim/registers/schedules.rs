@@ -48,6 +48,7 @@ schedules! {
     ReadIgnoresQueue: a_read_reports_only_what_is_durable,
     ResendUnknown: a_write_runs_at_most_once,
     ExpiryNotAgreed: an_expired_value_stays_expired,
+    LossNoticeIgnored: a_vote_is_lost_with_its_partition,
 }
 
 fn check(defect: RegisterDefect) {
@@ -103,6 +104,16 @@ fn replace_disk(s: &mut Script, node: usize) {
     };
     assert!(s.wait(is_admitted));
     s.run(2_000);
+}
+
+/// Restarts a node without its copy of the register, but with its node ID.
+fn lose_partition(s: &mut Script, node: usize) {
+    let place = s.place();
+    assert!(s.world.nodes[node].disk.forget(&place.stored_key()));
+    s.world.observer.vanished(node, place.partition, place.stored_key());
+    s.world.nodes[node].disk.put_meta(Mark::Lost.set(place.partition));
+    s.world.kill(node);
+    s.world.start(node);
 }
 
 fn wait_for_rebuild(s: &mut Script) {
@@ -236,11 +247,20 @@ fn a_quorum_includes_the_proposer(s: &mut Script) {
 }
 
 fn a_vote_is_lost_with_its_disk(s: &mut Script) {
+    lose_vote(s, replace_disk);
+}
+
+fn a_vote_is_lost_with_its_partition(s: &mut Script) {
+    lose_vote(s, lose_partition);
+}
+
+/// B votes for a write, loses it, and is rebuilt before A has stored it.
+fn lose_vote(s: &mut Script, lose: fn(&mut Script, usize)) {
     s.hold(|_, to, kind| [(A, Kind::Load), (C, Kind::Accept)].contains(&(to, kind)));
     s.begin(A, set("5", None));
     s.hold(|_, to, kind| (to, kind) == (A, Kind::Load) || kind == Kind::Accept);
     s.repairs = true;
-    replace_disk(s, B);
+    lose(s, B);
     wait_for_rebuild(s);
     s.hold_accepts(&[B, C]);
     get_from(s, &[B, C]);
@@ -299,12 +319,7 @@ fn a_rebuild_starts_over_after_a_ring_change(s: &mut Script) {
     };
     s.hold(move |from, to, kind| is_held(from, to, kind) || kind == Kind::Accept);
     // B loses its whole copy, and merges those of C and D.
-    let place = s.place();
-    assert!(s.world.nodes[B].disk.forget(&place.stored_key()));
-    s.world.observer.vanished(B, place.partition, place.stored_key());
-    s.world.nodes[B].disk.put_meta(Mark::Lost.set(place.partition));
-    s.world.kill(B);
-    s.world.start(B);
+    lose_partition(s, B);
     s.hold(move |from, to, kind| {
         is_held(from, to, kind) && (to, kind) != (B, Kind::View) || kind == Kind::Accept
     });

@@ -80,6 +80,7 @@ impl Worker {
             DataMessage::Sync(call, ask) => {
                 if ask.is_loss_notice() {
                     coordinator.on_replica_loss(from, partition, cx);
+                    self.registers.on_replica_loss(partition, cx);
                 }
                 anti_entropy.on_request(sender, partition, call, ask, trees, cx);
             }

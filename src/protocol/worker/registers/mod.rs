@@ -186,6 +186,14 @@ impl Registers {
         self.settle(cx);
     }
 
+    /// Another replica has lost data of a partition, and with it perhaps what it has voted for.
+    pub fn on_replica_loss(&mut self, partition: Partition, cx: &mut Context) {
+        if !cx.env.has_register_defect(RegisterDefect::LossNoticeIgnored) {
+            self.proposer.discard_votes(partition, cx);
+            self.settle(cx);
+        }
+    }
+
     /// Must be called for every view, before the worker reports its progress in a ring change.
     pub fn on_view(&mut self, cx: &mut Context) {
         self.acceptor.forget(|partition| !cx.env.is_replica(partition));

@@ -184,6 +184,15 @@ impl Proposer {
         self.end(partition, Refusal::NotProposer, cx);
     }
 
+    /// Starts the running rounds over. A takeover ends, because a Prepare cannot be sent twice.
+    pub fn discard_votes(&mut self, partition: Partition, cx: &mut Context) {
+        if self.takeovers.contains_key(&partition) {
+            self.resign(partition, cx);
+        } else if let Some(term) = self.terms.get_mut(&partition) {
+            term.set_route(term.route().clone(), true, cx);
+        }
+    }
+
     /// Checks every term against the current view and conditions.
     pub fn review(&mut self, cx: &mut Context) {
         for partition in self.terms.keys().copied().collect::<Vec<_>>() {

@@ -107,7 +107,7 @@ impl Env {
 
     /// The same for a defect of the register protocol.
     pub(crate) fn has_register_defect(&self, defect: RegisterDefect) -> bool {
-        cfg!(test) && self.register_defect == Some(defect)
+        cfg!(test) && self.register_defect.is_some_and(|it| it.includes(defect))
     }
 
     /// The view of the cluster, or `None` until startup has finished.
