@@ -132,8 +132,12 @@ impl<B: Backend> RegisterService<B> {
             let answer =
                 self.run(call, key.clone(), Operation::Watch { version, micros }, timeout).await?;
             call.grant.renew()?.read(&name)?;
-            if answer.version != version || Instant::now() >= end {
+            if answer.version != version {
                 return Ok(state(answer));
+            } else if Instant::now() >= end {
+                // An unchanged value may have been left out.
+                let timeout = call.timeout.min(limit.saturating_sub(start.elapsed()));
+                return self.run(call, key, Operation::Get, timeout).await.map(state);
             }
         }
     }

@@ -6,6 +6,9 @@ use super::key::RegisterKey;
 use super::state::{State, Value};
 use crate::types::Wall;
 
+/// A watch that sees no change leaves out a larger value. Idle watches would otherwise fill the links.
+const REPEATED_BYTES_MAX: usize = 1024;
+
 /// A client's request for one register.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
@@ -67,7 +70,8 @@ pub struct Answer {
     pub(crate) status: Status,
     /// Zero if the register does not exist.
     pub(crate) version: u64,
-    /// Empty after a successful Set or Expire, whose caller has no use for it.
+    /// Empty after a successful Set or Expire, whose caller has no use for it. It may also be
+    /// empty after a watch that saw no change.
     pub(crate) value: Bytes,
     pub(crate) ttl_ms: Option<u64>,
 }
@@ -184,9 +188,14 @@ impl Operation {
 
     /// The answer of this operation, which has left `state` at the time `now`.
     pub(crate) fn answer(&self, status: Status, state: &State, now: Wall) -> Answer {
-        let omits_value = status == Status::Changed
-            && matches!(self, Self::Write(Write::Set { .. } | Write::Expire { .. }, _));
-        let value = plain(state).ok().flatten().filter(|_| !omits_value);
+        let omits = |value: &Bytes| match self {
+            Self::Write(Write::Set { .. } | Write::Expire { .. }, _) => status == Status::Changed,
+            Self::Watch { version, .. } => {
+                *version == state.version() && value.len() > REPEATED_BYTES_MAX
+            }
+            Self::Get | Self::Write(Write::Delete | Write::Increment { .. }, _) => false,
+        };
+        let value = plain(state).ok().flatten().filter(|value| !omits(value));
         let expiry = state.value.as_ref().and_then(|value| value.expiry);
         Answer {
             status,

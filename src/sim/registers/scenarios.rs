@@ -196,6 +196,13 @@ fn a_watch_returns_after_a_change_an_expiry_and_a_takeover() {
 }
 
 #[test]
+fn an_idle_watch_does_not_fetch_a_large_value() {
+    let mut s = cluster(false);
+    let version = s.answer(A, set("x".repeat(2_000).leak(), None)).version;
+    assert_eq!([s.value(B, watch(version)).len(), s.value(B, watch(1)).len()], [0, 2_000]);
+}
+
+#[test]
 fn after_an_accepted_rollback_no_version_is_used_twice() {
     let mut s = cluster(true);
     s.world.snapshot(A);
