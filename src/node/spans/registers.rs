@@ -97,6 +97,7 @@ fn part(message: &RegisterMessage) -> Part {
         RegisterMessage::Vote(call, _, vote) => {
             Part::Answer(*call, matches!(vote, Vote::Granted(_) | Vote::Deferred(_)))
         }
+        RegisterMessage::UnknownSession(call, _) => Part::Answer(*call, false),
         RegisterMessage::SessionClosed => Part::Other,
     }
 }

@@ -28,6 +28,8 @@ pub enum RegisterMessage {
     Reply(CallId, RegisterResult),
     /// The sender takes no requests in this lane now. The receiver must open a new session.
     SessionClosed,
+    /// The sender does not know the session of a forward. It has run for this many microseconds.
+    UnknownSession(CallId, u64),
     Ask(CallId, Ballot, Question),
     Vote(CallId, Disk, Vote),
 }
@@ -161,6 +163,10 @@ impl RegisterMessage {
                 vote.encode(out);
             }
             Self::SessionClosed => out.put_u8(FIRST_TAG + 5),
+            Self::UnknownSession(call, uptime) => {
+                begin(6, call);
+                out.varint(*uptime);
+            }
         }
     }
 
@@ -185,6 +191,7 @@ impl RegisterMessage {
             3 => Self::Ask(call(r)?, Ballot(r.u32()?), Question::decode(r)?),
             4 => Self::Vote(call(r)?, decode_listed(&DISKS, r)?, Vote::decode(r)?),
             5 => Self::SessionClosed,
+            6 => Self::UnknownSession(call(r)?, r.varint()?),
             _ => return Err(DecodeError::Malformed("message")),
         })
     }
@@ -420,7 +427,7 @@ mod tests {
             .chain(questions.map(|it| RegisterMessage::Ask(call, Ballot(4), it)))
             .chain(votes.map(|it| RegisterMessage::Vote(call, Disk::Faulty, it)))
             .chain(results.map(|it| RegisterMessage::Reply(call, it)))
-            .chain([RegisterMessage::SessionClosed])
+            .chain([RegisterMessage::SessionClosed, RegisterMessage::UnknownSession(call, 9)])
             .collect()
     }
 

@@ -7,6 +7,7 @@ use crate::protocol::step::{Conditions, Input, Tuning};
 use crate::protocol::worker::WorkerInput;
 use crate::sim::faults::inject::Fault;
 use crate::sim::model::clock::{SECOND, Time};
+use crate::sim::model::event::Event;
 
 const DRAINING: Conditions = Conditions { confirmed: true, clock_suspect: false, draining: true };
 
@@ -122,6 +123,27 @@ fn disks_that_store_nothing_at_all_are_named_as_the_cause() {
     (A..=C).for_each(|node| s.world.inflict(&Fault::Full(node, false)));
     s.run(3_000);
     assert_eq!((s.value(B, add()), s.violation()), ("2".into(), None));
+}
+
+#[test]
+fn a_duplicate_that_reaches_a_restarted_proposer_does_not_repeat_the_write() {
+    let mut s = cluster(false);
+    s.answer(B, get());
+    s.hold(|from, to, kind| (from, to, kind) == (B, A, Kind::Data));
+    let call = s.begin(B, add());
+    let forward = s.take_held().pop().unwrap();
+    let Event::Envelope { to, from, process, bytes } = &forward else { panic!("{forward:?}") };
+    let copy = Event::Envelope { to: *to, from: *from, process: *process, bytes: bytes.clone() };
+    s.hold(|from, _, kind| (from, kind) == (A, Kind::Data));
+    s.world.dispatch(forward);
+    s.run(10);
+    s.world.lose_power(A);
+    s.world.start(A);
+    s.discard();
+    s.run(300);
+    s.world.dispatch(copy);
+    assert_eq!(s.result(call), Some(Err(RegisterError::Unknown)));
+    assert_eq!(s.value(C, get()), "2");
 }
 
 #[test]

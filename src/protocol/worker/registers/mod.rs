@@ -83,6 +83,9 @@ impl Registers {
             RegisterMessage::Reply(call, result) => {
                 router.on_reply(sender.from, call, result, proposer, cx);
             }
+            RegisterMessage::UnknownSession(call, uptime) => {
+                router.on_unknown_session(sender.from, call, uptime, proposer, cx);
+            }
             RegisterMessage::SessionClosed => {
                 router.on_session_closed(sender.from, partition.lane(), proposer, cx);
             }
@@ -203,6 +206,7 @@ impl Registers {
 
     /// The node's conditions have changed. `drains` says that it has just begun to shut down.
     pub fn on_conditions(&mut self, drains: bool, cx: &mut Context) {
+        self.router.note_start(cx.env.now.mono);
         if drains {
             self.router.close_sessions(cx);
         }

@@ -50,6 +50,8 @@ pub struct Router {
     outbound: OutboundSessions,
     /// When each peer was last pinged.
     pinged: FxHashMap<NodeId, Mono>,
+    /// A time by which this process was running.
+    started: Option<Mono>,
     last_op: u64,
     watches: usize,
     unknown_outcomes: u64,
@@ -109,6 +111,7 @@ impl Default for Router {
             inbound: InboundSessions::default(),
             outbound: OutboundSessions::allowing_for_drift(),
             pinged: FxHashMap::default(),
+            started: None,
             last_op: 0,
             watches: 0,
             unknown_outcomes: 0,
@@ -174,7 +177,11 @@ impl Router {
         let refusal = match self.inbound.receive((from, partition.lane()), session, sequence) {
             // The first delivery was or will be answered.
             Delivery::Duplicate => return,
-            Delivery::UnknownSession => Refusal::Stale,
+            Delivery::UnknownSession => {
+                let uptime = now.micros_since(self.started.unwrap_or(now));
+                let reply = RegisterMessage::UnknownSession(call, uptime);
+                return cx.env.send_register(from, partition, trace, reply);
+            }
             Delivery::First if now >= start_by => Refusal::Stale,
             Delivery::First if cx.env.conditions.draining => Refusal::NotProposer,
             Delivery::First if !cx.env.key_belongs_to(partition, request.key.stored()) => {
@@ -233,6 +240,32 @@ impl Router {
             }
         }
         self.on_result(op, result, proposer, cx);
+    }
+
+    pub fn note_start(&mut self, now: Mono) {
+        self.started.get_or_insert(now);
+    }
+
+    /// A peer has restarted since it issued the session of a forward. If it has done so since the forward
+    /// was sent, this may answer a duplicate, and the earlier process may have run the write.
+    pub fn on_unknown_session(
+        &mut self,
+        from: NodeId,
+        call: CallId,
+        uptime: u64,
+        proposer: &mut Proposer,
+        cx: &mut Context,
+    ) {
+        let Some(it) = self.calls.get(&call).and_then(|op| self.requests.get(op)) else { return };
+        let Attempt::Sent(sent) = it.attempt else { return };
+        // The factor covers the drift between the two clocks.
+        let is_newer = uptime <= 2 * cx.env.now.mono.micros_since(sent.at);
+        let error = if is_newer && it.request.operation.is_write() {
+            RegisterError::Unknown
+        } else {
+            RegisterError::NotStarted(Refusal::Stale)
+        };
+        self.on_reply(from, call, Err(error), proposer, cx);
     }
 
     /// Returns `None` if this node takes no requests now.
