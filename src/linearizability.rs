@@ -248,9 +248,11 @@ impl State {
             Some(Condition::Version(version)) => self.version == Some(*version),
             Some(Condition::Value(value)) => self.value.as_ref() == Some(value),
         };
+        if !holds {
+            return None;
+        }
         let expiry = |ttl: &Option<u64>| ttl.map(|ttl| call.begin.saturating_add(ttl));
         let (value, expires) = match (change, &self.value) {
-            _ if !holds => return None,
             (Change::Delete | Change::Expire { .. }, None) => return None,
             (Change::Delete, Some(_)) => return Some(self.absent()),
             (Change::Expire { ttl }, Some(value)) => (value.clone(), expiry(ttl)),

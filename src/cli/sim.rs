@@ -27,6 +27,7 @@ Examples:
   coterie sim --story riak-1754            run a scenario in which Riak lost data, with 100 seeds
   coterie sim --verdict --seeds 5000       check `status` and `can-restart` against real requests
   coterie sim --registers --seeds 5000     check that operations on registers are linearizable")]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct SimArgs {
     /// Number of seeds to run
     #[arg(

@@ -169,7 +169,7 @@ impl<'a, C: DataCore> Turn<'a, C> {
                 self.send(to, trace, Body::Register(partition, message));
             }
             WorkerEffect::IncompletePage(ticket, page) => {
-                self.reply_page(ticket, Ok((page, false)))
+                self.reply_page(ticket, Ok((page, false)));
             }
         }
     }

@@ -241,6 +241,7 @@ mod tests {
     fn stores(text: &'static str, expiry: Option<u64>) -> Step {
         Step::Store(Some(Value {
             kind: Value::PLAIN,
+            margin_ms: 0,
             bytes: text.into(),
             expiry: expiry.map(Wall),
         }))

@@ -97,7 +97,7 @@ impl Trace {
                 self.hasher.update(&to.0.to_le_bytes());
             }
             WorkerEffect::Released(Effect::Commit { id, changes, clock }) => {
-                self.changes((id, clock), changes)
+                self.changes((id, clock), changes);
             }
             other => self.debug(other),
         }

@@ -38,12 +38,9 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         | "/servingz" => return None,
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
         | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" => ANY_USER,
-        "Kv/Get" | "Kv/Scan" | "Admin/Inspect" | "/ui/api/key" => &["reader"],
-        "Kv/Set" | "Kv/Delete" => &["writer"],
-        "Registers/Get" | "Registers/Watch" | "Registers/Scan" => &["reader"],
-        "Registers/Set" | "Registers/Delete" => &["writer"],
-        // These reveal the state, so they need both roles.
-        "Registers/Increment" | "Registers/Expire" => &[],
+        "Kv/Get" | "Kv/Scan" | "Admin/Inspect" | "/ui/api/key" | "Registers/Get"
+        | "Registers/Watch" | "Registers/Scan" => &["reader"],
+        "Kv/Set" | "Kv/Delete" | "Registers/Set" | "Registers/Delete" => &["writer"],
         // The outsider's batch is answered, with an error for each key.
         "Kv/BatchGet" => &["reader", "outsider"],
         "Kv/BatchSet" => &["writer", "outsider"],
@@ -66,7 +63,13 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         | "/ui/api/state" => &["monitor"],
         // The console's files. They need TLS, unlike the probes.
         file if file.starts_with("/ui") && !file.starts_with("/ui/api/") => return None,
-        "Admin/Plan" | "Admin/Apply" | "Admin/Decommission" | "Admin/Remove" => &[],
+        // The last two reveal a register's state, so they need both the read and the write role.
+        "Admin/Plan"
+        | "Admin/Apply"
+        | "Admin/Decommission"
+        | "Admin/Remove"
+        | "Registers/Increment"
+        | "Registers/Expire" => &[],
         _ => panic!("{route} has no rule: add one to the server and to this test"),
     })
 }

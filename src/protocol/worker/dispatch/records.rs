@@ -235,7 +235,7 @@ impl Worker {
                 merge::acknowledge(peer, id.partition, durable, cx);
             }
             (Waiter::Synced(partition, peer), _) => {
-                merge::acknowledge(peer, partition, durable, cx)
+                merge::acknowledge(peer, partition, durable, cx);
             }
             (Waiter::RecordRebuilt(fetch), Some(id)) => {
                 self.rebuild.records.on_merged(fetch, id, durable, cx);

@@ -21,7 +21,7 @@ const STAGES: [Stage; 5] = [
     // After the GC rounds, which decide whether a partition must still be quarantined.
     (LOST_PREFIX, |worker, page| PartitionRebuild::load(LOST_PREFIX, page, &mut worker.cx)),
     (LOST_REGISTERS_PREFIX, |worker, page| {
-        PartitionRebuild::load(LOST_REGISTERS_PREFIX, page, &mut worker.cx)
+        PartitionRebuild::load(LOST_REGISTERS_PREFIX, page, &mut worker.cx);
     }),
     (DIRTY_PREFIX, |worker, page| worker.trees.load_dirty_markers(page, &worker.cx)),
 ];
