@@ -72,17 +72,14 @@ pub(super) fn register_failed(error: RegisterError, backend: &impl Backend) -> S
             rejected("WRONG_TYPE", "the register does not hold a plain value")
         }
         RegisterError::NotStarted(Refusal::UpgradeRequired) => {
-            let FeatureReport { level, blockers, .. } = backend.features();
-            let why =
-                format!("registers need feature level 3, but the cluster is at level {level}");
-            rejected(
-                "UPGRADE_REQUIRED",
-                &[why]
-                    .into_iter()
-                    .chain(blockers.into_iter().take(BLOCKERS_MAX))
-                    .collect::<Vec<_>>()
-                    .join("; "),
-            )
+            let FeatureReport { level, mut blockers, .. } = backend.features();
+            blockers.truncate(BLOCKERS_MAX);
+            let why = if blockers.is_empty() {
+                "which is about to take effect, so try again in a moment".to_owned()
+            } else {
+                format!("but the cluster is at level {level}: {}", blockers.join("; "))
+            };
+            rejected("UPGRADE_REQUIRED", &format!("registers need feature level 3, {why}"))
         }
         RegisterError::NotStarted(Refusal::Stale | Refusal::NotProposer | Refusal::NoQuorum) => {
             refused(
