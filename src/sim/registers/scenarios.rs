@@ -134,7 +134,7 @@ fn a_duplicate_that_reaches_a_restarted_proposer_does_not_repeat_the_write() {
     let forward = s.take_held().pop().unwrap();
     let Event::Envelope { to, from, process, bytes } = &forward else { panic!("{forward:?}") };
     let copy = Event::Envelope { to: *to, from: *from, process: *process, bytes: bytes.clone() };
-    s.hold(|from, _, kind| (from, kind) == (A, Kind::Data));
+    s.hold(|from, to, kind| (from, to, kind) == (A, B, Kind::Data));
     s.world.dispatch(forward);
     s.run(10);
     s.world.lose_power(A);

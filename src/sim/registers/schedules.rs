@@ -222,8 +222,7 @@ fn a_rebuilt_disk_has_the_promise(s: &mut Script) {
     s.repairs = true;
     replace_disk(s, C);
     wait_for_rebuild(s);
-    s.only(&[A, C]);
-    _ = s.ask(A, add());
+    get_from(s, &[A, C]);
 }
 
 fn a_rebuild_waits_for_queued_commits(s: &mut Script) {

@@ -184,7 +184,12 @@ proptest! {
         }
         let again = Lone::start(lone.disk.clone());
         prop_assert_eq!(again.state(), lone.state());
-        let whole = lone.worker.cx.losses.partitions() == again.worker.cx.losses.partitions();
+        // After a restart, a marker also stands for the register partition.
+        let lost = |it: &Lone| {
+            let all = it.worker.cx.losses.partitions().into_iter();
+            all.filter(|partition| !partition.holds_registers()).collect::<Vec<_>>()
+        };
+        let whole = lost(&lone) == lost(&again);
         prop_assert!(whole, "what is not whole is forgotten by a restart");
     }
 }
