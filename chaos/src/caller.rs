@@ -216,6 +216,11 @@ impl Nodes {
         (&self.all[index].clients().probe, &self.all[index].address)
     }
 
+    /// The stock gRPC client of one node.
+    pub fn stock(&self, index: usize) -> &Stock {
+        &self.all[index].clients().stock
+    }
+
     fn now_ms(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }

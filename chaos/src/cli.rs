@@ -9,7 +9,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::credentials::Credentials;
 use crate::fault::Fault;
-use crate::history::History;
+use crate::history::{History, faults};
 use crate::report;
 use crate::run::{self, Job};
 use crate::scenario::{Scenario, TargetKind};
@@ -62,6 +62,9 @@ enum Command {
         /// Also write an HTML report to this file
         #[arg(long, value_name = "FILE")]
         report: Option<PathBuf>,
+        /// Also write the verdict as JSON to this file
+        #[arg(long, value_name = "FILE")]
+        json: Option<PathBuf>,
     },
 }
 
@@ -78,6 +81,9 @@ struct RunArgs {
     /// Write the history to this file
     #[arg(long, value_name = "FILE", default_value = "chaos-history.ndjson")]
     history: PathBuf,
+    /// Also write the verdict as JSON to this file
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
     /// Override where the nodes run
     #[arg(long, value_enum, ignore_case = true)]
     target: Option<TargetKind>,
@@ -96,6 +102,9 @@ struct RunArgs {
     /// Set up the cluster with TLS and authentication (local and netns targets)
     #[arg(long)]
     secure: bool,
+    /// Add the default register workloads, if the scenario has none
+    #[arg(long)]
+    registers: bool,
     /// The `coterie` binary to test [default: the one next to this program]
     #[arg(long, env = "COTERIE_BIN", value_name = "FILE")]
     program: Option<PathBuf>,
@@ -154,12 +163,14 @@ fn act(command: Command) -> anyhow::Result<Verdict> {
                 }
                 let _ = writeln!(std::io::stderr(), "coterie-chaos: {error:#}");
             }
-            let verdict = judge(&job.history, Some(&args.report))?;
+            let verdict = judge(&job.history, Some(&args.report), args.json.as_deref())?;
             // It may have left something behind, or not have come to its end.
             Ok(if is_whole || verdict != Verdict::Pass { verdict } else { Verdict::Invalid })
         }
         Command::List { folder } => list(&folder).map(|()| Verdict::Pass),
-        Command::Check { history, report } => judge(&history, report.as_deref()),
+        Command::Check { history, report, json } => {
+            judge(&history, report.as_deref(), json.as_deref())
+        }
     }
 }
 
@@ -171,6 +182,9 @@ fn job(args: &RunArgs) -> anyhow::Result<Job> {
     scenario.clients = args.clients.unwrap_or(scenario.clients);
     scenario.rate = args.rate.unwrap_or(scenario.rate);
     scenario.secure |= args.secure;
+    if args.registers {
+        scenario.registers.get_or_insert_default();
+    }
     scenario.check()?;
     let files = args.ca_file.clone().zip(args.token_file.clone());
     let credentials =
@@ -182,7 +196,7 @@ fn job(args: &RunArgs) -> anyhow::Result<Job> {
     }
     let old_program = old_program(args, &scenario)?;
     // What an earlier run has left is not taken for this one's.
-    for old in [&args.history, &args.report] {
+    for old in [&args.history, &args.report].into_iter().chain(&args.json) {
         if let Err(error) = std::fs::remove_file(old)
             && error.kind() != std::io::ErrorKind::NotFound
         {
@@ -220,6 +234,9 @@ fn repeating(args: &RunArgs, scenario: &Scenario, seed: u64) -> String {
     }
     if args.secure {
         command.push_str(" --secure");
+    }
+    if args.registers {
+        command.push_str(" --registers");
     }
     let mut say = |flag: &str, value: Option<String>| {
         if let Some(value) = value {
@@ -307,11 +324,15 @@ fn list(folder: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn judge(history: &Path, report: Option<&Path>) -> anyhow::Result<Verdict> {
+fn judge(history: &Path, report: Option<&Path>, json: Option<&Path>) -> anyhow::Result<Verdict> {
     let read = History::read(history)?;
     let judged = Judged::of(&read);
     if let Some(path) = report {
         let written = std::fs::write(path, report::page(&read, &judged));
+        written.with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    if let Some(path) = json {
+        let written = std::fs::write(path, serde_json::to_string_pretty(&judged)? + "\n");
         written.with_context(|| format!("cannot write {}", path.display()))?;
     }
     // Whoever listened may have gone: the exit code still counts.
@@ -389,7 +410,7 @@ fn tell(
         found.silence_us as f64 / 1e6,
         found.key_silence_us as f64 / 1e6
     )?;
-    writeln!(out, "  faults        {}", report::faults(history).len())?;
+    writeln!(out, "  faults        {}", faults(history).len())?;
     if let Some(path) = report {
         writeln!(out, "  report        {}", path.display())?;
     }

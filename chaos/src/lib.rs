@@ -4,6 +4,7 @@
 //!   scenario ──▶ run ──┬─▶ target      the cluster: processes, namespaces, containers, pods
 //!                      ├─▶ nemesis     faults, each of which must be seen to take effect
 //!                      ├─▶ workload    clients, by way of the store's own API
+//!                      ├─▶ registers   clients of the `Registers` service
 //!                      ├─▶ settle      heal, wait, read every key back and look at every copy
 //!                      ├─▶ restore     after a backup: destroy the cluster, restore, read again
 //!                      │        │
@@ -24,8 +25,11 @@ mod cli;
 mod credentials;
 mod fault;
 mod history;
+#[path = "../../src/linearizability.rs"]
+mod linearizability;
 mod nemesis;
 mod partition;
+mod registers;
 mod report;
 mod restore;
 mod run;

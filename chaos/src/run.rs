@@ -15,6 +15,7 @@ use crate::credentials::Credentials;
 use crate::fault::Fault;
 use crate::history::{Event, Header, History, Recorder, say};
 use crate::nemesis::{Director, Health, Watch};
+use crate::registers;
 use crate::restore;
 use crate::scenario::{Scenario, TargetKind};
 use crate::settle::Settle;
@@ -155,6 +156,11 @@ async fn on(job: &Job, target: &mut impl Target) -> anyhow::Result<()> {
     let secured = if nodes.credentials().is_some() { "secured " } else { "" };
     let (size, clients) = (scenario.nodes, scenario.clients);
     say(0, &format!("{size} {secured}nodes, {clients} clients, seed {}", job.seed));
+    let caller = registers::Caller { nodes: nodes.clone(), recorder: recorder.clone() };
+    let register_load = match &scenario.registers {
+        Some(it) => Some(registers::Load::start(it, caller.clone(), &header.run, job.seed).await),
+        None => None,
+    };
     let mix = Mix {
         run: header.run,
         clients: scenario.clients,
@@ -174,6 +180,9 @@ async fn on(job: &Job, target: &mut impl Target) -> anyhow::Result<()> {
     )
     .await;
     load.stop().await?;
+    if let Some(load) = register_load {
+        load.stop().await?;
+    }
     let ended = format!(
         "load finished; waiting for replicas to converge (anti-entropy runs every {compares_every:?})"
     );
@@ -186,10 +195,20 @@ async fn on(job: &Job, target: &mut impl Target) -> anyhow::Result<()> {
         say(recorder.now_us(), &seen);
         target.shape(None).await?;
     }
+    let settle = Settle { nodes, watch, recorder, replicas: scenario.replicas(), compares_every };
+    verify(job, target, &settle, crashes).await
+}
+
+/// Records the cluster's final state, and then that of a restored backup.
+async fn verify(
+    job: &Job,
+    target: &mut impl Target,
+    settle: &Settle,
+    crashes: Vec<String>,
+) -> anyhow::Result<()> {
+    let recorder = &settle.recorder;
     recorder.finish()?;
     let history = History::read(&job.history)?;
-    let (recording, replicas) = (recorder.clone(), scenario.replicas());
-    let settle = Settle { nodes, watch, recorder: recording, replicas, compares_every };
     let mut settled = settle.run(&history).await;
     if let Err(error) = target.look_for_ends().await {
         settled.unknown = Some(format!("cannot check for unexpected exits: {error:#}"));
@@ -197,7 +216,7 @@ async fn on(job: &Job, target: &mut impl Target) -> anyhow::Result<()> {
     settled.unsettled.extend(crashes.into_iter().chain(target.unasked_ends()));
     say(recorder.now_us(), "inspected every replica and read back every key");
     if history.backup_window().is_some() {
-        match restore::run(target, scenario.nodes, &settle, &history).await {
+        match restore::run(target, job.scenario.nodes, settle, &history).await {
             Ok(failure) => settled.unsettled.extend(failure),
             Err(error) => settled.unknown = Some(format!("cannot test the restore: {error:#}")),
         }
@@ -251,6 +270,7 @@ fn header(job: &Job, target: &impl Target) -> Header {
         silence_ms_max: u64::try_from(scenario.limits.silence.as_millis()).unwrap_or(u64::MAX),
         nemeses: scenario.nemesis.iter().map(|nemesis| nemesis.fault.to_string()).collect(),
         workloads: weights.filter(|(_, weight)| **weight > 0).map(|(kind, _)| *kind).collect(),
+        registers: scenario.registers.as_ref().map(registers::Settings::setup),
     }
 }
 

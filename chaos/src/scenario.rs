@@ -12,6 +12,7 @@ use serde::Deserialize;
 
 use crate::fault::Fault;
 use crate::partition::Shape;
+use crate::registers;
 use crate::spelling::{keyword, some_keyword, span, weights};
 
 /// The most replicas that a key has.
@@ -62,6 +63,9 @@ pub struct Scenario {
     /// Which workloads, and how often each relative to the others.
     #[serde(default = "default_workloads", deserialize_with = "weights")]
     pub workloads: BTreeMap<WorkloadKind, u32>,
+    /// Clients of registers, which run beside the others.
+    #[serde(default)]
+    pub registers: Option<registers::Settings>,
     /// Whether the faults come in the order given, round and round, or each time in another one.
     #[serde(default, deserialize_with = "keyword")]
     pub order: Order,
@@ -230,6 +234,7 @@ impl Scenario {
         if self.workloads.values().sum::<u32>() == 0 {
             bail!("no workload has a weight above 0");
         }
+        self.registers.iter().try_for_each(|registers| registers.check(&self.nemesis))?;
         self.network.iter().try_for_each(Network::check)?;
         self.nemesis.iter().try_for_each(|nemesis| nemesis.check(self.nodes, all))?;
         if self.has(Fault::FillVolumes) && (self.nemesis.len() > 1 || all > REPLICAS) {
@@ -454,6 +459,14 @@ mod tests {
             ("[workloads]\nset = 0", "workload"),
             ("[workloads]\nsett = 1", "sett"),
             ("[workloads]\nset = 1\nSet = 2", "listed twice"),
+            ("[registers]\nclients = 0", "registers: clients"),
+            ("[registers]\nrate = 0", "registers: rate"),
+            ("[registers]\nworkloads = { claim = 0 }", "registers: no workload"),
+            ("[registers]\nworkloads = { set = 1 }", "counter"),
+            (
+                "[registers]\nworkloads = { probe = 1 }\n[[nemesis]]\nfault = 'pause'\nfor = '2s'",
+                "after_pause",
+            ),
             ("[[nemesis]]\nfault = 'kill'\nfor = '5'", "not a duration"),
             ("[[nemesis]]\nfault = 'kill'\nnodes = 4", "4"),
             ("[[nemesis]]\nfault = 'kil'", "kil"),

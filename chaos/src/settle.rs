@@ -14,6 +14,7 @@ use crate::history::{
     Copies, Copy, DAMAGED, Event, Final, History, NodeState, Recorder, Settled, say,
 };
 use crate::nemesis::{Health, Watch};
+use crate::registers;
 use crate::scenario::WorkloadKind;
 use crate::workload::TTL_MS;
 
@@ -66,6 +67,8 @@ impl Settle {
         // Every TTL must have expired, so that a value hidden behind one would surface.
         tokio::time::sleep_until((began + Duration::from_millis(2 * TTL_MS)).into()).await;
         self.read_back(history, Event::Final).await;
+        let (nodes, recorder) = (self.nodes.clone(), self.recorder.clone());
+        registers::read_back(&registers::Caller { nodes, recorder }, history).await;
         let after_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         for node in self.nodes.members() {
             self.recorder.record(&Event::Node(self.state(node).await));

@@ -1,6 +1,7 @@
 //! A gRPC client generated from the proto file, as an application in any language has it. Unlike
 //! the project's own client, it exposes response metadata.
 
+use std::error::Error;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use coterie::client::ErrorKind;
 use coterie::proto::kv_client::KvClient;
+use coterie::proto::registers_client::RegistersClient;
 use coterie::proto::{DeleteRequest, SetRequest};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
@@ -31,6 +33,7 @@ const PING_EVERY: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub struct Stock {
     kv: KvClient<Channel>,
+    registers: RegistersClient<Channel>,
     credentials: Option<Credentials>,
 }
 
@@ -72,7 +75,13 @@ impl Stock {
             }
             None => endpoint.connect_lazy(),
         };
-        Ok(Self { kv: KvClient::new(channel), credentials: credentials.cloned() })
+        let (kv, registers) = (KvClient::new(channel.clone()), RegistersClient::new(channel));
+        Ok(Self { kv, registers, credentials: credentials.cloned() })
+    }
+
+    /// The stub of the `Registers` service.
+    pub fn registers(&self) -> RegistersClient<Channel> {
+        self.registers.clone()
     }
 
     /// Makes one attempt at a write, at the default consistency level.
@@ -130,7 +139,11 @@ impl Stock {
         Ok(Acknowledged { context, dot, unchecked: Some(is_unchecked(&metadata)) })
     }
 
-    fn request<M>(&self, message: M, deadline: Option<Duration>) -> Result<Request<M>, Status> {
+    /// Adds the deadline and the token to a message.
+    ///
+    /// # Errors
+    /// If the token cannot be read.
+    pub fn request<M>(&self, message: M, deadline: Option<Duration>) -> Result<Request<M>, Status> {
         let mut request = Request::new(message);
         if let Some(deadline) = deadline {
             request.set_timeout(deadline);
@@ -154,28 +167,37 @@ fn is_unchecked(metadata: &MetadataMap) -> bool {
     metadata.get(UNCHECKED).is_some_and(|value| value == "true")
 }
 
+fn causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(status.source(), |&error| error.source())
+}
+
+/// Whether the call failed because no connection could be made.
+pub fn was_never_sent(status: &Status) -> bool {
+    causes(status).any(|error| error.downcast_ref::<ConnectError>().is_some())
+}
+
+/// The root cause of a transport error, which itself says little, or else the node's message.
+pub fn detail(status: &Status) -> String {
+    causes(status).last().map_or_else(|| status.message().to_owned(), ToString::to_string)
+}
+
 /// An attempt had no effect only if the node says so, or if no connection could be made.
 fn classify(status: &Status) -> AttemptError {
-    let cause = std::error::Error::source(status);
-    let causes = || std::iter::successors(cause, |error| error.source());
-    let never_sent = causes().any(|error| error.downcast_ref::<ConnectError>().is_some());
     let info = status.get_details_error_info();
     let outcome = info.as_ref().and_then(|info| info.metadata.get("outcome"));
     let kind = match status.code() {
         Code::Cancelled | Code::DeadlineExceeded => ErrorKind::Timeout,
-        _ if cause.is_some() => ErrorKind::Unreachable,
+        _ if status.source().is_some() => ErrorKind::Unreachable,
         Code::Unavailable | Code::ResourceExhausted => ErrorKind::Unavailable,
         Code::InvalidArgument | Code::OutOfRange => ErrorKind::Invalid,
         code if is_denial(code) => ErrorKind::Invalid,
         Code::FailedPrecondition | Code::AlreadyExists | Code::Aborted => ErrorKind::Refused,
         _ => ErrorKind::Internal,
     };
-    // Transport errors say little more than "transport error" until their root cause.
-    let detail = causes().last().map_or_else(|| status.message().to_owned(), ToString::to_string);
     AttemptError {
         kind,
-        no_effect: never_sent || outcome.is_some_and(|outcome| outcome == "known"),
-        message: format!("{:?}: {detail}", status.code()),
+        no_effect: was_never_sent(status) || outcome.is_some_and(|outcome| outcome == "known"),
+        message: format!("{:?}: {}", status.code(), detail(status)),
     }
 }
 

@@ -23,15 +23,17 @@ pub enum Verdict {
 }
 
 /// Everything that is told of a run.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize)]
 pub struct Judged {
     /// The verdict.
     pub verdict: Verdict,
     /// What each checker has found.
+    #[serde(rename = "invariants")]
     pub judgements: Vec<Judgement>,
     /// Why the run tells nothing.
     pub invalid: Vec<String>,
     /// Kinds of faults that were to strike, and for which there was no time: of those it tells nothing.
+    #[serde(rename = "never_injected")]
     pub never_struck: Vec<String>,
     /// How requests fared while a quorum lived.
     pub availability: Availability,
@@ -50,7 +52,7 @@ pub struct Writes {
     pub unknown: usize,
     /// Certainly without effect.
     pub failed: usize,
-    /// Acknowledged, and superseded by a later one.
+    /// Acknowledged for an ordinary key, and superseded by a later one.
     pub superseded: usize,
 }
 
@@ -61,11 +63,13 @@ impl Judged {
         let mut invalid = invalid(history);
         if history.settled.is_some() {
             invalid.extend(untested(history, &judgements));
+            invalid.extend(judgements.iter().flat_map(|it| it.inconclusive.clone()));
         } else {
             // Nothing was read back: that nothing is there means nothing.
             for judgement in &mut judgements {
                 judgement.violations.clear();
                 judgement.excused.clear();
+                judgement.figures.clear();
                 (judgement.judged, judgement.note) = (0, BROKEN_OFF.to_owned());
             }
         }
@@ -175,6 +179,11 @@ fn writes(history: &History, judgements: &[Judgement]) -> Writes {
         let shown = history.final_values(key).unwrap_or_default();
         let is_there = op.invoke.value.as_ref().is_none_or(|value| shown.contains(value));
         writes.superseded += usize::from(!is_there && !lost.contains(key));
+    }
+    for op in history.registers.iter().filter(|op| op.is_write()) {
+        writes.acknowledged += usize::from(op.has_changed());
+        writes.unknown += usize::from(op.is_unknown());
+        writes.failed += usize::from(op.answer().is_none() && !op.is_unknown());
     }
     writes
 }

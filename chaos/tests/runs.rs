@@ -181,6 +181,46 @@ fn a_cluster_that_is_killed_and_paused_in_mid_load_loses_nothing() {
     assert!(run.read("again.html").contains(&format!("<code>{key}</code>")));
 }
 
+#[test]
+fn registers_stay_linearizable_through_a_pause_a_kill_and_a_wipe() {
+    let run = Run::new();
+    // Other tests share the machine, so this one does not limit failed calls.
+    let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 8\nclients = 4\nrate = 40\n\
+                 [registers]\nfailed_percent = 100\n\
+                 [[nemesis]]\nfault = 'pause'\nfor = '1200ms'\npause = '100ms'\n\
+                 [[nemesis]]\nfault = 'kill'\nfor = '500ms'\npause = '100ms'\n\
+                 [[nemesis]]\nfault = 'wipe'\nfor = '0s'\npause = '100ms'\n";
+    let json = run.path("verdict.json");
+    let output = run.scenario(short, &coterie(), &["--json", json.to_str().unwrap()]);
+    let text = said(&output);
+    assert_eq!(output.status.code(), Some(0), "{text}");
+    for seen in ["SIGSTOP", "SIGKILL", "R1  held", "R2  held", "R3  held", "R4  held", "R5  held"] {
+        assert!(text.contains(seen), "`{seen}` is not in:\n{text}");
+    }
+    let verdict: serde_json::Value = serde_json::from_str(&run.read("verdict.json")).unwrap();
+    let counters = verdict["invariants"].as_array().unwrap().iter().find(|it| it["id"] == "R2");
+    assert_eq!(verdict["verdict"], "pass");
+    assert!(counters.unwrap()["figures"]["acknowledged"].as_u64() > Some(0), "{verdict}");
+
+    // The same history fails if every contender is told that it has won.
+    let mut claims = std::collections::HashSet::new();
+    let mut doctored = Vec::new();
+    for line in run.read("history.ndjson").lines() {
+        let mut event: serde_json::Value = serde_json::from_str(line).unwrap();
+        if event["workload"] == "claim" && event["purpose"] == "load" {
+            claims.insert(event["op"].as_u64());
+        } else if event["answer"].is_object() && claims.contains(&event["op"].as_u64()) {
+            event["answer"]["changed"] = true.into();
+        }
+        doctored.push(event.to_string());
+    }
+    std::fs::write(run.path("history.ndjson"), doctored.join("\n")).unwrap();
+    let output = run.check();
+    let text = said(&output);
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    assert!(text.contains("R1  VIOLATED") && text.contains("R3  VIOLATED"), "{text}");
+}
+
 /// Debug builds of the store can be told to make a classic mistake: here, to send a lone sibling, which its receiver takes for all
 /// that there is.
 #[test]

@@ -7,11 +7,13 @@
 
 use std::collections::HashMap;
 
+use serde::Serialize;
+
 use super::judgement::Judgement;
-use crate::history::{FaultEvent, History, Op, Outcome, Phase};
+use crate::history::{History, Op, Outcome, faults};
 
 /// How requests fared while a quorum lived.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Availability {
     /// Requests that ended.
     pub requests: usize,
@@ -147,17 +149,9 @@ pub fn availability(history: &History) -> Availability {
 
 /// When no quorum of some key may have lived.
 fn without_quorum(history: &History) -> Vec<(u64, u64)> {
-    let replicas = history.header.replicas;
-    let spare = replicas - replicas.min(replicas / 2 + 1);
-    let of = |fault: u32, phase: Phase| {
-        history.faults.iter().find(move |event| event.fault == fault && event.phase == phase)
-    };
-    let too_many =
-        |event: &&FaultEvent| event.phase == Phase::Begin && event.impaired.len() > spare;
-    let span = |begin: &FaultEvent| {
-        (begin.t_us, of(begin.fault, Phase::End).map_or(u64::MAX, |end| end.t_us))
-    };
-    history.faults.iter().filter(too_many).map(span).collect()
+    let faults = faults(history).into_iter();
+    let faults = faults.filter(|fault| !fault.leaves_quorum(history.header.replicas));
+    faults.map(|fault| (fault.begin.t_us, fault.end_us())).collect()
 }
 
 #[cfg(test)]

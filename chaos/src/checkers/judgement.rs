@@ -13,12 +13,16 @@ pub struct Judgement {
     /// Its name.
     pub id: &'static str,
     /// The promise.
+    #[serde(rename = "invariant")]
     pub promise: &'static str,
     /// How many cases it has judged.
+    #[serde(rename = "checked")]
     pub judged: usize,
     /// How many it could not judge.
+    #[serde(rename = "undecided")]
     pub open: usize,
     /// The workload that puts it to the test, if it is a certain one.
+    #[serde(skip)]
     pub workload: Option<WorkloadKind>,
     /// What else was seen.
     pub note: String,
@@ -26,6 +30,11 @@ pub struct Judgement {
     pub violations: Vec<Violation>,
     /// How many anomalies lie outside the guarantee, by reason.
     pub excused: BTreeMap<&'static str, usize>,
+    /// The numbers in the note, for programs.
+    pub figures: BTreeMap<String, u64>,
+    /// Why too little was checked for the run to pass.
+    #[serde(skip)]
+    pub inconclusive: Vec<String>,
 }
 
 /// A promise broken.
@@ -52,6 +61,8 @@ impl Judgement {
             note,
             violations,
             excused: BTreeMap::new(),
+            figures: BTreeMap::new(),
+            inconclusive: Vec::new(),
         }
     }
 
@@ -75,10 +86,15 @@ impl Judgement {
         *self.excused.entry(excuse.label()).or_default() += 1;
     }
 
+    /// Adds counts to the figures.
+    pub(super) fn count<const N: usize>(&mut self, counts: [(&str, usize); N]) {
+        self.figures.extend(counts.map(|(name, count)| (name.to_owned(), count as u64)));
+    }
+
     /// The note and the excused anomalies, one per line.
     pub fn remarks(&self) -> Vec<String> {
-        let note = (!self.note.is_empty()).then(|| self.note.clone());
+        let note = self.note.lines().map(str::to_owned);
         let excused = self.excused.iter().map(|(why, count)| format!("{count} excused: {why}"));
-        note.into_iter().chain(excused).collect()
+        note.chain(excused).collect()
     }
 }

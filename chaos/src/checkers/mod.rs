@@ -16,6 +16,7 @@ mod full;
 mod guarantee;
 mod judgement;
 mod register;
+mod registers;
 mod sequence;
 mod sessions;
 mod set;
@@ -46,5 +47,6 @@ pub fn judge(history: &History) -> Vec<Judgement> {
     if history.header.nemeses.contains("fill-volumes") {
         judgements.push(full::judge(history));
     }
+    judgements.extend(registers::judge(history));
     judgements
 }

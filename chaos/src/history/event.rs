@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::registers;
 use crate::scenario::WorkloadKind;
 
 /// In the place of a hash: the bytes are not what was written.
@@ -23,6 +24,10 @@ pub enum Event {
     Fail(Failure),
     /// It failed, and may have changed something.
     Unknown(Failure),
+    /// A call to a register begins.
+    RegisterCall(registers::Call),
+    /// It ends.
+    RegisterReply(registers::Reply),
     /// A fault.
     Fault(FaultEvent),
     /// A stage of the `fill-volumes` fault begins.
@@ -75,6 +80,9 @@ pub struct Header {
     /// What clients did.
     #[serde(default)]
     pub workloads: BTreeSet<WorkloadKind>,
+    /// The register clients, if the run has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub registers: Option<registers::Setup>,
 }
 
 /// What an operation does.
@@ -203,6 +211,9 @@ pub struct FaultEvent {
     /// Why it must be taken for not having taken effect, or not having been healed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unseen: Option<String>,
+    /// In the `held` phase of a kill or a pause: when its nodes were seen to be down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub down_since_us: Option<u64>,
 }
 
 /// What the `fill-volumes` fault is doing.

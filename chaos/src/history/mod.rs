@@ -6,6 +6,7 @@
 //! ```text
 //!   run                       once, at the head
 //!   invoke ─▶ ok | fail | unknown     of one operation, joined by `op`; one without an end is unknown
+//!   register_call ─▶ register_reply   one attempt at a register, joined by `op`
 //!   fault                     began, held, ended: with what was seen of its effect
 //!   stage                     while volumes are filled: what the cluster must do from now on
 //!   final · copies · node     after all faults: what each key reads as, what each disk holds
@@ -14,7 +15,9 @@
 //! ```
 
 mod event;
+mod faults;
 mod recorder;
+pub mod registers;
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -26,6 +29,7 @@ pub use self::event::{
     Action, Answer, Copies, Copy, DAMAGED, Event, Failure, FaultEvent, Final, Header, Invoke,
     NodeState, Phase, Settled, Stage, StageEvent,
 };
+pub use self::faults::{Fault, faults};
 pub use self::recorder::{Recorder, say};
 use crate::scenario::WorkloadKind;
 
@@ -58,6 +62,8 @@ pub struct History {
     pub header: Header,
     /// In order of their beginnings.
     pub ops: Vec<Op>,
+    /// The calls to registers, in the order of their beginnings.
+    pub registers: Vec<registers::Op>,
     /// In order of time.
     pub faults: Vec<FaultEvent>,
     /// In order of time.
@@ -146,6 +152,7 @@ impl History {
     pub fn from_events(events: impl IntoIterator<Item = Event>) -> Self {
         let mut history = Self::default();
         let mut places: HashMap<u64, usize> = HashMap::new();
+        let mut calls: HashMap<u64, usize> = HashMap::new();
         for event in events {
             match event {
                 Event::Run(header) => history.header = header,
@@ -157,6 +164,15 @@ impl History {
                 Event::Fail(failure) => history.end(&places, failure.op, Outcome::Fail(failure)),
                 Event::Unknown(failure) => {
                     history.end(&places, failure.op, Outcome::Unknown(failure));
+                }
+                Event::RegisterCall(call) => {
+                    calls.insert(call.op, history.registers.len());
+                    history.registers.push(registers::Op { call, reply: None });
+                }
+                Event::RegisterReply(reply) => {
+                    if let Some(&at) = calls.get(&reply.op) {
+                        history.registers[at].reply = Some(reply);
+                    }
                 }
                 Event::Fault(fault) => history.faults.push(fault),
                 Event::Stage(stage) => history.stages.push(stage),

@@ -195,6 +195,7 @@ pub fn fault(impaired: &[&str], from: u64, to: u64, seen: Option<&str>) -> Vec<E
         impaired: names.clone(),
         seen: None,
         unseen: None,
+        down_since_us: None,
     };
     let mut held = event(Phase::Held, from);
     held.seen = seen.map(str::to_owned);

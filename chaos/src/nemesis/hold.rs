@@ -22,6 +22,7 @@ impl<T: Target> Director<'_, T> {
         match nemesis.fault {
             Fault::Kill => {
                 let seen = self.target.kill(nodes).await?;
+                self.down_since_us = Some(self.recorder.now_us());
                 sleep_until(until).await;
                 Ok(seen)
             }
@@ -88,6 +89,7 @@ impl<T: Target> Director<'_, T> {
         for &node in nodes {
             seen.push(self.target.pause(node).await?);
         }
+        self.down_since_us = Some(self.recorder.now_us());
         // All at the same time: each must be silent until the end.
         let mut watched = tokio::task::JoinSet::new();
         for &node in nodes {

@@ -88,6 +88,10 @@ pub struct Director<'a, T> {
     has_backed_up: bool,
     /// Whether enabling security was attempted.
     has_enabled_security: bool,
+    /// Whether clients use registers.
+    has_registers: bool,
+    /// When the nodes of the current kill or pause were seen to be down.
+    down_since_us: Option<u64>,
     /// The network that the nodes have when nothing is wrong with it.
     network: Option<Network>,
     /// Nodes that ended without having been asked to, and other misbehaviour that fails the run.
@@ -129,6 +133,8 @@ impl<'a, T: Target> Director<'a, T> {
             long_fault_ended: None,
             has_backed_up: false,
             has_enabled_security: false,
+            has_registers: false,
+            down_since_us: None,
             network,
             crashes,
         }
@@ -137,6 +143,7 @@ impl<'a, T: Target> Director<'a, T> {
     /// Brings faults about until `until`; one that has begun is healed first.
     pub async fn run(&mut self, scenario: &Scenario, mut until: Instant) {
         self.network = scenario.network;
+        self.has_registers = scenario.registers.is_some();
         let mut round: Vec<&Nemesis> = Vec::new();
         loop {
             if !round.iter().any(|nemesis| self.is_possible(nemesis.fault)) {
@@ -334,7 +341,7 @@ impl<'a, T: Target> Director<'a, T> {
 
     /// Writes it down and says it.
     fn tell(
-        &self,
+        &mut self,
         fault: u32,
         strike: &Strike<'_>,
         phase: Phase,
@@ -358,7 +365,9 @@ impl<'a, T: Target> Director<'a, T> {
                 .unwrap_or_default(),
         };
         say(t_us, &words);
-        let event = FaultEvent { t_us, fault, kind, phase, nodes, impaired, seen, unseen };
+        let down_since_us = self.down_since_us.take();
+        let event =
+            FaultEvent { t_us, fault, kind, phase, nodes, impaired, seen, unseen, down_since_us };
         self.recorder.record(&Event::Fault(event));
     }
 }

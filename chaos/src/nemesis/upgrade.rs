@@ -12,13 +12,19 @@ use anyhow::{Context as _, bail};
 use tokio::time::{Instant, sleep};
 
 use super::{Director, Health, Strike};
+use crate::history::registers::{Outcome, Request, Response};
 use crate::history::say;
+use crate::registers::send;
 use crate::scrape::scrape;
 use crate::target::{Build, Target};
 
 const METRIC: &str = "coterie_feature_level";
 /// How long the level may take to rise once every node runs the new binary.
 const RISE_WITHIN: Duration = Duration::from_secs(60);
+/// The feature level that registers need.
+const REGISTERS_LEVEL: u32 = 3;
+/// How long a node may take to learn which binaries its peers run.
+const NAMED_WITHIN: Duration = Duration::from_secs(10);
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
 impl<T: Target> Director<'_, T> {
@@ -26,6 +32,7 @@ impl<T: Target> Director<'_, T> {
     pub(super) async fn hold_upgrade(&mut self, strike: &Strike<'_>) -> anyhow::Result<String> {
         let (nodes, nemesis) = (&strike.nodes, strike.nemesis);
         let before = self.levels(nodes).await?.into_iter().max().unwrap_or(0);
+        let mut old = nodes.clone();
         for (step, (node, build)) in steps(nodes).into_iter().enumerate() {
             if step > 0 {
                 sleep(nemesis.pause).await;
@@ -36,6 +43,11 @@ impl<T: Target> Director<'_, T> {
                     "the feature level rose while a node ran the old binary: {levels:?}"
                 )));
             }
+            if self.has_registers && before < REGISTERS_LEVEL && step > 0 {
+                self.expect_upgrade_required(nodes, &old).await?;
+            }
+            old.retain(|&other| other != node);
+            old.extend((build == Build::Old).then_some(node));
             self.target.stop(node).await?;
             self.target.install(node, build)?;
             sleep(nemesis.lasts).await;
@@ -64,6 +76,37 @@ impl<T: Target> Director<'_, T> {
         }
     }
 
+    /// Every upgraded node must refuse a register write, and name exactly the `old` nodes.
+    async fn expect_upgrade_required(
+        &mut self,
+        nodes: &[usize],
+        old: &[usize],
+    ) -> anyhow::Result<()> {
+        let all = self.nodes.clone();
+        let (old, new): (Vec<usize>, Vec<usize>) = nodes.iter().partition(|&it| old.contains(it));
+        let [old_names, new_names] =
+            [&old, &new].map(|nodes| nodes.iter().map(|&it| all.name(it)).collect::<Vec<_>>());
+        let until = Instant::now() + NAMED_WITHIN;
+        for &node in &new {
+            loop {
+                let response = send(all.stock(node), "probe/upgrade", Request::Increment).await;
+                if asks_for_upgrade(&response, &old_names, &new_names) {
+                    break;
+                }
+                if matches!(response, Response::Answer(_)) || Instant::now() > until {
+                    bail!(self.violated(format!(
+                        "{} did not answer UPGRADE_REQUIRED for {old_names:?}, but {response:?}",
+                        all.name(node)
+                    )));
+                }
+                sleep(POLL_EVERY).await;
+            }
+        }
+        let what = format!("registers fail with UPGRADE_REQUIRED, naming {}", old_names.join(", "));
+        say(self.recorder.now_us(), &what);
+        Ok(())
+    }
+
     /// Makes the run fail, and not merely be invalid.
     pub(super) fn violated(&mut self, what: String) -> String {
         self.crashes.push(what.clone());
@@ -89,6 +132,14 @@ fn steps(nodes: &[usize]) -> Vec<(usize, Build)> {
     others.chain([(first, Build::Old), (last, Build::New), (first, Build::New)]).collect()
 }
 
+fn asks_for_upgrade(response: &Response, old: &[&str], new: &[&str]) -> bool {
+    let Response::Error(error) = response else { return false };
+    let is_named = |name: &&str| error.message.split([' ', ';', ',']).any(|word| word == *name);
+    (error.outcome, &*error.reason) == (Outcome::Known, "UPGRADE_REQUIRED")
+        && old.iter().all(is_named)
+        && !new.iter().any(is_named)
+}
+
 /// The first release has no such metric, and is at level 0.
 fn level_in(response: &str) -> anyhow::Result<u32> {
     let status = response.lines().next().unwrap_or_default();
@@ -103,6 +154,7 @@ fn level_in(response: &str) -> anyhow::Result<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::registers::Error;
 
     #[test]
     fn some_node_runs_the_old_binary_until_the_last_step() {
@@ -116,6 +168,19 @@ mod tests {
             assert_eq!(builds, vec![Build::New; count]);
             assert_eq!(steps(&nodes).len(), count + 2, "one rollback");
         }
+    }
+
+    #[test]
+    fn a_refusal_must_name_exactly_the_old_nodes() {
+        let asks = |reason: &str, message: &str| {
+            let (reason, message) = (reason.to_owned(), message.to_owned());
+            let error = Error { outcome: Outcome::Known, reason, message };
+            asks_for_upgrade(&Response::Error(error), &["node-1", "node-10"], &["node-0"])
+        };
+        assert!(asks("UPGRADE_REQUIRED", "level 2; node-1 is old; node-10 is old"));
+        assert!(!asks("QUORUM_NOT_REACHED", "node-1, node-10"));
+        assert!(!asks("UPGRADE_REQUIRED", "node-10 is old"));
+        assert!(!asks("UPGRADE_REQUIRED", "node-0, node-1, node-10"));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! A run in slices of time: how many requests were answered in each, and how fast.
 
+use crate::history::registers::{self, Purpose};
 use crate::history::{History, Outcome};
 
 /// More slices than this cannot be told apart on a screen.
@@ -32,22 +33,27 @@ pub struct Bins {
 impl Bins {
     /// Sorts requests into slices by their ends.
     pub fn of(history: &History) -> Self {
-        let ends = history.ops.iter().filter_map(|op| Some((op.ended_us()?, op)));
-        let last = ends.clone().map(|(end, _)| end).max().unwrap_or(0);
+        let ordinary = history.ops.iter().filter_map(|op| match &op.outcome {
+            Outcome::Fail(failure) if failure.refused => None,
+            _ => Some((op.invoke.t_us, op.ended_us()?, op.answer().is_some())),
+        });
+        let registers = history.registers.iter().filter(|op| op.call.purpose != Purpose::Final);
+        let registers = registers
+            .filter(|op| op.outcome() != Some(registers::Outcome::NotSent))
+            .filter_map(|op| Some((op.call.t_us, op.reply.as_ref()?.t_us, op.answer().is_some())));
+        let requests = ordinary.chain(registers);
+        let last = requests.clone().map(|(_, end, _)| end).max().unwrap_or(0);
         let width_us = (last / BINS_MAX + 1).max(BIN_US_MIN);
         let count = usize::try_from(last / width_us + 1).unwrap_or(1);
         let mut bins = vec![Bin::default(); count];
         let mut times: Vec<Vec<u64>> = vec![Vec::new(); count];
-        for (end, op) in ends {
+        for (begin, end, is_ok) in requests {
             let at = usize::try_from(end / width_us).unwrap_or(0);
-            match &op.outcome {
-                Outcome::Ok(_) => {
-                    bins[at].ok += 1;
-                    times[at].push(end.saturating_sub(op.invoke.t_us));
-                }
-                Outcome::Fail(failure) if failure.refused => {}
-                Outcome::Fail(_) | Outcome::Unknown(_) => bins[at].failed += 1,
-                Outcome::Open => {}
+            if is_ok {
+                bins[at].ok += 1;
+                times[at].push(end.saturating_sub(begin));
+            } else {
+                bins[at].failed += 1;
             }
         }
         for (bin, mut times) in bins.iter_mut().zip(times) {

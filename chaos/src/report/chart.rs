@@ -6,8 +6,8 @@
 use std::fmt::Write as _;
 
 use super::bins::Bins;
-use super::faults::Fault;
 use super::markup::escaped;
+use crate::history::Fault;
 
 /// Units of the drawing; it is scaled to the screen.
 const WIDTH: f64 = 960.0;

@@ -2,16 +2,14 @@
 
 mod bins;
 mod chart;
-mod faults;
 mod markup;
 
 use std::fmt::Write as _;
 
 use self::bins::Bins;
-pub use self::faults::{Fault, faults};
 use self::markup::escaped;
 use crate::checkers::{Judgement, Violation};
-use crate::history::{FaultEvent, History, Phase};
+use crate::history::{Fault, FaultEvent, History, Phase, faults};
 use crate::verdict::{Judged, Verdict};
 
 const STYLE: &str = include_str!("style.css");

@@ -1,0 +1,38 @@
+//! R7: a graceful rolling restart causes no unknown outcome. A refused connection is not one, because
+//! the request was never sent. A broken call is, even if it only read.
+
+use super::describe;
+use crate::checkers::Judgement;
+use crate::history::registers::Outcome;
+use crate::history::{History, faults};
+
+pub fn judge(history: &History) -> Judgement {
+    let promise = "a graceful rolling restart causes no unknown outcome of a register call";
+    let mut judgement = Judgement::new("R7", promise);
+    let mut restarts = faults(history);
+    restarts.retain(|fault| fault.begin.kind == "rolling-restart");
+    let (mut not_sent, mut refused, mut unknown) = (0, 0, 0);
+    for op in &history.registers {
+        if !restarts.iter().any(|restart| restart.overlaps(op.call.t_us, op.ended_us())) {
+            continue;
+        }
+        judgement.judged += 1;
+        match op.outcome() {
+            None => {}
+            Some(Outcome::NotSent) => not_sent += 1,
+            Some(Outcome::Known) => refused += 1,
+            Some(Outcome::Unknown | Outcome::Broken) => {
+                unknown += 1;
+                judgement.wrong(&op.call.key, describe(op));
+            }
+        }
+    }
+    if judgement.judged == 0 {
+        judgement.inconclusive.push("no register call met a rolling restart".to_owned());
+    }
+    judgement.note = format!(
+        "{unknown} unknown outcomes; {refused} calls were refused, and {not_sent} were never sent"
+    );
+    judgement.count([("unknown", unknown), ("refused", refused), ("not_sent", not_sent)]);
+    judgement
+}
