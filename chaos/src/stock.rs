@@ -167,12 +167,13 @@ fn is_unchecked(metadata: &MetadataMap) -> bool {
     metadata.get(UNCHECKED).is_some_and(|value| value == "true")
 }
 
-fn causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
+/// The chain of errors behind a transport error.
+pub fn causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
     std::iter::successors(status.source(), |&error| error.source())
 }
 
 /// Whether the call failed because no connection could be made.
-pub fn was_never_sent(status: &Status) -> bool {
+pub fn never_connected(status: &Status) -> bool {
     causes(status).any(|error| error.downcast_ref::<ConnectError>().is_some())
 }
 
@@ -196,7 +197,7 @@ fn classify(status: &Status) -> AttemptError {
     };
     AttemptError {
         kind,
-        no_effect: was_never_sent(status) || outcome.is_some_and(|outcome| outcome == "known"),
+        no_effect: never_connected(status) || outcome.is_some_and(|outcome| outcome == "known"),
         message: format!("{:?}: {}", status.code(), detail(status)),
     }
 }

@@ -17,7 +17,7 @@ use crate::history::registers::{
     Answer, Call, Condition, Error, Outcome, Purpose, Reply, Request, Response, Version, Workload,
 };
 use crate::history::{Event, Recorder};
-use crate::stock::{Stock, detail, was_never_sent};
+use crate::stock::{Stock, causes, detail, never_connected};
 
 /// The gRPC deadline. It leaves time for the takeover from a frozen proposer.
 pub const DEADLINE: Duration = Duration::from_secs(3);
@@ -120,13 +120,19 @@ fn classify(status: &Status) -> Error {
     let outcome = match info.as_ref().and_then(|it| it.metadata.get("outcome")) {
         Some(outcome) if outcome == "known" => Outcome::Known,
         Some(_) => Outcome::Unknown,
-        None if was_never_sent(status) => Outcome::NotSent,
+        None if never_connected(status) || was_never_dispatched(status) => Outcome::NotSent,
         // A node of an older release has no such service.
         None if status.code() == Code::Unimplemented => Outcome::Known,
         None => Outcome::Broken,
     };
     let reason = info.map_or_else(|| format!("{:?}", status.code()), |it| it.reason);
     Error { outcome, reason, message: detail(status) }
+}
+
+/// Whether the connection closed while the request was still in the stub's own queue. Other gRPC
+/// libraries then reconnect unnoticed. An error after the request was written is of another kind.
+fn was_never_dispatched(status: &Status) -> bool {
+    causes(status).filter_map(|it| it.downcast_ref()).any(hyper::Error::is_canceled)
 }
 
 #[cfg(test)]

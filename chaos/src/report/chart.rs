@@ -225,8 +225,8 @@ fn round_up(number: f64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::faults;
     use crate::history::testing::*;
-    use crate::report::faults::faults;
 
     #[test]
     fn scales_end_at_round_numbers() {

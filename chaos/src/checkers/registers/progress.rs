@@ -31,7 +31,8 @@ pub fn judge(history: &History, setup: &Setup, keys: &Keys<'_>) -> Judgement {
     let summary = format!("{} of them failed ({percent:.2}%)", failed.len());
     if let Some(first) = failed.first().filter(|_| percent > setup.failed_percent_max) {
         let (limit, first) = (setup.failed_percent_max, describe(first));
-        judgement.wrong("", format!("{summary}; the limit is {limit}%. The first was {first}"));
+        judgement
+            .wrong("", format!("over {limit}% of the calls failed, and the first was {first}"));
     }
     for (key, _) in keys.iter().filter(|(_, ops)| final_read(ops).is_none()) {
         judgement.wrong(key, "it could not be read after the last fault");

@@ -1,5 +1,5 @@
-//! R7: a graceful rolling restart causes no unknown outcome. A refused connection is not one, because
-//! the request was never sent. A broken call is, even if it only read.
+//! R7: a graceful rolling restart causes no unknown outcome. A request that was never sent is not one.
+//! A broken call is, even if it only read.
 
 use super::describe;
 use crate::checkers::Judgement;
