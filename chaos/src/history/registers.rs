@@ -120,7 +120,7 @@ pub struct Error {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// The request never reached the node.
+    /// The node never took the request.
     NotSent,
     /// The node said that nothing was changed.
     Known,

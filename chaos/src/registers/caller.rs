@@ -120,7 +120,7 @@ fn classify(status: &Status) -> Error {
     let outcome = match info.as_ref().and_then(|it| it.metadata.get("outcome")) {
         Some(outcome) if outcome == "known" => Outcome::Known,
         Some(_) => Outcome::Unknown,
-        None if never_connected(status) || was_never_dispatched(status) => Outcome::NotSent,
+        None if never_connected(status) || was_never_accepted(status) => Outcome::NotSent,
         // A node of an older release has no such service.
         None if status.code() == Code::Unimplemented => Outcome::Known,
         None => Outcome::Broken,
@@ -129,39 +129,65 @@ fn classify(status: &Status) -> Error {
     Error { outcome, reason, message: detail(status) }
 }
 
-/// Whether the connection closed while the request was still in the stub's own queue. Other gRPC
-/// libraries then reconnect unnoticed. An error after the request was written is of another kind.
-fn was_never_dispatched(status: &Status) -> bool {
-    causes(status).filter_map(|it| it.downcast_ref()).any(hyper::Error::is_canceled)
+/// Whether HTTP/2 proves that the node never took the request: it was still in the stub's own queue, or
+/// it came after the last stream that the node's GOAWAY accepted (RFC 9113, section 6.8). Other gRPC
+/// libraries resend such a request unnoticed.
+fn was_never_accepted(status: &Status) -> bool {
+    let is_after_last = |it: &h2::Error| {
+        it.is_go_away() && it.is_remote() && it.reason() == Some(h2::Reason::NO_ERROR)
+    };
+    causes(status).any(|cause| {
+        cause.downcast_ref().is_some_and(hyper::Error::is_canceled)
+            || cause.downcast_ref().is_some_and(is_after_last)
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
+    use std::io::{Read as _, Write as _};
+    use std::net::{Shutdown, SocketAddr, TcpListener};
 
     use tonic_types::ErrorDetails;
 
     use super::*;
 
-    #[tokio::test]
-    async fn a_refused_connection_sent_nothing_but_a_closed_one_is_a_broken_call() {
+    async fn outcome(address: SocketAddr) -> Outcome {
+        let stock = Stock::new(&address.to_string(), None).unwrap();
+        match send(&stock, "k", Request::Increment).await {
+            Response::Error(error) => error.outcome,
+            Response::Answer(answer) => panic!("nobody can have answered {answer:?}"),
+        }
+    }
+
+    /// A node that reads a request, sends these frames after its SETTINGS, and closes the connection.
+    fn node(frames: Vec<u8>) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let outcome = async || {
-            let stock = Stock::new(&address, None).unwrap();
-            let Response::Error(error) = send(&stock, "k", Request::Increment).await else {
-                panic!("nobody can have answered")
-            };
-            error.outcome
-        };
-        let node = std::thread::spawn(move || {
-            let connection = listener.accept().unwrap();
-            std::thread::sleep(Duration::from_millis(300));
-            drop((listener, connection));
+        let address = listener.local_addr().unwrap();
+        std::thread::spawn(move || {
+            let (mut connection, mut received) = (listener.accept().unwrap().0, Vec::new());
+            connection.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).unwrap();
+            // The request ends with its key and its delta.
+            while !received.ends_with(b"k\x10\x02") {
+                let mut byte = [0];
+                connection.read_exact(&mut byte).unwrap();
+                received.extend(byte);
+            }
+            connection.write_all(&frames).unwrap();
+            connection.shutdown(Shutdown::Write).unwrap();
+            let _ = connection.read_to_end(&mut received);
         });
-        assert_eq!(outcome().await, Outcome::Broken);
-        node.join().unwrap();
-        assert_eq!(outcome().await, Outcome::NotSent);
+        address
+    }
+
+    #[tokio::test]
+    async fn a_call_is_broken_unless_the_node_provably_never_took_it() {
+        let go_away =
+            |last_stream| vec![0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, last_stream, 0, 0, 0, 0];
+        assert_eq!(outcome(node(Vec::new())).await, Outcome::Broken);
+        assert_eq!(outcome(node(go_away(1))).await, Outcome::Broken);
+        assert_eq!(outcome(node(go_away(0))).await, Outcome::NotSent);
+        let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        assert_eq!(outcome(closed).await, Outcome::NotSent);
     }
 
     #[test]
