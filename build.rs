@@ -9,6 +9,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "proto/coterie/v1/upgrade.proto",
         "proto/coterie/v1/cluster.proto",
         "proto/coterie/v1/registers.proto",
+        "proto/coterie/v1/register_admin.proto",
     ];
     for file in files {
         println!("cargo::rerun-if-changed={file}");

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::calls::Calls;
 use crate::health::vitals::Vitals;
 use crate::metrics::Page;
-use crate::proto::{ClusterView, CollectRequest};
+use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
 use crate::protocol::control::{
     Agreed, ChangeReport, FeatureReport, MemberReport, MemberState, Order, Refusal,
 };
@@ -86,6 +86,15 @@ pub trait Backend: Clone + Send + Sync + 'static {
         _timeout: Duration,
         _trace: Option<TraceContext>,
     ) -> impl Future<Output = RegisterResult> + Send {
+        async { Err(RegisterError::NotStarted(register::Refusal::UpgradeRequired)) }
+    }
+
+    /// Asks every replica of a register what it stores. By default, the cluster has no registers.
+    #[doc(hidden)]
+    fn inspect_register(
+        &self,
+        _key: register::RegisterKey,
+    ) -> impl Future<Output = Result<InspectRegisterResponse, RegisterError>> + Send {
         async { Err(RegisterError::NotStarted(register::Refusal::UpgradeRequired)) }
     }
 

@@ -38,6 +38,7 @@ mod identity;
 mod inspection;
 mod kv;
 mod orders;
+pub(crate) mod register_admin;
 mod registers;
 pub(crate) mod remote;
 mod request;
@@ -77,6 +78,7 @@ use self::gzip::Decompressed;
 use self::health::HealthService;
 use self::identity::IdentityCheck;
 use self::kv::KvService;
+use self::register_admin::RegisterAdminService;
 use self::registers::RegisterService;
 pub use self::settings::Settings;
 use self::upgrade::UpgradeService;
@@ -86,6 +88,7 @@ use crate::proto;
 use crate::proto::admin_server::AdminServer;
 use crate::proto::cluster_server::ClusterServer;
 use crate::proto::kv_server::KvServer;
+use crate::proto::register_admin_server::RegisterAdminServer;
 use crate::proto::registers_server::RegistersServer;
 use crate::proto::upgrade_server::UpgradeServer;
 use crate::security::Port;
@@ -188,6 +191,7 @@ impl<B: Backend> Dispatch<B> {
         let rest = Routes::new(admin.max_decoding_message_size(ORDER_BYTES_MAX))
             .add_service(UpgradeServer::new(UpgradeService(backend.clone())))
             .add_service(ClusterServer::new(ClusterService(backend.clone())))
+            .add_service(RegisterAdminServer::new(RegisterAdminService(backend.clone())))
             .add_service(HealthService::server(backend.clone(), settings.connections_max));
         let rest = with_reflection(rest);
         let keys = Arc::new(KvService::new(backend, settings));

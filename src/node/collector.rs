@@ -8,8 +8,9 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::availability::LastGauges;
+use super::inspect_register;
 use super::membership_log::Timeline;
-use super::peer_calls::PeerCalls;
+use super::peer_calls::{Answer, PeerCalls};
 use super::vitals::ReadFailures;
 use crate::api::backend::Backend;
 use crate::api::cache::Cache;
@@ -24,6 +25,7 @@ use crate::peers::Peers;
 use crate::proto::{ClusterView, CollectRequest, MemberStatus, NodeReport, NodeView};
 use crate::protocol::control::GossipReport;
 use crate::security::Mode;
+use crate::store::Store;
 use crate::sync::lock;
 use crate::types::NodeId;
 
@@ -35,6 +37,7 @@ pub(super) trait LocalNode: Backend {
     fn id(&self) -> NodeId;
     fn collector(&self) -> &Collector;
     fn outlet(&self) -> &impl Outlet;
+    fn store(&self) -> Arc<dyn Store>;
     fn own_vitals(&self) -> Vitals;
 }
 
@@ -166,7 +169,16 @@ pub(super) async fn answer_peers(node: impl LocalNode, stop: CancellationToken) 
         {
             let node = node.clone();
             tokio::spawn(async move {
-                let report = cluster::report(&node, call.request.clone());
+                let report = async {
+                    match &call.register {
+                        Some(name) => {
+                            inspect_register::own(&node, name).await.map(Answer::Register)
+                        }
+                        None => cluster::report(&node, call.request.clone())
+                            .await
+                            .map(|it| Answer::Report(it.into())),
+                    }
+                };
                 // After that, the caller has given up.
                 if let Ok(report) = tokio::time::timeout(ANSWER_WITHIN, report).await {
                     node.collector().calls.answer(node.outlet(), &call, report, &node.own_vitals());

@@ -13,13 +13,13 @@ use super::availability;
 use super::collector::{self, Collector, LocalNode};
 use super::disk_watch::{self, DiskWatch, STUCK_AFTER};
 use super::host::DataCore;
-use super::inspect;
 use super::metrics::{self, Meters, OldestHint};
 use super::readiness::{self, MajorityLatch};
 use super::vitals;
 use super::watched_store::WatchedStore;
 use super::wires::{Completions, Switchboard};
 use super::write_window::WriteWindow;
+use super::{inspect, inspect_register};
 use crate::api::admin;
 use crate::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus, Reply};
 use crate::api::calls::Calls;
@@ -28,7 +28,7 @@ use crate::gossip::{ControlCore, Outlet};
 use crate::health::DISK_FULL;
 use crate::health::vitals::Vitals;
 use crate::metrics::{Limit, Page, process};
-use crate::proto::{ClusterView, CollectRequest};
+use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
 use crate::protocol::control::{Agreed, ChangeReport, FeatureReport, Order, Refusal};
 use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::{Placement, View};
@@ -252,6 +252,10 @@ impl<W: DataCore, K: ControlCore + Reports> LocalNode for NodeHandle<W, K> {
         &*self.0.node
     }
 
+    fn store(&self) -> Arc<dyn Store> {
+        self.0.store.clone()
+    }
+
     fn own_vitals(&self) -> Vitals {
         let Shared { node, meters, store, settings, security, .. } = &*self.0;
         Vitals {
@@ -391,6 +395,13 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
 
     async fn inspect(&self, view: Arc<View>, key: Key) -> Result<Inspection, ReadFailed> {
         inspect::key(self.0.store.clone(), view, key).await
+    }
+
+    async fn inspect_register(
+        &self,
+        key: register::RegisterKey,
+    ) -> Result<InspectRegisterResponse, RegisterError> {
+        inspect_register::collect(self, key).await
     }
 
     async fn hints(&self, limit: Duration) -> Result<HintsHeld, ReadFailed> {

@@ -11,10 +11,10 @@ use crate::api::backend::{HintsHeld, TargetHints};
 use crate::protocol::placement::View;
 use crate::protocol::step::ReadFailed;
 use crate::protocol::worker::inspect::{
-    Inspection, StoredCopy, inspect, is_newer_entry, read_hint,
+    Inspection, StoredCopy, inspect_in, is_newer_entry, read_hint,
 };
 use crate::store::{Space, Store, StoreError};
-use crate::types::{Key, NodeName};
+use crate::types::{Key, NodeName, Partition};
 
 /// Bytes of hints that are read at a time.
 const PAGE_BYTES: usize = 1 << 20;
@@ -25,9 +25,20 @@ pub(super) async fn key(
     view: Arc<View>,
     key: Key,
 ) -> Result<Inspection, ReadFailed> {
+    let partition = key.partition(view.partitions());
+    key_in(store, view, partition, key).await
+}
+
+/// The same for a stored key of any partition.
+pub(super) async fn key_in(
+    store: Arc<dyn Store>,
+    view: Arc<View>,
+    partition: Partition,
+    key: Key,
+) -> Result<Inspection, ReadFailed> {
     let look = move || {
         let mut is_newer = false;
-        let found = inspect(&view, &key, |space, key| {
+        let found = inspect_in(&view, partition, &key, |space, key| {
             let stored = store.get(space, key)?;
             is_newer |= stored.as_ref().is_some_and(|stored| is_newer_entry(space, key, stored));
             Ok(stored)

@@ -33,6 +33,7 @@ pub mod host;
 #[cfg(test)]
 mod host_tests;
 mod inspect;
+mod inspect_register;
 mod membership_log;
 mod metrics;
 mod orders;

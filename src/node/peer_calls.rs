@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::gossip::Outlet;
 use crate::health::ANSWER_WITHIN;
 use crate::health::vitals::Vitals;
-use crate::proto::{CollectRequest, NodeReport};
+use crate::proto::{CollectRequest, NodeReport, RegisterReplica};
 use crate::protocol::control::peer_call_probe;
 use crate::sync::lock;
 use crate::types::NodeId;
@@ -30,7 +30,11 @@ const TAG: u8 = 0xff;
 /// Calls that wait to be answered. More are dropped, and time out at the caller.
 const QUEUED_MAX: usize = 256;
 
-type Report = Result<NodeReport, String>;
+/// What a peer was asked for.
+pub(super) enum Answer {
+    Report(Box<NodeReport>),
+    Register(RegisterReplica),
+}
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Frame {
@@ -48,6 +52,11 @@ struct Frame {
     /// The sender's [`Vitals`], with each answer.
     #[prost(bytes = "bytes", tag = "6")]
     vitals: Bytes,
+    /// With a request, asks for this register instead of a report. Needs feature level 3.
+    #[prost(bytes = "bytes", optional, tag = "7")]
+    register: Option<Bytes>,
+    #[prost(message, optional, tag = "8")]
+    replica: Option<RegisterReplica>,
 }
 
 /// A call from a peer.
@@ -55,6 +64,7 @@ pub(super) struct Call {
     from: NodeId,
     id: u64,
     pub(super) request: CollectRequest,
+    pub(super) register: Option<Bytes>,
 }
 
 /// The calls between this node and its peers.
@@ -74,7 +84,7 @@ struct State {
     permissive: BTreeSet<NodeId>,
     /// From each peer's last answer. They are JSON.
     vitals: BTreeMap<NodeId, Bytes>,
-    waiting: BTreeMap<(NodeId, u64), oneshot::Sender<Report>>,
+    waiting: BTreeMap<(NodeId, u64), oneshot::Sender<Frame>>,
 }
 
 impl PeerCalls {
@@ -129,19 +139,18 @@ impl PeerCalls {
             return true;
         }
         let frame = message.strip_prefix(&[TAG]).and_then(|frame| Frame::decode(frame).ok());
-        let Some(Frame { id, request, report, error, permissive, vitals }) = frame else {
-            return false;
-        };
+        let Some(mut frame) = frame else { return false };
+        let id = frame.id;
         let mut state = lock(&self.state);
         state.supported.insert(from);
-        if permissive {
+        if frame.permissive {
             state.permissive.insert(from);
         }
-        if let Some(request) = request {
-            let _ = self.incoming.try_send(Call { from, id, request });
+        if let Some(request) = frame.request {
+            let _ = self.incoming.try_send(Call { from, id, request, register: frame.register });
         } else if let Some(caller) = state.waiting.remove(&(from, id)) {
-            state.vitals.insert(from, vitals);
-            let _ = caller.send(report.ok_or(error));
+            state.vitals.insert(from, std::mem::take(&mut frame.vitals));
+            let _ = caller.send(frame);
         }
         true
     }
@@ -152,7 +161,31 @@ impl PeerCalls {
         outlet: &impl Outlet,
         peer: NodeId,
         request: CollectRequest,
-    ) -> Report {
+    ) -> Result<NodeReport, String> {
+        let frame = Frame { request: Some(request), ..Frame::default() };
+        let answer = self.exchange(outlet, peer, frame).await?;
+        answer.report.ok_or(answer.error)
+    }
+
+    /// Asks a peer what it stores for a register.
+    pub(super) async fn call_register(
+        &self,
+        outlet: &impl Outlet,
+        peer: NodeId,
+        name: Bytes,
+    ) -> Result<RegisterReplica, String> {
+        let request = Some(CollectRequest::default());
+        let frame = Frame { request, register: Some(name), ..Frame::default() };
+        let answer = self.exchange(outlet, peer, frame).await?;
+        answer.replica.ok_or(answer.error)
+    }
+
+    async fn exchange(
+        &self,
+        outlet: &impl Outlet,
+        peer: NodeId,
+        frame: Frame,
+    ) -> Result<Frame, String> {
         // Random, so that a late answer to this node's previous process matches no call.
         let id = rand::random();
         let (sender, receiver) = oneshot::channel();
@@ -161,9 +194,9 @@ impl PeerCalls {
             state.waiting.retain(|_, caller| !caller.is_closed());
             state.waiting.insert((peer, id), sender);
         }
-        self.send(outlet, peer, Frame { id, request: Some(request), ..Frame::default() });
+        self.send(outlet, peer, Frame { id, ..frame });
         match tokio::time::timeout(ANSWER_WITHIN, receiver).await {
-            Ok(Ok(report)) => report,
+            Ok(Ok(answer)) => Ok(answer),
             _ => Err(format!("no response within {:.1} s", ANSWER_WITHIN.as_secs_f64())),
         }
     }
@@ -178,15 +211,16 @@ impl PeerCalls {
         &self,
         outlet: &impl Outlet,
         call: &Call,
-        report: Report,
+        answer: Result<Answer, String>,
         vitals: &Vitals,
     ) {
-        let frame = match report {
-            Ok(report) => Frame { id: call.id, report: Some(report), ..Frame::default() },
-            Err(error) => Frame { id: call.id, error, ..Frame::default() },
+        let frame = match answer {
+            Ok(Answer::Report(report)) => Frame { report: Some(*report), ..Frame::default() },
+            Ok(Answer::Register(replica)) => Frame { replica: Some(replica), ..Frame::default() },
+            Err(error) => Frame { error, ..Frame::default() },
         };
         let vitals = serde_json::to_vec(vitals).unwrap_or_default().into();
-        self.send(outlet, call.from, Frame { vitals, ..frame });
+        self.send(outlet, call.from, Frame { id: call.id, vitals, ..frame });
     }
 
     fn send(&self, outlet: &impl Outlet, to: NodeId, frame: Frame) {

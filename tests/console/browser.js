@@ -42,8 +42,9 @@ export async function openPage(t, options = {}) {
     sees,
     go,
     screenshot,
-    async explain(key, encoding = "text") {
+    async explain(key, encoding = "text", space = "ordinary") {
       await go("Key");
+      await page.selectOption("#key-space", space);
       await page.selectOption("#key-encoding", encoding);
       await page.fill("#key-text", key);
       await page.keyboard.press("Enter");

@@ -133,6 +133,23 @@ test("the Key view labels siblings and names the one that a Get returns", async 
   finish();
 });
 
+test("register writes count in the rates, and the Key view looks a register up", async (t) => {
+  const { page, sees, explain, screenshot, finish } = await openPage(t);
+  const cluster = await startCluster(t, { nodes: 1 });
+  await page.goto(cluster.url);
+  await sees(".tiles > *", /Write requests\/s\s*0/);
+  const lines = Array.from({ length: 50 }, (_, at) => JSON.stringify({ register: at ? `lock/${at}` : "", value: "owner" }));
+  await cluster.run(["import", "-"], lines.join("\n"));
+  await sees(".tiles > *", /Write requests\/s\s*[1-9]/);
+  const { version } = JSON.parse(await cluster.run(["explain", "--register", "lock/1", "-o", "json"])).replicas[0].stored;
+  assert.match(await explain("lock/1", "text", "registers"), new RegExp(`has version ${version}[^]*current[^]*value\\s+${version}\\s+5 B`));
+  await screenshot("register");
+  assert.match(await explain("", "text", "registers"), /has version/);
+  assert.match(await explain("k".repeat(4096), "text", "registers"), /limited to 4095 bytes/);
+  assert.match(await explain("lock/1"), /no record of the key/);
+  finish();
+});
+
 test("keys stay text, and the keyboard reaches everything", async (t) => {
   const { page, sees, explain, finish } = await openPage(t);
   const cluster = await startCluster(t, { nodes: 1 });

@@ -3,6 +3,7 @@
 pub(crate) mod document;
 pub(crate) mod held;
 pub(crate) mod judge;
+pub(crate) mod register;
 
 use self::held::Inspected;
 use self::judge::Findings;

@@ -1,4 +1,4 @@
-//! The console at `/ui`: static files, and the two documents that its scripts fetch.
+//! The console at `/ui`: static files, and the documents that its scripts fetch.
 //!
 //! The files contain nothing about the cluster, so anyone may load them, and the page can then ask
 //! for a token. All its URLs are relative, so it also works behind a proxy that adds a path prefix.
@@ -21,7 +21,9 @@ use crate::api::access::{Grant, Route, Rule};
 use crate::api::admin::locate;
 use crate::api::backend::Backend;
 use crate::api::cache::Cache;
+use crate::api::register_admin;
 use crate::health::explain::document::Document;
+use crate::health::explain::register::Explanation;
 use crate::health::{console, explain};
 use crate::metrics::LATENCIES;
 use crate::proto::CollectRequest;
@@ -59,6 +61,7 @@ const FILES: &[(&str, &str, &str)] = &[
     asset!("overview.js", SCRIPT),
     asset!("partitions.js", SCRIPT),
     asset!("parts.js", SCRIPT),
+    asset!("register.js", SCRIPT),
     asset!("repair.js", SCRIPT),
     asset!("ring.js", SCRIPT),
 ];
@@ -78,6 +81,9 @@ const HEADERS: [(HeaderName, &str); 4] = [
 #[derive(serde::Deserialize)]
 struct KeyQuery {
     key_b64: String,
+    /// Whether the key names a register.
+    #[serde(default)]
+    register: bool,
 }
 
 /// The access rule of each route.
@@ -141,11 +147,17 @@ async fn key<B: Backend>(
     grant: Option<Extension<Grant>>,
     query: Result<Query<KeyQuery>, QueryRejection>,
 ) -> Response {
-    let Some(bytes) = query.ok().and_then(|query| STANDARD.decode(&query.key_b64).ok()) else {
+    let decode = |Query(query): Query<KeyQuery>| {
+        Some((STANDARD.decode(&query.key_b64).ok()?, query.register))
+    };
+    let Some((bytes, is_register)) = query.ok().and_then(decode) else {
         return (StatusCode::BAD_REQUEST, "the key is not valid base64\n").into_response();
     };
     if let Some(Err(denial)) = grant.map(|grant| grant.read(&bytes)) {
         return denial.into_response();
+    }
+    if is_register {
+        return register(&backend, &bytes).await;
     }
     let bytes = Bytes::from(bytes);
     let key = match Key::new(bytes.clone()) {
@@ -162,4 +174,16 @@ async fn key<B: Backend>(
     let verdict = explain::judge::judge(&findings);
     Json(console::KeyDocument::new(Document::new(&located, &findings, &verdict), &findings))
         .into_response()
+}
+
+async fn register(backend: &impl Backend, name: &[u8]) -> Response {
+    match register_admin::inspect(backend, name).await {
+        Ok(found) => Json(Explanation::of(&found)).into_response(),
+        Err(status) => {
+            let is_invalid = status.code() == tonic::Code::InvalidArgument;
+            let code =
+                if is_invalid { StatusCode::BAD_REQUEST } else { StatusCode::SERVICE_UNAVAILABLE };
+            (code, format!("{}\n", status.message())).into_response()
+        }
+    }
 }

@@ -4,6 +4,8 @@
 //! which a power cut leaves, unless durability is buffered. Damage is told, too, and starts no rebuilding: that is left to whoever reads the
 //! key.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::services::{RecordId, lost_record_marker, stored_name};
@@ -55,9 +57,18 @@ pub struct StoredHint {
 pub fn inspect<E>(
     view: &View,
     key: &Key,
+    get: impl FnMut(Space, &[u8]) -> Result<Option<Bytes>, E>,
+) -> Result<Inspection, E> {
+    inspect_in(view, key.partition(view.partitions()), key, get)
+}
+
+/// Like [`inspect`], for a stored key of any partition.
+pub(crate) fn inspect_in<E>(
+    view: &View,
+    partition: Partition,
+    key: &Key,
     mut get: impl FnMut(Space, &[u8]) -> Result<Option<Bytes>, E>,
 ) -> Result<Inspection, E> {
-    let partition = key.partition(view.partitions());
     let mut copy = |cell: &RecordId| {
         let stored = get(cell.space(), &cell.store_key())?;
         Ok(stored.map_or(StoredCopy::Absent, |stored| open(cell, stored)))
@@ -70,8 +81,11 @@ pub fn inspect<E>(
             hints.push((member.clone(), hint));
         }
     }
-    let rebuilding = get(Space::Meta, &lost_record_marker(partition, key))?.is_some()
-        || get(Space::Meta, &lost_marker(partition))?.is_some_and(|mark| Mark::is_loss(&mark));
+    let mut rebuilding = get(Space::Meta, &lost_record_marker(partition, key))?.is_some();
+    // The marker of an ordinary partition also stands for its registers.
+    for marked in BTreeSet::from([partition.ordinary(), partition]) {
+        rebuilding |= get(Space::Meta, &lost_marker(marked))?.is_some_and(|it| Mark::is_loss(&it));
+    }
     let home = view.is_home(partition);
     Ok(Inspection { partition, home, rebuilding, own, hints })
 }

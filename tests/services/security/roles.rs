@@ -44,6 +44,7 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         // The outsider's batch is answered, with an error for each key.
         "Kv/BatchGet" => &["reader", "outsider"],
         "Kv/BatchSet" => &["writer", "outsider"],
+        "RegisterAdmin/Inspect" => &["reader"],
         "Admin/Locate" => &["reader", "writer", "monitor"],
         "Admin/Status"
         | "Admin/Members"

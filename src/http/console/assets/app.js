@@ -23,6 +23,8 @@ const pause = byId("pause", HTMLInputElement);
 const signIn = byId("sign-in", HTMLFormElement);
 const account = byId("account", HTMLButtonElement);
 const keyForm = byId("key-form", HTMLFormElement);
+const keyText = byId("key-text", HTMLInputElement);
+const keySpace = byId("key-space", HTMLSelectElement);
 const view = byId("view", HTMLElement);
 
 /** Everything that was learned with the current credentials. */
@@ -133,10 +135,13 @@ keyForm.addEventListener("submit", async (event) => {
   const lookup = ++own.lookups;
   own.explanation = h("p", { class: "muted" }, "Asking the nodes…");
   render();
-  const result = await explain(byId("key-text", HTMLInputElement).value, byId("key-encoding", HTMLSelectElement).value === "base64");
+  const result = await explain(keyText.value, byId("key-encoding", HTMLSelectElement).value === "base64", keySpace.value === "registers");
   if (lookup === own.lookups) own.explanation = h("div", {}, result);
   render();
 });
+
+// Only a register can have an empty key.
+keySpace.addEventListener("change", () => (keyText.required = keySpace.value !== "registers"));
 
 account.addEventListener("click", () => {
   if (hasToken()) return startSession(null);

@@ -4,8 +4,9 @@ import { fetchJson } from "./api.js";
 import { h } from "./dom.js";
 import { UNKNOWN, bytes, count, time } from "./format.js";
 import { badge, card, muted, table } from "./parts.js";
+import { registerCard } from "./register.js";
 
-/** @import { Content, Explanation, Read, Replica, Sibling, Tone } from "./types" */
+/** @import { Content, Explanation, Read, RegisterExplanation, Replica, Sibling, Tone } from "./types" */
 
 const KEY_BYTES_MAX = 4096;
 
@@ -23,14 +24,19 @@ const STATES = {
  * Looks a key up.
  * @param {string} typed
  * @param {boolean} isBase64
+ * @param {boolean} isRegister
  * @returns {Promise<Content>}
  */
-export async function explain(typed, isBase64) {
+export async function explain(typed, isBase64, isRegister) {
   const raw = new TextEncoder().encode(typed);
   if (raw.length > (isBase64 ? 2 : 1) * KEY_BYTES_MAX) return failure(`A key has at most ${KEY_BYTES_MAX} bytes.`);
   const encoded = isBase64 ? typed.trim() : btoa(String.fromCharCode(...raw));
-  const reply = await fetchJson(`key?key_b64=${encodeURIComponent(encoded)}`);
+  const reply = await fetchJson(`key?key_b64=${encodeURIComponent(encoded)}&register=${isRegister}`);
   if (!reply.ok) return failure(`The lookup failed: ${reply.message}.`);
+  if (isRegister) {
+    const register = /** @type {RegisterExplanation} */ (reply.body);
+    return registerCard(register, summary(typed, register), replicaState);
+  }
   const found = /** @type {Explanation} */ (reply.body);
   const headings = ["Node", "Role", "State", "Sibling", "Write", "Kind", "#Size", "Written", "Expires"];
   const rows = [
@@ -42,13 +48,18 @@ export async function explain(typed, isBase64) {
   ];
   return card(
     "Replicas",
-    h("p", {}, h("code", { id: "explained" }, typed)),
-    h("p", { class: "verdict" }, found.agree ? badge("good", "in sync") : badge("warn", "warning"), " ", h("span", {}, found.verdict)),
+    summary(typed, found),
     h("p", { id: "get" }, getResult(found)),
     table("Replicas", headings, rows),
     muted(`Partition ${found.partition}, as of ${time(Date.now())}. A write in flight can make a replica look stale, so check again to be sure.`),
   );
 }
+
+/** @type {(typed: string, found: { agree: boolean, verdict: string }) => Content} */
+const summary = (typed, { agree, verdict }) => [
+  h("p", {}, h("code", { id: "explained" }, typed)),
+  h("p", { class: "verdict" }, agree ? badge("good", "in sync") : badge("warn", "warning"), " ", h("span", {}, verdict)),
+];
 
 /** @type {(message: string) => Content} */
 const failure = (message) => h("p", { class: "card failure" }, badge("bad", "error"), " ", message);
@@ -74,7 +85,7 @@ function label(dot, read) {
   return [all > 1 ? `sibling ${place} of ${all} ` : "only value ", place === all && badge("good", "Get returns this")];
 }
 
-/** @type {(replica: Replica) => Content} */
+/** @type {(replica: Omit<Replica, "siblings">) => Content} */
 function replicaState({ state, lacks, superseded, because, rebuilding }) {
   const details = [
     lacks?.length && `${count(lacks.length, "write")} missing`,

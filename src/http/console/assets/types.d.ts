@@ -1,4 +1,4 @@
-// The documents of /ui/api/state (health/console) and /ui/api/key (health/console/key.rs).
+// The documents of /ui/api/state (health/console) and /ui/api/key (health/console/key.rs, health/explain/register.rs).
 
 export interface State {
   served_by: string;
@@ -103,6 +103,18 @@ export interface Sibling {
   value_bytes: number;
   written_ms: number;
   expires_ms?: number;
+}
+
+export interface RegisterExplanation {
+  verdict: string;
+  agree: boolean;
+  partition: number;
+  replicas: RegisterReplica[];
+}
+
+export interface RegisterReplica extends Pick<Replica, "name" | "state" | "because" | "rebuilding"> {
+  promise: number | null;
+  stored: { kind: string; version: string; stamp: string; value_bytes: number; expires_ms?: number } | null;
 }
 
 export type Tone = "good" | "warn" | "bad" | "busy" | "none";
