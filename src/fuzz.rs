@@ -339,13 +339,14 @@ fn encode_block(entries: &[Entry]) -> Vec<u8> {
     encoder.take().unwrap()
 }
 
-/// A compressed block, and one that is too short to compress.
+/// A compressed block, and two that are too short to compress.
 fn block_seeds() -> Vec<Vec<u8>> {
     let mut entry = Entry::of_record(key(), &record_with_history(), Wall(0)).unwrap();
     let compressed = encode_block(&[entry.clone(), entry.clone()]);
     entry.values.truncate(1);
     entry.values[0].bytes = "v".into();
-    vec![compressed, encode_block(&[entry])]
+    let register = Entry::register(b"r", entry.values[0].clone()).unwrap();
+    vec![compressed, encode_block(&[entry]), encode_block(&[register])]
 }
 
 /// The manifest holds the checksum of a data file, so only the length needs to be corrected.

@@ -49,6 +49,8 @@ pub mod proto {
 
     /// The request metadata that asks for a partial scan. A node that supports those echoes it.
     pub(crate) const ALLOW_PARTIAL: &str = "coterie-allow-partial";
+    /// The request metadata with the consistency level of a register scan, as its number.
+    pub(crate) const SCAN_CONSISTENCY: &str = "coterie-consistency";
 
     /// The metadata by which a client states whom it expects at an address.
     pub(crate) mod identity {

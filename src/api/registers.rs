@@ -255,7 +255,11 @@ impl<B: Backend> Registers for RegisterService<B> {
             return call.end(Err(error::register_failed(refusal, backend)));
         }
         let proto::RegisterScanRequest { prefix, page_token, keys_only } = message;
-        let message = proto::ScanRequest { prefix, page_token, keys_only, ..Default::default() };
+        let level = call.metadata.get(proto::SCAN_CONSISTENCY);
+        let consistency =
+            level.map_or(0, |it| it.to_str().ok().and_then(|it| it.parse().ok()).unwrap_or(-1));
+        let message =
+            proto::ScanRequest { prefix, page_token, keys_only, consistency, ..Default::default() };
         let pages = self.keys.scan_pages(call, message, KeySpace::Registers)?;
         Ok(pages
             .map(|pages| Box::pin(pages.map(|page| page.map(scan_response))) as Self::ScanStream))

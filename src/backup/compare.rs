@@ -1,20 +1,19 @@
 //! Finds data in a cluster that is not in a backup.
 //!
 //! A cluster that holds only part of the backup is safe to restore into: an earlier restore was
-//! interrupted. The scan and the backup both ascend by ranges of the key hash, whatever their
-//! numbers of partitions. The comparison therefore holds hashes of about one partition at a time.
+//! interrupted. The scan and the backup both ascend by ranges of the key hash, and then of
+//! the register's slot, whatever their numbers of partitions. The comparison therefore holds hashes
+//! of about one partition at a time.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::entry::{Entry, Value};
-use super::online::FullScan;
+use super::online::{FullScan, Scanned};
 use super::reader::Backup;
-use crate::client::Client;
 use crate::types::{Key, Partition};
 
 /// The part of a backup around the position of a scan.
@@ -28,22 +27,21 @@ struct Window {
     values: BTreeSet<(Partition, u64)>,
 }
 
-/// Returns the first key with a value that the backup lacks. `progress` receives the partitions
-/// that are done.
+/// Returns the first key or register with a value that the backup lacks. `progress` receives the
+/// partitions that are done.
 pub async fn find_other_data(
-    client: &Client,
+    cluster: Scanned<'_>,
     cluster_partitions: u16,
     backup: &Backup,
-    patience: Duration,
     mut progress: impl FnMut(u32),
-) -> anyhow::Result<Option<Key>> {
-    let mut scan = FullScan::new(client, &[], patience);
+) -> anyhow::Result<Option<Entry>> {
+    let mut scan = FullScan::new(cluster, &[]);
     let mut window = Window::new(backup, cluster_partitions);
     while let Some(page) = scan.next().await.context("cannot check that the cluster is empty")? {
+        let page = page?;
         for entry in page.entries {
-            let entry = Entry::of_scan(entry)?;
             if !window.contains(&entry).await? {
-                return Ok(Some(entry.key));
+                return Ok(Some(entry));
             }
         }
         progress(page.partitions_done);
@@ -64,14 +62,14 @@ impl Window {
 
     /// Whether the backup has every value of `entry`. Entries must come in the cluster's order.
     async fn contains(&mut self, entry: &Entry) -> anyhow::Result<bool> {
-        let partition = entry.key.partition(self.cluster_partitions);
-        while self.reached <= Some(entry.key.partition(self.backup_partitions))
+        let partition = entry.partition(self.cluster_partitions);
+        while self.reached <= Some(entry.partition(self.backup_partitions))
             && let Some(batch) = self.batches.recv().await
         {
-            for Entry { key, values } in batch? {
-                self.reached = Some(key.partition(self.backup_partitions));
-                let place = key.partition(self.cluster_partitions);
-                self.values.extend(values.iter().map(|value| (place, fingerprint(&key, value))));
+            for stored in batch? {
+                self.reached = Some(stored.partition(self.backup_partitions));
+                let (place, key) = (stored.partition(self.cluster_partitions), &stored.key);
+                self.values.extend(stored.values.iter().map(|it| (place, fingerprint(key, it))));
             }
             self.values = self.values.split_off(&(partition, 0));
         }
@@ -88,16 +86,16 @@ fn fingerprint(key: &Key, value: &Value) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::format_tests::{PARTITIONS, entries, write};
+    use crate::backup::format_tests::{PARTITIONS, entries, registers, write};
 
     #[tokio::test]
     async fn a_backup_is_recognized_with_any_number_of_partitions() {
         let dir = tempfile::tempdir().unwrap();
-        let mut entries = entries(5_000, 10);
+        let mut entries = [entries(5_000, 10), registers(2_000)].concat();
         write(dir.path(), &entries);
         let backup = Backup::open(dir.path()).unwrap();
         for partitions in [1, 7, PARTITIONS, 4_096] {
-            entries.sort_by_key(|entry| (entry.key.partition(partitions), entry.key.clone()));
+            entries.sort_by_key(|entry| (entry.partition(partitions), entry.key.clone()));
             let (mut window, mut held_max) = (Window::new(&backup, partitions), 0);
             for entry in entries.iter().step_by(3) {
                 assert!(window.contains(entry).await.unwrap(), "{entry:?} of {partitions}");

@@ -6,10 +6,13 @@ use std::path::Path;
 use rand::rngs::ChaCha8Rng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::entry::{Entry, Value};
-use super::manifest::{self, Incomplete, MANIFEST, Manifest, Method, Source};
+use super::entry::{Entry, KeySpace, Value};
+use super::manifest::{
+    self, CHECKPOINT, Incomplete, MANIFEST, Manifest, Method, REGISTERS_POSITION, Source,
+};
 use super::reader::Backup;
 use super::writer::Writer;
+use crate::protocol::codec::Reader;
 use crate::store::Visibility;
 use crate::types::Key;
 
@@ -40,11 +43,23 @@ pub(super) fn entries(count: u32, value_bytes: usize) -> Vec<Entry> {
         random.fill_bytes(&mut bytes);
         let mut values = vec![Value::new(bytes.into(), (number % 3).into())];
         values.extend(number.is_multiple_of(10).then(|| Value::new("".into(), u64::MAX)));
-        Entry { key: Key::new(number.to_le_bytes().to_vec()).unwrap(), values }
+        let key = Key::new(number.to_le_bytes().to_vec()).unwrap();
+        Entry { space: KeySpace::Ordinary, key, values }
     };
     let mut entries: Vec<Entry> = (0..count).map(entry).collect();
     entries.sort_by_key(|entry| (entry.key.partition(PARTITIONS), entry.key.clone()));
     entries
+}
+
+/// Registers in backup order. They have the names of [`entries`], and the empty name.
+pub(super) fn registers(count: u32) -> Vec<Entry> {
+    let register = |number: u32| {
+        let name = if number == 0 { &[][..] } else { &number.to_le_bytes()[..] };
+        Entry::register(name, Value::new(number.to_string().into(), (number % 2).into())).unwrap()
+    };
+    let mut registers: Vec<Entry> = (0..count).map(register).collect();
+    registers.sort_by_key(|entry| (entry.partition(PARTITIONS), entry.key.clone()));
+    registers
 }
 
 /// Adds entries from `first` on, with the number of added entries as the position.
@@ -134,9 +149,47 @@ fn swapped_files_are_found() {
 #[test]
 fn a_newer_format_is_not_reported_as_damage() {
     let dir = tempfile::tempdir().unwrap();
-    manifest::store(dir.path(), MANIFEST, &serde_json::json!({ "format": 2 }), Visibility::Umask)
+    manifest::store(dir.path(), MANIFEST, &serde_json::json!({ "format": 3 }), Visibility::Umask)
         .unwrap();
-    assert_unreadable(dir.path(), "backup format 2");
+    assert_unreadable(dir.path(), "backup format 3");
+}
+
+#[test]
+fn only_a_backup_with_registers_has_format_2() {
+    for (keys, count, format) in [(50, 0, 1), (50, 20, 2), (0, 2, 2)] {
+        let dir = tempfile::tempdir().unwrap();
+        let entries = [entries(keys, 10), registers(count)].concat();
+        let mut written = write(dir.path(), &entries);
+        let totals = written.totals;
+        assert_eq!((written.format, totals.keys), (format, keys.into()));
+        assert_eq!([totals.registers, 2 * totals.expiring_registers], [u64::from(count); 2]);
+        assert!(read(dir.path()).unwrap() == entries);
+        written.format = 1;
+        manifest::store(dir.path(), MANIFEST, &written, Visibility::Umask).unwrap();
+        assert_eq!(read(dir.path()).is_ok(), count == 0);
+    }
+}
+
+#[test]
+fn a_checkpoint_among_the_registers_has_format_2_even_if_the_backup_finds_none() {
+    let dir = tempfile::tempdir().unwrap();
+    create(dir.path(), source("a")).unwrap().checkpoint(REGISTERS_POSITION).unwrap();
+    assert_eq!(manifest::load::<Manifest>(dir.path(), CHECKPOINT).unwrap().unwrap().format, 2);
+    let resumed = create(dir.path(), source("a")).unwrap();
+    assert_eq!(resumed.position(), REGISTERS_POSITION);
+    assert_eq!(resumed.finish(Incomplete::default()).unwrap().format, 1);
+}
+
+#[test]
+fn another_database_or_type_is_refused_and_named() {
+    for (at, cause) in [(1, "database 5 and type 0"), (2, "database 0 and type 5")] {
+        let mut bytes = Vec::new();
+        registers(1)[0].encode(&mut bytes);
+        assert_eq!(bytes, [0, 0, 0, 0, 0, 1, b'0']);
+        bytes[at] = 5;
+        let error = Entry::decode(&mut Reader::new(bytes.into())).unwrap_err().to_string();
+        assert!(error.contains(cause) && error.contains("newer release"), "{error}");
+    }
 }
 
 #[test]
@@ -205,6 +258,7 @@ fn the_fixture_of_format_1_is_read() {
     let mut entries = read(&dir).unwrap();
     entries.sort_by_key(|entry| entry.key.clone());
     let entry = |key: &'static [u8], values: &[(&[u8], u64)]| Entry {
+        space: KeySpace::Ordinary,
         key: Key::new(key).unwrap(),
         values: values.iter().map(|it| Value::new(it.0.to_vec().into(), it.1)).collect(),
     };

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
-use super::entry::Entry;
+use super::entry::{Entry, KeySpace};
 use crate::store::Visibility;
 use crate::text::{count, grouped};
 
@@ -19,8 +19,12 @@ pub(super) const MANIFEST: &str = "manifest.json";
 pub(super) const CHECKPOINT: &str = "checkpoint.json";
 /// A document has this name until it is durable.
 pub(super) const TEMPORARY: &str = ".document.tmp";
-/// The format that this build writes, and the only one that it reads.
-pub(super) const FORMAT: u32 = 1;
+/// The format of a backup without registers, which older releases read too.
+pub(super) const FORMAT_KEYS: u32 = 1;
+/// The format of a backup with registers.
+pub(super) const FORMAT_REGISTERS: u32 = 2;
+/// Starts the position of a backup that has all ordinary keys. The register scan's token follows.
+pub(super) const REGISTERS_POSITION: &[u8] = b"registers:";
 /// Partition ranges that a warning names. The manifest lists all of them.
 const RANGES_NAMED_MAX: usize = 8;
 
@@ -73,12 +77,17 @@ pub enum Method {
 /// What a backup holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Totals {
+    /// This field and the next three count only ordinary keys.
     pub keys: u64,
     pub values: u64,
     pub keys_with_siblings: u64,
     pub expiring_values: u64,
-    /// Keys and values, before compression.
+    /// All keys and values, including those of registers, before compression.
     pub bytes: u64,
+    #[serde(default)]
+    pub registers: u64,
+    #[serde(default)]
+    pub expiring_registers: u64,
 }
 
 /// The partitions that were not read from a majority of their replicas, in ascending order.
@@ -132,11 +141,38 @@ impl Manifest {
 impl Totals {
     pub(super) fn add(&mut self, entry: &Entry) {
         let expiring = entry.values.iter().filter(|value| value.expires_ms.is_some());
-        self.keys += 1;
-        self.values += entry.values.len() as u64;
-        self.keys_with_siblings += u64::from(entry.values.len() > 1);
-        self.expiring_values += expiring.count() as u64;
         self.bytes += entry.bytes() as u64;
+        match entry.space {
+            KeySpace::Ordinary => {
+                self.keys += 1;
+                self.values += entry.values.len() as u64;
+                self.keys_with_siblings += u64::from(entry.values.len() > 1);
+                self.expiring_values += expiring.count() as u64;
+            }
+            KeySpace::Registers => {
+                self.registers += 1;
+                self.expiring_registers += expiring.count() as u64;
+            }
+        }
+    }
+
+    /// Keys and registers.
+    pub fn entries(&self) -> u64 {
+        self.keys.saturating_add(self.registers)
+    }
+
+    /// Such as `7 keys` or `7 keys and 2 registers`.
+    pub fn describe(&self) -> String {
+        let keys = count(self.keys, "key");
+        match self.registers {
+            0 => keys,
+            registers => format!("{keys} and {}", count(registers, "register")),
+        }
+    }
+
+    /// The oldest format that can hold this.
+    pub(super) fn format(&self) -> u32 {
+        if self.registers == 0 { FORMAT_KEYS } else { FORMAT_REGISTERS }
     }
 }
 
@@ -225,8 +261,9 @@ pub(crate) fn parse<T: DeserializeOwned>(text: &[u8], name: &str) -> anyhow::Res
     let invalid = || format!("{name} is invalid");
     let Versioned { format } = serde_json::from_slice(text).with_context(invalid)?;
     ensure!(
-        format == FORMAT,
-        "it has backup format {format}, and this build reads format {FORMAT}; use a newer release"
+        (FORMAT_KEYS..=FORMAT_REGISTERS).contains(&format),
+        "it has backup format {format}, and this build reads formats up to {FORMAT_REGISTERS}; use \
+         a newer release"
     );
     serde_json::from_slice(text).with_context(invalid)
 }

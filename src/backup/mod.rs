@@ -15,6 +15,7 @@ pub(crate) mod manifest;
 pub(crate) mod online;
 pub(crate) mod reader;
 pub(crate) mod restore;
+pub(crate) mod restore_registers;
 pub(crate) mod retention;
 pub(crate) mod salvage;
 pub(crate) mod series;
@@ -23,7 +24,7 @@ pub(crate) mod writer;
 #[cfg(test)]
 mod format_tests;
 
-pub(crate) use self::entry::Entry;
+pub(crate) use self::entry::{Entry, KeySpace};
 pub(crate) use self::manifest::{Incomplete, Manifest, Method, Source, ranges};
 pub(crate) use self::reader::Backup;
 pub(crate) use self::writer::Writer;

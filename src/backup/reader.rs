@@ -84,7 +84,7 @@ impl Entries {
         let Backup { dir, manifest } = &self.backup;
         loop {
             if let Some(entry) = self.block.next() {
-                let place = (entry.key.partition(manifest.source.partitions), entry.key.clone());
+                let place = (entry.partition(manifest.source.partitions), entry.key.clone());
                 let previous = self.last.replace(place);
                 ensure!(previous < self.last, "the key {:?} is out of order", entry.key);
                 self.totals.add(&entry);
@@ -120,7 +120,8 @@ fn read_manifest(dir: &Path) -> anyhow::Result<Manifest> {
     };
     let mut files = manifest.files.iter().enumerate();
     let has_standard_names = files.all(|(index, file)| file.name == DataFile::name_at(index));
-    ensure!(has_standard_names && manifest.finished_ms > 0, "{MANIFEST} is invalid");
+    let is_valid = manifest.finished_ms > 0 && manifest.format >= manifest.totals.format();
+    ensure!(has_standard_names && is_valid, "{MANIFEST} is invalid");
     Ok(manifest)
 }
 

@@ -1,4 +1,4 @@
-//! Writes the entries of a backup to a cluster.
+//! Writes the entries of a backup to a cluster. `restore_registers` handles the registers.
 //!
 //! A key's values are written oldest first. The first write has no context, so it replaces what the
 //! cluster holds. The others carry an empty context, so they become siblings, and are strict, so
@@ -15,20 +15,21 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
-use super::entry::{Entry, Value};
+use super::entry::{Entry, KeySpace, Value};
 use super::online::{RETRY_PAUSE, is_transient, unfinished};
 use super::reader::Backup;
+use super::restore_registers;
 use crate::client::{BatchOptions, Client, Error, ErrorKind, SetEntry};
 use crate::health::now_ms;
 use crate::protocol::context::Context;
 use crate::protocol::record::VersionVector;
 use crate::text::{count, grouped};
-use crate::types::{ClusterId, Key};
+use crate::types::ClusterId;
 
 /// Batches in flight, as in an import.
 const BATCHES_IN_FLIGHT: usize = 8;
 /// The API takes a TTL, so a slow write moves the expiry. A write slower than this is repeated once.
-const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(1);
+pub(super) const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Oversized keys that are named. All are counted.
 const NAMED_MAX: usize = 10;
 
@@ -53,9 +54,12 @@ pub struct Restored {
     pub keys: u64,
     pub values: u64,
     pub expired_values: u64,
+    pub registers: u64,
+    pub expired_registers: u64,
+    /// Includes registers.
     pub oversized_keys: u64,
-    /// The first oversized keys, and why each was refused.
-    pub oversized: Vec<(Key, Error)>,
+    /// The labels of the first oversized keys, and why each was refused.
+    pub oversized: Vec<(String, Error)>,
 }
 
 /// The entries that come closest to each of a cluster's limits.
@@ -63,6 +67,8 @@ pub struct Restored {
 pub struct Extremes {
     /// The size and the entry, for the value size, the number of siblings and the record size.
     largest: [Option<(usize, Entry)>; 3],
+    /// Whether some register has not expired.
+    pub has_registers: bool,
 }
 
 /// One attempt to write an entry.
@@ -109,7 +115,15 @@ impl Restore {
         }
     }
 
-    async fn restore(&self, entries: Vec<Entry>, seed: u64) -> Result<Restored, Error> {
+    async fn restore(&self, mut entries: Vec<Entry>, seed: u64) -> Result<Restored, Error> {
+        let registers =
+            entries.split_off(entries.partition_point(|it| it.space == KeySpace::Ordinary));
+        let mut restored = self.restore_keys(entries, seed).await?;
+        restored.add(restore_registers::write_all(self, &registers).await?);
+        Ok(restored)
+    }
+
+    async fn restore_keys(&self, entries: Vec<Entry>, seed: u64) -> Result<Restored, Error> {
         let mut jobs = self.write(entries, seed).await?;
         self.check_siblings(&mut jobs).await;
         let again = jobs.extract_if(.., |job| job.in_doubt || job.oversized.is_some());
@@ -123,7 +137,7 @@ impl Restore {
                     self.client.delete(entry.key.bytes().clone()).await?;
                 }
                 restored.oversized_keys += 1;
-                restored.oversized.push((entry.key, error));
+                restored.oversized.push((entry.label(), error));
             } else {
                 restored.keys += u64::from(written > 0);
                 restored.values += written as u64;
@@ -201,7 +215,7 @@ impl Restore {
         }
     }
 
-    fn now_ms(&self) -> u64 {
+    pub(super) fn now_ms(&self) -> u64 {
         now_ms().saturating_add_signed(self.clock_offset_ms)
     }
 }
@@ -245,6 +259,8 @@ impl Restored {
         self.keys += other.keys;
         self.values += other.values;
         self.expired_values += other.expired_values;
+        self.registers += other.registers;
+        self.expired_registers += other.expired_registers;
         self.oversized_keys += other.oversized_keys;
         self.oversized.extend(other.oversized);
         self.oversized.truncate(NAMED_MAX);
@@ -257,6 +273,7 @@ impl Extremes {
         let live = entry.values.iter().filter(|value| value.is_live(now_ms));
         let lengths = live.map(|value| value.bytes.len());
         let sizes = [lengths.clone().max().unwrap_or(0), lengths.clone().count(), lengths.sum()];
+        self.has_registers |= entry.space == KeySpace::Registers && sizes[1] > 0;
         for (largest, size) in self.largest.iter_mut().zip(sizes) {
             if largest.as_ref().is_none_or(|(largest, _)| size > *largest) {
                 *largest = Some((size, entry.clone()));
@@ -264,15 +281,14 @@ impl Extremes {
         }
     }
 
-    fn refusal(&self, key: &Key, error: &Error) -> anyhow::Error {
+    fn refusal(&self, label: &str, error: &Error) -> anyhow::Error {
         let size = |it: &Option<(usize, Entry)>| it.as_ref().map_or(0, |it| it.0 as u64);
         let [value, siblings, record] = self.largest.each_ref().map(size);
         anyhow::anyhow!("{}", error.message()).context(format!(
-            "the key `{}` exceeds the cluster's limits, so the restore stopped. The backup has up \
+            "the key `{label}` exceeds the cluster's limits, so the restore stopped. The backup has up \
              to {} in a value (limits.value_bytes), {} of a key (limits.siblings) and {} bytes in \
              all values of a key (limits.record_bytes). Raise the limits on every node, or use \
              --skip-oversized",
-            key.bytes().escape_ascii(),
             count(value, "byte"),
             count(siblings, "value"),
             grouped(record),
@@ -281,7 +297,7 @@ impl Extremes {
 }
 
 /// Whether a node refused a write for its size. Everything else about a restored write is valid.
-fn is_oversized(error: &Error) -> bool {
+pub(super) fn is_oversized(error: &Error) -> bool {
     (error.kind() == ErrorKind::Invalid && !error.node().is_empty())
         || ["TOO_MANY_SIBLINGS", "RECORD_TOO_LARGE"].contains(&error.reason())
 }

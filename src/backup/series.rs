@@ -12,7 +12,6 @@ use super::manifest::{self, CHECKPOINT, DataFile, MANIFEST, Manifest, Source};
 use super::retention;
 use super::writer::Writer;
 use crate::store::Visibility;
-use crate::text::count;
 
 /// An unfinished backup is resumed if its last checkpoint is this recent. That covers a restarted
 /// job. After that, its data would be older than the name of a new backup suggests.
@@ -139,9 +138,9 @@ pub fn check_one_cluster(finished: &[Stored]) -> anyhow::Result<Option<String>> 
         Some(format!(
             "{} has {}, and {} has {}",
             newest.dir.display(),
-            count(ours.totals.keys, "key"),
+            ours.totals.describe(),
             older.dir.display(),
-            count(older.manifest()?.totals.keys, "key"),
+            older.manifest()?.totals.describe(),
         ))
     };
     if let Some(both) = describe(Relation::Other) {

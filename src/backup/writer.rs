@@ -16,8 +16,8 @@ use super::block::BlockEncoder;
 use super::entry::Entry;
 use super::lineage::{Lineage, Relation};
 use super::manifest::{
-    self, CHECKPOINT, Checkpoint, DataFile, FORMAT, Incomplete, MANIFEST, Manifest, Method, Source,
-    Totals,
+    self, CHECKPOINT, Checkpoint, DataFile, FORMAT_KEYS, FORMAT_REGISTERS, Incomplete, MANIFEST,
+    Manifest, Method, REGISTERS_POSITION, Source, Totals,
 };
 use crate::health::now_ms;
 use crate::store::Visibility;
@@ -77,9 +77,9 @@ impl Writer {
         self.manifest.warnings.push(warning);
     }
 
-    /// Adds a key. Keys must ascend by partition, and then by key.
+    /// Adds an entry. Entries must ascend by partition, and then by key.
     pub fn add(&mut self, entry: &Entry) -> anyhow::Result<()> {
-        let place = Some((entry.key.partition(self.manifest.source.partitions), entry.key.clone()));
+        let place = Some((entry.partition(self.manifest.source.partitions), entry.key.clone()));
         ensure!(self.last < place, "the key {:?} is out of order", entry.key);
         ensure!(!entry.values.is_empty(), "the key {:?} has no value", entry.key);
         self.last = place;
@@ -111,6 +111,7 @@ impl Writer {
     /// Completes the backup.
     pub fn finish(mut self, incomplete: Incomplete) -> anyhow::Result<Manifest> {
         self.close_file().with_context(|| self.unwritable())?;
+        self.manifest.format = self.manifest.totals.format();
         self.manifest.incomplete = incomplete;
         self.manifest.finished_ms = now_ms();
         manifest::store(&self.dir, MANIFEST, &self.manifest, self.visibility)
@@ -176,7 +177,11 @@ impl Writer {
     }
 
     fn store_checkpoint(&self) -> io::Result<()> {
-        let (manifest, position) = (self.manifest.clone(), STANDARD.encode(&self.position));
+        // An older release must not resume the scan of registers, even if that has found none yet.
+        let is_at_registers = self.position.starts_with(REGISTERS_POSITION);
+        let format = if is_at_registers { FORMAT_REGISTERS } else { self.manifest.totals.format() };
+        let manifest = Manifest { format, ..self.manifest.clone() };
+        let position = STANDARD.encode(&self.position);
         manifest::store(&self.dir, CHECKPOINT, &Checkpoint { manifest, position }, self.visibility)
     }
 
@@ -233,7 +238,7 @@ fn resumable(dir: &Path, source: &Source) -> anyhow::Result<Option<Checkpoint>> 
 
 fn new_manifest(source: Source) -> Manifest {
     Manifest {
-        format: FORMAT,
+        format: FORMAT_KEYS,
         id: manifest::hex(rand::random()),
         source,
         began_ms: now_ms(),

@@ -14,6 +14,7 @@ use super::series::{self, IfUnsure};
 use super::{failure, local_path};
 use crate::backup::hints::HintWait;
 use crate::backup::manifest::Totals;
+use crate::backup::online::Scanned;
 use crate::backup::{Backup, Entry, Manifest, Method, Source, Writer, online, retention};
 use crate::client::{Client, Options};
 use crate::proto::{ClusterView, CollectRequest, StatusResponse};
@@ -38,7 +39,8 @@ const ONLINE: [&str; 5] = ["addr", "context", "pinned", "timeout", "hints_timeou
 #[command(after_help = "\
 The backup is compressed and checksummed, and keeps siblings and expiry times. It has every write
 that a majority of replicas stored before it began, or a later write of the same key. It first
-waits for existing hints, except those for nodes that are down.
+waits for existing hints, except those for nodes that are down. Registers are included, without
+their versions. Older releases cannot read a backup that has any.
 
 DIR must be a local directory that is new or empty. If a backup is interrupted, run the same command
 again to resume it.
@@ -97,6 +99,7 @@ pub struct BackupArgs {
 #[derive(Serialize)]
 pub(super) struct Summary<'a> {
     id: &'a str,
+    format: u32,
     method: Method,
     cluster_name: &'a str,
     cluster_id: &'a str,
@@ -129,6 +132,7 @@ impl<'a> Summary<'a> {
         let Manifest { source, incomplete, .. } = manifest;
         Self {
             id: &manifest.id,
+            format: manifest.format,
             method: source.method,
             cluster_name: &source.cluster_name,
             cluster_id: &source.cluster_id,
@@ -193,7 +197,7 @@ async fn take_or_verify(args: &BackupArgs) -> anyhow::Result<()> {
 
 /// Reads the whole backup, and shows each entry to `visit`.
 pub(super) fn verify(backup: &Backup, mut visit: impl FnMut(&Entry)) -> anyhow::Result<()> {
-    let progress = Progress::start("verify", Some(backup.manifest().totals.keys), "keys");
+    let progress = Progress::start("verify", Some(backup.manifest().totals.entries()), "keys");
     let read = (1_u64..).zip(backup.entries()).try_for_each(|(keys, entry)| {
         if keys.is_multiple_of(PROGRESS_KEYS) {
             progress.set(keys);
@@ -273,7 +277,7 @@ fn check_bootstrapped(status: &StatusResponse) -> anyhow::Result<()> {
 async fn take(args: &BackupArgs) -> anyhow::Result<(PathBuf, Manifest, bool)> {
     let client = client(&args.target, args.timeout)?;
     // This refuses a user without the monitor role before anything is written.
-    let partitions = first_view(&client, CollectRequest::default()).await?.asked().partitions;
+    let view = first_view(&client, CollectRequest::default()).await?;
     let source = source_of(&client).await?;
     let visibility = Visibility::owner_if(client.dialer().uses_tls());
     let create = if args.keep.is_some() { crate::backup::series::next } else { Writer::create };
@@ -281,16 +285,16 @@ async fn take(args: &BackupArgs) -> anyhow::Result<(PathBuf, Manifest, bool)> {
     let (dir, resumed) = (writer.dir().to_owned(), !writer.position().is_empty());
     if resumed {
         let Manifest { began_ms, totals, .. } = writer.manifest();
-        let (began, keys) = (timestamp(*began_ms), term::count(totals.keys, "key"));
+        let (began, keys) = (timestamp(*began_ms), totals.describe());
         term::note(format_args!("resuming the backup that began at {began}, after {keys}"));
     } else if let Some(warning) = wait_for_hints(&client, args.hints_timeout).await? {
         writer.warn(warning);
     }
-    let progress = Progress::start("backup", Some(partitions.into()), "partitions");
-    let show = |partitions: u32, keys| {
-        progress.show(partitions.into(), &format!("partitions, {}", term::count(keys, "key")));
+    let progress = Progress::start("backup", Some(view.asked().partitions.into()), "partitions");
+    let show = |partitions: u32, totals: &Totals| {
+        progress.show(partitions.into(), &format!("partitions, {}", totals.describe()));
     };
-    let finished = online::back_up(&client, writer, args.timeout, show).await;
+    let finished = online::back_up(Scanned::new(&client, &view, args.timeout), writer, show).await;
     progress.finish();
     Ok((dir, finished?, resumed))
 }
@@ -322,7 +326,7 @@ fn print(verb: &str, dir: &Path, manifest: &Manifest, took: Duration) -> anyhow:
     let Manifest { source, totals, .. } = manifest;
     term::line(format_args!(
         "{verb} {} ({}, {} stored) in {}",
-        term::count(totals.keys, "key"),
+        totals.describe(),
         term::count(totals.bytes, "byte"),
         term::grouped(manifest.stored_bytes()),
         term::span(took),
@@ -330,7 +334,7 @@ fn print(verb: &str, dir: &Path, manifest: &Manifest, took: Duration) -> anyhow:
     term::line(format_args!(
         "{} with siblings, {} with an expiry time",
         term::count(totals.keys_with_siblings, "key"),
-        term::count(totals.expiring_values, "value"),
+        term::count(totals.expiring_values.saturating_add(totals.expiring_registers), "value"),
     ))?;
     let method = match source.method {
         Method::Online => "online backup",

@@ -11,10 +11,11 @@ use super::backup::{Summary, client, first_view, print_warnings, source_of, veri
 use super::exit::{self, Coded, Exit};
 use super::local_path;
 use super::series::{self, IfUnsure};
-use crate::backup::Backup;
 use crate::backup::compare::find_other_data;
 use crate::backup::lineage::{Lineage, Relation};
+use crate::backup::online::Scanned;
 use crate::backup::restore::{Extremes, Restore, Restored};
+use crate::backup::{Backup, KeySpace, restore_registers};
 use crate::client::Client;
 use crate::proto::{ClusterView, CollectRequest};
 use crate::term::{self, Output, Progress};
@@ -24,6 +25,7 @@ use crate::term::{self, Output, Progress};
 #[command(after_help = "\
 The cluster can have any number of nodes and partitions. The whole backup is verified before
 anything is written. Siblings and expiry times are kept, and values that have expired are skipped.
+Registers get new versions, and need a cluster that supports them.
 
 The cluster must be empty, or hold only data from this backup. If a restore is interrupted, run
 the same command again.
@@ -61,6 +63,8 @@ struct Document<'a> {
     keys: u64,
     values: u64,
     expired_values: u64,
+    registers: u64,
+    expired_registers: u64,
     oversized_keys: u64,
     seconds: f64,
     backup: Summary<'a>,
@@ -80,8 +84,8 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<Exit> {
     if restored.oversized_keys > 0 {
         let keys = term::count(restored.oversized_keys, "oversized key");
         term::note(format_args!("warning: skipped {keys}, including:"));
-        for (key, error) in &restored.oversized {
-            term::note(format_args!("  {}: {}", key.bytes().escape_ascii(), error.message()));
+        for (label, error) in &restored.oversized {
+            term::note(format_args!("  {label}: {}", error.message()));
         }
     }
     exit::told(match args.output {
@@ -89,6 +93,8 @@ pub async fn restore(args: RestoreArgs) -> anyhow::Result<Exit> {
             keys: restored.keys,
             values: restored.values,
             expired_values: restored.expired_values,
+            registers: restored.registers,
+            expired_registers: restored.expired_registers,
             oversized_keys: restored.oversized_keys,
             seconds: started.elapsed().as_secs_f64(),
             backup: Summary::of(backup.manifest()),
@@ -107,6 +113,9 @@ async fn write(
     let sent_ms = term::now_ms();
     let view = first_view(&client, CollectRequest::default()).await?;
     let clock_offset_ms = clock_offset_ms(&view, sent_ms, term::now_ms());
+    if extremes.has_registers {
+        restore_registers::check_support(&client, args.timeout).await?;
+    }
     if !args.overwrite {
         refuse_other_data(&client, &view, backup, args.timeout).await?;
     }
@@ -117,7 +126,7 @@ async fn write(
         patience: args.timeout,
         skip_oversized: args.skip_oversized,
     };
-    let progress = Progress::start("restore", Some(backup.manifest().totals.keys), "keys");
+    let progress = Progress::start("restore", Some(backup.manifest().totals.entries()), "keys");
     let restored = restore.run(backup, extremes, |so_far| progress.set(so_far.processed)).await;
     progress.finish();
     restored
@@ -132,10 +141,10 @@ async fn refuse_other_data(
     let status = view.asked();
     let progress = Progress::start("checking the cluster", Some(status.partitions.into()), "");
     let show = |done: u32| progress.show(done.into(), "partitions");
-    let other =
-        find_other_data(client, status.partitions.try_into()?, backup, patience, show).await;
+    let cluster = Scanned::new(client, view, patience);
+    let other = find_other_data(cluster, status.partitions.try_into()?, backup, show).await;
     progress.finish();
-    let Some(key) = other? else {
+    let Some(entry) = other? else {
         // A scan does not show which keys were deleted after the backup.
         let problem =
             match Lineage::of(&source_of(client).await?).relation(&backup.manifest().source) {
@@ -150,12 +159,13 @@ async fn refuse_other_data(
              Restore into a new cluster, or use --overwrite"
         );
     };
+    let noun = if entry.space == KeySpace::Registers { "the register " } else { "" };
     anyhow::bail!(
-        "the cluster {} holds data that is not in this backup, such as the value of `{}`; nothing \
+        "the cluster {} holds data that is not in this backup, such as the value of {noun}`{}`; nothing \
          was written. Restore into an empty cluster, or use --overwrite to replace the keys that \
          are in the backup",
         status.cluster_name,
-        key.bytes().escape_ascii(),
+        entry.name().escape_ascii(),
     )
 }
 
@@ -179,10 +189,17 @@ fn without_unknown_outcome(error: anyhow::Error) -> anyhow::Error {
 
 fn print(restored: &Restored, took: Duration) -> anyhow::Result<()> {
     let (keys, values) = (term::count(restored.keys, "key"), term::count(restored.values, "value"));
-    term::line(format_args!("restored {keys} with {values} in {}", term::span(took)))?;
-    if restored.expired_values > 0 {
-        let expired = term::count(restored.expired_values, "expired value");
-        term::line(format_args!("skipped {expired}"))?;
+    let registers = match restored.registers {
+        0 => String::new(),
+        registers => format!(" and {}", term::count(registers, "register")),
+    };
+    term::line(format_args!("restored {keys} with {values}{registers} in {}", term::span(took)))?;
+    let expired = [
+        (restored.expired_values, "expired value"),
+        (restored.expired_registers, "expired register"),
+    ];
+    for (number, noun) in expired.into_iter().filter(|(number, _)| *number > 0) {
+        term::line(format_args!("skipped {}", term::count(number, noun)))?;
     }
     Ok(())
 }

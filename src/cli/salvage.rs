@@ -220,7 +220,7 @@ fn print(
     if let Some(manifest) = manifest {
         term::line(format_args!(
             "salvaged {} to {} in {}",
-            term::count(manifest.totals.keys, "key"),
+            manifest.totals.describe(),
             to.display(),
             term::span(started.elapsed()),
         ))?;

@@ -45,6 +45,15 @@ pub(super) fn open(dir: &Path, if_unsure: IfUnsure) -> anyhow::Result<Backup> {
         (Some(doubt), IfUnsure::Warn) => term::note(format_args!("warning: {doubt}")),
         (None, _) => {}
     }
+    let registers = |stored: &Stored| stored.manifest().map(|it| it.totals.registers);
+    if registers(newest) == Some(0)
+        && let Some(older) = older.last().filter(|it| registers(it) > Some(0))
+    {
+        term::note(format_args!(
+            "warning: it has no registers, unlike {}; an older release leaves them out",
+            older.dir.display()
+        ));
+    }
     Backup::open(&newest.dir)
 }
 
@@ -97,17 +106,18 @@ pub(super) fn list(root: &Path, output: Output) -> anyhow::Result<()> {
     if output == Output::Json {
         return term::json(&serde_json::json!({ "backups": rows }));
     }
-    let mut table = term::table(&["NAME", "STATE", "KEYS", "STORED BYTES", "CLUSTER"]);
+    let mut table = term::table(&["NAME", "STATE", "KEYS", "REGISTERS", "STORED BYTES", "CLUSTER"]);
     for (row, stored) in rows.iter().zip(&backups) {
-        let sizes =
-            stored.manifest().map(|it| [it.totals.keys, it.stored_bytes()].map(term::grouped));
-        let [keys, bytes] = sizes.unwrap_or_else(|| ["-", "-"].map(String::from));
+        let sizes = stored
+            .manifest()
+            .map(|it| [it.totals.keys, it.totals.registers, it.stored_bytes()].map(term::grouped));
+        let [keys, registers, bytes] = sizes.unwrap_or_else(|| ["-"; 3].map(String::from));
         let cluster = match row.cluster {
             Relation::Same => "same as newest",
             Relation::Other => "other",
             Relation::Unknown => "unknown",
         };
-        table.add_row([row.name, row.state, &keys, &bytes, cluster]);
+        table.add_row([row.name, row.state, &keys, &registers, &bytes, cluster]);
     }
     Ok(term::line(table.trim_fmt())?)
 }

@@ -46,6 +46,7 @@
 mod admin;
 mod batch;
 mod builder;
+mod bulk_registers;
 mod call;
 mod connection;
 mod connector;
@@ -69,6 +70,7 @@ mod transport;
 
 pub use self::batch::SetEntry;
 pub use self::builder::ClientBuilder;
+pub(crate) use self::bulk_registers::{RegisterLoad, RegisterPages, lacks_registers};
 pub use self::connection::Connection;
 pub(crate) use self::connection::Dialer;
 pub use self::error::{Error, ErrorKind};

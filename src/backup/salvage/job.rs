@@ -11,7 +11,7 @@ use super::membership::{self, Membership};
 use super::merge::Merge;
 use super::source::{Kind, PartitionState, Source};
 use crate::backup::entry::Entry;
-use crate::backup::manifest::{self, Incomplete, Method};
+use crate::backup::manifest::{self, Incomplete, Method, ranges};
 use crate::backup::writer::Writer;
 use crate::protocol::rounds::Verdict;
 use crate::store::offline::OfflineStore;
@@ -27,6 +27,8 @@ pub(crate) struct Salvage {
     tallies: Vec<Tally>,
     /// One for each partition that has been surveyed.
     plans: Vec<Plan>,
+    /// The same for their register partitions. Empty if the cluster cannot have had registers.
+    register_plans: Vec<Plan>,
 }
 
 /// What one directory, or one quarantined engine, contributes.
@@ -34,7 +36,7 @@ pub(crate) struct Salvage {
 pub(crate) struct DirectoryReport {
     pub(crate) path: String,
     pub(crate) node: Option<String>,
-    /// Intact records, including tombstones.
+    /// Intact records, including tombstones and registers.
     pub(crate) records: u64,
     pub(crate) hints: u64,
     /// The partitions for which it counts toward a majority.
@@ -56,6 +58,7 @@ struct Tally {
 }
 
 struct Plan {
+    partition: Partition,
     coverage: Coverage,
     /// The copies to merge.
     copies: Vec<Part>,
@@ -85,7 +88,14 @@ impl Salvage {
         warnings.extend(membership::select(&mut sources)?);
         let membership = Membership::new(&sources);
         let tallies = vec![Tally::default(); sources.len()];
-        Ok(Self { sources, membership, warnings, tallies, plans: Vec::new() })
+        Ok(Self {
+            sources,
+            membership,
+            warnings,
+            tallies,
+            plans: Vec::new(),
+            register_plans: Vec::new(),
+        })
     }
 
     pub(crate) fn partitions(&self) -> u16 {
@@ -110,15 +120,22 @@ impl Salvage {
 
     /// The first pass: verifies every record. `progress` gets the number of finished partitions.
     pub(crate) fn survey(&mut self, mut progress: impl FnMut(u16)) {
-        for partition in 0..self.partitions() {
-            let plan = self.survey_partition(Partition(partition));
+        let has_registers = self.sources.iter().any(|source| source.may_have_registers);
+        for partition in (0..self.partitions()).map(Partition) {
+            let (plan, mut found) = self.survey_partition(partition);
             self.plans.push(plan);
-            progress(partition + 1);
+            if has_registers {
+                let (plan, of_registers) = self.survey_partition(partition.registers());
+                self.register_plans.push(plan);
+                found.iter_mut().zip(&of_registers).for_each(|(it, other)| it.add_registers(other));
+            }
+            self.tallies.iter_mut().zip(&found).for_each(|(tally, found)| tally.add(found));
+            progress(partition.0 + 1);
         }
     }
 
-    /// The second pass: writes the keys that a read at `now` would find. A disk that fails between
-    /// the passes can add to [`Self::incomplete`].
+    /// The second pass: writes the keys, and then the registers, that a read at `now` would find. A
+    /// disk that fails between the passes can add to [`Self::incomplete`].
     pub(crate) fn write(
         &mut self,
         writer: &mut Writer,
@@ -126,7 +143,8 @@ impl Salvage {
         mut progress: impl FnMut(u16),
     ) -> anyhow::Result<()> {
         let (sources, partitions) = (&self.sources, self.membership.partitions);
-        for (partition, plan) in (0..partitions).map(Partition).zip(&mut self.plans) {
+        for plan in self.plans.iter_mut().chain(&mut self.register_plans) {
+            let partition = plan.partition;
             let copies = plan.copies.iter().map(|part| {
                 let source = &sources[part.source];
                 source.records(&source.streams[part.stream], partition, partitions)
@@ -135,7 +153,12 @@ impl Salvage {
             let cuts = with_cuts.iter().flat_map(|source| source.cuts(partition).0);
             let mut merge = Merge::new(partition, copies, cuts);
             for (key, record) in merge.by_ref() {
-                if let Some(entry) = Entry::of_record(key, &record, now) {
+                let entry = if partition.holds_registers() {
+                    Entry::of_register_record(key, &record, now)?
+                } else {
+                    Entry::of_record(key, &record, now)
+                };
+                if let Some(entry) = entry {
                     writer.add(&entry)?;
                 }
             }
@@ -148,18 +171,45 @@ impl Salvage {
                 }
             }
             writer.advance(&[])?;
-            progress(partition.0 + 1);
+            progress(partition.ordinary().0 + 1);
         }
         Ok(())
     }
 
-    /// The surveyed partitions that lack a majority of complete copies.
+    /// The surveyed partitions that lack a majority of complete copies, of their keys or their registers.
     pub(crate) fn incomplete(&self) -> Incomplete {
-        let with = |coverage| {
-            let plans = self.plans.iter().zip(0..self.partitions());
-            plans.filter(|(plan, _)| plan.coverage == coverage).map(|(_, number)| number).collect()
+        Incomplete {
+            minority: self.partitions_with(|keys, registers| {
+                keys == Coverage::Minority
+                    || (keys == Coverage::Majority && registers != Coverage::Majority)
+            }),
+            missing: self.partitions_with(|keys, _| keys == Coverage::Missing),
+        }
+    }
+
+    /// Selects partitions by the coverage of their ordinary keys and of their registers.
+    fn partitions_with(&self, select: impl Fn(Coverage, Coverage) -> bool) -> Vec<u16> {
+        let is_selected = |keys: &&Plan| {
+            let registers = self.register_plans.get(usize::from(keys.partition.0));
+            select(keys.coverage, registers.unwrap_or(keys).coverage)
         };
-        Incomplete { minority: with(Coverage::Minority), missing: with(Coverage::Missing) }
+        self.plans.iter().filter(is_selected).map(|plan| plan.partition.0).collect()
+    }
+
+    /// Names the partitions whose registers are less complete than their ordinary keys.
+    fn register_warnings(&self) -> impl Iterator<Item = String> {
+        let minority = self.partitions_with(|keys, registers| {
+            keys == Coverage::Majority && registers == Coverage::Minority
+        });
+        let missing = self.partitions_with(|keys, registers| {
+            keys != Coverage::Missing && registers == Coverage::Missing
+        });
+        let kinds = [(minority, "lack a majority of complete copies"), (missing, "have no copy")];
+        kinds.into_iter().filter(|(numbers, _)| !numbers.is_empty()).map(|(numbers, problem)| {
+            let (partitions, list) =
+                (count(numbers.len() as u64, "partition"), ranges(&numbers, None));
+            format!("the registers of {partitions} {problem}, unlike their ordinary keys: {list}")
+        })
     }
 
     /// The members that no directory stands for.
@@ -201,15 +251,18 @@ impl Salvage {
             let path = source.store.path.display();
             warnings.extend(problems.iter().map(|problem| format!("{path}: {problem}")));
         }
+        warnings.extend(self.register_warnings());
         warnings
     }
 
-    fn survey_partition(&mut self, partition: Partition) -> Plan {
+    /// Also returns what it found in each source.
+    fn survey_partition(&self, partition: Partition) -> (Plan, Vec<Tally>) {
+        let mut tallies = vec![Tally::default(); self.sources.len()];
         let states: Vec<_> = self.sources.iter().map(|source| source.state(partition)).collect();
         let closed = states.iter().map(|state| state.rounds.closed).max().unwrap_or_default();
         let (mut parts, mut facts) = (Vec::new(), Vec::new());
         for (at, (source, state)) in self.sources.iter().zip(&states).enumerate() {
-            let tally = &mut self.tallies[at];
+            let tally = &mut tallies[at];
             let is_late = state.rounds.judge_news(closed) == Some(Verdict::Late);
             for (index, stream) in source.streams.iter().enumerate() {
                 let mut found = source.records(stream, partition, self.membership.partitions);
@@ -248,7 +301,7 @@ impl Salvage {
             known.filter_map(|(source, it)| ghosts_known_after(source, it, partition, closed));
         let known_after = known.min().unwrap_or(closed);
         let (coverage, uses) = judge(&facts, &self.membership.replicas(partition), known_after);
-        for (at, tally) in self.tallies.iter_mut().enumerate() {
+        for (at, tally) in tallies.iter_mut().enumerate() {
             let has = |wanted: Use| {
                 let mut own = parts.iter().zip(&uses).filter(|(part, _)| part.source == at);
                 own.any(|(part, it)| *it == wanted && (part.records > 0 || *it == Use::Complete))
@@ -259,11 +312,34 @@ impl Salvage {
         }
         let merged = parts.into_iter().zip(uses);
         let merged = merged.filter(|(part, it)| part.records > 0 && *it != Use::Skipped);
-        Plan { coverage, copies: merged.map(|(part, _)| part).collect(), needs_cuts }
+        let copies = merged.map(|(part, _)| part).collect();
+        (Plan { partition, coverage, copies, needs_cuts }, tallies)
     }
 }
 
 impl Tally {
+    fn add(&mut self, other: &Self) {
+        self.combine(other, |own, other| own + other);
+        self.complete += other.complete;
+    }
+
+    /// Adds a register partition to the tally of its ordinary one. Together they count once.
+    fn add_registers(&mut self, other: &Self) {
+        self.combine(other, u64::max);
+        self.complete = self.complete.min(other.complete);
+    }
+
+    fn combine(&mut self, other: &Self, partitions: fn(u64, u64) -> u64) {
+        self.records += other.records;
+        self.hints += other.hints;
+        self.corrupt += other.corrupt;
+        self.damaged = partitions(self.damaged, other.damaged);
+        self.rebuilding = partitions(self.rebuilding, other.rebuilding);
+        self.late = partitions(self.late, other.late);
+        self.doubtful = partitions(self.doubtful, other.doubtful);
+        self.skipped = partitions(self.skipped, other.skipped);
+    }
+
     fn problems(&self) -> impl Iterator<Item = String> {
         let findings = [
             (self.corrupt, "record", "failed the checksum"),

@@ -9,6 +9,8 @@
 //! The survey reads everything before the first byte is written, so the operator learns of a loss
 //! first, and the merge knows which copies to distrust.
 //!
+//! Register partitions go through the same steps. Their records merge to the highest stamp.
+//!
 //! Invariants:
 //!
 //! - Nothing in a source directory changes.

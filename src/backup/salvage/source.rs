@@ -4,18 +4,22 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::protocol::control::{META_PREFIX, StoredCluster};
+use crate::protocol::control::{META_PREFIX, StoredCluster, level_to_store};
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::lost::{Mark, lost_marker};
 use crate::protocol::meta::partition_key;
 use crate::protocol::record::Sealed;
+use crate::protocol::register::RegisterKey;
 use crate::protocol::rounds::{PastCut, Rounds};
 use crate::protocol::worker::{CUTS_PREFIX, LOST_RECORD_PREFIX, QUARANTINE_PREFIX, ROUNDS_PREFIX};
-use crate::store::Space;
 use crate::store::offline::{Entries, OfflineStore};
+use crate::store::{Change, Space};
 use crate::types::{Key, Partition};
 
 /// The default, which is assumed if the records fit it and no directory names the cluster.
 const USUAL_PARTITIONS: u16 = 4096;
+/// The limit of `replication.partitions`.
+const PARTITIONS_MAX: u16 = 16_384;
 
 pub(super) struct Source {
     pub(super) store: OfflineStore,
@@ -24,6 +28,8 @@ pub(super) struct Source {
     pub(super) streams: Vec<Stream>,
     /// Whether hints may have been lost to damage.
     pub(super) has_damaged_hints: bool,
+    /// False if the metadata shows that the node had not prepared feature level 3.
+    pub(super) may_have_registers: bool,
 }
 
 /// The records under the keys `prefix ‖ partition ‖ key`.
@@ -53,7 +59,7 @@ pub(super) struct PartitionState {
     pub(super) is_damaged: bool,
 }
 
-/// The intact records that one stream has for one partition, in key order.
+/// The intact records that one stream has for one partition, in key order. Promises are left out.
 pub(super) struct Records<'a> {
     entries: Entries<'a>,
     key_at: usize,
@@ -65,8 +71,15 @@ pub(super) struct Records<'a> {
 
 impl Source {
     pub(super) fn new(store: OfflineStore) -> Self {
-        let control: Vec<_> = store.scan(Space::Meta, META_PREFIX).collect();
+        let mut entries = store.scan(Space::Meta, META_PREFIX);
+        let control: Vec<_> = entries.by_ref().collect();
+        let is_damaged = entries.is_damaged();
+        drop(entries);
         let cluster = StoredCluster::read(&control, store.node.as_ref());
+        let change = |(key, value)| Change { space: Space::Meta, key, value: Some(value) };
+        let level = level_to_store(&control.into_iter().map(change).collect::<Vec<_>>());
+        let may_have_registers =
+            is_damaged || cluster.is_none() || level >= Some(FeatureLevel::REGISTERS);
         let mut hints = store.scan(Space::Hints, b"");
         let targets: BTreeSet<_> =
             hints.by_ref().filter_map(|(key, _)| hint_prefix(&key, 0)).collect();
@@ -79,7 +92,7 @@ impl Source {
         for (kind, prefixes) in [(Kind::Hints, targets), (Kind::Quarantined, quarantined)] {
             streams.extend(prefixes.into_iter().map(|prefix| Stream { kind, prefix }));
         }
-        Self { store, cluster, streams, has_damaged_hints }
+        Self { store, cluster, streams, has_damaged_hints, may_have_registers }
     }
 
     pub(super) fn has_data(&self) -> bool {
@@ -88,12 +101,12 @@ impl Source {
 
     /// A number of partitions that puts the records where they are stored.
     pub(super) fn infer_partitions(&self) -> u16 {
-        let mut counts: Vec<u16> = (1..=u16::MAX).collect();
+        let mut counts: Vec<u16> = (1..=PARTITIONS_MAX).collect();
         for (stored, value) in self.store.scan(Space::Records, b"") {
             let Some(&partition) = stored.first_chunk() else { continue };
             let partition = Partition(u16::from_be_bytes(partition));
             if let Some((key, _)) = verified(partition, stored.slice(2..), value) {
-                counts.retain(|&count| key.partition(count) == partition);
+                counts.retain(|&count| belongs_to(&key, partition, count));
             }
             if counts.len() <= 1 {
                 break;
@@ -130,8 +143,10 @@ impl Source {
         let key = partition_key(ROUNDS_PREFIX, partition);
         let rounds = first(&key).filter(|(found, _)| *found == key);
         let rounds = rounds.map_or_else(|| Ok(Rounds::default()), |(_, it)| Rounds::decode(it));
+        let mut is_lost = |it| first(&lost_marker(it)).is_some_and(|(_, it)| Mark::is_loss(&it));
+        // The marker of an ordinary partition also stands for its registers.
         let is_rebuilding =
-            first(&lost_marker(partition)).is_some_and(|(_, it)| Mark::is_loss(&it));
+            is_lost(partition) || (partition.holds_registers() && is_lost(partition.ordinary()));
         let lacks_records = first(&partition_key(LOST_RECORD_PREFIX, partition)).is_some();
         let is_damaged = is_damaged || rounds.is_err();
         PartitionState {
@@ -165,12 +180,22 @@ impl Iterator for Records<'_> {
         loop {
             let (key, value) = self.entries.next()?;
             match verified(self.partition, key.slice(self.key_at..), value) {
-                Some(record) if record.0.partition(self.partitions) == self.partition => {
+                Some((key, _))
+                    if self.partition.holds_registers() && RegisterKey::is_promise(&key) => {}
+                Some(record) if belongs_to(&record.0, self.partition, self.partitions) => {
                     return Some(record);
                 }
                 _ => self.corrupt += 1,
             }
         }
+    }
+}
+
+fn belongs_to(key: &Key, partition: Partition, partitions: u16) -> bool {
+    if partition.holds_registers() {
+        RegisterKey::belongs_to(key, partition, partitions)
+    } else {
+        key.partition(partitions) == partition
     }
 }
 

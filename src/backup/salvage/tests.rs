@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tempfile::TempDir;
@@ -11,12 +12,14 @@ use tempfile::TempDir;
 use super::job::Salvage;
 use crate::backup::reader::Backup;
 use crate::backup::writer::Writer;
+use crate::protocol::lost::Mark;
 use crate::protocol::meta::partition_key;
 use crate::protocol::record::{Content, Record, Sealed, Sibling};
+use crate::protocol::register::{Ballot, RegisterKey, State, Value};
 use crate::protocol::rounds::{Cut, Ghosts, Past, PastCut, Rounds};
 use crate::protocol::worker::{CUTS_PREFIX, ROUNDS_PREFIX};
-use crate::store::{Change, Durability, Space, Store as _, StoreOptions};
-use crate::types::{Actor, Dot, Key, NodeName, RoundNumber, Stamp, Wall};
+use crate::store::{Change, Durability, Space, Store, StoreOptions};
+use crate::types::{Actor, Dot, Key, NodeName, Partition, RoundNumber, Stamp, Wall};
 
 const PARTITIONS: u16 = 4096;
 
@@ -53,18 +56,25 @@ impl Fixture {
         writer.finish(salvage.incomplete()).unwrap();
         let backup = Backup::open(to.path()).unwrap();
         let values = backup.entries().map(Result::unwrap).map(|entry| {
-            let key = String::from_utf8(entry.key.bytes().to_vec()).unwrap();
-            (key, entry.values.into_iter().map(|value| value.bytes).collect())
+            (entry.label(), entry.values.into_iter().map(|value| value.bytes).collect())
         });
         let (minority, warnings) = (salvage.incomplete().minority, salvage.warnings().join("\n"));
         Salvaged { values: values.collect(), minority, warnings }
     }
 
-    /// Commits what `change` makes of a key's stored record.
-    fn change(&self, node: &str, key: &Key, change: impl FnOnce(Record) -> Vec<Change>) {
+    fn open(&self, node: &str) -> Arc<dyn Store> {
         let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
         let name = NodeName::new(node).unwrap();
-        let store = crate::store::open(&self.path(node), &name, &options).unwrap().store;
+        crate::store::open(&self.path(node), &name, &options).unwrap().store
+    }
+
+    fn commit(&self, node: &str, changes: &[Change]) {
+        self.open(node).commit(changes, Durability::Fsync).unwrap();
+    }
+
+    /// Commits what `change` makes of a key's stored record.
+    fn change(&self, node: &str, key: &Key, change: impl FnOnce(Record) -> Vec<Change>) {
+        let store = self.open(node);
         let stored = store.get(Space::Records, &put(key, None).key).unwrap().unwrap();
         let record = Sealed::from_stored(stored).unwrap().open(key.partition(PARTITIONS), key);
         store.commit(&change(record.unwrap()), Durability::Fsync).unwrap();
@@ -74,6 +84,26 @@ impl Fixture {
 fn put(key: &Key, value: Option<Bytes>) -> Change {
     let stored = [&key.partition(PARTITIONS).0.to_be_bytes()[..], key.bytes()].concat();
     Change { space: Space::Records, key: stored.into(), value }
+}
+
+/// Stores that a node has prepared, committed and activated feature level 3.
+fn level_3() -> Change {
+    let value = Some(Bytes::from_static(&[3, 0, 3, 0, 3, 0]));
+    Change { space: Space::Meta, key: "control/feature".into(), value }
+}
+
+fn put_in(partition: Partition, key: &Key, record: &Record) -> Change {
+    let value = Some(record.seal(partition, key).stored().clone());
+    let key = [&partition.0.to_be_bytes()[..], key.bytes()].concat().into();
+    Change { space: Space::Records, key, value }
+}
+
+fn register(name: &str, ballot: u32, value: Option<&'static str>, expiry: Option<Wall>) -> Change {
+    let (key, stamp) = (RegisterKey::new(name.as_bytes()).unwrap(), Ballot(ballot).stamp(1));
+    let value =
+        value.map(|bytes| Value { kind: Value::PLAIN, bytes: bytes.into(), expiry, margin_ms: 0 });
+    let record = State { stamp, changed: stamp, value }.to_record();
+    put_in(key.partition(PARTITIONS), key.stored(), &record)
 }
 
 /// Deletes `record` and collects its tombstone in GC round 1, whose ghosts may be `forgotten`.
@@ -150,4 +180,44 @@ fn clusters_with_the_same_name_and_configuration_are_not_mixed() {
     let fixtures = ["22ef933", "format-5"].map(Fixture::unpack);
     let error = Salvage::open(&[fixtures[0].path("node-0"), fixtures[1].path("node-1")]).err();
     assert!(error.unwrap().to_string().contains("belong to different clusters"));
+}
+
+#[test]
+fn the_highest_stamp_of_a_register_wins_and_only_live_values_are_saved() {
+    let fixture = Fixture::unpack("format-5");
+    let promise = put_in(Partition(7).registers(), &RegisterKey::promise(), &Ballot(2).promise());
+    let old = ["table/value", "deleted", "expired"].map(|it| register(it, 1, Some("old"), None));
+    fixture.commit("node-2", &[&old[..], &[register("", 2, Some("new"), None), promise]].concat());
+    let changes = [
+        level_3(),
+        register("", 1, Some("old"), None),
+        register("table/value", 2, Some("new"), Some(Wall(1 << 50))),
+        register("deleted", 2, None, None),
+        register("expired", 2, Some("new"), Some(Wall(1))),
+    ];
+    fixture.commit("node-0", &changes);
+    let Salvaged { values, minority, warnings } = fixture.salvage(&["node-0", "node-2"]);
+    assert_eq!((minority, &*warnings, values.len()), (vec![], "", 3 * 7 + 2));
+    assert_eq!(values[" (a register)"], ["new"]);
+    assert_eq!(values["table/value (a register)"], ["new"]);
+    assert_eq!(values["table/value"], ["hello, wörld"]);
+}
+
+#[test]
+fn a_lost_register_partition_is_reported_once_the_cluster_can_have_registers() {
+    let (fixture, nodes) = (Fixture::unpack("format-5"), ["node-0", "node-2"]);
+    let lost = |partition| Mark::Lost.set(Partition(partition).registers());
+    fixture.commit("node-0", &[lost(5), lost(6), Mark::Lost.set(Partition(9))]);
+    fixture.commit("node-2", &[lost(6), lost(9)]);
+    assert_eq!(fixture.salvage(&nodes).minority, [9]);
+    fixture.commit("node-2", &[level_3()]);
+    let Salvaged { minority, warnings, .. } = fixture.salvage(&nodes);
+    assert_eq!(minority, [5, 6, 9]);
+    for expected in [
+        "node-0: 3 partitions had not been rebuilt",
+        "1 partition lack a majority of complete copies, unlike their ordinary keys: 5",
+        "2 partitions have no copy, unlike their ordinary keys: 6, 9",
+    ] {
+        assert!(warnings.contains(expected), "{warnings}");
+    }
 }

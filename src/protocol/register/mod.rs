@@ -13,4 +13,6 @@ pub(crate) use self::operation::{
     Answer, Condition, Operation, Refusal, RegisterError, RegisterResult, Request, Status, Step,
     Write,
 };
+#[cfg(test)]
+pub(crate) use self::state::Value;
 pub(crate) use self::state::{Ballot, Purpose, State, is_register};

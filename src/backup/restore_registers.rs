@@ -1,0 +1,90 @@
+//! Writes the registers of a backup to a cluster.
+//!
+//! Each write requires the version that the register last had. An attempt whose outcome is unknown
+//! therefore cannot take effect after a later one has succeeded, and undo an application's update.
+
+use std::time::{Duration, Instant};
+
+use super::entry::Entry;
+use super::online::{RETRY_PAUSE, is_transient};
+use super::restore::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
+use crate::client::{Client, Error, RegisterLoad, ScanOptions, lacks_registers};
+
+/// Concurrent writes of one batch. The API has no batch call for registers.
+const WRITES_IN_FLIGHT: usize = 32;
+/// After this many failed conditions, an application is busy with the register. The next write has
+/// no condition, so that the restore ends.
+const CONFLICTS_MAX: u32 = 3;
+/// The feature level rises within seconds once every node supports it.
+const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(10);
+
+/// Fails unless the cluster supports registers. Waits briefly for its feature level to rise.
+pub async fn check_support(client: &Client, patience: Duration) -> anyhow::Result<()> {
+    let options = ScanOptions { keys_only: true, ..ScanOptions::default() };
+    let (mut scan, began) = (client.register_pages(options, true), Instant::now());
+    loop {
+        let Err(error) = scan.next().await else { return Ok(()) };
+        let (within, context) = if lacks_registers(&error) {
+            let context = "the backup has registers, which the cluster does not support yet; \
+                           nothing was written. Upgrade every node, and run the command again";
+            (patience.min(LEVEL_RISES_WITHIN), context)
+        } else {
+            (patience, "cannot check that the cluster supports registers; nothing was written")
+        };
+        if !is_transient(&error) || began.elapsed() >= within {
+            return Err(anyhow::Error::new(error).context(context));
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Writes a batch of registers.
+pub(super) async fn write_all(restore: &Restore, entries: &[Entry]) -> Result<Restored, Error> {
+    let mut restored = Restored { processed: entries.len() as u64, ..Restored::default() };
+    for chunk in entries.chunks(WRITES_IN_FLIGHT) {
+        let writes: Vec<_> = chunk.iter().map(|entry| write(restore, entry)).collect();
+        for (entry, result) in chunk.iter().zip(futures_util::future::join_all(writes).await) {
+            match result {
+                Ok(true) => restored.registers += 1,
+                Ok(false) => restored.expired_registers += 1,
+                Err(error) if is_oversized(&error) => {
+                    restored.oversized_keys += 1;
+                    restored.oversized.push((entry.label(), error));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(restored)
+}
+
+/// Returns false if the register has expired.
+async fn write(restore: &Restore, entry: &Entry) -> Result<bool, Error> {
+    let (value, began) = (&entry.values[0], Instant::now());
+    let (mut version, mut conflicts, mut is_repeated) = (0, 0, false);
+    loop {
+        let (sent, now_ms) = (Instant::now(), restore.now_ms());
+        let load = RegisterLoad {
+            name: entry.name(),
+            value: value.bytes.clone(),
+            ttl: value.expires_ms.map(|at| Duration::from_millis(at.saturating_sub(now_ms))),
+            version: (conflicts < CONFLICTS_MAX).then_some(version),
+        };
+        match restore.client.load_register(&load).await {
+            Ok(None) => return Ok(is_repeated),
+            Ok(Some(response)) => {
+                version = response.state.map_or(0, |state| state.version);
+                let is_late = load.ttl.is_some() && sent.elapsed() > EXPIRY_DELAY_MAX;
+                if !response.succeeded {
+                    conflicts += 1;
+                } else if !is_late || std::mem::replace(&mut is_repeated, true) {
+                    return Ok(true);
+                }
+            }
+            Err(error) if is_transient(&error) && began.elapsed() < restore.patience => {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
