@@ -13,11 +13,12 @@ use serde::Serialize;
 
 use super::format::{self, Format};
 use super::partial::{self, Report};
-use super::sink::{Sink, Summary};
+use super::scans::Scans;
+use super::sink::{Sink, Summary, including};
 use crate::cli::args::{self, Consistency, Target};
 use crate::cli::exit::{self, Exit};
 use crate::cli::local_path;
-use crate::client::{Error as CallError, Options, Overload as _, Scan, ScanOptions};
+use crate::client::{Error as CallError, Options, Overload as _, ScanOptions};
 use crate::store::Visibility;
 use crate::term::{self, Output, Progress};
 
@@ -34,8 +35,9 @@ const GZIP_LEVEL: u32 = 3;
 Records are ordered by partition, then by key. To sort by key, pipe the output through `LC_ALL=C
 sort`. The file appears only when the export is complete. A file named *.gz is compressed.
 
-Only NDJSON keeps expiry, and every format holds only the latest of a key's concurrent values. A
-warning counts the affected keys. To keep everything, use `coterie backup`.
+Only NDJSON keeps expiry and registers, which follow the ordinary keys. Every format holds only the
+latest of a key's concurrent values. A warning counts what was left out. To keep everything, use
+`coterie backup`.
 
 Exit codes: with --allow-partial, 0 the export is complete, 4 it was written but is partial, 1 it
 failed.
@@ -89,11 +91,12 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
     let started = Instant::now();
     let options = Options { timeout: args.timeout, attempts: 10, ..Options::default() };
     let client = args.target.client(options)?.throttled(args.timeout);
-    let mut scan = client.scan(ScanOptions {
+    let scanned = ScanOptions {
         prefix: Bytes::from(args.prefix.into_bytes()),
         consistency: Some(args.consistency.into()),
         ..ScanOptions::default()
-    });
+    };
+    let mut scan = Scans::new(&client, scanned, format != Format::Ndjson);
     let gaps = args.allow_partial.then(|| scan.allow_partial());
     let summary = if args.file == Path::new("-") {
         let out = io::stdout();
@@ -105,17 +108,18 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
         to_file(scan, format, &args.file, Visibility::owner_if(client.dialer().uses_tls())).await
     };
     let summary = summary.map_err(|error| partial::failure(error, args.allow_partial))?;
-    let report = gaps.as_deref().map(Report::of);
+    let report = gaps.as_ref().map(Report::of);
     let exit = report.as_ref().map_or(Exit::Ok, Report::exit);
     if args.output == Output::Json {
         term::note(serde_json::to_string(&Document { summary, report })?);
         return Ok(exit);
     }
     term::note(format_args!(
-        "exported {} ({} bytes) in {}",
+        "exported {} ({} bytes) in {}{}",
         term::count(summary.records, "record"),
         term::grouped(summary.bytes),
         term::span(started.elapsed()),
+        including(summary.registers),
     ));
     for warning in summary.warnings() {
         term::note(format_args!("warning: {warning}"));
@@ -128,7 +132,7 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
 /// content only when everything is written; anything else (a device, a pipe, a link) is never
 /// replaced, only written to.
 async fn to_file(
-    scan: Scan,
+    scan: Scans,
     format: Format,
     path: &Path,
     visibility: Visibility,
@@ -168,7 +172,7 @@ async fn to_file(
 
 /// Writes a file that will have the name `path`.
 async fn to_new_file(
-    scan: Scan,
+    scan: Scans,
     format: Format,
     partial: &Path,
     path: &Path,
@@ -183,7 +187,7 @@ async fn to_new_file(
 
 /// Writes the content of the file `path`, compressed if its name says so.
 async fn write(
-    scan: Scan,
+    scan: Scans,
     format: Format,
     out: impl Write,
     path: &Path,
@@ -203,7 +207,7 @@ async fn write(
 /// # Errors
 /// If the walk fails for good, or writing fails.
 pub async fn run(
-    mut scan: Scan,
+    mut scan: Scans,
     format: Format,
     out: &mut impl Write,
     bar: bool,
@@ -212,7 +216,7 @@ pub async fn run(
     let mut progress = None;
     let (mut begun, mut failures) = (false, 0);
     loop {
-        let page = match scan.next().await {
+        let (space, page) = match scan.next().await {
             Ok(Some(page)) => page,
             Ok(None) => break,
             // A cluster that has never answered is not there: only what was begun is worth patience.
@@ -227,7 +231,7 @@ pub async fn run(
         };
         (begun, failures) = (true, 0);
         for entry in page.entries {
-            sink.push(entry).context("cannot write the records")?;
+            sink.push(space, entry).context("cannot write the records")?;
         }
         if bar {
             let total = page.partitions_total.into();
@@ -275,7 +279,7 @@ mod tests {
             let imported = super::super::import::run(client.clone(), reader, 16, 1);
             assert_eq!(imported.await.unwrap().written, 1000);
             let mut output = Vec::new();
-            let scan = client.scan(ScanOptions::default());
+            let scan = everything(&client);
             assert_eq!(run(scan, format, &mut output, false).await.unwrap().records, 1000);
             assert_eq!(sorted(&output), sorted(&input));
         }
@@ -295,20 +299,20 @@ mod tests {
         symlink(&file, &link).unwrap();
 
         let nowhere = Client::connect(["127.0.0.1:1"], options).unwrap();
-        let scan = nowhere.scan(ScanOptions::default());
+        let scan = everything(&nowhere);
         assert!(to_file(scan, Format::Tsv, &file, Visibility::Umask).await.is_err());
         assert_eq!(std::fs::read(&file).unwrap(), b"old");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
 
-        to_file(client.scan(ScanOptions::default()), Format::Tsv, &link, Visibility::Umask)
-            .await
-            .unwrap();
+        to_file(everything(&client), Format::Tsv, &link, Visibility::Umask).await.unwrap();
         assert!(std::fs::symlink_metadata(&link).unwrap().is_symlink());
         assert_eq!(std::fs::read(&file).unwrap(), b"key\tvalue\n");
-        to_file(client.scan(ScanOptions::default()), Format::Tsv, &file, Visibility::Umask)
-            .await
-            .unwrap();
+        to_file(everything(&client), Format::Tsv, &file, Visibility::Umask).await.unwrap();
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
+    }
+
+    fn everything(client: &Client) -> Scans {
+        Scans::new(client, ScanOptions::default(), false)
     }
 
     fn sorted(text: &[u8]) -> Vec<&[u8]> {

@@ -10,7 +10,7 @@ use super::{csv, ndjson, tsv};
 /// How records are written in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// One JSON object per line. Keeps expiry.
+    /// One JSON object per line. Keeps expiry and registers.
     Ndjson,
     /// Key, tab, value, with backslash escapes.
     Tsv,

@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -29,9 +30,10 @@ use super::encoding;
 use super::options::{InputFormat, InputOptions};
 use super::reader::Reader;
 use super::record::{Place, Record};
+use super::sink::{including, is_zero};
 use crate::cli::args::{self, Consistency, Target};
 use crate::cli::exit::{self, Coded, Exit};
-use crate::client::{Client, Options, Overload as _, SetEntry};
+use crate::client::{Client, Error, Options, Overload as _, RegisterLoad, SetEntry};
 use crate::term::{self, Output, Progress};
 
 /// Batches under way at a time: enough that nodes have one to work at while others travel.
@@ -54,7 +56,8 @@ const RECORD_OVERHEAD_BYTES: u64 = 128;
 #[command(after_help = "\
 The format is detected, as are gzip, UTF-16, a byte order mark and the line endings:
   NDJSON   {\"key\":\"…\",\"value\":\"…\"} on each line, or a JSON array of such objects; use
-           key_b64 and value_b64 for data that is not UTF-8, and expires_ms for an expiry
+           key_b64 and value_b64 for data that is not UTF-8, and expires_ms for an expiry;
+           an object with register or register_b64 in place of its key sets a register
   TSV      key, tab, value; escape tab, newline, carriage return and backslash as \\t \\n \\r \\\\
   CSV      the columns named key and value, or two columns without a header
 
@@ -95,8 +98,11 @@ pub struct ImportArgs {
 /// What was done.
 #[derive(Debug, Default, Serialize, PartialEq)]
 pub struct Summary {
-    /// Records acknowledged.
+    /// Records acknowledged, including registers.
     pub written: u64,
+    /// Registers acknowledged.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub registers: u64,
     /// Records that were not, lines that are no records among them.
     pub failed: u64,
     /// Records that were skipped because they had expired.
@@ -171,6 +177,7 @@ impl BatchSize {
 #[derive(Default)]
 struct Counts {
     written: AtomicU64,
+    registers: AtomicU64,
     bytes: AtomicU64,
     failed: AtomicU64,
     expired: AtomicU64,
@@ -378,6 +385,8 @@ impl Writer<'_> {
     async fn write_batch(&self, batch: Vec<Numbered>) -> bool {
         let counts = self.counts;
         let (pending, now_ms) = (batch.iter().map(Numbered::memory).sum(), term::now_ms());
+        let (registers, batch): (Vec<_>, Vec<_>) =
+            batch.into_iter().partition(|numbered| numbered.record.is_register);
         let (mut about, mut entries) =
             (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
         for numbered in batch {
@@ -389,26 +398,45 @@ impl Writer<'_> {
                 counts.expired.fetch_add(1, Relaxed);
             }
         }
-        let results = self.client.set_many(entries).await;
+        let registers = join_all(registers.into_iter().map(|it| self.write_register(it, now_ms)));
+        let (results, registers) = tokio::join!(self.client.set_many(entries), registers);
         counts.pending.fetch_sub(pending, Relaxed);
-        let has_failed = results.iter().any(Result::is_err);
+        let has_failed = results.iter().any(Result::is_err) || registers.contains(&true);
         for ((place, bytes), result) in about.into_iter().zip(results) {
-            match result {
-                Ok(_) => {
-                    counts.written.fetch_add(1, Relaxed);
-                    counts.bytes.fetch_add(bytes, Relaxed);
-                }
-                Err(error) => {
-                    counts.overloaded.fetch_or(error.is_overload(), Relaxed);
-                    counts.fail(place, error.to_string());
-                }
-            }
+            counts.count(place, bytes, result.err());
         }
+        has_failed
+    }
+
+    /// Returns whether the write failed.
+    async fn write_register(&self, numbered: Numbered, now_ms: u64) -> bool {
+        let (counts, place, bytes) = (self.counts, numbered.place, numbered.bytes());
+        let Record { key, value, expires_ms, .. } = numbered.record;
+        let ttl = expires_ms.map(|at| Duration::from_millis(at.saturating_sub(now_ms)));
+        let load = RegisterLoad { name: key.into(), value: value.into(), ttl, version: None };
+        let Some(result) = self.client.load_register(&load).await.transpose() else {
+            counts.expired.fetch_add(1, Relaxed);
+            return false;
+        };
+        let has_failed = result.is_err();
+        counts.registers.fetch_add((!has_failed).into(), Relaxed);
+        counts.count(place, bytes, result.err());
         has_failed
     }
 }
 
 impl Counts {
+    /// Counts the result of a write.
+    fn count(&self, place: Place, bytes: u64, error: Option<Error>) {
+        if let Some(error) = error {
+            self.overloaded.fetch_or(error.is_overload(), Relaxed);
+            self.fail(place, error.to_string());
+        } else {
+            self.written.fetch_add(1, Relaxed);
+            self.bytes.fetch_add(bytes, Relaxed);
+        }
+    }
+
     fn stopped_at(&self, first_unsent: Place) -> String {
         let why = if self.overloaded.load(Relaxed) {
             "the cluster is overloaded; import the file again later, or raise --timeout"
@@ -432,6 +460,7 @@ impl Counts {
         let failures = self.failures.lock().map(|failures| failures.clone()).unwrap_or_default();
         Summary {
             written: self.written.load(Relaxed),
+            registers: self.registers.load(Relaxed),
             failed: self.failed.load(Relaxed),
             expired: self.expired.load(Relaxed),
             bytes: self.bytes.load(Relaxed),
@@ -446,10 +475,11 @@ impl Counts {
 fn print(summary: &Summary) -> anyhow::Result<()> {
     let rate = summary.written as f64 / summary.seconds.max(1e-3);
     term::line(format_args!(
-        "imported {} ({} bytes) in {:.1} s, {rate:.0}/s",
+        "imported {} ({} bytes) in {:.1} s, {rate:.0}/s{}",
         term::count(summary.written, "record"),
         term::grouped(summary.bytes),
         summary.seconds,
+        including(summary.registers),
     ))?;
     if summary.expired > 0 {
         let records = term::count(summary.expired, "record");
@@ -572,6 +602,15 @@ mod tests {
         assert_eq!((summary.written, summary.failed), (2, 1));
         let told = &summary.failures[0];
         assert!(told.starts_with("line 2: key: a key must be 1 to 4096 bytes"), "{told}");
+    }
+
+    #[tokio::test]
+    async fn a_cluster_without_registers_fails_their_lines_and_gets_the_keys() {
+        let fake = FakeCluster::start(2).await;
+        let text = r#"{"register":"r","value":"1"}{"key":"k","value":"2"}"#.replace("}{", "}\n{");
+        let summary = import_text(&fake, &text, InputFormat::Ndjson).await;
+        assert_eq!((summary.written, summary.failed, fake.value(b"r")), (1, 1, None));
+        assert!(summary.failures[0].contains("a release without registers"), "{summary:?}");
     }
 
     #[tokio::test]

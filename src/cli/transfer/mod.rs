@@ -4,7 +4,7 @@
 //!   file ─▶ encoding ─▶ reader ─┬─ json ──────────┬─▶ lanes by key ─▶ client ─▶ any node
 //!           gzip, UTF-16        └─ rows ─▶ table ─┘
 //!
-//!   file ◀─ gzip ◀─ sink ◀─ Format::encode ◀─ pages ◀─ Scan ◀─ any node
+//!   file ◀─ gzip ◀─ sink ◀─ Format::encode ◀─ pages ◀─ scans ◀─ any node
 //! ```
 
 mod csv;
@@ -25,6 +25,7 @@ mod reader;
 mod reader_tests;
 mod record;
 mod rows;
+mod scans;
 mod sink;
 mod table;
 pub mod tsv;

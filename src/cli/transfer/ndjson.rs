@@ -3,6 +3,9 @@
 //! A field that is not UTF-8 is written in base64 under the name `key_b64` or `value_b64`. Both
 //! names are read whatever the bytes are, so that a producer may use base64 throughout. A value
 //! with a TTL has `expires_ms`, in Unix milliseconds.
+//!
+//! A register has `register` or `register_b64` in place of the key. Older releases therefore refuse
+//! its line, and do not import it as an ordinary key.
 
 use std::borrow::Cow;
 
@@ -15,9 +18,20 @@ use super::options::InputOptions;
 use super::record::{LineError, Record, excerpt, list};
 use super::warnings::Doubt;
 
+/// The field with the key of a register.
+const REGISTER: &str = "register";
 /// The fields that `export` and `scan -o json` write.
-const OWN_FIELDS: [&str; 7] =
-    ["key", "key_b64", "value", "value_b64", "expires_ms", "siblings", "context"];
+const OWN_FIELDS: [&str; 9] = [
+    "key",
+    "key_b64",
+    REGISTER,
+    "register_b64",
+    "value",
+    "value_b64",
+    "expires_ms",
+    "siblings",
+    "context",
+];
 /// A parser's message can quote a whole value.
 const MESSAGE_CHARS_MAX: usize = 200;
 /// March 1973 in Unix milliseconds, and the year 5138 in Unix seconds.
@@ -33,6 +47,10 @@ pub struct Line {
     key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_b64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    register: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    register_b64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -56,13 +74,25 @@ impl Line {
     pub fn of(key: &[u8], value: Option<&[u8]>) -> Self {
         let (key, key_b64) = text_or_base64(key);
         let (value, value_b64) = value.map_or((None, None), text_or_base64);
-        Self { key, key_b64, value, value_b64, expires_ms: None }
+        Self {
+            key,
+            key_b64,
+            register: None,
+            register_b64: None,
+            value,
+            value_b64,
+            expires_ms: None,
+        }
     }
 }
 
 /// Appends the record's line, line feed included.
 pub fn encode(record: &Record, out: &mut Vec<u8>) {
-    let line = Line { expires_ms: record.expires_ms, ..Line::of(&record.key, Some(&record.value)) };
+    let mut line =
+        Line { expires_ms: record.expires_ms, ..Line::of(&record.key, Some(&record.value)) };
+    if record.is_register {
+        (line.register, line.register_b64) = (line.key.take(), line.key_b64.take());
+    }
     // Strings under fixed names always serialise, and a Vec takes every write.
     let _ = serde_json::to_writer(&mut *out, &line);
     out.push(b'\n');
@@ -85,10 +115,11 @@ pub(super) fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decod
     })?;
     let mut fields: Fields = serde_json::from_str(text).map_err(|error| invalid(&error))?;
     let mut doubts = Vec::new();
-    let [key, value] = field_names(&fields, options, &mut doubts)?;
+    let is_register = is_register(&fields, options);
+    let [key, value] = field_names(&fields, options, is_register, &mut doubts)?;
     let (key, value) =
         (take_bytes(&mut fields, key, true)?, take_bytes(&mut fields, value, false)?);
-    let record = Record { key, value, expires_ms: take_expiry(&mut fields)? };
+    let record = Record { key, value, expires_ms: take_expiry(&mut fields)?, is_register };
     // A context is only valid in the cluster that issued it.
     let is_from_scan = fields.names().all(|name| ["siblings", "context"].contains(&name));
     if is_from_scan {
@@ -108,22 +139,40 @@ pub(super) fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decod
     Ok(Decoded { record, doubts, ignored: ignored.collect() })
 }
 
+/// Whether the object names a register, and has nothing else that could be its key.
+fn is_register(fields: &Fields, options: &InputOptions) -> bool {
+    let is_foreign = |column| has(fields, column) || !fields.names().all(is_own);
+    has(fields, REGISTER)
+        && !has(fields, "key")
+        && !options.key_column.as_deref().is_some_and(is_foreign)
+}
+
+fn has(fields: &Fields, name: &str) -> bool {
+    fields.has(name) || base64_name(name).is_some_and(|it| fields.has(it))
+}
+
+fn is_own(name: &str) -> bool {
+    OWN_FIELDS.iter().any(|own| own.eq_ignore_ascii_case(name))
+}
+
 /// The names of the fields that hold the key and the value.
 fn field_names<'n>(
     fields: &Fields,
     options: &'n InputOptions,
+    is_register: bool,
     doubts: &mut Vec<Doubt>,
 ) -> Result<[&'n str; 2], LineError> {
-    let has = |name: &str| fields.has(name) || base64_name(name).is_some_and(|it| fields.has(it));
-    // A script can pass the same column flags for CSV files and for exports.
-    let is_own = |name: &str| OWN_FIELDS.iter().any(|own| own.eq_ignore_ascii_case(name));
     let mut names = options.column_names();
+    if is_register {
+        names[0] = REGISTER;
+    }
     let defaults = [("key", Doubt::NoKeyColumn), ("value", Doubt::NoValueColumn)];
     for (name, (default, doubt)) in names.iter_mut().zip(defaults) {
-        if has(name) {
+        if has(fields, name) {
             continue;
         }
-        if !has(default) || !fields.names().all(is_own) {
+        // A script can pass the same column flags for CSV files and for exports.
+        if !has(fields, default) || !fields.names().all(is_own) {
             let found = list(fields.names().map(str::as_bytes));
             return Err(LineError(format!(
                 "the object has no field `{name}` (found: {found}); choose fields with \
@@ -140,6 +189,7 @@ fn field_names<'n>(
 fn base64_name(name: &str) -> Option<&'static str> {
     match name {
         "key" => Some("key_b64"),
+        REGISTER => Some("register_b64"),
         "value" => Some("value_b64"),
         _ => None,
     }
@@ -265,6 +315,26 @@ mod tests {
     }
 
     #[test]
+    fn a_line_is_a_register_only_if_nothing_else_is_its_key() {
+        let read = |line: &str, key_column: Option<&str>| {
+            let options =
+                InputOptions { key_column: key_column.map(String::from), ..Default::default() };
+            let record = super::decode(line.as_bytes(), &options).ok()?.record;
+            Some((String::from_utf8(record.key).unwrap(), record.is_register))
+        };
+        let register = r#"{"register":"r","value":1}"#;
+        for key_column in [None, Some("key"), Some("id")] {
+            assert_eq!(read(register, key_column), Some(("r".into(), true)));
+        }
+        assert_eq!(read(register, Some("register")), Some(("r".into(), false)));
+        assert_eq!(
+            read(r#"{"key":"k","register":"r","value":1}"#, None),
+            Some(("k".into(), false))
+        );
+        assert_eq!(read(r#"{"name":"k","register":"r","value":1}"#, Some("id")), None);
+    }
+
+    #[test]
     fn base64_is_read_for_text_too() {
         let record = decode(b"{\"key_b64\":\"aw==\",\"value_b64\":\"\"}").unwrap();
         assert_eq!(record, Record::new("k", ""));
@@ -273,11 +343,11 @@ mod tests {
     proptest! {
         #[test]
         fn a_record_survives_the_way_through_a_line(
-            key: Vec<u8>, value: Vec<u8>, text: String, expires_ms: Option<u64>,
+            key: Vec<u8>, value: Vec<u8>, text: String, expires_ms: Option<u64>, is_register: bool,
         ) {
             let expires_ms = expires_ms.filter(|&expires_ms| expires_ms >= EXPIRES_MS_MIN);
             for value in [value, text.into_bytes()] {
-                let record = Record { key: key.clone(), value, expires_ms };
+                let record = Record { key: key.clone(), value, expires_ms, is_register };
                 let mut line = Vec::new();
                 encode(&record, &mut line);
                 prop_assert_eq!(line.pop(), Some(b'\n'));

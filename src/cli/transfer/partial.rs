@@ -1,6 +1,6 @@
 //! `export --allow-partial`: the report of what could not be read, and the exit code.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use serde::Serialize;
 
@@ -21,12 +21,16 @@ pub struct Report {
 }
 
 impl Report {
-    pub fn of(gaps: &Mutex<Gaps>) -> Self {
-        let Gaps { partitions, incomplete, missing } = &*lock(gaps);
+    /// A partition whose ordinary keys were read, but not all of its registers, is incomplete.
+    pub fn of([keys, registers]: &[Arc<Mutex<Gaps>>; 2]) -> Self {
+        let (Gaps { partitions, mut incomplete, missing }, registers) =
+            (lock(keys).clone(), lock(registers));
+        let of_registers = registers.incomplete.union(&registers.missing);
+        incomplete.extend(of_registers.filter(|it| !missing.contains(it)));
         let number = |partition: &u32| u16::try_from(*partition).ok();
         Self {
             complete: incomplete.is_empty() && missing.is_empty(),
-            partitions: *partitions,
+            partitions,
             incomplete_partitions: incomplete.iter().filter_map(number).collect(),
             missing_partitions: missing.iter().filter_map(number).collect(),
         }
@@ -73,4 +77,18 @@ pub fn failure(error: anyhow::Error, allow_partial: bool) -> anyhow::Error {
     };
     let exit = if allow_partial { Exit::Error } else { Exit::Degraded };
     Coded { exit, message: message.to_owned(), source: Some(error.into()) }.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gap_in_the_registers_makes_a_partition_incomplete() {
+        let keys = Gaps { partitions: 8, incomplete: [1].into(), missing: [2].into() };
+        let registers = Gaps { partitions: 8, incomplete: [3].into(), missing: [2, 4].into() };
+        let report = Report::of(&[keys, registers].map(|gaps| Arc::new(gaps.into())));
+        assert_eq!(report.incomplete_partitions, [1, 3, 4]);
+        assert_eq!(report.missing_partitions, [2]);
+    }
 }

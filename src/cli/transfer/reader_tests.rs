@@ -13,6 +13,7 @@ use super::options::InputOptions;
 use super::reader::Reader;
 use super::record::Record;
 use super::sink::Sink;
+use crate::backup::KeySpace;
 use crate::client::Entry;
 use crate::types::Key;
 
@@ -99,9 +100,10 @@ fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
 fn export(format: Format, records: &[Record]) -> Vec<u8> {
     let mut out = Vec::new();
     let mut sink = Sink::new(&mut out, format);
-    for Record { key, value, expires_ms } in records.iter().cloned() {
+    for Record { key, value, expires_ms, .. } in records.iter().cloned() {
         let (key, value, expires_ms) = (key.into(), value.into(), expires_ms.unwrap_or(0));
-        sink.push(Entry { key, value, expires_ms, ..Entry::default() }).unwrap();
+        sink.push(KeySpace::Ordinary, Entry { key, value, expires_ms, ..Entry::default() })
+            .unwrap();
     }
     assert_eq!(sink.finish().unwrap().bytes, out.len() as u64);
     out

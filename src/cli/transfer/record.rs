@@ -16,12 +16,14 @@ pub struct Record {
     pub value: Vec<u8>,
     /// When the value expires, in Unix milliseconds.
     pub expires_ms: Option<u64>,
+    /// Whether it is a register. Only JSON can say so.
+    pub is_register: bool,
 }
 
 impl Record {
-    /// A record that does not expire.
+    /// An ordinary key that does not expire.
     pub fn new(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Self {
-        Self { key: key.into(), value: value.into(), expires_ms: None }
+        Self { key: key.into(), value: value.into(), expires_ms: None, is_register: false }
     }
 }
 

@@ -7,13 +7,14 @@ use serde::Serialize;
 use super::format::Format;
 use super::record::Record;
 use super::{csv, encoding};
+use crate::backup::KeySpace;
 use crate::client::Entry;
 use crate::term;
 
 /// What was done.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Summary {
-    /// Records written.
+    /// Records written, including registers.
     pub records: u64,
     /// Bytes written, before compression.
     pub bytes: u64,
@@ -21,12 +22,25 @@ pub struct Summary {
     pub with_siblings: u64,
     /// Records that were written without their expiry.
     pub expiry_dropped: u64,
+    /// Registers written.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub registers: u64,
+    /// Registers that the format cannot hold.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub registers_omitted: u64,
 }
 
 impl Summary {
     /// What the file lacks.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
+        if self.registers_omitted > 0 {
+            warnings.push(format!(
+                "left out {}, which this format cannot tell from ordinary keys (NDJSON and \
+                 `coterie backup` keep registers)",
+                term::count(self.registers_omitted, "register")
+            ));
+        }
         if self.expiry_dropped > 0 {
             warnings.push(format!(
                 "{} with a TTL; this format cannot hold expiry, so imported values will not \
@@ -67,16 +81,22 @@ impl<W: Write> Sink<W> {
     ///
     /// # Errors
     /// If writing fails.
-    pub fn push(&mut self, entry: Entry) -> io::Result<()> {
+    pub fn push(&mut self, space: KeySpace, entry: Entry) -> io::Result<()> {
+        let is_register = space == KeySpace::Registers;
+        if is_register && self.format != Format::Ndjson {
+            self.summary.registers_omitted += 1;
+            return Ok(());
+        }
         let expires_ms = (entry.expires_ms != 0).then_some(entry.expires_ms);
         self.line.clear();
-        self.format
-            .encode(&Record { expires_ms, ..Record::new(entry.key, entry.value) }, &mut self.line);
+        let record = Record { expires_ms, is_register, ..Record::new(entry.key, entry.value) };
+        self.format.encode(&record, &mut self.line);
         if self.summary.records == 0 {
             self.start()?;
         }
         self.out.write_all(&self.line)?;
         self.summary.records += 1;
+        self.summary.registers += u64::from(is_register);
         self.summary.bytes += self.line.len() as u64;
         self.summary.with_siblings += u64::from(entry.siblings > 0);
         self.summary.expiry_dropped +=
@@ -106,5 +126,19 @@ impl<W: Write> Sink<W> {
         };
         self.summary.bytes += start.len() as u64;
         self.out.write_all(start)
+    }
+}
+
+/// Counts of registers are left out if they are zero, so that other stores get the released output.
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+pub(super) fn is_zero(count: &u64) -> bool {
+    *count == 0
+}
+
+/// The part of a summary that counts registers, if there were any.
+pub(super) fn including(registers: u64) -> String {
+    match registers {
+        0 => String::new(),
+        _ => format!(", including {}", term::count(registers, "register")),
     }
 }
