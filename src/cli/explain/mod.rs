@@ -6,6 +6,7 @@
 //!        └── judge: what all have, merged, against what each home has ──▶ a verdict, a table
 //! ```
 
+mod register;
 mod show;
 
 use std::ffi::OsString;
@@ -31,16 +32,23 @@ replicas. Each replica is compared with the merge of all those copies. A node th
 respond is shown as unknown. The command does not repair anything. A write that is in flight can
 make a replica look stale, so run the command again to be sure.
 
+With --register, the command shows each replica's state of that register, and its promise: the
+lowest ballot that it accepts in the partition. The state with the highest stamp is the newest.
+
 Exit codes: 0 all replicas responded and agree, 3 no node has any record of the key, 4 a replica
 is stale, corrupt, being rebuilt or unknown.
 
 Examples:
   coterie explain greeting
+  coterie explain --register locks/nightly
   coterie explain cart/7 -o json | jq '.homes[] | select(.state != \"current\")'
   coterie get greeting --consistency all       read all replicas, which repairs stale ones")]
 pub struct ExplainArgs {
-    /// The key, 1 to 4096 bytes
+    /// The key, 1 to 4096 bytes, or up to 4095 for a register
     key: OsString,
+    /// Explain the register with this key, instead of the ordinary key
+    #[arg(long)]
+    register: bool,
     #[command(flatten)]
     show: Show,
 }
@@ -50,6 +58,9 @@ pub struct ExplainArgs {
 /// # Errors
 /// If the key is none, no node answers, or standard output is closed.
 pub async fn explain(args: ExplainArgs) -> anyhow::Result<Exit> {
+    if args.register {
+        return register::explain(&args.key, &args.show).await;
+    }
     let key = key_of(&args.key)?;
     let client = client(&args.show.target)?;
     let located = locate_by(&client, &key).await?;

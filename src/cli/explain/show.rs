@@ -14,13 +14,13 @@ use crate::term;
 use crate::term::{coarse, now_ms, table};
 
 #[derive(Serialize)]
-struct Keyed<'a> {
+struct Keyed<T> {
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_b64: Option<String>,
     #[serde(flatten)]
-    found: Document<'a>,
+    found: T,
 }
 
 /// Prints one document.
@@ -30,8 +30,13 @@ pub(super) fn json(
     findings: &Findings,
     verdict: &Verdict,
 ) -> anyhow::Result<()> {
+    keyed_json(key, Document::new(located, findings, verdict))
+}
+
+/// Prints the key, and the fields of `found`.
+pub(super) fn keyed_json(key: &OsString, found: impl Serialize) -> anyhow::Result<()> {
     let (key, key_b64) = text_or_base64(key.as_encoded_bytes());
-    term::json(&Keyed { key, key_b64, found: Document::new(located, findings, verdict) })
+    term::json(&Keyed { key, key_b64, found })
 }
 
 /// Prints the verdict, then a row for each write in each place.
@@ -110,18 +115,22 @@ fn add(rows: &mut Table, place: [String; 3], held: &Held) {
     }
 }
 
-fn sibling_cells(sibling: &Described) -> [String; 6] {
+/// An expiry time, relative to now.
+pub(super) fn expiry(expires_ms: Option<u64>) -> String {
     let now = now_ms();
-    let expires = sibling.expires_ms.map_or("-".to_owned(), |at| match at.checked_sub(now) {
+    expires_ms.map_or("-".to_owned(), |at| match at.checked_sub(now) {
         Some(left) => format!("in {}", coarse(left)),
         None => format!("{} ago", coarse(now - at)),
-    });
+    })
+}
+
+fn sibling_cells(sibling: &Described) -> [String; 6] {
     [
         format!("{:?}", sibling.dot),
         if sibling.hidden { "hidden value" } else { sibling.kind }.to_owned(),
         term::grouped(sibling.value_bytes),
-        format!("{} ago", coarse(now.saturating_sub(sibling.written_ms))),
-        expires,
+        format!("{} ago", coarse(now_ms().saturating_sub(sibling.written_ms))),
+        expiry(sibling.expires_ms),
         sibling.request_id.as_ref().map_or("-".to_owned(), |id| id.chars().take(8).collect()),
     ]
 }
