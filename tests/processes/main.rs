@@ -49,6 +49,7 @@ mod pause;
 mod process;
 mod readiness;
 mod recovery;
+mod register_tools;
 mod reused_addresses;
 mod ring;
 mod shared_channel;

@@ -1,0 +1,197 @@
+//! Registers in `backup`, `restore`, `salvage`, `export`, `import` and `explain`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use coterie::proto::registers_client::RegistersClient;
+use coterie::proto::{
+    RegisterDeleteRequest, RegisterEntry, RegisterScanRequest, RegisterSetRequest,
+};
+use serde_json::Value;
+use tempfile::TempDir;
+use tonic::transport::Channel;
+
+use crate::cluster::{Cluster, folder};
+use crate::common::{assert_says, wait_until};
+use crate::process::{Said, Signal, coterie};
+
+/// The generated configuration ends in the section `[replication]`.
+const SMALL: &str = "partitions = 16\n";
+const WITHIN: Duration = Duration::from_secs(60);
+/// A copy delays an expiry by the latency of one write, which is long on a busy machine.
+const EXPIRY_DELAY_MS_MAX: u64 = 5_000;
+
+type Contents = BTreeMap<Bytes, RegisterEntry>;
+
+async fn stub(cluster: &Cluster) -> RegistersClient<Channel> {
+    RegistersClient::connect(format!("http://{}", cluster.address(0))).await.unwrap()
+}
+
+async fn set(cluster: &Cluster, key: &[u8], value: &[u8], ttl_ms: u64) {
+    let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+    let request = RegisterSetRequest { key, value, ttl_ms, ..Default::default() };
+    let is_set = async || stub(cluster).await.set(request.clone()).await.is_ok();
+    wait_until(WITHIN, "the register cannot be set", is_set).await;
+}
+
+async fn contents(cluster: &Cluster) -> Contents {
+    let scan = stub(cluster).await.scan(RegisterScanRequest::default()).await;
+    let (mut pages, mut contents) = (scan.unwrap().into_inner(), Contents::new());
+    while let Some(page) = pages.message().await.unwrap() {
+        contents.extend(page.entries.into_iter().map(|entry| (entry.key.clone(), entry)));
+    }
+    contents
+}
+
+/// Writes one ordinary key and four registers, besides a deleted and an expired one.
+async fn fill(cluster: &Cluster) -> Contents {
+    cluster.client_of(0).set("shared", "ordinary").await.unwrap();
+    set(cluster, b"expired", b"gone", 1).await;
+    set(cluster, b"deleted", b"gone", 0).await;
+    let delete = RegisterDeleteRequest { key: "deleted".into(), condition: None };
+    stub(cluster).await.delete(delete).await.unwrap();
+    set(cluster, b"shared", b"register", 0).await;
+    set(cluster, b"", b"", 0).await;
+    set(cluster, b"\xff\n", b"\x00\xfe", 0).await;
+    set(cluster, b"lock", &[b'x'; 2_000], 3_600_000).await;
+    let contents = contents(cluster).await;
+    assert_eq!(contents.len(), 4);
+    contents
+}
+
+async fn assert_copied(cluster: &Cluster, expected: &Contents) {
+    let found = contents(cluster).await;
+    assert!(found.keys().eq(expected.keys()), "{found:?}");
+    for (found, expected) in found.values().zip(expected.values()) {
+        assert_eq!(found.value, expected.value);
+        assert!(found.expires_ms.abs_diff(expected.expires_ms) < EXPIRY_DELAY_MS_MAX, "{found:?}");
+    }
+    assert_eq!(cluster.client_of(0).get("shared").await.unwrap().unwrap().value, "ordinary");
+}
+
+async fn run(cluster: &Cluster, words: &[&str]) -> Said {
+    coterie(&[words, &["--addr", &cluster.address(0)]].concat()).await
+}
+
+fn path(dir: &TempDir, name: &str) -> String {
+    dir.path().join(name).to_str().unwrap().to_owned()
+}
+
+fn json(text: &str) -> Value {
+    serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_and_a_salvage_restore_the_registers() {
+    let (mut source, dir) = (Cluster::start_with(3, SMALL).await, folder());
+    let [backup, rescue] = ["backup", "rescue"].map(|name| path(&dir, name));
+    let expected = fill(&source).await;
+    source.kill(2);
+    let summary = json(&run(&source, &["backup", &backup, "-o", "json"]).await.exits(0).out);
+    let counts =
+        ["format", "keys", "registers", "expiring_registers"].map(|it| summary[it].clone());
+    assert_eq!(counts, [2, 1, 4, 1]);
+    source.kill_at_once(&[0, 1]);
+    let [first, second] = [0, 1].map(|node| source.place(node).data.display().to_string());
+    let said = coterie(&["salvage", &first, &second, "--to", &rescue]).await.exits(0);
+    assert_says(&said.out, &["complete: 16 partitions", "salvaged 1 key and 4 registers"]);
+    drop(source);
+
+    let target = Cluster::start_with(1, "partitions = 7\n").await;
+    // The second restore finds only data that its backup has too.
+    for from in [&rescue, &backup] {
+        assert_says(&run(&target, &["restore", from]).await.exits(0).out, &["and 4 registers"]);
+        assert_copied(&target, &expected).await;
+    }
+    set(&target, b"shared", b"changed", 0).await;
+    let changed = contents(&target).await;
+    assert_says(
+        &run(&target, &["restore", &backup]).await.exits(1).err,
+        &["the register `shared`"],
+    );
+    assert_eq!(contents(&target).await, changed);
+    run(&target, &["restore", &backup, "--overwrite"]).await.exits(0);
+    assert_copied(&target, &expected).await;
+    assert!(contents(&target).await[&b"shared"[..]].version > changed[&b"shared"[..]].version);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_that_cannot_take_the_registers_gets_nothing_and_is_still_backed_up() {
+    let (source, dir) = (Cluster::start_with(1, SMALL).await, folder());
+    let [backup, old] = ["backup", "old"].map(|name| path(&dir, name));
+    fill(&source).await;
+    run(&source, &["backup", &backup]).await.exits(0);
+    drop(source);
+
+    let held = Cluster::start_with(1, &format!("{SMALL}[upgrade]\nmax_feature_level = 2\n")).await;
+    let said = run(&held, &["restore", &backup, "--overwrite", "--timeout", "2s"]).await.exits(1);
+    assert_says(&said.err, &["nothing was written", "feature level 3"]);
+    let summary = json(&run(&held, &["backup", &old, "-o", "json"]).await.exits(0).out);
+    assert_eq!(["format", "keys"].map(|it| summary[it].clone()), [1, 0]);
+    assert_eq!(run(&held, &["export"]).await.exits(0).out, "");
+    assert_says(&run(&held, &["explain", "--register", "a"]).await.exits(1).err, &["level 3"]);
+    drop(held);
+
+    let small = Cluster::start_with(1, &format!("{SMALL}[limits]\nvalue_bytes = \"1KiB\"\n")).await;
+    assert_says(&run(&small, &["restore", &backup]).await.exits(1).err, &["--skip-oversized"]);
+    assert!(contents(&small).await.is_empty());
+    let said = run(&small, &["restore", &backup, "--skip-oversized"]).await.exits(0);
+    assert_says(&said.err, &["lock (a register): "]);
+    assert_eq!(contents(&small).await.len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_has_the_registers_or_counts_them_and_an_import_reads_them_back() {
+    let (mut source, dir) = (Cluster::start_with(2, SMALL).await, folder());
+    let (file, expected) = (path(&dir, "all.ndjson"), fill(&source).await);
+    assert_says(&run(&source, &["export", &file]).await.exits(0).err, &["including 4 registers"]);
+    for format in ["tsv", "csv"] {
+        let said = run(&source, &["export", "--format", format]).await.exits(0);
+        assert_says(&said.err, &["warning: left out 4 registers"]);
+        assert!(said.out.ends_with("ordinary\n"), "{}", said.out);
+    }
+    source.kill(1);
+    let both = "{\"key\":\"shared\",\"value\":\"ordinary\"}\n\
+                {\"register\":\"shared\",\"value\":\"register\"}\n";
+    for (flag, code) in [("--consistency=one", 0), ("--allow-partial", 4)] {
+        assert_eq!(run(&source, &["export", "--prefix", "sh", flag]).await.exits(code).out, both);
+    }
+    drop(source);
+
+    let target = Cluster::start_with(1, SMALL).await;
+    let summary = json(&run(&target, &["import", &file, "-o", "json"]).await.exits(0).out);
+    assert_eq!(["written", "registers"].map(|it| summary[it].clone()), [5, 4]);
+    assert_copied(&target, &expected).await;
+    assert_eq!(target.client_of(0).get("lock").await.unwrap(), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn explain_shows_what_each_replica_stores_for_a_register() {
+    let mut cluster = Cluster::start_with(3, SMALL).await;
+    let version = fill(&cluster).await[&b"lock"[..]].version.to_string();
+    let explain = async |cluster: &Cluster, key: &str| {
+        run(cluster, &["explain", "--register", key, "-o", "json"]).await
+    };
+    for key in ["lock", "deleted", ""] {
+        let agrees = async || explain(&cluster, key).await.code == Some(0);
+        wait_until(WITHIN, "the replicas do not agree", agrees).await;
+    }
+    let found = json(&explain(&cluster, "lock").await.exits(0).out);
+    assert_eq!(found["replicas"].as_array().unwrap().len(), 3);
+    for replica in found["replicas"].as_array().unwrap() {
+        let stored = &replica["stored"];
+        assert!(stored["version"] == version && stored["value_bytes"] == 2_000, "{replica}");
+        assert!(
+            stored["expires_ms"].is_u64() && replica["promise"].as_u64() > Some(0),
+            "{replica}"
+        );
+    }
+    assert_says(&explain(&cluster, "deleted").await.exits(0).out, &["a tombstone"]);
+    explain(&cluster, "absent").await.exits(3);
+    explain(&cluster, &"k".repeat(4096)).await.exits(2);
+
+    cluster.signal(2, Signal::STOP);
+    let said = run(&cluster, &["explain", "--register", "lock"]).await.exits(4);
+    assert_says(&said.out, &["node-2 did not respond", "UNKNOWN", &version]);
+}
