@@ -272,6 +272,25 @@ fn the_fixture_of_format_1_is_read() {
 }
 
 #[test]
+fn the_fixture_of_format_2_is_read() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/backup-2");
+    let mut entries = read(&dir).unwrap();
+    entries[1..].sort_by_key(Entry::name);
+    let register = |name: &[u8], value: &'static [u8], expires_ms| {
+        Entry::register(name, Value::new(value.into(), expires_ms)).unwrap()
+    };
+    let (key, values) = (Key::new("shared").unwrap(), vec![Value::new("ordinary".into(), 0)]);
+    let expected = [
+        Entry { space: KeySpace::Ordinary, key, values },
+        register(b"", b"", 0),
+        register(b"lock", b"owner", 4_563_055_698_991),
+        register(b"shared", b"register", 0),
+        register(b"\xff\n", b"\x00\xfe", 0),
+    ];
+    assert_eq!(entries, expected);
+}
+
+#[test]
 fn file_sizes_in_a_manifest_cannot_overflow_their_sum() {
     let dir = tempfile::tempdir().unwrap();
     let mut manifest = write(dir.path(), &entries(1, 1));
