@@ -19,8 +19,8 @@ use crate::proto::kv_client::KvClient;
 /// A further attempt gets this much time, or it is not begun: a node keeps a part of it for its
 /// answer's way back (see `api::request`), and an attempt that ends in silence turns a failure that
 /// is known into an outcome that is not. Of short calls, this part of their time.
-const FURTHER_MIN: Duration = Duration::from_millis(250);
-const FURTHER_MIN_PART: u32 = 4;
+pub(super) const FURTHER_MIN: Duration = Duration::from_millis(250);
+pub(super) const FURTHER_MIN_PART: u32 = 4;
 
 /// The time that an attempt gets for each byte of its message: nodes give up nobody who sends as fast.
 const SENDING_PER_BYTE: Duration = Duration::from_micros(16);

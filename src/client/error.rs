@@ -201,6 +201,14 @@ impl Error {
         Self { inner: Box::new(inner) }
     }
 
+    /// A failure that the client has concluded itself. Nothing was changed.
+    pub(super) fn concluded(code: Code, reason: &str, message: String) -> Self {
+        let status = Some(Status::new(code, &message));
+        let Self { inner } = Self::invalid(message);
+        let (kind, reason) = (kind(code, None), reason.to_owned());
+        Self { inner: Box::new(Inner { kind, reason, status, ..*inner }) }
+    }
+
     /// What a status of the node at `address` means. `writes`: the call could change something.
     pub(crate) fn from_status(status: Status, address: &str, writes: bool) -> Self {
         let details = status.get_error_details();
@@ -278,6 +286,12 @@ impl Error {
     pub(super) fn note_attempts(&mut self, attempts: u32, outcome_unknown: bool) {
         self.inner.attempts = attempts;
         self.inner.outcome_known = !outcome_unknown;
+    }
+
+    /// Without a request ID, a write whose outcome is unknown could be applied twice.
+    pub(super) fn without_request_id(mut self) -> Self {
+        self.inner.retry_safe &= self.inner.outcome_known;
+        self
     }
 
     /// Of two failed attempts at one call, `earlier` before this one, the one that tells more.

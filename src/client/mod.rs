@@ -17,6 +17,7 @@
 //!   only relay requests: it is asked when no other can be.
 //! - The client also learns the ring. A key's first attempt goes to one of its replicas, and a
 //!   retry to any node.
+//! - [`Client::registers`] serves a second key space, with atomic updates and its own retry rules.
 //! - For a secured cluster, give the credentials to a [`ClientBuilder`].
 //!
 //! ```no_run
@@ -59,6 +60,7 @@ mod kv;
 mod nodes;
 mod options;
 mod partial;
+pub mod registers;
 mod ring;
 mod scan;
 mod throttle;

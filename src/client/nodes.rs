@@ -18,6 +18,7 @@ use super::connection::{Connection, Dialer};
 use super::error::Error;
 use super::identity::ClusterIdentity;
 use super::options::Options;
+use super::registers::Links;
 use super::transport::{ANSWER_BYTES_MAX, endpoint};
 use crate::proto::identity::{EXPECTED_NODE, WRONG_NODE};
 use crate::proto::kv_client::KvClient;
@@ -50,6 +51,7 @@ pub(super) struct Node {
     id: RwLock<Option<AsciiMetadataValue>>,
     pub(super) cluster: Arc<ClusterIdentity>,
     channels: Vec<Connection>,
+    pub(super) links: Links,
     turn: AtomicUsize,
     /// Milliseconds since `Nodes::started` until which the node is left out; 0: it is well.
     out_until: AtomicU64,
@@ -160,8 +162,8 @@ impl Node {
             .map(|_| dialer.checked_connection(endpoint.clone(), timeout, Some(check.clone())))
             .collect();
         let (id, turn, out_until, broke, reserve) = Default::default();
-        let cluster = cluster.clone();
-        Ok(Self { address, given, id, cluster, channels, turn, out_until, broke, reserve })
+        let (cluster, links) = (cluster.clone(), Links::new(endpoint, dialer, options));
+        Ok(Self { address, given, id, cluster, channels, links, turn, out_until, broke, reserve })
     }
 
     pub(super) fn id(&self) -> Option<AsciiMetadataValue> {

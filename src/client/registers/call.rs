@@ -1,0 +1,259 @@
+//! One register call: attempts at one node after the other, for as long as that is safe.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+use tonic::{Code, Request, Response, Status};
+
+use super::link::{Link, Stub};
+use super::{Registers, time_until};
+use crate::client::call::{FURTHER_MIN, FURTHER_MIN_PART, within};
+use crate::client::error::{Error, ErrorKind};
+use crate::client::follow::{self, Shared};
+use crate::client::nodes::{Node, pause_before_attempt};
+use crate::client::trace::Attempt;
+use crate::client::transport::{is_cut_off, silent};
+
+/// What a call does, which decides whether it may be resent and how long an attempt may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Read,
+    /// A read that the node may hold back until this time.
+    Watch(Instant),
+    /// A read that opens a stream, which outlives the call.
+    Scan,
+    /// A write that is resent only if it certainly had no effect.
+    Write,
+    /// A write that its condition lets take effect at most once, however often it is sent.
+    GuardedWrite,
+    /// A write whose caller does not mind if it takes effect twice.
+    IdempotentWrite,
+}
+
+pub(super) struct Call<'a> {
+    shared: &'a Arc<Shared>,
+    method: &'static str,
+    kind: Kind,
+    timeout: Duration,
+    until: Instant,
+}
+
+pub(super) struct Answered<R> {
+    pub(super) response: R,
+    /// The error of an earlier attempt that may have taken effect.
+    pub(super) doubt: Option<Error>,
+}
+
+struct Failed {
+    error: Error,
+    /// Whether the node did nothing at all for the request.
+    is_turned_away: bool,
+}
+
+impl Kind {
+    fn writes(self) -> bool {
+        match self {
+            Self::Read | Self::Watch(_) | Self::Scan => false,
+            Self::Write | Self::GuardedWrite | Self::IdempotentWrite => true,
+        }
+    }
+
+    /// For how much longer the node may hold its answer back.
+    fn hold(self) -> Duration {
+        if let Self::Watch(end) = self { time_until(end) } else { Duration::ZERO }
+    }
+}
+
+impl<'a> Call<'a> {
+    pub(super) fn new(registers: &'a Registers, method: &'static str, kind: Kind) -> Self {
+        let (shared, timeout) = (&registers.client.shared, registers.timeout);
+        Self { shared, method, kind, timeout, until: within(timeout.saturating_add(kind.hold())) }
+    }
+
+    /// `send` adds the message to a request, and sends it.
+    pub(super) async fn run<R, F, Sent>(self, send: F) -> Result<Answered<R>, Error>
+    where
+        F: Fn(Stub, Request<()>) -> Sent,
+        Sent: Future<Output = Result<Response<R>, Status>>,
+    {
+        let Shared { nodes, options, .. } = &**self.shared;
+        let all = nodes.all();
+        let is_only_address = all.len() == 1;
+        nodes.choose_cluster(&all, options, self.until).await?;
+        // A refusal at the door does not count as an attempt while another node may be left. Behind
+        // a load balancer, the number of nodes is not known.
+        let mut free = all.len().max(options.attempts as usize) - 1;
+        let (mut tried, mut attempts) = (Vec::new(), 0);
+        let (mut told, mut doubt) = (None::<Error>, None::<Error>);
+        let further_min = FURTHER_MIN.min(self.timeout / FURTHER_MIN_PART);
+        let result = loop {
+            let at = nodes.pick(&all, &tried);
+            tried.push(at);
+            let (credentials, patience) =
+                (nodes.dialer.version(), self.patience(attempts, is_only_address));
+            let Failed { error, is_turned_away } =
+                match self.ask(&all[at], is_only_address, patience, &send).await {
+                    Ok(response) => break Ok(response),
+                    Err(failed) => failed,
+                };
+            if is_turned_away && free > 0 {
+                free -= 1;
+            } else {
+                attempts += 1;
+            }
+            if !error.outcome_is_known() {
+                doubt = Some(error.clone());
+            }
+            let may_help = is_transient(&error) || nodes.dialer.was_outdated(credentials, &error);
+            if !may_help || (doubt.is_some() && self.kind == Kind::Write) {
+                break Err(error);
+            }
+            let error = error.or_more_telling(told.take());
+            let pause = pause_before_attempt(all.len(), tried.len());
+            if attempts >= options.attempts || time_until(self.until) <= pause + further_min {
+                break Err(error);
+            }
+            told = Some(error);
+            sleep(pause).await;
+        };
+        follow::look_around(self.shared);
+        let conclude = |mut error: Error| {
+            error.note_attempts(attempts.max(1), !error.outcome_is_known());
+            error.without_request_id()
+        };
+        match result {
+            Ok(response) => Ok(Answered { response, doubt: doubt.map(conclude) }),
+            Err(error) => Err(conclude(doubt.unwrap_or(error))),
+        }
+    }
+
+    /// How long the next attempt may take. It doubles with each attempt, in case all nodes are slow.
+    fn patience(&self, attempts: u32, is_only_address: bool) -> Duration {
+        let options = &self.shared.options;
+        let first = match self.kind {
+            _ if attempts + 1 >= options.attempts => return self.timeout,
+            Kind::Read | Kind::Watch(_) | Kind::IdempotentWrite => {
+                options.attempt_timeout.min(self.timeout / 2)
+            }
+            // Giving up loses the outcome, or the scan's work.
+            Kind::Write | Kind::GuardedWrite | Kind::Scan if is_only_address => {
+                return self.timeout;
+            }
+            // The other half is for another node, in case this one answers that it has no quorum.
+            Kind::Write | Kind::GuardedWrite | Kind::Scan => {
+                options.attempt_timeout.max(self.timeout / 2)
+            }
+        };
+        first.saturating_mul(2_u32.saturating_pow(attempts))
+    }
+
+    /// Asks one node, and notes whether it is well.
+    async fn ask<R, F, Sent>(
+        &self,
+        node: &Node,
+        is_only_address: bool,
+        patience: Duration,
+        send: &F,
+    ) -> Result<R, Failed>
+    where
+        F: Fn(Stub, Request<()>) -> Sent,
+        Sent: Future<Output = Result<Response<R>, Status>>,
+    {
+        let Shared { nodes, follow, .. } = &**self.shared;
+        let is_watch = matches!(self.kind, Kind::Watch(_));
+        let mut link = node.links.next(is_watch);
+        let mut result = self.attempt(node, &link, patience, send).await;
+        if link.is_spent() && result.as_ref().is_err_and(|failed| failed.is_turned_away) {
+            link = node.links.next(is_watch);
+            result = self.attempt(node, &link, patience, send).await;
+        }
+        let error = result.as_ref().err().map(|failed| &failed.error);
+        if let Some(error) = error.filter(|error| error.blames_the_node()) {
+            nodes.failed(node, error);
+            node.links.retire(&link);
+        } else if error.is_some_and(|it| is_only_address && it.reason() == "QUORUM_NOT_REACHED") {
+            node.links.retire(&link);
+        }
+        if node.broke() {
+            follow.hurry(nodes.now());
+        }
+        result
+    }
+
+    async fn attempt<R, F, Sent>(
+        &self,
+        node: &Node,
+        link: &Link,
+        patience: Duration,
+        send: &F,
+    ) -> Result<R, Failed>
+    where
+        F: Fn(Stub, Request<()>) -> Sent,
+        Sent: Future<Output = Result<Response<R>, Status>>,
+    {
+        if self.kind.writes() {
+            let limit = self.shared.options.attempt_timeout.min(time_until(self.until) / 2);
+            link.confirm(limit).await.map_err(|status| Failed::of(status, node, false))?;
+        }
+        let end = self.until.min(within(patience.saturating_add(self.kind.hold())));
+        let (mut request, limit) = (Request::new(()), time_until(end));
+        if self.kind != Kind::Scan {
+            request.set_timeout(limit);
+        }
+        node.expect(request.metadata_mut());
+        let span = Attempt::begin(self.method, &node.address);
+        span.tell(request.metadata_mut());
+        let answer = match timeout_at(end, send(link.stub(), request)).await {
+            Ok(Err(status)) if is_cut_off(&status) => Err(silent(limit)),
+            Ok(answer) => answer,
+            Err(_) => Err(silent(limit)),
+        };
+        span.end(&answer);
+        let answer = answer.map_err(|status| Failed::of(status, node, self.kind.writes()))?;
+        link.answered();
+        node.answered();
+        node.cluster.learn(answer.metadata());
+        Ok(answer.into_inner())
+    }
+}
+
+impl Failed {
+    /// `writes` tells whether a write was handed to the transport.
+    fn of(status: Status, node: &Node, writes: bool) -> Self {
+        let address = &node.address;
+        if status.code() == Code::Unimplemented {
+            let message = format!(
+                "the node at {address} does not serve registers and needs an upgrade; they work \
+                 once every node is upgraded"
+            );
+            let error = Error::concluded(Code::FailedPrecondition, "UPGRADE_REQUIRED", message);
+            return Self { error, is_turned_away: false };
+        }
+        let is_refused = was_refused_by_transport(&status);
+        let error = Error::from_status(status, address, writes && !is_refused);
+        let is_starting = ["NOT_FOUNDED", "NOT_SERVING"].contains(&error.reason());
+        Self { is_turned_away: is_refused || is_starting || error.was_turned_away(), error }
+    }
+}
+
+fn is_transient(error: &Error) -> bool {
+    match error.kind() {
+        ErrorKind::Unreachable | ErrorKind::Unavailable | ErrorKind::Timeout => true,
+        ErrorKind::Invalid | ErrorKind::Refused | ErrorKind::Internal => false,
+    }
+}
+
+/// Whether HTTP/2 guarantees that the server has not processed the request (RFC 9113, section 8.7),
+/// or the request never left hyper's queue. Both happen when a node closes a connection gracefully.
+fn was_refused_by_transport(status: &Status) -> bool {
+    anyhow::Chain::new(status).any(|cause| {
+        let is_unprocessed = |error: &h2::Error| match error.reason() {
+            Some(h2::Reason::NO_ERROR) => error.is_remote() && error.is_go_away(),
+            Some(h2::Reason::REFUSED_STREAM) => error.is_remote() && error.is_reset(),
+            _ => false,
+        };
+        cause.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_canceled)
+            || cause.downcast_ref::<h2::Error>().is_some_and(is_unprocessed)
+    })
+}

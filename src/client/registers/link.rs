@@ -1,0 +1,122 @@
+//! The connections that register calls use.
+//!
+//! A node that is stopping or frozen, or a load balancer in front of a dead one, still accepts TCP
+//! connections. A write that is sent on one has an unknown outcome. Writes therefore wait until a
+//! server has answered on their connection. An ordinary channel reconnects unnoticed, so a [`Link`]
+//! connects only once, and is then replaced.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use tonic::Status;
+use tonic::transport::Endpoint;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_client::HealthClient;
+
+use crate::client::connection::{Connection, Dialer};
+use crate::client::connector::{BoxError, Check};
+use crate::client::options::Options;
+use crate::client::transport::{ANSWER_BYTES_MAX, silent};
+use crate::proto::registers_client::RegistersClient;
+use crate::sync::lock;
+
+pub(super) type Stub = RegistersClient<Connection>;
+type Slot = Mutex<Option<Arc<Link>>>;
+
+/// The links to one address. They are opened on first use, and take turns.
+#[derive(Debug)]
+pub(in crate::client) struct Links {
+    endpoint: Endpoint,
+    dialer: Dialer,
+    connect_timeout: Duration,
+    slots: Vec<Slot>,
+    /// A connection carries a limited number of calls, so watches must not share one with writes.
+    watch_slots: Vec<Slot>,
+    turn: AtomicUsize,
+}
+
+#[derive(Debug)]
+pub(super) struct Link {
+    connection: Connection,
+    /// How often the channel has connected. Only the first connection is used.
+    connects: Arc<AtomicUsize>,
+    has_answered: AtomicBool,
+}
+
+impl Links {
+    pub(in crate::client) fn new(endpoint: Endpoint, dialer: &Dialer, options: &Options) -> Self {
+        let slots = || (0..options.channels_per_node.max(1)).map(|_| Slot::default()).collect();
+        Self {
+            endpoint,
+            dialer: dialer.clone(),
+            connect_timeout: options.connect_timeout,
+            slots: slots(),
+            watch_slots: slots(),
+            turn: AtomicUsize::new(0),
+        }
+    }
+
+    pub(super) fn next(&self, is_watch: bool) -> Arc<Link> {
+        let slots = if is_watch { &self.watch_slots } else { &self.slots };
+        let mut slot = lock(&slots[self.turn.fetch_add(1, Relaxed) % slots.len()]);
+        slot.take_if(|link| link.is_spent());
+        slot.get_or_insert_with(|| Arc::new(self.open())).clone()
+    }
+
+    /// Makes the next call connect again, so that a load balancer can give it another node. Calls
+    /// that are using the link run to their end.
+    pub(super) fn retire(&self, link: &Arc<Link>) {
+        for slot in self.slots.iter().chain(&self.watch_slots) {
+            lock(slot).take_if(|it| Arc::ptr_eq(it, link));
+        }
+    }
+
+    fn open(&self) -> Link {
+        let connects = Arc::new(AtomicUsize::new(0));
+        let counted = connects.clone();
+        // Every node that serves registers checks the expected cluster itself.
+        let only_once: Check = Arc::new(move || {
+            let verdict = match counted.fetch_add(1, Relaxed) {
+                0 => Ok(()),
+                _ => Err(BoxError::from("the connection was closed")),
+            };
+            std::future::ready(verdict).boxed()
+        });
+        let (endpoint, timeout) = (self.endpoint.clone(), self.connect_timeout);
+        let connection = self.dialer.checked_connection(endpoint, timeout, Some(only_once));
+        Link { connection, connects, has_answered: AtomicBool::new(false) }
+    }
+}
+
+impl Link {
+    pub(super) fn stub(&self) -> Stub {
+        Stub::new(self.connection.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
+    }
+
+    /// Whether its connection has ended, although the address accepts new ones.
+    pub(super) fn is_spent(&self) -> bool {
+        self.connects.load(Relaxed) > 1
+    }
+
+    pub(super) fn answered(&self) {
+        self.has_answered.store(true, Relaxed);
+    }
+
+    /// Makes sure that a server has answered on this link. Any answer will do.
+    pub(super) async fn confirm(&self, limit: Duration) -> Result<(), Status> {
+        if self.has_answered.load(Relaxed) {
+            return Ok(());
+        }
+        let mut health = HealthClient::new(self.connection.clone());
+        match tokio::time::timeout(limit, health.check(HealthCheckRequest::default())).await {
+            Err(_) => Err(silent(limit)),
+            Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(status),
+            Ok(_) => {
+                self.answered();
+                Ok(())
+            }
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Registers: a second key space, in which every operation on a key is linearizable.
+//!
+//! A register and an ordinary key of the same name are unrelated. `docs/registers.md` is the guide.
+//!
+//! Writes carry no request ID, so the client resends one only if that cannot apply it twice. After
+//! any other timeout or broken connection, [`Error::outcome_is_known`] is false. A cluster that has
+//! no registers yet fails every call with the reason `UPGRADE_REQUIRED`.
+//!
+//! ```no_run
+//! use std::time::Duration;
+//!
+//! use coterie::client::registers::{Change, Condition};
+//! use coterie::client::{Client, Options};
+//!
+//! # async fn example() -> Result<(), coterie::client::Error> {
+//! let registers = Client::connect(["127.0.0.1:7400"], Options::default())?.registers();
+//!
+//! let visits = registers.increment("visits", 1).await?.integer();
+//!
+//! let day = Duration::from_secs(86_400);
+//! let claim = registers.set("order/17", "worker-1").ttl(day).when(Condition::Absent).await?;
+//! if claim.succeeded {
+//!     println!("this worker handles order 17");
+//! }
+//!
+//! registers
+//!     .update("session/7", |session| match session {
+//!         Some(session) => Change::set([&session.value[..], b",admin"].concat()),
+//!         None => Change::Keep,
+//!     })
+//!     .await?;
+//!
+//! if let Some(lock) = registers.lock("report", Duration::from_secs(10), Duration::MAX).await? {
+//!     # async fn write_report(_: u64) {}
+//!     tokio::select! {
+//!         () = write_report(lock.token()) => {}
+//!         () = lock.lost() => println!("stopped, because the lock was lost"),
+//!     }
+//!     lock.release().await?;
+//! }
+//! # Ok(())
+//! # }
+//! ```
+
+mod call;
+mod link;
+mod lock;
+mod scan;
+#[cfg(test)]
+mod tests;
+mod update;
+mod write;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use self::call::{Call, Kind};
+pub(super) use self::link::Links;
+pub use self::lock::Lock;
+pub use self::scan::{Entry, Scan};
+pub use self::update::Change;
+pub use self::write::{Condition, Outcome, Write};
+use super::call::within;
+use super::error::Error;
+use super::kv::{Client, millis};
+use crate::proto::{RegisterGetRequest, RegisterState, RegisterWatchRequest};
+
+/// A watch is a series of calls that each wait this long, so that it soon leaves a frozen node.
+const WATCH_STEP: Duration = Duration::from_secs(2);
+/// Each call returns the value, so it waits one more step for this many bytes, up to a minute.
+const WATCH_STEP_BYTES: usize = 4096;
+const WATCH_STEPS_MAX: u32 = 30;
+
+/// The registers of a cluster. It is cheap to clone, and shares the client's nodes and credentials.
+#[derive(Clone, Debug)]
+pub struct Registers {
+    client: Client,
+    timeout: Duration,
+}
+
+/// A register that exists, at one moment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Register {
+    /// Its value.
+    pub value: Bytes,
+    /// Every write raises it, even after a delete. It is never 0, which stands for no register.
+    pub version: u64,
+    /// The time that it has left, if it expires.
+    pub ttl: Option<Duration>,
+}
+
+impl Client {
+    /// The cluster's registers.
+    #[must_use]
+    pub fn registers(&self) -> Registers {
+        Registers { client: self.clone(), timeout: self.shared.options.timeout }
+    }
+}
+
+impl Registers {
+    /// The same registers, with another [timeout](super::Options::timeout) for each call.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { client: self.client.clone(), timeout }
+    }
+
+    /// Reads a register. `None` if it does not exist.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Register>, Error> {
+        let message = RegisterGetRequest { key: key.into() };
+        let call = Call::new(self, "coterie.v1.Registers/Get", Kind::Read);
+        let answered = call.run(|mut stub, request| {
+            let request = request.map(|()| message.clone());
+            async move { stub.get(request).await }
+        });
+        Ok(Register::of(answered.await?.response))
+    }
+
+    /// Returns the register as soon as its version differs from `version`, or else unchanged after
+    /// `wait`. Version 0 waits for it to be created. States in between may be skipped.
+    ///
+    /// # Errors
+    /// See [`Error`]. It fails if a majority of the register's replicas is not available.
+    pub async fn watch(
+        &self,
+        key: impl Into<Bytes>,
+        version: u64,
+        wait: Duration,
+    ) -> Result<Option<Register>, Error> {
+        let (key, end) = (key.into(), within(wait));
+        let mut step = WATCH_STEP;
+        loop {
+            let step_end = end.min(within(step));
+            let call = Call::new(self, "coterie.v1.Registers/Watch", Kind::Watch(step_end));
+            let answered = call.run(|mut stub, request| {
+                let (key, timeout_ms) = (key.clone(), millis(time_until(step_end)));
+                let request = request.map(|()| RegisterWatchRequest { key, version, timeout_ms });
+                async move { stub.watch(request).await }
+            });
+            let state = answered.await?.response;
+            if state.version != version || Instant::now() >= end {
+                return Ok(Register::of(state));
+            }
+            let steps = u32::try_from(1 + state.value.len() / WATCH_STEP_BYTES).unwrap_or(u32::MAX);
+            step = WATCH_STEP * steps.min(WATCH_STEPS_MAX);
+        }
+    }
+}
+
+impl Register {
+    fn of(RegisterState { version, value, ttl_ms }: RegisterState) -> Option<Self> {
+        let ttl = (ttl_ms != 0).then(|| Duration::from_millis(ttl_ms));
+        (version != 0).then_some(Self { value, version, ttl })
+    }
+}
+
+fn time_until(end: Instant) -> Duration {
+    end.saturating_duration_since(Instant::now())
+}

@@ -1,0 +1,236 @@
+//! The retry rules, against a scripted node. `tests/processes/registers.rs` uses real ones.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+
+use tokio::net::TcpListener;
+use tokio_stream::wrappers::TcpListenerStream;
+use tonic::codegen::BoxStream;
+use tonic::{Code, Request, Response, Status};
+use tonic_types::{ErrorDetails, StatusExt as _};
+
+use super::*;
+use crate::client::{ErrorKind, Options};
+use crate::proto::registers_server::{self, RegistersServer};
+use crate::proto::{self, RegisterWriteResponse};
+
+const LONG: Duration = Duration::from_secs(60);
+
+/// How the node answers one request.
+enum Step {
+    /// The register has this version, and the write succeeds.
+    Succeed(u64),
+    /// The register has this version, and the condition does not hold.
+    Conflict(u64),
+    /// The condition does not hold, because the register has the value of the last Set.
+    ConflictWithOwn(u64),
+    Refuse,
+    Unknown,
+    Hang,
+}
+
+#[derive(Default)]
+struct Script {
+    steps: Mutex<VecDeque<Step>>,
+    last_value: Mutex<Bytes>,
+}
+
+type Answer<T> = Result<Response<T>, Status>;
+
+impl Script {
+    /// Refuses every request after the last step.
+    async fn play(&self) -> Answer<RegisterWriteResponse> {
+        let step = self.steps.lock().unwrap().pop_front().unwrap_or(Step::Refuse);
+        let (succeeded, version, value) = match step {
+            Step::Succeed(version) => (true, version, Bytes::new()),
+            Step::Conflict(version) => (false, version, Bytes::new()),
+            Step::ConflictWithOwn(version) => {
+                (false, version, self.last_value.lock().unwrap().clone())
+            }
+            Step::Refuse => return Err(failure(Code::Unavailable, "QUORUM_NOT_REACHED", "known")),
+            Step::Unknown => {
+                return Err(failure(Code::DeadlineExceeded, "OUTCOME_UNKNOWN", "unknown"));
+            }
+            Step::Hang => std::future::pending().await,
+        };
+        let state = Some(RegisterState { version, value, ttl_ms: 0 });
+        Ok(Response::new(RegisterWriteResponse { succeeded, state, deleted: false }))
+    }
+
+    fn left(&self) -> usize {
+        self.steps.lock().unwrap().len()
+    }
+}
+
+fn failure(code: Code, reason: &str, outcome: &str) -> Status {
+    let metadata = [("outcome".to_owned(), outcome.to_owned())];
+    let details = ErrorDetails::with_error_info(reason, proto::ERROR_DOMAIN, metadata);
+    Status::with_error_details(code, "scripted", details)
+}
+
+#[tonic::async_trait]
+impl registers_server::Registers for Script {
+    async fn get(&self, _: Request<RegisterGetRequest>) -> Answer<RegisterState> {
+        Ok(self.play().await?.map(|it| it.state.unwrap()))
+    }
+
+    async fn watch(&self, _: Request<RegisterWatchRequest>) -> Answer<RegisterState> {
+        Ok(self.play().await?.map(|it| it.state.unwrap()))
+    }
+
+    async fn set(&self, it: Request<proto::RegisterSetRequest>) -> Answer<RegisterWriteResponse> {
+        *self.last_value.lock().unwrap() = it.into_inner().value;
+        self.play().await
+    }
+
+    async fn delete(
+        &self,
+        _: Request<proto::RegisterDeleteRequest>,
+    ) -> Answer<RegisterWriteResponse> {
+        self.play().await
+    }
+
+    async fn increment(
+        &self,
+        _: Request<proto::RegisterIncrementRequest>,
+    ) -> Answer<RegisterWriteResponse> {
+        self.play().await
+    }
+
+    async fn expire(
+        &self,
+        _: Request<proto::RegisterExpireRequest>,
+    ) -> Answer<RegisterWriteResponse> {
+        self.play().await
+    }
+
+    type ScanStream = BoxStream<proto::RegisterScanResponse>;
+
+    /// Each stream has one of three pages, and then breaks.
+    async fn scan(&self, it: Request<proto::RegisterScanRequest>) -> Answer<Self::ScanStream> {
+        let key = Bytes::from([&it.get_ref().page_token[..], b"k"].concat());
+        let page = proto::RegisterScanResponse {
+            page_token: if key.len() < 3 { key.clone() } else { Bytes::new() },
+            entries: vec![proto::RegisterEntry { key, ..Default::default() }],
+            ..Default::default()
+        };
+        Ok(Response::new(Box::pin(tokio_stream::iter([Ok(page)]))))
+    }
+}
+
+async fn listen() -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    (listener, address)
+}
+
+fn connect(address: String) -> Registers {
+    let options = Options { pinned: true, timeout: LONG, ..Options::default() };
+    Client::connect([address], options).unwrap().registers()
+}
+
+async fn scripted(steps: impl IntoIterator<Item = Step>) -> (Registers, Arc<Script>) {
+    let steps = Mutex::new(steps.into_iter().collect());
+    let (script, (listener, address)) =
+        (Arc::new(Script { steps, ..Script::default() }), listen().await);
+    let server = tonic::transport::Server::builder()
+        .add_service(RegistersServer::from_arc(script.clone()))
+        .serve_with_incoming(TcpListenerStream::new(listener));
+    tokio::spawn(server);
+    (connect(address), script)
+}
+
+#[tokio::test]
+async fn a_write_is_resent_after_a_refusal_but_not_after_an_unknown_outcome() {
+    for last in [Step::Unknown, Step::Hang] {
+        let (registers, script) = scripted([Step::Refuse, last, Step::Succeed(1)]).await;
+        let registers = registers.with_timeout(Duration::from_secs(1));
+        let error = registers.increment("k", 1).await.unwrap_err();
+        assert!(!error.outcome_is_known() && !error.retry_is_safe(), "{error}");
+        assert_eq!(script.left(), 1);
+    }
+}
+
+#[tokio::test]
+async fn a_write_is_not_sent_on_a_connection_that_nobody_has_answered_on() {
+    let (_never_accepts, address) = listen().await;
+    let registers = connect(address).with_timeout(Duration::from_millis(200));
+    let error = registers.increment("k", 1).await.unwrap_err();
+    assert_eq!((error.kind(), error.outcome_is_known()), (ErrorKind::Timeout, true));
+}
+
+#[tokio::test]
+async fn an_update_settles_an_unknown_outcome_only_with_proof() {
+    let cases = [
+        // The version was unchanged, so the first attempt had no effect.
+        (7, Step::Succeed(8), Some(8), 0),
+        (7, Step::Conflict(8), None, 0),
+        (7, Step::Refuse, None, 0),
+        // The register may have been created and deleted again.
+        (0, Step::Succeed(8), None, 1),
+    ];
+    for (read, resent, version, left) in cases {
+        let (registers, script) = scripted([Step::Succeed(read), Step::Unknown, resent]).await;
+        let mut calls = 0;
+        let updated = registers.update("k", |_| {
+            calls += 1;
+            Change::set("v")
+        });
+        let updated = updated.await.map(|it| it.unwrap().version);
+        assert_eq!(updated.map_err(|error| error.outcome_is_known()), version.ok_or(false));
+        assert_eq!((calls, script.left()), (1, left));
+    }
+}
+
+#[tokio::test]
+async fn an_update_that_always_loses_gives_up_with_a_known_outcome() {
+    let (registers, _) = scripted((1..1000).map(Step::Conflict)).await;
+    let registers = registers.with_timeout(Duration::from_secs(1));
+    let error = registers.update("k", |_| Change::set("v")).await.unwrap_err();
+    assert_eq!((error.reason(), error.outcome_is_known()), ("CONTENDED", true));
+}
+
+#[tokio::test]
+async fn a_lock_that_an_unknown_attempt_took_is_renewed_and_keeps_its_token() {
+    let acquire = [Step::Unknown, Step::ConflictWithOwn(5), Step::Succeed(6)];
+    let release = [Step::Unknown, Step::Conflict(0)];
+    let (registers, script) = scripted(acquire.into_iter().chain(release)).await;
+    let lock = registers.lock("k", LONG, Duration::ZERO).await.unwrap().unwrap();
+    assert_eq!((lock.token(), lock.is_held(), script.left()), (5, true, 2));
+    assert!(lock.release().await.unwrap());
+}
+
+#[tokio::test]
+async fn a_lock_that_cannot_be_renewed_is_lost_when_its_ttl_ends() {
+    let (registers, _) = scripted([Step::Succeed(5), Step::Hang, Step::Hang, Step::Hang]).await;
+    let (ttl, began) = (Duration::from_secs(1), Instant::now());
+    let lock = registers.lock("k", ttl, Duration::ZERO).await.unwrap().unwrap();
+    let acquired = Instant::now();
+    assert!(lock.is_held());
+    tokio::time::timeout_at(acquired + ttl, lock.lost()).await.unwrap();
+    assert!(!lock.is_held() && began.elapsed() > ttl * 9 / 10);
+}
+
+#[tokio::test]
+async fn a_scan_resumes_after_its_last_page() {
+    let (mut scan, mut keys) = (scripted([]).await.0.scan(""), Vec::new());
+    while let Some(page) = scan.next().await.unwrap() {
+        keys.extend(page.into_iter().map(|entry| entry.key));
+    }
+    assert_eq!(keys, ["k", "kk", "kkk"]);
+}
+
+#[tokio::test]
+async fn a_server_without_the_service_needs_an_upgrade() {
+    let (listener, address) = listen().await;
+    let server = tonic::transport::Server::builder()
+        .add_service(tonic_health::server::health_reporter().1)
+        .serve_with_incoming(TcpListenerStream::new(listener));
+    tokio::spawn(server);
+    let registers = connect(address);
+    let errors = [registers.set("k", "v").await.err(), registers.scan("").next().await.err()];
+    for error in errors.map(Option::unwrap) {
+        assert_eq!((error.reason(), error.outcome_is_known()), ("UPGRADE_REQUIRED", true));
+        assert!(error.message().contains("needs an upgrade"), "{error}");
+    }
+}

@@ -1,0 +1,196 @@
+//! Set, Delete, Increment and Expire, and their conditions.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tonic::{Request, Response, Status};
+
+use super::call::{Answered, Call, Kind};
+use super::link::Stub;
+use super::{Register, Registers};
+use crate::client::error::Error;
+use crate::client::kv::millis;
+use crate::proto::{self, RegisterWriteResponse, register_condition};
+
+/// What must be true of a register for a write to take effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Condition {
+    /// The register does not exist.
+    Absent,
+    /// The register exists.
+    Present,
+    /// The register has this version. Version 0 is the same as [`Condition::Absent`].
+    Version(u64),
+    /// The register has this value.
+    Value(Bytes),
+}
+
+/// A write to a register, which is sent when it is awaited.
+///
+/// A condition that does not hold is not an error: see [`Outcome::succeeded`]. After an error,
+/// [`Error::outcome_is_known`] tells whether the write may have taken effect. Dropping the future
+/// leaves the outcome unknown.
+#[derive(Clone, Debug)]
+#[must_use = "a write does nothing unless it is awaited"]
+pub struct Write {
+    registers: Registers,
+    key: Bytes,
+    operation: Operation,
+    ttl: Option<Duration>,
+    keep_ttl: bool,
+    condition: Option<Condition>,
+}
+
+#[derive(Clone, Debug)]
+enum Operation {
+    Set(Bytes),
+    Delete,
+    Increment(i64),
+    Expire,
+}
+
+/// The answer to a [`Write`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// False if the condition did not hold, or if there was no register to expire.
+    pub succeeded: bool,
+    /// The register after the write, or its current state if the write did not succeed. After a
+    /// successful [`Registers::expire`], its value is left empty.
+    pub register: Option<Register>,
+    /// Whether a delete removed a register. It is always false for a user without the read role.
+    pub deleted: bool,
+}
+
+impl Registers {
+    /// Replaces a register's value and TTL.
+    pub fn set(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Write {
+        self.write(key.into(), Operation::Set(value.into()))
+    }
+
+    /// Deletes a register. Deleting one that does not exist succeeds.
+    pub fn delete(&self, key: impl Into<Bytes>) -> Write {
+        self.write(key.into(), Operation::Delete)
+    }
+
+    /// Adds to a register that holds a decimal `i64`. One that does not exist counts as 0. The write
+    /// fails with the reason `NOT_AN_INTEGER` or `OVERFLOW` if there is no such sum.
+    pub fn increment(&self, key: impl Into<Bytes>, delta: i64) -> Write {
+        self.write(key.into(), Operation::Increment(delta))
+    }
+
+    /// Gives a register a new TTL. `None` makes it permanent.
+    pub fn expire(&self, key: impl Into<Bytes>, ttl: Option<Duration>) -> Write {
+        Write { ttl, ..self.write(key.into(), Operation::Expire) }
+    }
+
+    fn write(&self, key: Bytes, operation: Operation) -> Write {
+        let registers = self.clone();
+        Write { registers, key, operation, ttl: None, keep_ttl: false, condition: None }
+    }
+}
+
+impl Write {
+    /// Writes only if the condition holds. It replaces an earlier condition.
+    pub fn when(self, condition: Condition) -> Self {
+        Self { condition: Some(condition), ..self }
+    }
+
+    /// Makes the register expire. An increment, or a set with [`Write::keep_ttl`], does so only if
+    /// it creates the register. A delete ignores it.
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self { ttl: Some(ttl), ..self }
+    }
+
+    /// Makes a set keep the expiry of an existing register.
+    pub fn keep_ttl(self) -> Self {
+        Self { keep_ttl: true, ..self }
+    }
+
+    async fn send(self) -> Result<Outcome, Error> {
+        // A register never has a version twice, but it can be absent twice.
+        let is_guarded = matches!(self.condition, Some(Condition::Version(1..)));
+        match self.send_as(if is_guarded { Kind::GuardedWrite } else { Kind::Write }).await? {
+            // The earlier attempt may be what has changed the version.
+            Answered { response, doubt: Some(error) } if !response.succeeded => Err(error),
+            Answered { response, .. } => Ok(response),
+        }
+    }
+
+    pub(super) async fn send_as(self, kind: Kind) -> Result<Answered<Outcome>, Error> {
+        let method = match self.operation {
+            Operation::Set(_) => "coterie.v1.Registers/Set",
+            Operation::Delete => "coterie.v1.Registers/Delete",
+            Operation::Increment(_) => "coterie.v1.Registers/Increment",
+            Operation::Expire => "coterie.v1.Registers/Expire",
+        };
+        let (write, call) = (&self, Call::new(&self.registers, method, kind));
+        let Answered { response, doubt } =
+            call.run(move |stub, request| write.attempt(stub, request)).await?;
+        let RegisterWriteResponse { succeeded, state, deleted } = response;
+        let mut register = state.and_then(Register::of);
+        if let (true, Some(register), Operation::Set(value)) =
+            (succeeded, &mut register, self.operation)
+        {
+            register.value = value;
+        }
+        Ok(Answered { response: Outcome { succeeded, register, deleted }, doubt })
+    }
+
+    async fn attempt(
+        &self,
+        mut stub: Stub,
+        request: Request<()>,
+    ) -> Result<Response<RegisterWriteResponse>, Status> {
+        let (key, ttl_ms, keep_ttl) = (self.key.clone(), self.ttl.map_or(0, millis), self.keep_ttl);
+        let condition = self.condition.clone().map(Condition::into_proto);
+        match self.operation.clone() {
+            Operation::Set(value) => {
+                let message = proto::RegisterSetRequest { key, value, ttl_ms, keep_ttl, condition };
+                stub.set(request.map(|()| message)).await
+            }
+            Operation::Delete => {
+                stub.delete(request.map(|()| proto::RegisterDeleteRequest { key, condition })).await
+            }
+            Operation::Increment(delta) => {
+                let message = proto::RegisterIncrementRequest { key, delta, ttl_ms, condition };
+                stub.increment(request.map(|()| message)).await
+            }
+            Operation::Expire => {
+                let message = proto::RegisterExpireRequest { key, ttl_ms, condition };
+                stub.expire(request.map(|()| message)).await
+            }
+        }
+    }
+}
+
+impl IntoFuture for Write {
+    type Output = Result<Outcome, Error>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.send())
+    }
+}
+
+impl Outcome {
+    /// The register's value as a number, if it is one. After an increment, this is the sum.
+    #[must_use]
+    pub fn integer(&self) -> Option<i64> {
+        std::str::from_utf8(&self.register.as_ref()?.value).ok()?.parse().ok()
+    }
+}
+
+impl Condition {
+    fn into_proto(self) -> proto::RegisterCondition {
+        let kind = match self {
+            Self::Absent => register_condition::Kind::Exists(false),
+            Self::Present => register_condition::Kind::Exists(true),
+            Self::Version(version) => register_condition::Kind::Version(version),
+            Self::Value(value) => register_condition::Kind::Value(value),
+        };
+        proto::RegisterCondition { kind: Some(kind) }
+    }
+}
