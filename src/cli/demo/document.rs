@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::harness::cluster::Plan;
+use crate::harness::demo::counters::Count;
 use crate::harness::demo::plain::Tally;
 use crate::harness::demo::report::{PHASES, Report};
 use crate::harness::load::{Latencies, Measured};
@@ -32,6 +33,7 @@ pub struct Document {
     phases: Vec<PhaseDocument>,
     pause: PauseDocument,
     plain_writes: Tally,
+    register_counters: Count,
 }
 
 #[derive(Debug, Serialize)]
@@ -118,6 +120,7 @@ impl Document {
                 duration_ms: millis(outage.paused_for),
             },
             plain_writes: report.plain.clone(),
+            register_counters: report.count.clone(),
         }
     }
 }

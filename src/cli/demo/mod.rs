@@ -17,16 +17,17 @@ use document::Document;
 #[derive(Args, Debug)]
 #[command(after_help = "\
 The demo starts the nodes as child processes, with their data in a temporary directory, and takes
-about a minute. It pauses one node, then kills and restarts one, while two workloads run:
+about a minute. It pauses one node, then kills and restarts one, while three workloads run:
 
   mixed load     reads, new keys, and overwrites with a causal context
   plain writes   set, overwrite, set with TTL and delete without a context, in sequence on each
                  key, through random nodes, and retried with the same request ID
+  registers      concurrent increments of shared counters, by compare-and-set
 
 The exit code is 0 only if every key was read back, no acknowledged write was lost, no deleted key
-came back and no overwritten value was returned. A wrong result that involves an unchecked write
-(see `coterie set --help`) is outside the guarantee, and is counted as excused. The directory is
-removed after a successful run.
+came back, no overwritten value was returned and every counter is exact. A wrong result that
+involves an unchecked write (see `coterie set --help`) is outside the guarantee, and is counted as
+excused. The directory is removed after a successful run.
 
 Examples:
   coterie demo

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::harness::cluster::Plan;
+use crate::harness::demo::counters::Count;
 use crate::harness::demo::plain::Tally;
 use crate::harness::demo::report::{Outage, Outcome, PHASES, Report};
 use crate::harness::demo::verify::testimony;
@@ -38,9 +39,15 @@ pub async fn print(report: &Report, plan: &Plan, addresses: &[String]) -> std::i
         }
     }
     let Tally { lost, revived, stale, excused, .. } = &report.plain;
-    for (what, keys) in
-        [("lost", lost), ("revived", revived), ("stale", stale), ("excused", excused)]
-    {
+    let Count { wrong, unread, .. } = &report.count;
+    for (what, keys) in [
+        ("lost", lost),
+        ("revived", revived),
+        ("stale", stale),
+        ("excused", excused),
+        ("wrong", wrong),
+        ("unread", unread),
+    ] {
         for (key, history) in keys.iter().take(SHOWN_MAX) {
             term::line(format_args!("  {what}: {key}: {history}"))?;
         }
@@ -132,12 +139,13 @@ fn conclusion(report: &Report, plan: &Plan) -> String {
         Outcome::Failed => "VERDICT: FAILED",
     };
     format!(
-        "{head}\n\n{}\n\n{}\n\nTo repeat this run: coterie demo --nodes {} --seed {}",
+        "{head}\n\n{}\n\n{}\n\n{}\n\nTo repeat this run: coterie demo --nodes {} --seed {}",
         section("Mixed load (new keys, and overwrites with a context)", &mixed_rows(report)),
         section(
             "Plain writes (set, overwrite, TTL and delete, without a context)",
             &plain_rows(&report.plain)
         ),
+        section("Registers (concurrent increments of shared counters)", &count_rows(&report.count)),
         plan.nodes,
         report.seed,
     )
@@ -212,6 +220,22 @@ fn plain_rows(plain: &Tally) -> Vec<(&'static str, String)> {
     rows
 }
 
+fn count_rows(count: &Count) -> Vec<(&'static str, String)> {
+    let counters = |number: usize| term::count(number as u64, "counter");
+    let judgement = match (count.wrong.len(), count.unread.len()) {
+        (0, 0) => "exact".to_owned(),
+        (0, unread) => format!("not proven: {} could not be checked", counters(unread)),
+        (wrong, _) => format!("WRONG in {}", counters(wrong)),
+    };
+    let (increments, unknown) =
+        (term::count(count.increments, "increment"), term::count(count.unknown, "write"));
+    vec![
+        ("counted", format!("{increments} of {}", counters(count.counters))),
+        ("total", format!("{} ({judgement})", term::grouped(count.total))),
+        ("unknown", format!("{unknown} with an unknown outcome, retried without counting twice")),
+    ]
+}
+
 fn keys<K, V>(keys: &BTreeMap<K, V>) -> String {
     term::count(keys.len() as u64, "key")
 }
@@ -284,6 +308,16 @@ mod tests {
         let excused = of(Tally { excused: key(), ..Tally::default() });
         assert!(excused.starts_with("VERDICT: no acknowledged write was lost"));
         assert!(excused.contains("excused       1 key"), "{excused}");
+    }
+
+    #[test]
+    fn a_wrong_counter_fails_the_demo() {
+        let key = || BTreeMap::from([("k".to_owned(), String::new())]);
+        let of = |count| conclusion(&Report { count, ..Report::default() }, &plan());
+        let wrong = of(Count { wrong: key(), ..Count::default() });
+        assert!(wrong.starts_with("VERDICT: FAILED") && wrong.contains("WRONG in 1 counter"));
+        assert!(of(Count { unread: key(), ..Count::default() }).starts_with("VERDICT: not proven"));
+        assert!(of(Count { total: 1234, ..Count::default() }).contains("1,234 (exact)"));
     }
 
     #[test]

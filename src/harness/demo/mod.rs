@@ -6,8 +6,10 @@
 //!                             │ kill -9, hints   │ handoff           from each node
 //! ```
 //!
-//! The [`plain`] workload runs next to the mixed load and has its own oracle.
+//! The [`plain`] workload runs next to the mixed load and has its own oracle. So do the register
+//! [`counters`].
 
+pub mod counters;
 mod mixed;
 pub mod plain;
 pub mod report;

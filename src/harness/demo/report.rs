@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::counters::Count;
 use super::plain::Tally;
 use super::verdict::{Histories, Verdict};
 use crate::harness::load::Measured;
@@ -53,6 +54,8 @@ pub struct Report {
     pub verdict: Verdict,
     /// The result of the plain-write workload.
     pub plain: Tally,
+    /// The result of the register counters.
+    pub count: Count,
     /// The faults and their effects.
     pub outage: Outage,
     /// Of the keys written during the outage, those that the victim shows by itself, and all.
@@ -90,9 +93,12 @@ impl Report {
     /// What the reads have proven.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
-        if self.plain.has_violations() {
+        if self.plain.has_violations() || !self.count.wrong.is_empty() {
             Outcome::Failed
-        } else if self.verdict.is_clean() && self.plain.unread.is_empty() {
+        } else if self.verdict.is_clean()
+            && self.plain.unread.is_empty()
+            && self.count.unread.is_empty()
+        {
             Outcome::NothingLost
         } else if self.verdict.lost.is_empty() && self.verdict.phantom.is_empty() {
             Outcome::NotProven

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use futures_util::future::join_all;
 
+use super::counters::Counting;
 use super::mixed::{self, WRITERS, Writer};
 use super::report::{Outage, Report};
 use super::story::Story;
@@ -86,9 +87,11 @@ pub async fn run(
 
     let addresses = cluster.addresses();
     let plain = plain::Workload::start(seed, &addresses)?;
+    let counting = Counting::start(&addresses)?;
     let load = Load::closed(writers);
     story.tell("mixed load: 50% reads, 25% new keys, 25% overwrites with a context");
     story.tell("plain writes: set, overwrite, set with TTL and delete, without contexts");
+    story.tell("registers: concurrent increments of shared counters, by compare-and-set");
     let bar = story.bar("mixed load", Some(seconds.into()), "");
     let acts = Acts { story: &story, bar: &bar, load: &load, epoch, began: Instant::now() };
     let mut outage = acts.faults(cluster, seed, Schedule::of(seconds)).await?;
@@ -104,7 +107,7 @@ pub async fn run(
     }
     outage.repaired =
         sum(&counters(&cluster.status_client(), &addresses).await, |c| c.repairs_sent);
-    let plain = tokio::spawn(plain.finish());
+    let (plain, count) = (tokio::spawn(plain.finish()), tokio::spawn(counting.finish()));
 
     let histories = mixed::histories(writers);
     let verdict = verify::verify(&histories, &addresses, &story).await?;
@@ -115,8 +118,9 @@ pub async fn run(
     let keys = written_during(&histories, &outage);
     let total = keys.len() as u64;
     let held = verify::held_alone(&histories, keys, &addresses[outage.victim], &story).await?;
-    let (phases, plain) = (phases.into_totals(), plain.await?);
-    Ok(Report { histories, phases, verdict, plain, outage, alone: (held, total), rate, seed })
+    let (phases, plain, count) = (phases.into_totals(), plain.await?, count.await?);
+    let alone = (held, total);
+    Ok(Report { histories, phases, verdict, plain, count, outage, alone, rate, seed })
 }
 
 async fn load_records(writers: &mut [Writer], records: u32, story: &Story) -> anyhow::Result<()> {
