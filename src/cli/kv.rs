@@ -56,6 +56,7 @@ struct Common {
 #[derive(Args, Debug)]
 #[command(after_help = "\
 If the key has concurrent values (siblings), the one with the latest timestamp is printed.
+Registers are a separate key space: read those with `coterie register get`.
 
 Exit codes: 0 found, 3 key not found, 4 too few replicas responded.
 
@@ -88,7 +89,8 @@ sloppy quorum. It is then reported as unchecked, with a warning, and an earlier 
 reappear.
 
 With the context of a read, the write replaces only the values that the read returned. A
-concurrent write is kept as a sibling.
+concurrent write is kept as a sibling. For a compare-and-set, a counter or a lock, use
+`coterie register`.
 
 Exit codes: 0 written, 4 too few replicas responded and nothing was written, 5 the outcome is
 unknown. If it is unknown, retry with the same --request-id.
@@ -224,14 +226,7 @@ pub async fn get(args: GetArgs) -> anyhow::Result<Exit> {
 /// If the key is no key, or the value cannot be read, or the write fails.
 pub async fn set(args: SetArgs) -> anyhow::Result<Exit> {
     let key = key_of(&args.key)?;
-    let value = if args.value == "-" {
-        let mut value = Vec::new();
-        let read = std::io::stdin().lock().read_to_end(&mut value);
-        read.context("cannot read the value from standard input")?;
-        value
-    } else {
-        args.value.into_encoded_bytes()
-    };
+    let value = value_of(args.value)?;
     let client = args.write.common.client()?;
     let (mut options, id) = args.write.options(&client, &key).await?;
     options.ttl = args.ttl;
@@ -384,7 +379,18 @@ pub fn key_of(text: &OsString) -> anyhow::Result<Bytes> {
     Ok(bytes)
 }
 
-fn shown(key: &OsString) -> String {
+/// The value that was typed, or standard input for `-`.
+pub(super) fn value_of(text: OsString) -> anyhow::Result<Vec<u8>> {
+    if text != "-" {
+        return Ok(text.into_encoded_bytes());
+    }
+    let mut value = Vec::new();
+    let read = std::io::stdin().lock().read_to_end(&mut value);
+    read.context("cannot read the value from standard input")?;
+    Ok(value)
+}
+
+pub(super) fn shown(key: &OsString) -> String {
     let text = term::shown(key.as_encoded_bytes());
     match text.char_indices().nth(60) {
         Some((end, _)) => format!("`{}…`", &text[..end]),

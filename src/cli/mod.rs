@@ -5,7 +5,7 @@
 //!
 //!   serve                     a node in this process; config: what it would run with
 //!   local · demo · bench      nodes as child processes: harness
-//!   get · set · delete · scan · import · export                  client
+//!   get · set · delete · scan · register · import · export       client
 //!   status · members · ring · locate · explain · hints · repair  every node, each for itself: nodes
 //!   plan · can-restart                                           what a change would come to
 //!   apply · decommission · remove                                an order, to one node: orders
@@ -35,6 +35,7 @@ mod nodes;
 mod orders;
 mod plan;
 mod probe;
+mod register;
 mod repair;
 mod restore;
 mod ring;
@@ -96,6 +97,7 @@ enum Command {
     #[command(visible_alias = "del")]
     Delete(kv::DeleteArgs),
     Scan(scan::ScanArgs),
+    Register(register::RegisterArgs),
     Import(transfer::ImportArgs),
     Export(transfer::ExportArgs),
     Backup(backup::BackupArgs),
@@ -138,15 +140,14 @@ pub fn main() -> ExitCode {
         Err(error) if error.use_stderr() => return usage_error(error, &words),
         Err(error) => error.exit(),
     };
-    let exit = match run(cli) {
-        Ok(exit) => exit,
-        Err(error) if exit::is_broken_pipe(&error) => Exit::Ok,
+    match run(cli) {
+        Ok(code) => code,
+        Err(error) if exit::is_broken_pipe(&error) => Exit::Ok.into(),
         Err(error) => {
             term::note(if json { failure::json(&error) } else { failure::text(&error) });
-            exit::of_error(&error)
+            exit::of_error(&error).into()
         }
-    };
-    exit.into()
+    }
 }
 
 fn parse(words: &[OsString]) -> Result<Cli, clap::Error> {
@@ -177,8 +178,8 @@ fn suggest_delete_for_rm(mut error: clap::Error) -> clap::Error {
     error
 }
 
-fn run(cli: Cli) -> anyhow::Result<Exit> {
-    match cli.command {
+fn run(cli: Cli) -> anyhow::Result<ExitCode> {
+    let exit = match cli.command {
         Command::Serve(args) => serve::serve(&args),
         Command::Local(args) => on_one_thread(local::local(args)),
         Command::Demo(args) => on_one_thread(demo::demo(args)),
@@ -186,6 +187,8 @@ fn run(cli: Cli) -> anyhow::Result<Exit> {
         Command::Set(args) => on_one_thread(kv::set(args)),
         Command::Delete(args) => on_one_thread(kv::delete(args)),
         Command::Scan(args) => on_one_thread(scan::scan(args)),
+        // It has exit codes that `Exit` lacks.
+        Command::Register(args) => return on_one_thread(register::register(args)),
         Command::Import(args) => on_one_thread(transfer::import(args)),
         Command::Export(args) => on_one_thread(transfer::export(args)),
         Command::Backup(args) => on_one_thread(backup::backup(args)),
@@ -211,7 +214,8 @@ fn run(cli: Cli) -> anyhow::Result<Exit> {
         Command::Bench(args) => bench::bench(args),
         Command::Completions(args) => completions::completions(&args, Cli::command()),
         Command::BenchEchoServe(args) => bench::echo_serve(&args),
-    }
+    };
+    exit.map(ExitCode::from)
 }
 
 #[cfg(test)]

@@ -7,9 +7,9 @@ use super::exit::Exit;
 
 /// Clients are bound by the network, not by the processor: one thread leaves the others to the
 /// nodes, and spares every request two wake-ups.
-pub(super) fn on_one_thread(
-    command: impl Future<Output = anyhow::Result<Exit>>,
-) -> anyhow::Result<Exit> {
+pub(super) fn on_one_thread<T>(
+    command: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
     on(&mut Builder::new_current_thread(), command)
 }
 
@@ -24,10 +24,10 @@ pub(super) fn on_threads(
     }
 }
 
-fn on(
+fn on<T>(
     runtime: &mut Builder,
-    command: impl Future<Output = anyhow::Result<Exit>>,
-) -> anyhow::Result<Exit> {
+    command: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
     let runtime = runtime.enable_all().build().context("cannot start the runtime")?;
     let ran = runtime.block_on(command);
     runtime.shutdown_background();

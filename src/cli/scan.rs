@@ -18,7 +18,7 @@ use crate::term::{self, Progress};
 
 /// How entries are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Default)]
-enum ScanOutput {
+pub(super) enum ScanOutput {
     /// Key, tab, value. Tab, newline, carriage return and backslash are escaped as \t \n \r \\.
     #[default]
     Tsv,
@@ -31,7 +31,7 @@ enum ScanOutput {
 #[command(after_help = "\
 Keys are ordered by partition, and bytewise within each partition. Each key is read with the same
 consistency as a get; the scan is not a snapshot. To write the records to a file, use `coterie
-export`.
+export`. Registers are not listed: see `coterie register scan`.
 
 Exit codes: 0 found, 3 no keys match, 4 too few replicas responded.
 

@@ -1,0 +1,321 @@
+//! The flags of `register`.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+
+use crate::cli::args::{self, Target};
+use crate::cli::exit::{Coded, Exit};
+use crate::cli::kv;
+use crate::cli::scan::ScanOutput;
+use crate::client::Options;
+use crate::client::registers::{Condition, Registers};
+use crate::protocol::register::RegisterKey;
+use crate::term::Output;
+
+/// Update keys atomically: compare-and-set, counters, locks and watches
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Registers are a second key space, in which every operation is linearizable and needs a majority of
+the key's replicas. `coterie get`, `set`, `delete` and `scan` do not see registers, and these
+commands do not see ordinary keys.
+
+Exit codes: 0 success, 1 error, 2 usage error, 3 not found, 4 unavailable and nothing was changed,
+5 the outcome of a write is unknown, 6 a condition did not hold, 7 a lock was lost.
+
+A write has no request ID. If you repeat it after exit code 5, it may be applied twice.
+
+Examples:
+  coterie register increment visits
+  coterie register set order/17 worker-1 --if-absent --ttl 1d
+  coterie register update config -- jq -cj '.replicas += 1'
+  coterie register lock nightly -- ./report.sh")]
+pub struct RegisterArgs {
+    #[command(subcommand)]
+    pub(super) command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+pub(super) enum Command {
+    /// Read a register
+    #[command(after_help = "\
+Prints the raw bytes of the value. With -o json, it also prints the version and the TTL. To read an
+ordinary key, use `coterie get`.
+
+Exit codes: 0 found, 3 not found. `coterie register --help` lists the others.
+
+Examples:
+  coterie register get config
+  coterie register get config -o json | jq -r .version    the version for --if-version")]
+    Get {
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Write a register, optionally only if a condition holds
+    #[command(after_help = "\
+If the condition does not hold, nothing is written, and -o json prints the current state.
+
+Exit codes: 0 written, 6 the condition did not hold. `coterie register --help` lists the others.
+
+Examples:
+  coterie register set order/17 worker-1 --if-absent --ttl 1d    only one caller succeeds
+  coterie register set config - --if-version \"$version\" < config.json")]
+    Set {
+        #[command(flatten)]
+        common: Common,
+        /// The value, or `-` to read it from standard input
+        #[arg(allow_hyphen_values = true)]
+        value: OsString,
+        /// Time to live: the register expires after this duration
+        #[arg(long, value_name = "DURATION", value_parser = args::some_time)]
+        ttl: Option<Duration>,
+        /// Keep the expiry of an existing register; --ttl then applies only to a new one
+        #[arg(long)]
+        keep_ttl: bool,
+        #[command(flatten)]
+        condition: ConditionArgs,
+    },
+    /// Delete a register, optionally only if a condition holds
+    #[command(after_help = "\
+Deleting a register that does not exist succeeds, unless you pass --if-present.
+
+Exit codes: 0 deleted, 6 the condition did not hold. `coterie register --help` lists the others.
+
+Examples:
+  coterie register delete config
+  coterie register delete order/17 --if-value worker-1")]
+    Delete {
+        #[command(flatten)]
+        common: Common,
+        #[command(flatten)]
+        condition: ConditionArgs,
+    },
+    /// Add to a counter, and print the sum
+    #[command(after_help = "\
+The register must hold a decimal 64-bit integer. One that does not exist counts as zero.
+
+Exit codes: 0 added, 1 not an integer or overflow, 6 the condition did not hold.
+`coterie register --help` lists the others.
+
+Examples:
+  coterie register increment visits
+  coterie register increment stock/42 -3 --if-present
+  coterie register increment requests/alice --ttl 1m    counts for a minute, then starts again")]
+    Increment {
+        #[command(flatten)]
+        common: Common,
+        /// The number to add, which may be negative
+        #[arg(default_value_t = 1, allow_negative_numbers = true)]
+        delta: i64,
+        /// Time to live, if the register does not exist yet
+        #[arg(long, value_name = "DURATION", value_parser = args::some_time)]
+        ttl: Option<Duration>,
+        #[command(flatten)]
+        condition: ConditionArgs,
+    },
+    /// Set or remove a register's TTL
+    #[command(after_help = "\
+Exit codes: 0 changed, 3 not found, 6 the condition did not hold. `coterie register --help` lists
+the others.
+
+Examples:
+  coterie register expire session/7 30m
+  coterie register expire session/7 --never")]
+    Expire {
+        #[command(flatten)]
+        common: Common,
+        /// The new time to live
+        #[arg(value_parser = args::some_time, required_unless_present = "never")]
+        ttl: Option<Duration>,
+        /// Remove the TTL
+        #[arg(long, conflicts_with = "ttl")]
+        never: bool,
+        #[command(flatten)]
+        condition: ConditionArgs,
+    },
+    /// Wait until a register changes, and print it
+    #[command(after_help = "\
+If the register changes several times in quick succession, only the latest state may be printed.
+
+Exit codes: 0 written, 3 deleted or expired, 6 unchanged after --wait. `coterie register --help`
+lists the others.
+
+Examples:
+  coterie register watch config                        wait for the next change
+  coterie register watch job/7 --after 0 --wait 1m     wait until it exists
+  coterie register watch config --after \"$version\" -o json")]
+    Watch {
+        #[command(flatten)]
+        common: Common,
+        /// The version that you know, where 0 means absent; by default, the current version
+        #[arg(long, value_name = "VERSION")]
+        after: Option<u64>,
+        /// Give up after this duration; by default, keep waiting
+        #[arg(long, value_name = "DURATION", value_parser = args::duration)]
+        wait: Option<Duration>,
+    },
+    /// List the registers that start with a prefix, and their values
+    #[command(after_help = "\
+Registers are ordered by partition, and bytewise within each partition. A scan is not a snapshot
+and is not linearizable: it can show a write with an unknown outcome that never takes effect.
+
+Exit codes: 0 found, 3 no registers match. `coterie register --help` lists the others.
+
+Examples:
+  coterie register scan order/
+  coterie register scan -o json | jq -r .version")]
+    Scan(ScanArgs),
+    /// Filter a register's value through a command, atomically
+    #[command(after_help = "\
+The command reads the value on standard input. Its standard output becomes the new value, byte for
+byte, including a final newline. The register keeps its expiry. If the command fails, nothing is
+written. If another write comes first, the command runs again, so it should have no side effects.
+
+For a register that does not exist, the input is empty and COTERIE_REGISTER_VERSION is 0.
+
+Exit codes: 0 updated, 1 the command failed. `coterie register --help` lists the others.
+
+Examples:
+  coterie register update config -- jq -cj '.replicas += 1'
+  coterie register update queue --delete-if-empty -- tail -n +2")]
+    Update(UpdateArgs),
+    /// Run a command while holding a lock
+    #[command(after_help = "\
+Waits for the lock, runs the command, renews the lock meanwhile, and then releases it. The command
+gets a fencing token in COTERIE_FENCING_TOKEN, which is higher than that of every earlier holder.
+
+If the lock cannot be renewed, the command's process group gets SIGTERM shortly before the lock
+expires, and SIGKILL when it does. SIGINT and SIGTERM are forwarded to the group.
+
+Exit codes: that of the command, 6 the lock was still taken after --wait, 7 the lock was lost.
+`coterie register --help` lists the others.
+
+Examples:
+  coterie register lock nightly -- ./report.sh
+  coterie register lock nightly --wait 0s -- ./report.sh    skip it if it is already running")]
+    Lock(LockArgs),
+}
+
+/// One register, and how to reach it.
+#[derive(Args, Debug)]
+pub(super) struct Subject {
+    /// The register's key, at most 4095 bytes
+    key: OsString,
+    #[command(flatten)]
+    target: Target,
+    /// Timeout for each request, including retries
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = args::duration)]
+    timeout: Duration,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct Common {
+    #[command(flatten)]
+    pub(super) subject: Subject,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    pub(super) output: Output,
+}
+
+#[derive(Args, Debug)]
+#[group(multiple = false)]
+pub(super) struct ConditionArgs {
+    /// Only if the register does not exist
+    #[arg(long = "if-absent")]
+    absent: bool,
+    /// Only if the register exists
+    #[arg(long = "if-present")]
+    present: bool,
+    /// Only if the register has this version; 0 means that it does not exist
+    #[arg(long, value_name = "VERSION")]
+    if_version: Option<u64>,
+    /// Only if the register has this value
+    #[arg(long, value_name = "VALUE", allow_hyphen_values = true)]
+    if_value: Option<OsString>,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct ScanArgs {
+    /// Key prefix; by default, all registers match
+    #[arg(default_value = "")]
+    pub(super) prefix: OsString,
+    /// Stop after this many registers
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(super) limit: Option<u64>,
+    /// Print only the keys
+    #[arg(long)]
+    pub(super) keys: bool,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    pub(super) output: ScanOutput,
+    /// Timeout for each page
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = args::duration)]
+    pub(super) timeout: Duration,
+    #[command(flatten)]
+    pub(super) target: Target,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct UpdateArgs {
+    #[command(flatten)]
+    pub(super) common: Common,
+    /// Time to live, if the register does not exist yet
+    #[arg(long, value_name = "DURATION", value_parser = args::some_time)]
+    pub(super) ttl: Option<Duration>,
+    /// Delete the register if the command prints nothing
+    #[arg(long)]
+    pub(super) delete_if_empty: bool,
+    /// The command and its arguments
+    #[arg(last = true, required = true)]
+    pub(super) command: Vec<OsString>,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct LockArgs {
+    #[command(flatten)]
+    pub(super) subject: Subject,
+    /// The lock expires this long after its last renewal
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = args::some_time)]
+    pub(super) ttl: Duration,
+    /// Give up if the lock is still taken after this duration; by default, keep waiting
+    #[arg(long, value_name = "DURATION", value_parser = args::duration)]
+    pub(super) wait: Option<Duration>,
+    /// Let the command read from the terminal; signals then do not reach its child processes
+    #[arg(long)]
+    pub(super) foreground: bool,
+    /// The command and its arguments
+    #[arg(last = true, required = true)]
+    pub(super) command: Vec<OsString>,
+}
+
+impl Subject {
+    /// The cluster's registers, and the key.
+    pub(super) fn open(&self) -> anyhow::Result<(Registers, Bytes)> {
+        let (key, most) = (self.key.as_encoded_bytes(), RegisterKey::NAME_BYTES_MAX);
+        if key.len() > most {
+            let length = key.len();
+            let why =
+                format!("a register's key has at most {most} bytes, but this one has {length}");
+            return Err(Coded::error(Exit::Usage, why));
+        }
+        let client = self.target.client(Options { timeout: self.timeout, ..Options::default() })?;
+        Ok((client.registers(), Bytes::copy_from_slice(key)))
+    }
+
+    /// The key, for a message.
+    pub(super) fn name(&self) -> String {
+        kv::shown(&self.key)
+    }
+}
+
+impl ConditionArgs {
+    pub(super) fn chosen(self) -> Option<Condition> {
+        let value = self.if_value.map(|value| Condition::Value(value.into_encoded_bytes().into()));
+        value
+            .or(self.if_version.map(Condition::Version))
+            .or(self.absent.then_some(Condition::Absent))
+            .or(self.present.then_some(Condition::Present))
+    }
+}

@@ -1,0 +1,61 @@
+//! `register update`: a compare-and-set loop around a command.
+
+use std::process::{ExitCode, Stdio};
+
+use anyhow::{Context as _, ensure};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::Command;
+
+use super::args::UpdateArgs;
+use super::{Document, print_written, version_of, write_failed};
+use crate::cli::exit::Exit;
+use crate::cli::kv::shown;
+use crate::client::ANSWER_BYTES_MAX;
+use crate::client::registers::{Change, Register};
+use crate::term::{self, Output};
+
+pub(super) async fn update(args: &UpdateArgs) -> anyhow::Result<ExitCode> {
+    let subject = &args.common.subject;
+    let (registers, key) = subject.open()?;
+    let updated = registers.try_update(key, |current| change(current, args)).await;
+    let register = updated.map_err(|error| write_failed(error, "update", subject))?;
+    match args.common.output {
+        Output::Json => term::json(&Document::of(register.as_ref()))?,
+        Output::Text => print_written(register.as_ref())?,
+    }
+    Ok(Exit::Ok.into())
+}
+
+async fn change(current: Option<Register>, args: &UpdateArgs) -> anyhow::Result<Change> {
+    let value = filter(current.as_ref(), args).await?;
+    Ok(match args.ttl.filter(|_| current.is_none()) {
+        _ if value.is_empty() && args.delete_if_empty => Change::Delete,
+        Some(ttl) => Change::SetWithTtl(value.into(), ttl),
+        None => Change::set(value),
+    })
+}
+
+/// Runs the command, and returns its output.
+async fn filter(current: Option<&Register>, args: &UpdateArgs) -> anyhow::Result<Vec<u8>> {
+    let (program, arguments) = args.command.split_first().context("no command was given")?;
+    let name = shown(program);
+    let mut child = Command::new(program)
+        .args(arguments)
+        .env("COTERIE_REGISTER_VERSION", version_of(current).to_string())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .with_context(|| format!("cannot run {name}"))?;
+    let (mut stdin, stdout) = child.stdin.take().zip(child.stdout.take()).context("no pipes")?;
+    let input = current.map(|register| register.value.clone()).unwrap_or_default();
+    // The command need not read its input, so a failed write is no error.
+    tokio::spawn(async move { stdin.write_all(&input).await });
+    let mut output = Vec::new();
+    let read = stdout.take(ANSWER_BYTES_MAX as u64 + 1).read_to_end(&mut output).await;
+    read.with_context(|| format!("cannot read the output of {name}"))?;
+    ensure!(output.len() <= ANSWER_BYTES_MAX, "the output of {name} is too large for a value");
+    let status = child.wait().await?;
+    ensure!(status.success(), "{name} failed ({status}); nothing was changed");
+    Ok(output)
+}
