@@ -50,6 +50,7 @@ mod process;
 mod readiness;
 mod recovery;
 mod register_tools;
+mod registers;
 mod reused_addresses;
 mod ring;
 mod shared_channel;
