@@ -21,11 +21,29 @@ class Blocking:
         self._client, self._loop = client, loop
 
     def __getattr__(self, name):
+        if not callable(getattr(self._client, name)):
+            return getattr(self._client, name)
+
         def call(*arguments, **options):
             result = getattr(self._client, name)(*arguments, **options)
             return self._iterate(result) if inspect.isasyncgen(result) else self._wait(result)
 
         return call
+
+    @property
+    def registers(self):
+        return Blocking(self._client.registers, self._loop)
+
+    @contextlib.contextmanager
+    def lock(self, *arguments, **options):
+        manager = self._client.lock(*arguments, **options)
+        lock = self._wait(manager.__aenter__())
+        try:
+            yield Blocking(lock, self._loop)
+        except BaseException as error:
+            self._wait(manager.__aexit__(type(error), error, error.__traceback__))
+            raise
+        self._wait(manager.__aexit__(None, None, None))
 
     def _wait(self, awaitable):
         async def wait():

@@ -28,11 +28,14 @@ class FakeNode(grpc.GenericRpcHandler):
         self._server.stop(0).wait()
 
     def service(self, details):
-        name = details.method.rpartition("/")[2]
+        _, service, name = details.method.split("/")
+        if not service.startswith("coterie."):
+            return None
+        prefix = "Register" if service.endswith("Registers") else ""
         handler = grpc.unary_unary_rpc_method_handler
         if name == "Scan":
             handler = grpc.unary_stream_rpc_method_handler
-        decode = getattr(proto, f"{name}Request").FromString
+        decode = getattr(proto, f"{prefix}{name}Request").FromString
         return handler(self._answer, decode, lambda response: response.SerializeToString())
 
     def _answer(self, request, context):

@@ -5,6 +5,7 @@ generators that yield the requests and pauses of `_retry` and receive the replie
 """
 
 from ._async import AsyncClient
+from ._async_registers import AsyncLock, AsyncRegisters
 from ._credentials import Credentials
 from ._errors import (
     AccessDeniedError,
@@ -12,17 +13,36 @@ from ._errors import (
     ClientClosedError,
     CoterieError,
     InvalidRequestError,
+    LockLostError,
+    LockTimeoutError,
     OutcomeUnknownError,
     RefusedError,
     UnavailableError,
 )
 from ._sync import Client
-from ._types import DELETE, Consistency, Delete, Entry, Put, Record, Sibling, Written
+from ._sync_registers import Lock, Registers
+from ._types import (
+    DELETE,
+    KEEP,
+    Consistency,
+    Delete,
+    Entry,
+    Outcome,
+    Put,
+    Record,
+    Register,
+    RegisterEntry,
+    Sibling,
+    Written,
+)
 
 __all__ = [
     "DELETE",
+    "KEEP",
     "AccessDeniedError",
     "AsyncClient",
+    "AsyncLock",
+    "AsyncRegisters",
     "BatchError",
     "Client",
     "ClientClosedError",
@@ -32,10 +52,17 @@ __all__ = [
     "Delete",
     "Entry",
     "InvalidRequestError",
+    "Lock",
+    "LockLostError",
+    "LockTimeoutError",
+    "Outcome",
     "OutcomeUnknownError",
     "Put",
     "Record",
     "RefusedError",
+    "Register",
+    "RegisterEntry",
+    "Registers",
     "Sibling",
     "UnavailableError",
     "Written",

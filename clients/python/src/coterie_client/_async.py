@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import closing
 from typing import TYPE_CHECKING, TypeVar
 
 import grpc
 
 from . import _methods as methods
+from ._async_registers import AsyncRegisters
 from ._failure import STALLED, Failure
 from ._operations import Operations
 from ._pool import ChannelOptions
@@ -30,6 +31,11 @@ class AsyncClient(Operations[grpc.aio.Channel, asyncio.Semaphore]):
 
     _slots_type = asyncio.Semaphore
     _loop: asyncio.AbstractEventLoop | None = None
+
+    @property
+    def registers(self) -> AsyncRegisters:
+        """A second key space, with compare-and-set, counters, locks and watches."""
+        return AsyncRegisters(self)
 
     async def get(self, key: Data, **options: Unpack[Options]) -> bytes | None:
         """Returns the key's latest value, or None if the key is absent."""
@@ -114,14 +120,20 @@ class AsyncClient(Operations[grpc.aio.Channel, asyncio.Semaphore]):
     async def __aexit__(self, *exception: object) -> None:
         await self.close()
 
-    async def _scan(
-        self, prefix: Data, options: Options, *, keys_only: bool
-    ) -> AsyncIterator[Entry]:
+    def _scan(self, prefix: Data, options: Options, *, keys_only: bool) -> AsyncIterator[Entry]:
+        return self._pages(
+            lambda stream, token: self._scan_page(
+                stream, prefix, token, options, keys_only=keys_only
+            )
+        )
+
+    async def _pages(
+        self, page: Callable[[Stream, bytes], Steps[methods.Page[R]]]
+    ) -> AsyncIterator[R]:
         token = b""
         with closing(Stream()) as stream:
             while True:
-                steps = self._scan_page(stream, prefix, token, options, keys_only=keys_only)
-                entries, token = await self._run(steps)
+                entries, token = await self._run(page(stream, token))
                 if not token:
                     break
                 for entry in entries:

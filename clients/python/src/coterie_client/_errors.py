@@ -16,7 +16,7 @@ class CoterieError(Exception):
         code: The gRPC status code, or None if nothing was attempted.
         address: The address that reported the failure or did not answer.
         attempts: How many attempts the client made.
-        request_id: The ID of the write, or None for a read.
+        request_id: The ID of the write, or None for a read or a register.
     """
 
     outcome_known: bool = True
@@ -48,9 +48,20 @@ class ClientClosedError(CoterieError):
 
 
 class OutcomeUnknownError(CoterieError):
-    """The write may have been applied. To settle it, send it again with `request_id`."""
+    """The write may have been applied. To settle it, send it again with `request_id`.
+
+    A write to a register has no request ID. Read the register instead.
+    """
 
     outcome_known = False
+
+
+class LockTimeoutError(CoterieError):
+    """Another holder still had the lock when the wait ended."""
+
+
+class LockLostError(CoterieError):
+    """The lock was lost before its block ended, so another holder may have had it meanwhile."""
 
 
 class BatchError(CoterieError):

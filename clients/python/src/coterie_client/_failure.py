@@ -86,6 +86,12 @@ class Failure:
 
 
 STALLED = Failure(StatusCode.DEADLINE_EXCEEDED, "the scan made no progress in time")
+NO_REGISTERS = Failure(
+    StatusCode.FAILED_PRECONDITION,
+    "this node does not serve registers and needs an upgrade; they work once all are upgraded",
+    "UPGRADE_REQUIRED",
+    outcome_known=True,
+)
 
 
 def _details(status: str | bytes | None) -> tuple[proto.ErrorInfo, float]:

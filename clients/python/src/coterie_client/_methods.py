@@ -8,10 +8,10 @@ from . import _proto as proto
 from ._arguments import Settings, Write
 from ._failure import Failure
 from ._retry import Method, Send, Stream
-from ._types import Entry, Record, Sibling, Written
+from ._types import Entry, Record, RegisterEntry, Sibling, Written
 
 R = TypeVar("R")
-Page = tuple[list[Entry], bytes]  # The token is empty after the last page.
+Page = tuple[list[R], bytes]  # The token is empty after the last page.
 
 _EPOCH = datetime.fromtimestamp(0, timezone.utc)
 
@@ -62,21 +62,39 @@ def batch_set(settings: Settings) -> Method[Write, Written]:
     )
 
 
-def scan(start: proto.ScanRequest, stream: Stream) -> Method[proto.ScanRequest, Page]:
-    def advanced(response: proto.ScanResponse) -> bool:
+def scan(start: proto.ScanRequest, stream: Stream) -> Method[Any, Page[Entry]]:
+    def entry(it: proto.ScanEntry) -> Entry:
+        return Entry(it.key, it.value, it.siblings > 0, _expiry(it.expires_ms))
+
+    return _pages("Kv", start, proto.ScanResponse, entry, stream)
+
+
+def scan_registers(
+    start: proto.RegisterScanRequest, stream: Stream
+) -> Method[Any, Page[RegisterEntry]]:
+    def entry(it: proto.RegisterEntry) -> RegisterEntry:
+        return RegisterEntry(it.key, it.value, it.version, _expiry(it.expires_ms))
+
+    return _pages("Registers", start, proto.RegisterScanResponse, entry, stream)
+
+
+def _pages(
+    service: str,
+    start: proto.ScanRequest | proto.RegisterScanRequest,
+    response_type: type[proto.ScanResponse | proto.RegisterScanResponse],
+    entry: Callable[[Any], R],
+    stream: Stream,
+) -> Method[Any, Page[R]]:
+    def advanced(response: proto.ScanResponse | proto.RegisterScanResponse) -> bool:
         return not response.page_token or response.page_token != start.page_token
 
-    def results(send: Send) -> list[Page]:
+    def results(send: Send) -> list[Page[R]]:
         if not advanced(send.responses[-1]):
             return []
-        entries = [
-            Entry(it.key, it.value, it.siblings > 0, _expiry(it.expires_ms))
-            for response in send.responses
-            for it in response.entries
-        ]
+        entries = [entry(it) for response in send.responses for it in response.entries]
         return [(entries, send.responses[-1].page_token)]
 
-    return Method("Scan", proto.ScanResponse, lambda _: start, results, stream, advanced)
+    return Method("Scan", response_type, lambda _: start, results, stream, advanced, service)
 
 
 def value(response: proto.GetResponse) -> bytes | None:

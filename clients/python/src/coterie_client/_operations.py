@@ -15,7 +15,7 @@ from ._credentials import Credentials
 from ._errors import BatchError, CoterieError, RefusedError
 from ._pool import ChannelOptions, ChannelT, Pool
 from ._retry import Call, Method, Slots, Steps, Stream, conflict_pauses
-from ._types import DELETE, Data, Delete, Duration, Merge, Options, Put, Writes, Written
+from ._types import DELETE, Data, Delete, Duration, Entry, Merge, Options, Put, Writes, Written
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -135,7 +135,7 @@ class Operations(Generic[ChannelT, SlotsT]):
 
     def _scan_page(
         self, stream: Stream, prefix: Data, token: bytes, options: Options, *, keys_only: bool
-    ) -> Steps[methods.Page]:
+    ) -> Steps[methods.Page[Entry]]:
         if options.get("strict"):
             raise ValueError("a scan cannot be strict")
         settings, call = self._begin(options)

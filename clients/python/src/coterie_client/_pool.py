@@ -44,6 +44,7 @@ class Link(Generic[ChannelT]):
     channel: ChannelT
     secrets: Secrets | None
     users: int = 0
+    has_answered: bool = False
     streams: WeakSet[Any] = field(default_factory=WeakSet)
 
 
@@ -115,6 +116,7 @@ class Pool(Generic[ChannelT]):
 
     def answered(self, link: Link[ChannelT], cluster: str | bytes | None) -> None:
         with self._lock:
+            link.has_answered = True
             self._avoid_seconds.pop(link.address, None)
             self._avoid_until.pop(link.address, None)
             if self._cluster == "any" and isinstance(cluster, str):

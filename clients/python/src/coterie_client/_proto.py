@@ -103,6 +103,63 @@ ScanResponse = _message("coterie.v1.ScanResponse")
 PartialScanPage = _message("coterie.v1.PartialScanPage")
 ScanEntry = _message("coterie.v1.ScanEntry")
 _pool.AddSerializedFile(
+    b'\n\x1acoterie/v1/registers.proto\x12\ncoterie.v1"V\n\rRegi'
+    b'sterState\x12\x18\n\x07version\x18\x01 \x01(\x04R\x07version\x12\x14\n\x05value\x18\x02 \x01'
+    b'(\x0cR\x05value\x12\x15\n\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs"i\n\x11RegisterCond'
+    b'ition\x12\x18\n\x06exists\x18\x01 \x01(\x08H\x00R\x06exists\x12\x1a\n\x07version\x18\x02 \x01(\x04'
+    b'H\x00R\x07version\x12\x16\n\x05value\x18\x03 \x01(\x0cH\x00R\x05valueB\x06\n\x04kind"&\n\x12R'
+    b'egisterGetRequest\x12\x10\n\x03key\x18\x01 \x01(\x0cR\x03key"\xab\x01\n\x12Register'
+    b'SetRequest\x12\x10\n\x03key\x18\x01 \x01(\x0cR\x03key\x12\x14\n\x05value\x18\x02 \x01(\x0cR\x05val'
+    b'ue\x12\x15\n\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\x12\x19\n\x08keep_ttl\x18\x04 \x01(\x08R\x07kee'
+    b'pTtl\x12;\n\tcondition\x18\x05 \x01(\x0b2\x1d.coterie.v1.RegisterCon'
+    b'ditionR\tcondition"f\n\x15RegisterDeleteRequest\x12\x10\n\x03ke'
+    b'y\x18\x01 \x01(\x0cR\x03key\x12;\n\tcondition\x18\x02 \x01(\x0b2\x1d.coterie.v1.Reg'
+    b'isterConditionR\tcondition"\x96\x01\n\x18RegisterIncrementR'
+    b'equest\x12\x10\n\x03key\x18\x01 \x01(\x0cR\x03key\x12\x14\n\x05delta\x18\x02 \x01(\x12R\x05delta\x12\x15'
+    b'\n\x06ttl_ms\x18\x03 \x01(\x04R\x05ttlMs\x12;\n\tcondition\x18\x04 \x01(\x0b2\x1d.coter'
+    b'ie.v1.RegisterConditionR\tcondition"}\n\x15RegisterEx'
+    b'pireRequest\x12\x10\n\x03key\x18\x01 \x01(\x0cR\x03key\x12\x15\n\x06ttl_ms\x18\x02 \x01(\x04R\x05t'
+    b'tlMs\x12;\n\tcondition\x18\x03 \x01(\x0b2\x1d.coterie.v1.RegisterCon'
+    b'ditionR\tcondition"\x80\x01\n\x15RegisterWriteResponse\x12\x1c\n\ts'
+    b'ucceeded\x18\x01 \x01(\x08R\tsucceeded\x12/\n\x05state\x18\x02 \x01(\x0b2\x19.coter'
+    b'ie.v1.RegisterStateR\x05state\x12\x18\n\x07deleted\x18\x03 \x01(\x08R\x07del'
+    b'eted"a\n\x14RegisterWatchRequest\x12\x10\n\x03key\x18\x01 \x01(\x0cR\x03key\x12\x18'
+    b'\n\x07version\x18\x02 \x01(\x04R\x07version\x12\x1d\n\ntimeout_ms\x18\x03 \x01(\x04R\tti'
+    b'meoutMs"i\n\x13RegisterScanRequest\x12\x16\n\x06prefix\x18\x01 \x01(\x0cR\x06'
+    b'prefix\x12\x1d\n\npage_token\x18\x02 \x01(\x0cR\tpageToken\x12\x1b\n\tkeys_on'
+    b'ly\x18\x03 \x01(\x08R\x08keysOnly"\xbe\x01\n\x14RegisterScanResponse\x123\n\x07e'
+    b'ntries\x18\x01 \x03(\x0b2\x19.coterie.v1.RegisterEntryR\x07entries'
+    b"\x12\x1d\n\npage_token\x18\x02 \x01(\x0cR\tpageToken\x12'\n\x0fpartitions_do"
+    b'ne\x18\x03 \x01(\rR\x0epartitionsDone\x12)\n\x10partitions_total\x18\x04 \x01'
+    b'(\rR\x0fpartitionsTotal"p\n\rRegisterEntry\x12\x10\n\x03key\x18\x01 \x01('
+    b'\x0cR\x03key\x12\x14\n\x05value\x18\x02 \x01(\x0cR\x05value\x12\x18\n\x07version\x18\x03 \x01(\x04R\x07v'
+    b'ersion\x12\x1d\n\nexpires_ms\x18\x04 \x01(\x04R\texpiresMs2\xa0\x04\n\tRegist'
+    b'ers\x12@\n\x03Get\x12\x1e.coterie.v1.RegisterGetRequest\x1a\x19.cot'
+    b'erie.v1.RegisterState\x12H\n\x03Set\x12\x1e.coterie.v1.Regist'
+    b'erSetRequest\x1a!.coterie.v1.RegisterWriteResponse\x12'
+    b'N\n\x06Delete\x12!.coterie.v1.RegisterDeleteRequest\x1a!.c'
+    b'oterie.v1.RegisterWriteResponse\x12T\n\tIncrement\x12$.c'
+    b'oterie.v1.RegisterIncrementRequest\x1a!.coterie.v1.'
+    b'RegisterWriteResponse\x12N\n\x06Expire\x12!.coterie.v1.Reg'
+    b'isterExpireRequest\x1a!.coterie.v1.RegisterWriteRes'
+    b'ponse\x12D\n\x05Watch\x12 .coterie.v1.RegisterWatchRequest'
+    b'\x1a\x19.coterie.v1.RegisterState\x12K\n\x04Scan\x12\x1f.coterie.v1'
+    b'.RegisterScanRequest\x1a .coterie.v1.RegisterScanRe'
+    b'sponse0\x01b\x06proto3'
+)
+RegisterState = _message("coterie.v1.RegisterState")
+RegisterCondition = _message("coterie.v1.RegisterCondition")
+RegisterGetRequest = _message("coterie.v1.RegisterGetRequest")
+RegisterSetRequest = _message("coterie.v1.RegisterSetRequest")
+RegisterDeleteRequest = _message("coterie.v1.RegisterDeleteRequest")
+RegisterIncrementRequest = _message("coterie.v1.RegisterIncrementRequest")
+RegisterExpireRequest = _message("coterie.v1.RegisterExpireRequest")
+RegisterWriteResponse = _message("coterie.v1.RegisterWriteResponse")
+RegisterWatchRequest = _message("coterie.v1.RegisterWatchRequest")
+RegisterScanRequest = _message("coterie.v1.RegisterScanRequest")
+RegisterScanResponse = _message("coterie.v1.RegisterScanResponse")
+RegisterEntry = _message("coterie.v1.RegisterEntry")
+_pool.AddSerializedFile(
     b'\n\rdetails.proto\x12\x0fcoterie.details";\n\x06Status\x121\n\x07de'
     b'tails\x18\x03 \x03(\x0b2\x17.coterie.details.DetailR\x07details"9\n'
     b'\x06Detail\x12\x19\n\x08type_url\x18\x01 \x01(\tR\x07typeUrl\x12\x14\n\x05value\x18\x02 \x01('

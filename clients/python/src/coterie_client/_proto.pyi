@@ -268,6 +268,138 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class RegisterState(_message.Message):
+    __slots__ = ("version", "value", "ttl_ms")
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    version: int
+    value: bytes
+    ttl_ms: int
+    def __init__(self, version: _Optional[int] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
+
+class RegisterCondition(_message.Message):
+    __slots__ = ("exists", "version", "value")
+    EXISTS_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    exists: bool
+    version: int
+    value: bytes
+    def __init__(self, exists: _Optional[bool] = ..., version: _Optional[int] = ..., value: _Optional[bytes] = ...) -> None: ...
+
+class RegisterGetRequest(_message.Message):
+    __slots__ = ("key",)
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    def __init__(self, key: _Optional[bytes] = ...) -> None: ...
+
+class RegisterSetRequest(_message.Message):
+    __slots__ = ("key", "value", "ttl_ms", "keep_ttl", "condition")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    value: bytes
+    ttl_ms: int
+    keep_ttl: bool
+    condition: RegisterCondition
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., keep_ttl: _Optional[bool] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ...) -> None: ...
+
+class RegisterDeleteRequest(_message.Message):
+    __slots__ = ("key", "condition")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    condition: RegisterCondition
+    def __init__(self, key: _Optional[bytes] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ...) -> None: ...
+
+class RegisterIncrementRequest(_message.Message):
+    __slots__ = ("key", "delta", "ttl_ms", "condition")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    DELTA_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    delta: int
+    ttl_ms: int
+    condition: RegisterCondition
+    def __init__(self, key: _Optional[bytes] = ..., delta: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ...) -> None: ...
+
+class RegisterExpireRequest(_message.Message):
+    __slots__ = ("key", "ttl_ms", "condition")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    ttl_ms: int
+    condition: RegisterCondition
+    def __init__(self, key: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ...) -> None: ...
+
+class RegisterWriteResponse(_message.Message):
+    __slots__ = ("succeeded", "state", "deleted")
+    SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FIELD_NUMBER: _ClassVar[int]
+    succeeded: bool
+    state: RegisterState
+    deleted: bool
+    def __init__(self, succeeded: _Optional[bool] = ..., state: _Optional[_Union[RegisterState, _Mapping]] = ..., deleted: _Optional[bool] = ...) -> None: ...
+
+class RegisterWatchRequest(_message.Message):
+    __slots__ = ("key", "version", "timeout_ms")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    version: int
+    timeout_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., version: _Optional[int] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
+
+class RegisterScanRequest(_message.Message):
+    __slots__ = ("prefix", "page_token", "keys_only")
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    prefix: bytes
+    page_token: bytes
+    keys_only: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., page_token: _Optional[bytes] = ..., keys_only: _Optional[bool] = ...) -> None: ...
+
+class RegisterScanResponse(_message.Message):
+    __slots__ = ("entries", "page_token", "partitions_done", "partitions_total")
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_DONE_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_TOTAL_FIELD_NUMBER: _ClassVar[int]
+    entries: _containers.RepeatedCompositeFieldContainer[RegisterEntry]
+    page_token: bytes
+    partitions_done: int
+    partitions_total: int
+    def __init__(self, entries: _Optional[_Iterable[_Union[RegisterEntry, _Mapping]]] = ..., page_token: _Optional[bytes] = ..., partitions_done: _Optional[int] = ..., partitions_total: _Optional[int] = ...) -> None: ...
+
+class RegisterEntry(_message.Message):
+    __slots__ = ("key", "value", "version", "expires_ms")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    value: bytes
+    version: int
+    expires_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., expires_ms: _Optional[int] = ...) -> None: ...
+
+from google.protobuf.internal import containers as _containers
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
 class Status(_message.Message):
     __slots__ = ("details",)
     DETAILS_FIELD_NUMBER: _ClassVar[int]

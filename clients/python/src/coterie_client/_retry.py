@@ -4,6 +4,7 @@ A single-key call is a batch of one entry here, so all calls follow the same rul
 """
 
 import asyncio
+import enum
 import random
 import threading
 import time
@@ -17,7 +18,7 @@ from grpc import StatusCode
 
 from ._arguments import Write
 from ._errors import ClientClosedError, CoterieError, OutcomeUnknownError, UnavailableError
-from ._failure import Failure, Metadata
+from ._failure import NO_REGISTERS, Failure, Metadata
 from ._pool import Link, Pool
 
 T = TypeVar("T")
@@ -91,6 +92,14 @@ Slots: TypeAlias = threading.Semaphore | asyncio.Semaphore
 Steps: TypeAlias = Generator[Send | Pause | TakeSlot, None, R]
 
 
+class Resend(enum.Enum):
+    """When a write to a register may be sent again. It has no request ID."""
+
+    IF_NOT_APPLIED = enum.auto()
+    GUARDED = enum.auto()  # Its condition lets it take effect at most once.
+    IDEMPOTENT = enum.auto()  # It does no harm if it takes effect twice.
+
+
 @dataclass(frozen=True)
 class Method(Generic[T, R]):
     """Turns entries into a request, and its responses into a result for each entry."""
@@ -101,13 +110,23 @@ class Method(Generic[T, R]):
     results: Callable[[Send], Sequence[R | Failure]]
     stream: Stream | None = None
     enough: Callable[[Any], bool] = lambda _: True
+    service: str = "Kv"
+    resend: Resend | None = None  # Set only for a write to a register.
+    hold: float = 0.0  # For how long the node may hold its answer back.
+
+    def may_retry(self, failure: Failure) -> bool:
+        if self.resend is None:
+            return failure.transient and failure.retry_safe
+        is_safe = failure.outcome_known or self.resend is not Resend.IF_NOT_APPLIED
+        return failure.transient and is_safe
 
 
 class Progress(Generic[T]):
     """What the failed attempts at one entry add up to."""
 
-    def __init__(self, entry: T) -> None:
+    def __init__(self, entry: T, *, writes_register: bool = False) -> None:
         self.entry = entry
+        self._writes_register = writes_register
         self._request_id = entry.message.request_id if isinstance(entry, Write) else None
         self._attempts = 0
         self._in_doubt = isinstance(entry, Write) and entry.repeated
@@ -116,10 +135,17 @@ class Progress(Generic[T]):
 
     def note(self, failure: Failure, address: str) -> None:
         self._attempts += 1
+        if self._writes_register and not failure.outcome_known:
+            self._in_doubt, self._failure, self._address = True, failure, address
+        if self._writes_register and self._in_doubt:
+            return
         self._in_doubt |= self._request_id is not None and not failure.outcome_known
         # A node's answer explains more than a later connection failure.
         if failure.reason or not failure.transient or not (self._failure and self._failure.reason):
             self._failure, self._address = failure, address
+
+    def doubt(self) -> CoterieError | None:
+        return self.error() if self._in_doubt else None
 
     def error(self, *, closed: bool = False) -> CoterieError:
         failure = self._failure
@@ -144,8 +170,10 @@ class Call:
     """The requests of one call. Each has its own timeout. None follows a total failure."""
 
     def __init__(
-        self, pool: Pool[Any], slots: Slots, timeout: float, attempt_timeout: float
+        self, pool: Pool[Any], slots: Slots | None, timeout: float, attempt_timeout: float
     ) -> None:
+        # Set if the last result came after an attempt that may have been applied.
+        self.doubt: CoterieError | None = None
         self._pool = pool
         self._slots = slots
         self._timeout = timeout
@@ -182,6 +210,8 @@ class Call:
         """Sends the entries, and resends those that failed until the timeout."""
         if self._exhausted:
             return [Progress(entry).error(closed=self._closed) for entry in entries]
+        if self._slots is None:
+            return (yield from self._retry(method, entries))
         # The caller's code never runs while a slot is held, so nested calls cannot deadlock.
         yield TakeSlot()
         try:
@@ -190,7 +220,8 @@ class Call:
             self._slots.release()
 
     def _retry(self, method: Method[T, R], entries: list[T]) -> Steps[list[R | CoterieError]]:
-        pending = {at: Progress(entry) for at, entry in enumerate(entries)}
+        writes = method.resend is not None
+        pending = {at: Progress(entry, writes_register=writes) for at, entry in enumerate(entries)}
         done: dict[int, R | CoterieError] = {}
         tried: Counter[str] = Counter()
         self._timeouts = 0
@@ -206,7 +237,7 @@ class Call:
                 results = yield from self._attempt(method, unsettled, link)
             finally:
                 self._pool.release(link)
-            retried = self._settle(results, link, pending, done)
+            retried = self._settle(method, results, link, pending, done)
             if retried:
                 tried[link.address] += 1
                 pause = max(self._backoff(tried), *(it.retry_after for it in retried))
@@ -224,15 +255,20 @@ class Call:
     def _attempt(
         self, method: Method[T, R], entries: list[T], link: Link[Any]
     ) -> Steps[Sequence[R | Failure]]:
+        if method.resend and not link.has_answered and (failure := (yield from self._probe(link))):
+            return [failure] * len(entries)
         request = method.request(entries).SerializeToString()
         # Half of the time is kept for another node. The limit doubles after each timeout.
         limit = min(self._attempt_timeout + len(request) * SECONDS_PER_BYTE, self._timeout / 2)
+        if method.resend in (Resend.IF_NOT_APPLIED, Resend.GUARDED):
+            # Giving up loses the outcome, so time is kept only if there is another address.
+            limit = max(self._attempt_timeout, self._timeout / min(len(self._pool.addresses), 2))
         send = Send(
             link=link,
-            path=f"/coterie.v1.Kv/{method.name}",
+            path=f"/coterie.v1.{method.service}/{method.name}",
             request=request,
             metadata=self._pool.metadata(link),
-            timeout=min(limit * 2**self._timeouts, self._remaining()),
+            timeout=min(limit * 2**self._timeouts + method.hold, self._remaining()),
             decode=method.response_type.FromString,
             stream=method.stream,
             enough=method.enough,
@@ -244,14 +280,28 @@ class Call:
         yield send
         self._timeouts += time.monotonic() - started >= send.timeout * TIMED_OUT_SHARE
         results = method.results(send) if send.responses else []
+        unimplemented = send.failure and send.failure.code is StatusCode.UNIMPLEMENTED
+        if unimplemented and method.service == "Registers":
+            return [NO_REGISTERS] * len(entries)
         if len(results) != len(entries):
             incomplete = Failure(StatusCode.INTERNAL, "the response is incomplete")
             return [send.failure or incomplete] * len(entries)
         self._pool.answered(link, send.headers.get("coterie-cluster"))
         return results
 
+    def _probe(self, link: Link[Any]) -> Steps[Failure | None]:
+        """Checks that a node answers. A write to a frozen one would have an unknown outcome."""
+        timeout = min(self._attempt_timeout, self._remaining() / 2)
+        send = Send(link, "/grpc.health.v1.Health/Check", b"", (), timeout, bytes, None, bool)
+        yield send
+        if send.failure and send.failure.blames_node:
+            return replace(send.failure, outcome_known=True)
+        link.has_answered = True
+        return None
+
     def _settle(
         self,
+        method: Method[T, R],
         results: Sequence[R | Failure],
         link: Link[Any],
         pending: dict[int, Progress[T]],
@@ -265,12 +315,12 @@ class Call:
         for at, result in zip(list(pending), results, strict=True):
             if not isinstance(result, Failure):
                 done[at] = result
-                del pending[at]
+                self.doubt = pending.pop(at).doubt()
             elif result.reason == "ANSWER_FULL" and len(failures) < len(results):
                 continue  # The response had no room. The next request needs no pause.
             else:
                 pending[at].note(result, link.address)
-                if rotated or (result.transient and result.retry_safe):
+                if rotated or method.may_retry(result):
                     retried.append(result)
                 else:
                     done[at] = pending.pop(at).error()

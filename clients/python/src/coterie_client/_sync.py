@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -15,6 +15,7 @@ from ._failure import STALLED, Failure
 from ._operations import Operations
 from ._pool import ChannelOptions
 from ._retry import Pause, Send, Steps, Stream, TakeSlot
+from ._sync_registers import Registers
 from ._types import Data, Delete, Duration, Entry, Merge, Options, Put, Record, Writes, Written
 
 if TYPE_CHECKING:
@@ -31,6 +32,11 @@ class Client(Operations[grpc.Channel, threading.Semaphore]):
     """
 
     _slots_type = threading.Semaphore
+
+    @property
+    def registers(self) -> Registers:
+        """A second key space, with compare-and-set, counters, locks and watches."""
+        return Registers(self)
 
     def get(self, key: Data, **options: Unpack[Options]) -> bytes | None:
         """Returns the key's latest value, or None if the key is absent."""
@@ -126,11 +132,17 @@ class Client(Operations[grpc.Channel, threading.Semaphore]):
         self.close()
 
     def _scan(self, prefix: Data, options: Options, *, keys_only: bool) -> Iterator[Entry]:
+        return self._pages(
+            lambda stream, token: self._scan_page(
+                stream, prefix, token, options, keys_only=keys_only
+            )
+        )
+
+    def _pages(self, page: Callable[[Stream, bytes], Steps[methods.Page[R]]]) -> Iterator[R]:
         token = b""
         with closing(Stream()) as stream:
             while True:
-                steps = self._scan_page(stream, prefix, token, options, keys_only=keys_only)
-                entries, token = self._run(steps)
+                entries, token = self._run(page(stream, token))
                 if not token:
                     break
                 yield from entries

@@ -119,3 +119,63 @@ class Entry:
     conflicted: bool
     """The key has other concurrent values, which `read` returns."""
     expires_at: datetime | None
+
+
+class _Keep(enum.Enum):
+    KEEP = enum.auto()
+
+
+KEEP: Final = _Keep.KEEP
+"""Return this from a register's update function to write nothing."""
+
+Change: TypeAlias = Callable[[bytes | None], Data | _Marker | _Keep]
+
+
+class RegisterOptions(TypedDict, total=False):
+    """Keyword arguments of a write to a register. It takes at most one condition."""
+
+    if_absent: bool
+    if_present: bool
+    if_version: int
+    if_value: Data
+    timeout: Duration
+
+
+@dataclass(frozen=True)
+class Register:
+    """A register that exists, at one moment."""
+
+    value: bytes
+    version: int
+    """Every write raises it, even after a delete. It is never 0, which stands for no register."""
+    ttl: timedelta | None
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """The answer to a write to a register. It is true if the write succeeded."""
+
+    succeeded: bool
+    """False if the condition did not hold, or if there was no register to expire."""
+    register: Register | None
+    """The state after the write, or else the current one. A successful expire omits the value."""
+    deleted: bool
+    """A delete removed a register. It is always false for a user without the read role."""
+
+    def __bool__(self) -> bool:
+        return self.succeeded
+
+    @property
+    def integer(self) -> int:
+        """The register's value as a number, or 0 if it is absent. After an increment, the sum."""
+        return int(self.register.value) if self.register else 0
+
+
+@dataclass(frozen=True)
+class RegisterEntry:
+    """A register that a scan found."""
+
+    key: bytes
+    value: bytes
+    version: int
+    expires_at: datetime | None

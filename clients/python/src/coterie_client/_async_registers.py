@@ -1,0 +1,140 @@
+"""Registers for the asyncio client."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+from ._lock import Holder
+from ._registers import RegisterOperations
+from ._types import Change, Data, Duration, Outcome, Register, RegisterEntry, RegisterOptions
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+    from ._async import AsyncClient
+
+
+class AsyncLock:
+    """A lock inside its `async with` block."""
+
+    def __init__(self, client: AsyncClient, holder: Holder) -> None:
+        self._client, self._holder = client, holder
+
+    @property
+    def token(self) -> int:
+        """The fencing token, which is higher than that of every earlier holder."""
+        return self._holder.token
+
+    @property
+    def held(self) -> bool:
+        """False once the lock was not renewed in time, or a renewal has found it gone."""
+        return self._holder.time_left() > 0
+
+    async def wait_until_lost(self, wait: Duration | None = None) -> bool:
+        """Returns True as soon as the lock is not held, or False after `wait`."""
+        return await self._client._run(self._holder.wait_until_lost(wait))
+
+
+class AsyncRegisters:
+    """The calls of `Registers` for asyncio. A cancelled write may still be applied."""
+
+    def __init__(self, client: AsyncClient) -> None:
+        self._client, self._operations = client, RegisterOperations(client)
+
+    async def get(self, key: Data, *, timeout: Duration | None = None) -> Register | None:
+        """Returns the register, or None if it does not exist."""
+        return await self._client._run(self._operations.get(key, timeout))
+
+    async def set(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+        **options: Unpack[RegisterOptions],
+    ) -> Outcome:
+        """Replaces the value and the TTL. With `keep_ttl`, `ttl` applies only to a new register."""
+        return await self._client._run(
+            self._operations.set(key, value, ttl, options, keep_ttl=keep_ttl)
+        )
+
+    async def delete(self, key: Data, **options: Unpack[RegisterOptions]) -> Outcome:
+        """Deletes a register. Deleting one that does not exist succeeds."""
+        return await self._client._run(self._operations.delete(key, options))
+
+    async def increment(
+        self,
+        key: Data,
+        delta: int = 1,
+        *,
+        ttl: Duration | None = None,
+        **options: Unpack[RegisterOptions],
+    ) -> Outcome:
+        """Adds to a 64-bit counter. A new one starts at 0, and expires after `ttl`."""
+        return await self._client._run(self._operations.increment(key, delta, ttl, options))
+
+    async def expire(
+        self, key: Data, ttl: Duration | None, **options: Unpack[RegisterOptions]
+    ) -> Outcome:
+        """Gives a register a new TTL. None makes it permanent."""
+        return await self._client._run(self._operations.expire(key, ttl, options))
+
+    async def watch(
+        self,
+        key: Data,
+        version: int,
+        *,
+        wait: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> Register | None:
+        """Returns the register once its version differs. See `Registers.watch`."""
+        return await self._client._run(self._operations.watch(key, version, wait, timeout))
+
+    async def update(
+        self, key: Data, fn: Change, *, ttl: Duration | None = None, timeout: Duration | None = None
+    ) -> Register | None:
+        """Replaces the value with `fn(value)`, a plain function. See `Registers.update`."""
+        return await self._client._run(self._operations.update(key, fn, ttl, timeout))
+
+    def scan(
+        self, prefix: Data = b"", *, keys_only: bool = False, timeout: Duration | None = None
+    ) -> AsyncIterator[RegisterEntry]:
+        """Yields the registers with this prefix, unsorted. A scan is not linearizable."""
+        page = self._operations.scan_page
+        return self._client._pages(
+            lambda stream, token: page(stream, prefix, token, timeout, keys_only=keys_only)
+        )
+
+    @asynccontextmanager
+    async def lock(
+        self,
+        key: Data,
+        *,
+        ttl: Duration = 15,
+        wait: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> AsyncIterator[AsyncLock]:
+        """Holds a lock during an `async with` block. See `Registers.lock`.
+
+        A task renews the lock, so the block must not stall the event loop.
+        """
+        holder = Holder(self._operations, key, ttl, timeout)
+
+        async def keep_renewing() -> None:
+            while holder.time_left():
+                await asyncio.sleep(holder.time_to_renewal())
+                await self._client._run(holder.renew())
+
+        await self._client._run(holder.acquire(wait))
+        renewal = asyncio.create_task(keep_renewing())
+        try:
+            yield AsyncLock(self._client, holder)
+        finally:
+            renewal.cancel()
+            lost = await self._client._run(holder.release())
+        if lost:
+            raise lost

@@ -1,0 +1,243 @@
+"""The operations on registers, without I/O. Registers and AsyncRegisters share them."""
+
+import math
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+from google.protobuf.message import Message
+
+from . import _arguments as arguments
+from . import _methods as methods
+from . import _proto as proto
+from ._errors import UnavailableError
+from ._operations import Operations
+from ._retry import Call, Method, Resend, Steps, Stream, conflict_pauses
+from ._types import (
+    DELETE,
+    KEEP,
+    Change,
+    Data,
+    Duration,
+    Outcome,
+    Register,
+    RegisterEntry,
+    RegisterOptions,
+)
+
+KEY_BYTES_MAX = 4095
+# A watch is a series of calls that each wait this long, so that it soon leaves a frozen node.
+WATCH_STEP_SECONDS = 2.0
+# Each call returns the value, so it waits one more step for this many bytes, up to a minute.
+WATCH_STEP_BYTES = 4096
+WATCH_STEPS_MAX = 30
+
+WriteRequest = (
+    proto.RegisterSetRequest
+    | proto.RegisterDeleteRequest
+    | proto.RegisterIncrementRequest
+    | proto.RegisterExpireRequest
+)
+
+
+class RegisterOperations:
+    def __init__(self, client: Operations[Any, Any]) -> None:
+        self._client = client
+
+    def timeout(self, given: Duration | None) -> float:
+        if given is None:
+            return self._client._defaults.timeout
+        return arguments.seconds("timeout", given)
+
+    def call(self, timeout: float, *, queued: bool = True) -> Call:
+        """A call that is not queued ignores `max_in_flight`. Watches and locks must not wait."""
+        client = self._client
+        slots = client._slots if queued else None
+        return Call(client._pool, slots, timeout, client._attempt_timeout)
+
+    def get(self, key: Data, timeout: Duration | None) -> Steps[Register | None]:
+        request = proto.RegisterGetRequest(key=encode_key(key))
+        method = _method("Get", proto.RegisterState, lambda: request)
+        return _register((yield from self.call(self.timeout(timeout)).one(method, None)))
+
+    def set(
+        self,
+        key: Data,
+        value: Data,
+        ttl: Duration | None,
+        options: RegisterOptions,
+        *,
+        keep_ttl: bool,
+    ) -> Steps[Outcome]:
+        request = proto.RegisterSetRequest(
+            key=encode_key(key),
+            value=arguments.data("value", value),
+            ttl_ms=ttl_ms(ttl),
+            keep_ttl=keep_ttl,
+            condition=_condition(options),
+        )
+        return self._write("Set", request, options)
+
+    def delete(self, key: Data, options: RegisterOptions) -> Steps[Outcome]:
+        request = proto.RegisterDeleteRequest(key=encode_key(key), condition=_condition(options))
+        return self._write("Delete", request, options)
+
+    def increment(
+        self, key: Data, delta: int, ttl: Duration | None, options: RegisterOptions
+    ) -> Steps[Outcome]:
+        request = proto.RegisterIncrementRequest(
+            key=encode_key(key),
+            delta=_integer("delta", delta, -(2**63), 2**63 - 1),
+            ttl_ms=ttl_ms(ttl),
+            condition=_condition(options),
+        )
+        return self._write("Increment", request, options)
+
+    def expire(self, key: Data, ttl: Duration | None, options: RegisterOptions) -> Steps[Outcome]:
+        request = proto.RegisterExpireRequest(
+            key=encode_key(key), ttl_ms=ttl_ms(ttl), condition=_condition(options)
+        )
+        return self._write("Expire", request, options)
+
+    def watch(
+        self, key: Data, version: int, wait: Duration | None, timeout: Duration | None
+    ) -> Steps[Register | None]:
+        name, version = encode_key(key), _integer("version", version, 0, 2**64 - 1)
+        return self.watch_until(name, version, end_of(wait), self.timeout(timeout))
+
+    def watch_until(
+        self, key: bytes, version: int, end: float, timeout: float
+    ) -> Steps[Register | None]:
+        step = WATCH_STEP_SECONDS
+
+        def hold() -> float:
+            return min(max(end - time.monotonic(), arguments.SECONDS_MIN), step)
+
+        def request() -> Message:
+            hold_ms = math.ceil(hold() * 1000)
+            return proto.RegisterWatchRequest(key=key, version=version, timeout_ms=hold_ms)
+
+        while True:
+            method = replace(_method("Watch", proto.RegisterState, request), hold=hold())
+            state = yield from self.call(timeout + method.hold, queued=False).one(method, None)
+            if state.version != version or time.monotonic() >= end:
+                return _register(state)
+            steps = 1 + len(state.value) // WATCH_STEP_BYTES
+            step = WATCH_STEP_SECONDS * min(steps, WATCH_STEPS_MAX)
+
+    def update(
+        self, key: Data, fn: Change, ttl: Duration | None, timeout: Duration | None
+    ) -> Steps[Register | None]:
+        ttl_ms(ttl)
+        seconds = self.timeout(timeout)
+        pauses = conflict_pauses(seconds)
+        while True:
+            current = yield from self.get(key, seconds)
+            changed = fn(current.value if current else None)
+            if changed is KEEP or (changed is DELETE and current is None):
+                return current
+            guard = RegisterOptions(if_version=current.version if current else 0, timeout=seconds)
+            if changed is DELETE:
+                outcome = yield from self.delete(key, guard)
+            else:
+                value = arguments.data("the result of an update function", changed)
+                outcome = yield from self.set(key, value, ttl, guard, keep_ttl=True)
+            if outcome:
+                return outcome.register
+            if (pause := next(pauses, None)) is None:
+                error = UnavailableError("CONTENDED: other writes kept changing the register first")
+                error.reason = "CONTENDED"
+                raise error
+            yield pause
+
+    def scan_page(
+        self,
+        stream: Stream,
+        prefix: Data,
+        token: bytes,
+        timeout: Duration | None,
+        *,
+        keys_only: bool,
+    ) -> Steps[methods.Page[RegisterEntry]]:
+        request = proto.RegisterScanRequest(
+            prefix=arguments.data("prefix", prefix), page_token=token, keys_only=keys_only
+        )
+        call = self.call(self.timeout(timeout))
+        return call.page(methods.scan_registers(request, stream), request, stream)
+
+    def _write(self, name: str, request: WriteRequest, options: RegisterOptions) -> Steps[Outcome]:
+        # A register never has a version twice, but it can be absent twice.
+        resend = Resend.GUARDED if request.condition.version else Resend.IF_NOT_APPLIED
+        call = self.call(self.timeout(options.get("timeout")))
+        outcome = yield from write(call, name, request, resend)
+        if call.doubt and not outcome:
+            raise call.doubt  # The earlier attempt may be what has changed the version.
+        return outcome
+
+
+def write(call: Call, name: str, request: WriteRequest, resend: Resend) -> Steps[Outcome]:
+    method = replace(_method(name, proto.RegisterWriteResponse, lambda: request), resend=resend)
+    response = yield from call.one(method, None)
+    if response.succeeded and isinstance(request, proto.RegisterSetRequest):
+        response.state.value = request.value
+    return Outcome(response.succeeded, _register(response.state), response.deleted)
+
+
+def encode_key(given: Data) -> bytes:
+    key = arguments.data("key", given)
+    if len(key) > KEY_BYTES_MAX:
+        raise ValueError(f"a register's key has at most {KEY_BYTES_MAX} bytes, not {len(key)}")
+    return key
+
+
+def ttl_ms(ttl: Duration | None) -> int:
+    return 0 if ttl is None else round(arguments.seconds("ttl", ttl) * 1000)
+
+
+def end_of(wait: Duration | None) -> float:
+    """When a wait that starts now ends. It may be zero, and None never ends."""
+    if wait is None:
+        return math.inf
+    return time.monotonic() + (0 if wait in (0, timedelta()) else arguments.seconds("wait", wait))
+
+
+def _method(
+    name: str, response_type: type[Message], request: Callable[[], Message]
+) -> Method[None, Any]:
+    return Method(
+        name, response_type, lambda _: request(), lambda send: send.responses, service="Registers"
+    )
+
+
+def _register(state: proto.RegisterState) -> Register | None:
+    ttl = timedelta(milliseconds=state.ttl_ms) if state.ttl_ms else None
+    return Register(state.value, state.version, ttl) if state.version else None
+
+
+def _condition(options: RegisterOptions) -> proto.RegisterCondition | None:
+    """None is refused as a version or value, because it would make the write unconditional."""
+    if unknown := sorted(options.keys() - RegisterOptions.__optional_keys__):
+        raise TypeError(f"unexpected keyword argument {unknown[0]!r}")
+    given = []
+    if options.get("if_absent"):
+        given.append(proto.RegisterCondition(exists=False))
+    if options.get("if_present"):
+        given.append(proto.RegisterCondition(exists=True))
+    if "if_version" in options:
+        version = _integer("if_version", options["if_version"], 0, 2**64 - 1)
+        given.append(proto.RegisterCondition(version=version))
+    if "if_value" in options:
+        given.append(proto.RegisterCondition(value=arguments.data("if_value", options["if_value"])))
+    if len(given) > 1:
+        raise ValueError("a write takes at most one condition")
+    return given[0] if given else None
+
+
+def _integer(name: str, given: int, lowest: int, highest: int) -> int:
+    if isinstance(given, bool) or not isinstance(given, int):
+        raise TypeError(f"{name} must be an int, not {type(given).__name__}")
+    if not lowest <= given <= highest:
+        raise ValueError(f"{name} must be between {lowest} and {highest}, not {given}")
+    return given

@@ -1,0 +1,151 @@
+"""Registers for the blocking client."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from ._lock import Holder
+from ._registers import RegisterOperations
+from ._types import Change, Data, Duration, Outcome, Register, RegisterEntry, RegisterOptions
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+    from ._sync import Client
+
+
+class Lock:
+    """A lock inside its `with` block."""
+
+    def __init__(self, client: Client, holder: Holder) -> None:
+        self._client, self._holder = client, holder
+
+    @property
+    def token(self) -> int:
+        """The fencing token, which is higher than that of every earlier holder."""
+        return self._holder.token
+
+    @property
+    def held(self) -> bool:
+        """False once the lock was not renewed in time, or a renewal has found it gone."""
+        return self._holder.time_left() > 0
+
+    def wait_until_lost(self, wait: Duration | None = None) -> bool:
+        """Returns True as soon as the lock is not held, or False after `wait`."""
+        return self._client._run(self._holder.wait_until_lost(wait))
+
+
+class Registers:
+    """A second key space, in which every operation on a key is linearizable.
+
+    A write takes one of the conditions `if_absent`, `if_present`, `if_version` and `if_value`. If
+    it does not hold, the Outcome is false and has the current state. A write is resent only if
+    that cannot apply it twice. Otherwise it raises OutcomeUnknownError.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self._client, self._operations = client, RegisterOperations(client)
+
+    def get(self, key: Data, *, timeout: Duration | None = None) -> Register | None:
+        """Returns the register, or None if it does not exist."""
+        return self._client._run(self._operations.get(key, timeout))
+
+    def set(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+        **options: Unpack[RegisterOptions],
+    ) -> Outcome:
+        """Replaces the value and the TTL. With `keep_ttl`, `ttl` applies only to a new register."""
+        return self._client._run(self._operations.set(key, value, ttl, options, keep_ttl=keep_ttl))
+
+    def delete(self, key: Data, **options: Unpack[RegisterOptions]) -> Outcome:
+        """Deletes a register. Deleting one that does not exist succeeds."""
+        return self._client._run(self._operations.delete(key, options))
+
+    def increment(
+        self,
+        key: Data,
+        delta: int = 1,
+        *,
+        ttl: Duration | None = None,
+        **options: Unpack[RegisterOptions],
+    ) -> Outcome:
+        """Adds to a 64-bit counter. A new one starts at 0, and expires after `ttl`."""
+        return self._client._run(self._operations.increment(key, delta, ttl, options))
+
+    def expire(
+        self, key: Data, ttl: Duration | None, **options: Unpack[RegisterOptions]
+    ) -> Outcome:
+        """Gives a register a new TTL. None makes it permanent."""
+        return self._client._run(self._operations.expire(key, ttl, options))
+
+    def watch(
+        self,
+        key: Data,
+        version: int,
+        *,
+        wait: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> Register | None:
+        """Returns the register once its version differs, or else unchanged after `wait`.
+
+        Version 0 waits for it to be created. States in between may be skipped.
+        """
+        return self._client._run(self._operations.watch(key, version, wait, timeout))
+
+    def update(
+        self, key: Data, fn: Change, *, ttl: Duration | None = None, timeout: Duration | None = None
+    ) -> Register | None:
+        """Replaces the value with `fn(value)` atomically, and returns the new state.
+
+        `fn` gets None if the register does not exist, and returns a value, DELETE or KEEP. If
+        another write comes first, it is called again. At most one of its results takes effect.
+        The register keeps its expiry, and a new one expires after `ttl`.
+        """
+        return self._client._run(self._operations.update(key, fn, ttl, timeout))
+
+    def scan(
+        self, prefix: Data = b"", *, keys_only: bool = False, timeout: Duration | None = None
+    ) -> Iterator[RegisterEntry]:
+        """Yields the registers with this prefix, unsorted. A scan is not linearizable."""
+        page = self._operations.scan_page
+        return self._client._pages(
+            lambda stream, token: page(stream, prefix, token, timeout, keys_only=keys_only)
+        )
+
+    @contextmanager
+    def lock(
+        self,
+        key: Data,
+        *,
+        ttl: Duration = 15,
+        wait: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> Iterator[Lock]:
+        """Holds a lock during a `with` block. A thread renews it before `ttl` ends.
+
+        Raises LockTimeoutError if the lock is still taken after `wait`, and LockLostError at the
+        end of the block if it was lost. Losing it does not interrupt the block.
+        """
+        holder, released = Holder(self._operations, key, ttl, timeout), threading.Event()
+
+        def keep_renewing() -> None:
+            while not released.wait(holder.time_to_renewal()) and holder.time_left():
+                self._client._run(holder.renew())
+
+        self._client._run(holder.acquire(wait))
+        try:
+            threading.Thread(target=keep_renewing, name="coterie-lock", daemon=True).start()
+            yield Lock(self._client, holder)
+        finally:
+            released.set()
+            lost = self._client._run(holder.release())
+        if lost:
+            raise lost
