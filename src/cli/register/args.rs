@@ -282,7 +282,7 @@ pub(super) struct LockArgs {
     /// Give up if the lock is still taken after this duration; by default, keep waiting
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     pub(super) wait: Option<Duration>,
-    /// Let the command read from the terminal; signals then do not reach its child processes
+    /// Let the command read from the terminal; it then survives if coterie is killed, and signals do not reach its child processes
     #[arg(long)]
     pub(super) foreground: bool,
     /// The command and its arguments

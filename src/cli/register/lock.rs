@@ -63,21 +63,24 @@ async fn run(lock: &Lock, args: &LockArgs) -> anyhow::Result<Option<ExitStatus>>
     let handle = |kind| signal(kind).context("cannot install signal handlers");
     let mut interrupts = handle(SignalKind::interrupt())?;
     let mut terminations = handle(SignalKind::terminate())?;
+    // Ctrl-Z would stop the renewals, but not a command in another process group.
+    let suspend = SignalKind::from_raw(Signal::TSTP.as_raw());
+    let _suspensions = (!args.foreground).then(|| handle(suspend)).transpose()?;
     let (mut job, grace) = (Job::start(args, lock.token())?, GRACE_MAX.min(args.ttl / 6));
     let status = loop {
         tokio::select! {
             status = job.child.wait() => break Some(status?),
-            _ = interrupts.recv() => job.signal(Signal::INT),
-            _ = terminations.recv() => job.signal(Signal::TERM),
+            _ = interrupts.recv() => job.ask_to_end(Signal::INT),
+            _ = terminations.recv() => job.ask_to_end(Signal::TERM),
             () = lock.lost_within(grace) => {
                 job.stop(grace).await;
                 break None;
             }
         }
     };
-    if let Some(watchdog) = &mut job.watchdog {
-        // It must be dead before its standard input is closed.
-        let _ = watchdog.start_kill();
+    if let Some(mut watchdog) = job.watchdog.take() {
+        // Nothing that the command has started may outlive the lock.
+        job.signal(Signal::KILL);
         let _ = watchdog.wait().await;
     }
     Ok(status)
@@ -119,8 +122,14 @@ impl Job {
         };
     }
 
+    /// A command that has opened the terminal is stopped, and acts on no signal until it continues.
+    fn ask_to_end(&self, signal: Signal) {
+        self.signal(signal);
+        self.signal(Signal::CONT);
+    }
+
     async fn stop(&mut self, grace: Duration) {
-        self.signal(Signal::TERM);
+        self.ask_to_end(Signal::TERM);
         let _ = tokio::time::timeout(grace, self.child.wait()).await;
         self.signal(Signal::KILL);
         // The command may have left the group.
