@@ -193,6 +193,11 @@ impl RegisterPages {
         self.partial.get_or_insert_default().gaps.clone()
     }
 
+    /// False after the end if the nodes said that they do not serve registers.
+    pub(crate) fn was_served(&self) -> bool {
+        self.has_ended
+    }
+
     /// The next page, or `None` at the end. After an error, another call continues the scan.
     pub(crate) async fn next(&mut self) -> Result<Option<ScanPage>, Error> {
         if self.has_ended {

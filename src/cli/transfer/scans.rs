@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use crate::backup::KeySpace;
 use crate::client::{Client, Error, Gaps, RegisterPages, Scan, ScanOptions, ScanPage};
 use crate::protocol::register::RegisterKey;
+use crate::term;
 
 pub struct Scans {
     keys: Option<Scan>,
@@ -38,6 +39,13 @@ impl Scans {
         }
         self.keys = None;
         let Some(registers) = &mut self.registers else { return Ok(None) };
-        Ok(registers.next().await?.map(|page| (KeySpace::Registers, page)))
+        let page = registers.next().await?;
+        if page.is_none() && !registers.was_served() {
+            term::note(format_args!(
+                "warning: no registers were exported, because the nodes do not serve them"
+            ));
+            self.registers = None;
+        }
+        Ok(page.map(|page| (KeySpace::Registers, page)))
     }
 }
