@@ -30,12 +30,16 @@ impl Fixture {
 
     /// Each key, and what `get --all-siblings -o json` printed for it when the fixture was written.
     fn reads(&self) -> Vec<(String, Value)> {
-        let text = std::fs::read_to_string(self.0.join("reads.ndjson")).unwrap();
-        let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-        let pair = |line: Value| (line["key"].as_str().unwrap().to_owned(), line["read"].clone());
-        let reads: Vec<_> = lines.map(pair).collect();
+        let reads = self.lines("reads.ndjson");
         assert_eq!(reads.len(), 9 * PREFIXES.len());
         reads
+    }
+
+    fn lines(&self, file: &str) -> Vec<(String, Value)> {
+        let text = std::fs::read_to_string(self.0.join(file)).unwrap();
+        let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        let pair = |line: Value| (line["key"].as_str().unwrap().to_owned(), line["read"].clone());
+        lines.map(pair).collect()
     }
 
     /// A stopped cluster on a copy of the data directories.
@@ -211,5 +215,23 @@ async fn data_directories_of_format_6_open_without_loss() {
     let fixture = Fixture::named("format-6");
     let mut cluster = fixture.open(6).await;
     fixture.assert_contexts_work(&cluster).await;
+    cluster.assert_running();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_directories_of_format_7_open_without_loss_and_keep_their_registers() {
+    let fixture = Fixture::named("format-7");
+    let mut cluster = fixture.open(7).await;
+    let (address, registers) = (cluster.address(2), fixture.lines("registers.ndjson"));
+    assert_eq!(registers.len(), 6 * PREFIXES.len());
+    for (key, expected) in registers {
+        let said = coterie(&["register", "get", &key, "-o", "json", "--addr", &address]).await;
+        let read = serde_json::from_str(&said.out).unwrap_or_else(|_| panic!("{key}: {said:?}"));
+        assert!(includes(&read, &expected), "{key}: expected {expected}, got {read}");
+        if key.ends_with("/counter") {
+            let sum = cluster.client_of(0).registers().increment(key, 1).await.unwrap();
+            assert_eq!(sum.integer(), Some(3));
+        }
+    }
     cluster.assert_running();
 }
