@@ -255,8 +255,9 @@ impl State {
         let (value, expires) = match (change, &self.value) {
             (Change::Delete | Change::Expire { .. }, None) => return None,
             (Change::Delete, Some(_)) => return Some(self.absent()),
-            (Change::Expire { ttl }, Some(value)) => (value.clone(), expiry(ttl)),
-            (Change::Set { value, ttl }, _) => (value.clone(), expiry(ttl)),
+            (Change::Expire { ttl }, Some(value)) | (Change::Set { value, ttl }, _) => {
+                (value.clone(), expiry(ttl))
+            }
             (Change::Increment(delta), value) => {
                 let text = std::str::from_utf8(value.as_deref().unwrap_or(b"0")).ok()?;
                 (text.parse::<i64>().ok()?.checked_add(*delta)?.to_string().into(), self.expires)

@@ -89,7 +89,7 @@ mod tests {
         assert_eq!(RegisterKey::new(b"").unwrap().name(), "");
         assert!(RegisterKey::new(&[b'k'; 4095]).is_some());
         assert!(RegisterKey::new(&[b'k'; 4096]).is_none());
-        assert_eq!(RegisterKey::new(b"foo").unwrap().partition(4096), Partition(0x8000 | 3045));
+        assert_eq!(RegisterKey::new(b"foo").unwrap().partition(4096), Partition(3045).registers());
         assert_eq!(RegisterKey::from_stored(RegisterKey::promise()), None);
     }
 }
