@@ -169,7 +169,7 @@ async fn increments_and_updates_are_applied_once_through_a_kill_and_survive_a_fu
                 match increment.await {
                     Ok(it) => assert!(sums.lock().unwrap().insert(it.integer().unwrap())),
                     Err(error) => {
-                        _ = unknown.fetch_add((!error.outcome_is_known()).into(), Relaxed)
+                        _ = unknown.fetch_add((!error.outcome_is_known()).into(), Relaxed);
                     }
                 }
             }

@@ -38,13 +38,18 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         | "/servingz" => return None,
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
         | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" => ANY_USER,
-        "Kv/Get" | "Kv/Scan" | "Admin/Inspect" | "/ui/api/key" | "Registers/Get"
-        | "Registers/Watch" | "Registers/Scan" => &["reader"],
+        "Kv/Get"
+        | "Kv/Scan"
+        | "Admin/Inspect"
+        | "/ui/api/key"
+        | "Registers/Get"
+        | "Registers/Watch"
+        | "Registers/Scan"
+        | "RegisterAdmin/Inspect" => &["reader"],
         "Kv/Set" | "Kv/Delete" | "Registers/Set" | "Registers/Delete" => &["writer"],
         // The outsider's batch is answered, with an error for each key.
         "Kv/BatchGet" => &["reader", "outsider"],
         "Kv/BatchSet" => &["writer", "outsider"],
-        "RegisterAdmin/Inspect" => &["reader"],
         "Admin/Locate" => &["reader", "writer", "monitor"],
         "Admin/Status"
         | "Admin/Members"
