@@ -145,9 +145,8 @@ impl<'a> Lineage<'a> {
     /// request there, and so list it wrongly. Such a list is ignored once a better informed sibling
     /// shows that its request was written before.
     fn list_of(self, sibling: &Sibling) -> &'a [Fingerprint] {
-        let is_doubtful = |it: &Sibling| self.history(it.dot).basis == Basis::BlindOverBlind;
-        let mut informed = self.siblings.iter().filter(|it| !is_doubtful(it)).peekable();
-        if is_doubtful(sibling)
+        let mut informed = self.siblings.iter().filter(|it| !self.is_doubtful(it)).peekable();
+        if self.is_doubtful(sibling)
             && informed.peek().is_some()
             && let Some(request) = (self.identify)(sibling)
             && informed.any(|it| {
@@ -157,6 +156,10 @@ impl<'a> Lineage<'a> {
             return &[];
         }
         &self.history(sibling.dot).replaces
+    }
+
+    fn is_doubtful(self, sibling: &Sibling) -> bool {
+        self.history(sibling.dot).basis == Basis::BlindOverBlind
     }
 
     /// The siblings that no other sibling has replaced, oldest first. Two retried writes can
@@ -178,9 +181,16 @@ impl<'a> Lineage<'a> {
     }
 
     /// The values that a read may return at `wall`, oldest first. Among writes without a context
-    /// the last writer wins, also when it is a tombstone or has expired.
+    /// the last writer wins, also when it is a tombstone or has expired. A list that is ignored
+    /// otherwise still hides the siblings that its writer beats by timestamp.
     pub(super) fn readable(self, wall: Wall) -> Vec<&'a Sibling> {
         let mut left = self.unreplaced();
+        let doubtful: Vec<Dot> =
+            left.iter().filter(|it| self.is_doubtful(it)).map(|it| it.dot).collect();
+        for dot in doubtful {
+            let is_listed = |request| self.history(dot).replaces.contains(&request);
+            left.retain(|it| it.dot >= dot || !(self.identify)(it).is_some_and(is_listed));
+        }
         let is_plain = |sibling: &Sibling| self.history(sibling.dot).basis != Basis::Context;
         let deleted = left.iter().rev().find(|it| is_plain(it) && !it.is_live(wall));
         let deleted = deleted.map(|sibling| sibling.dot);
@@ -322,6 +332,16 @@ mod tests {
         let healed = plain([attempt(1, 1, "old")]).merge(&isolated);
         assert!(!lists(&healed, 2, "new"));
         assert!(!lists(&healed.write_with_history(None, true, attempt(2, 10, "new")), 2, "new"));
+    }
+
+    #[test]
+    fn a_second_blind_attempt_does_not_revive_what_the_first_one_replaced() {
+        let blind = |old: Record, new| old.write_with_history(None, false, new);
+        let first = [attempt(1, 1, "a"), attempt(2, 3, "b"), attempt(3, 4, "c")];
+        let first = first.into_iter().fold(Record::default(), blind);
+        let orphans = [attempt(1, 2, "a"), attempt(3, 5, "c")];
+        let orphans = orphans.map(|orphan| blind(Record::default(), orphan));
+        assert_eq!(shown(&first.merge(&orphans[0]).merge(&orphans[1])), ["c"]);
     }
 
     #[test]

@@ -42,6 +42,13 @@ fn a_late_attempt_on_an_isolated_node_undoes_no_checked_write() {
     }
 }
 
+/// Two isolated nodes each took an attempt of one write. The second attempt cast doubt on the
+/// history of the first, and an orphan that it listed became visible again.
+#[test]
+fn attempts_on_two_isolated_nodes_revive_no_older_value() {
+    assert_passes(None, 300_712);
+}
+
 #[test]
 fn a_few_seeds_lose_nothing() {
     let summary = run_many(1, 50, 2, &RunOptions::default(), &|_, _| {});
