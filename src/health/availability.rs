@@ -274,7 +274,7 @@ impl Quorums<'_> {
         let counts = match self.standard {
             Standard::Serving => true,
             Standard::Reported => replica.evidence == Evidence::Report,
-            Standard::InSync => replica.problem.is_none() && replica.reaches[from],
+            Standard::InSync => replica.is_dependable && replica.reaches[from],
         };
         counts && Some(to) != self.stopped && self.node(from).reaches[to]
     }

@@ -58,6 +58,9 @@ pub(super) struct Node {
     pub(super) rebuilding: Rebuilding,
     /// Why none of its replicas is known to be in sync, as the rest of a sentence about it.
     pub(super) problem: Option<String>,
+    /// Whether a restart of another node can rely on what it serves. A full disk or a cut link
+    /// does not rule that out: `serves` and `reaches` account for them.
+    pub(super) is_dependable: bool,
     /// The hints that other nodes hold for it.
     pub(super) pending_hints: u64,
     pub(super) disk_fault: Option<DiskFault>,
@@ -251,13 +254,17 @@ impl Reports<'_> {
         };
         let (asked, failed_reads) =
             (self.view.asked(), status.counters.unwrap_or_default().store_reads_failed);
+        let is_unreadable = node.disk_fault == Some(DiskFault::Unreadable)
+            || (state.is_none() && failed_reads > 0);
+        let is_placed = shares_placement(asked, status);
+        node.is_dependable = is_replica && !is_unreadable && is_placed && node.pending_hints == 0;
         node.problem = if !is_replica {
             Some(format!("is not ready: {}", status.not_ready_because))
         } else if node.disk_fault == Some(DiskFault::Full) {
             Some("has a full disk".to_owned())
-        } else if node.disk_fault.is_some() || (state.is_none() && failed_reads > 0) {
+        } else if is_unreadable {
             Some("could not read its disk".to_owned())
-        } else if !shares_placement(asked, status) {
+        } else if !is_placed {
             let (theirs, ours) = (status.placement_number, asked.placement_number);
             Some(format!("has placement version {theirs}, but {} has version {ours}", asked.name))
         } else if node.is_isolated {

@@ -23,6 +23,22 @@ fn the_verdict_agrees_with_quorum_reads_and_strict_writes() {
     }
 }
 
+fn assert_agrees(seeds: &[u64]) {
+    for &seed in seeds {
+        assert_eq!(check(seed, TraceMode::Hash, |_| {}).failures.remove(&seed), None, "{seed}");
+    }
+}
+
+#[test]
+fn a_replica_with_a_full_disk_counts_toward_read_quorums_during_a_restart() {
+    assert_agrees(&[423, 3513]);
+}
+
+#[test]
+fn the_only_live_member_serves_its_own_partitions_during_a_restart() {
+    assert_agrees(&[809, 3501]);
+}
+
 /// The first disagreement if every report is changed by `falsify`.
 fn disagreement(falsify: fn(&mut Report)) -> String {
     let failure = |seed| check(seed, TraceMode::Hash, falsify).failures.remove(&seed);
