@@ -186,10 +186,9 @@ impl PartitionRebuild {
             let is_unmarking = |it| self.unmarking.contains(&it);
             if ![arc, arc.registers()].into_iter().any(|it| is_due(it, cx) || is_unmarking(it)) {
                 cx.env.stats.partitions_rebuilt += 1;
-                let remaining =
-                    cx.losses.partitions_left(cx.env.has_level(FeatureLevel::REGISTERS))
-                        + self.unmarking.len();
-                cx.env.event(Event::PartitionRebuilt(arc, remaining));
+                let mut remaining = lost_arcs(cx);
+                remaining.extend(self.unmarking.iter().map(|it| it.ordinary()));
+                cx.env.event(Event::PartitionRebuilt(arc, remaining.len()));
             }
         } else {
             cx.losses.note_lost(partition);

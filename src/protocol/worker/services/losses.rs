@@ -42,15 +42,6 @@ impl Losses {
         self.partitions.keys().copied().collect()
     }
 
-    /// The number of lost partitions. Register partitions count only if `registers` is set.
-    pub fn partitions_left(&self, registers: bool) -> usize {
-        if registers {
-            self.partitions.len()
-        } else {
-            self.partitions.range(..Partition(0).registers()).count()
-        }
-    }
-
     /// Adds a partition that is durably marked as lost. The next rebuild pass picks it up.
     pub fn note_lost(&mut self, partition: Partition) {
         self.partitions.entry(partition).or_default();
