@@ -21,7 +21,7 @@ use crate::proto::registers_server::Registers;
 use crate::proto::{self, RegisterState, RegisterWriteResponse};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::register::{
-    self, Answer, Condition, Operation, Refusal, RegisterError, RegisterKey, Write,
+    self, Answer, Condition, Operation, Refusal, RegisterError, RegisterKey, Value, Write,
 };
 
 /// Watches that a node serves at a time. Each reads its register about once a second.
@@ -193,7 +193,12 @@ impl<B: Backend> Registers for RegisterService<B> {
         let proto::RegisterSetRequest { key, value, ttl_ms, keep_ttl, condition } = message;
         let parse = |fields: &mut Fields| {
             let value = fields.value(value, self.keys.settings.value_bytes_max);
-            Some(Write::Set { ttl_ms: fields.ttl(ttl_ms)?, value: value?, keep_ttl })
+            Some(Write::Set {
+                kind: Value::PLAIN,
+                ttl_ms: fields.ttl(ttl_ms)?,
+                value: value?,
+                keep_ttl,
+            })
         };
         let answer = self.write(&call, &key, condition, parse).await;
         call.end(answer)

@@ -254,8 +254,8 @@ impl Reports<'_> {
         };
         let (asked, failed_reads) =
             (self.view.asked(), status.counters.unwrap_or_default().store_reads_failed);
-        let is_unreadable = node.disk_fault == Some(DiskFault::Unreadable)
-            || (state.is_none() && failed_reads > 0);
+        let is_unreadable =
+            node.disk_fault == Some(DiskFault::Unreadable) || (state.is_none() && failed_reads > 0);
         let is_placed = shares_placement(asked, status);
         node.is_dependable = is_replica && !is_unreadable && is_placed && node.pending_hints == 0;
         node.problem = if !is_replica {

@@ -14,7 +14,7 @@ use super::fields::{decode_key, decode_sealed, encode_sealed, list, option};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::record::Sealed;
 use crate::protocol::register::{
-    self, Answer, Ballot, Condition, Operation, Refusal, RegisterError, RegisterKey,
+    self, Answer, Ballot, Condition, Operation, Program, Refusal, RegisterError, RegisterKey,
     RegisterResult, Request, Status,
 };
 use crate::types::{Mono, NodeId, RoundNumber, Stamp};
@@ -298,11 +298,17 @@ fn encode_operation(operation: &Operation, out: &mut impl Write) {
             out.put_u64_le(*version);
             return out.varint(*micros);
         }
+        Operation::Run(Program { code, writes }) => {
+            out.put_u8(6);
+            out.bool(*writes);
+            return out.bytes(code);
+        }
         Operation::Write(write, condition) => (write, condition),
     };
     match write {
-        register::Write::Set { value, ttl_ms, keep_ttl } => {
+        register::Write::Set { kind, value, ttl_ms, keep_ttl } => {
             out.put_u8(2);
+            out.put_u8(*kind);
             out.bytes(value);
             encode_ttl(*ttl_ms, out);
             out.bool(*keep_ttl);
@@ -339,12 +345,16 @@ fn decode_operation(r: &mut Reader) -> Result<Operation, DecodeError> {
     let write = match r.u8()? {
         0 => return Ok(Operation::Get),
         1 => return Ok(Operation::Watch { version: r.u64()?, micros: r.varint()? }),
-        2 => {
-            register::Write::Set { value: r.bytes()?, ttl_ms: decode_ttl(r)?, keep_ttl: r.bool()? }
-        }
+        2 => register::Write::Set {
+            kind: r.u8()?,
+            value: r.bytes()?,
+            ttl_ms: decode_ttl(r)?,
+            keep_ttl: r.bool()?,
+        },
         3 => register::Write::Delete,
         4 => register::Write::Increment { delta: r.u64()?.cast_signed(), ttl_ms: decode_ttl(r)? },
         5 => register::Write::Expire { ttl_ms: decode_ttl(r)? },
+        6 => return Ok(Operation::Run(Program { writes: r.bool()?, code: r.bytes()? })),
         _ => return Err(DecodeError::Malformed("operation")),
     };
     let condition = match r.u8()? {
@@ -387,10 +397,12 @@ mod tests {
     fn samples() -> Vec<RegisterMessage> {
         let (call, key) = (CallId(7), RegisterKey::new(b"k").unwrap());
         let state = Sealed::from_stored(Bytes::from_static(b"state")).unwrap();
-        let set = register::Write::Set { value: "v".into(), ttl_ms: Some(300), keep_ttl: true };
+        let set =
+            register::Write::Set { kind: 1, value: "v".into(), ttl_ms: Some(300), keep_ttl: true };
         let add = register::Write::Increment { delta: -2, ttl_ms: None };
         let operations = [
             Operation::Get,
+            Operation::Run(Program { code: "code".into(), writes: true }),
             Operation::Watch { version: 5, micros: 6 },
             Operation::Write(set, Some(Condition::Exists(false))),
             Operation::Write(add, Some(Condition::Version(9))),

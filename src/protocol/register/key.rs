@@ -1,11 +1,10 @@
-//! The keys of register partitions: a tag byte, and then the register's name.
+//! The keys of register partitions: the number of the register's database, and then its name.
 
 use bytes::Bytes;
 use crc::{CRC_16_XMODEM, Crc};
 
 use crate::types::{KEY_BYTES_MAX, Key, Partition};
 
-const REGISTER_TAG: u8 = 0;
 /// The whole key of a partition's promise. As a record, the promise is copied by every repair,
 /// rebuild and transfer.
 const PROMISE: &[u8] = &[0xff];
@@ -19,15 +18,22 @@ pub struct RegisterKey(Key);
 
 impl RegisterKey {
     pub(crate) const NAME_BYTES_MAX: usize = KEY_BYTES_MAX - 1;
+    /// Redis clients choose among this many databases. Other clients use database 0.
+    pub(crate) const DATABASES: u8 = 16;
 
-    /// `None` if the name is too long. It may be empty.
+    /// A register of database 0. `None` if the name is too long. It may be empty.
     pub(crate) fn new(name: &[u8]) -> Option<Self> {
-        Key::new([&[REGISTER_TAG], name].concat()).ok().map(Self)
+        Self::in_database(0, name)
+    }
+
+    /// `None` if the name is too long, or if there is no such database.
+    pub(crate) fn in_database(database: u8, name: &[u8]) -> Option<Self> {
+        Self::from_stored(Key::new([&[database], name].concat()).ok()?)
     }
 
     /// `None` if this key of a register partition does not name a register.
     pub(crate) fn from_stored(key: Key) -> Option<Self> {
-        (key.bytes()[0] == REGISTER_TAG).then_some(Self(key))
+        (key.bytes()[0] < Self::DATABASES).then_some(Self(key))
     }
 
     /// The key under which each register partition stores its promise.
@@ -46,6 +52,10 @@ impl RegisterKey {
 
     pub(crate) fn stored(&self) -> &Key {
         &self.0
+    }
+
+    pub(crate) fn database(&self) -> u8 {
+        self.0.bytes()[0]
     }
 
     pub(crate) fn name(&self) -> Bytes {
@@ -85,11 +95,13 @@ mod tests {
     }
 
     #[test]
-    fn a_name_may_be_empty_and_leaves_room_for_the_tag() {
+    fn a_name_may_be_empty_and_leaves_room_for_the_database() {
         assert_eq!(RegisterKey::new(b"").unwrap().name(), "");
         assert!(RegisterKey::new(&[b'k'; 4095]).is_some());
         assert!(RegisterKey::new(&[b'k'; 4096]).is_none());
         assert_eq!(RegisterKey::new(b"foo").unwrap().partition(4096), Partition(3045).registers());
+        assert_eq!(RegisterKey::in_database(15, b"foo").unwrap().database(), 15);
+        assert_eq!(RegisterKey::in_database(16, b"foo"), None);
         assert_eq!(RegisterKey::from_stored(RegisterKey::promise()), None);
     }
 }

@@ -2,17 +2,19 @@
 //!
 //! This module has their keys, states and operations. `worker::registers` has the protocol.
 
+mod collection;
 mod defect;
 mod key;
 mod operation;
+mod program;
 mod state;
 
+pub(crate) use self::collection::{Kind, element_bytes, encode_elements};
 pub(crate) use self::defect::RegisterDefect;
 pub(crate) use self::key::RegisterKey;
 pub(crate) use self::operation::{
-    Answer, Condition, Operation, Refusal, RegisterError, RegisterResult, Request, Status, Step,
-    Write,
+    Answer, Condition, Operation, Refusal, RegisterError, RegisterResult, Request, Status, Write,
+    integer,
 };
-#[cfg(test)]
-pub(crate) use self::state::Value;
-pub(crate) use self::state::{Ballot, Purpose, State, is_register};
+pub(crate) use self::program::{Interpreter, Program, Step, Time};
+pub(crate) use self::state::{Ballot, Purpose, State, Value, is_register};

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::key::RegisterKey;
+use super::program::{Interpreter, Program, Step, Time};
 use super::state::{State, Value};
 use crate::types::Wall;
 
@@ -25,12 +26,14 @@ pub enum Operation {
         micros: u64,
     },
     Write(Write, Option<Condition>),
+    Run(Program),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
     /// With `keep_ttl`, the TTL applies only if the register does not exist.
     Set {
+        kind: u8,
         value: Bytes,
         ttl_ms: Option<u64>,
         keep_ttl: bool,
@@ -54,24 +57,16 @@ pub enum Condition {
     Value(Bytes),
 }
 
-/// What an operation does to a state.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Step {
-    Keep,
-    ConditionFailed,
-    Store(Option<Value>),
-}
-
 pub type RegisterResult = Result<Answer, RegisterError>;
 
 /// What an operation did, and the register after it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
     pub(crate) status: Status,
-    /// Zero if the register does not exist.
+    /// Zero if the register does not exist. A program gets the version of a tombstone too.
     pub(crate) version: u64,
     /// Empty after a successful Set or Expire, whose caller has no use for it. It may also be
-    /// empty after a watch that saw no change.
+    /// empty after a watch that saw no change. For a program, it is the output.
     pub(crate) value: Bytes,
     pub(crate) ttl_ms: Option<u64>,
 }
@@ -117,6 +112,7 @@ impl Operation {
         match self {
             Self::Get | Self::Watch { .. } => false,
             Self::Write(..) => true,
+            Self::Run(program) => program.writes,
         }
     }
 
@@ -131,7 +127,11 @@ impl Operation {
 
     /// The bytes of the values that it carries.
     pub(crate) fn value_bytes(&self) -> usize {
-        let Self::Write(write, condition) = self else { return 0 };
+        let (write, condition) = match self {
+            Self::Get | Self::Watch { .. } => return 0,
+            Self::Run(program) => return program.code.len(),
+            Self::Write(write, condition) => (write, condition),
+        };
         let new = if let Write::Set { value, .. } = write { value.len() } else { 0 };
         new + if let Some(Condition::Value(value)) = condition { value.len() } else { 0 }
     }
@@ -140,20 +140,56 @@ impl Operation {
     pub(crate) fn hold(&self) -> u64 {
         match self {
             Self::Watch { micros, .. } => *micros,
-            Self::Get | Self::Write(..) => 0,
+            Self::Get | Self::Write(..) | Self::Run(_) => 0,
         }
     }
 
-    /// `state` must not have expired. `expiry` turns a TTL into a time.
+    /// Returns the step, and the output of a program. `state` must not have expired.
     pub(crate) fn evaluate(
         &self,
         state: &State,
-        expiry: impl Fn(u64) -> Wall,
-    ) -> Result<Step, RegisterError> {
-        let (write, condition) = match self {
-            Self::Get | Self::Watch { .. } => return plain(state).map(|_| Step::Keep),
-            Self::Write(write, condition) => (write, condition),
+        time: Time,
+        interpreter: Interpreter,
+    ) -> Result<(Step, Bytes), RegisterError> {
+        let step = match self {
+            Self::Get | Self::Watch { .. } => plain(state).map(|_| Step::Keep)?,
+            Self::Write(write, condition) => write.evaluate(condition.as_ref(), state, time)?,
+            Self::Run(program) => return Ok(program.run(interpreter, state, time)),
         };
+        Ok((step, Bytes::new()))
+    }
+
+    /// The answer of this operation, which has left `state` at the time `now`.
+    pub(crate) fn answer(&self, status: Status, output: Bytes, state: &State, now: Wall) -> Answer {
+        let plain = plain(state).ok().flatten();
+        let is_omitted = match self {
+            Self::Run(_) => {
+                return Answer { status, version: state.changed.0, value: output, ttl_ms: None };
+            }
+            Self::Write(Write::Set { .. } | Write::Expire { .. }, _) => status == Status::Changed,
+            Self::Watch { version, .. } => {
+                *version == state.version() && plain.is_some_and(|it| it.len() > REPEATED_BYTES_MAX)
+            }
+            Self::Get | Self::Write(Write::Delete | Write::Increment { .. }, _) => false,
+        };
+        let expiry = state.value.as_ref().and_then(|value| value.expiry);
+        Answer {
+            status,
+            version: state.version(),
+            value: plain.filter(|_| !is_omitted).cloned().unwrap_or_default(),
+            ttl_ms: expiry.map(|expiry| expiry.0.saturating_sub(now.0).max(1)),
+        }
+    }
+}
+
+impl Write {
+    fn evaluate(
+        &self,
+        condition: Option<&Condition>,
+        state: &State,
+        time: Time,
+    ) -> Result<Step, RegisterError> {
+        let expiry = |ttl_ms| Wall(time.latest.0.saturating_add(ttl_ms));
         let holds = match condition {
             None => true,
             Some(Condition::Exists(exists)) => state.value.is_some() == *exists,
@@ -163,46 +199,31 @@ impl Operation {
         if !holds {
             return Ok(Step::ConditionFailed);
         }
-        let store = |bytes, ttl_ms: Option<u64>, keep_ttl: bool| {
+        let store = |kind, bytes, ttl_ms: Option<u64>, keep_ttl: bool| {
             let kept = state.value.as_ref().filter(|_| keep_ttl);
-            let expiry = kept.map_or_else(|| ttl_ms.map(&expiry), |kept| kept.expiry);
+            let expiry = kept.map_or_else(|| ttl_ms.map(expiry), |kept| kept.expiry);
             let margin_ms = kept.map_or(0, |kept| kept.margin_ms);
-            Step::Store(Some(Value { kind: Value::PLAIN, bytes, expiry, margin_ms }))
+            Step::Store(Some(Value { kind, bytes, expiry, margin_ms }))
         };
-        Ok(match (write, &state.value) {
-            (Write::Set { value, ttl_ms, keep_ttl }, _) => store(value.clone(), *ttl_ms, *keep_ttl),
-            (Write::Increment { delta, ttl_ms }, _) => {
-                let sum = plain(state)?.map_or(Ok(0), |text| integer(text))?.checked_add(*delta);
-                store(sum.ok_or(RegisterError::Overflow)?.to_string().into(), *ttl_ms, true)
+        Ok(match (self, &state.value) {
+            (Self::Set { kind, value, ttl_ms, keep_ttl }, _) => {
+                store(*kind, value.clone(), *ttl_ms, *keep_ttl)
             }
-            (Write::Delete, None) => Step::Keep,
-            (Write::Delete, Some(_)) => Step::Store(None),
-            (Write::Expire { .. }, None) => Step::ConditionFailed,
-            (Write::Expire { ttl_ms }, Some(value)) => Step::Store(Some(Value {
-                expiry: ttl_ms.map(&expiry),
+            (Self::Increment { delta, ttl_ms }, _) => {
+                let old = plain(state)?.map_or(Some(0), |text| integer(text));
+                let sum = old.ok_or(RegisterError::NotAnInteger)?.checked_add(*delta);
+                let sum = sum.ok_or(RegisterError::Overflow)?;
+                store(Value::PLAIN, sum.to_string().into(), *ttl_ms, true)
+            }
+            (Self::Delete, None) => Step::Keep,
+            (Self::Delete, Some(_)) => Step::Store(None),
+            (Self::Expire { .. }, None) => Step::ConditionFailed,
+            (Self::Expire { ttl_ms }, Some(value)) => Step::Store(Some(Value {
+                expiry: ttl_ms.map(expiry),
                 margin_ms: 0,
                 ..value.clone()
             })),
         })
-    }
-
-    /// The answer of this operation, which has left `state` at the time `now`.
-    pub(crate) fn answer(&self, status: Status, state: &State, now: Wall) -> Answer {
-        let omits = |value: &Bytes| match self {
-            Self::Write(Write::Set { .. } | Write::Expire { .. }, _) => status == Status::Changed,
-            Self::Watch { version, .. } => {
-                *version == state.version() && value.len() > REPEATED_BYTES_MAX
-            }
-            Self::Get | Self::Write(Write::Delete | Write::Increment { .. }, _) => false,
-        };
-        let value = plain(state).ok().flatten().filter(|value| !omits(value));
-        let expiry = state.value.as_ref().and_then(|value| value.expiry);
-        Answer {
-            status,
-            version: state.version(),
-            value: value.cloned().unwrap_or_default(),
-            ttl_ms: expiry.map(|expiry| expiry.0.saturating_sub(now.0).max(1)),
-        }
     }
 }
 
@@ -214,15 +235,17 @@ fn plain(state: &State) -> Result<Option<&Bytes>, RegisterError> {
 }
 
 /// Accepts only what an increment writes: no plus sign, spaces or leading zeros.
-fn integer(text: &[u8]) -> Result<i64, RegisterError> {
-    let number = std::str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok());
-    number.filter(|it| it.to_string().as_bytes() == text).ok_or(RegisterError::NotAnInteger)
+pub(crate) fn integer(text: &[u8]) -> Option<i64> {
+    let is_canonical = matches!(text, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
+    std::str::from_utf8(text).ok().filter(|_| is_canonical)?.parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::types::Stamp;
+
+    const TIME: Time = Time { earliest: Wall(1000), latest: Wall(1000) };
 
     fn holding(text: &str) -> State {
         let bytes = Bytes::from(text.to_owned());
@@ -235,7 +258,7 @@ mod tests {
         condition: Option<Condition>,
         state: &State,
     ) -> Result<Step, RegisterError> {
-        Operation::Write(write, condition).evaluate(state, |ttl_ms| Wall(1000 + ttl_ms))
+        write.evaluate(condition.as_ref(), state, TIME)
     }
 
     fn stores(text: &'static str, expiry: Option<u64>) -> Step {
@@ -280,7 +303,7 @@ mod tests {
 
     #[test]
     fn a_set_replaces_the_expiry_unless_it_keeps_it() {
-        let set = |keep_ttl| Write::Set { value: "v".into(), ttl_ms: None, keep_ttl };
+        let set = |keep_ttl| Write::Set { kind: 0, value: "v".into(), ttl_ms: None, keep_ttl };
         assert_eq!(run(set(false), None, &holding("a")), Ok(stores("v", None)));
         assert_eq!(run(set(true), None, &holding("a")), Ok(stores("v", Some(5))));
         let expire = Write::Expire { ttl_ms: Some(8) };
@@ -289,11 +312,23 @@ mod tests {
     }
 
     #[test]
+    fn a_program_that_may_be_resent_stores_nothing() {
+        let deletes = Interpreter(|code, _, _| (Step::Store(None), code.clone()));
+        let run = |writes| {
+            let operation = Operation::Run(Program { code: "code".into(), writes });
+            operation.evaluate(&holding("1"), TIME, deletes).unwrap()
+        };
+        assert_eq!(run(true), (Step::Store(None), "code".into()));
+        assert_eq!(run(false), (Step::Keep, "code".into()));
+    }
+
+    #[test]
     fn another_type_can_only_be_replaced_expired_or_deleted() {
         let mut state = holding("1");
         state.value.as_mut().unwrap().kind = 1;
         let wrong = Err(RegisterError::WrongType);
-        assert_eq!(Operation::Get.evaluate(&state, Wall), wrong);
+        let read = Operation::Get.evaluate(&state, TIME, Interpreter::default());
+        assert_eq!(read.map(|(step, _)| step), wrong);
         assert_eq!(run(Write::Increment { delta: 1, ttl_ms: None }, None, &state), wrong);
         assert_eq!(run(Write::Delete, Some(Condition::Value("1".into())), &state), wrong);
         assert_eq!(run(Write::Delete, None, &state), Ok(Step::Store(None)));

@@ -40,6 +40,7 @@ pub struct State {
 /// What a register holds while it exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
+    /// The number of a [`Kind`](super::Kind).
     pub(crate) kind: u8,
     pub(crate) bytes: Bytes,
     pub(crate) expiry: Option<Wall>,
@@ -83,7 +84,7 @@ impl Ballot {
 
 impl Value {
     /// The type of a plain value, which every operation accepts.
-    pub(crate) const PLAIN: u8 = 0;
+    pub(crate) const PLAIN: u8 = super::Kind::String as u8;
 
     /// Postpones the expiry until it includes at least this margin.
     pub(crate) fn extend_margin(&mut self, margin_ms: u64) {

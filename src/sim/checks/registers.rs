@@ -72,6 +72,8 @@ impl World {
         };
         let input = match operation {
             Operation::Get | Operation::Watch { .. } => Input::Read,
+            // The simulator's only program.
+            Operation::Run(_) => Input::Write(Change::Increment(1), None),
             Operation::Write(write, condition) => {
                 let change = match write {
                     Write::Set { value, ttl_ms, .. } => {
@@ -98,7 +100,8 @@ fn condition_of(condition: &register::Condition) -> Condition {
 
 fn output(operation: &Operation, answer: &Answer) -> Output {
     let (version, value) = (answer.version, answer.value.to_vec());
-    let has_value = matches!(operation, Operation::Write(Write::Increment { .. }, _));
+    let has_value =
+        matches!(operation, Operation::Write(Write::Increment { .. }, _) | Operation::Run(_));
     match answer.status {
         Status::Unchanged | Status::ConditionFailed => Output::Saw { version, value },
         Status::Changed => Output::Wrote { version, value: has_value.then_some(value) },

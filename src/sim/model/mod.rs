@@ -10,6 +10,7 @@ pub(super) mod history;
 pub(super) mod network;
 pub(super) mod node;
 pub(super) mod place;
+pub(super) mod program;
 pub(super) mod ring;
 pub(super) mod tally;
 pub(super) mod trace;

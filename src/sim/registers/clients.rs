@@ -6,6 +6,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::protocol::register::{Answer, Condition, Operation, RegisterKey, Request, Write};
 use crate::sim::model::clock::{SECOND, Time};
+use crate::sim::model::program;
 use crate::sim::world::state::World;
 
 /// The kinds of operations. A run draws its mix from them.
@@ -46,9 +47,10 @@ impl Clients {
         // Each value is a unique integer, so that any register can be incremented.
         let value = Bytes::from((1000 * (world.history.registers.len() + 1)).to_string());
         let ttl_ms = Some(rng.random_range(20..=5_000));
-        let set = |ttl_ms| Write::Set { value: value.clone(), ttl_ms, keep_ttl: false };
+        let set = |ttl_ms| Write::Set { kind: 0, value: value.clone(), ttl_ms, keep_ttl: false };
         let operation = match self.mix[rng.random_range(0..self.mix.len())] {
             0 => Operation::Get,
+            1 if world.history.registers.len() % 2 == 0 => program::increment(),
             1 => Operation::Write(Write::Increment { delta: 1, ttl_ms: None }, None),
             2 => Operation::Write(set(None), None),
             3 => Operation::Write(set(ttl_ms), None),

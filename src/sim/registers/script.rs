@@ -76,7 +76,7 @@ pub(super) fn add() -> Operation {
 }
 
 pub(super) fn set(value: &'static str, ttl_ms: Option<u64>) -> Operation {
-    Operation::Write(Write::Set { value: value.into(), ttl_ms, keep_ttl: false }, None)
+    Operation::Write(Write::Set { kind: 0, value: value.into(), ttl_ms, keep_ttl: false }, None)
 }
 
 pub(super) fn delete() -> Operation {

@@ -23,6 +23,7 @@ use crate::sim::model::describe;
 use crate::sim::model::disk::{Applied, Progress, Source};
 use crate::sim::model::event::{Asked, Event};
 use crate::sim::model::node::{Process, Reports, Todo};
+use crate::sim::model::program;
 use crate::sim::model::tally::FaultKind;
 use crate::sim::model::trace::Lane;
 use crate::types::{Boot, NodeId, Stamp, TraceContext};
@@ -58,7 +59,8 @@ impl World {
         self.trace.set_lane(at, Lane::Runs);
         let workers = (0..self.config.workers).map(|index| {
             let seed = seed.wrapping_add(index as u64);
-            let mut worker = Worker::new(self.worker_config(index, Boot(boot), clock, seed));
+            let mut worker = Worker::new(self.worker_config(index, Boot(boot), clock, seed))
+                .with_interpreter(program::INTERPRETER);
             worker.seed_defect(self.register_defect);
             worker
         });

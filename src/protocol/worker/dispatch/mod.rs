@@ -22,7 +22,7 @@ use super::replica::{self, Replica};
 use super::services::{Context, WorkerConfig};
 use super::tombstone_gc::{self, TombstoneGc};
 use crate::protocol::placement::View;
-use crate::protocol::register::RegisterDefect;
+use crate::protocol::register::{Interpreter, RegisterDefect};
 use crate::protocol::scan::{ScanFilter, ScanQuery};
 use crate::protocol::step::{Effect, Input, Page, Reach, ReadFailed, Token};
 use crate::types::{Mono, Now};
@@ -93,6 +93,12 @@ impl Worker {
             self.settle();
         }
         self.cx.env.swap_effects(out);
+    }
+
+    /// Sets what runs the programs of which this worker is the proposer.
+    pub(crate) fn with_interpreter(mut self, interpreter: Interpreter) -> Self {
+        self.registers.set_interpreter(interpreter);
+        self
     }
 
     /// Makes this worker commit a mistake, in tests of the simulator's checks. Other builds ignore it.

@@ -17,8 +17,8 @@ use super::round::{Round, Tally};
 use crate::protocol::message::{Grant, Question, Vote};
 use crate::protocol::record::Sealed;
 use crate::protocol::register::{
-    Ballot, Operation, Refusal, RegisterDefect, RegisterError, RegisterKey, RegisterResult, State,
-    Status, Step,
+    Ballot, Interpreter, Operation, Refusal, RegisterDefect, RegisterError, RegisterKey,
+    RegisterResult, State, Status, Step, Time,
 };
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, Route};
@@ -62,6 +62,7 @@ pub struct Batch {
 pub struct Proposing<'a> {
     pub stamps: &'a mut Stamps,
     pub disks: &'a Disks,
+    pub interpreter: Interpreter,
     /// Whether another replica may have taken over unnoticed.
     pub is_in_doubt: bool,
 }
@@ -248,12 +249,14 @@ fn apply(
             state.changed = state.stamp;
         }
     }
+    let time = Time { earliest: now, latest: clock.expiry(env.now, 0) };
     let mut run = |request: &Queued| {
         let (operation, not_started) = (&request.operation, RegisterError::NotStarted);
         if operation.is_write() && env.now.mono >= request.start_by {
             return Err(not_started(Refusal::Stale));
         }
-        let status = match operation.evaluate(&state, |ttl_ms| clock.expiry(env.now, ttl_ms))? {
+        let (step, output) = operation.evaluate(&state, time, term.interpreter)?;
+        let status = match step {
             Step::Keep => Status::Unchanged,
             Step::ConditionFailed => Status::ConditionFailed,
             Step::Store(Some(_)) if !has_room => return Err(not_started(Refusal::DiskFull)),
@@ -263,7 +266,7 @@ fn apply(
                 Status::Changed
             }
         };
-        Ok(operation.answer(status, &state, now))
+        Ok(operation.answer(status, output, &state, now))
     };
     let result = |(op, request)| {
         let result = run(&request);

@@ -31,7 +31,7 @@ use crate::protocol::message::{
     DataMessage, Grant, OpenSession, Question, RegisterMessage, Session, Vote,
 };
 use crate::protocol::record::Record;
-use crate::protocol::register::{Ballot, RegisterDefect, Request};
+use crate::protocol::register::{Ballot, Interpreter, RegisterDefect, Request};
 use crate::protocol::step::{Reach, Ticket};
 use crate::types::{Mono, NodeId, Partition, RoundNumber, TraceContext};
 
@@ -55,6 +55,10 @@ pub struct RegisterStats {
 }
 
 impl Registers {
+    pub fn set_interpreter(&mut self, interpreter: Interpreter) {
+        self.proposer.interpreter = interpreter;
+    }
+
     pub fn on_request(
         &mut self,
         ticket: Ticket,

@@ -17,7 +17,7 @@ use super::term::{Lost, Results, Shared, Term};
 use crate::protocol::message::{CallId, Disk, Vote};
 use crate::protocol::placement::Version;
 use crate::protocol::register::{
-    Ballot, Refusal, RegisterDefect, RegisterError, RegisterKey, RegisterResult,
+    Ballot, Interpreter, Refusal, RegisterDefect, RegisterError, RegisterKey, RegisterResult,
 };
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, Route};
@@ -32,6 +32,7 @@ const DEFER_TIMEOUTS: u64 = 2;
 #[derive(Debug, Default)]
 pub struct Proposer {
     pub disks: Disks,
+    pub interpreter: Interpreter,
     terms: BTreeMap<Partition, Term>,
     /// The takeovers of the terms that have no ballot yet.
     takeovers: BTreeMap<Partition, Takeover>,
@@ -302,9 +303,10 @@ impl Proposer {
         cx: &mut Context,
         step: impl FnOnce(&mut Term, &mut Shared<'_>, &mut Context) -> Result<(), Lost>,
     ) {
-        let Self { terms, disks, results, stats, .. } = self;
+        let Self { terms, disks, results, stats, interpreter, .. } = self;
         let Some(term) = terms.get_mut(&partition) else { return };
-        if step(term, &mut Shared { disks, results, batches: &mut stats.batches }, cx).is_err() {
+        let (batches, interpreter) = (&mut stats.batches, *interpreter);
+        if step(term, &mut Shared { disks, results, batches, interpreter }, cx).is_err() {
             self.fail(partition, cx);
         } else if term.is_yielding() && !term.is_busy() {
             self.resign(partition, cx);

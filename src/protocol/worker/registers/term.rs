@@ -16,7 +16,8 @@ use super::disks::Disks;
 use super::round::{Round, Tally};
 use crate::protocol::message::{CallId, Vote};
 use crate::protocol::register::{
-    Answer, Ballot, Operation, Refusal, RegisterError, RegisterKey, RegisterResult, Status,
+    Answer, Ballot, Interpreter, Operation, Refusal, RegisterError, RegisterKey, RegisterResult,
+    Status,
 };
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, RegisterTimer, Timer};
@@ -56,10 +57,17 @@ pub struct Shared<'a> {
     pub disks: &'a mut Disks,
     pub results: &'a mut Results,
     pub batches: &'a mut u64,
+    pub interpreter: Interpreter,
 }
 
 /// A round was lost, so the term must end.
 pub struct Lost;
+
+impl Shared<'_> {
+    fn proposing<'a>(&'a self, stamps: &'a mut Stamps, is_in_doubt: bool) -> Proposing<'a> {
+        Proposing { stamps, disks: self.disks, interpreter: self.interpreter, is_in_doubt }
+    }
+}
 
 impl Term {
     pub fn new(route: Arc<Route>) -> Self {
@@ -213,7 +221,7 @@ impl Term {
             *shared.batches += 1;
             let (requests, route) = (std::mem::take(&mut queue.waiting), self.route.clone());
             let is_in_doubt = self.contact.is_in_doubt(&route, cx);
-            let mut term = Proposing { stamps, disks: shared.disks, is_in_doubt };
+            let mut term = shared.proposing(stamps, is_in_doubt);
             let batch = Batch::start(key.clone(), requests, route, &mut term, cx);
             self.rounds.insert(batch.round.call(), key.clone());
             queue.batch = Some(batch);
@@ -234,7 +242,7 @@ impl Term {
         let Some(batch) = &mut queue.batch else { unreachable!("a round belongs to a batch") };
         update(batch, cx);
         let is_in_doubt = self.contact.is_in_doubt(&self.route, cx);
-        match batch.advance(&mut Proposing { stamps, disks: shared.disks, is_in_doubt }, cx) {
+        match batch.advance(&mut shared.proposing(stamps, is_in_doubt), cx) {
             Tally::Pending => _ = self.rounds.insert(batch.round.call(), key),
             Tally::Lost => {
                 if batch.round.lacks_own_vote() {
