@@ -18,6 +18,7 @@ pub(crate) mod file;
 mod layers;
 mod names;
 pub(crate) mod otel;
+mod redis;
 mod settings;
 pub(crate) mod units;
 mod values;
@@ -32,6 +33,7 @@ pub use self::error::{ConfigError, Origin, Problem};
 pub use self::layers::DEFAULTS;
 use self::layers::Layers;
 use self::names::{Address, Names};
+pub(crate) use self::redis::Redis;
 use self::settings::derived_founders;
 pub use self::settings::{
     Advertise, AntiEntropy, Bootstrap, ClockSettings, ClusterSettings, Collection, Effective,
@@ -145,7 +147,7 @@ impl Settings {
         }
         let node = NodeSettings::of(layers);
         let mut security = security(layers);
-        let listen = Listen::of(layers, security.mode);
+        let (listen, redis_listen) = Listen::of(layers, security.mode);
         add_listen_name(layers, &mut security.admin_hosts);
         let advertise = Advertise::of(layers, &listen);
         let bootstrap = Bootstrap::of(layers, &node.name);
@@ -200,6 +202,7 @@ impl Settings {
             upgrade: Upgrade {
                 max_feature_level: layers.get::<LevelLimit>("upgrade.max_feature_level").0,
                 recovery: recovery(layers),
+                redis: redis(layers, redis_listen),
             },
             security,
         };
@@ -251,6 +254,23 @@ fn recovery(layers: &mut Layers) -> Consent {
     Consent {
         rollback: layers.get("recovery.accept_rollback"),
         lost: layers.get("recovery.accept_loss"),
+    }
+}
+
+fn redis(layers: &mut Layers, listen: Option<SocketAddr>) -> Redis {
+    // A script blocks its worker, so it must end well within the default replica timeout.
+    let (least, most) = (Duration::from_millis(1), Duration::from_millis(100));
+    Redis {
+        listen,
+        advertise: layers.get("advertise.redis"),
+        allow_non_atomic: layers.get("redis.allow_non_atomic"),
+        ordered_pipelines: layers.get("redis.ordered_pipelines"),
+        script_time: duration(layers, "redis.script_time", least, most),
+        sentinel_names: layers
+            .get::<Vec<Label>>("redis.sentinel_names")
+            .into_iter()
+            .map(|it| it.0)
+            .collect(),
     }
 }
 
@@ -317,11 +337,13 @@ fn stand_in() -> NodeName {
 }
 
 impl Listen {
-    fn of(layers: &mut Layers, mode: SecurityMode) -> Self {
+    /// Also returns `listen.redis`.
+    fn of(layers: &mut Layers, mode: SecurityMode) -> (Self, Option<SocketAddr>) {
+        let redis: Option<Address> = layers.get("listen.redis");
         let insecure: bool = layers.get("listen.insecure");
         let mut taken: Vec<(&str, SocketAddr)> = Vec::new();
-        let mut listen = |key: &'static str| {
-            let address = layers.get(key);
+        let mut listen = |key: &'static str, address: Option<Address>| {
+            let address = address.unwrap_or_else(|| layers.get(key));
             let address = layers.resolve(address, key, None);
             if !insecure && mode != SecurityMode::Enforced && !is_loopback(address.ip()) {
                 let why = "this port requires no TLS and no authentication: enforce security \
@@ -336,8 +358,10 @@ impl Listen {
             taken.push((key, address));
             address
         };
-        let (client, internal) = (listen("listen.client"), listen("listen.internal"));
-        Self { client, internal, admin: listen("listen.admin"), insecure }
+        let [client, internal, admin] =
+            ["listen.client", "listen.internal", "listen.admin"].map(|key| listen(key, None));
+        let redis = redis.map(|address| listen("listen.redis", Some(address)));
+        (Self { client, internal, admin, insecure }, redis)
     }
 }
 

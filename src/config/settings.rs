@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::budget::{Budget, Memory};
 use super::error::Origin;
+use super::redis::Redis;
 use super::values::{HostPort, LogFormat, Seed};
 use crate::protocol::control::{Consent, ControlConfig};
 use crate::protocol::step::Tuning;
@@ -261,12 +262,30 @@ pub struct Upgrade {
     pub max_feature_level: Option<u16>,
     /// `[recovery]`. It is here because [`Settings`] is exhaustive and cannot gain a field.
     pub(super) recovery: Consent,
+    /// The Redis port, for the same reason.
+    pub(super) redis: Redis,
 }
 
 impl Settings {
     /// `[recovery]`
     pub(crate) fn recovery(&self) -> &Consent {
         &self.upgrade.recovery
+    }
+
+    pub(crate) fn redis(&self) -> &Redis {
+        &self.upgrade.redis
+    }
+
+    /// The host and port at which Redis clients reach this node, if its Redis port is open.
+    pub(crate) fn redis_address(&self) -> Option<(String, u16)> {
+        let listen = self.redis().listen?;
+        Some(match &self.redis().advertise {
+            Some(given) => (given.host().to_owned(), given.port()),
+            None if listen.ip().is_unspecified() => {
+                (self.advertise.client.host().to_owned(), listen.port())
+            }
+            None => (listen.ip().to_string(), listen.port()),
+        })
     }
 
     /// What a worker is told, one of `workers` that share the node's limits.

@@ -51,9 +51,11 @@ impl Settings {
             ("listen.client", quoted(&listen.client.to_string())),
             ("listen.internal", quoted(&listen.internal.to_string())),
             ("listen.admin", quoted(&listen.admin.to_string())),
+            self.redis().listen_literal(),
             ("listen.insecure", listen.insecure.to_string()),
         ];
         all.extend(self.advertise_literals());
+        all.push(self.redis().advertise_literal());
         all.extend(self.bootstrap_literals());
         all.extend([
             ("membership.auto_join", self.membership.auto_join.to_string()),
@@ -100,6 +102,7 @@ impl Settings {
         let recovery = self.recovery();
         all.push(("recovery.accept_rollback", recovery.rollback.to_string()));
         all.push(("recovery.accept_loss", list(&recovery.lost)));
+        all.extend(self.redis().literals());
         all.extend(self.security_literals());
         all
     }
@@ -147,7 +150,7 @@ impl Settings {
     }
 }
 
-fn list(items: &[impl ToString]) -> String {
+pub(super) fn list(items: &[impl ToString]) -> String {
     let items: Vec<String> = items.iter().map(|item| quoted(&item.to_string())).collect();
     format!("[{}]", items.join(", "))
 }

@@ -1,0 +1,43 @@
+//! The settings of the Redis port.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::values::{HostPort, duration_text, quoted};
+use super::write::list;
+
+/// `listen.redis`, `advertise.redis` and `[redis]`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Redis {
+    /// `None` if the port is closed.
+    pub(crate) listen: Option<SocketAddr>,
+    /// Only if it was set. See [`Settings::redis_address`](super::Settings::redis_address).
+    pub(crate) advertise: Option<HostPort>,
+    pub(crate) allow_non_atomic: bool,
+    pub(crate) ordered_pipelines: bool,
+    pub(crate) script_time: Duration,
+    pub(crate) sentinel_names: Vec<String>,
+}
+
+impl Redis {
+    pub(super) fn listen_literal(&self) -> (&'static str, String) {
+        ("listen.redis", optional(self.listen.as_ref()))
+    }
+
+    pub(super) fn advertise_literal(&self) -> (&'static str, String) {
+        ("advertise.redis", optional(self.advertise.as_ref()))
+    }
+
+    pub(super) fn literals(&self) -> [(&'static str, String); 4] {
+        [
+            ("redis.allow_non_atomic", self.allow_non_atomic.to_string()),
+            ("redis.ordered_pipelines", self.ordered_pipelines.to_string()),
+            ("redis.script_time", quoted(&duration_text(self.script_time))),
+            ("redis.sentinel_names", list(&self.sentinel_names)),
+        ]
+    }
+}
+
+fn optional(address: Option<&impl ToString>) -> String {
+    quoted(&address.map(ToString::to_string).unwrap_or_default())
+}
