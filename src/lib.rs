@@ -19,6 +19,7 @@ pub mod metrics;
 pub mod node;
 pub mod peers;
 pub mod protocol;
+mod redis;
 mod security;
 pub mod sim;
 pub mod store;

@@ -12,6 +12,7 @@ const LAYERS: &[&[&str]] = &[
     &["metrics", "health"],
     &["security"],
     &["store", "peers", "gossip", "sim", "api", "http", "telemetry", "client", "config"],
+    &["redis"],
     &["node", "term", "backup"],
     &["harness", "fuzz"],
     &["cli"],

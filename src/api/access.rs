@@ -85,9 +85,18 @@ pub(crate) fn admit(
     security: &Security,
     remote: Arc<Remote>,
     headers: &mut HeaderMap,
+    route: Route,
+) -> Result<Grant, Denial> {
+    admit_with(security, remote, headers.remove(header::AUTHORIZATION), route)
+}
+
+/// Like [`admit`], given the value of the authorization header.
+pub(crate) fn admit_with(
+    security: &Security,
+    remote: Arc<Remote>,
+    authorization: Option<HeaderValue>,
     (action, rule): Route,
 ) -> Result<Grant, Denial> {
-    let authorization = headers.remove(header::AUTHORIZATION);
     if rule == Rule::Open {
         return Ok(Grant::default());
     }
@@ -187,9 +196,20 @@ impl Grant {
         self.check(|user| user.may_read(key), why)
     }
 
-    pub(super) fn write(&self, key: &[u8]) -> Result<(), Denial> {
+    pub(crate) fn write(&self, key: &[u8]) -> Result<(), Denial> {
         let why = |user: &Principal| outside("write this key", "write", user.write_prefixes());
         self.check(|user| user.may_write(key), why)
+    }
+
+    /// Requires write access to every key.
+    pub(crate) fn erase(&self) -> Result<(), Denial> {
+        let why = |user: &Principal| outside("delete all keys", "write", user.write_prefixes());
+        self.check(|user| user.may_write(b""), why)
+    }
+
+    /// `None` for an anonymous caller.
+    pub(crate) fn user(&self) -> Option<&str> {
+        self.0.as_ref()?.principal.as_deref().map(Principal::name)
     }
 
     /// Requires read access to every key that `prefix` could match.
@@ -206,7 +226,7 @@ impl Grant {
     }
 
     /// Unlike [`Self::read`], a refusal is not audited.
-    pub(super) fn may_read(&self, key: &[u8]) -> bool {
+    pub(crate) fn may_read(&self, key: &[u8]) -> bool {
         self.0.as_ref().and_then(|it| it.principal.as_deref()).is_none_or(|user| user.may_read(key))
     }
 

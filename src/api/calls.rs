@@ -12,7 +12,7 @@
 use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -26,7 +26,9 @@ use tonic::{Code, Status};
 
 use super::error;
 use crate::health::vitals::Requests;
-use crate::metrics::{Histogram, Kind, LATENCIES, Limit, Page, RequestResult, ResultCounts};
+use crate::metrics::{
+    CommandMeters, Histogram, Kind, LATENCIES, Limit, Page, RequestResult, ResultCounts, Tally,
+};
 use crate::proto;
 use crate::protocol::op::Outcome;
 use crate::security::audit;
@@ -70,6 +72,8 @@ pub struct Calls {
     methods: Vec<Method>,
     keys_read: ResultCounts,
     keys_written: ResultCounts,
+    /// Set if the Redis port is open.
+    redis: OnceLock<Arc<CommandMeters>>,
 }
 
 #[derive(Debug)]
@@ -104,7 +108,7 @@ impl Default for Calls {
         let method =
             |(name, streams)| Method { name, durations: durations(), results: results(), streams };
         let methods = names.into_iter().map(method).collect();
-        Self { methods, keys_read: results(), keys_written: results() }
+        Self { methods, keys_read: results(), keys_written: results(), redis: OnceLock::new() }
     }
 }
 
@@ -137,26 +141,36 @@ impl Calls {
         self.keys_written.add_all(outcomes.map(error::result_of_key));
     }
 
+    pub(crate) fn add_redis(&self, meters: Arc<CommandMeters>) {
+        self.redis.get_or_init(|| meters);
+    }
+
     /// The calls that read keys, for the console.
     pub(crate) fn reads(&self) -> Requests {
-        self.requests(&["Get", "BatchGet", "Scan"], &self.keys_read)
+        self.requests(&["Get", "BatchGet", "Scan"], &self.keys_read, Tally::Read)
     }
 
     /// The calls that write keys, for the console.
     pub(crate) fn writes(&self) -> Requests {
-        self.requests(&["Set", "Delete", "BatchSet", "Increment", "Expire"], &self.keys_written)
+        self.requests(
+            &["Set", "Delete", "BatchSet", "Increment", "Expire"],
+            &self.keys_written,
+            Tally::Write,
+        )
     }
 
-    fn requests(&self, names: &[&str], keys: &ResultCounts) -> Requests {
+    fn requests(&self, names: &[&str], keys: &ResultCounts, tally: Tally) -> Requests {
         let mut sum = Requests { buckets: vec![0; LATENCIES.len() + 1], failed: keys.failures() };
         let is_named = |method: &&Method| {
             let name = method.name.strip_prefix(KV).or_else(|| method.name.strip_prefix(REGISTERS));
             name.is_some_and(|name| names.contains(&name))
         };
-        for method in self.methods.iter().filter(is_named) {
-            let buckets = method.durations[Code::Ok as usize].buckets();
-            sum.buckets.iter_mut().zip(buckets).for_each(|(sum, count)| *sum += count);
-            sum.failed += method.results.failures();
+        let methods = self.methods.iter().filter(is_named);
+        let methods = methods.map(|it| (&it.durations[Code::Ok as usize], &it.results));
+        let commands = self.redis.get().into_iter().flat_map(|redis| redis.tallied(tally));
+        for (durations, results) in methods.chain(commands) {
+            sum.buckets.iter_mut().zip(durations.buckets()).for_each(|(sum, count)| *sum += count);
+            sum.failed += results.failures();
         }
         sum
     }
@@ -180,6 +194,7 @@ impl Calls {
             }
         }
         self.write_results(page);
+        self.redis.get().inspect(|redis| redis.write(page));
         Limit::write_all(page);
         audit::write_metrics(page);
     }

@@ -1,7 +1,7 @@
 //! Connections of clients: counted, and closed if they say nothing.
 
 use std::future::Future;
-use std::io;
+use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -53,6 +53,8 @@ pub(crate) struct Incoming {
     strangers: Option<Strangers>,
     /// A connection that was accepted and waits for room.
     waiting: Option<(TcpStream, SocketAddr)>,
+    /// What a connection beyond the limit is told.
+    refusal: &'static [u8],
 }
 
 /// How long a connection may say nothing before it is closed.
@@ -62,6 +64,7 @@ pub(crate) enum Patience {
     FirstWord(Duration),
     /// This long before every word.
     EveryWord(Duration),
+    Endless,
 }
 
 /// A connection that counts.
@@ -89,12 +92,17 @@ impl Incoming {
             security: None,
             strangers: None,
             waiting: None,
+            refusal: b"",
         }
+    }
+
+    pub(crate) fn refusing_with(self, refusal: &'static [u8]) -> Self {
+        Self { refusal, ..self }
     }
 
     /// Accepts TLS, if `security` is given.
     pub(crate) fn secured(mut self, security: Option<Security>, port: Port) -> Self {
-        if security.is_some() && matches!(port, Port::Client) {
+        if security.is_some() && matches!(port, Port::Client | Port::Redis) {
             self.strangers = Some(Strangers::new(self.connections_max));
         }
         self.security = security.map(|security| (security, port));
@@ -136,6 +144,7 @@ impl Incoming {
                         let connection = Connection::new(transport, from, self.patience, room);
                         return Poll::Ready((connection, from));
                     }
+                    let _ = stream.into_std().and_then(|mut it| it.write_all(self.refusal));
                     Limit::ClientConnections.reached(self.connections_max);
                     tracing::debug!(%from, "closed a connection: too many connections");
                 }
@@ -180,8 +189,12 @@ impl Connection {
         patience: Patience,
         room: OwnedSemaphorePermit,
     ) -> Self {
-        let (Patience::FirstWord(within) | Patience::EveryWord(within)) = patience;
-        let silence = Some(Box::pin(sleep(within)));
+        let silence = match patience {
+            Patience::FirstWord(within) | Patience::EveryWord(within) => {
+                Some(Box::pin(sleep(within)))
+            }
+            Patience::Endless => None,
+        };
         // Spans name the client, so a plaintext port records its address too.
         let usage = Usage::new(transport.remote().unwrap_or_else(|| Remote::new(from)));
         Self { transport, patience, said: 0, silence, usage, _room: room }
@@ -230,6 +243,7 @@ impl AsyncRead for Connection {
             (Poll::Ready(_), Patience::EveryWord(within)) => {
                 silence.as_mut().reset(Instant::now() + within);
             }
+            (_, Patience::Endless) => {}
             (Poll::Pending, _) => {
                 ready!(silence.as_mut().poll(cx));
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));

@@ -43,7 +43,7 @@ struct Told {
 }
 
 /// The status of an op that failed.
-pub(super) fn failed(failure: &Failure, action: &Action) -> Status {
+pub(crate) fn failed(failure: &Failure, action: &Action) -> Status {
     let told = told(failure.reason);
     let code = match (failure.maybe_applied, told.code) {
         (true, Code::Unavailable) => Code::DeadlineExceeded,
@@ -55,7 +55,7 @@ pub(super) fn failed(failure: &Failure, action: &Action) -> Status {
 }
 
 /// The status of an operation on a register that failed.
-pub(super) fn register_failed(error: RegisterError, backend: &impl Backend) -> Status {
+pub(crate) fn register_failed(error: RegisterError, backend: &impl Backend) -> Status {
     let rejected = |name, why: &str| {
         not_begun(name, Code::FailedPrecondition, format!("{why}; nothing was changed"))
     };

@@ -16,7 +16,7 @@ const EMPTY_IN_A_ROW: u8 = 4;
 const WINDOW: u16 = 1024;
 
 /// The partitions that a scan has yet to request.
-pub(super) struct Plan {
+pub(crate) struct Plan {
     rest: Range<u16>,
     has_prefix: bool,
     /// Stays at [`EMPTY_IN_A_ROW`] once it gets there.
@@ -27,18 +27,18 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn new(partitions: Range<u16>, has_prefix: bool) -> Self {
+    pub(crate) fn new(partitions: Range<u16>, has_prefix: bool) -> Self {
         let (rest, empty) = (partitions, BTreeSet::new());
         Self { rest, has_prefix, empty_in_a_row: 0, probed_until: 0, empty }
     }
 
     /// The first partition that has been neither requested nor skipped.
-    pub(super) fn position(&self) -> Partition {
+    pub(crate) fn position(&self) -> Partition {
         Partition(self.rest.start)
     }
 
     /// The next partition to read. `None` at the end, and while a probe is due.
-    pub(super) fn next_read(&mut self) -> Option<Partition> {
+    pub(crate) fn next_read(&mut self) -> Option<Partition> {
         while self.due_probe().is_none() {
             let partition = Partition(self.rest.next()?);
             if !self.empty.contains(&partition) {
@@ -49,18 +49,18 @@ impl Plan {
     }
 
     /// The window that must be probed before the scan continues, if any.
-    pub(super) fn due_probe(&self) -> Option<Range<u16>> {
+    pub(crate) fn due_probe(&self) -> Option<Range<u16>> {
         let Range { start, end } = self.rest;
         let is_due = self.is_sparse() && (self.probed_until..end).contains(&start);
         is_due.then(|| start..end.min(start.saturating_add(WINDOW)))
     }
 
-    pub(super) fn note_probe(&mut self, until: u16, empty: Vec<Partition>) {
+    pub(crate) fn note_probe(&mut self, until: u16, empty: Vec<Partition>) {
         (self.probed_until, self.empty) = (until, empty.into_iter().collect());
     }
 
     /// Notes whether the first page of a partition was empty.
-    pub(super) fn note_read(&mut self, is_empty: bool) {
+    pub(crate) fn note_read(&mut self, is_empty: bool) {
         if self.has_prefix && !self.is_sparse() {
             self.empty_in_a_row = if is_empty { self.empty_in_a_row + 1 } else { 0 };
         }

@@ -15,12 +15,15 @@ use tonic::{Code, Status};
 use self::details::Details;
 use super::calls::status_name;
 use super::error;
+use super::usage::Usage;
 use crate::protocol::op::Outcome;
 use crate::telemetry::{Caller, OpenSpan, Origin, Traces};
 use crate::types::TraceContext;
 
 /// Decides which requests are traced.
-pub(super) struct Sampling {
+pub(crate) struct Sampling {
+    /// The Redis port, if the requests arrive there.
+    redis_port: Option<u16>,
     traces: Traces,
     /// Of 2^32 requests without a caller's decision, this many are chosen.
     of_all: u64,
@@ -31,7 +34,7 @@ pub(super) struct Sampling {
 }
 
 /// One request, traced or not. If it is dropped before its end, its client has cancelled it.
-pub(super) struct Traced {
+pub(crate) struct Traced {
     method: &'static str,
     caller: Option<Caller>,
     state: State,
@@ -50,7 +53,7 @@ enum State {
 
 impl Sampling {
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is clamped")]
-    pub(super) fn new(
+    pub(crate) fn new(
         traces: Traces,
         ratio: f64,
         slow: Duration,
@@ -58,6 +61,7 @@ impl Sampling {
     ) -> Self {
         let ratio = ratio.clamp(0.0, 1.0);
         Self {
+            redis_port: None,
             traces,
             of_all: (ratio * (1u64 << 32) as f64) as u64,
             slow,
@@ -65,8 +69,12 @@ impl Sampling {
         }
     }
 
+    pub(crate) fn for_redis(self, port: u16) -> Self {
+        Self { redis_port: Some(port), ..self }
+    }
+
     /// Begins a request's span, if it is chosen.
-    pub(super) fn begin(
+    pub(crate) fn begin(
         self: &Arc<Self>,
         method: &'static str,
         mut caller: Option<Caller>,
@@ -105,14 +113,14 @@ impl Sampling {
     ) -> Option<OpenSpan> {
         let origin = caller.map_or(Origin::Root, Origin::Called);
         let mut span = self.traces.begin_at(method, SpanKind::Server, origin, at)?;
-        span.tell("rpc.system.name", "grpc");
+        span.tell("rpc.system.name", if self.redis_port.is_some() { "redis" } else { "grpc" });
         span.tell("rpc.method", method);
         span.tell("db.system.name", "coterie");
         span.tell("db.operation.name", method.rsplit('/').next().unwrap_or(method));
         if let Some(node) = self.traces.node() {
             span.tell("db.namespace", node.cluster.clone());
             span.tell("server.address", node.host.clone());
-            span.tell("server.port", i64::from(node.port));
+            span.tell("server.port", i64::from(self.redis_port.unwrap_or(node.port)));
         }
         Some(span)
     }
@@ -127,7 +135,7 @@ impl Traced {
     }
 
     /// What the request's work is to be told.
-    pub(super) fn context(&self) -> Option<TraceContext> {
+    pub(crate) fn context(&self) -> Option<TraceContext> {
         match &self.state {
             State::Sampled(span, _) => Some(span.context()),
             State::Off | State::Unsampled(..) => self.caller.as_ref().map(|caller| caller.context),
@@ -137,6 +145,13 @@ impl Traced {
     /// Whether the request has a span, or may get one at its end.
     pub(super) fn is_on(&self) -> bool {
         !matches!(self.state, State::Off)
+    }
+
+    /// Notes who has sent a request for a register.
+    pub(crate) fn note_register_client(&mut self, client: &Arc<Usage>) {
+        if self.is_on() {
+            (self.details.connection, self.details.strict) = (Some(client.clone()), true);
+        }
     }
 
     /// Notes the acknowledgements of the request's keys.
@@ -152,7 +167,7 @@ impl Traced {
     }
 
     /// Ends the request, and with it its span.
-    pub(super) fn end<T>(mut self, answer: &Result<T, Status>) {
+    pub(crate) fn end<T>(mut self, answer: &Result<T, Status>) {
         let failed = self.failed.take();
         let code = answer.as_ref().map_or_else(Status::code, |_| Code::Ok);
         let failed = answer.as_ref().err().or(failed.as_ref());

@@ -34,7 +34,7 @@ impl Usage {
         })
     }
 
-    pub(super) fn remote(&self) -> Arc<Remote> {
+    pub(crate) fn remote(&self) -> Arc<Remote> {
         self.remote.clone()
     }
 

@@ -31,6 +31,9 @@ pub struct Vitals {
     /// `None` from a build that does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) replica: Option<ReplicaState>,
+    /// The host and port for Redis clients, if that port is open.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) redis: Option<(String, u16)>,
     /// Oldest first. The console's document has them in one timeline instead.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) events: Vec<Event>,

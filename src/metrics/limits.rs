@@ -28,6 +28,7 @@ pub(crate) enum Limit {
     Scans,
     HealthWatches,
     RegisterWatches,
+    RedisReplies,
 }
 
 struct Tally {
@@ -36,7 +37,7 @@ struct Tally {
 }
 
 impl Limit {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::ClientConnections,
         Self::ClientHandshakes,
         Self::AdminConnections,
@@ -52,6 +53,7 @@ impl Limit {
         Self::Scans,
         Self::HealthWatches,
         Self::RegisterWatches,
+        Self::RedisReplies,
     ];
 
     /// Counts one occurrence and logs it, at most once every 10 s for each limit. `max` is the
@@ -118,6 +120,9 @@ impl Limit {
             Self::Scans => ("scans", "refused a scan: too many concurrent scans"),
             Self::RegisterWatches => {
                 ("register_watches", "refused a watch of a register: too many are running")
+            }
+            Self::RedisReplies => {
+                ("redis_replies", "closed a Redis connection: its client does not read its replies")
             }
             Self::HealthWatches => (
                 "health_watches",

@@ -13,6 +13,7 @@
 //!
 //! Every instrument is bound to its labels at the start; no label ever holds what a client sent.
 
+mod commands;
 mod histogram;
 mod limits;
 mod page;
@@ -21,6 +22,7 @@ pub(crate) mod quiet;
 mod requests;
 mod text;
 
+pub(crate) use commands::{CommandMeters, Tally};
 pub use histogram::{COUNTS, Histogram, LATENCIES};
 pub(crate) use limits::Limit;
 pub use page::{Distribution, Family, Kind, Number, Page, Sample, Value};

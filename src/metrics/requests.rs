@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::page::Family;
 
 /// How a request ended. The last three are failures of the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RequestResult {
     Ok,
     ClientError,
@@ -54,6 +54,10 @@ impl ResultCounts {
         for (counter, count) in self.0.iter().zip(counts).filter(|(_, count)| *count > 0) {
             counter.fetch_add(count, Ordering::Relaxed);
         }
+    }
+
+    pub(super) fn is_zero(&self) -> bool {
+        self.0.iter().all(|count| count.load(Ordering::Relaxed) == 0)
     }
 
     /// How many failed through no fault of the caller.

@@ -23,7 +23,7 @@ use crate::protocol::placement::Placement;
 use crate::protocol::step::{Effect, Input, RepairReport, Stats};
 use crate::protocol::worker::{RegisterStats, Worker, WorkerConfig, WorkerEffect, WorkerInput};
 use crate::types::{Mono, NodeId, NodeName, Now, Partition, Wall};
-use crate::{api, http};
+use crate::{api, http, redis};
 
 /// Runs one node as the configuration says, until `shutdown` or until it fails: see [`run`].
 ///
@@ -66,6 +66,7 @@ impl Cores for RealCores {
             #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
             defect: seeded_defect(),
         })
+        .with_interpreter(redis::INTERPRETER)
     }
 
     fn control(&self, start: Start<'_>) -> anyhow::Result<Control> {

@@ -13,6 +13,7 @@ const BACKLOG: i32 = 4096;
 const CLIENT: Role = ("clients (gRPC)", "listen.client");
 const INTERNAL: Role = ("other nodes", "listen.internal");
 const ADMIN: Role = ("operators (HTTP)", "listen.admin");
+const REDIS: Role = ("Redis clients", "listen.redis");
 
 type Role = (&'static str, &'static str);
 
@@ -36,6 +37,7 @@ pub(super) struct Reserved {
     pub(super) internal: ReservedPort,
     pub(super) gossip: UdpSocket,
     pub(super) admin: ReservedPort,
+    pub(super) redis: Option<ReservedPort>,
 }
 
 /// A TCP port that refuses connections until [`ReservedPort::listen`].
@@ -64,7 +66,7 @@ impl Ports {
     /// # Errors
     /// The first that cannot be bound, what it is for, and what to do.
     pub fn bind(listen: &Listen) -> Result<Self, PortError> {
-        let Reserved { client, internal, gossip, admin } = Reserved::bind(listen)?;
+        let Reserved { client, internal, gossip, admin, .. } = Reserved::bind(listen, None)?;
         Ok(Self {
             client: client.listen()?,
             internal: internal.listen()?,
@@ -75,13 +77,14 @@ impl Ports {
 }
 
 impl Reserved {
-    pub(super) fn bind(listen: &Listen) -> Result<Self, PortError> {
+    pub(super) fn bind(listen: &Listen, redis: Option<SocketAddr>) -> Result<Self, PortError> {
         Ok(Self {
             client: ReservedPort::bind(listen.client, CLIENT)?,
             internal: ReservedPort::bind(listen.internal, INTERNAL)?,
             gossip: UdpSocket::bind(listen.internal)
                 .map_err(|source| error(listen.internal, "UDP", INTERNAL, source))?,
             admin: ReservedPort::bind(listen.admin, ADMIN)?,
+            redis: redis.map(|address| ReservedPort::bind(address, REDIS)).transpose()?,
         })
     }
 }

@@ -16,7 +16,7 @@ use super::ending::{ComesBack, Ending, Failed};
 use super::handle::{NodeHandle, Reports};
 use super::hint_age;
 use super::host::DataCore;
-use super::ports::{PortError, Reserved};
+use super::ports::{PortError, Reserved, ReservedPort};
 use super::readiness;
 use super::rebuild_reports;
 use super::start::{Cores, Node, Prepared};
@@ -24,6 +24,7 @@ use crate::api::backend::Backend;
 use crate::config::Settings;
 use crate::config::budget::{Budget, Threads};
 use crate::gossip::ControlCore;
+use crate::redis;
 use crate::telemetry::{self, TelemetryError};
 
 /// Requests under way may end for so long after the node was told to stop.
@@ -61,7 +62,7 @@ pub fn run<C: Cores>(
     shutdown: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
     let budget = Budget::claim(settings)?;
-    let ports = Reserved::bind(&settings.listen)?;
+    let ports = Reserved::bind(&settings.listen, settings.redis().listen)?;
     let data = data_runtime(budget.threads).context("starting the data path's threads")?;
     let mut shutdown = pin!(shutdown);
     // Opening may take long. What is asked for meanwhile is heard from here on.
@@ -130,10 +131,12 @@ async fn live<C: Cores>(
     node.warm_up().await;
     // Together, so that a node whose probe says "ready" also accepts clients.
     let (client_port, admin_port) = (ports.client.listen(), ports.admin.listen());
+    let redis = ports.redis.and_then(|port| serve_redis(port, &node, settings));
     let listen = &settings.listen;
     tracing::info!(
         name = %settings.node.name, client = %listen.client, internal = %listen.internal,
-        admin = %listen.admin, data = %settings.node.data.display(), "listening"
+        admin = %listen.admin, redis = settings.redis().listen.map(tracing::field::display),
+        data = %settings.node.data.display(), "listening"
     );
 
     let close = CancellationToken::new();
@@ -167,7 +170,7 @@ async fn live<C: Cores>(
         admin.spawn(async move { tokio::join!(tidy_store(&handle), watch_disk(&handle, &ending)) });
     let admin = spawn(admin.handle(), "admin", services.admin, admin_port);
     let grpc = spawn(&Handle::current(), "client", services.grpc, client_port);
-    until_told(&node, shutdown).await;
+    until_told(&node, redis, shutdown).await;
     watch.abort();
     let ending = node.ending().clone();
     stop(node).await;
@@ -194,9 +197,21 @@ async fn live<C: Cores>(
     }
 }
 
+/// A failure ends the node.
+fn serve_redis<W: DataCore, K: ControlCore + Reports>(
+    port: ReservedPort,
+    node: &Node<W, K>,
+    settings: &Settings,
+) -> Option<redis::Server> {
+    let listen = || anyhow::Ok(TcpListener::from_std(port.listen()?)?);
+    let fail = |error| node.ending().fail(format!("cannot serve the Redis port: {error:#}"));
+    Some(redis::Server::start(listen().map_err(fail).ok()?, node.handle.clone(), settings))
+}
+
 /// Waits until the node is told to stop, has left or must not go on, and then for the requests under way.
 async fn until_told<W: DataCore, K: ControlCore + Reports>(
     node: &Node<W, K>,
+    redis: Option<redis::Server>,
     shutdown: impl Future<Output = ()>,
 ) {
     let ready = tokio::spawn(readiness::watch(node.handle.clone()));
@@ -209,6 +224,10 @@ async fn until_told<W: DataCore, K: ControlCore + Reports>(
     ready.abort();
     reports.abort();
     if !node.ending().has_failed() {
+        // First, because a draining node refuses the commands that the port has already read.
+        if let Some(redis) = redis {
+            redis.stop(DRAIN_FOR).await;
+        }
         node.drain();
         tokio::select! {
             () = drained(&node.handle) => {}

@@ -61,6 +61,7 @@ pub(super) fn read<W: DataCore, K: Reports>(
         gc_round_age_ms: stats.round_age_micros_max / 1000,
         gc_records: stats.records_collected,
         hears,
+        redis: settings.redis_address(),
         events: node.collector.timeline.events(),
         ..Vitals::default()
     };

@@ -27,6 +27,7 @@ pub(crate) enum Port {
     Client,
     Admin,
     Peer,
+    Redis,
 }
 
 /// The parsed files.
@@ -50,6 +51,7 @@ pub(crate) struct Snapshot {
     client: Arc<ServerConfig>,
     admin: Arc<ServerConfig>,
     peer: Arc<ServerConfig>,
+    redis: Arc<ServerConfig>,
     peer_client: Arc<ClientConfig>,
 }
 
@@ -67,6 +69,7 @@ impl Snapshot {
             client: server(identity, Arc::new(KeyPossession), &[b"h2"]),
             admin: server(identity, Arc::new(KeyPossession), ADMIN_PROTOCOLS),
             peer: server(identity, trust.clone(), &[]),
+            redis: server(identity, Arc::new(KeyPossession), &[]),
             peer_client: Arc::new(peer_client),
             trust,
             material,
@@ -80,6 +83,7 @@ impl Snapshot {
             Port::Client => self.client.clone(),
             Port::Admin => self.admin.clone(),
             Port::Peer => self.peer.clone(),
+            Port::Redis => self.redis.clone(),
         }
     }
 

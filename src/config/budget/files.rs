@@ -42,6 +42,7 @@ pub(crate) struct Files {
     /// The store's cache of open tables.
     pub(crate) tables: usize,
     pub(crate) clients: usize,
+    pub(crate) redis: usize,
     pub(crate) admin: usize,
     /// Peer connections in each direction.
     pub(crate) peers: usize,
@@ -86,7 +87,13 @@ impl Files {
         let queries = within(QUERIES.0 + spare / 16, QUERIES);
         let peers = (rest.saturating_sub(clients + tables + queries) / 2).min(PEERS_MAX);
         let handshakes = peers.saturating_sub(nodes).min(peers / 2).clamp(1, HANDSHAKES_MAX);
-        Self { reserved, tables, clients, admin, peers, handshakes, queries }
+        Self { reserved, tables, clients, redis: 0, admin, peers, handshakes, queries }
+    }
+
+    /// Gives the Redis port as many connections as the client port. They share them unless `limit` is high.
+    pub(super) fn with_redis(self, limit: usize) -> Self {
+        let each = if limit >= 4 * CLIENTS_MAX { self.clients } else { (self.clients / 2).max(1) };
+        Self { clients: each, redis: each, ..self }
     }
 }
 

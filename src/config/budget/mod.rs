@@ -81,10 +81,12 @@ impl Budget {
     fn on(machine: Machine, settings: &Settings) -> Self {
         let shares = Shares::of(settings.memory.bytes_within(machine.memory));
         let threads = Threads::of(settings.runtime.threads, machine, &shares);
+        let files = Files::of(machine.open_files, cluster_size(settings), &threads);
+        let has_redis = settings.redis().listen.is_some();
         Self {
             memory: shares.adjusted(&settings.storage, threads.bytes(), machine.memory),
             threads,
-            files: Files::of(machine.open_files, cluster_size(settings), &threads),
+            files: if has_redis { files.with_redis(machine.open_files) } else { files },
         }
     }
 }

@@ -1,0 +1,94 @@
+//! Commands for keys of any type: existence and expiry.
+
+use bytes::Bytes;
+
+use super::Entry;
+use crate::protocol::register::Kind;
+use crate::redis::reply::{Error, Outcome, Reply, integer, is, quoted};
+
+/// How a command states or reports an expiry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::redis) enum Unit {
+    Seconds,
+    Millis,
+    UnixSeconds,
+    UnixMillis,
+}
+
+impl Unit {
+    /// The expiry in Unix milliseconds, or `None` if it overflows.
+    pub(super) fn expiry(self, number: i64, now: i64) -> Option<i64> {
+        number.checked_mul(self.millis())?.checked_add(self.origin(now))
+    }
+
+    pub(super) fn is_relative(self) -> bool {
+        matches!(self, Self::Seconds | Self::Millis)
+    }
+
+    fn millis(self) -> i64 {
+        if matches!(self, Self::Seconds | Self::UnixSeconds) { 1000 } else { 1 }
+    }
+
+    fn origin(self, now: i64) -> i64 {
+        if self.is_relative() { now } else { 0 }
+    }
+}
+
+pub(in crate::redis) fn expire(entry: &mut Entry, args: &[Bytes], unit: Unit) -> Outcome {
+    let (names, mut flags) = (["nx", "xx", "gt", "lt"], [false; 4]);
+    for option in &args[3..] {
+        let at = names.iter().position(|name| is(option, name));
+        flags[at.ok_or_else(|| format!("ERR Unsupported option {}", quoted(option)))?] = true;
+    }
+    let [nx, xx, gt, lt] = flags;
+    if nx && (xx || gt || lt) {
+        let text = "ERR NX and XX, GT or LT options at the same time are not compatible";
+        return Err(Error::fixed(text));
+    } else if gt && lt {
+        return Err(Error::fixed("ERR GT and LT options at the same time are not compatible"));
+    }
+    let new = unit.expiry(integer(&args[2])?, entry.now()).ok_or_else(|| invalid_expiry(args))?;
+    // A key without an expiry lives longer than any other.
+    let is_refused = match entry.expiry() {
+        Some(old) => nx || gt && new <= old || lt && new >= old,
+        None => xx || gt || !entry.exists(),
+    };
+    if !is_refused {
+        entry.set_expiry(Some(new));
+    }
+    Ok(Reply::count(!is_refused))
+}
+
+pub(in crate::redis) fn ttl(entry: &Entry, unit: Unit) -> Reply {
+    let Some(expiry) = entry.expiry() else {
+        return Reply::Integer(if entry.exists() { -1 } else { -2 });
+    };
+    // The margin can keep a key for a moment after this time.
+    let millis = (expiry - unit.origin(entry.now())).max(1);
+    Reply::Integer(millis.saturating_add(unit.millis() / 2) / unit.millis())
+}
+
+pub(in crate::redis) fn persist(entry: &mut Entry) -> Reply {
+    let had_expiry = entry.expiry().is_some();
+    if had_expiry {
+        entry.set_expiry(None);
+    }
+    Reply::count(had_expiry)
+}
+
+pub(in crate::redis) fn delete(entry: &mut Entry) -> Reply {
+    Reply::count(entry.delete())
+}
+
+/// The key counts as often as it is named.
+pub(in crate::redis) fn exists(entry: &Entry, args: &[Bytes]) -> Reply {
+    Reply::count(if entry.exists() { args.len() - 1 } else { 0 })
+}
+
+pub(in crate::redis) fn kind(entry: &Entry) -> Reply {
+    Reply::status(entry.kind().map_or("none", Kind::name))
+}
+
+pub(super) fn invalid_expiry(args: &[Bytes]) -> Error {
+    format!("ERR invalid expire time in '{}' command", quoted(&args[0].to_ascii_lowercase())).into()
+}

@@ -1,0 +1,182 @@
+//! Commands for strings.
+
+use bytes::Bytes;
+
+use super::keys::{Unit, invalid_expiry};
+use super::{Entry, add};
+use crate::redis::reply::{Error, NOT_AN_INTEGER, OK, Outcome, Reply, SYNTAX, integer, is};
+
+const UNITS: [(&str, Unit); 4] = [
+    ("ex", Unit::Seconds),
+    ("px", Unit::Millis),
+    ("exat", Unit::UnixSeconds),
+    ("pxat", Unit::UnixMillis),
+];
+
+/// The options of SET and GETEX.
+#[derive(Default)]
+pub(in crate::redis) struct Options<'a> {
+    /// NX or XX.
+    must_exist: Option<bool>,
+    returns_old: bool,
+    ttl: Option<Ttl<'a>>,
+}
+
+#[derive(Clone, Copy)]
+enum Ttl<'a> {
+    Keep,
+    Remove,
+    Set(Unit, &'a Bytes),
+}
+
+impl<'a> Options<'a> {
+    /// The options of `SET key value ...`.
+    pub(in crate::redis) fn of_set(args: &'a [Bytes]) -> Result<Self, Error> {
+        Some(Self::parse(&args[3..])?)
+            .filter(|it| !matches!(it.ttl, Some(Ttl::Remove)))
+            .ok_or(SYNTAX)
+    }
+
+    /// Whether the effect or the reply of a SET depends on the old state.
+    pub(in crate::redis) fn reads(&self) -> bool {
+        self.must_exist.is_some() || self.returns_old || matches!(self.ttl, Some(Ttl::Keep))
+    }
+
+    /// An option may be repeated, but must not contradict another.
+    fn parse(words: &'a [Bytes]) -> Result<Self, Error> {
+        let (mut options, mut words) = (Self::default(), words.iter());
+        while let Some(word) = words.next() {
+            let is_compatible = if is(word, "get") {
+                options.returns_old = true;
+                true
+            } else if is(word, "nx") || is(word, "xx") {
+                options.must_exist.replace(is(word, "xx")).is_none_or(|old| old == is(word, "xx"))
+            } else {
+                let ttl = match UNITS.iter().find(|(name, _)| is(word, name)) {
+                    Some((_, unit)) => Ttl::Set(*unit, words.next().ok_or(SYNTAX)?),
+                    None if is(word, "keepttl") => Ttl::Keep,
+                    None if is(word, "persist") => Ttl::Remove,
+                    None => return Err(SYNTAX),
+                };
+                match (options.ttl.replace(ttl), ttl) {
+                    (Some(Ttl::Set(old, _)), Ttl::Set(new, _)) => old == new,
+                    (None, _) | (Some(Ttl::Keep), Ttl::Keep) | (Some(Ttl::Remove), Ttl::Remove) => {
+                        true
+                    }
+                    (Some(_), _) => false,
+                }
+            };
+            if !is_compatible {
+                return Err(SYNTAX);
+            }
+        }
+        Ok(options)
+    }
+
+    /// The new expiry in Unix milliseconds, if the options state one.
+    fn expiry(&self, args: &[Bytes], now: i64) -> Result<Option<i64>, Error> {
+        let Some(Ttl::Set(unit, number)) = self.ttl else { return Ok(None) };
+        let number = integer(number)?;
+        let expiry = unit.expiry(number, now).filter(|_| number > 0);
+        expiry.map(Some).ok_or_else(|| invalid_expiry(args))
+    }
+}
+
+/// The value and TTL of a command that succeeds whatever the key holds, if this is one. The core can
+/// store them without reading the key first.
+pub(in crate::redis) fn as_blind_write(
+    args: &[Bytes],
+    size_max: usize,
+) -> Option<(Bytes, Option<u64>)> {
+    /// No time that a clock shows is later. A TTL that fits from then on cannot overflow.
+    const LATEST: i64 = i64::MAX / 2;
+    let (value, options) = match args {
+        [name, _, value, ..] if is(name, "set") => (value, Options::of_set(args).ok()?),
+        [name, _, ttl, value] if is(name, "setex") => (value, with_ttl(Unit::Seconds, ttl)),
+        _ => return None,
+    };
+    let is_absolute = matches!(options.ttl, Some(Ttl::Set(unit, _)) if !unit.is_relative());
+    let ttl_ms = options.expiry(args, LATEST).ok()?.map(|expiry| expiry.abs_diff(LATEST));
+    (!options.reads() && !is_absolute && value.len() <= size_max).then(|| (value.clone(), ttl_ms))
+}
+
+pub(in crate::redis) fn get(entry: &Entry) -> Outcome {
+    entry.string().map(Reply::optional)
+}
+
+/// For MGET, a key of another type is absent.
+pub(in crate::redis) fn get_many(entry: &Entry, args: &[Bytes]) -> Reply {
+    Reply::Array(vec![get(entry).unwrap_or(Reply::Null); args.len() - 1])
+}
+
+pub(in crate::redis) fn set(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+    store(entry, args, &args[2], &Options::of_set(args)?)
+}
+
+pub(in crate::redis) fn set_with_ttl(entry: &mut Entry, args: &[Bytes], unit: Unit) -> Outcome {
+    store(entry, args, &args[3], &with_ttl(unit, &args[2]))
+}
+
+pub(in crate::redis) fn set_if_absent(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+    let options = Options { must_exist: Some(false), ..Options::default() };
+    Ok(Reply::count(store(entry, args, &args[2], &options)? == OK))
+}
+
+/// Every pair names the same key, so the last value remains.
+pub(in crate::redis) fn set_many(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+    if args.len().is_multiple_of(2) {
+        return Err(Error::arity("mset"));
+    }
+    store(entry, args, &args[args.len() - 1], &Options::default())
+}
+
+pub(in crate::redis) fn get_and_set(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+    store(entry, args, &args[2], &Options { returns_old: true, ..Options::default() })
+}
+
+pub(in crate::redis) fn get_and_delete(entry: &mut Entry) -> Outcome {
+    let old = get(entry)?;
+    entry.delete();
+    Ok(old)
+}
+
+pub(in crate::redis) fn get_and_expire(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+    let options = Some(Options::parse(&args[2..])?).filter(|it| !it.reads()).ok_or(SYNTAX)?;
+    let (expiry, old) = (options.expiry(args, entry.now())?, get(entry)?);
+    if options.ttl.is_some() && expiry.or(entry.expiry()).is_some() {
+        entry.set_expiry(expiry);
+    }
+    Ok(old)
+}
+
+pub(in crate::redis) fn increment(entry: &mut Entry, delta: i64) -> Outcome {
+    let sum = add(entry.string()?, delta, NOT_AN_INTEGER)?;
+    entry.set_string(sum.to_string().into())?;
+    Ok(Reply::Integer(sum))
+}
+
+pub(in crate::redis) fn decrement_by(entry: &mut Entry, args: &[Bytes]) -> Outcome {
+    let delta = integer(&args[2])?.checked_neg();
+    increment(entry, delta.ok_or(Error::fixed("ERR decrement would overflow"))?)
+}
+
+pub(in crate::redis) fn length(entry: &Entry) -> Outcome {
+    Ok(Reply::count(entry.string()?.map_or(0, Bytes::len)))
+}
+
+fn with_ttl(unit: Unit, number: &Bytes) -> Options<'_> {
+    Options { ttl: Some(Ttl::Set(unit, number)), ..Options::default() }
+}
+
+fn store(entry: &mut Entry, args: &[Bytes], value: &Bytes, options: &Options<'_>) -> Outcome {
+    let expiry = options.expiry(args, entry.now())?;
+    let old = options.returns_old.then(|| get(entry)).transpose()?;
+    if options.must_exist.is_some_and(|must_exist| must_exist != entry.exists()) {
+        return Ok(old.unwrap_or(Reply::Null));
+    }
+    entry.set_string(value.clone())?;
+    if !matches!(options.ttl, Some(Ttl::Keep)) {
+        entry.set_expiry(expiry);
+    }
+    Ok(old.unwrap_or(OK))
+}

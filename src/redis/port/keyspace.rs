@@ -1,0 +1,238 @@
+//! SCAN, KEYS and DBSIZE. They merge a majority's records, and are not atomic.
+//!
+//! A SCAN cursor is a partition and a hash of the name. It needs no state on any node, reveals no key,
+//! and stays below 2^53, so that a client may parse it as a floating-point number.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use tokio::sync::SemaphorePermit;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::glob::Glob;
+use super::node::{Cause, Failure, Node};
+use super::pipeline::{REPLY_BYTES_MAX, too_large};
+use crate::api::access::Grant;
+use crate::api::backend::Backend;
+use crate::api::error::{failed, register_failed};
+use crate::api::scan_plan::Plan;
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::op::Action;
+use crate::protocol::quorum::Consistency;
+use crate::protocol::register::{Kind, Refusal, RegisterError, RegisterKey, State};
+use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
+use crate::redis::reply::{Error, Reply, SYNTAX, integer, is, quoted};
+use crate::types::Partition;
+
+/// Partitions that are read at a time.
+const WIDTH: usize = 8;
+const PAGE_BYTES: u32 = 256 << 10;
+/// Larger records travel without their values.
+const SMALL_RECORD_BYTES: u32 = 512;
+/// A SCAN returns at most this many keys, and ends after this time even with fewer than COUNT.
+const SCAN_KEYS_MAX: usize = 10_000;
+const SCAN_TIME: Duration = Duration::from_millis(100);
+/// The types that SCAN accepts.
+const TYPES: [&str; 6] = ["string", "hash", "set", "list", "zset", "stream"];
+
+/// Lists the keys of a database that have a prefix.
+pub(super) struct Walk<'a, B> {
+    node: &'a Node<B>,
+    /// With the database.
+    prefix: Bytes,
+    plan: Plan,
+    /// The partitions that are being read, each with the last key so far.
+    open: Vec<(Partition, Bytes)>,
+    partitions: u16,
+    _place: Option<SemaphorePermit<'a>>,
+}
+
+pub(super) struct Found {
+    pub(super) key: RegisterKey,
+    kind: Option<Kind>,
+    cursor: u64,
+}
+
+pub(super) async fn count<B: Backend>(
+    node: &Node<B>,
+    database: u8,
+    grant: &Grant,
+) -> Result<Reply, Failure> {
+    let (mut walk, mut count) = (Walk::start(node, database, b"", 0).await?, 0);
+    while let Some(found) = walk.next().await? {
+        count += found.iter().filter(|found| grant.may_read(&found.key.name())).count();
+    }
+    Ok(Reply::count(count))
+}
+
+pub(super) async fn keys<B: Backend>(
+    node: &Node<B>,
+    database: u8,
+    grant: &Grant,
+    pattern: &[u8],
+) -> Result<Reply, Failure> {
+    let glob = Glob::new(pattern)?;
+    let (mut walk, mut keys, mut size) =
+        (Walk::start(node, database, &glob.prefix(), 0).await?, Vec::new(), 0);
+    while let Some(found) = walk.next().await? {
+        for name in found.iter().map(|found| found.key.name()) {
+            if grant.may_read(&name) && glob.matches(&name) {
+                // A copy, because the name shares the memory of its whole page.
+                keys.push(Reply::Bulk(Bytes::copy_from_slice(&name)));
+                size += keys.last().map_or(0, Reply::size);
+            }
+        }
+        if size > REPLY_BYTES_MAX {
+            return Err(too_large());
+        }
+    }
+    Ok(Reply::Array(keys))
+}
+
+pub(super) async fn scan<B: Backend>(
+    node: &Node<B>,
+    database: u8,
+    grant: &Grant,
+    args: &[Bytes],
+) -> Result<Reply, Failure> {
+    let cursor = str::from_utf8(&args[1]).ok().and_then(|text| text.parse::<u64>().ok());
+    let (cursor, began) = (cursor.ok_or(Error::fixed("ERR invalid cursor"))?, Instant::now());
+    let (glob, count, kind) = scan_options(&args[2..])?;
+    let first = u16::try_from(cursor >> 32).unwrap_or(u16::MAX);
+    let mut walk = Walk::start(node, database, &glob.prefix(), first).await?;
+    // By cursor. Those from `end` on are left for the next call.
+    let (mut keys, mut end) = (BTreeMap::<u64, Vec<Reply>>::new(), u64::MAX);
+    while let Some(found) = walk.next().await? {
+        for Found { key, kind: own, cursor: at } in found {
+            let (name, is_of_kind) =
+                (key.name(), kind.is_none_or(|it| own.map(Kind::name) == Some(it)));
+            if (cursor..end).contains(&at)
+                && is_of_kind
+                && grant.may_read(&name)
+                && glob.matches(&name)
+            {
+                keys.entry(at).or_default().push(Reply::Bulk(Bytes::copy_from_slice(&name)));
+            }
+            if keys.len() > SCAN_KEYS_MAX {
+                end = keys.pop_last().map_or(end, |(at, _)| at);
+            }
+        }
+        if walk.open.is_empty() && (keys.len() >= count || began.elapsed() > SCAN_TIME) {
+            break;
+        }
+    }
+    let position = Some(walk.plan.position().0).filter(|it| *it < walk.partitions);
+    let next = if end == u64::MAX { position.map_or(0, |it| u64::from(it) << 32) } else { end };
+    let keys = keys.into_values().flatten().collect();
+    Ok(Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(keys)]))
+}
+
+/// MATCH, COUNT and TYPE.
+fn scan_options(options: &[Bytes]) -> Result<(Glob, usize, Option<&'static str>), Error> {
+    let (mut pattern, mut count, mut kind) = (&b"*"[..], 10, None);
+    for option in options.chunks(2) {
+        match option {
+            [name, value] if is(name, "match") => pattern = value,
+            [name, value] if is(name, "count") => {
+                count = usize::try_from(integer(value)?).ok().filter(|it| *it > 0).ok_or(SYNTAX)?;
+            }
+            [name, value] if is(name, "type") => {
+                let known = TYPES.into_iter().find(|it| is(value, it));
+                kind = Some(
+                    known.ok_or_else(|| format!("ERR unknown type name '{}'", quoted(value)))?,
+                );
+            }
+            _ => return Err(SYNTAX),
+        }
+    }
+    Ok((Glob::new(pattern)?, count.min(SCAN_KEYS_MAX), kind))
+}
+
+impl<'a, B: Backend> Walk<'a, B> {
+    /// Starts at the partition `first`.
+    pub(super) async fn start(
+        node: &'a Node<B>,
+        database: u8,
+        prefix: &[u8],
+        first: u16,
+    ) -> Result<Self, Failure> {
+        let refused =
+            |it| unavailable(&register_failed(RegisterError::NotStarted(it), &node.backend));
+        let view = node.backend.view().ok_or_else(|| refused(Refusal::NotBootstrapped))?;
+        if view.feature_level() < FeatureLevel::REGISTERS {
+            return Err(refused(Refusal::UpgradeRequired));
+        }
+        let (partitions, place) = (view.partitions(), node.walks.acquire().await.ok());
+        let prefix =
+            [&[database], &prefix[..prefix.len().min(RegisterKey::NAME_BYTES_MAX)]].concat();
+        let plan = Plan::new(first.min(partitions)..partitions, true);
+        Ok(Self { node, prefix: prefix.into(), plan, open: Vec::new(), partitions, _place: place })
+    }
+
+    /// Some more keys, which may be none. `None` at the end.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<Found>>, Failure> {
+        if self.open.is_empty() {
+            if self.plan.position().0 == self.partitions {
+                return Ok(None);
+            }
+            self.open_partitions().await;
+        }
+        let (Node { backend, timeout, .. }, open) = (self.node, std::mem::take(&mut self.open));
+        let pages = open.iter().map(|(partition, after)| {
+            let query = ScanQuery {
+                partition: partition.registers(),
+                after: after.clone(),
+                bytes_max: PAGE_BYTES,
+                consistency: Consistency::Quorum,
+                partial: false,
+                filter: ScanFilter {
+                    prefix: self.prefix.clone(),
+                    omit_values_above: Some(SMALL_RECORD_BYTES),
+                },
+            };
+            backend.scan_filtered(query, *timeout)
+        });
+        let pages =
+            try_join_all(pages).await.map_err(|it| unavailable(&failed(&it, &Action::Get)))?;
+        let (now, mut found) = (backend.expiry_time(), Vec::new());
+        for ((partition, after), (page, _)) in open.into_iter().zip(pages) {
+            if after.is_empty() {
+                self.plan.note_read(page.entries.is_empty());
+            }
+            let next = page.next.map(|next| next.bytes().clone());
+            let has_more = |next: &Bytes| *next < self.prefix || next.starts_with(&self.prefix);
+            self.open.extend(next.filter(has_more).map(|next| (partition, next)));
+            let wanted =
+                page.entries.into_iter().filter(|(key, _)| key.bytes().starts_with(&self.prefix));
+            found.extend(wanted.filter_map(|(key, record)| {
+                let value =
+                    State::of(&record).value.filter(|it| it.expiry.is_none_or(|at| at > now))?;
+                let cursor = u64::from(partition.0) << 32 | xxh3_64(key.bytes()) >> 32;
+                Some(Found {
+                    key: RegisterKey::from_stored(key)?,
+                    kind: Kind::from_number(value.kind),
+                    cursor,
+                })
+            }));
+        }
+        Ok(Some(found))
+    }
+
+    async fn open_partitions(&mut self) {
+        if let Some(window) = self.plan.due_probe() {
+            let [start, end] = [window.start, window.end].map(|it| Partition(it).registers().0);
+            let (prefix, consistency) = (self.prefix.clone(), Consistency::Quorum);
+            let query = ProbeQuery { partitions: start..end, prefix, consistency };
+            let empty = self.node.backend.empty_partitions(query, self.node.timeout / 4).await;
+            self.plan.note_probe(window.end, empty.into_iter().map(Partition::ordinary).collect());
+        }
+        let partitions = std::iter::from_fn(|| self.plan.next_read()).take(WIDTH);
+        self.open = partitions.map(|partition| (partition, Bytes::new())).collect();
+    }
+}
+
+fn unavailable(status: &tonic::Status) -> Failure {
+    Failure { error: format!("ERR {}", status.message()).into(), cause: Cause::Unavailable }
+}

@@ -1,0 +1,83 @@
+//! Serves Redis connections on any node.
+//!
+//! ```text
+//!   connection   reads, writes, and applies backpressure
+//!   session      checks each command, and keeps the connection's state
+//!   plan         turns a command or a transaction into one task for each key
+//!   pipeline     groups the tasks into rounds of requests, and keeps the replies in order
+//!   node         sends a request to the core
+//! ```
+
+mod connection;
+mod exclusive;
+mod glob;
+mod hello;
+mod keyspace;
+mod login;
+mod memory;
+mod node;
+mod pipeline;
+mod plan;
+mod scripts;
+mod sentinel;
+mod session;
+mod transaction;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::serve::Listener as _;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use self::node::Node;
+use crate::api::backend::Backend;
+use crate::api::connection::{Incoming, Patience};
+use crate::config::Settings;
+use crate::config::budget::Budget;
+use crate::security::Port;
+
+const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+
+/// The running port.
+pub(crate) struct Server {
+    stop: CancellationToken,
+    connections: TaskTracker,
+}
+
+impl Server {
+    /// Serves on the current runtime.
+    pub(crate) fn start(listener: TcpListener, backend: impl Backend, settings: &Settings) -> Self {
+        let (stop, connections) = (CancellationToken::new(), TaskTracker::new());
+        // Pools keep connections open without a word.
+        let mut incoming =
+            Incoming::new(listener, Budget::of(settings).files.redis, Patience::Endless)
+                .secured(backend.security(), Port::Redis)
+                .refusing_with(TOO_MANY);
+        let node = Arc::new(Node::new(backend, settings));
+        let (stopped, tracker) = (stop.clone(), connections.clone());
+        tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+            loop {
+                let (stream, _) = incoming.accept().await;
+                tokio::spawn(connection::serve(
+                    stream,
+                    node.clone(),
+                    stopped.child_token(),
+                    tracker.token(),
+                ));
+            }
+        }));
+        Self { stop, connections }
+    }
+
+    /// Closes the port, and waits up to `limit` for the commands that have been read.
+    pub(crate) async fn stop(self, limit: Duration) {
+        self.stop.cancel();
+        self.connections.close();
+        if tokio::time::timeout(limit, self.connections.wait()).await.is_err() {
+            let connections = self.connections.len();
+            tracing::warn!(connections, "aborting Redis commands that are still running");
+        }
+    }
+}

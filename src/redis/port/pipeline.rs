@@ -1,0 +1,215 @@
+//! The commands of a connection that have no reply yet. It does no I/O.
+//!
+//! They run in *rounds*. A round has one request for each of a few keys, with all waiting tasks of that
+//! key in order. Replies leave in the order of their commands.
+
+use std::collections::{HashMap, VecDeque};
+
+use bytes::{Bytes, BytesMut};
+
+use super::node::{Cause, Failure};
+use super::plan::{Plan, Task, unreadable};
+use crate::metrics::RequestResult;
+use crate::protocol::register::{Operation, Program, RegisterKey, Value, Write};
+use crate::redis::commands::strings::as_blind_write;
+use crate::redis::program::{self, Block, Limits};
+use crate::redis::reply::{Error, OK, Protocol};
+use crate::redis::table::Command;
+
+/// Further commands stay in the socket while so many, or so many bytes of them, wait.
+const DEPTH_MAX: usize = 1024;
+const WAITING_BYTES_MAX: usize = 4 << 20;
+/// The keys of a round. It starts narrow, because the sizes of the values are not known.
+const WIDTH_FIRST: usize = 16;
+const WIDTH_MAX: usize = 256;
+/// The width follows the size of the replies, so that those of a round take about this much.
+const ROUND_BYTES: usize = 8 << 20;
+/// A request takes no further task once it has this many bytes.
+const REQUEST_BYTES: usize = 256 << 10;
+/// The most that the reply to one command or transaction may have, over all its keys.
+pub(super) const REPLY_BYTES_MAX: usize = 64 << 20;
+
+pub(super) struct Pipeline {
+    queue: VecDeque<Queued>,
+    /// The size of the tasks in the queue.
+    bytes: usize,
+    width: usize,
+    /// Whether a round has only one key.
+    is_ordered: bool,
+}
+
+struct Queued {
+    plan: Plan,
+    /// The tasks before this one have their results.
+    finished: usize,
+    reply_bytes: usize,
+}
+
+/// The tasks of one key in a round.
+pub(super) struct Request {
+    pub(super) key: Option<RegisterKey>,
+    pub(super) command: &'static Command,
+    /// The position of each in the queue and in its plan.
+    tasks: Vec<(usize, usize)>,
+    size: usize,
+}
+
+/// What a request has returned.
+pub(super) enum Returned {
+    /// A plain Set has been stored.
+    Stored,
+    Output(Bytes),
+    Failed(Failure),
+}
+
+impl Pipeline {
+    pub(super) fn new(is_ordered: bool) -> Self {
+        Self { queue: VecDeque::new(), bytes: 0, width: WIDTH_FIRST, is_ordered }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.queue.len() < DEPTH_MAX && self.bytes < WAITING_BYTES_MAX
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn push(&mut self, plan: Plan) {
+        self.bytes += plan.size();
+        self.queue.push_back(Queued { plan, finished: 0, reply_bytes: 0 });
+    }
+
+    /// Appends the replies that are next in order.
+    pub(super) fn take_replies(
+        &mut self,
+        out: &mut BytesMut,
+        mut count: impl FnMut(&Plan, RequestResult),
+    ) {
+        while self.queue.front().is_some_and(|next| next.finished == next.plan.tasks.len())
+            && let Some(Queued { plan, .. }) = self.queue.pop_front()
+        {
+            self.bytes -= plan.size();
+            count(&plan, plan.finish(out));
+        }
+    }
+
+    pub(super) fn next_round(&self) -> Vec<Request> {
+        // Replies that wait for an earlier one must not pile up.
+        let is_ahead =
+            self.queue.iter().skip(1).map(|it| it.reply_bytes).sum::<usize>() > ROUND_BYTES;
+        let width = if self.is_ordered || is_ahead { 1 } else { self.width };
+        let (mut round, mut positions) = (Vec::<Request>::new(), HashMap::new());
+        for (place, task) in self.waiting() {
+            let at = *positions.entry(&task.key).or_insert(round.len());
+            if at == width {
+                break;
+            } else if at == round.len() {
+                let (key, command) = (task.key.clone(), task.command);
+                round.push(Request { key, command, tasks: Vec::new(), size: 0 });
+            }
+            if round[at].size < REQUEST_BYTES {
+                round[at].tasks.push(place);
+                round[at].size += task.size;
+            }
+        }
+        round
+    }
+
+    /// The operation that runs a request of the current round.
+    pub(super) fn operation(&self, request: &Request, limits: Limits) -> Operation {
+        let tasks = || request.tasks.iter().map(|&(plan, task)| &self.queue[plan].plan.tasks[task]);
+        if let (1, Some(Block::Commands { watched: None, commands, .. })) =
+            (request.tasks.len(), tasks().next().map(|task| &task.block))
+            && let [args] = &commands[..]
+            && let Some((value, ttl_ms)) = as_blind_write(args, limits.value_bytes)
+        {
+            let set = Write::Set { kind: Value::PLAIN, value, ttl_ms, keep_ttl: false };
+            return Operation::Write(set, None);
+        }
+        let code = program::encode(limits, tasks().map(|task| &task.block));
+        Operation::Run(Program { code, writes: tasks().any(|task| task.writes) })
+    }
+
+    pub(super) fn end_round(&mut self, round: Vec<Request>, returned: Vec<Returned>) {
+        let size = |it: &Returned| if let Returned::Output(output) = it { output.len() } else { 0 };
+        let largest = returned.iter().map(size).max().unwrap_or(0);
+        let widest = if round.len() == self.width { 2 * self.width } else { self.width };
+        self.width = (ROUND_BYTES / largest.max(1)).clamp(1, widest.min(WIDTH_MAX));
+        let cut_off = |it: &Returned| match it {
+            Returned::Failed(failure) if failure.cause == Cause::CutOff => Some(failure.clone()),
+            Returned::Stored | Returned::Output(_) | Returned::Failed(_) => None,
+        };
+        let cut_off =
+            returned.iter().map(cut_off).collect::<Option<Vec<_>>>().and_then(|mut it| it.pop());
+        round
+            .iter()
+            .zip(returned)
+            .for_each(|(request, returned)| self.end_request(request, returned));
+        for queued in &mut self.queue {
+            // Each further round would wait for the whole timeout too.
+            let failure =
+                cut_off.clone().or_else(|| (queued.reply_bytes > REPLY_BYTES_MAX).then(too_large));
+            let tasks = &mut queued.plan.tasks[queued.finished..];
+            if let Some(failure) = failure {
+                tasks
+                    .iter_mut()
+                    .for_each(|task| _ = task.result.get_or_insert(Err(failure.clone())));
+            }
+            queued.finished += tasks.iter().take_while(|task| task.result.is_some()).count();
+        }
+    }
+
+    /// The tasks that get no result here run again in the next round.
+    fn end_request(&mut self, request: &Request, returned: Returned) {
+        let stored = || vec![Some(vec![OK.encoded(Protocol::Resp2)])];
+        let all = match returned {
+            Returned::Stored => Ok(stored()),
+            Returned::Output(output) => program::decode_output(output).ok_or_else(unreadable),
+            Returned::Failed(failure) => Err(failure),
+        };
+        match all {
+            Ok(all) => {
+                for (&(plan, task), replies) in request.tasks.iter().zip(all) {
+                    let queued = &mut self.queue[plan];
+                    queued.reply_bytes += replies.iter().flatten().map(Bytes::len).sum::<usize>();
+                    queued.plan.tasks[task].result = Some(Ok(replies));
+                }
+            }
+            Err(failure) => {
+                // A full disk has refused the whole request, but still serves reads and deletes.
+                let needs_space =
+                    |&(plan, task): &(usize, usize)| self.queue[plan].plan.tasks[task].needs_space;
+                let spares =
+                    failure.cause == Cause::DiskFull && request.tasks.iter().any(needs_space);
+                for &(plan, task) in &request.tasks {
+                    let task = &mut self.queue[plan].plan.tasks[task];
+                    task.result = (task.needs_space || !spares).then(|| Err(failure.clone()));
+                }
+            }
+        }
+    }
+
+    fn waiting(&self) -> impl Iterator<Item = ((usize, usize), &Task)> {
+        let all = self.queue.iter().enumerate().flat_map(|(plan, queued)| {
+            let tasks = queued.plan.tasks.iter().enumerate().skip(queued.finished);
+            tasks.map(move |(at, task)| ((plan, at), task))
+        });
+        all.filter(|(_, task)| task.result.is_none())
+    }
+}
+
+pub(super) fn too_large() -> Failure {
+    Error::from(format!(
+        "ERR the reply would exceed {REPLY_BYTES_MAX} bytes; ask for less at a time"
+    ))
+    .into()
+}
+
+#[cfg(test)]
+#[path = "pipeline_tests.rs"]
+mod tests;

@@ -1,0 +1,250 @@
+//! The plan of a command or a transaction: one task for each key, and how their replies combine.
+
+use std::collections::HashMap;
+use std::time::Instant;
+
+use bytes::{Bytes, BytesMut};
+
+use super::node::{Cause, Failure};
+use crate::metrics::RequestResult;
+use crate::protocol::register::{RegisterKey, integer};
+use crate::redis::parser;
+use crate::redis::program::{Block, Replies};
+use crate::redis::reply::{Error, OK, Protocol, Reply, header};
+use crate::redis::table::{Command, Keys};
+
+pub(super) struct Plan {
+    /// The command under which it is counted.
+    pub(super) counted: Option<(&'static Command, Instant)>,
+    pub(super) tasks: Vec<Task>,
+    pub(super) shape: Shape,
+    protocol: Protocol,
+    /// The task of each key, once there are several.
+    positions: HashMap<Option<RegisterKey>, usize>,
+}
+
+/// The commands of a plan that run together on one key.
+pub(super) struct Task {
+    /// `None` for scripts without a key, which run on this node.
+    pub(super) key: Option<RegisterKey>,
+    pub(super) block: Block,
+    /// The first of its commands.
+    pub(super) command: &'static Command,
+    pub(super) size: usize,
+    pub(super) writes: bool,
+    pub(super) needs_space: bool,
+    pub(super) result: Option<Result<Replies, Failure>>,
+}
+
+/// How a reply is put together.
+pub(super) enum Shape {
+    Encoded(Bytes),
+    Failed(Failure),
+    One(Part),
+    /// An array of the only element of each reply.
+    Values(Vec<Part>),
+    Sum(Vec<Part>),
+    /// This reply, unless a part fails.
+    Constant(Vec<Part>, Reply),
+    Transaction(Vec<Shape>),
+}
+
+/// One command of one task.
+#[derive(Clone, Copy)]
+pub(super) struct Part {
+    task: usize,
+    command: usize,
+}
+
+impl Plan {
+    pub(super) fn new(protocol: Protocol) -> Self {
+        let shape = Shape::Encoded(Bytes::new());
+        Self { counted: None, tasks: Vec::new(), shape, protocol, positions: HashMap::new() }
+    }
+
+    /// Makes the task of this key depend on its version. Call it first.
+    pub(super) fn watch(&mut self, key: RegisterKey, version: u64, exec: &'static Command) {
+        let at = self.task(Some(key), exec);
+        if let Block::Commands { watched, .. } = &mut self.tasks[at].block {
+            *watched = Some(version);
+        }
+    }
+
+    /// Adds a command whose keys are valid. One that names several keys is split.
+    pub(super) fn add(
+        &mut self,
+        database: u8,
+        command: &'static Command,
+        args: Vec<Bytes>,
+    ) -> Shape {
+        let key_of = |name: &Bytes| RegisterKey::in_database(database, name);
+        if !names_several_keys(command, &args) {
+            let key = command.keys_in(&args).next().and_then(key_of);
+            return Shape::One(self.add_part(key, command, args));
+        }
+        let (name, width) = match command.keys {
+            Keys::Pairs => (Bytes::from("set"), 2),
+            Keys::NoKey | Keys::First | Keys::All | Keys::Counted => (args[0].clone(), 1),
+        };
+        let parts = args[1..].chunks(width).map(|own| {
+            let args = [name.clone()].into_iter().chain(own.iter().cloned()).collect();
+            self.add_part(key_of(&own[0]), command, args)
+        });
+        let parts = parts.collect();
+        match command.name {
+            "mget" => Shape::Values(parts),
+            "mset" => Shape::Constant(parts, OK),
+            _ => Shape::Sum(parts),
+        }
+    }
+
+    /// The memory that it holds.
+    pub(super) fn size(&self) -> usize {
+        let known = if let Shape::Encoded(reply) = &self.shape { reply.len() } else { 0 };
+        known + self.tasks.iter().map(|task| size_of::<Task>() + task.size).sum::<usize>()
+    }
+
+    /// Appends the reply. Every task must have its result.
+    pub(super) fn finish(&self, out: &mut BytesMut) -> RequestResult {
+        let start = out.len();
+        let result = self.write(&self.shape, out);
+        let is_error = result == RequestResult::Ok && out.get(start) == Some(&b'-');
+        if is_error { RequestResult::ClientError } else { result }
+    }
+
+    fn add_part(
+        &mut self,
+        key: Option<RegisterKey>,
+        command: &'static Command,
+        args: Vec<Bytes>,
+    ) -> Part {
+        let at = self.task(key, command);
+        let task = &mut self.tasks[at];
+        task.size += parser::size(&args);
+        task.writes |= command.writes();
+        task.needs_space |= command.needs_space();
+        let Block::Commands { commands, .. } = &mut task.block else {
+            unreachable!("a plan has only commands");
+        };
+        commands.push(args);
+        Part { task: at, command: commands.len() - 1 }
+    }
+
+    fn task(&mut self, key: Option<RegisterKey>, command: &'static Command) -> usize {
+        let next = self.tasks.len();
+        let at = match self.tasks.first() {
+            Some(first) if first.key != key => *self.positions.entry(key.clone()).or_insert(next),
+            Some(_) | None => 0,
+        };
+        if at == next {
+            let block =
+                Block::Commands { protocol: self.protocol, watched: None, commands: Vec::new() };
+            let (writes, needs_space) = (false, false);
+            self.tasks.push(Task {
+                key,
+                block,
+                command,
+                size: 0,
+                writes,
+                needs_space,
+                result: None,
+            });
+        }
+        at
+    }
+
+    fn write(&self, shape: &Shape, out: &mut BytesMut) -> RequestResult {
+        self.try_write(shape, out).unwrap_or_else(|failure| {
+            out.extend_from_slice(&Reply::Error(failure.error.clone()).encoded(self.protocol));
+            failure.result()
+        })
+    }
+
+    /// Writes nothing if it fails.
+    fn try_write(&self, shape: &Shape, out: &mut BytesMut) -> Result<RequestResult, Failure> {
+        let mut put = |reply: &Reply| out.extend_from_slice(&reply.encoded(self.protocol));
+        match shape {
+            Shape::Encoded(reply) => out.extend_from_slice(reply),
+            Shape::Failed(failure) => return Err(failure.clone()),
+            Shape::One(part) => out.extend_from_slice(self.reply(*part)?),
+            Shape::Values(parts) => {
+                let replies = self.replies(parts)?;
+                array_header(replies.len(), out);
+                replies.iter().for_each(|reply| out.extend_from_slice(&reply[b"*1\r\n".len()..]));
+            }
+            Shape::Sum(parts) => {
+                let count = |reply: &[u8]| integer(reply.get(1..)?.trim_ascii_end());
+                put(&Reply::Integer(self.replies(parts)?.into_iter().filter_map(count).sum()));
+            }
+            Shape::Constant(parts, reply) => self.replies(parts).map(|_| put(reply))?,
+            Shape::Transaction(shapes) => {
+                let mut keyed = self.tasks.iter().filter(|task| task.key.is_some());
+                match (keyed.next().and_then(|task| task.result.as_ref()), keyed.next()) {
+                    (Some(Err(failure)), None) => return Err(failure.clone()),
+                    (Some(Ok(None)), None) => put(&Reply::NullArray),
+                    _ => {
+                        array_header(shapes.len(), out);
+                        let results = shapes.iter().map(|shape| self.write(shape, out));
+                        return Ok(results.max().unwrap_or(RequestResult::Ok));
+                    }
+                }
+            }
+        }
+        Ok(RequestResult::Ok)
+    }
+
+    fn reply(&self, part: Part) -> Result<&[u8], Failure> {
+        match &self.tasks[part.task].result {
+            Some(Err(failure)) => Err(failure.clone()),
+            Some(Ok(Some(replies))) if part.command < replies.len() => Ok(&replies[part.command]),
+            Some(Ok(_)) | None => Err(unreadable()),
+        }
+    }
+
+    /// The replies for all keys of one command, unless one has failed or is an error.
+    fn replies(&self, parts: &[Part]) -> Result<Vec<&[u8]>, Failure> {
+        let reply = |part: &Part| match self.reply(*part)? {
+            [b'-', text @ ..] => {
+                Err(Error::from(String::from_utf8_lossy(text.trim_ascii_end()).into_owned()).into())
+            }
+            reply => Ok(reply),
+        };
+        let may_have_written = |part: &Part| {
+            self.tasks[part.task].writes
+                && reply(part).err().is_none_or(|it: Failure| it.cause == Cause::Unknown)
+        };
+        parts.iter().map(reply).collect::<Result<_, Failure>>().map_err(|failure| {
+            let is_partial = parts.len() > 1 && parts.iter().any(may_have_written);
+            if is_partial { failure.after_changes() } else { failure }
+        })
+    }
+}
+
+impl Shape {
+    /// Hides the count of a DEL, which would reveal keys that the user may not read.
+    pub(super) fn without_count(self) -> Self {
+        match self {
+            Self::One(part) => Self::Constant(vec![part], Reply::Integer(0)),
+            Self::Sum(parts) => Self::Constant(parts, Reply::Integer(0)),
+            other => other,
+        }
+    }
+}
+
+pub(super) fn names_several_keys(command: &Command, args: &[Bytes]) -> bool {
+    let mut keys = command.keys_in(args);
+    keys.next().is_some_and(|first| keys.any(|key| key != first))
+}
+
+/// The failure for an answer that this build cannot decode.
+pub(super) fn unreadable() -> Failure {
+    let error =
+        Error::fixed("ERR outcome unknown: a replica sent an answer that this node cannot read");
+    Failure { error, cause: Cause::Unknown }
+}
+
+pub(super) fn array_header(count: usize, out: &mut impl for<'a> Extend<&'a u8>) {
+    let mut line = Vec::new();
+    header(b'*', count, &mut line);
+    out.extend(&line);
+}

@@ -1,0 +1,144 @@
+//! Answers the queries of Redis Sentinel, so that its clients move to another node when theirs fails.
+//!
+//! Every node names itself as the master, and the other nodes as sentinels. A node that is cut off names
+//! no master, so the client asks the next one. Nothing is ever published on Sentinel's channels.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::node::Node;
+use crate::api::backend::Backend;
+use crate::redis::reply::{Error, Outcome, Reply, is};
+use crate::redis::table::Command;
+
+/// Sentinel has about forty channels, all with short names.
+const SUBSCRIPTIONS_MAX: usize = 64;
+const CHANNEL_BYTES_MAX: usize = 64;
+
+/// The channels of a connection. Each is marked if it is a pattern.
+#[derive(Default)]
+pub(super) struct Subscriptions(BTreeSet<(bool, Bytes)>);
+
+/// SENTINEL.
+pub(super) fn query<B: Backend>(node: &Node<B>, args: &[Bytes]) -> Outcome {
+    let is_any = |word: &Bytes, names: &[&str]| names.iter().any(|name| is(word, name));
+    let (host, port) = &node.address;
+    match &args[1..] {
+        [query, _] if is_any(query, &["get-master-addr-by-name", "get-primary-addr-by-name"]) => {
+            let address = Reply::Array(vec![Reply::text(host), Reply::text(port.to_string())]);
+            Ok(if node.is_cut_off() { Reply::NullArray } else { address })
+        }
+        [query, name] if is_any(query, &["master", "primary"]) => Ok(master(node, name.clone())),
+        [query] if is_any(query, &["masters", "primaries"]) => {
+            let names = node.settings.sentinel_names.iter().cloned();
+            Ok(Reply::Array(names.map(|name| master(node, name.into())).collect()))
+        }
+        [query, _] if is(query, "sentinels") => Ok(Reply::Array(sentinels(node))),
+        [query, _] if is_any(query, &["replicas", "slaves"]) => Ok(Reply::Array(Vec::new())),
+        _ => Err(Error::subcommand(args)),
+    }
+}
+
+pub(super) fn role() -> Reply {
+    Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())])
+}
+
+/// The reply to PING while a RESP2 connection is subscribed.
+pub(super) fn pong(args: &[Bytes]) -> Reply {
+    Reply::Array(vec![Reply::text("pong"), Reply::Bulk(args.get(1).cloned().unwrap_or_default())])
+}
+
+fn master<B: Backend>(node: &Node<B>, name: Bytes) -> Reply {
+    let (host, port) = &node.address;
+    Reply::map([
+        ("name", Reply::Bulk(name)),
+        ("ip", Reply::text(host)),
+        ("port", Reply::text(port.to_string())),
+        ("flags", Reply::text(if node.is_cut_off() { "master,s_down,o_down" } else { "master" })),
+        ("role-reported", Reply::text("master")),
+        ("num-slaves", Reply::text("0")),
+        ("num-other-sentinels", Reply::text(sentinels(node).len().to_string())),
+        ("quorum", Reply::text("1")),
+    ])
+}
+
+/// The other nodes that have reported an open Redis port.
+fn sentinels<B: Backend>(node: &Node<B>) -> Vec<Reply> {
+    let (status, mut vitals) = (node.backend.status(), node.backend.vitals());
+    let others = status.members.into_iter().filter(|member| member.node_id != status.node_id);
+    let described = others.filter_map(|member| {
+        let (host, port) = vitals.remove(&member.node_id)?.redis?;
+        Some(Reply::map([
+            ("name", Reply::text(member.name)),
+            ("ip", Reply::text(host)),
+            ("port", Reply::text(port.to_string())),
+            ("runid", Reply::text(member.node_id)),
+            ("flags", Reply::text(if member.reachable { "sentinel" } else { "sentinel,s_down" })),
+        ]))
+    });
+    described.collect()
+}
+
+impl Subscriptions {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn add(
+        &mut self,
+        command: &Command,
+        patterns: bool,
+        names: &[Bytes],
+    ) -> Result<Vec<Reply>, Error> {
+        if !names.iter().all(|name| is_sentinel_channel(name)) {
+            return Err(Error::fixed(
+                "ERR publish/subscribe is not supported, except on Sentinel's channels",
+            ));
+        } else if self.0.len() + names.len() > SUBSCRIPTIONS_MAX {
+            return Err(format!(
+                "ERR a connection is limited to {SUBSCRIPTIONS_MAX} subscriptions"
+            )
+            .into());
+        }
+        let confirmations = names.iter().map(|name| {
+            self.0.insert((patterns, Bytes::copy_from_slice(name)));
+            self.confirmation(command, Some(name))
+        });
+        Ok(confirmations.collect())
+    }
+
+    /// Without names, it removes all.
+    pub(super) fn remove(
+        &mut self,
+        command: &Command,
+        patterns: bool,
+        names: &[Bytes],
+    ) -> Vec<Reply> {
+        let all = self.0.iter().filter(|it| it.0 == patterns).map(|it| it.1.clone());
+        let names: Vec<Bytes> = if names.is_empty() { all.collect() } else { names.to_vec() };
+        if names.is_empty() {
+            return vec![self.confirmation(command, None)];
+        }
+        let confirmations = names.into_iter().map(|name| {
+            self.0.remove(&(patterns, name.clone()));
+            self.confirmation(command, Some(&name))
+        });
+        confirmations.collect()
+    }
+
+    fn confirmation(&self, command: &Command, name: Option<&Bytes>) -> Reply {
+        Reply::Push(vec![
+            Reply::text(command.name),
+            Reply::optional(name),
+            Reply::count(self.0.len()),
+        ])
+    }
+}
+
+/// Sentinel's events start with a sign. The others are what its clients subscribe to.
+fn is_sentinel_channel(name: &[u8]) -> bool {
+    let starts = ["+", "-", "[-+]", "[+-]", "switch-master", "__sentinel__:"];
+    name.len() <= CHANNEL_BYTES_MAX
+        && (name == b"*" || starts.iter().any(|it| name.starts_with(it.as_bytes())))
+}

@@ -1,0 +1,374 @@
+//! The state of a connection. It checks each command, and answers it or adds it to the pipeline.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::future::join_all;
+
+use super::exclusive::{Exclusive, check_flush_mode, several_keys};
+use super::hello::{self, Client};
+use super::login::Login;
+use super::node::{Failure, Node};
+use super::pipeline::{Pipeline, Request, Returned};
+use super::plan::{Plan, Shape, array_header, names_several_keys};
+use super::sentinel::{self, Subscriptions};
+use super::transaction::{Transaction, Watched, aborted, not_atomic};
+use crate::api::access::{Grant, Rule};
+use crate::api::backend::Backend;
+use crate::api::usage::Usage;
+use crate::health::now_ms;
+use crate::protocol::register::{self, Operation, RegisterKey, State, Time};
+use crate::redis::commands::{Entry, check_size};
+use crate::redis::program::INTERPRETER;
+use crate::redis::reply::{Error, OK, Outcome, Protocol, Reply, SYNTAX, integer, is};
+use crate::redis::table::{
+    Access, Command, ConnectionCommand, ExclusiveCommand, Keys, Run, TransactionCommand,
+};
+use crate::types::Wall;
+
+pub(super) struct Session<'a, B> {
+    node: &'a Node<B>,
+    usage: Arc<Usage>,
+    login: Login,
+    client: Client,
+    database: u8,
+    subscriptions: Subscriptions,
+    watched: Option<Watched>,
+    transaction: Option<Transaction>,
+    /// The rest of a transaction that runs like a pipeline.
+    replay: VecDeque<Vec<Bytes>>,
+    pipeline: Pipeline,
+    /// It runs once the pipeline is empty. No command is admitted meanwhile.
+    exclusive: Option<(ExclusiveCommand, Exclusive)>,
+    is_closing: bool,
+}
+
+impl<'a, B: Backend> Session<'a, B> {
+    pub(super) fn new(node: &'a Node<B>, usage: Arc<Usage>) -> Self {
+        Self {
+            node,
+            login: Login::new(node.backend.security(), usage.remote()),
+            usage,
+            client: Client::new(),
+            database: 0,
+            subscriptions: Subscriptions::default(),
+            watched: None,
+            transaction: None,
+            replay: VecDeque::new(),
+            pipeline: Pipeline::new(node.settings.ordered_pipelines),
+            exclusive: None,
+            is_closing: false,
+        }
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.exclusive.is_none() && self.pipeline.has_room()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.exclusive.is_none() && self.pipeline.is_empty()
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        self.is_closing
+    }
+
+    pub(super) fn is_known(&mut self) -> bool {
+        self.login.is_known()
+    }
+
+    /// The memory of the commands that have not run.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.pipeline.held_bytes() + self.transaction.as_ref().map_or(0, Transaction::held_bytes)
+    }
+
+    /// Without `has_memory`, a transaction takes no further command.
+    pub(super) fn admit(&mut self, args: Vec<Bytes>, has_memory: bool) {
+        let mut plan = Plan::new(self.client.protocol);
+        let named = Command::named(&args[0]);
+        plan.counted = named.map(|command| (command, Instant::now()));
+        plan.shape = match self.dispatch(args, has_memory, &mut plan) {
+            Ok(Some(shape)) => shape,
+            Ok(None) => return,
+            Err(error) => {
+                self.transaction.iter_mut().for_each(Transaction::doom);
+                Shape::Failed(error.into())
+            }
+        };
+        self.pipeline.push(plan);
+    }
+
+    /// Admits the next command of a transaction that runs like a pipeline, if there is one.
+    pub(super) fn replay_next(&mut self) -> bool {
+        self.replay.pop_front().map(|args| self.admit(args, true)).is_some()
+    }
+
+    /// Answers a request that could not be parsed.
+    pub(super) fn refuse(&mut self, error: Error) {
+        self.transaction.iter_mut().for_each(Transaction::doom);
+        let mut plan = Plan::new(self.client.protocol);
+        plan.shape = Shape::Failed(error.into());
+        self.pipeline.push(plan);
+    }
+
+    pub(super) fn close_with(&mut self, error: Error) {
+        self.refuse(error);
+        self.is_closing = true;
+    }
+
+    pub(super) fn take_replies(&mut self, out: &mut BytesMut) {
+        self.pipeline.take_replies(out, |plan, result| {
+            if let Some((command, began)) = plan.counted {
+                self.node.meters.record(command.number(), result, began.elapsed());
+            }
+        });
+    }
+
+    /// Runs the next round, or else the exclusive command.
+    pub(super) async fn advance(&mut self) {
+        if !self.pipeline.is_empty() {
+            let round = self.pipeline.next_round();
+            let returned = join_all(round.iter().map(|request| self.run(request))).await;
+            self.pipeline.end_round(round, returned);
+        } else if let Some((which, exclusive)) = self.exclusive.take() {
+            let mut plan = Plan::new(self.client.protocol);
+            plan.counted = Some((exclusive.command, exclusive.began));
+            let reply = exclusive.run(which, self.node, &self.usage, &mut self.watched).await;
+            plan.shape = reply.map_or_else(Shape::Failed, |reply| self.encoded(&reply));
+            self.pipeline.push(plan);
+        }
+    }
+
+    async fn run(&self, request: &Request) -> Returned {
+        let operation = self.pipeline.operation(request, self.node.limits);
+        let is_program = matches!(operation, Operation::Run(_));
+        match (request.key.clone(), operation) {
+            (None, Operation::Run(program)) => {
+                tokio::task::yield_now().await;
+                Returned::Output(program.run(INTERPRETER, &State::default(), local_time()).1)
+            }
+            (None, _) => unreachable!("only a script has no key"),
+            (Some(key), operation) => {
+                let run = self.node.run(
+                    register::Request { key, operation },
+                    request.command,
+                    &self.usage,
+                );
+                match run.await {
+                    Ok(answer) if is_program => Returned::Output(answer.value),
+                    Ok(_) => Returned::Stored,
+                    Err(failure) => Returned::Failed(failure),
+                }
+            }
+        }
+    }
+
+    /// `None` if the command waits to run exclusively. An error dooms an open transaction.
+    fn dispatch(
+        &mut self,
+        args: Vec<Bytes>,
+        has_memory: bool,
+        plan: &mut Plan,
+    ) -> Result<Option<Shape>, Error> {
+        let command = Command::of(&args)?;
+        let grant = self.check(command, &args)?;
+        let reply = match (command.run, &mut self.transaction) {
+            (Run::Transaction(TransactionCommand::Quit), _) => {
+                self.is_closing = true;
+                OK
+            }
+            (Run::Transaction(TransactionCommand::Exec), Some(_)) => {
+                return self.exec(command, plan).map(Some);
+            }
+            (Run::Transaction(TransactionCommand::Discard), Some(_)) => {
+                (self.transaction, self.watched) = (None, None);
+                OK
+            }
+            (_, Some(_)) if !has_memory => return Err(self.node.out_of_memory()),
+            (_, Some(transaction)) => {
+                transaction.queue(command, &args)?;
+                // It counts as a part of EXEC.
+                plan.counted = None;
+                Reply::status("QUEUED")
+            }
+            (Run::Transaction(TransactionCommand::Multi), None) => {
+                self.transaction = Some(Transaction::default());
+                OK
+            }
+            (Run::Transaction(_), None) => {
+                return Err(format!("ERR {} without MULTI", command.name.to_uppercase()).into());
+            }
+            (Run::Exclusive(which), None) => {
+                let (database, began) = (self.database, Instant::now());
+                self.exclusive = Some((which, Exclusive { command, args, database, grant, began }));
+                return Ok(None);
+            }
+            (Run::Pure(_) | Run::Script | Run::Connection(_), None) => {
+                return self.plan(command, args, &grant, plan).map(Some);
+            }
+        };
+        Ok(Some(self.encoded(&reply)))
+    }
+
+    /// The checks that apply before a command is queued or run.
+    fn check(&self, command: &Command, args: &[Bytes]) -> Result<Grant, Error> {
+        let grant = self.login.check(command, args)?;
+        let most = RegisterKey::NAME_BYTES_MAX;
+        if command.keys_in(args).any(|key| key.len() > most) {
+            return Err(format!("ERR a key is limited to {most} bytes").into());
+        }
+        let needs_one_key =
+            matches!(command.run, Run::Script | Run::Exclusive(ExclusiveCommand::Watch));
+        if needs_one_key && names_several_keys(command, args) {
+            return Err(several_keys(command));
+        }
+        Ok(grant)
+    }
+
+    fn exec(&mut self, exec: &'static Command, plan: &mut Plan) -> Result<Shape, Error> {
+        let (transaction, watched) =
+            (self.transaction.take().unwrap_or_default(), self.watched.take());
+        transaction.check(self.database, watched.as_ref(), self.node.settings.allow_non_atomic)?;
+        // A role may have been revoked since the commands were queued.
+        let grants =
+            transaction.commands.iter().map(|(command, args)| self.login.check(command, args));
+        let grants: Vec<Grant> =
+            grants.collect::<Result<_, _>>().map_err(|error| aborted(&error.0))?;
+        if transaction.has_exclusive_command() {
+            let mut header = Vec::new();
+            array_header(transaction.commands.len(), &mut header);
+            self.replay.extend(transaction.commands.into_iter().map(|(_, args)| args));
+            return Ok(Shape::Encoded(header.into()));
+        }
+        watched.into_iter().for_each(|(key, version)| plan.watch(key, version, exec));
+        let shapes =
+            transaction.commands.into_iter().zip(grants).map(|((command, args), grant)| {
+                self.plan(command, args, &grant, plan)
+                    .unwrap_or_else(|error| Shape::Failed(Failure::from(error)))
+            });
+        Ok(Shape::Transaction(shapes.collect()))
+    }
+
+    /// Answers a command that needs no key, and adds any other to the plan.
+    fn plan(
+        &mut self,
+        command: &'static Command,
+        mut args: Vec<Bytes>,
+        grant: &Grant,
+        plan: &mut Plan,
+    ) -> Result<Shape, Error> {
+        match (command.run, command.keys) {
+            (Run::Connection(which), _) => return self.connection_command(which, command, &args),
+            (Run::Pure(run), Keys::NoKey) => {
+                let reply = run(&mut Entry::new(None, local_time(), 0), &args)?;
+                let is_listening =
+                    self.client.protocol == Protocol::Resp2 && !self.subscriptions.is_empty();
+                let reply = if is_listening && command.name == "ping" {
+                    sentinel::pong(&args)
+                } else {
+                    reply
+                };
+                return Ok(self.encoded(&reply));
+            }
+            (Run::Script, _) if command.name.starts_with("evalsha") => {
+                let source = self.node.scripts.source(&args[1]);
+                args[1] =
+                    source.ok_or(Error::fixed("NOSCRIPT No matching script. Please use EVAL."))?;
+            }
+            (Run::Script, _) => _ = self.node.scripts.load(&args[1])?,
+            (_, Keys::Pairs) => self.check_pairs(command, &args)?,
+            _ => {}
+        }
+        let is_secret = command.access == Access::Write
+            && command.keys == Keys::All
+            && !command.keys_in(&args).all(|key| grant.may_read(key));
+        let shape = plan.add(self.database, command, args);
+        Ok(if is_secret { shape.without_count() } else { shape })
+    }
+
+    /// An MSET that is wrong in one pair must not set the others.
+    fn check_pairs(&self, command: &Command, args: &[Bytes]) -> Result<(), Error> {
+        if args.len().is_multiple_of(2) {
+            return Err(Error::arity(command.name));
+        } else if !self.node.settings.allow_non_atomic && names_several_keys(command, args) {
+            return Err(format!("ERR {}", not_atomic("MSET")).into());
+        }
+        let mut values = args[2..].iter().step_by(2);
+        values.try_for_each(|value| check_size(value.len(), self.node.limits.value_bytes))
+    }
+
+    fn connection_command(
+        &mut self,
+        which: ConnectionCommand,
+        command: &Command,
+        args: &[Bytes],
+    ) -> Result<Shape, Error> {
+        let reply = match which {
+            ConnectionCommand::Auth => match &args[1..] {
+                [token] => self.login.authenticate(None, token).map(|()| OK)?,
+                [user, token] => self.login.authenticate(Some(user), token).map(|()| OK)?,
+                _ => return Err(SYNTAX),
+            },
+            ConnectionCommand::Client => self.client.command(args)?,
+            ConnectionCommand::Command => hello::commands(args)?,
+            ConnectionCommand::Hello => self.client.hello(command, args, &mut self.login)?,
+            ConnectionCommand::Info => hello::info(self.node, args),
+            ConnectionCommand::Role => sentinel::role(),
+            ConnectionCommand::Script => self.script(command, args)?,
+            ConnectionCommand::Select => {
+                let database =
+                    u8::try_from(integer(&args[1])?).ok().filter(|it| *it < RegisterKey::DATABASES);
+                self.database = database.ok_or(Error::fixed("ERR DB index is out of range"))?;
+                OK
+            }
+            ConnectionCommand::Sentinel => sentinel::query(self.node, args)?,
+            ConnectionCommand::Subscribe { patterns } => {
+                let replies = self.subscriptions.add(command, patterns, &args[1..])?;
+                return Ok(self.all_encoded(&replies));
+            }
+            ConnectionCommand::Unsubscribe { patterns } => {
+                let replies = self.subscriptions.remove(command, patterns, &args[1..]);
+                return Ok(self.all_encoded(&replies));
+            }
+            ConnectionCommand::Unwatch => {
+                self.watched = None;
+                OK
+            }
+        };
+        Ok(self.encoded(&reply))
+    }
+
+    fn script(&self, command: &Command, args: &[Bytes]) -> Outcome {
+        let scripts = &self.node.scripts;
+        match &args[1..] {
+            [load, source] if is(load, "load") => scripts.load(source).map(Reply::Bulk),
+            [exists, names @ ..] if is(exists, "exists") => Ok(Reply::Array(
+                names.iter().map(|name| Reply::count(scripts.source(name).is_some())).collect(),
+            )),
+            [flush, mode @ ..] if is(flush, "flush") => {
+                check_flush_mode(mode)?;
+                self.login.require(command, Rule::Write)?;
+                scripts.flush();
+                Ok(OK)
+            }
+            _ => Err(Error::subcommand(args)),
+        }
+    }
+
+    fn encoded(&self, reply: &Reply) -> Shape {
+        Shape::Encoded(reply.encoded(self.client.protocol))
+    }
+
+    fn all_encoded(&self, replies: &[Reply]) -> Shape {
+        Shape::Encoded(
+            replies.iter().flat_map(|reply| reply.encoded(self.client.protocol)).collect(),
+        )
+    }
+}
+
+fn local_time() -> Time {
+    let now = Wall(now_ms());
+    Time { earliest: now, latest: now }
+}

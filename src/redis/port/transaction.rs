@@ -1,0 +1,96 @@
+//! The commands between MULTI and EXEC, and whether they can run.
+
+use bytes::Bytes;
+
+use crate::protocol::register::RegisterKey;
+use crate::redis::parser;
+use crate::redis::reply::Error;
+use crate::redis::table::{Command, ConnectionCommand, ExclusiveCommand, Run};
+
+/// The size of the queued commands.
+const BYTES_MAX: usize = 32 << 20;
+
+/// The key that WATCH has named, and its version then.
+pub(super) type Watched = (RegisterKey, u64);
+
+#[derive(Default)]
+pub(super) struct Transaction {
+    pub(super) commands: Vec<(&'static Command, Vec<Bytes>)>,
+    bytes: usize,
+    /// Whether a command was refused, so that EXEC must run none.
+    is_doomed: bool,
+}
+
+impl Transaction {
+    pub(super) fn held_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn doom(&mut self) {
+        *self = Self { is_doomed: true, ..Self::default() };
+    }
+
+    pub(super) fn queue(&mut self, command: &'static Command, args: &[Bytes]) -> Result<(), Error> {
+        use ConnectionCommand::{Auth, Hello, Select, Subscribe, Unsubscribe};
+        if let Run::Transaction(_)
+        | Run::Exclusive(ExclusiveCommand::Watch)
+        | Run::Connection(Auth | Hello | Select | Subscribe { .. } | Unsubscribe { .. }) =
+            command.run
+        {
+            return Err(
+                format!("ERR Command '{}' not allowed inside a transaction", command.name).into()
+            );
+        } else if self.is_doomed {
+            return Ok(());
+        }
+        self.bytes += parser::size(args);
+        if self.bytes > BYTES_MAX {
+            return Err(format!("ERR a transaction is limited to {BYTES_MAX} bytes").into());
+        }
+        // A copy, because a small argument would otherwise keep a whole read buffer alive.
+        self.commands.push((command, args.iter().map(|it| Bytes::copy_from_slice(it)).collect()));
+        Ok(())
+    }
+
+    /// Whether it has a command that cannot share a request with others.
+    pub(super) fn has_exclusive_command(&self) -> bool {
+        self.commands.iter().any(|(command, _)| matches!(command.run, Run::Exclusive(_)))
+    }
+
+    /// Fails if EXEC must not run it.
+    pub(super) fn check(
+        &self,
+        database: u8,
+        watched: Option<&Watched>,
+        allows_non_atomic: bool,
+    ) -> Result<(), Error> {
+        let mut keys = self.commands.iter().flat_map(|(command, args)| command.keys_in(args));
+        let is_atomic = !self.has_exclusive_command()
+            && match watched {
+                Some((watched, _)) => {
+                    keys.all(|key| watched.database() == database && watched.name() == key)
+                }
+                None => keys.next().is_none_or(|first| keys.all(|key| key == first)),
+            };
+        if self.is_doomed {
+            Err(Error::fixed("EXECABORT Transaction discarded because of previous errors."))
+        } else if !is_atomic && watched.is_some() {
+            Err(aborted("after WATCH, a transaction can use only the watched key"))
+        } else if !is_atomic && !allows_non_atomic {
+            Err(aborted(&not_atomic("a transaction")))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+pub(super) fn aborted(why: &str) -> Error {
+    format!("EXECABORT Transaction discarded because of: {why}").into()
+}
+
+pub(super) fn not_atomic(what: &str) -> String {
+    format!(
+        "{what} over several keys cannot be atomic in Coterie; use one key or a plain pipeline, or \
+         set redis.allow_non_atomic = true on the server to run it key by key"
+    )
+}

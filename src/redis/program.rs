@@ -1,0 +1,246 @@
+//! What the port sends to a key's proposer, and the interpreter that runs it there.
+//!
+//! ```text
+//!   code     value limit ‖ script time ‖ block...
+//!   block    0 ‖ protocol ‖ watched version + 1, or 0 ‖ count ‖ (count ‖ argument...)...
+//!            1 (watch)   2 (dump)   3 ‖ dumped value (restore)
+//!   output   for each block that ran: 0 if its watched key has changed, or count + 1 ‖ reply...
+//! ```
+//!
+//! Numbers are varints, and byte strings start with their length. A *block* is one command or one
+//! transaction. A program blocks its worker and its output travels in one message, so it stops early
+//! if it has used much of either. The port then sends the remaining blocks again.
+
+use std::time::Duration;
+
+use bytes::{BufMut as _, Bytes};
+
+use super::commands::Entry;
+use super::reply::{Error, Outcome, Protocol, Reply};
+use super::script;
+use super::table::{Command, Run};
+use crate::protocol::codec::{DecodeError, Reader, Write as _};
+use crate::protocol::register::{Interpreter, State, Step, Time, Value};
+use crate::types::Wall;
+
+/// No further block starts once the output has this size.
+const OUTPUT_BYTES: usize = 1 << 20;
+/// What a request, or the replies of a block, may hold besides one value.
+const SLACK_BYTES: usize = 8 << 20;
+/// The scripts of one transaction may together run this many times as long as one may.
+const SCRIPTS_PER_BLOCK: u32 = 5;
+
+pub(crate) const INTERPRETER: Interpreter = Interpreter(|code, state, time| {
+    // The port reports an empty output as an error.
+    interpret(code.clone(), state, time).unwrap_or((Step::Keep, Bytes::new()))
+});
+
+/// The settings of the client's node that apply on the proposer.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    pub(super) value_bytes: usize,
+    pub(super) script_time: Duration,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Block {
+    Commands {
+        protocol: Protocol,
+        /// They run only if the key, or its tombstone, still has this version.
+        watched: Option<u64>,
+        commands: Vec<Vec<Bytes>>,
+    },
+    /// Gives the key a version, also if it has never existed. It must be the only block.
+    Watch,
+    /// Replies with the key's type, expiry and value, or not at all if it is absent.
+    Dump,
+    Restore(Bytes),
+}
+
+/// The encoded replies of a block. `None` if its watched key has changed.
+pub(super) type Replies = Option<Vec<Bytes>>;
+
+struct Machine {
+    entry: Entry,
+    limits: Limits,
+    script_time_used: Duration,
+}
+
+impl Limits {
+    /// The most that a request, or the replies to one command or transaction, may hold.
+    pub(super) fn message_bytes(self) -> usize {
+        self.value_bytes + SLACK_BYTES
+    }
+
+    fn check_reply(self, size: usize) -> Result<(), Error> {
+        let most = self.message_bytes();
+        let text = || format!("ERR the reply would exceed {most} bytes; ask for less at a time");
+        if size <= most { Ok(()) } else { Err(text().into()) }
+    }
+}
+
+pub(super) fn encode<'a>(limits: Limits, blocks: impl IntoIterator<Item = &'a Block>) -> Bytes {
+    let mut code = Vec::new();
+    code.varint(limits.value_bytes as u64);
+    code.varint(u64::try_from(limits.script_time.as_micros()).unwrap_or(u64::MAX));
+    for block in blocks {
+        match block {
+            Block::Commands { protocol, watched, commands } => {
+                code.put_slice(&[0, *protocol as u8]);
+                code.varint(watched.map_or(0, |version| version + 1));
+                code.varint(commands.len() as u64);
+                for args in commands {
+                    code.varint(args.len() as u64);
+                    args.iter().for_each(|argument| code.bytes(argument));
+                }
+            }
+            Block::Watch => code.put_u8(1),
+            Block::Dump => code.put_u8(2),
+            Block::Restore(dumped) => {
+                code.put_u8(3);
+                code.bytes(dumped);
+            }
+        }
+    }
+    code.into()
+}
+
+/// The replies of the blocks that ran. `None` if none did.
+pub(super) fn decode_output(output: Bytes) -> Option<Vec<Replies>> {
+    let (mut reader, mut all) = (Reader::new(output), Vec::new());
+    while all.is_empty() || !reader.is_at_end() {
+        let count = reader.varint().ok()?.checked_sub(1);
+        let replies = count.map(|count| (0..count).map(|_| reader.bytes()).collect());
+        all.push(replies.transpose().ok()?);
+    }
+    Some(all)
+}
+
+fn interpret(code: Bytes, state: &State, time: Time) -> Result<(Step, Bytes), DecodeError> {
+    let mut code = Reader::new(code);
+    let value_bytes =
+        usize::try_from(code.varint()?).map_err(|_| DecodeError::Malformed("limit"))?;
+    let limits = Limits { value_bytes, script_time: Duration::from_micros(code.varint()?) };
+    let entry = Entry::new(state.value.clone(), time, value_bytes);
+    let mut machine = Machine { entry, limits, script_time_used: Duration::ZERO };
+    let mut output = Vec::new();
+    while !code.is_at_end()
+        && output.len() < OUTPUT_BYTES
+        && machine.script_time_used <= limits.script_time
+    {
+        let replies = machine.run(decode_block(&mut code)?, state.changed.0)?;
+        output.varint(replies.as_ref().map_or(0, |replies| replies.len() as u64 + 1));
+        replies.iter().flatten().for_each(|reply| output.bytes(reply));
+    }
+    Ok((machine.entry.into_step(), output.into()))
+}
+
+fn decode_block(code: &mut Reader) -> Result<Block, DecodeError> {
+    Ok(match code.u8()? {
+        0 => {
+            let protocol = if code.u8()? == 3 { Protocol::Resp3 } else { Protocol::Resp2 };
+            let (watched, count) = (code.varint()?.checked_sub(1), code.count(1)?);
+            let args = |code: &mut Reader| (0..code.count(1)?).map(|_| code.bytes()).collect();
+            let commands = (0..count).map(|_| args(code)).collect::<Result<_, _>>()?;
+            Block::Commands { protocol, watched, commands }
+        }
+        1 => Block::Watch,
+        2 => Block::Dump,
+        3 => Block::Restore(code.bytes()?),
+        _ => return Err(DecodeError::Malformed("block")),
+    })
+}
+
+impl Machine {
+    /// `version` is that of the state before the program.
+    fn run(&mut self, block: Block, version: u64) -> Result<Replies, DecodeError> {
+        let mut replies = Vec::new();
+        match block {
+            Block::Commands { watched: Some(watched), .. }
+                if watched != version || self.entry.is_changed() =>
+            {
+                return Ok(None);
+            }
+            Block::Commands { protocol, commands, .. } => {
+                let mut size = 0;
+                for args in commands {
+                    let reply = Reply::from(self.run_command(&args, size)).encoded(protocol);
+                    size += reply.len();
+                    replies.push(reply);
+                }
+            }
+            // Without a tombstone, a key that is created and deleted again could look unchanged.
+            Block::Watch if version == 0 => self.entry.replace(None),
+            Block::Watch => {}
+            Block::Dump => replies.extend(self.entry.stored().map(dump)),
+            Block::Restore(dumped) => self.entry.replace(Some(undump(dumped)?)),
+        }
+        Ok(Some(replies))
+    }
+
+    /// `replied` is the size of the earlier replies of its block.
+    fn run_command(&mut self, args: &[Bytes], replied: usize) -> Outcome {
+        let (command, limits) = (Command::of(args)?, self.limits);
+        match command.run {
+            Run::Pure(run) => {
+                let reply = run(&mut self.entry, args)?;
+                // A write has happened, and returns no more than the request and the key have held.
+                if !command.writes() {
+                    limits.check_reply(replied + reply.size())?;
+                }
+                Ok(reply)
+            }
+            Run::Script if self.script_time_used > limits.script_time * SCRIPTS_PER_BLOCK => Err(
+                Error::fixed("ERR this transaction's scripts took too long; this one was not run"),
+            ),
+            Run::Script => {
+                let room = limits.message_bytes().saturating_sub(replied);
+                let call = script::Call {
+                    args,
+                    may_write: command.writes(),
+                    time: limits.script_time,
+                    room,
+                };
+                let (outcome, took) = script::run(&mut self.entry, &call);
+                self.script_time_used += took;
+                outcome
+            }
+            Run::Connection(_) | Run::Transaction(_) | Run::Exclusive(_) => {
+                Err(Error::fixed("ERR this command cannot run on a key"))
+            }
+        }
+    }
+}
+
+fn dump(Value { kind, bytes, expiry, margin_ms }: Value) -> Bytes {
+    let mut dumped = vec![kind];
+    dumped.varint(expiry.map_or(0, |expiry| expiry.0));
+    dumped.put_u32_le(margin_ms);
+    dumped.put_slice(&bytes);
+    dumped.into()
+}
+
+fn undump(dumped: Bytes) -> Result<Value, DecodeError> {
+    let mut reader = Reader::new(dumped);
+    let (kind, expiry, margin_ms) = (reader.u8()?, reader.varint()?, reader.u32()?);
+    Ok(Value {
+        kind,
+        bytes: reader.rest(),
+        expiry: (expiry != 0).then_some(Wall(expiry)),
+        margin_ms,
+    })
+}
+
+/// For the fuzz target: whether a stored value decodes. If so, it must encode to the same bytes.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn check_stored(kind: u8, bytes: Bytes) -> bool {
+    let value = Some(Value { kind, bytes, expiry: None, margin_ms: 0 });
+    let mut entry = Entry::new(value.clone(), Time { earliest: Wall(0), latest: Wall(0) }, 0);
+    let is_valid = entry.decode().is_ok();
+    assert_eq!(entry.stored(), value);
+    is_valid
+}
+
+#[cfg(test)]
+#[path = "program_tests.rs"]
+mod tests;

@@ -1,0 +1,298 @@
+//! Commands, transactions and scripts, as the proposer runs them.
+
+use std::time::Instant;
+
+use super::*;
+use crate::protocol::register::Kind;
+use crate::types::Stamp;
+
+const NOW: u64 = 1_800_000_000_000;
+
+/// One key, on which each call is one program.
+struct Key {
+    state: State,
+    limits: Limits,
+}
+
+impl Key {
+    fn new() -> Self {
+        let limits = Limits { value_bytes: 1 << 20, script_time: Duration::from_millis(20) };
+        Self { state: State::default(), limits }
+    }
+
+    fn run(&mut self, blocks: &[Block]) -> Vec<Replies> {
+        let time = Time { earliest: Wall(NOW), latest: Wall(NOW) };
+        let (step, output) = INTERPRETER.0(&encode(self.limits, blocks), &self.state, time);
+        if let Step::Store(value) = step {
+            let stamp = Stamp(self.state.stamp.0 + 1);
+            self.state = State { stamp, changed: stamp, value };
+        }
+        decode_output(output).unwrap()
+    }
+
+    /// The reply, with spaces for line ends.
+    fn call(&mut self, words: &[&str]) -> String {
+        let replies = self.run(&[block(None, &[words])]).remove(0).unwrap();
+        String::from_utf8_lossy(&replies[0]).replace("\r\n", " ").trim_end().to_owned()
+    }
+
+    fn eval(&mut self, script: &str) -> String {
+        self.call(&["EVAL", script, "1", "k", "argument"])
+    }
+
+    /// Each line has a command, an arrow, and the start of its reply.
+    #[track_caller]
+    fn play(&mut self, lines: &str) {
+        for (command, expected) in lines.lines().filter_map(|line| line.split_once(" => ")) {
+            let reply = self.call(&command.split_whitespace().collect::<Vec<_>>());
+            let matches =
+                reply == expected || expected.starts_with('-') && reply.starts_with(expected);
+            assert!(matches, "{command} => {reply}");
+        }
+    }
+}
+
+fn block(watched: Option<u64>, commands: &[&[&str]]) -> Block {
+    let args = |words: &&[&str]| words.iter().map(|word| Bytes::from((*word).to_owned())).collect();
+    Block::Commands {
+        protocol: Protocol::Resp2,
+        watched,
+        commands: commands.iter().map(args).collect(),
+    }
+}
+
+#[test]
+fn strings() {
+    Key::new().play(
+        "SET k a XX => $-1
+         SET k a nx GET => $-1
+         SET k b NX GET => $1 a
+         SETNX k b => :0
+         SET k b NX XX => -ERR syntax error
+         SET k b EX 1 KEEPTTL => -ERR syntax error
+         SET k b PERSIST => -ERR syntax error
+         SET k b EX 0 => -ERR invalid expire time in 'set' command
+         SETEX k 9223372036854775807 b => -ERR invalid expire time in 'setex' command
+         INCR k => -ERR value is not an integer
+         GETSET k 9223372036854775806 => $1 a
+         INCR k => :9223372036854775807
+         INCRBY k 1 => -ERR increment or decrement would overflow
+         DECRBY k -9223372036854775808 => -ERR decrement would overflow
+         MSET k 1 k 22 => +OK
+         MGET k k => *2 $2 22 $2 22
+         STRLEN k => :2
+         GETDEL k => $2 22
+         DECR k => :-1",
+    );
+}
+
+#[test]
+fn expiry() {
+    Key::new().play(
+        "TTL k => :-2
+         EXPIRE k 1 => :0
+         PSETEX k 1500 1 => +OK
+         INCR k => :2
+         SET k v KEEPTTL => +OK
+         TTL k => :2
+         PEXPIRE k 1500 GT => :0
+         PEXPIRE k 1400 XX LT => :1
+         PEXPIRETIME k => :1800000001400
+         EXPIRE k 1 NX GT => -ERR NX and XX, GT or LT
+         GETEX k PERSIST => $1 v
+         PERSIST k => :0
+         EXPIRE k 1 GT => :0
+         PEXPIREAT k 9223372036854775807 => :1
+         PTTL k => :9223370236854775807
+         SET k v => +OK
+         TTL k => :-1
+         EXPIRE k -1 => :1
+         SET k v PXAT 5 => +OK
+         EXISTS k => :0",
+    );
+}
+
+#[test]
+fn the_margin_for_clock_skew_is_not_shown() {
+    let mut key = Key::new();
+    key.play("SET k v PX 1000 => +OK");
+    key.state.value.as_mut().unwrap().extend_margin(60_000);
+    key.play("PTTL k => :1000");
+}
+
+#[test]
+fn collections() {
+    Key::new().play(
+        "HSET k b 1 a 2 b 3 => :2
+         HSET k c => -ERR wrong number of arguments
+         HSETNX k a 9 => :0
+         HINCRBY k a 5 => :7
+         HGETALL k => *4 $1 a $1 7 $1 b $1 3
+         HMGET k b c => *2 $1 3 $-1
+         GET k => -WRONGTYPE
+         SADD k a => -WRONGTYPE
+         MGET k => *1 $-1
+         HDEL k a a b c => :2
+         TYPE k => +none
+         SADD k b a b => :2
+         EXPIRE k 9 => :1
+         SREM k a c => :1
+         SMEMBERS k => *1 $1 b
+         TTL k => :9
+         SREM k b => :1
+         LPOP k 1 => *-1
+         RPUSH k c d e => :3
+         TTL k => :-1
+         LPUSH k b a => :5
+         LRANGE k -100 -4 => *2 $1 a $1 b
+         LRANGE k 3 1 => *0
+         LINDEX k -1 => $1 e
+         RPOP k 2 => *2 $1 e $1 d
+         LPOP k 0 => *0
+         LTRIM k 1 9223372036854775807 => +OK
+         LPOP k => $1 b
+         LTRIM k 1 0 => +OK
+         EXISTS k => :0",
+    );
+}
+
+#[test]
+fn a_value_or_a_collection_stops_at_the_limit_and_can_still_shrink() {
+    let mut key = Key::new();
+    key.limits.value_bytes = 8;
+    key.play(
+        "SET k 123456789 => -ERR the value would have 9 bytes, but limits.value_bytes allows 8
+         HSET k a 1 b 2 => :2
+         HSET k a 11 => -ERR the value would have 9 bytes
+         HGET k a => $1 1",
+    );
+    key.limits.value_bytes = 1;
+    key.play("HDEL k a => :1");
+    assert_eq!(
+        key.state.value.map(|it| (it.kind, it.bytes)),
+        Some((Kind::Hash as u8, "\x01b\x012".into()))
+    );
+}
+
+#[test]
+fn a_watched_key_must_keep_its_version_even_if_it_is_absent() {
+    let mut key = Key::new();
+    key.run(&[Block::Watch]);
+    let exec = [block(Some(key.state.changed.0), &[&["SET", "k", "mine"]])];
+    let after_a_write = [block(None, &[&["SET", "k", "1"], &["DEL", "k"]]), exec[0].clone()];
+    assert_eq!(key.run(&after_a_write)[1], None);
+    assert_eq!((key.run(&exec), &key.state.value), (vec![None], &None));
+
+    key.run(&[Block::Watch]);
+    let exec = [block(Some(key.state.changed.0), &[&["SET", "k", "mine"]])];
+    key.play("DEL k => :0");
+    assert_eq!(key.run(&exec), [Some(vec!["+OK\r\n".into()])]);
+}
+
+#[test]
+fn a_dump_restores_the_type_and_the_expiry() {
+    let (mut from, mut to) = (Key::new(), Key::new());
+    from.play("RPUSH k a => :1\nEXPIRE k 5 => :1");
+    let dumped = from.run(&[Block::Dump]).remove(0).unwrap().remove(0);
+    to.run(&[Block::Restore(dumped)]);
+    assert_eq!(to.state.value, from.state.value);
+}
+
+#[test]
+fn the_output_of_a_program_is_bounded() {
+    let mut key = Key::new();
+    key.call(&["SET", "k", &"v".repeat(600_000)]);
+    assert_eq!(key.run(&vec![block(None, &[&["GET", "k"]]); 100]).len(), 2);
+    let replies = key.run(&[block(None, &[&["GET", "k"][..]; 100])]).remove(0).unwrap();
+    assert!(
+        replies[10].starts_with(b"$600000") && replies[99].starts_with(b"-ERR the reply would")
+    );
+}
+
+#[test]
+fn scripts_convert_values_as_redis_does() {
+    let mut key = Key::new();
+    for (script, expected) in [
+        (
+            "return {KEYS[1], ARGV[1], 3.99, true, false, {}, nil, 1}",
+            "*6 $1 k $8 argument :3 :1 $-1 *0",
+        ),
+        (
+            "return {redis.call('get', KEYS[1]) == false, redis.call('type', KEYS[1]).ok}",
+            "*2 :1 $4 none",
+        ),
+        (
+            "redis.call('set', KEYS[1], 1700000000000) return redis.call('get', KEYS[1])",
+            "$13 1700000000000",
+        ),
+        ("return tostring(10 / 2) .. tostring(1700000000.123456)", "$16 51700000000.1235"),
+        ("return redis.pcall('lpop', KEYS[1]).err:sub(1, 9)", "$9 WRONGTYPE"),
+        (
+            "return select(2, pcall(redis.call, 'nosuch'))",
+            "$38 ERR Unknown command called from script",
+        ),
+        ("return redis.error_reply('MINE no')", "-MINE no"),
+        ("#!lua\nreturn redis.status_reply(redis.sha1hex(''):sub(1, 8))", "+da39a3ee"),
+        ("redis.call('del', KEYS[1]) error('kept')", "-ERR user_script:1: kept"),
+    ] {
+        assert_eq!(key.eval(script), expected, "{script}");
+    }
+    assert_eq!(key.state.value, None);
+}
+
+#[test]
+fn a_script_reaches_nothing_but_its_key() {
+    let mut key = Key::new();
+    for script in [
+        "return redis.call('get', 'other')",
+        "return redis.call('del', KEYS[1], 'other')",
+        "return redis.call('flushall')",
+        "return redis.call('eval', 'return 1', 0)",
+        "return loadstring",
+        "return os.time()",
+        "return coroutine",
+        "return getfenv()",
+        "leak = 1",
+        "rawset(_G, 'leak', 1)",
+        "setmetatable(_G, nil)",
+        "getmetatable('').__index.len = nil",
+        "getmetatable('').__index = nil",
+        "redis.call = nil",
+        "\x1bLua",
+    ] {
+        assert!(key.eval(script).starts_with("-ERR"), "{script}");
+    }
+    assert!(
+        key.call(&["EVAL_RO", "return redis.call('incr', KEYS[1])", "1", "k"])
+            .starts_with("-ERR Write")
+    );
+}
+
+#[test]
+fn a_script_that_exceeds_a_limit_is_stopped_and_changes_nothing() {
+    let mut key = Key::new();
+    for (script, why) in [
+        ("while true do end", "redis.script_time"),
+        ("while true do pcall(function() while true do end end) end", "redis.script_time"),
+        ("local function f() xpcall(f, f) f() end f()", "redis.script_time"),
+        ("return (('a'):rep(500)):find(('.-'):rep(9) .. 'b')", "redis.script_time"),
+        (
+            "local s, t = ('a'):rep(1e6), {} for i = 1, 3e4 do t[i] = s .. i % 2 end table.sort(t)",
+            "script",
+        ),
+        ("return ('a'):rep(1e9)", "memory"),
+        ("local t = {} t[1] = t return t", "nested too deeply"),
+        ("local s = ('a'):rep(1e6) return {s, s, s, s, s, s, s, s, s, s}", "too large"),
+    ] {
+        let began = Instant::now();
+        let reply = key.eval(&format!("redis.call('rpush', KEYS[1], 1) {script}"));
+        assert!(reply.contains(why) && reply.ends_with("nothing was changed"), "{script}: {reply}");
+        assert!(began.elapsed() < Duration::from_secs(2), "{script}");
+        assert_eq!(key.state.value, None);
+    }
+    assert!(
+        key.eval("local s = ('a'):rep(1e6) return s:find(s .. 'b', 1, true)").contains("too long")
+    );
+    assert_eq!(key.run(&vec![block(None, &[&["EVAL", "while true do end", "0"]]); 100]).len(), 1);
+    assert_eq!(key.eval("return redis.call('rpush', KEYS[1], 1)"), ":1");
+}

@@ -1,0 +1,337 @@
+//! The table of commands. It feeds the dispatch, the access checks, COMMAND and the list in the manual.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use rustc_hash::FxHashMap;
+
+use self::Access::{Erase, Open, Read, Scan, Update, User, Write};
+use self::Keys::{All, Counted, First, NoKey, Pairs};
+use self::Run::{Connection, Exclusive, Pure, Script, Transaction};
+use super::commands::keys::Unit::{Millis, Seconds, UnixMillis, UnixSeconds};
+use super::commands::lists::End::{Left, Right};
+use super::commands::{self, Entry, hashes, keys, lists, sets, strings};
+use super::reply::{Error, OK, Outcome, Reply, integer, quoted};
+
+/// No command has a longer name.
+const NAME_BYTES_MAX: usize = 16;
+
+pub(super) struct Command {
+    /// In lower case.
+    pub(super) name: &'static str,
+    /// Names it in spans and in the audit log.
+    pub(super) label: &'static str,
+    /// The number of arguments, with the name. A negative number is a minimum.
+    pub(super) arity: i8,
+    pub(super) keys: Keys,
+    pub(super) access: Access,
+    pub(super) run: Run,
+}
+
+/// Which arguments are keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Keys {
+    NoKey,
+    First,
+    All,
+    /// Keys and values alternate.
+    Pairs,
+    /// The second argument is the number of keys, which follow it.
+    Counted,
+}
+
+/// What a command requires of its user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    Open,
+    /// Any authenticated user.
+    User,
+    /// The read role on its keys.
+    Read,
+    /// The write role on its keys. SET also needs the read role if its options depend on the key.
+    Write,
+    /// Both roles on its keys, because the reply reveals their state.
+    Update,
+    /// Any read role. It sees only the keys that the user may read.
+    Scan,
+    /// The write role on every key.
+    Erase,
+}
+
+/// Where a command runs.
+#[derive(Clone, Copy)]
+pub(super) enum Run {
+    /// On the proposer of its key, or in place if it has none. The function sees only one key: the port
+    /// splits a command that names several.
+    Pure(fn(&mut Entry, &[Bytes]) -> Outcome),
+    /// Like `Pure`, but never from within a script.
+    Script,
+    Connection(ConnectionCommand),
+    Transaction(TransactionCommand),
+    /// After all earlier commands of its connection have ended, and before any later one starts.
+    Exclusive(ExclusiveCommand),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ConnectionCommand {
+    Auth,
+    Client,
+    Command,
+    Hello,
+    Info,
+    Role,
+    Script,
+    Select,
+    Sentinel,
+    Subscribe { patterns: bool },
+    Unsubscribe { patterns: bool },
+    Unwatch,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TransactionCommand {
+    Multi,
+    Exec,
+    Discard,
+    Quit,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ExclusiveCommand {
+    Count,
+    FlushAll,
+    FlushDatabase,
+    Keys,
+    Rename,
+    Scan,
+    Watch,
+}
+
+macro_rules! table {
+    ($($name:literal, $arity:literal, $keys:expr, $access:expr, $run:expr;)*) => {
+        &[$(Command {
+            name: $name,
+            label: concat!("redis/", $name),
+            arity: $arity,
+            keys: $keys,
+            access: $access,
+            run: $run,
+        }),*]
+    };
+}
+
+pub(super) static COMMANDS: &[Command] = table! {
+    "auth", -2, NoKey, Open, Connection(ConnectionCommand::Auth);
+    "client", -2, NoKey, User, Connection(ConnectionCommand::Client);
+    "command", -1, NoKey, User, Connection(ConnectionCommand::Command);
+    "echo", 2, NoKey, User, Pure(|_, args| Ok(Reply::Bulk(args[1].clone())));
+    "hello", -1, NoKey, Open, Connection(ConnectionCommand::Hello);
+    "info", -1, NoKey, User, Connection(ConnectionCommand::Info);
+    "ping", -1, NoKey, User, Pure(commands::ping);
+    "quit", -1, NoKey, Open, Transaction(TransactionCommand::Quit);
+    "readonly", 1, NoKey, User, Pure(|_, _| Ok(OK));
+    "select", 2, NoKey, User, Connection(ConnectionCommand::Select);
+    "time", 1, NoKey, User, Pure(|entry, _| Ok(commands::time(entry)));
+
+    "decr", 2, First, Update, Pure(|entry, _| strings::increment(entry, -1));
+    "decrby", 3, First, Update, Pure(strings::decrement_by);
+    "get", 2, First, Read, Pure(|entry, _| strings::get(entry));
+    "getdel", 2, First, Update, Pure(|entry, _| strings::get_and_delete(entry));
+    "getex", -2, First, Update, Pure(strings::get_and_expire);
+    "getset", 3, First, Update, Pure(strings::get_and_set);
+    "incr", 2, First, Update, Pure(|entry, _| strings::increment(entry, 1));
+    "incrby", 3, First, Update, Pure(|entry, args| strings::increment(entry, integer(&args[2])?));
+    "mget", -2, All, Read, Pure(|entry, args| Ok(strings::get_many(entry, args)));
+    "mset", -3, Pairs, Write, Pure(strings::set_many);
+    "psetex", 4, First, Write, Pure(|entry, args| strings::set_with_ttl(entry, args, Millis));
+    "set", -3, First, Write, Pure(strings::set);
+    "setex", 4, First, Write, Pure(|entry, args| strings::set_with_ttl(entry, args, Seconds));
+    "setnx", 3, First, Update, Pure(strings::set_if_absent);
+    "strlen", 2, First, Read, Pure(|entry, _| strings::length(entry));
+
+    "dbsize", 1, NoKey, Scan, Exclusive(ExclusiveCommand::Count);
+    "del", -2, All, Write, Pure(|entry, _| Ok(keys::delete(entry)));
+    "exists", -2, All, Read, Pure(|entry, args| Ok(keys::exists(entry, args)));
+    "expire", -3, First, Update, Pure(|entry, args| keys::expire(entry, args, Seconds));
+    "expireat", -3, First, Update, Pure(|entry, args| keys::expire(entry, args, UnixSeconds));
+    "expiretime", 2, First, Read, Pure(|entry, _| Ok(keys::ttl(entry, UnixSeconds)));
+    "flushall", -1, NoKey, Erase, Exclusive(ExclusiveCommand::FlushAll);
+    "flushdb", -1, NoKey, Erase, Exclusive(ExclusiveCommand::FlushDatabase);
+    "keys", 2, NoKey, Scan, Exclusive(ExclusiveCommand::Keys);
+    "persist", 2, First, Update, Pure(|entry, _| Ok(keys::persist(entry)));
+    "pexpire", -3, First, Update, Pure(|entry, args| keys::expire(entry, args, Millis));
+    "pexpireat", -3, First, Update, Pure(|entry, args| keys::expire(entry, args, UnixMillis));
+    "pexpiretime", 2, First, Read, Pure(|entry, _| Ok(keys::ttl(entry, UnixMillis)));
+    "pttl", 2, First, Read, Pure(|entry, _| Ok(keys::ttl(entry, Millis)));
+    "rename", 3, All, Update, Exclusive(ExclusiveCommand::Rename);
+    "scan", -2, NoKey, Scan, Exclusive(ExclusiveCommand::Scan);
+    "ttl", 2, First, Read, Pure(|entry, _| Ok(keys::ttl(entry, Seconds)));
+    "type", 2, First, Read, Pure(|entry, _| Ok(keys::kind(entry)));
+    "unlink", -2, All, Write, Pure(|entry, _| Ok(keys::delete(entry)));
+
+    "hdel", -3, First, Update, Pure(hashes::delete);
+    "hexists", 3, First, Read,
+        Pure(|entry, args| Ok(Reply::count(hashes::fields(entry)?.contains_key(&args[2]))));
+    "hget", 3, First, Read,
+        Pure(|entry, args| Ok(Reply::optional(hashes::fields(entry)?.get(&args[2]))));
+    "hgetall", 2, First, Read, Pure(|entry, _| hashes::get_all(entry));
+    "hincrby", 4, First, Update, Pure(hashes::increment);
+    "hkeys", 2, First, Read,
+        Pure(|entry, _| Ok(Reply::Array(Reply::bulks(hashes::fields(entry)?.keys()))));
+    "hlen", 2, First, Read, Pure(|entry, _| Ok(Reply::count(hashes::fields(entry)?.len())));
+    "hmget", -3, First, Read, Pure(hashes::get_many);
+    "hmset", -4, First, Update, Pure(|entry, args| hashes::set(entry, args).map(|_| OK));
+    "hset", -4, First, Update, Pure(hashes::set);
+    "hsetnx", 4, First, Update, Pure(hashes::set_if_absent);
+    "hvals", 2, First, Read,
+        Pure(|entry, _| Ok(Reply::Array(Reply::bulks(hashes::fields(entry)?.values()))));
+
+    "sadd", -3, First, Update, Pure(sets::add);
+    "scard", 2, First, Read, Pure(|entry, _| Ok(Reply::count(sets::members(entry)?.len())));
+    "sismember", 3, First, Read,
+        Pure(|entry, args| Ok(Reply::count(sets::members(entry)?.contains_key(&args[2]))));
+    "smembers", 2, First, Read,
+        Pure(|entry, _| Ok(Reply::Set(Reply::bulks(sets::members(entry)?.keys()))));
+    "srem", -3, First, Update, Pure(sets::remove);
+
+    "lindex", 3, First, Read, Pure(lists::index);
+    "llen", 2, First, Read, Pure(|entry, _| lists::length(entry));
+    "lpop", -2, First, Update, Pure(|entry, args| lists::pop(entry, args, Left));
+    "lpush", -3, First, Update, Pure(|entry, args| lists::push(entry, args, Left));
+    "lrange", 4, First, Read, Pure(lists::range);
+    "ltrim", 4, First, Update, Pure(lists::trim);
+    "rpop", -2, First, Update, Pure(|entry, args| lists::pop(entry, args, Right));
+    "rpush", -3, First, Update, Pure(|entry, args| lists::push(entry, args, Right));
+
+    "discard", 1, NoKey, User, Transaction(TransactionCommand::Discard);
+    "exec", 1, NoKey, User, Transaction(TransactionCommand::Exec);
+    "multi", 1, NoKey, User, Transaction(TransactionCommand::Multi);
+    "unwatch", 1, NoKey, User, Connection(ConnectionCommand::Unwatch);
+    "watch", -2, All, Read, Exclusive(ExclusiveCommand::Watch);
+
+    "eval", -3, Counted, Update, Script;
+    "eval_ro", -3, Counted, Read, Script;
+    "evalsha", -3, Counted, Update, Script;
+    "evalsha_ro", -3, Counted, Read, Script;
+    "script", -2, NoKey, User, Connection(ConnectionCommand::Script);
+
+    "psubscribe", -2, NoKey, User, Connection(ConnectionCommand::Subscribe { patterns: true });
+    "punsubscribe", -1, NoKey, User, Connection(ConnectionCommand::Unsubscribe { patterns: true });
+    "role", 1, NoKey, User, Connection(ConnectionCommand::Role);
+    "sentinel", -2, NoKey, User, Connection(ConnectionCommand::Sentinel);
+    "subscribe", -2, NoKey, User, Connection(ConnectionCommand::Subscribe { patterns: false });
+    "unsubscribe", -1, NoKey, User, Connection(ConnectionCommand::Unsubscribe { patterns: false });
+};
+
+static POSITIONS: LazyLock<FxHashMap<&'static [u8], usize>> =
+    LazyLock::new(|| COMMANDS.iter().map(|command| command.name.as_bytes()).zip(0..).collect());
+
+impl Command {
+    /// The command with this name, in any case.
+    pub(super) fn named(name: &[u8]) -> Option<&'static Self> {
+        let mut lower = [0; NAME_BYTES_MAX];
+        let lower = lower.get_mut(..name.len())?;
+        lower.copy_from_slice(name);
+        lower.make_ascii_lowercase();
+        POSITIONS.get(&*lower).map(|&at| &COMMANDS[at])
+    }
+
+    /// The command that `args` call, if they are as many as it takes.
+    pub(super) fn of(args: &[Bytes]) -> Result<&'static Self, Error> {
+        let name = args.first().map_or(&[][..], |name| name);
+        let Some(command) = Self::named(name) else {
+            let name = quoted(name);
+            return Err(format!("ERR unknown command '{name}', or not supported by Coterie").into());
+        };
+        let least = usize::from(command.arity.unsigned_abs());
+        let fits = args.len() == least || args.len() > least && command.arity < 0;
+        if fits { Ok(command) } else { Err(Error::arity(command.name)) }
+    }
+
+    /// Its position in [`COMMANDS`].
+    pub(super) fn number(&self) -> usize {
+        POSITIONS[self.name.as_bytes()]
+    }
+
+    pub(super) fn writes(&self) -> bool {
+        matches!(self.access, Write | Update | Erase)
+    }
+
+    /// Whether it may store a value, which a full disk refuses.
+    pub(super) fn needs_space(&self) -> bool {
+        self.writes() && !["del", "unlink", "getdel"].contains(&self.name)
+    }
+
+    /// The keys among its arguments. There are none if a script's number of keys is invalid.
+    pub(super) fn keys_in<'a>(&self, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + Clone {
+        let (keys, step) = match self.keys {
+            NoKey => (&[][..], 1),
+            First => (&args[1..2], 1),
+            All => (&args[1..], 1),
+            Pairs => (&args[1..], 2),
+            Counted => (script_keys(args).unwrap_or_default(), 1),
+        };
+        keys.iter().step_by(step)
+    }
+
+    /// Its entry in the reply to COMMAND.
+    pub(super) fn describe(&self) -> Reply {
+        let flags = [
+            (self.writes(), "write"),
+            (matches!(self.access, Read | Scan), "readonly"),
+            (self.access == Open, "no_auth"),
+            (!matches!(self.run, Pure(_)), "noscript"),
+            (self.keys == Counted, "movablekeys"),
+        ];
+        let flags = flags.into_iter().filter(|flag| flag.0).map(|flag| Reply::status(flag.1));
+        let first_last_and_step = match self.keys {
+            NoKey | Counted => [0, 0, 0],
+            First => [1, 1, 1],
+            All => [1, if self.arity < 0 { -1 } else { i64::from(self.arity) - 1 }, 1],
+            Pairs => [1, -1, 2],
+        };
+        let mut fields = vec![Reply::text(self.name), Reply::count(self.arity)];
+        fields.push(Reply::Set(flags.collect()));
+        fields.extend(first_last_and_step.map(Reply::Integer));
+        // ACL categories, tips, key specifications and subcommands.
+        fields.extend(vec![Reply::Set(Vec::new()); 4]);
+        Reply::Array(fields)
+    }
+}
+
+/// The keys of `EVAL script count key... argument...`.
+pub(super) fn script_keys(args: &[Bytes]) -> Result<&[Bytes], Error> {
+    let count = usize::try_from(integer(&args[2])?);
+    let count = count.map_err(|_| Error::fixed("ERR Number of keys can't be negative"))?;
+    args[3..]
+        .get(..count)
+        .ok_or(Error::fixed("ERR Number of keys can't be greater than number of args"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_manual_lists_exactly_the_commands_of_the_table() {
+        let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/redis.md"));
+        let manual = manual.unwrap();
+        let section = manual.split("\n## ").find(|it| it.starts_with("Commands")).unwrap();
+        let cells = section.lines().filter_map(|line| line.split('|').nth(2)).skip(2);
+        let listed: BTreeSet<String> =
+            cells.flat_map(|cell| cell.split(',')).map(|name| name.trim().to_lowercase()).collect();
+        assert_eq!(listed, COMMANDS.iter().map(|command| command.name.to_owned()).collect());
+    }
+
+    #[test]
+    fn every_command_is_found_and_those_with_keys_need_a_role() {
+        for (number, command) in COMMANDS.iter().enumerate() {
+            let found = Command::named(command.name.to_uppercase().as_bytes()).unwrap();
+            assert_eq!(found.number(), number);
+            let needs_role = matches!(command.access, Read | Write | Update);
+            assert_eq!(needs_role, command.keys != NoKey, "{}", command.name);
+        }
+    }
+}
