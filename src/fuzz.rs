@@ -16,6 +16,8 @@ use crate::protocol::control::{Hello, Said};
 use crate::protocol::message::Packet;
 use crate::protocol::placement::Placement;
 use crate::protocol::record::{Content, Record, Sealed, Sibling};
+use crate::redis::check_stored;
+use crate::redis::parser::parse_all;
 use crate::store::point::{BatchPoint, Secret};
 use crate::store::{COMMIT_KEY, CommitPoint, journal};
 use crate::types::{Actor, ClusterId, CommitNumber, Dot, Key, Partition, RequestId, Stamp, Wall};
@@ -68,6 +70,8 @@ pub const TARGETS: &[Target] = &[
     // Deflate expands a byte to at most 1,032, and a value of two bytes takes 48 in memory.
     Target::new("backup_blocks", block_seeds, reseal_block, block).with_heap(2 << 20, 64 << 10),
     Target::new("backup_manifest", manifest_seeds, reseal_manifest, backup_manifest),
+    Target::new("redis_requests", redis_request_seeds, <[u8]>::to_vec, redis_requests),
+    Target::new("collections", collection_seeds, <[u8]>::to_vec, collection),
 ];
 
 impl Target {
@@ -382,6 +386,28 @@ fn manifest_seeds() -> Vec<Vec<u8>> {
 fn reseal_manifest(input: &[u8]) -> Vec<u8> {
     let body = input.splitn(3, |&byte| byte == b'\n').nth(2).unwrap_or_default();
     [manifest::header(body).as_bytes(), body].concat()
+}
+
+fn redis_request_seeds() -> Vec<Vec<u8>> {
+    let skipped = format!("*2\r\n$4\r\nECHO\r\n$300\r\n{}\r\nPING\n", "x".repeat(300));
+    let seeds = ["*2\r\n$3\r\nGET\r\n$1\r\nk\r\n*0\r\n", "SET \"a\\x41\\n\" 'b c'\r\n", &skipped];
+    seeds.map(Vec::from).into()
+}
+
+fn redis_requests(input: Bytes) -> bool {
+    const SIZE_MAX: usize = 256;
+    let whole = parse_all(&input, input.len().max(1), SIZE_MAX);
+    assert_eq!(parse_all(&input, 1, SIZE_MAX), whole);
+    whole.1.is_none()
+}
+
+/// A type byte, and a stored value.
+fn collection_seeds() -> Vec<Vec<u8>> {
+    ["\x01\x01a\x00\x01b\x02xy", "\x02\x00\x01a\x02ab", "\x03\x01b\x01a\x01b"].map(Vec::from).into()
+}
+
+fn collection(input: Bytes) -> bool {
+    input.first().is_some_and(|&kind| check_stored(kind, input.slice(1..)))
 }
 
 #[cfg(test)]
