@@ -256,10 +256,10 @@ async fn stop<W: DataCore, K: ControlCore + Reports>(node: Node<W, K>) {
 
 async fn tidy_store<W: DataCore, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
     loop {
-        tokio::time::sleep(disk_watch::CHECK_EVERY).await;
         let handle = handle.clone();
         // What has panicked there is tried again.
         let _ = tokio::task::spawn_blocking(move || handle.tidy_store()).await;
+        tokio::time::sleep(disk_watch::CHECK_EVERY).await;
     }
 }
 
