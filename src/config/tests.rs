@@ -383,10 +383,20 @@ fn founders_who_are_fewer_than_the_replicas_are_refused() {
 }
 
 #[test]
+fn the_redis_port_is_closed_by_default_and_checked_like_the_others() {
+    assert_eq!(settings(NAMED).redis_address(), None);
+    let refusal =
+        |address| problems(&format!("node.name = \"n-0\"\nlisten.redis = \"{address}\"\n"));
+    assert!(refusal("0.0.0.0:6379").contains("listen.insecure"));
+    assert!(refusal("127.0.0.1:7400").contains("listen.client already uses this port"));
+}
+
+#[test]
 fn a_written_file_reads_back_as_the_same_settings() {
     let text = "
         [node]\nname = \"node-1\"\ndata = \"/x \\\"y\\\"/ü\\\\z\"\nweight = 7
         [listen]\nclient = \"127.0.0.1:7410\"\ninternal = \"0.0.0.0:7411\"\ninsecure = true
+        redis = \"0.0.0.0:6379\"\n[redis]\nallow_non_atomic = true\nsentinel_names = [\"a\"]
         [advertise]\ninternal = \"[::1]:99\"\nclient = \"node-1.example:80\"
         [bootstrap]\nexpect = 5\nseeds = [\"127.0.0.1:7401\", \"dns:///x.y:7401\"]
         [timeouts]\nhedge = \"1500us\"
@@ -394,6 +404,7 @@ fn a_written_file_reads_back_as_the_same_settings() {
         [recovery]\naccept_rollback = true\naccept_loss = [\"000102030405060708090a0b0c0d0e0f\"]
         [limits]\nvalue_bytes = 1000\n[telemetry]\nsample_ratio = 1\n";
     let first = settings(text);
+    assert_eq!(first.redis_address(), Some(("node-1.example".to_owned(), 6379)));
     let written = first.to_toml("Node 1 of a local cluster.\nStart it with: coterie serve");
     assert_eq!(settings(&written), first);
     assert!(written.starts_with("# Node 1 of a local cluster.\n# Start it with"), "{written}");

@@ -49,6 +49,7 @@ mod pause;
 mod process;
 mod readiness;
 mod recovery;
+mod redis;
 mod register_tools;
 mod registers;
 mod reused_addresses;

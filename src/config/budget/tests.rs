@@ -101,9 +101,12 @@ fn open_files_fit_every_accepted_limit() {
                 let shares = Shares::of(memory_mib * MIB);
                 let threads = Threads::of(0, machine(memory_mib, cpus, limit), &shares);
                 let files = Files::of(limit, nodes, &threads);
-                let Files { reserved, tables, clients, admin, peers, handshakes, queries } = files;
+                let Files { reserved, tables, clients, admin, peers, handshakes, queries, .. } =
+                    files;
                 let sum = reserved + tables + clients + admin + 2 * peers + queries;
                 assert!(sum <= limit, "{limit}, {nodes}: {files:?}");
+                let both = files.with_redis(limit);
+                assert!(sum - clients + both.clients + both.redis <= limit, "{limit}: {both:?}");
                 assert!(peers >= nodes + handshakes, "{limit}, {nodes}: {files:?}");
                 assert!(tables >= 10 && clients >= 12, "{limit}, {nodes}: {files:?}");
             }

@@ -1,0 +1,80 @@
+//! The Redis port during restarts, with a full disk, and without a majority.
+
+use super::{CLOSED, LONG, address, connect, start};
+use crate::common::wait_until;
+use crate::process::Signal;
+
+#[tokio::test]
+async fn a_node_that_shuts_down_answers_every_command_that_it_has_run() {
+    let mut cluster = start(3, "[redis]\nordered_pipelines = true\n").await;
+    let mut redis = connect(&cluster, 0).await;
+    // Each change of key takes a commit, so most of these are waiting when the signal arrives.
+    redis.send("INCR a\r\nINCR b\r\n".repeat(50)).await;
+    assert_eq!(redis.reply().await, "1");
+    cluster.signal(0, Signal::TERM);
+    for expected in 1..100 {
+        assert_eq!(redis.reply().await, (expected / 2 + 1).to_string());
+    }
+    assert_eq!(redis.reply().await, CLOSED);
+    connect(&cluster, 1).await.play("MGET a b => [50 50]").await;
+}
+
+#[tokio::test]
+async fn sentinel_clients_are_sent_away_from_a_node_without_a_majority() {
+    let mut cluster = start(3, "[timeouts]\nrequest = \"2s\"\n").await;
+    let mut redis = connect(&cluster, 0).await;
+    let [own, second, third] = [0, 1, 2].map(|node| address(cluster.place(node)));
+    let master = format!("[{} {}]", own.ip(), own.port());
+    assert_eq!(redis.call("SENTINEL get-master-addr-by-name any").await, master);
+    assert!(redis.call("SENTINEL MASTERS").await.starts_with("[[name mymaster ip"));
+    wait_until(LONG, "the other nodes are not listed", async || {
+        let sentinels = redis.call("SENTINEL SENTINELS mymaster").await;
+        [second, third].iter().all(|other| sentinels.contains(&format!("port {}", other.port())))
+    })
+    .await;
+    connect(&cluster, 1)
+        .await
+        .play("SUBSCRIBE +switch-master => [subscribe +switch-master 1]\nPING => [pong ]")
+        .await;
+
+    redis.play("INCR n => 1").await;
+    cluster.kill_at_once(&[1, 2]);
+    wait_until(LONG, "the node still names itself", async || {
+        redis.call("SENTINEL get-master-addr-by-name any").await == "nil"
+    })
+    .await;
+    assert!(redis.call("SENTINEL MASTER any").await.contains("s_down"));
+    redis.play("INCR n => -READONLY a majority\nGET m => -ERR a majority\nPING => PONG").await;
+
+    cluster.start_nodes([1, 2]).await;
+    redis.play("INCR n => 2").await;
+    assert_eq!(redis.call("SENTINEL get-master-addr-by-name any").await, master);
+}
+
+#[tokio::test]
+async fn collections_survive_a_restart_and_a_full_disk_serves_reads_and_deletes() {
+    let mut cluster = start(3, "").await;
+    let written =
+        "RPUSH list a b => 2\nSELECT 3 => OK\nSADD set m => 1\nEXPIRE set 1000 => 1\nSET s v => OK";
+    connect(&cluster, 0).await.play(written).await;
+    cluster.kill_at_once(&[0, 1, 2]);
+    cluster.tell_all("[storage]\nmin_free = \"1000TiB\"\n");
+    (0..3).for_each(|node| cluster.spawn(node));
+    let serving = async || tokio::net::TcpStream::connect(address(cluster.place(1))).await.is_ok();
+    wait_until(LONG, "the port is closed", serving).await;
+    let mut redis = connect(&cluster, 1).await;
+    let is_full = async || redis.call("SET new v").await.contains("full disk");
+    wait_until(LONG, "the disks are not full", is_full).await;
+    redis
+        .play(
+            "RPUSH list c => -ERR too many of the key's replicas have a full disk
+             LRANGE list 0 -1 => [a b]
+             DBSIZE => 1
+             DEL list => 1
+             SELECT 3 => OK
+             SMEMBERS set => [m]
+             FLUSHALL => OK
+             DBSIZE => 0",
+        )
+        .await;
+}

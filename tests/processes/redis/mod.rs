@@ -1,0 +1,191 @@
+//! The Redis port, as its clients see it.
+
+mod client;
+mod faults;
+mod security;
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use coterie::harness::cluster::Place;
+
+use self::client::{CLOSED, Redis};
+use crate::cluster::{Cluster, http_get};
+use crate::common::wait_until;
+use crate::turn;
+
+const LONG: Duration = Duration::from_secs(60);
+
+fn address(place: &Place) -> SocketAddr {
+    SocketAddr::new(place.client.ip(), place.client.port() + 3)
+}
+
+fn open_port(place: &mut Place) {
+    place.environment.push(("COTERIE__LISTEN__REDIS", address(place).to_string().into()));
+}
+
+async fn start(nodes: u16, more: &str) -> Cluster {
+    let mut cluster = Cluster::plan(Some(turn::shared().await), nodes);
+    cluster.tell_all(more);
+    (0..cluster.size()).for_each(|node| open_port(cluster.place_mut(node)));
+    cluster.run().await
+}
+
+/// A connection to a node, once that serves registers.
+async fn connect(cluster: &Cluster, node: usize) -> Redis {
+    let mut redis = Redis::connect(address(cluster.place(node))).await;
+    wait_until(LONG, "no registers", async || redis.call("EXISTS probe").await == "0").await;
+    redis
+}
+
+#[tokio::test]
+async fn any_node_serves_any_key_and_refuses_what_cannot_be_atomic() {
+    let cluster = start(3, "").await;
+    let (mut first, mut second) = (connect(&cluster, 0).await, connect(&cluster, 1).await);
+    first
+        .play(
+            "SET a 1 EX 100 => OK
+             HSET h f v => 1
+             MGET a h nothing a => [1 nil nil 1]
+             MSET a 2 b 2 => -ERR MSET over several keys cannot be atomic
+             MULTI => OK
+             INCR a => QUEUED
+             INCR b => QUEUED
+             EXEC => -EXECABORT Transaction discarded because of: a transaction over several keys
+             MULTI => OK
+             INCR a => QUEUED
+             PING => QUEUED
+             EVAL 'return 7' 0 => QUEUED
+             EXPIRE a 100 NX => QUEUED
+             EXEC => [2 PONG 7 0]
+             MULTI => OK
+             INCR a => QUEUED
+             GET => -ERR wrong number of arguments for 'get' command
+             EXEC => -EXECABORT Transaction discarded because of previous errors
+             WATCH a b => -ERR WATCH over several keys
+             EVAL 'return 1' 2 a b => -ERR EVAL over several keys
+             ZADD z 1 m => -ERR unknown command 'ZADD'
+             SUBSCRIBE news => -ERR publish/subscribe is not supported
+             RENAME h g => OK
+             RENAME h g => -ERR no such key
+             SELECT 1 => OK
+             SET a other => OK
+             SELECT 16 => -ERR DB index is out of range
+             SELECT 0 => OK
+             WATCH absent => OK",
+        )
+        .await;
+    second
+        .play(
+            "HGETALL g => [f v]
+             EXISTS a b g h a => 3
+             SET absent 1 => OK
+             DEL absent g nothing => 2
+             EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0 => -NOSCRIPT
+             SCRIPT LOAD 'return 1' => e0e1f9fabfc9d4800c877a703b823ac0578ff8db
+             EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0 => 1",
+        )
+        .await;
+    first.play("MULTI => OK\nSET absent 2 => QUEUED\nEXEC => nil").await;
+    assert!(first.call("MSET a 1 b 2").await.contains("redis.allow_non_atomic"));
+    assert!(first.call("HELLO 3").await.contains("proto 3"));
+
+    let register = cluster.client_of(2).registers().get("a").await.unwrap().unwrap();
+    assert_eq!(register.value, "2");
+    let (_, metrics) = http_get(cluster.place(0).admin, "/metrics").await.unwrap();
+    assert!(metrics.contains("coterie_redis_commands_total{method=\"hset\",result=\"ok\"} 1\n"));
+    assert!(
+        metrics
+            .contains("coterie_redis_commands_total{method=\"mset\",result=\"client_error\"} 2\n")
+    );
+}
+
+#[tokio::test]
+async fn scans_and_flushes_keep_their_place_and_a_cursor_works_on_any_node() {
+    let cluster = start(3, "[redis]\nallow_non_atomic = true\n").await;
+    let mut nodes = [connect(&cluster, 0).await, connect(&cluster, 2).await];
+    // One partition has more keys than one SCAN returns.
+    let names: BTreeSet<String> = (0..10_100)
+        .map(|n| format!("k{{tag}}{n}"))
+        .chain((0..50).map(|n| format!("k{n}")))
+        .collect();
+    let mut mset = format!("*{}\r\n$4\r\nMSET", 2 * names.len() + 1);
+    names.iter().for_each(|name| write!(mset, "\r\n${}\r\n{name}\r\n$1\r\nv", name.len()).unwrap());
+    assert_eq!(nodes[0].call(&mset).await, "OK");
+    let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
+    for turn in 0.. {
+        let reply = nodes[turn % 2].call(&format!("SCAN {cursor} MATCH k* COUNT 20")).await;
+        let mut words =
+            reply.split([' ', '[', ']']).filter(|word| !word.is_empty()).map(str::to_owned);
+        cursor = words.next().unwrap();
+        found.extend(words);
+        if cursor == "0" {
+            break;
+        }
+    }
+    found.sort();
+    assert!(found.iter().eq(&names), "{} of {} keys", found.len(), names.len());
+    nodes[1].call(&format!("HSET big f {}", "v".repeat(2000))).await;
+    nodes[1]
+        .play(
+            "KEYS b* => [big]
+             SELECT 2 => OK
+             SET one 1 => OK
+             DBSIZE => 1
+             MULTI => OK
+             INCR one => QUEUED
+             INCR two => QUEUED
+             EXEC => [2 1]
+             MULTI => OK
+             RENAME two three => QUEUED
+             KEYS t* => QUEUED
+             EXEC => [OK [three]]
+             WATCH one => OK
+             MULTI => OK
+             INCR two => QUEUED
+             EXEC => -EXECABORT Transaction discarded because of: after WATCH
+             FLUSHDB => OK
+             INCR one => 1
+             KEYS * => [one]
+             SELECT 0 => OK
+             DBSIZE => 10151",
+        )
+        .await;
+}
+
+#[tokio::test]
+async fn bad_requests_and_clients_that_do_not_read_harm_nobody() {
+    let cluster = start(1, "").await;
+    let (mut redis, mut deaf) = (connect(&cluster, 0).await, connect(&cluster, 0).await);
+    let value = "v".repeat(1 << 20);
+    assert_eq!(redis.set("big", &value).await, "OK");
+    deaf.send("GET big\r\n".repeat(2000)).await;
+    assert!(redis.set("big", &value.repeat(2)).await.contains("limits.value_bytes"));
+    assert!(redis.set("big", &value.repeat(20)).await.starts_with("-ERR a request is limited"));
+    assert!(redis.set(&"k".repeat(4096), "v").await.starts_with("-ERR a key is limited"));
+
+    let mut browser = connect(&cluster, 0).await;
+    assert!(
+        browser
+            .call("POST / HTTP/1.1\r\nHost: x\r\n\r\nDEL big")
+            .await
+            .starts_with("-ERR Protocol error")
+    );
+    assert_eq!(browser.reply().await, CLOSED);
+    redis
+        .play(
+            "STRLEN big => 1048576\nEVAL 'while true do end' 1 big => -ERR the script was stopped",
+        )
+        .await;
+
+    // A client may write a long pipeline before it reads.
+    redis.send("INCR n\r\n".repeat(20_000)).await;
+    for expected in 1..=20_000 {
+        assert_eq!(redis.reply().await, expected.to_string());
+    }
+    let is_closed = async || redis.call("INFO clients").await.contains("connected_clients:1\r\n");
+    wait_until(LONG, "the client that does not read is still connected", is_closed).await;
+    assert!(cluster.place(0).log_text().contains("does not read its replies"));
+}
