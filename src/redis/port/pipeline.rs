@@ -20,10 +20,10 @@ use crate::redis::table::Command;
 const DEPTH_MAX: usize = 1024;
 const WAITING_BYTES_MAX: usize = 4 << 20;
 /// The keys of a round. It starts narrow, because the sizes of the values are not known.
-const WIDTH_FIRST: usize = 16;
+const WIDTH_FIRST: usize = 4;
 const WIDTH_MAX: usize = 256;
 /// The width follows the size of the replies, so that those of a round take about this much.
-const ROUND_BYTES: usize = 8 << 20;
+const ROUND_BYTES: usize = 2 << 20;
 /// A request takes no further task once it has this many bytes.
 const REQUEST_BYTES: usize = 256 << 10;
 /// The most that the reply to one command or transaction may have, over all its keys.
