@@ -4,7 +4,7 @@
 //!   code     value limit ‖ script time ‖ block...
 //!   block    0 ‖ protocol ‖ watched version + 1, or 0 ‖ count ‖ (count ‖ argument...)...
 //!            1 (watch)   2 (dump)   3 ‖ dumped value (restore)
-//!   output   for each block that ran: 0 if its watched key has changed, or count + 1 ‖ reply...
+//!   output   for each block that ran: 0 (watched key has changed)   1 ‖ error   count + 2 ‖ reply...
 //! ```
 //!
 //! Numbers are varints, and byte strings start with their length. A *block* is one command or one
@@ -64,18 +64,14 @@ struct Machine {
     entry: Entry,
     limits: Limits,
     script_time_used: Duration,
+    /// The size of all replies so far, also of those that were too large to send.
+    replied: usize,
 }
 
 impl Limits {
     /// The most that a request, or the replies to one command or transaction, may hold.
     pub(super) fn message_bytes(self) -> usize {
         self.value_bytes + SLACK_BYTES
-    }
-
-    fn check_reply(self, size: usize) -> Result<(), Error> {
-        let most = self.message_bytes();
-        let text = || format!("ERR the reply would exceed {most} bytes; ask for less at a time");
-        if size <= most { Ok(()) } else { Err(text().into()) }
     }
 }
 
@@ -105,13 +101,15 @@ pub(super) fn encode<'a>(limits: Limits, blocks: impl IntoIterator<Item = &'a Bl
     code.into()
 }
 
-/// The replies of the blocks that ran. `None` if none did.
-pub(super) fn decode_output(output: Bytes) -> Option<Vec<Replies>> {
+/// The result of each block that ran. A block that has failed has changed nothing.
+pub(super) fn decode_output(output: Bytes) -> Option<Vec<Result<Replies, Error>>> {
     let (mut reader, mut all) = (Reader::new(output), Vec::new());
     while all.is_empty() || !reader.is_at_end() {
-        let count = reader.varint().ok()?.checked_sub(1);
-        let replies = count.map(|count| (0..count).map(|_| reader.bytes()).collect());
-        all.push(replies.transpose().ok()?);
+        all.push(match reader.varint().ok()? {
+            0 => Ok(None),
+            1 => Err(reader.text().ok()?.into()),
+            count => Ok(Some((2..count).map(|_| reader.bytes().ok()).collect::<Option<_>>()?)),
+        });
     }
     Some(all)
 }
@@ -122,15 +120,23 @@ fn interpret(code: Bytes, state: &State, time: Time) -> Result<(Step, Bytes), De
         usize::try_from(code.varint()?).map_err(|_| DecodeError::Malformed("limit"))?;
     let limits = Limits { value_bytes, script_time: Duration::from_micros(code.varint()?) };
     let entry = Entry::new(state.value.clone(), time, value_bytes);
-    let mut machine = Machine { entry, limits, script_time_used: Duration::ZERO };
+    let mut machine = Machine { entry, limits, script_time_used: Duration::ZERO, replied: 0 };
     let mut output = Vec::new();
     while !code.is_at_end()
-        && output.len() < OUTPUT_BYTES
+        && machine.replied < OUTPUT_BYTES
         && machine.script_time_used <= limits.script_time
     {
-        let replies = machine.run(decode_block(&mut code)?, state.changed.0)?;
-        output.varint(replies.as_ref().map_or(0, |replies| replies.len() as u64 + 1));
-        replies.iter().flatten().for_each(|reply| output.bytes(reply));
+        match machine.run(decode_block(&mut code)?, state.changed.0) {
+            Ok(None) => output.varint(0),
+            Err(error) => {
+                output.varint(1);
+                output.bytes(error.0.as_bytes());
+            }
+            Ok(Some(replies)) => {
+                output.varint(replies.len() as u64 + 2);
+                replies.iter().for_each(|reply| output.bytes(reply));
+            }
+        }
     }
     Ok((machine.entry.into_step(), output.into()))
 }
@@ -153,7 +159,7 @@ fn decode_block(code: &mut Reader) -> Result<Block, DecodeError> {
 
 impl Machine {
     /// `version` is that of the state before the program.
-    fn run(&mut self, block: Block, version: u64) -> Result<Replies, DecodeError> {
+    fn run(&mut self, block: Block, version: u64) -> Result<Replies, Error> {
         let mut replies = Vec::new();
         match block {
             Block::Commands { watched: Some(watched), .. }
@@ -162,47 +168,60 @@ impl Machine {
                 return Ok(None);
             }
             Block::Commands { protocol, commands, .. } => {
-                let mut size = 0;
-                for args in commands {
-                    let reply = Reply::from(self.run_command(&args, size)).encoded(protocol);
-                    size += reply.len();
-                    replies.push(reply);
-                }
+                replies = self.run_all(commands, protocol)?
             }
             // Without a tombstone, a key that is created and deleted again could look unchanged.
             Block::Watch if version == 0 => self.entry.replace(None),
             Block::Watch => {}
             Block::Dump => replies.extend(self.entry.stored().map(dump)),
-            Block::Restore(dumped) => self.entry.replace(Some(undump(dumped)?)),
+            Block::Restore(dumped) => {
+                self.entry.replace(Some(undump(dumped).map_err(|why| format!("ERR {why}"))?))
+            }
         }
         Ok(Some(replies))
     }
 
-    /// `replied` is the size of the earlier replies of its block.
-    fn run_command(&mut self, args: &[Bytes], replied: usize) -> Outcome {
-        let (command, limits) = (Command::of(args)?, self.limits);
-        match command.run {
-            Run::Pure(run) => {
-                let reply = run(&mut self.entry, args)?;
-                // A write has happened, and returns no more than the request and the key have held.
-                if !command.writes() {
-                    limits.check_reply(replied + reply.size())?;
-                }
-                Ok(reply)
+    /// Runs a command or a transaction whole, or else undoes it.
+    fn run_all(
+        &mut self,
+        commands: Vec<Vec<Bytes>>,
+        protocol: Protocol,
+    ) -> Result<Vec<Bytes>, Error> {
+        // Undoing a write copies its collection. One write returns no more than the key has held.
+        let is_one_write =
+            matches!(&commands[..], [args] if Command::of(args).is_ok_and(Command::writes));
+        let before = (!is_one_write).then(|| self.entry.clone());
+        let bytes_max = self.limits.message_bytes();
+        let (bytes_end, time_max) =
+            (self.replied + bytes_max, self.limits.script_time * SCRIPTS_PER_BLOCK);
+        let mut replies = Vec::with_capacity(commands.len());
+        for args in commands {
+            let reply = Reply::from(self.run_command(args));
+            self.replied += reply.size();
+            let is_late = self.script_time_used > time_max;
+            if let Some(before) = before.as_ref().filter(|_| is_late || self.replied > bytes_end) {
+                self.entry = before.clone();
+                return Err(if is_late {
+                    script::stopped(time_max)
+                } else {
+                    format!("ERR the reply would exceed {bytes_max} bytes; nothing was changed")
+                        .into()
+                });
             }
-            Run::Script if self.script_time_used > limits.script_time * SCRIPTS_PER_BLOCK => Err(
-                Error::fixed("ERR this transaction's scripts took too long; this one was not run"),
-            ),
+            replies.push(reply.encoded(protocol));
+        }
+        Ok(replies)
+    }
+
+    fn run_command(&mut self, args: Vec<Bytes>) -> Outcome {
+        let command = Command::of(&args)?;
+        match command.run {
+            Run::Pure(run) => run(&mut self.entry, &args),
             Run::Script => {
-                let room = limits.message_bytes().saturating_sub(replied);
-                let call = script::Call {
-                    args,
-                    may_write: command.writes(),
-                    time: limits.script_time,
-                    room,
-                };
-                let (outcome, took) = script::run(&mut self.entry, &call);
-                self.script_time_used += took;
+                let (time, room) = (self.limits.script_time, self.limits.message_bytes());
+                let (outcome, took) =
+                    script::run(&mut self.entry, args, command.writes(), time, room);
+                self.script_time_used = self.script_time_used.saturating_add(took);
                 outcome
             }
             Run::Connection(_) | Run::Transaction(_) | Run::Exclusive(_) => {

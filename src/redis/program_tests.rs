@@ -21,6 +21,10 @@ impl Key {
     }
 
     fn run(&mut self, blocks: &[Block]) -> Vec<Replies> {
+        self.try_run(blocks).into_iter().map(Result::unwrap).collect()
+    }
+
+    fn try_run(&mut self, blocks: &[Block]) -> Vec<Result<Replies, Error>> {
         let time = Time { earliest: Wall(NOW), latest: Wall(NOW) };
         let (step, output) = INTERPRETER.0(&encode(self.limits, blocks), &self.state, time);
         if let Step::Store(value) = step {
@@ -203,10 +207,15 @@ fn the_output_of_a_program_is_bounded() {
     let mut key = Key::new();
     key.call(&["SET", "k", &"v".repeat(600_000)]);
     assert_eq!(key.run(&vec![block(None, &[&["GET", "k"]]); 100]).len(), 2);
-    let replies = key.run(&[block(None, &[&["GET", "k"][..]; 100])]).remove(0).unwrap();
-    assert!(
-        replies[10].starts_with(b"$600000") && replies[99].starts_with(b"-ERR the reply would")
-    );
+    let before = key.state.clone();
+    for command in
+        [&["GET", "k"][..], &["GETEX", "k", "EX", "9"], &["EVAL", "while true do end", "0"]]
+    {
+        let commands = [vec![&["EXPIRE", "k", "5"][..]], vec![command; 100]].concat();
+        let results = key.try_run(&[block(None, &commands), block(None, &[&["DEL", "k"]])]);
+        assert!(matches!(&results[..], [Err(error)] if error.0.ends_with("nothing was changed")));
+        assert_eq!(key.state, before);
+    }
 }
 
 #[test]
@@ -231,6 +240,7 @@ fn scripts_convert_values_as_redis_does() {
             "return select(2, pcall(redis.call, 'nosuch'))",
             "$38 ERR Unknown command called from script",
         ),
+        ("local zero = 0 return redis.call('incrby', KEYS[1], -zero)", ":1700000000000"),
         ("return redis.error_reply('MINE no')", "-MINE no"),
         ("#!lua\nreturn redis.status_reply(redis.sha1hex(''):sub(1, 8))", "+da39a3ee"),
         ("redis.call('del', KEYS[1]) error('kept')", "-ERR user_script:1: kept"),
@@ -259,6 +269,7 @@ fn a_script_reaches_nothing_but_its_key() {
         "getmetatable('').__index = nil",
         "redis.call = nil",
         "\x1bLua",
+        "#!lua flags=no-writes\nreturn redis.call('del', KEYS[1])",
     ] {
         assert!(key.eval(script).starts_with("-ERR"), "{script}");
     }
@@ -266,6 +277,28 @@ fn a_script_reaches_nothing_but_its_key() {
         key.call(&["EVAL_RO", "return redis.call('incr', KEYS[1])", "1", "k"])
             .starts_with("-ERR Write")
     );
+}
+
+#[test]
+fn the_longest_expressions_do_not_overflow_the_stack() {
+    for link in ["+a", ".b", "()"] {
+        let source = format!(
+            "local a = 1 return {}a{}",
+            "(".repeat(70),
+            (link.repeat(900) + ")").repeat(70)
+        );
+        let reply = Key::new().eval(&source);
+        assert!(reply == ":63001" || link != "+a" && reply.starts_with("-ERR"), "{reply}");
+    }
+}
+
+#[test]
+fn a_script_without_loops_or_calls_cannot_block_its_caller() {
+    let mut key = Key::new();
+    key.limits.script_time = Duration::from_secs(60);
+    let source = format!("local a, x = ('1'):rep(4e6) {}", "x = a + a ".repeat(500));
+    assert!(key.eval(&source).starts_with("-ERR the script was stopped after 1s"));
+    assert_eq!(key.eval("return 1"), ":1");
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! shares the elements until one side changes them.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -23,7 +23,7 @@ pub(super) type List = VecDeque<Bytes>;
 pub(in crate::redis) struct Entry {
     /// If a collection has changed, its bytes are outdated.
     value: Option<Value>,
-    elements: Option<Rc<Elements>>,
+    elements: Option<Arc<Elements>>,
     /// The stored size of the value.
     size: usize,
     size_max: usize,
@@ -85,7 +85,7 @@ impl Entry {
             Kind::Set => elements.map = all.map(|member| (member, Bytes::new())).collect(),
             Kind::List => elements.list = all.collect(),
         }
-        self.elements = Some(Rc::new(elements));
+        self.elements = Some(Arc::new(elements));
         Ok(())
     }
 
@@ -183,7 +183,7 @@ impl Entry {
             self.delete();
         } else {
             self.value.get_or_insert(empty(kind));
-            change(Rc::make_mut(self.elements.get_or_insert_default()));
+            change(Arc::make_mut(self.elements.get_or_insert_default()));
             (self.size, self.is_changed) = (size, true);
         }
         Ok(())
@@ -204,11 +204,8 @@ pub(in crate::redis) fn check_size(size: usize, size_max: usize) -> Result<(), E
     if size <= size_max {
         return Ok(());
     }
-    Err(format!(
-        "ERR the value would have {size} bytes, but limits.value_bytes allows {size_max}; nothing \
-         was changed"
-    )
-    .into())
+    Err(format!("ERR the value would have {size} bytes, but limits.value_bytes allows {size_max}")
+        .into())
 }
 
 fn empty(kind: Kind) -> Value {

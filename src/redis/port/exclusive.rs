@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use super::keyspace::{self, Walk};
 use super::node::{Failure, Node};
 use super::plan::unreadable;
-use super::transaction::Watched;
+use super::transaction::Watch;
 use crate::api::access::Grant;
 use crate::api::backend::Backend;
 use crate::api::usage::Usage;
@@ -44,7 +44,7 @@ impl Exclusive {
         which: ExclusiveCommand,
         node: &Node<B>,
         client: &Arc<Usage>,
-        watched: &mut Option<Watched>,
+        watch: &mut Watch,
     ) -> Result<Reply, Failure> {
         let Self { command, args, database, grant, .. } = self;
         let requests = Requests { node, command, client };
@@ -58,13 +58,13 @@ impl Exclusive {
             ExclusiveCommand::FlushDatabase => requests.flush(*database..database + 1, args).await,
             ExclusiveCommand::Rename => requests.rename(key(1), key(2)).await,
             ExclusiveCommand::Watch => {
-                match watched {
-                    None => {
-                        *watched = Some((key(1), requests.block(key(1), Block::Watch).await?.0))
+                *watch = match std::mem::replace(watch, Watch::Failed) {
+                    Watch::Off | Watch::Failed => {
+                        Watch::On(key(1), requests.block(key(1), Block::Watch).await?.0)
                     }
-                    Some((old, _)) if *old == key(1) => {}
-                    Some(_) => return Err(several_keys(command).into()),
-                }
+                    Watch::On(old, _) if old != key(1) => return Err(several_keys(command).into()),
+                    same @ Watch::On(..) => same,
+                };
                 Ok(OK)
             }
         }
@@ -118,7 +118,10 @@ impl<B: Backend> Requests<'_, B> {
         let operation = Operation::Run(Program { code, writes: !matches!(block, Block::Dump) });
         let answer = self.node.run(Request { key, operation }, self.command, self.client).await?;
         let output = program::decode_output(answer.value).ok_or_else(unreadable)?;
-        Ok((answer.version, output.into_iter().flatten().flatten().next()))
+        Ok((
+            answer.version,
+            output.into_iter().next().transpose()?.into_iter().flatten().flatten().next(),
+        ))
     }
 }
 

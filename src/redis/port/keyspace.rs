@@ -159,7 +159,7 @@ impl<'a, B: Backend> Walk<'a, B> {
         first: u16,
     ) -> Result<Self, Failure> {
         let refused =
-            |it| unavailable(&register_failed(RegisterError::NotStarted(it), &node.backend));
+            |it| unavailable(node, &register_failed(RegisterError::NotStarted(it), &node.backend));
         let view = node.backend.view().ok_or_else(|| refused(Refusal::NotBootstrapped))?;
         if view.feature_level() < FeatureLevel::REGISTERS {
             return Err(refused(Refusal::UpgradeRequired));
@@ -179,7 +179,8 @@ impl<'a, B: Backend> Walk<'a, B> {
             }
             self.open_partitions().await;
         }
-        let (Node { backend, timeout, .. }, open) = (self.node, std::mem::take(&mut self.open));
+        let (node @ Node { backend, timeout, .. }, open) =
+            (self.node, std::mem::take(&mut self.open));
         let pages = open.iter().map(|(partition, after)| {
             let query = ScanQuery {
                 partition: partition.registers(),
@@ -194,8 +195,9 @@ impl<'a, B: Backend> Walk<'a, B> {
             };
             backend.scan_filtered(query, *timeout)
         });
-        let pages =
-            try_join_all(pages).await.map_err(|it| unavailable(&failed(&it, &Action::Get)))?;
+        let pages = try_join_all(pages)
+            .await
+            .map_err(|it| unavailable(node, &failed(&it, &Action::Get)))?;
         let (now, mut found) = (backend.expiry_time(), Vec::new());
         for ((partition, after), (page, _)) in open.into_iter().zip(pages) {
             if after.is_empty() {
@@ -233,6 +235,9 @@ impl<'a, B: Backend> Walk<'a, B> {
     }
 }
 
-fn unavailable(status: &tonic::Status) -> Failure {
-    Failure { error: format!("ERR {}", status.message()).into(), cause: Cause::Unavailable }
+fn unavailable<B: Backend>(node: &Node<B>, status: &tonic::Status) -> Failure {
+    Failure::new(
+        if node.is_cut_off() { Cause::CutOff } else { Cause::Unavailable },
+        status.message(),
+    )
 }

@@ -100,7 +100,6 @@ impl<B: Backend> Node<B> {
     ) -> Result<Answer, Failure> {
         let mut traced = self.sampling.begin(command.label, None);
         traced.note_register_client(client);
-        let is_write = request.operation.is_write();
         let result = match tokio::time::timeout(self.timeout, self.in_flight.acquire()).await {
             Ok(_place) => self.backend.register(request, self.timeout, traced.context()).await,
             Err(_) => Err(RegisterError::NotStarted(Refusal::Overloaded)),
@@ -114,9 +113,7 @@ impl<B: Backend> Node<B> {
         };
         let (cause, text) = (self.cause(error), status.message().replace("register", "key"));
         traced.end::<()>(&Err(status));
-        // Sentinel clients look for another node after this code, and after no other.
-        let code = if is_write && cause == Cause::CutOff { "READONLY" } else { "ERR" };
-        Err(Failure { error: format!("{code} {text}").into(), cause })
+        Err(Failure::new(cause, &text))
     }
 
     /// Whether this node is not serving, or reaches fewer than a majority of the members.
@@ -149,6 +146,12 @@ impl<B: Backend> Node<B> {
 }
 
 impl Failure {
+    pub(super) fn new(cause: Cause, text: &str) -> Self {
+        // Sentinel clients look for another node after this code, and after no other.
+        let code = if cause == Cause::CutOff { "READONLY" } else { "ERR" };
+        Self { error: format!("{code} {text}").into(), cause }
+    }
+
     pub(super) fn result(&self) -> RequestResult {
         match self.cause {
             Cause::Client => RequestResult::ClientError,
@@ -162,6 +165,7 @@ impl Failure {
     /// The failure of a command that may already have changed other keys.
     pub(super) fn after_changes(&self) -> Self {
         let why = self.error.0.split_once(' ').map_or("", |(_code, why)| why);
+        let why = why.trim_end_matches("; nothing was changed");
         let text =
             format!("ERR outcome unknown: other keys may have been changed; for one key, {why}");
         Self { error: text.into(), cause: Cause::Unknown }

@@ -14,7 +14,8 @@ use crate::protocol::register::{Operation, Program, RegisterKey, Value, Write};
 use crate::redis::commands::strings::as_blind_write;
 use crate::redis::program::{self, Block, Limits};
 use crate::redis::reply::{Error, OK, Protocol};
-use crate::redis::table::Command;
+use crate::redis::script::STOPPED;
+use crate::redis::table::{Command, Run};
 
 /// Further commands stay in the socket while so many, or so many bytes of them, wait.
 const DEPTH_MAX: usize = 1024;
@@ -22,6 +23,8 @@ const WAITING_BYTES_MAX: usize = 4 << 20;
 /// The keys of a round. It starts narrow, because the sizes of the values are not known.
 const WIDTH_FIRST: usize = 4;
 const WIDTH_MAX: usize = 256;
+/// Scripts run only among this many keys of a round, because each can take milliseconds.
+const SCRIPTS_WIDTH_MAX: usize = 32;
 /// The width follows the size of the replies, so that those of a round take about this much.
 const ROUND_BYTES: usize = 2 << 20;
 /// A request takes no further task once it has this many bytes.
@@ -106,7 +109,8 @@ impl Pipeline {
         let (mut round, mut positions) = (Vec::<Request>::new(), HashMap::new());
         for (place, task) in self.waiting() {
             let at = *positions.entry(&task.key).or_insert(round.len());
-            if at == width {
+            let is_script = matches!(task.command.run, Run::Script);
+            if at == width || is_script && at >= SCRIPTS_WIDTH_MAX {
                 break;
             } else if at == round.len() {
                 let (key, command) = (task.key.clone(), task.command);
@@ -166,7 +170,7 @@ impl Pipeline {
 
     /// The tasks that get no result here run again in the next round.
     fn end_request(&mut self, request: &Request, returned: Returned) {
-        let stored = || vec![Some(vec![OK.encoded(Protocol::Resp2)])];
+        let stored = || vec![Ok(Some(vec![OK.encoded(Protocol::Resp2)]))];
         let all = match returned {
             Returned::Stored => Ok(stored()),
             Returned::Output(output) => program::decode_output(output).ok_or_else(unreadable),
@@ -174,10 +178,20 @@ impl Pipeline {
         };
         match all {
             Ok(all) => {
-                for (&(plan, task), replies) in request.tasks.iter().zip(all) {
-                    let queued = &mut self.queue[plan];
-                    queued.reply_bytes += replies.iter().flatten().map(Bytes::len).sum::<usize>();
-                    queued.plan.tasks[task].result = Some(Ok(replies));
+                for (&(plan, task), result) in request.tasks.iter().zip(all) {
+                    let (queued, replies) =
+                        (&mut self.queue[plan], result.iter().flatten().flatten());
+                    queued.reply_bytes += replies.clone().map(Bytes::len).sum::<usize>();
+                    // Each such script blocks a worker for all its time.
+                    let is_stopped = |text: &[u8]| text.starts_with(STOPPED.as_bytes());
+                    if replies
+                        .into_iter()
+                        .any(|reply| is_stopped(reply.strip_prefix(b"-").unwrap_or_default()))
+                        || result.as_ref().is_err_and(|error| is_stopped(error.0.as_bytes()))
+                    {
+                        self.width = 1;
+                    }
+                    queued.plan.tasks[task].result = Some(result.map_err(Failure::from));
                 }
             }
             Err(failure) => {

@@ -27,7 +27,7 @@ fn add(plan: &mut Plan, command: &str) -> Shape {
 fn output(replies: &[&str]) -> Returned {
     let mut output = Vec::new();
     for reply in replies {
-        output.varint(2);
+        output.varint(3);
         output.bytes(format!("{reply}\r\n").as_bytes());
     }
     Returned::Output(output.into())
@@ -88,6 +88,17 @@ fn a_node_that_is_cut_off_fails_a_long_pipeline_after_one_round() {
     let mut it = pipeline(false, &commands.iter().map(String::as_str).collect::<Vec<_>>());
     let returned = (0..WIDTH_FIRST).map(|_| failed(Cause::CutOff)).collect();
     assert_eq!(round(&mut it, &[1; WIDTH_FIRST], returned), "-ERR no ".repeat(100));
+}
+
+#[test]
+fn scripts_run_one_at_a_time_after_one_was_stopped() {
+    let commands: Vec<String> = (0..9).map(|key| format!("EVAL loop 1 {key}")).collect();
+    let mut it = pipeline(false, &commands.iter().map(String::as_str).collect::<Vec<_>>());
+    let stopped = |count| (0..count).map(|_| output(&[&format!("-{STOPPED}")])).collect();
+    round(&mut it, &[1; WIDTH_FIRST], stopped(WIDTH_FIRST));
+    round(&mut it, &[1], stopped(1));
+    round(&mut it, &[1], vec![output(&[":1"])]);
+    assert_eq!(it.next_round().len(), 2);
 }
 
 #[test]

@@ -18,6 +18,8 @@ pub(super) struct Plan {
     pub(super) counted: Option<(&'static Command, Instant)>,
     pub(super) tasks: Vec<Task>,
     pub(super) shape: Shape,
+    /// The size of its tasks, and of the known replies within a transaction.
+    pub(super) bytes: usize,
     protocol: Protocol,
     /// The task of each key, once there are several.
     positions: HashMap<Option<RegisterKey>, usize>,
@@ -59,7 +61,14 @@ pub(super) struct Part {
 impl Plan {
     pub(super) fn new(protocol: Protocol) -> Self {
         let shape = Shape::Encoded(Bytes::new());
-        Self { counted: None, tasks: Vec::new(), shape, protocol, positions: HashMap::new() }
+        Self {
+            counted: None,
+            tasks: Vec::new(),
+            shape,
+            bytes: 0,
+            protocol,
+            positions: HashMap::new(),
+        }
     }
 
     /// Makes the task of this key depend on its version. Call it first.
@@ -100,8 +109,7 @@ impl Plan {
 
     /// The memory that it holds.
     pub(super) fn size(&self) -> usize {
-        let known = if let Shape::Encoded(reply) = &self.shape { reply.len() } else { 0 };
-        known + self.tasks.iter().map(|task| size_of::<Task>() + task.size).sum::<usize>()
+        self.bytes + self.shape.size() + self.tasks.len() * size_of::<Task>()
     }
 
     /// Appends the reply. Every task must have its result.
@@ -121,6 +129,7 @@ impl Plan {
         let at = self.task(key, command);
         let task = &mut self.tasks[at];
         task.size += parser::size(&args);
+        self.bytes += parser::size(&args);
         task.writes |= command.writes();
         task.needs_space |= command.needs_space();
         let Block::Commands { commands, .. } = &mut task.block else {
@@ -221,6 +230,11 @@ impl Plan {
 }
 
 impl Shape {
+    /// The size of a reply that is already known.
+    pub(super) fn size(&self) -> usize {
+        if let Self::Encoded(reply) = self { reply.len() } else { 0 }
+    }
+
     /// Hides the count of a DEL, which would reveal keys that the user may not read.
     pub(super) fn without_count(self) -> Self {
         match self {

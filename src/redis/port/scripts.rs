@@ -32,10 +32,10 @@ impl Scripts {
     }
 
     /// Keeps a script if it compiles, and returns its name.
-    pub(super) fn load(&self, source: &[u8]) -> Result<Bytes, Error> {
+    pub(super) fn load(&self, source: &Bytes) -> Result<Bytes, Error> {
         let name = Bytes::from(script::sha1_hex(source));
         if self.source(&name).is_none() {
-            script::check(source)?;
+            script::check(source.clone())?;
             let Cache { sources, names, bytes } = &mut *lock(&self.0);
             if sources.insert(name.clone(), Bytes::copy_from_slice(source)).is_none() {
                 names.push_back(name.clone());

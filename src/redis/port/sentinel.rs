@@ -138,7 +138,7 @@ impl Subscriptions {
 
 /// Sentinel's events start with a sign. The others are what its clients subscribe to.
 fn is_sentinel_channel(name: &[u8]) -> bool {
-    let starts = ["+", "-", "[-+]", "[+-]", "switch-master", "__sentinel__:"];
+    let starts = ["+", "-", "[-+]", "[+-]", "switch-master", "__sentinel__:", "__Booksleeve_"];
     name.len() <= CHANNEL_BYTES_MAX
         && (name == b"*" || starts.iter().any(|it| name.starts_with(it.as_bytes())))
 }

@@ -10,11 +10,11 @@ use futures_util::future::join_all;
 use super::exclusive::{Exclusive, check_flush_mode, several_keys};
 use super::hello::{self, Client};
 use super::login::Login;
-use super::node::{Failure, Node};
+use super::node::Node;
 use super::pipeline::{Pipeline, Request, Returned};
 use super::plan::{Plan, Shape, array_header, names_several_keys};
 use super::sentinel::{self, Subscriptions};
-use super::transaction::{Transaction, Watched, aborted, not_atomic};
+use super::transaction::{self, Transaction, Watch, aborted, not_atomic};
 use crate::api::access::{Grant, Rule};
 use crate::api::backend::Backend;
 use crate::api::usage::Usage;
@@ -35,7 +35,7 @@ pub(super) struct Session<'a, B> {
     client: Client,
     database: u8,
     subscriptions: Subscriptions,
-    watched: Option<Watched>,
+    watch: Watch,
     transaction: Option<Transaction>,
     /// The rest of a transaction that runs like a pipeline.
     replay: VecDeque<Vec<Bytes>>,
@@ -54,7 +54,7 @@ impl<'a, B: Backend> Session<'a, B> {
             client: Client::new(),
             database: 0,
             subscriptions: Subscriptions::default(),
-            watched: None,
+            watch: Watch::Off,
             transaction: None,
             replay: VecDeque::new(),
             pipeline: Pipeline::new(node.settings.ordered_pipelines),
@@ -87,14 +87,13 @@ impl<'a, B: Backend> Session<'a, B> {
     /// Without `has_memory`, a transaction takes no further command.
     pub(super) fn admit(&mut self, args: Vec<Bytes>, has_memory: bool) {
         let mut plan = Plan::new(self.client.protocol);
-        let named = Command::named(&args[0]);
+        let (named, has_key) = (Command::named(&args[0]), args.len() > 1);
         plan.counted = named.map(|command| (command, Instant::now()));
         plan.shape = match self.dispatch(args, has_memory, &mut plan) {
             Ok(Some(shape)) => shape,
             Ok(None) => return,
             Err(error) => {
-                self.transaction.iter_mut().for_each(Transaction::doom);
-                Shape::Failed(error.into())
+                Shape::Failed(self.note_refusal(named.map(|it| it.run), has_key, error).into())
             }
         };
         self.pipeline.push(plan);
@@ -107,9 +106,8 @@ impl<'a, B: Backend> Session<'a, B> {
 
     /// Answers a request that could not be parsed.
     pub(super) fn refuse(&mut self, error: Error) {
-        self.transaction.iter_mut().for_each(Transaction::doom);
         let mut plan = Plan::new(self.client.protocol);
-        plan.shape = Shape::Failed(error.into());
+        plan.shape = Shape::Failed(self.note_refusal(None, false, error).into());
         self.pipeline.push(plan);
     }
 
@@ -135,7 +133,7 @@ impl<'a, B: Backend> Session<'a, B> {
         } else if let Some((which, exclusive)) = self.exclusive.take() {
             let mut plan = Plan::new(self.client.protocol);
             plan.counted = Some((exclusive.command, exclusive.began));
-            let reply = exclusive.run(which, self.node, &self.usage, &mut self.watched).await;
+            let reply = exclusive.run(which, self.node, &self.usage, &mut self.watch).await;
             plan.shape = reply.map_or_else(Shape::Failed, |reply| self.encoded(&reply));
             self.pipeline.push(plan);
         }
@@ -165,7 +163,23 @@ impl<'a, B: Backend> Session<'a, B> {
         }
     }
 
-    /// `None` if the command waits to run exclusively. An error dooms an open transaction.
+    /// Keeps a transaction from running without a command that was refused. Returns the error to send.
+    fn note_refusal(&mut self, run: Option<Run>, has_key: bool, error: Error) -> Error {
+        match (run, &mut self.transaction) {
+            (Some(Run::Transaction(TransactionCommand::Exec)), Some(_)) => {
+                (self.transaction, self.watch) = (None, Watch::Off);
+                return aborted(&error.0);
+            }
+            (_, Some(transaction)) => transaction.doom(),
+            (Some(Run::Exclusive(ExclusiveCommand::Watch)), None) if has_key => {
+                self.watch = Watch::Failed
+            }
+            (_, None) => {}
+        }
+        error
+    }
+
+    /// `None` if the command waits to run exclusively.
     fn dispatch(
         &mut self,
         args: Vec<Bytes>,
@@ -183,7 +197,7 @@ impl<'a, B: Backend> Session<'a, B> {
                 return self.exec(command, plan).map(Some);
             }
             (Run::Transaction(TransactionCommand::Discard), Some(_)) => {
-                (self.transaction, self.watched) = (None, None);
+                (self.transaction, self.watch) = (None, Watch::Off);
                 OK
             }
             (_, Some(_)) if !has_memory => return Err(self.node.out_of_memory()),
@@ -228,9 +242,9 @@ impl<'a, B: Backend> Session<'a, B> {
     }
 
     fn exec(&mut self, exec: &'static Command, plan: &mut Plan) -> Result<Shape, Error> {
-        let (transaction, watched) =
-            (self.transaction.take().unwrap_or_default(), self.watched.take());
-        transaction.check(self.database, watched.as_ref(), self.node.settings.allow_non_atomic)?;
+        let (transaction, watch) =
+            (self.transaction.take().unwrap_or_default(), std::mem::take(&mut self.watch));
+        transaction.check(self.database, &watch, self.node.settings.allow_non_atomic)?;
         // A role may have been revoked since the commands were queued.
         let grants =
             transaction.commands.iter().map(|(command, args)| self.login.check(command, args));
@@ -242,13 +256,22 @@ impl<'a, B: Backend> Session<'a, B> {
             self.replay.extend(transaction.commands.into_iter().map(|(_, args)| args));
             return Ok(Shape::Encoded(header.into()));
         }
-        watched.into_iter().for_each(|(key, version)| plan.watch(key, version, exec));
-        let shapes =
-            transaction.commands.into_iter().zip(grants).map(|((command, args), grant)| {
-                self.plan(command, args, &grant, plan)
-                    .unwrap_or_else(|error| Shape::Failed(Failure::from(error)))
-            });
-        Ok(Shape::Transaction(shapes.collect()))
+        if let Watch::On(key, version) = watch {
+            plan.watch(key, version, exec);
+        }
+        let mut shapes = Vec::new();
+        for ((command, args), grant) in transaction.commands.into_iter().zip(grants) {
+            let shape = self.plan(command, args, &grant, plan);
+            let shape = shape.unwrap_or_else(|error| Shape::Failed(error.into()));
+            // EVALSHA grows by its script, and a reply can be larger than its command.
+            plan.bytes += shape.size();
+            if plan.bytes > transaction::BYTES_MAX {
+                plan.tasks.clear();
+                return Err(aborted(&transaction::too_large().0));
+            }
+            shapes.push(shape);
+        }
+        Ok(Shape::Transaction(shapes))
     }
 
     /// Answers a command that needs no key, and adds any other to the plan.
@@ -333,7 +356,7 @@ impl<'a, B: Backend> Session<'a, B> {
                 return Ok(self.all_encoded(&replies));
             }
             ConnectionCommand::Unwatch => {
-                self.watched = None;
+                self.watch = Watch::Off;
                 OK
             }
         };

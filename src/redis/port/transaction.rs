@@ -8,10 +8,17 @@ use crate::redis::reply::Error;
 use crate::redis::table::{Command, ConnectionCommand, ExclusiveCommand, Run};
 
 /// The size of the queued commands.
-const BYTES_MAX: usize = 32 << 20;
+pub(super) const BYTES_MAX: usize = 32 << 20;
 
-/// The key that WATCH has named, and its version then.
-pub(super) type Watched = (RegisterKey, u64);
+#[derive(Default)]
+pub(super) enum Watch {
+    #[default]
+    Off,
+    /// The key that WATCH has named, and its version then.
+    On(RegisterKey, u64),
+    /// WATCH does not fail in Redis, so the client may not have looked at its reply.
+    Failed,
+}
 
 #[derive(Default)]
 pub(super) struct Transaction {
@@ -45,7 +52,7 @@ impl Transaction {
         }
         self.bytes += parser::size(args);
         if self.bytes > BYTES_MAX {
-            return Err(format!("ERR a transaction is limited to {BYTES_MAX} bytes").into());
+            return Err(too_large());
         }
         // A copy, because a small argument would otherwise keep a whole read buffer alive.
         self.commands.push((command, args.iter().map(|it| Bytes::copy_from_slice(it)).collect()));
@@ -61,20 +68,24 @@ impl Transaction {
     pub(super) fn check(
         &self,
         database: u8,
-        watched: Option<&Watched>,
+        watch: &Watch,
         allows_non_atomic: bool,
     ) -> Result<(), Error> {
         let mut keys = self.commands.iter().flat_map(|(command, args)| command.keys_in(args));
         let is_atomic = !self.has_exclusive_command()
-            && match watched {
-                Some((watched, _)) => {
+            && match watch {
+                Watch::On(watched, _) => {
                     keys.all(|key| watched.database() == database && watched.name() == key)
                 }
-                None => keys.next().is_none_or(|first| keys.all(|key| key == first)),
+                Watch::Off | Watch::Failed => {
+                    keys.next().is_none_or(|first| keys.all(|key| key == first))
+                }
             };
         if self.is_doomed {
             Err(Error::fixed("EXECABORT Transaction discarded because of previous errors."))
-        } else if !is_atomic && watched.is_some() {
+        } else if matches!(watch, Watch::Failed) {
+            Err(aborted("an earlier WATCH on this connection has failed"))
+        } else if !is_atomic && matches!(watch, Watch::On(..)) {
             Err(aborted("after WATCH, a transaction can use only the watched key"))
         } else if !is_atomic && !allows_non_atomic {
             Err(aborted(&not_atomic("a transaction")))
@@ -84,7 +95,12 @@ impl Transaction {
     }
 }
 
+pub(super) fn too_large() -> Error {
+    format!("ERR a transaction is limited to {BYTES_MAX} bytes").into()
+}
+
 pub(super) fn aborted(why: &str) -> Error {
+    let why = why.strip_prefix("ERR ").unwrap_or(why);
     format!("EXECABORT Transaction discarded because of: {why}").into()
 }
 

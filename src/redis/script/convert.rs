@@ -61,7 +61,8 @@ pub(super) fn to_argument(value: &Value) -> Result<Bytes, Error> {
     match value {
         Value::String(text) => Ok(Bytes::copy_from_slice(&text.as_bytes())),
         Value::Integer(number) => Ok(number.to_string().into()),
-        Value::Number(number) => Ok(number.to_string().into()),
+        // The sum turns a negative zero into zero.
+        Value::Number(number) => Ok((number + 0.0).to_string().into()),
         _ => Err(Error::fixed("ERR Command arguments must be strings or integers")),
     }
 }

@@ -1,242 +1,47 @@
 //! Runs Lua scripts on one key, in Luau's sandbox.
 //!
 //! A script that raises an error keeps its earlier writes, as in Redis. A script that exceeds its time,
-//! its memory or the size of a reply changes nothing. Each thread has one virtual machine, which keeps
-//! only compiled scripts between runs.
+//! its memory or the size of a reply changes nothing.
 
 mod convert;
+mod machine;
+mod runner;
 
-use std::cell::RefCell;
-use std::collections::HashMap;
-use std::fmt::Write as _;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
-use mlua::chunk::{ChunkMode, Compiler};
-use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value, VmState};
-use rustix::time::{ClockId, clock_gettime};
 
-use self::convert::{error_text, to_argument, to_lua, to_reply};
+use self::machine::Call;
+pub(super) use self::machine::{STOPPED, sha1_hex, stopped};
+use self::runner::with_machine;
 use super::commands::Entry;
-use super::reply::{Error, Outcome, Reply};
-use super::table::{Command, Run, script_keys};
+use super::reply::{Error, Outcome};
 
-/// Compiling cannot be interrupted. This much takes about ten milliseconds.
-const SOURCE_BYTES_MAX: usize = 128 << 10;
-/// The memory of a virtual machine.
-const MEMORY_BYTES_MAX: usize = 64 << 20;
-/// A machine that holds more after a run is replaced, so that the next script has the rest.
-const KEPT_BYTES_MAX: usize = 8 << 20;
-/// Makes the arguments local variables. It is on the first line, so line numbers stay right.
-const PROLOGUE: &[u8] = b"local KEYS, ARGV = ...; ";
-
-thread_local! {
-    static MACHINE: RefCell<Option<Machine>> = const { RefCell::new(None) };
-}
-
-/// `EVAL source count key... argument...`, with its limits.
-pub(super) struct Call<'a> {
-    pub(super) args: &'a [Bytes],
-    pub(super) may_write: bool,
-    pub(super) time: Duration,
-    /// The most bytes of its reply, and of each command that it runs.
-    pub(super) room: usize,
-}
-
-struct Machine {
-    lua: Lua,
-    globals: Table,
-    pcall: Function,
-    compiled: HashMap<Vec<u8>, Function>,
-    source_bytes: usize,
-}
-
-/// What a running script works on.
-struct Running {
-    entry: Entry,
-    key: Option<Bytes>,
+/// Runs `EVAL source count key... argument...` for at most `time`. `room` bounds the bytes of its reply,
+/// and of each command that it runs. Also returns the CPU time that it took.
+pub(super) fn run(
+    entry: &mut Entry,
+    args: Vec<Bytes>,
     may_write: bool,
+    time: Duration,
     room: usize,
-    timer: Timer,
-}
-
-/// Counts CPU time, so that a script is not stopped because its thread had to wait.
-#[derive(Clone, Copy)]
-struct Timer {
-    /// The limit cannot be reached before. Unlike CPU time, this clock needs no system call.
-    check_at: Instant,
-    started: Duration,
-    limit: Duration,
-    has_run_out: bool,
-}
-
-/// Returns the script's reply and the CPU time that it took.
-pub(super) fn run(entry: &mut Entry, call: &Call<'_>) -> (Outcome, Duration) {
-    let started = cpu_time();
-    let outcome = with_machine(|machine| machine.run(entry, call));
-    (outcome, cpu_time().saturating_sub(started))
+) -> (Outcome, Duration) {
+    // The copy shares the decoded elements, and later commands need not decode them again. A command
+    // that needs them reports a failure.
+    let _ = entry.decode();
+    let call = Call { entry: entry.clone(), args, may_write, time, room };
+    match with_machine(|machine| machine.run(call))
+        .unwrap_or_else(|error| (Err(error), Duration::MAX))
+    {
+        (Ok((reply, changed)), took) => {
+            *entry = changed;
+            (Ok(reply), took)
+        }
+        (Err(error), took) => (Err(error), took),
+    }
 }
 
 /// Fails unless the source compiles.
-pub(super) fn check(source: &[u8]) -> Result<(), Error> {
-    with_machine(|machine| machine.compile(source).map(drop))
-}
-
-/// The name of a script in EVALSHA.
-pub(super) fn sha1_hex(source: &[u8]) -> String {
-    let digest = ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, source);
-    digest.as_ref().iter().fold(String::new(), |mut hex, byte| {
-        let _ = write!(hex, "{byte:02x}");
-        hex
-    })
-}
-
-fn with_machine<T>(work: impl FnOnce(&mut Machine) -> Result<T, Error>) -> Result<T, Error> {
-    let machine = MACHINE.take().map_or_else(Machine::new, Ok);
-    let mut machine = machine.map_err(|error| format!("ERR cannot start Lua: {error}"))?;
-    let result = work(&mut machine);
-    if machine.lua.used_memory() + machine.source_bytes <= KEPT_BYTES_MAX {
-        MACHINE.set(Some(machine));
-    }
-    result
-}
-
-impl Machine {
-    fn new() -> mlua::Result<Self> {
-        let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
-        // The optimizer would evaluate built-in functions, outside the limits and the sandbox.
-        lua.set_compiler(Compiler::new().set_optimization_level(0));
-        let command = lua.create_function(|lua, args: MultiValue| {
-            let mut running = lua.app_data_mut::<Running>().expect("only a running script calls");
-            let reply = running.command(&args).into();
-            // Allocating can run the interrupt, which borrows it too.
-            drop(running);
-            to_lua(lua, reply)
-        })?;
-        let sha1hex = lua.create_function(|_, text: LuaString| Ok(sha1_hex(&text.as_bytes())))?;
-        let globals =
-            lua.load(include_str!("sandbox.lua")).set_name("@redis").call((command, sha1hex))?;
-        lua.set_memory_limit(MEMORY_BYTES_MAX)?;
-        lua.set_interrupt(|lua| {
-            let has_run_out = lua.app_data_mut::<Running>().is_some_and(|mut it| it.timer.check());
-            if has_run_out {
-                Err(mlua::Error::runtime("out of time"))
-            } else {
-                Ok(VmState::Continue)
-            }
-        });
-        let pcall = lua.globals().get("pcall")?;
-        Ok(Self { lua, globals, pcall, compiled: HashMap::new(), source_bytes: 0 })
-    }
-
-    fn compile(&mut self, source: &[u8]) -> Result<Function, Error> {
-        if let Some(function) = self.compiled.get(source) {
-            return Ok(function.clone());
-        } else if source.len() > SOURCE_BYTES_MAX {
-            return Err(format!("ERR a script is limited to {SOURCE_BYTES_MAX} bytes").into());
-        }
-        // A line such as `#!lua flags=allow-oom` becomes a comment.
-        let comment: &[u8] = if source.starts_with(b"#!lua") { b"--" } else { b"" };
-        let text = [PROLOGUE, comment, source].concat();
-        let chunk = self.lua.load(&text[..]).set_name("@user_script").set_mode(ChunkMode::Text);
-        let function = chunk.set_environment(self.globals.clone()).into_function();
-        let function = function.map_err(|error| format!("ERR Error compiling script: {error}"))?;
-        self.compiled.insert(source.to_vec(), function.clone());
-        self.source_bytes += source.len();
-        Ok(function)
-    }
-
-    fn run(&mut self, entry: &mut Entry, call: &Call<'_>) -> Outcome {
-        let keys = script_keys(call.args)?;
-        let (function, arguments) = (self.compile(&call.args[1])?, &call.args[3 + keys.len()..]);
-        // This does not count as the script's time. A command that needs the elements reports a failure.
-        let _ = entry.decode();
-        let list = |all| to_lua(&self.lua, Reply::Array(Reply::bulks(all)));
-        let lists = list(keys).and_then(|keys| Ok((keys, list(arguments)?)));
-        self.lua.set_app_data(Running {
-            entry: entry.clone(),
-            key: keys.first().cloned(),
-            may_write: call.may_write,
-            room: call.room,
-            timer: Timer::start(call.time),
-        });
-        let result =
-            lists.and_then(|(keys, arguments)| self.pcall.call((function, keys, arguments)));
-        let running: Running = self.lua.remove_app_data().expect("it was set above");
-        let stopped = |why: &str| Error::from(format!("ERR the script {why}; nothing was changed"));
-        if running.timer.has_run_out {
-            let time = call.time;
-            return Err(stopped(&format!("was stopped after {time:?} (redis.script_time)")));
-        }
-        let out_of_memory =
-            || stopped(&format!("needs more than {MEMORY_BYTES_MAX} bytes of memory"));
-        let reply = match result.map_err(|_| out_of_memory())? {
-            (true, value) => to_reply(&value, &mut { call.room }, 0).ok_or_else(|| {
-                stopped("returned a reply that is too large or nested too deeply")
-            })?,
-            (false, raised) if is_out_of_memory(&raised) => return Err(out_of_memory()),
-            (false, raised) => Reply::Error(error_text(&raised).into()),
-        };
-        *entry = running.entry;
-        Ok(reply)
-    }
-}
-
-impl Running {
-    /// `redis.pcall`.
-    fn command(&mut self, values: &MultiValue) -> Outcome {
-        let too_large = || Error::fixed("ERR a command or its reply is too large for a script");
-        let lengths = values.iter().filter_map(Value::as_string).map(|it| it.as_bytes().len());
-        if lengths.sum::<usize>() > self.room {
-            return Err(too_large());
-        }
-        let args = values.iter().map(to_argument).collect::<Result<Vec<_>, _>>()?;
-        let command =
-            Command::of(&args).map_err(|_| match args.first().map(|it| Command::named(it)) {
-                None => Error::fixed("ERR Please specify at least one argument for this call"),
-                Some(None) => Error::fixed("ERR Unknown command called from script"),
-                Some(Some(_)) => {
-                    Error::fixed("ERR Wrong number of args calling command from script")
-                }
-            })?;
-        let Run::Pure(run) = command.run else {
-            return Err(Error::fixed("ERR This command is not allowed from script"));
-        };
-        if command.keys_in(&args).any(|key| Some(key) != self.key.as_ref()) {
-            return Err(Error::fixed(
-                "ERR a script can access only one key, which must be KEYS[1]",
-            ));
-        } else if command.writes() && !self.may_write {
-            return Err(Error::fixed("ERR Write commands are not allowed from read-only scripts."));
-        }
-        let reply = run(&mut self.entry, &args)?;
-        if command.writes() || reply.size() <= self.room { Ok(reply) } else { Err(too_large()) }
-    }
-}
-
-impl Timer {
-    fn start(limit: Duration) -> Self {
-        Self { check_at: Instant::now() + limit, started: cpu_time(), limit, has_run_out: false }
-    }
-
-    /// Whether the time has run out. It then stays so, even if the script catches the error.
-    fn check(&mut self) -> bool {
-        if !self.has_run_out && Instant::now() >= self.check_at {
-            let left = self.limit.saturating_sub(cpu_time().saturating_sub(self.started));
-            (self.check_at, self.has_run_out) = (Instant::now() + left, left.is_zero());
-        }
-        self.has_run_out
-    }
-}
-
-fn is_out_of_memory(raised: &Value) -> bool {
-    match raised {
-        Value::String(text) => *text == "not enough memory",
-        Value::Error(error) => error.chain().any(|it| it.to_string().contains("not enough memory")),
-        _ => false,
-    }
-}
-
-fn cpu_time() -> Duration {
-    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+pub(super) fn check(source: Bytes) -> Result<(), Error> {
+    with_machine(move |machine| machine.compile(&source).map(drop))?
 }

@@ -44,7 +44,7 @@ async fn sentinel_clients_are_sent_away_from_a_node_without_a_majority() {
     })
     .await;
     assert!(redis.call("SENTINEL MASTER any").await.contains("s_down"));
-    redis.play("INCR n => -READONLY a majority\nGET m => -ERR a majority\nPING => PONG").await;
+    redis.play("INCR n => -READONLY a majority\nGET m => -READONLY a majority\nPING => PONG").await;
 
     cluster.start_nodes([1, 2]).await;
     redis.play("INCR n => 2").await;

@@ -65,6 +65,11 @@ async fn any_node_serves_any_key_and_refuses_what_cannot_be_atomic() {
              GET => -ERR wrong number of arguments for 'get' command
              EXEC => -EXECABORT Transaction discarded because of previous errors
              WATCH a b => -ERR WATCH over several keys
+             MULTI => OK
+             INCR a => QUEUED
+             EXEC => -EXECABORT Transaction discarded because of: an earlier WATCH
+             MULTI => OK
+             EXEC now => -EXECABORT Transaction discarded because of: wrong number
              EVAL 'return 1' 2 a b => -ERR EVAL over several keys
              ZADD z 1 m => -ERR unknown command 'ZADD'
              SUBSCRIBE news => -ERR publish/subscribe is not supported
@@ -165,6 +170,10 @@ async fn bad_requests_and_clients_that_do_not_read_harm_nobody() {
     assert!(redis.set("big", &value.repeat(2)).await.contains("limits.value_bytes"));
     assert!(redis.set("big", &value.repeat(20)).await.starts_with("-ERR a request is limited"));
     assert!(redis.set(&"k".repeat(4096), "v").await.starts_with("-ERR a key is limited"));
+
+    let script = redis.call(&format!("SCRIPT LOAD --{}", "x".repeat(60_000))).await;
+    let expands = format!("EVALSHA {script} 1 big => QUEUED\n").repeat(1000);
+    redis.play(&format!("MULTI => OK\n{expands}EXEC => -EXECABORT Transaction discarded because of: a transaction is")).await;
 
     let mut browser = connect(&cluster, 0).await;
     assert!(

@@ -70,6 +70,6 @@ async fn every_command_is_checked_against_the_current_roles() {
         other.call("PING").await.starts_with("-NOAUTH")
     })
     .await;
-    redis.play("EXEC => -NOAUTH").await;
+    redis.play("EXEC => -EXECABORT Transaction discarded because of: NOAUTH").await;
     reports.play("MGET app/1 secret gone => [v 1 nil]").await;
 }
