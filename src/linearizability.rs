@@ -70,8 +70,8 @@ struct State {
     value: Option<Vec<u8>>,
     /// `None` after an unknown write, until a call shows it.
     version: Option<u64>,
-    /// The highest version so far.
-    floor: u64,
+    /// The highest version so far. `None` if the answers carry no versions.
+    floor: Option<u64>,
     /// From when the value may have expired.
     expires: Option<u64>,
 }
@@ -94,6 +94,16 @@ struct Search<'a> {
 
 /// Judges the calls on a register that did not exist before them.
 pub fn check(calls: &[Call]) -> Verdict {
+    check_from(calls, Some(0))
+}
+
+/// Like [`check`], for answers that carry no versions. They give 1 for a register that exists.
+#[allow(dead_code, reason = "only the chaos harness has such clients")]
+pub fn check_unversioned(calls: &[Call]) -> Verdict {
+    check_from(calls, None)
+}
+
+fn check_from(calls: &[Call], floor: Option<u64>) -> Verdict {
     let mut answered: Vec<u64> =
         calls.iter().filter(|it| it.output.is_some()).map(|it| it.begin).collect();
     answered.sort_unstable();
@@ -110,7 +120,7 @@ pub fn check(calls: &[Call]) -> Verdict {
     let mut events: Vec<_> = events.filter(|event| event.0 < u64::MAX).collect();
     events.sort_unstable();
     let mut configurations = Configurations::default();
-    configurations.insert(&State { version: Some(0), ..State::default() }, 0, 0);
+    configurations.insert(&State { version: Some(0), floor, ..State::default() }, 0, 0);
     for (now, is_end, at) in events {
         let wanted = is_end.then_some(at);
         let slot =
@@ -148,7 +158,9 @@ impl Search<'_> {
             // A call that fits the state and leaves it as it is can only gain from going first.
             for (other, at) in self.pending(answered) {
                 let call = &self.calls[at];
-                if call.output.is_some() && state.after(call).as_ref() == Some(&state) {
+                if matches!(call.output, Some(Output::Saw { .. }))
+                    && state.after(call).as_ref() == Some(&state)
+                {
                     answered |= 1 << other;
                 }
             }
@@ -234,9 +246,10 @@ impl State {
 
     /// The same state with its version known, if it can have shown this version and value.
     fn shown(self, version: u64, value: Option<&Vec<u8>>) -> Option<Self> {
-        let fits = self.version.map_or(version > self.floor, |known| known == version)
+        let fits = self.version.map_or(version > self.floor.unwrap_or(0), |known| known == version)
             && value.is_none_or(|value| self.value.as_deref().unwrap_or_default() == &value[..]);
-        fits.then(|| Self { version: Some(version), floor: self.floor.max(version), ..self })
+        let floor = self.floor.map(|floor| floor.max(version));
+        fits.then(|| Self { version: Some(version), floor, ..self })
     }
 
     /// The sequential specification. `None` if the call changes nothing.
