@@ -381,6 +381,9 @@ fn tell(
             judged.never_struck.join(", ")
         )?;
     }
+    if let Some(comparison) = &judged.comparison {
+        writeln!(out, "\n{}", comparison.text())?;
+    }
     let writes = &judged.writes;
     let found = &judged.availability;
     writeln!(out, "\nVERDICT: {}: {}", judged.verdict.word(), judged.sentence())?;

@@ -4,7 +4,8 @@
 //!   scenario ──▶ run ──┬─▶ target      the cluster: processes, namespaces, containers, pods
 //!                      ├─▶ nemesis     faults, each of which must be seen to take effect
 //!                      ├─▶ workload    clients, by way of the store's own API
-//!                      ├─▶ registers   clients of the `Registers` service
+//!                      ├─▶ registers   clients of the `Registers` service, or of the Redis port
+//!                      ├─▶ compare     the same register clients and faults, on Valkey
 //!                      ├─▶ settle      heal, wait, read every key back and look at every copy
 //!                      ├─▶ restore     after a backup: destroy the cluster, restore, read again
 //!                      │        │
@@ -22,6 +23,7 @@ mod bulk;
 mod caller;
 mod checkers;
 mod cli;
+mod compare;
 mod credentials;
 mod fault;
 mod history;

@@ -11,15 +11,18 @@ use anyhow::{Context as _, bail};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::caller::Nodes;
+use crate::compare;
 use crate::credentials::Credentials;
 use crate::fault::Fault;
+use crate::history::comparison::{ValkeyRun, ValkeySettings};
+use crate::history::registers::Protocol;
 use crate::history::{Event, Header, History, Recorder, say};
 use crate::nemesis::{Director, Health, Watch};
 use crate::registers;
 use crate::restore;
 use crate::scenario::{Scenario, TargetKind};
 use crate::settle::Settle;
-use crate::target::{Docker, Kubernetes, Local, Plan, Target};
+use crate::target::{Docker, Kubernetes, Local, Plan, Target, Valkey};
 use crate::workload::{Load, Mix};
 
 /// How long the load runs before the first and after the last fault at least.
@@ -74,19 +77,53 @@ pub async fn run(job: &Job) -> anyhow::Result<()> {
         volume_mib: scenario.volume_mib(),
         own_network: scenario.has(Fault::Network) || scenario.network.is_some(),
         own_clocks: scenario.has(Fault::ClockJump),
+        redis: scenario.protocol() != Protocol::Grpc,
         image: job.image.clone(),
         pods: job.pods.clone(),
     };
+    let valkey = match &scenario.valkey {
+        Some(settings) => Some(on_valkey(job, &plan, settings).await?),
+        None => None,
+    };
     match scenario.target {
-        TargetKind::Local => guarded(job, Local::new(&plan)?).await,
-        TargetKind::Netns => guarded(job, Local::in_namespaces(&plan)?).await,
-        TargetKind::Docker => guarded(job, Docker::new(&plan)).await,
-        TargetKind::Kubernetes => guarded(job, Kubernetes::find(&plan).await?).await,
+        TargetKind::Local => guarded(job, valkey, Local::new(&plan)?).await,
+        TargetKind::Netns => guarded(job, valkey, Local::in_namespaces(&plan)?).await,
+        TargetKind::Docker => guarded(job, valkey, Docker::new(&plan)).await,
+        TargetKind::Kubernetes => guarded(job, valkey, Kubernetes::find(&plan).await?).await,
     }
 }
 
+/// Runs Valkey's side of a comparison. Only a signal, a panic or a failed cleanup is an error.
+async fn on_valkey(job: &Job, plan: &Plan, settings: &ValkeySettings) -> anyhow::Result<ValkeyRun> {
+    let skipped = |reason: String| {
+        say(0, &format!("skipping Valkey: {reason}"));
+        ValkeyRun::Skipped { reason }
+    };
+    let Some(version) = Valkey::version().await else {
+        return Ok(skipped("valkey-server is not on PATH".to_owned()));
+    };
+    let (mut valkey, history) = (Valkey::new(plan)?, job.history.with_extension("valkey.ndjson"));
+    say(0, &format!("first on Valkey {version}, whose history goes to {}", history.display()));
+    let run = compare::run(&mut valkey, settings, &job.scenario, job.seed, &history);
+    let ended = until_signal(async { Ok(run.await) }).await;
+    Ok(match with_troubles(ended, &valkey.clean_up().await)? {
+        Ok(tally) => ValkeyRun::Measured { version, settings: settings.clone(), tally },
+        Err(error) => skipped(format!("{error:#}")),
+    })
+}
+
 /// Runs the job, and cleans up afterwards: also after an error, a panic or a signal.
-async fn guarded(job: &Job, mut target: impl Target) -> anyhow::Result<()> {
+async fn guarded(
+    job: &Job,
+    valkey: Option<ValkeyRun>,
+    mut target: impl Target,
+) -> anyhow::Result<()> {
+    let ended = until_signal(on(job, valkey, &mut target)).await;
+    with_troubles(ended, &target.clean_up().await)
+}
+
+/// Turns a signal or a panic into an error.
+async fn until_signal<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let mut interrupted = signal(SignalKind::interrupt())?;
     let mut terminated = signal(SignalKind::terminate())?;
     let mut quit = signal(SignalKind::quit())?;
@@ -94,17 +131,20 @@ async fn guarded(job: &Job, mut target: impl Target) -> anyhow::Result<()> {
     // Only Linux tells whether it was, so elsewhere every run does.
     let outlives = !cfg!(target_os = "linux") || ignores_hangup();
     let mut hung_up = signal(SignalKind::hangup())?;
-    let ended = tokio::select! {
-        ended = catch_panic(on(job, &mut target)) => ended,
+    tokio::select! {
+        ended = catch_panic(work) => ended,
         _ = interrupted.recv() => Err(anyhow::anyhow!("interrupted")),
         _ = terminated.recv() => Err(anyhow::anyhow!("terminated")),
         _ = quit.recv() => Err(anyhow::anyhow!("quit")),
         _ = hung_up.recv(), if !outlives => Err(anyhow::anyhow!("the terminal was closed")),
-    };
-    let troubles = target.clean_up().await;
+    }
+}
+
+/// Adds what a cleanup could not remove to the result of a run.
+fn with_troubles<T>(ended: anyhow::Result<T>, troubles: &[String]) -> anyhow::Result<T> {
     match (ended, troubles.is_empty()) {
         (ended, true) => ended,
-        (Ok(()), false) => bail!("could not clean up: {}", troubles.join("; ")),
+        (Ok(_), false) => bail!("could not clean up: {}", troubles.join("; ")),
         (Err(error), false) => {
             Err(error.context(format!("cleanup also failed ({})", troubles.join("; "))))
         }
@@ -112,7 +152,7 @@ async fn guarded(job: &Job, mut target: impl Target) -> anyhow::Result<()> {
 }
 
 /// Turns a panic into an error. The panic hook has already printed its message.
-async fn catch_panic(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+async fn catch_panic<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let mut work = Box::pin(work);
     poll_fn(|context| {
         catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context)))
@@ -129,7 +169,7 @@ fn ignores_hangup() -> bool {
     ignored.is_some_and(|mask| mask & 1 != 0)
 }
 
-async fn on(job: &Job, target: &mut impl Target) -> anyhow::Result<()> {
+async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> anyhow::Result<()> {
     let scenario = &job.scenario;
     target.set_up().await?;
     for nemesis in &scenario.nemesis {
@@ -153,10 +193,14 @@ async fn on(job: &Job, target: &mut impl Target) -> anyhow::Result<()> {
     let recorder = Arc::new(Recorder::create(&job.history)?);
     let header = header(job, target);
     recorder.record(&Event::Run(header.clone()));
+    if let Some(valkey) = valkey {
+        recorder.record(&Event::Valkey(valkey));
+    }
     let secured = if nodes.credentials().is_some() { "secured " } else { "" };
     let (size, clients) = (scenario.nodes, scenario.clients);
     say(0, &format!("{size} {secured}nodes, {clients} clients, seed {}", job.seed));
-    let caller = registers::Caller { nodes: nodes.clone(), recorder: recorder.clone() };
+    let redis = redis_client(scenario, target);
+    let caller = registers::Caller { nodes: nodes.clone(), recorder: recorder.clone(), redis };
     let register_load = match &scenario.registers {
         Some(it) => Some(registers::Load::start(it, caller.clone(), &header.run, job.seed).await),
         None => None,
@@ -173,6 +217,7 @@ async fn on(job: &Job, target: &mut impl Target) -> anyhow::Result<()> {
     tokio::time::sleep(CALM).await;
     let choices = (scenario.replicas(), job.seed);
     let mut director = Director::new(target, &nodes, &watch, &recorder, choices);
+    director.redis.clone_from(&caller.redis);
     director.run(scenario, until - CALM).await;
     let crashes = std::mem::take(&mut director.crashes);
     tokio::time::sleep_until(
@@ -195,8 +240,17 @@ async fn on(job: &Job, target: &mut impl Target) -> anyhow::Result<()> {
         say(recorder.now_us(), &seen);
         target.shape(None).await?;
     }
-    let settle = Settle { nodes, watch, recorder, replicas: scenario.replicas(), compares_every };
+    let replicas = scenario.replicas();
+    let settle = Settle { nodes, watch, recorder, registers: caller, replicas, compares_every };
     verify(job, target, &settle, crashes).await
+}
+
+/// `None` if the register clients use gRPC. Every Coterie node is also a sentinel.
+fn redis_client(scenario: &Scenario, target: &impl Target) -> Option<Arc<registers::Redis>> {
+    let settings = scenario.registers.as_ref().filter(|it| it.protocol != Protocol::Grpc)?;
+    let servers = target.redis_addresses();
+    let sentinels = (settings.protocol == Protocol::Sentinel).then(|| servers.clone());
+    Some(Arc::new(registers::Redis::new(servers, sentinels, settings.timeout)))
 }
 
 /// Records the cluster's final state, and then that of a restored backup.
@@ -284,6 +338,6 @@ mod tests {
             tokio::task::yield_now().await;
             panic!("a defect of the harness")
         };
-        assert_eq!(catch_panic(work).await.unwrap_err().to_string(), "the harness panicked");
+        assert_eq!(catch_panic::<()>(work).await.unwrap_err().to_string(), "the harness panicked");
     }
 }

@@ -11,6 +11,8 @@ use clap::ValueEnum;
 use serde::Deserialize;
 
 use crate::fault::Fault;
+use crate::history::comparison::ValkeySettings;
+use crate::history::registers::Protocol;
 use crate::partition::Shape;
 use crate::registers;
 use crate::spelling::{keyword, some_keyword, span, weights};
@@ -66,6 +68,9 @@ pub struct Scenario {
     /// Clients of registers, which run beside the others.
     #[serde(default)]
     pub registers: Option<registers::Settings>,
+    /// If set, the register clients and the faults also run against Valkey with Sentinel.
+    #[serde(default)]
+    pub valkey: Option<ValkeySettings>,
     /// Whether the faults come in the order given, round and round, or each time in another one.
     #[serde(default, deserialize_with = "keyword")]
     pub order: Order,
@@ -185,6 +190,8 @@ pub enum Order {
     Given,
     /// Each round in another order, which the seed decides.
     Random,
+    /// As they are written, once each.
+    Once,
 }
 
 impl Default for Limits {
@@ -241,7 +248,44 @@ impl Scenario {
             bail!("fill-volumes must be the only fault, with at most {REPLICAS} nodes");
         }
         self.check_security()?;
+        self.check_redis()?;
         self.check_ring()
+    }
+
+    fn check_redis(&self) -> anyhow::Result<()> {
+        let is_local = matches!(self.target, TargetKind::Local | TargetKind::Netns);
+        let is_secured = self.secure || self.has(Fault::EnableSecurity);
+        if self.protocol() != Protocol::Grpc
+            && (!is_local || is_secured || self.has(Fault::Upgrade))
+        {
+            bail!(
+                "Redis clients require the local or netns target, without security or an upgrade"
+            );
+        }
+        if self.valkey.is_none() {
+            return Ok(());
+        }
+        if (self.protocol(), self.target, self.order)
+            != (Protocol::Sentinel, TargetKind::Netns, Order::Once)
+        {
+            bail!("valkey requires the sentinel protocol, the netns target and order = \"once\"");
+        }
+        let hits_master = |it: &Nemesis| {
+            it.nodes == 1
+                && (matches!(it.fault, Fault::Kill | Fault::Pause)
+                    || it.shape == Some(Shape::Isolate))
+        };
+        if !self.nemesis.iter().all(hits_master) || self.spares > 0 || self.network.is_some() {
+            bail!(
+                "valkey allows only killing, pausing or isolating one node, and no spares or network"
+            );
+        }
+        Ok(())
+    }
+
+    /// How the register clients reach the store.
+    pub fn protocol(&self) -> Protocol {
+        self.registers.as_ref().map_or(Protocol::Grpc, |registers| registers.protocol)
     }
 
     fn check_security(&self) -> anyhow::Result<()> {
@@ -460,6 +504,8 @@ mod tests {
             ("[workloads]\nsett = 1", "sett"),
             ("[workloads]\nset = 1\nSet = 2", "listed twice"),
             ("[registers]\nclients = 0", "registers: clients"),
+            ("secure = true\n[registers]\nprotocol = 'redis'", "without security"),
+            ("[registers]\nprotocol = 'redis'\n[valkey]", "sentinel protocol"),
             ("[registers]\nrate = 0", "registers: rate"),
             ("[registers]\nworkloads = { claim = 0 }", "registers: no workload"),
             ("[registers]\nworkloads = { set = 1 }", "counter"),

@@ -43,6 +43,8 @@ pub struct Settle {
     pub watch: Watch,
     /// Where it is written down.
     pub recorder: Arc<Recorder>,
+    /// Reads registers as their clients do.
+    pub registers: registers::Caller,
     /// How many homes each key has.
     pub replicas: usize,
     /// How often these compare what they hold.
@@ -67,8 +69,7 @@ impl Settle {
         // Every TTL must have expired, so that a value hidden behind one would surface.
         tokio::time::sleep_until((began + Duration::from_millis(2 * TTL_MS)).into()).await;
         self.read_back(history, Event::Final).await;
-        let (nodes, recorder) = (self.nodes.clone(), self.recorder.clone());
-        registers::read_back(&registers::Caller { nodes, recorder }, history).await;
+        registers::read_back(&self.registers, history).await;
         let after_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         for node in self.nodes.members() {
             self.recorder.record(&Event::Node(self.state(node).await));

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use crate::checkers::{Availability, Judgement, availability, judge};
 use crate::history::{History, Phase};
+use crate::report::Comparison;
 
 /// Why nothing can be told.
 const BROKEN_OFF: &str = "the run was interrupted";
@@ -39,6 +40,9 @@ pub struct Judged {
     pub availability: Availability,
     /// Writes by what became of them.
     pub writes: Writes,
+    /// Coterie beside Valkey, if the scenario compares them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<Comparison>,
 }
 
 /// Writes by what became of them.
@@ -90,6 +94,7 @@ impl Judged {
             never_struck: never_struck.cloned().collect(),
             availability: availability(history),
             writes,
+            comparison: Comparison::of(history),
         }
     }
 

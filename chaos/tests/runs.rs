@@ -221,6 +221,40 @@ fn registers_stay_linearizable_through_a_pause_a_kill_and_a_wipe() {
     assert!(text.contains("R1  VIOLATED") && text.contains("R3  VIOLATED"), "{text}");
 }
 
+#[test]
+fn sentinel_clients_stay_linearizable_when_their_master_is_frozen_and_killed() {
+    let run = Run::new();
+    // Other tests share the machine, so this one does not limit failed calls.
+    let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 9\nclients = 4\nrate = 40\n\
+                 order = 'once'\n\
+                 [registers]\nprotocol = 'sentinel'\ntimeout = '1s'\nfailed_percent = 100\n\
+                 [[nemesis]]\nfault = 'pause'\nfor = '2s'\npause = '500ms'\n\
+                 [[nemesis]]\nfault = 'kill'\nfor = '500ms'\npause = '100ms'\n";
+    let output = run.scenario(short, &coterie(), &[]);
+    let text = said(&output);
+    assert_eq!(output.status.code(), Some(0), "{text}");
+    for seen in ["SIGSTOP", "SIGKILL", "R1  held", "R2  held", "R3  held", "R8  held, 2 checked"] {
+        assert!(text.contains(seen), "`{seen}` is not in:\n{text}");
+    }
+
+    // The clients had left the frozen node, so the kill hit another one.
+    let history = run.read("history.ndjson");
+    let events = history.lines().map(|line| serde_json::from_str(line).unwrap());
+    let mut events: Vec<serde_json::Value> = events.collect();
+    let hit: Vec<_> = events.iter().filter(|it| it["phase"] == "begin").collect();
+    assert_ne!(hit[0]["nodes"], hit[1]["nodes"]);
+
+    // The same history fails if a counter ends at 1.
+    let read = events.iter().find(|it| it["purpose"] == "final" && it["workload"] == "counter");
+    let op = read.unwrap()["op"].clone();
+    let reply = events.iter_mut().rfind(|it| it["event"] == "register_reply" && it["op"] == op);
+    reply.unwrap()["answer"]["value"] = "1".into();
+    let lines: Vec<_> = events.iter().map(ToString::to_string).collect();
+    std::fs::write(run.path("history.ndjson"), lines.join("\n")).unwrap();
+    let text = said(&run.check());
+    assert!(text.contains("R1  VIOLATED") && text.contains("writes were lost"), "{text}");
+}
+
 /// Debug builds of the store can be told to make a classic mistake: here, to send a lone sibling, which its receiver takes for all
 /// that there is.
 #[test]

@@ -25,6 +25,7 @@ mod winner;
 pub use self::availability::{Availability, availability};
 pub use self::full::writes_to_resume;
 pub use self::judgement::{Judgement, Violation};
+pub use self::registers::tally;
 use crate::history::History;
 
 /// Runs every checker.

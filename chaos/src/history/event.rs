@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::comparison::ValkeyRun;
 use super::registers;
 use crate::scenario::WorkloadKind;
 
@@ -16,6 +17,8 @@ pub const DAMAGED: &str = "damaged";
 pub enum Event {
     /// What is run.
     Run(Header),
+    /// How Valkey fared in the same scenario.
+    Valkey(ValkeyRun),
     /// An operation begins.
     Invoke(Invoke),
     /// It was answered.

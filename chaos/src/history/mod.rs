@@ -5,6 +5,7 @@
 //!
 //! ```text
 //!   run                       once, at the head
+//!   valkey                    in a comparison: how Valkey fared
 //!   invoke ─▶ ok | fail | unknown     of one operation, joined by `op`; one without an end is unknown
 //!   register_call ─▶ register_reply   one attempt at a register, joined by `op`
 //!   fault                     began, held, ended: with what was seen of its effect
@@ -14,6 +15,7 @@
 //!   settled                   whether the cluster came to rest
 //! ```
 
+pub mod comparison;
 mod event;
 mod faults;
 mod recorder;
@@ -60,6 +62,8 @@ pub struct Op {
 pub struct History {
     /// Its head.
     pub header: Header,
+    /// Only in a comparison.
+    pub valkey: Option<comparison::ValkeyRun>,
     /// In order of their beginnings.
     pub ops: Vec<Op>,
     /// The calls to registers, in the order of their beginnings.
@@ -156,6 +160,7 @@ impl History {
         for event in events {
             match event {
                 Event::Run(header) => history.header = header,
+                Event::Valkey(run) => history.valkey = Some(run),
                 Event::Invoke(invoke) => {
                     places.insert(invoke.op, history.ops.len());
                     history.ops.push(Op { invoke, outcome: Outcome::Open });

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Workload {
-    /// Adds 1 to shared counters, with Increment or with a compare-and-set by version.
+    /// Adds 1 to shared counters, with Increment or with a compare-and-set.
     Counter,
     /// Sets a fresh key if it is absent, at the same moment as other clients.
     Claim,
@@ -18,11 +18,25 @@ pub enum Workload {
     Probe,
 }
 
+/// How register clients reach the store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Protocol {
+    #[default]
+    Grpc,
+    /// Each client stays with the Redis port of one node.
+    Redis,
+    /// All clients use the Redis port of the node that the sentinels name.
+    Sentinel,
+}
+
 /// What the checkers need to know of the register clients. It is part of the history's header.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Setup {
+    #[serde(default)]
+    pub protocol: Protocol,
     pub workloads: BTreeSet<Workload>,
-    /// The gRPC deadline of every call.
+    /// How long after a node has read a call it may still start it.
     pub deadline_ms: u64,
     pub failed_percent_max: f64,
     pub after_kill_ms_max: u64,
@@ -80,6 +94,7 @@ pub enum Condition {
 }
 
 /// A string in JSON, because versions exceed 2^53. Zero means that the register does not exist.
+/// Redis replies carry no versions, so there every register that exists has version 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Version(pub u64);
@@ -111,7 +126,7 @@ pub struct Answer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Error {
     pub outcome: Outcome,
-    /// The node's reason, or else the gRPC code.
+    /// The node's reason, or else the gRPC code. For Redis, the first word of the error.
     pub reason: String,
     pub message: String,
 }

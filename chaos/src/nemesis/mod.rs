@@ -27,6 +27,7 @@ use crate::caller::Nodes;
 use crate::fault::Fault;
 use crate::history::{Event, FaultEvent, Phase, Recorder, say};
 use crate::partition::{Shape, Wire};
+use crate::registers::Redis;
 use crate::scenario::{Nemesis, Network, Order, Scenario};
 use crate::target::Target;
 
@@ -90,6 +91,8 @@ pub struct Director<'a, T> {
     has_enabled_security: bool,
     /// Whether clients use registers.
     has_registers: bool,
+    /// The Redis clients, if there are any. Faults aim at their master.
+    pub redis: Option<Arc<Redis>>,
     /// When the nodes of the current kill or pause were seen to be down.
     down_since_us: Option<u64>,
     /// The network that the nodes have when nothing is wrong with it.
@@ -108,6 +111,21 @@ struct Strike<'a> {
     impaired: Vec<usize>,
     /// How far a clock goes ahead, in seconds.
     jump_s: i64,
+}
+
+impl Strike<'_> {
+    /// Swaps this node with the first one that was chosen.
+    fn aim_at(&mut self, node: usize) {
+        let chosen = self.nodes[0];
+        let ends = self.wires.iter_mut().flat_map(|wire| [&mut wire.from, &mut wire.to]);
+        for one in ends.chain(&mut self.nodes).chain(&mut self.impaired) {
+            if *one == chosen {
+                *one = node;
+            } else if *one == node {
+                *one = chosen;
+            }
+        }
+    }
 }
 
 impl<'a, T: Target> Director<'a, T> {
@@ -134,6 +152,7 @@ impl<'a, T: Target> Director<'a, T> {
             has_backed_up: false,
             has_enabled_security: false,
             has_registers: false,
+            redis: None,
             down_since_us: None,
             network,
             crashes,
@@ -147,6 +166,9 @@ impl<'a, T: Target> Director<'a, T> {
         let mut round: Vec<&Nemesis> = Vec::new();
         loop {
             if !round.iter().any(|nemesis| self.is_possible(nemesis.fault)) {
+                if scenario.order == Order::Once && self.next_fault > 0 {
+                    return self.wait(until).await;
+                }
                 round = scenario.nemesis.iter().collect();
                 if scenario.order == Order::Random {
                     round.shuffle(&mut self.random);
@@ -204,6 +226,11 @@ impl<'a, T: Target> Director<'a, T> {
 
     async fn strike(&mut self, nemesis: &Nemesis) {
         let mut strike = self.choose(nemesis);
+        if let Some(master) = self.redis.as_ref().and_then(|redis| redis.master())
+            && matches!(nemesis.fault, Fault::Kill | Fault::Pause | Fault::Partition)
+        {
+            strike.aim_at(master);
+        }
         if nemesis.fault == Fault::Kill && !self.target.can_kill(&strike.nodes).await {
             "stop".clone_into(&mut strike.kind);
         }

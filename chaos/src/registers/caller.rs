@@ -1,4 +1,4 @@
-//! Makes one register call with the stock gRPC stub, and records it. It never retries.
+//! Makes one register call with the stock gRPC stub or the Redis client, and records it. It never retries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use coterie::proto::{
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
+use super::redis::Redis;
 use crate::caller::Nodes;
 use crate::history::registers::{
     Answer, Call, Condition, Error, Outcome, Purpose, Reply, Request, Response, Version, Workload,
@@ -28,6 +29,8 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(5);
 pub struct Caller {
     pub nodes: Arc<Nodes>,
     pub recorder: Arc<Recorder>,
+    /// Set if the calls go to the Redis port.
+    pub redis: Option<Arc<Redis>>,
 }
 
 /// A key, and the node to call.
@@ -41,20 +44,32 @@ pub struct Route {
 impl Caller {
     /// Returns the call's number and its response.
     pub async fn call(&self, route: &Route, purpose: Purpose, request: Request) -> (u64, Response) {
+        let node = match &self.redis {
+            Some(redis) => redis.route(route.node).await,
+            None => Some(route.node),
+        };
         let op = self.recorder.next_op();
         self.recorder.record(&Event::RegisterCall(Call {
             t_us: self.recorder.now_us(),
             op,
             workload: route.workload,
             purpose,
-            node: self.nodes.name(route.node).to_owned(),
+            node: self.nodes.name(node.or(self.master()).unwrap_or(route.node)).to_owned(),
             key: route.key.clone(),
             request: request.clone(),
         }));
-        let response = send(self.nodes.stock(route.node), &route.key, request).await;
+        let response = match &self.redis {
+            Some(redis) => redis.send(node, &route.key, &request).await,
+            None => send(self.nodes.stock(route.node), &route.key, request).await,
+        };
         let reply = Reply { t_us: self.recorder.now_us(), op, response: response.clone() };
         self.recorder.record(&Event::RegisterReply(reply));
         (op, response)
+    }
+
+    /// The node that Sentinel clients use.
+    pub fn master(&self) -> Option<usize> {
+        self.redis.as_ref()?.master()
     }
 }
 

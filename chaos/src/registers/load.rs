@@ -108,8 +108,8 @@ impl Load {
     }
 }
 
-/// Reads every register that a client has used.
-pub async fn read_back(caller: &Caller, history: &History) {
+/// Reads every register that a client has used. Returns whether all could be read.
+pub async fn read_back(caller: &Caller, history: &History) -> bool {
     let keys = history.registers.iter().map(|op| (op.call.key.clone(), op.call.workload));
     // If nothing can be read, the keys must not use up their retries one after the other.
     let has_failed = Arc::new(AtomicBool::new(false));
@@ -127,6 +127,7 @@ pub async fn read_back(caller: &Caller, history: &History) {
         }
     };
     sweep(caller, keys.collect::<BTreeMap<_, _>>(), read).await;
+    !has_failed.load(Relaxed)
 }
 
 /// Runs `work` for every key, through each node in turn.
@@ -193,11 +194,11 @@ impl Client {
             self.shared_key(Workload::Counter, self.shared.counter_ops.fetch_add(1, Relaxed));
         if self.random.random_bool(0.6) {
             self.call(&route, Request::Increment).await;
-        } else if let Some(Answer { version, value, .. }) = self.call(&route, Request::Get).await {
-            let count = if version.0 == 0 { Ok(0) } else { value.parse::<u64>() };
+        } else if let Some(read) = self.call(&route, Request::Get).await {
+            let count = if read.version.0 == 0 { Ok(0) } else { read.value.parse::<u64>() };
             // The checkers report a value that is not a number.
             let Ok(count) = count else { return };
-            let (value, condition) = ((count + 1).to_string(), Some(Condition::Version(version)));
+            let (value, condition) = ((count + 1).to_string(), Some(self.unchanged(read)));
             self.call(&route, Request::Set { value, ttl_ms: None, condition }).await;
         }
     }
@@ -217,7 +218,7 @@ impl Client {
         let condition = match self.random.random_range(0..10) {
             0..3 => return drop(self.call(&route, Request::Get).await),
             3 => Some(Condition::Exists(self.random.random())),
-            4 => self.call(&route, Request::Get).await.map(|it| Condition::Version(it.version)),
+            4 => self.call(&route, Request::Get).await.map(|it| self.unchanged(it)),
             5 => self.call(&route, Request::Get).await.map(|it| Condition::Value(it.value)),
             _ => None,
         };
@@ -228,6 +229,15 @@ impl Client {
             _ => Request::Set { value: self.unique_value(), ttl_ms, condition },
         };
         self.call(&route, request).await;
+    }
+
+    /// The condition of a compare-and-set. A Redis client has only the value to compare.
+    fn unchanged(&self, read: Answer) -> Condition {
+        match (&self.shared.caller.redis, read.version.0) {
+            (None, _) => Condition::Version(read.version),
+            (Some(_), 0) => Condition::Exists(false),
+            (Some(_), _) => Condition::Value(read.value),
+        }
     }
 
     /// Does not wait for the probe, so that a stall cannot lower the number of probes that meet it.

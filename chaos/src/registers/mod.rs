@@ -1,9 +1,13 @@
-//! Clients of the `Registers` service. They run beside the clients of ordinary keys.
+//! Clients of the `Registers` service, or of the Redis port. They run beside the clients of ordinary keys.
 
 mod caller;
 mod load;
+mod redis;
+pub mod resp;
+pub mod sentinel;
 mod settings;
 
 pub use self::caller::{Caller, send};
 pub use self::load::{Load, read_back};
+pub use self::redis::Redis;
 pub use self::settings::Settings;

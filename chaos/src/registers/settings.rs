@@ -8,13 +8,21 @@ use serde::Deserialize;
 
 use super::caller::DEADLINE;
 use crate::fault::Fault;
-use crate::history::registers::{Setup, Workload};
+use crate::history::registers::{Protocol, Setup, Workload};
 use crate::scenario::{CLIENTS_MAX, Nemesis};
-use crate::spelling::{span, weights};
+use crate::spelling::{keyword, span, weights};
+
+/// A Redis command has no deadline of its own, so the default of `timeouts.request` applies.
+const REDIS_DEADLINE: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
+    #[serde(deserialize_with = "keyword")]
+    pub protocol: Protocol,
+    /// How long a Redis client waits for a master, a connection or a reply.
+    #[serde(deserialize_with = "span")]
+    pub timeout: Duration,
     pub clients: u32,
     /// The most operations per second, for all clients together.
     pub rate: u32,
@@ -35,6 +43,9 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
+            protocol: Protocol::Grpc,
+            // Long enough for the node to report its own timeout.
+            timeout: REDIS_DEADLINE + Duration::from_secs(1),
             clients: 15,
             rate: 200,
             workloads: [(Workload::Counter, 2), (Workload::Claim, 1), (Workload::Mixed, 2)].into(),
@@ -59,8 +70,8 @@ impl Settings {
         if self.clients == 0 || self.clients > CLIENTS_MAX {
             bail!("registers: clients = {}, but must be from 1 to {CLIENTS_MAX}", self.clients);
         }
-        if self.rate == 0 || self.probe_keys == 0 {
-            bail!("registers: rate and probe_keys must be above 0");
+        if self.rate == 0 || self.probe_keys == 0 || self.timeout.is_zero() {
+            bail!("registers: rate, probe_keys and timeout must be above 0");
         }
         if self.workloads.values().all(|&weight| weight == 0) {
             bail!("registers: no workload has a weight above 0");
@@ -81,8 +92,13 @@ impl Settings {
     pub fn setup(&self) -> Setup {
         let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         Setup {
+            protocol: self.protocol,
             workloads: self.workloads.keys().copied().filter(|&it| self.has(it)).collect(),
-            deadline_ms: millis(DEADLINE),
+            deadline_ms: millis(if self.protocol == Protocol::Grpc {
+                DEADLINE
+            } else {
+                REDIS_DEADLINE
+            }),
             failed_percent_max: self.failed_percent,
             after_kill_ms_max: millis(self.after_kill),
             after_pause_ms_max: millis(self.after_pause),

@@ -2,11 +2,13 @@
 
 mod bins;
 mod chart;
+mod comparison;
 mod markup;
 
 use std::fmt::Write as _;
 
 use self::bins::Bins;
+pub use self::comparison::Comparison;
 use self::markup::escaped;
 use crate::checkers::{Judgement, Violation};
 use crate::history::{Fault, FaultEvent, History, Phase, faults};
@@ -33,6 +35,13 @@ pub fn page(history: &History, judged: &Judged) -> String {
     );
     page += &head(history, judged);
     page += &numbers(history, judged);
+    if let Some(comparison) = &judged.comparison {
+        let text = escaped(&comparison.text());
+        let _ = writeln!(
+            page,
+            "<section><h2>Beside Valkey</h2>\n<pre><code>{text}</code></pre></section>"
+        );
+    }
     page += "<section><h2>Timeline</h2>\n";
     page += &chart::draw(&bins, &faults);
     page += "</section>\n";

@@ -45,6 +45,8 @@ pub struct Plan {
     pub own_clocks: bool,
     /// Whether the network must be able to become worse.
     pub own_network: bool,
+    /// Whether the nodes open their Redis port.
+    pub redis: bool,
     /// The image, for containers.
     pub image: String,
     /// The namespace and the label selector of the pods.
@@ -72,6 +74,11 @@ impl Plan {
 pub trait Target {
     /// Each node's name and where clients reach it: the founders, and then the spares.
     fn nodes(&self) -> Vec<(String, String)>;
+
+    /// The Redis port of each node, if the target can open it.
+    fn redis_addresses(&self) -> Vec<String> {
+        Vec::new()
+    }
 
     /// Makes what nodes need before they can start.
     async fn set_up(&mut self) -> anyhow::Result<()> {

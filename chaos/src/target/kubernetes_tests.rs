@@ -46,6 +46,7 @@ fn plan() -> Plan {
         volume_mib: None,
         own_clocks: false,
         own_network: false,
+        redis: false,
         image: "unused".into(),
         pods: ("shop".to_owned(), "app=coterie".to_owned()),
     }

@@ -54,6 +54,10 @@ impl Target for Local {
         self.processes.nodes()
     }
 
+    fn redis_addresses(&self) -> Vec<String> {
+        self.processes.redis_addresses()
+    }
+
     async fn set_up(&mut self) -> anyhow::Result<()> {
         let Some(netns) = &mut self.netns else { return Ok(()) };
         netns.set_up().await

@@ -15,6 +15,7 @@ mod netns;
 mod ports;
 mod processes;
 mod security_tool;
+mod valkey;
 mod volume;
 mod wires;
 
@@ -23,3 +24,4 @@ pub use self::interface::{Build, Plan, Target};
 pub use self::kubernetes::Kubernetes;
 pub use self::local::Local;
 pub use self::security_tool::{CERTIFICATE_USER, TOKEN_USER};
+pub use self::valkey::Valkey;

@@ -177,6 +177,8 @@ impl Netns {
             troubles.extend(ether.take_away().await);
         }
         for number in 0..self.ports.len() {
+            // It would go with its namespace, but too late for a second set-up by this process.
+            let _ = run(&["ip", "link", "delete", &format!("ctv{}-{number}", self.id)]).await;
             let name = format!("{NAMES}{}-{number}", self.id);
             if Path::new("/run/netns").join(&name).exists()
                 && let Err(error) = run(&["ip", "netns", "delete", &name]).await

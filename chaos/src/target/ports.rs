@@ -7,17 +7,17 @@ use anyhow::Context as _;
 /// Blocks lie below the ephemeral ports of Linux and macOS, so that no outgoing connection takes the
 /// port of a node while the node is down.
 const FIRST: u16 = 12_000;
-const BLOCKS: u16 = 80;
-/// Enough for the lock and three ports for each of 25 nodes.
-const BLOCK_PORTS: u16 = 100;
-/// Client, internal and admin.
-const NODE_PORTS: u16 = 3;
+const BLOCKS: u16 = 64;
+/// Enough for the lock and four ports for each of 25 nodes.
+const BLOCK_PORTS: u16 = 125;
+/// Client, internal, admin and Redis.
+const NODE_PORTS: u16 = 4;
 
 /// A block of ports. Concurrent runs skip it while its first port is bound.
 #[derive(Debug)]
 pub struct Ports {
     _lock: TcpListener,
-    /// The client port of each node. Its internal and admin ports follow it.
+    /// The client port of each node. Its other ports follow it.
     pub clients: Vec<u16>,
 }
 
@@ -54,7 +54,7 @@ mod tests {
     #[test]
     fn a_reserved_block_is_not_handed_out_again() {
         let ports = Ports::reserve(25).unwrap();
-        assert_eq!((ports.clients.len(), ports.clients[1] - ports.clients[0]), (25, 3));
+        assert_eq!((ports.clients.len(), ports.clients[1] - ports.clients[0]), (25, 4));
         assert!(Ports::try_block(ports.clients[0] - 1, 1).is_none());
     }
 }

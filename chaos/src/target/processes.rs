@@ -55,7 +55,7 @@ pub struct Processes {
 pub struct Place {
     /// Its IP address.
     pub ip: String,
-    /// Its client port. The internal and admin ports follow it.
+    /// Its client port. The internal, admin and Redis ports follow it.
     pub port: u16,
     /// What comes before the program: it enters the node's namespace.
     pub prefix: Vec<String>,
@@ -72,6 +72,10 @@ impl Place {
 
     fn admin(&self) -> String {
         format!("{}:{}", self.ip, self.port + 2)
+    }
+
+    fn redis(&self) -> String {
+        format!("{}:{}", self.ip, self.port + 3)
     }
 }
 
@@ -124,6 +128,10 @@ impl Processes {
         self.nodes.iter().map(node).collect()
     }
 
+    pub fn redis_addresses(&self) -> Vec<String> {
+        self.nodes.iter().map(|node| node.place.redis()).collect()
+    }
+
     /// The numbers of the nodes that have a process.
     pub fn running(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|&number| self.nodes[number].child.is_some()).collect()
@@ -172,13 +180,19 @@ impl Processes {
         let is_mounted = self.plan.own_disks || self.plan.volume_mib.is_some();
         let data = self.data(number).join(if is_mounted { "data" } else { "" });
         let data = data.to_string_lossy();
+        // Older releases do not know the setting.
+        let redis = if self.plan.redis {
+            format!("redis = \"{}\"\n", place.redis())
+        } else {
+            String::new()
+        };
         let mut text = String::new();
         let _ = write!(
             text,
             "[node]\nname = \"{name}\"\ndata = {data:?}\n\
              [cluster]\nname = \"chaos\"\n\
              [listen]\nclient = \"{client}\"\ninternal = \"{internal}\"\n\
-             admin = \"{admin}\"\ninsecure = true\n\
+             admin = \"{admin}\"\n{redis}insecure = true\n\
              [bootstrap]\nexpect = {expect}\nseeds = {seeds:?}\n\
              [replication]\nreplicas = {replicas}\n\
              [anti_entropy]\ninterval = \"{ANTI_ENTROPY}\"\n\
@@ -475,7 +489,7 @@ async fn state_of(child: &Child) -> Option<char> {
     stat.rsplit_once(')')?.1.trim_start().chars().next()
 }
 
-async fn signal(child: &Child, name: &str) -> anyhow::Result<()> {
+pub(super) async fn signal(child: &Child, name: &str) -> anyhow::Result<()> {
     let id = child.id().context("the process has exited")?;
     // The shell's own `kill`: there is always one.
     command::run(&["sh", "-c", &format!("kill -{name} {id}")]).await.map(drop)

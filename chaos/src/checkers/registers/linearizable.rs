@@ -2,7 +2,7 @@
 
 use super::{Keys, describe};
 use crate::checkers::Judgement;
-use crate::history::registers::{Condition, Op, Outcome, Request, Setup};
+use crate::history::registers::{Condition, Op, Outcome, Protocol, Request, Setup};
 use crate::history::{Fault, History, faults};
 use crate::linearizability::{self as model, Change, Input, Output, Verdict};
 
@@ -24,12 +24,14 @@ pub fn judge(history: &History, setup: &Setup, keys: &Keys<'_>) -> Judgement {
         deadline_us: setup.deadline_ms.saturating_mul(1000),
         has_clock_jumps: history.header.nemeses.contains("clock-jump"),
     };
+    let check =
+        if setup.protocol == Protocol::Grpc { model::check } else { model::check_unversioned };
     let (mut all, mut undecided, mut longest) = (0, 0, 0);
     for (key, ops) in keys {
         let (ops, calls): (Vec<&Op>, Vec<_>) =
             ops.iter().filter_map(|&op| Some((op, observer.call(op)?))).unzip();
         (all, longest) = (all + calls.len(), longest.max(calls.len()));
-        match model::check(&calls) {
+        match check(&calls) {
             Verdict::Linearizable => judgement.judged += 1,
             Verdict::Violated(at) => {
                 judgement.judged += 1;

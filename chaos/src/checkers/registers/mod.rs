@@ -10,14 +10,16 @@ mod linearizable;
 mod progress;
 mod refusals;
 mod restarts;
+mod sentinel;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
+pub use self::sentinel::tally;
 use super::judgement::Judgement;
 use crate::history::History;
-use crate::history::registers::{Answer, Op, Purpose, Response, Workload};
+use crate::history::registers::{Answer, Op, Protocol, Purpose, Response, Workload};
 
 /// The calls of each key, in the order of their beginnings.
 type Keys<'a> = BTreeMap<&'a str, Vec<&'a Op>>;
@@ -25,10 +27,7 @@ type Keys<'a> = BTreeMap<&'a str, Vec<&'a Op>>;
 /// Runs the checkers that apply to the history. None does if it has no register clients.
 pub fn judge(history: &History) -> Vec<Judgement> {
     let Some(setup) = &history.header.registers else { return Vec::new() };
-    let mut keys = Keys::new();
-    for op in &history.registers {
-        keys.entry(&op.call.key).or_default().push(op);
-    }
+    let keys = by_key(history);
     let mut judgements = vec![
         linearizable::judge(history, setup, &keys),
         counters::judge(&keys),
@@ -42,7 +41,18 @@ pub fn judge(history: &History) -> Vec<Judgement> {
     if history.header.nemeses.contains("rolling-restart") {
         judgements.push(restarts::judge(history));
     }
+    if setup.protocol == Protocol::Sentinel {
+        judgements.push(sentinel::judge(history));
+    }
     judgements
+}
+
+fn by_key(history: &History) -> Keys<'_> {
+    let mut keys = Keys::new();
+    for op in &history.registers {
+        keys.entry(&op.call.key).or_default().push(op);
+    }
+    keys
 }
 
 /// The register's state after the last fault. R5 reports a key that has none.

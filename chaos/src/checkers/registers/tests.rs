@@ -16,6 +16,7 @@ struct Script {
     ops: Vec<Op>,
     faults: Vec<Event>,
     workloads: Vec<Workload>,
+    protocol: Protocol,
 }
 
 impl Script {
@@ -61,6 +62,7 @@ impl Script {
         let mut history = history([events.map(reread).collect(), self.faults.clone(), settled]);
         history.header.nemeses = history.faults.iter().map(|it| it.kind.clone()).collect();
         history.header.registers = Some(Setup {
+            protocol: self.protocol,
             workloads: self.workloads.iter().copied().collect(),
             ..crate::registers::Settings::default().setup()
         });
@@ -118,6 +120,44 @@ fn a_stale_read_is_not_linearizable() {
     assert_eq!([read(saw(u64::MAX, "a")), read(saw(0, ""))], ["", "R1"]);
     let json = serde_json::to_string(&written.ops[0].reply).unwrap();
     assert!(json.contains("\"version\":\"18446744073709551615\""), "{json}");
+}
+
+#[test]
+fn a_redis_history_needs_no_versions_but_shows_a_lost_write() {
+    let ends = |protocol, (version, value)| {
+        let script = Script { protocol, ..script() };
+        let script = script.call("mixed", 0, set("a", None, None), wrote(1, ""));
+        let swap = set("b", None, Some(Condition::Value("a".to_owned())));
+        script.call("mixed", 10, swap, wrote(1, "")).ends("mixed", version, value).violated()
+    };
+    let finals = [(1, "b"), (1, "a"), (0, "")];
+    assert_eq!(finals.map(|last| ends(Protocol::Redis, last)), ["", "R1", "R1"]);
+    assert_eq!(ends(Protocol::Grpc, (1, "b")), "R1", "over gRPC, versions must rise");
+}
+
+#[test]
+fn the_tally_counts_each_write_that_a_failover_dropped() {
+    let add = |script: Script, (t_us, count)| {
+        script.call("counter", t_us, Request::Increment, wrote(1, count))
+    };
+    // The new master has only the first increment, and not the claim.
+    let script = Script { protocol: Protocol::Sentinel, ..script() };
+    let script = [(0, "1"), (10, "2"), (20, "3"), (530, "2")].into_iter().fold(script, add);
+    let script = script.call("claim", 30, claim("a"), wrote(1, "")).fault("kill", &["n0"], 40, 600);
+    let script = script.ends("counter", 1, "2").ends("claim", 0, "");
+    let found = tally(&script.history());
+    assert_eq!((found.acknowledged, found.lost), (5, 3));
+    assert_eq!(found.fault_outages_us, [("kill".to_owned(), 495)]);
+    assert_eq!(script.violated(), "R1 R2 R3");
+}
+
+#[test]
+fn an_outage_of_sentinel_clients_counts_even_if_it_never_ends() {
+    let refused_at = |t_us| {
+        let script = Script { protocol: Protocol::Sentinel, ..counted(1) };
+        script.call("counter", t_us, Request::Increment, error(Outcome::Known)).violated()
+    };
+    assert_eq!([refused_at(10 * SECOND), refused_at(11 * SECOND)], ["", "R8"]);
 }
 
 #[test]

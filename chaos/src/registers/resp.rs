@@ -1,0 +1,96 @@
+//! A minimal RESP2 client. It shares no code with the store's Redis port.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Value {
+    Null,
+    Status(String),
+    Error(String),
+    Integer(i64),
+    Bulk(String),
+    Array(Vec<Value>),
+}
+
+#[derive(Debug)]
+pub struct Connection(BufReader<TcpStream>);
+
+impl Value {
+    /// The elements of an array. Other values have none.
+    pub fn items(&self) -> &[Self] {
+        if let Self::Array(items) = self { items } else { &[] }
+    }
+
+    pub fn text(&self) -> Option<&str> {
+        if let Self::Bulk(text) = self { Some(text) } else { None }
+    }
+
+    /// Looks a name up in an array of names and values.
+    pub fn field(&self, name: &str) -> Option<&str> {
+        self.items().chunks_exact(2).find(|pair| pair[0].text() == Some(name))?[1].text()
+    }
+}
+
+/// Sends one command on a connection of its own. `None` if no reply arrives in time.
+pub async fn ask(address: &str, command: &[&str], limit: Duration) -> Option<Value> {
+    Connection::open(address, limit).await.ok()?.call(command, limit).await.ok()
+}
+
+impl Connection {
+    /// # Errors
+    /// If the connection is refused, or not accepted in time.
+    pub async fn open(address: &str, limit: Duration) -> anyhow::Result<Self> {
+        let stream = timeout(limit, TcpStream::connect(address)).await??;
+        stream.set_nodelay(true)?;
+        Ok(Self(BufReader::new(stream)))
+    }
+
+    /// False if the server closed the connection while it was idle.
+    pub fn is_open(&self) -> bool {
+        self.0.get_ref().try_read(&mut [0]).is_err_and(|it| it.kind() == ErrorKind::WouldBlock)
+    }
+
+    /// # Errors
+    /// If no reply arrives in time. The command may still run, and the connection must be dropped.
+    pub async fn call(&mut self, command: &[&str], limit: Duration) -> anyhow::Result<Value> {
+        let words: Vec<_> = command.iter().map(|it| format!("${}\r\n{it}\r\n", it.len())).collect();
+        let request = format!("*{}\r\n{}", words.len(), words.concat());
+        let exchange = async {
+            self.0.write_all(request.as_bytes()).await?;
+            self.read().await
+        };
+        timeout(limit, exchange).await.with_context(|| format!("no reply within {limit:?}"))?
+    }
+
+    async fn read(&mut self) -> anyhow::Result<Value> {
+        let mut line = String::new();
+        self.0.read_line(&mut line).await?;
+        let line = line.strip_suffix("\r\n").context("the connection was closed")?;
+        Ok(match line.split_at_checked(1).unwrap_or_default() {
+            ("$" | "*", "-1") => Value::Null,
+            ("+", text) => Value::Status(text.to_owned()),
+            ("-", text) => Value::Error(text.to_owned()),
+            (":", number) => Value::Integer(number.parse()?),
+            ("$", length) => {
+                let length = usize::from(length.parse::<u16>()?);
+                let mut bytes = vec![0; length + 2];
+                self.0.read_exact(&mut bytes).await?;
+                Value::Bulk(String::from_utf8_lossy(&bytes[..length]).into_owned())
+            }
+            ("*", count) => {
+                let mut items = Vec::new();
+                for _ in 0..count.parse::<u16>()? {
+                    items.push(Box::pin(self.read()).await?);
+                }
+                Value::Array(items)
+            }
+            _ => bail!("the reply {line:?} is not RESP2"),
+        })
+    }
+}
