@@ -19,7 +19,7 @@ use super::processes::{Place, signal};
 use crate::fault::Fault;
 use crate::history::comparison::ValkeySettings;
 use crate::partition::Wire;
-use crate::registers::resp::{Value, ask};
+use crate::registers::resp::ask;
 use crate::registers::sentinel::{MASTER_NAME, named_by};
 
 const PROGRAM: &str = "valkey-server";
@@ -157,7 +157,7 @@ impl Valkey {
         Ok(began.elapsed())
     }
 
-    /// Whether all sentinels name one master and see every peer, and all replicas follow that master.
+    /// Whether all sentinels can act, name one master and see every peer, and all replicas follow it.
     async fn is_ready(&self) -> Option<bool> {
         let (servers, sentinels) = (self.servers(), self.sentinels());
         let (master, others) = (named_by(&sentinels[0], &servers).await?, servers.len() - 1);
@@ -165,10 +165,14 @@ impl Valkey {
         let mut is_ready = role.items().get(2)?.items().len() == others;
         for sentinel in &sentinels {
             is_ready &= named_by(sentinel, &servers).await? == master;
-            for (list, flags) in [("REPLICAS", "slave"), ("SENTINELS", "sentinel")] {
+            let info = ask(sentinel, &["INFO", "sentinel"], ASK_WITHIN).await?;
+            is_ready &= info.text()?.contains("sentinel_tilt:0");
+            for list in ["REPLICAS", "SENTINELS"] {
                 let peers = ask(sentinel, &["SENTINEL", list, MASTER_NAME], ASK_WITHIN).await?;
-                let is_up = |peer: &&Value| peer.field("flags") == Some(flags);
-                is_ready &= peers.items().iter().filter(is_up).count() == others;
+                let flags = peers.items().iter().filter_map(|peer| peer.field("flags"));
+                let is_up =
+                    |flags: &&str| !flags.contains("s_down") && !flags.contains("disconnected");
+                is_ready &= flags.filter(is_up).count() == others;
             }
         }
         Some(is_ready)
