@@ -1,5 +1,6 @@
 //! `local`: a cluster in the foreground.
 
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -8,11 +9,15 @@ use serde::Serialize;
 
 use super::exit::{Coded, Exit};
 use super::shutdown;
-use crate::harness::cluster::{Cluster, Durability, POLL_INTERVAL, Place, Plan, SecurityFiles};
+use crate::harness::cluster::{
+    Cluster, Durability, POLL_INTERVAL, Place, Plan, RedisPorts, SecurityFiles,
+};
 use crate::term::{self, Output};
 
 /// Nodes on one machine find each other in a second or two; recovery of much data takes longer.
 const READY_WITHIN: Duration = Duration::from_secs(120);
+/// The only source of `listen.redis` for this command, which rewrites the nodes' files.
+const REDIS_VARIABLE: &str = "COTERIE__LISTEN__REDIS";
 
 /// Run a cluster on this machine until Ctrl-C
 #[derive(Args, Debug)]
@@ -22,6 +27,9 @@ after that for admin HTTP. Its configuration is DIR/node-i.toml, its data is in 
 its log is DIR/node-i.log. To run one node separately, pass its file to
 `coterie serve --config`.
 
+Node i also serves Redis clients on PORT + 10*i + 3, if that port is free. To move these ports, set
+COTERIE__LISTEN__REDIS to the address of node 0. To keep them closed, set it to an empty value.
+
 The replication factor is 3, or the number of nodes if there are fewer. Data is kept between runs,
 and the cluster cannot be resized: for a different --nodes, use another directory.
 
@@ -29,7 +37,7 @@ With --secure, the certificates, keys and admin token are in DIR/security, which
 `coterie security` commands can update. The cluster stays secured while that directory exists.
 
 Examples:
-  coterie local                                  three nodes on ports 7400 to 7422
+  coterie local                                  three nodes on ports 7400 to 7423
   coterie local --secure                         with TLS and a token; prints how to connect
   coterie local --nodes 5 --data /tmp/five
   coterie set greeting hello                     in another terminal")]
@@ -63,9 +71,20 @@ struct NodeDocument {
     internal: String,
     admin: String,
     #[serde(skip_serializing_if = "Option::is_none")]
+    redis: Option<SocketAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     ca_file: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
     token_file: Option<PathBuf>,
+}
+
+/// The Redis ports that the nodes are about to open.
+#[derive(Default)]
+struct RedisAddresses {
+    /// By node.
+    open: Vec<Option<SocketAddr>>,
+    /// Describes each automatic port that is not available.
+    taken: Vec<String>,
 }
 
 /// Runs the command.
@@ -76,12 +95,15 @@ pub async fn local(args: LocalArgs) -> anyhow::Result<Exit> {
     let dir = std::path::absolute(&args.data)?;
     let mut plan = Plan::new(args.nodes, dir, args.port, args.durability)?;
     plan.secure = is_secure(&plan, args.secure)?;
+    plan.redis = redis_ports()?;
     if let Some(warning) = plan.check_size()? {
         term::note(warning);
     }
     let mut stop = shutdown::Signals::install()?;
+    // Once the nodes run, their own Redis ports would look taken.
+    let redis = RedisAddresses::probe(&plan)?;
     let mut cluster = Cluster::start(plan)?;
-    let ran = run(&mut cluster, args.output, &mut stop).await;
+    let ran = run(&mut cluster, &redis, args.output, &mut stop).await;
     let killed = cluster.stop().await;
     for name in &killed {
         term::note(format_args!("{name} did not stop in time and was killed"));
@@ -105,14 +127,65 @@ fn is_secure(plan: &Plan, asked: bool) -> anyhow::Result<bool> {
     Ok(asked || was_secure)
 }
 
+fn redis_ports() -> anyhow::Result<RedisPorts> {
+    let Some(value) = std::env::var_os(REDIS_VARIABLE) else { return Ok(RedisPorts::Auto) };
+    match &*value.to_string_lossy() {
+        "" => Ok(RedisPorts::Closed),
+        "auto" => Ok(RedisPorts::Auto),
+        address => address.parse().map(RedisPorts::From).map_err(|_| {
+            let message = format!(
+                "{REDIS_VARIABLE} must be empty, auto, or the IP address and port of node 0, such \
+                 as 127.0.0.1:6379"
+            );
+            Coded::error(Exit::Usage, message)
+        }),
+    }
+}
+
+impl RedisAddresses {
+    /// Fails if a port that the user chose is not available.
+    fn probe(plan: &Plan) -> anyhow::Result<Self> {
+        let mut found = Self::default();
+        for node in (0..plan.nodes).filter(|_| plan.redis != RedisPorts::Closed) {
+            let wanted = plan.redis_address(node);
+            let open = wanted.filter(|address| TcpListener::bind(address).is_ok());
+            if open.is_none() {
+                let port =
+                    wanted.map_or_else(|| "above 65535".to_owned(), |it| it.port().to_string());
+                found.taken.push(format!("{port} (node-{node})"));
+            }
+            found.open.push(open);
+        }
+        anyhow::ensure!(
+            plan.redis == RedisPorts::Auto || found.taken.is_empty(),
+            "Redis ports are not available: {}. Choose others with {REDIS_VARIABLE}",
+            found.taken.join(", ")
+        );
+        Ok(found)
+    }
+
+    fn of(&self, node: usize) -> Option<SocketAddr> {
+        self.open.get(node).copied().flatten()
+    }
+}
+
 async fn run(
     cluster: &mut Cluster,
+    redis: &RedisAddresses,
     output: Output,
     stop: &mut shutdown::Signals,
 ) -> anyhow::Result<()> {
-    print_nodes(cluster, output)?;
-    if cluster.layout().secure && output == Output::Text {
-        print_how_to_connect(cluster)?;
+    print_addresses(cluster, redis, output)?;
+    let secure = cluster.layout().secure;
+    let command = redis.open.iter().flatten().next().map(|address| redis_cli(*address, secure));
+    match (output, command) {
+        (Output::Text, command) if secure => print_how_to_connect(cluster, command)?,
+        (Output::Text, Some(command)) => term::line(format_args!("Redis clients: {command}"))?,
+        (Output::Text, None) | (Output::Json, _) => {}
+    }
+    if !redis.taken.is_empty() {
+        let ports = redis.taken.join(", ");
+        term::note(format_args!("Running without these Redis ports, which are in use: {ports}."));
     }
     let replicas = u64::from(cluster.layout().replicas());
     if replicas < 3 {
@@ -154,24 +227,34 @@ async fn supervise(cluster: &mut Cluster, output: Output) -> anyhow::Result<()> 
 /// # Errors
 /// If standard output is closed.
 pub fn print_nodes(cluster: &Cluster, output: Output) -> anyhow::Result<()> {
+    print_addresses(cluster, &RedisAddresses::default(), output)
+}
+
+fn print_addresses(
+    cluster: &Cluster,
+    redis: &RedisAddresses,
+    output: Output,
+) -> anyhow::Result<()> {
     let files = cluster.layout().secure.then(|| cluster.layout().security_files());
     if output == Output::Json {
-        let document = |(place, process): (&Place, Option<u32>)| NodeDocument {
+        let document = |(node, (place, process)): (usize, (&Place, Option<u32>))| NodeDocument {
             name: place.name.clone(),
             process,
             client: place.client.to_string(),
             internal: place.internal.to_string(),
             admin: place.admin.to_string(),
+            redis: redis.of(node),
             ca_file: files.as_ref().map(SecurityFiles::ca_file),
             token_file: files.as_ref().map(SecurityFiles::token_file),
         };
-        return term::json(&cluster.places().map(document).collect::<Vec<_>>());
+        return term::json(&cluster.places().enumerate().map(document).collect::<Vec<_>>());
     }
     let scheme = if files.is_some() { "https" } else { "http" };
-    for (place, process) in cluster.places() {
+    for (node, (place, process)) in cluster.places().enumerate() {
         let process = process.map_or_else(|| "-".to_owned(), |id| id.to_string());
+        let redis = redis.of(node).map(|address| format!("  redis {address}")).unwrap_or_default();
         term::line(format_args!(
-            "{}  process {process}  clients {}  internal {}  admin {scheme}://{}",
+            "{}  process {process}  clients {}  internal {}  admin {scheme}://{}{redis}",
             place.name, place.client, place.internal, place.admin
         ))?;
     }
@@ -181,11 +264,11 @@ pub fn print_nodes(cluster: &Cluster, output: Output) -> anyhow::Result<()> {
 }
 
 /// Prints lines to paste into a shell. They name the token's file, and not the token.
-fn print_how_to_connect(cluster: &Cluster) -> anyhow::Result<()> {
+fn print_how_to_connect(cluster: &Cluster, redis_cli: Option<String>) -> anyhow::Result<()> {
     let (files, first) = (cluster.layout().security_files(), cluster.place(0));
     let (ca, token) = (shell_word(&files.ca_file()), shell_word(&files.token_file()));
     let header = r#"-H "authorization: Bearer $(cat "$COTERIE_TOKEN_FILE")""#;
-    for line in [
+    let lines = [
         String::new(),
         "To connect as the user admin, run in another terminal:".to_owned(),
         format!("  export COTERIE_ADDR={}", cluster.addresses().join(",")),
@@ -194,11 +277,24 @@ fn print_how_to_connect(cluster: &Cluster) -> anyhow::Result<()> {
         "  coterie set greeting hello".to_owned(),
         format!("  grpcurl -cacert \"$COTERIE_CA_FILE\" {header} {} list", first.client),
         format!("  curl --cacert \"$COTERIE_CA_FILE\" {header} https://{}/metrics", first.admin),
-        String::new(),
-    ] {
+    ];
+    let redis_cli = redis_cli.map(|command| format!("  {command}"));
+    for line in lines.into_iter().chain(redis_cli).chain([String::new()]) {
         term::line(line)?;
     }
     Ok(())
+}
+
+/// A command that connects to a Redis port. If `secure`, it reads the files that `coterie` reads.
+pub(super) fn redis_cli(address: SocketAddr, secure: bool) -> String {
+    let command = format!("redis-cli -h {} -p {}", address.ip(), address.port());
+    if !secure {
+        return command;
+    }
+    // Unlike an argument, the variable does not show in the process list.
+    format!(
+        r#"REDISCLI_AUTH="$(cat "$COTERIE_TOKEN_FILE")" {command} --tls --cacert "$COTERIE_CA_FILE""#
+    )
 }
 
 /// A path, quoted if a shell would change it.

@@ -1,18 +1,19 @@
 //! `serve`: one node.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
+use anyhow::Context as _;
 use clap::Args;
 use serde::Serialize;
 
 use super::exit::{self, Coded, Exit};
 use super::settings::Layers;
-use super::{failure, shutdown};
+use super::{failure, local, shutdown};
 use crate::config::budget::Budget;
-use crate::config::{LogFormat, Settings};
+use crate::config::{LogFormat, Redis, SecurityMode, Settings};
 use crate::node::{self, Ports};
 use crate::security::{self, Security};
 use crate::store::DataFolder;
@@ -22,10 +23,11 @@ use crate::term::Output;
 use crate::types::{NodeId, NodeName};
 
 /// What `--dev` changes from the built-in defaults.
-const DEV_SETTINGS: [(&str, &str); 5] = [
+const DEV_SETTINGS: [(&str, &str); 6] = [
     ("node.name", "node-0"),
     ("node.data", "coterie-dev-data"),
     ("cluster.name", "dev"),
+    ("listen.redis", "auto"),
     ("bootstrap.expect", "1"),
     ("replication.replicas", "1"),
 ];
@@ -53,8 +55,9 @@ pub struct ServeArgs {
     layers: Layers,
     /// Run a single-node cluster for development, with no configuration
     ///
-    /// The node listens for clients on 127.0.0.1:7400 and stores one copy of each key in
-    /// ./coterie-dev-data. Environment variables and --set override these settings.
+    /// The node listens for clients on 127.0.0.1:7400, and for Redis clients on port 7403 if that is
+    /// free. It stores one copy of each key in ./coterie-dev-data. Environment variables and --set
+    /// override these settings.
     #[arg(long, conflicts_with = "config")]
     dev: bool,
     /// Check the settings, security files, ports and data directory without starting the node
@@ -76,9 +79,20 @@ pub struct ServeArgs {
 /// # Errors
 /// If the settings are wrong or the node cannot run on.
 pub fn serve(args: &ServeArgs) -> anyhow::Result<Exit> {
-    let settings = args.settings()?;
+    let mut settings = args.settings()?;
+    if settings.redis().is_auto {
+        match free_redis_address(&settings) {
+            Ok(address) => settings.open_redis_port(address),
+            Err(why) => announce(&settings, &format!("Running without a Redis port: {why}.")),
+        }
+    }
     if args.check {
         return check(&settings, args.output);
+    }
+    if let Some(address) = settings.redis().listen.filter(|_| args.dev) {
+        let secure = settings.security.mode == SecurityMode::Enforced;
+        let command = local::redis_cli(reachable(address), secure);
+        announce(&settings, &format!("Redis clients: {command}"));
     }
     // From here on SIGTERM is handled, so no thread may block on standard error.
     log_queue::capture_panics();
@@ -93,6 +107,36 @@ pub fn serve(args: &ServeArgs) -> anyhow::Result<Exit> {
             Ok(exit::of_error(&error))
         }
         Err(error) => Ok(report(&error)),
+    }
+}
+
+/// The address for `listen.redis = "auto"`, or why there is none.
+fn free_redis_address(settings: &Settings) -> Result<SocketAddr, String> {
+    let listen = &settings.listen;
+    let address = Redis::auto_address(listen.client).ok_or("it would be above 65535")?;
+    let is_own = [listen.internal, listen.admin].iter().any(|own| own.port() == address.port());
+    if is_own || TcpListener::bind(address).is_err() {
+        return Err(format!("{address} is in use"));
+    }
+    Ok(address)
+}
+
+/// Where a client on this machine reaches a listener.
+fn reachable(mut address: SocketAddr) -> SocketAddr {
+    match address.ip() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => address.set_ip(Ipv6Addr::LOCALHOST.into()),
+        IpAddr::V4(_) | IpAddr::V6(_) => {}
+    }
+    address
+}
+
+/// Prints a line before the log starts. A JSON log stays JSON.
+fn announce(settings: &Settings, text: &str) {
+    if settings.log.format == LogFormat::Json {
+        telemetry::apart(&settings.log, || tracing::info!("{text}"));
+    } else {
+        term::note(text);
     }
 }
 
@@ -154,6 +198,8 @@ struct CheckDocument<'a> {
     client: SocketAddr,
     internal: SocketAddr,
     admin: SocketAddr,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    redis: Option<SocketAddr>,
     founders: Vec<&'a str>,
     seeds: Vec<String>,
     /// N, if this node founds.
@@ -178,6 +224,11 @@ fn check(settings: &Settings, output: Output) -> anyhow::Result<Exit> {
     Budget::claim(settings).map_err(|error| cannot(error.into()))?;
     let disk = look(settings).map_err(cannot)?;
     drop(Ports::bind(&settings.listen).map_err(|error| cannot(error.into()))?);
+    if let Some(address) = settings.redis().listen {
+        let context =
+            format!("cannot listen on {address} for Redis clients (setting `listen.redis`)");
+        drop(TcpListener::bind(address).context(context).map_err(|error| cannot(error.into()))?);
+    }
     let (node, listen) = (&settings.node, &settings.listen);
     let found = CheckDocument {
         node: node.name.as_str(),
@@ -187,6 +238,7 @@ fn check(settings: &Settings, output: Output) -> anyhow::Result<Exit> {
         client: listen.client,
         internal: listen.internal,
         admin: listen.admin,
+        redis: settings.redis().listen,
         founders: settings.bootstrap.founders.iter().map(NodeName::as_str).collect(),
         seeds: settings.bootstrap.seeds.iter().map(ToString::to_string).collect(),
         replicas: settings.replication.replicas,
@@ -233,6 +285,7 @@ fn print(found: &CheckDocument) -> anyhow::Result<()> {
         ("clients", found.client.to_string()),
         ("internal", found.internal.to_string()),
         ("admin", format!("{scheme}://{}", found.admin)),
+        ("redis", found.redis.map(|address| address.to_string()).unwrap_or_default()),
         ("security", security),
         ("bootstrap", found.founders.join(", ")),
         ("seeds", seeds),
@@ -241,7 +294,9 @@ fn print(found: &CheckDocument) -> anyhow::Result<()> {
             format!("{} (applies only when a new cluster is bootstrapped)", found.replicas),
         ),
     ] {
-        term::line(format_args!("  {what:<10}{told}"))?;
+        if what != "redis" || found.redis.is_some() {
+            term::line(format_args!("  {what:<10}{told}"))?;
+        }
     }
     Ok(())
 }

@@ -262,6 +262,7 @@ fn redis(layers: &mut Layers, listen: Option<SocketAddr>) -> Redis {
     let (least, most) = (Duration::from_millis(1), Duration::from_millis(100));
     Redis {
         listen,
+        is_auto: is_redis_auto(layers),
         advertise: layers.get("advertise.redis"),
         allow_non_atomic: layers.get("redis.allow_non_atomic"),
         ordered_pipelines: layers.get("redis.ordered_pipelines"),
@@ -272,6 +273,10 @@ fn redis(layers: &mut Layers, listen: Option<SocketAddr>) -> Redis {
             .map(|it| it.0)
             .collect(),
     }
+}
+
+fn is_redis_auto(layers: &Layers) -> bool {
+    layers.literal("listen.redis") == values::quoted(AUTO)
 }
 
 fn memory(layers: &mut Layers) -> Memory {
@@ -339,7 +344,8 @@ fn stand_in() -> NodeName {
 impl Listen {
     /// Also returns `listen.redis`.
     fn of(layers: &mut Layers, mode: SecurityMode) -> (Self, Option<SocketAddr>) {
-        let redis: Option<Address> = layers.get("listen.redis");
+        let redis: Option<Address> =
+            if is_redis_auto(layers) { None } else { layers.get("listen.redis") };
         let insecure: bool = layers.get("listen.insecure");
         let mut taken: Vec<(&str, SocketAddr)> = Vec::new();
         let mut listen = |key: &'static str, address: Option<Address>| {

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::values::{HostPort, duration_text, quoted};
+use super::values::{AUTO, HostPort, duration_text, quoted};
 use super::write::list;
 
 /// `listen.redis`, `advertise.redis` and `[redis]`.
@@ -11,6 +11,8 @@ use super::write::list;
 pub(crate) struct Redis {
     /// `None` if the port is closed.
     pub(crate) listen: Option<SocketAddr>,
+    /// `listen.redis = "auto"`. The port is closed until `serve` has found it free.
+    pub(crate) is_auto: bool,
     /// Only if it was set. See [`Settings::redis_address`](super::Settings::redis_address).
     pub(crate) advertise: Option<HostPort>,
     pub(crate) allow_non_atomic: bool,
@@ -20,8 +22,13 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
+    /// The address that "auto" stands for, given the address for gRPC clients.
+    pub(crate) fn auto_address(client: SocketAddr) -> Option<SocketAddr> {
+        Some(SocketAddr::new(client.ip(), client.port().checked_add(3)?))
+    }
+
     pub(super) fn listen_literal(&self) -> (&'static str, String) {
-        ("listen.redis", optional(self.listen.as_ref()))
+        ("listen.redis", if self.is_auto { quoted(AUTO) } else { optional(self.listen.as_ref()) })
     }
 
     pub(super) fn advertise_literal(&self) -> (&'static str, String) {

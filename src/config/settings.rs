@@ -276,6 +276,10 @@ impl Settings {
         &self.upgrade.redis
     }
 
+    pub(crate) fn open_redis_port(&mut self, address: SocketAddr) {
+        self.upgrade.redis.listen = Some(address);
+    }
+
     /// The host and port at which Redis clients reach this node, if its Redis port is open.
     pub(crate) fn redis_address(&self) -> Option<(String, u16)> {
         let listen = self.redis().listen?;

@@ -15,6 +15,7 @@ const ADMIN: &str = "--ca-file security/ca.crt --token-file security/clients/adm
 const FILTERS: &[(&str, &str)] = &[
     (r"127\.0\.0\.1:\d+", "[host]:[port]"),
     (r"--port \d+", "--port [port]"),
+    (r" -p \d+", " -p [port]"),
     (r"valid for .*, not", "valid for [names], not"),
 ];
 

@@ -222,6 +222,7 @@ async fn a_cluster_is_measured() {
 const PORTS: &[(&str, &str)] = &[
     (r"127\.0\.0\.1:\d+", "[host]:[port]"),
     (r"--port \d+", "--port [port]"),
+    (r" -p \d+", " -p [port]"),
     (r#""process": \d+"#, r#""process": [pid]"#),
 ];
 

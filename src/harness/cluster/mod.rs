@@ -7,6 +7,7 @@ mod nodes;
 mod place;
 mod plan;
 mod process;
+mod redis;
 mod resize;
 mod secure;
 
@@ -15,4 +16,5 @@ pub use place::Place;
 pub use plan::{Durability, Plan, temporary_dir};
 pub(crate) use plan::{this_program, threads_of};
 pub use process::{Process, Signal};
+pub(crate) use redis::RedisPorts;
 pub(crate) use secure::SecurityFiles;

@@ -8,6 +8,7 @@ use clap::ValueEnum;
 use tempfile::TempDir;
 
 use super::place::{PORT_STEP, Place, REPLICAS};
+use super::redis::RedisPorts;
 use super::secure::SecurityFiles;
 use crate::client::{Client, ClientBuilder};
 use crate::security::Directory;
@@ -44,6 +45,7 @@ pub struct Plan {
     pub durability: Durability,
     /// Whether the nodes require TLS and credentials.
     pub secure: bool,
+    pub(crate) redis: RedisPorts,
 }
 
 impl Durability {
@@ -79,7 +81,8 @@ impl Plan {
             );
         }
         let first = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        Ok(Self { nodes, dir, first, program: this_program()?, durability, secure: false })
+        let (program, redis) = (this_program()?, RedisPorts::Closed);
+        Ok(Self { nodes, dir, first, program, durability, secure: false, redis })
     }
 
     /// All nodes, in order.
@@ -91,7 +94,11 @@ impl Plan {
             seeds: (0..self.nodes).filter(|&i| i != index).map(|i| alone(i).internal).collect(),
             expect: self.nodes.into(),
             threads: threads_of(self.nodes),
-            more: format!("[storage]\ndurability = \"{}\"\n{security}", self.durability.as_str()),
+            more: format!(
+                "{}[storage]\ndurability = \"{}\"\n{security}",
+                self.redis_settings(index),
+                self.durability.as_str()
+            ),
             ..alone(index)
         };
         (0..self.nodes).map(member).collect()
@@ -237,6 +244,7 @@ mod tests {
             assert_eq!(settings.listen.client, place.client);
             assert_eq!(settings.listen.internal, place.internal);
             assert_eq!(settings.listen.admin, place.admin);
+            assert!(!place.config_text().contains("redis"), "older binaries refuse the setting");
             assert_eq!(settings.bootstrap.founders.len(), 5);
             assert_eq!(settings.bootstrap.seeds.len(), 4);
             assert_eq!(settings.replication.replicas, 3);
