@@ -33,6 +33,7 @@ mod offline;
 #[expect(dead_code, reason = "shared with the tests of processes, which use the rest")]
 mod process;
 mod recovery;
+mod redis_port;
 mod registers;
 mod security;
 mod session;

@@ -18,7 +18,7 @@ pub enum Link {
     Client(Client),
     /// One etcd member.
     Etcd(Etcd),
-    /// A Valkey primary.
+    /// A Valkey primary, or a node's Redis port.
     Valkey(Valkey),
 }
 
@@ -66,13 +66,26 @@ impl Link {
         }
     }
 
+    /// Adds 1 to a counter.
+    pub async fn increment(&mut self, key: &[u8]) -> Result<(), Status> {
+        let Self::Valkey(valkey) = self else {
+            return Err(Status::unimplemented("the benchmark increments only over RESP"));
+        };
+        valkey.write(&[b"INCR", key]).await
+    }
+
     /// Reads several keys in one call. Fails unless all are found.
     pub async fn get_many(&mut self, keys: Vec<Bytes>, level: Consistency) -> Result<(), Status> {
         let (asked, consistency) = (keys.len(), level.into());
-        let request = proto::BatchGetRequest { keys, consistency, ..Default::default() };
-        let results = self.kv()?.batch_get(request).await?.into_inner().results;
-        let found = |result: &proto::BatchGetResult| matches!(&result.result, Some(batch_get_result::Result::Ok(answer)) if answer.found);
-        if results.len() == asked && results.iter().all(found) {
+        let is_complete = if let Self::Valkey(valkey) = self {
+            valkey.get_many(&keys).await? == asked
+        } else {
+            let request = proto::BatchGetRequest { keys, consistency, ..Default::default() };
+            let results = self.kv()?.batch_get(request).await?.into_inner().results;
+            let found = |result: &proto::BatchGetResult| matches!(&result.result, Some(batch_get_result::Result::Ok(answer)) if answer.found);
+            results.len() == asked && results.iter().all(found)
+        };
+        if is_complete {
             Ok(())
         } else {
             Err(Status::not_found("a batch read did not return every key"))

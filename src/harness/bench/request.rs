@@ -17,6 +17,8 @@ use crate::proto::Consistency;
 
 /// What every key begins with.
 const PREFIX: &str = "bench-";
+/// The one key of [`Workload::Incr`].
+const COUNTER: &[u8] = b"bench-counter";
 /// Values are slices of this much random data, which is far more than a compressor looks back.
 const NOISE_BYTES: usize = 4 << 20;
 /// Keys that differ only in their last digit.
@@ -33,6 +35,9 @@ pub enum Workload {
     Mixed,
     /// 95 % reads, 5 % writes.
     ReadMostly,
+    /// Increments of one key, through a Redis port.
+    #[value(skip)]
+    Incr,
 }
 
 impl Workload {
@@ -44,13 +49,14 @@ impl Workload {
             Self::Set => "set",
             Self::Mixed => "50/50",
             Self::ReadMostly => "95/5",
+            Self::Incr => "incr",
         }
     }
 
     fn reads_percent(self) -> u64 {
         match self {
             Self::Get => 100,
-            Self::Set => 0,
+            Self::Set | Self::Incr => 0,
             Self::Mixed => 50,
             Self::ReadMostly => 95,
         }
@@ -204,6 +210,10 @@ impl Operation for Requests {
 
     async fn request(&mut self) -> Result<Done, String> {
         let Self { link, random, data, workload, consistency, batch } = self;
+        if *workload == Workload::Incr {
+            let done = link.increment(COUNTER).await;
+            return done.map(|()| Done::Wrote(1)).map_err(|status| described(&status));
+        }
         let reads = random.random_range(0..100) < workload.reads_percent();
         let mut key = || data.choice.draw(random);
         let done = match (*batch, reads) {

@@ -140,7 +140,7 @@ impl Target {
     /// # Errors
     /// If a write fails.
     pub async fn load(&self) -> anyhow::Result<()> {
-        let batch = (LOAD_BATCH.1 / self.data.record_bytes()).clamp(1, LOAD_BATCH.0);
+        let batch = self.load_batch();
         let throttle = &Throttle::new(OVERLOAD_PATIENCE);
         let write = |first: usize| async move {
             let send = |keys: Vec<usize>| async move {
@@ -153,6 +153,20 @@ impl Target {
         };
         let writes = concurrently(LOAD_CLIENTS, (0..self.data.len()).step_by(batch).map(write));
         writes.try_collect::<()>().await.context("cannot load the records")
+    }
+
+    /// Reads every key once, to fill the caches.
+    ///
+    /// # Errors
+    /// If a read fails, or a key is missing.
+    pub async fn warm(&self) -> anyhow::Result<()> {
+        let batch = self.load_batch();
+        let read = |first: usize| async move {
+            let keys = (first..self.data.len()).take(batch).map(|at| self.data.key(at)).collect();
+            self.link(first / batch).get_many(keys, proto::Consistency::Quorum).await
+        };
+        let reads = concurrently(LOAD_CLIENTS, (0..self.data.len()).step_by(batch).map(read));
+        reads.try_collect::<()>().await.context("cannot read the records")
     }
 
     /// Writes every key once.
@@ -277,6 +291,10 @@ impl Target {
             }
         }
         None
+    }
+
+    fn load_batch(&self) -> usize {
+        (LOAD_BATCH.1 / self.data.record_bytes()).clamp(1, LOAD_BATCH.0)
     }
 
     fn link(&self, client: usize) -> Link {

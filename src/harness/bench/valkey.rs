@@ -1,6 +1,7 @@
-//! Valkey as a peer: the flags of a primary and its replicas, and a minimal RESP client.
+//! Valkey as a peer: the flags of a primary and its replicas, and a minimal RESP client, which
+//! also drives Coterie's Redis port.
 //!
-//! Every write is pipelined with `WAITAOF 1 1`, so it waits for two disks like a Set at QUORUM.
+//! Every write to Valkey is pipelined with `WAITAOF 1 1`, so it waits for two disks like a Set at QUORUM.
 //! That command blocks its connection, so each request in flight has a connection of its own.
 
 use std::collections::BTreeSet;
@@ -17,13 +18,18 @@ use tonic::Status;
 
 use crate::sync::lock;
 
+/// The `SET` commands in one pipeline. A bulk load then has about 500 in flight.
+const PIPELINE_MAX: usize = 32;
+
 /// A command and its arguments.
 type Command<'a> = &'a [&'a [u8]];
 
-/// A pool of connections to the primary.
+/// A pool of connections to one server.
 #[derive(Clone)]
 pub struct Valkey {
     address: Arc<str>,
+    /// Whether the server is a node of Coterie, which replies only after two disks have a write.
+    is_coterie: bool,
     idle: Arc<Mutex<Vec<BufReader<TcpStream>>>>,
 }
 
@@ -45,7 +51,12 @@ pub fn flags(index: usize, ports: &[u16], data: &Path) -> Vec<String> {
 impl Valkey {
     /// A client that connects when it needs to.
     pub fn new(address: &str) -> Self {
-        Self { address: address.into(), idle: Arc::default() }
+        Self { address: address.into(), is_coterie: false, idle: Arc::default() }
+    }
+
+    /// A client of a node's Redis port.
+    pub fn of_coterie(address: &str) -> Self {
+        Self { is_coterie: true, ..Self::new(address) }
     }
 
     /// Succeeds once both replicas sync writes.
@@ -60,13 +71,39 @@ impl Valkey {
         Ok(self.send(&[&[b"GET", key]]).await?.pop().flatten())
     }
 
-    /// Sends a write, and waits until the primary and one replica have synced it.
+    /// Reads several keys with one command, and returns how many exist.
+    pub async fn get_many(&self, keys: impl IntoIterator<Item = &Bytes>) -> Result<usize, Status> {
+        let mut command: Vec<&[u8]> = vec![b"MGET"];
+        command.extend(keys.into_iter().map(|key| &key[..]));
+        Ok(self.send(&[&command]).await?.iter().flatten().count())
+    }
+
+    /// Sends a write, and waits until two servers have synced it.
     pub async fn write(&self, command: Command<'_>) -> Result<(), Status> {
+        if self.is_coterie {
+            return Ok(self.send(&[command]).await.map(drop)?);
+        }
         synced(&self.send(&[command, &[b"WAITAOF", b"1", b"1", b"60000"]]).await?, b'1')
     }
 
-    /// Writes several keys with one command.
+    /// Writes several keys with one command. Coterie refuses that by default, and gets pipelines.
     pub async fn set_many(&self, records: &[(Bytes, Bytes)]) -> Result<(), Status> {
+        if self.is_coterie {
+            let sets: Vec<[&[u8]; 3]> =
+                records.iter().map(|(key, value)| [&b"SET"[..], &key[..], &value[..]]).collect();
+            let commands: Vec<Command<'_>> = sets.iter().map(|set| &set[..]).collect();
+            for pipeline in commands.chunks(PIPELINE_MAX) {
+                // A busy node can time out. One at a time, the load is light enough to get through.
+                if self.send(pipeline).await.is_err() {
+                    for command in pipeline {
+                        if self.write(command).await.is_err() {
+                            self.write(command).await?;
+                        }
+                    }
+                }
+            }
+            return Ok(());
+        }
         let mut command: Vec<&[u8]> = vec![b"MSET"];
         command.extend(records.iter().flat_map(|(key, value)| [&key[..], &value[..]]));
         self.write(&command).await
@@ -86,9 +123,7 @@ impl Valkey {
                 break;
             }
         }
-        let mut command: Vec<&[u8]> = vec![b"MGET"];
-        command.extend(keys.iter().map(|key| &key[..]));
-        Ok(self.send(&[&command]).await?.iter().flatten().count())
+        self.get_many(&keys).await
     }
 
     /// Pipelines the commands. A connection returns to the pool only after all of its replies.
@@ -155,7 +190,7 @@ async fn read_replies(
                 replies.push(Some(value.into()));
             }
             ("$" | "*", Err(_)) => replies.push(None),
-            _ => return Err(io::Error::other(format!("Valkey replied: {rest}"))),
+            _ => return Err(io::Error::other(format!("the server replied: {rest}"))),
         }
     }
     Ok(replies)

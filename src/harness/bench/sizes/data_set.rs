@@ -104,7 +104,7 @@ impl DataSet<'_> {
             (running.target(&options.shape(size)).await?, running.processes());
         let (cpu, written) = (cpu_time(&processes), usage::written_bytes(&processes));
         let began = Instant::now();
-        let imported = if system.has_nodes() {
+        let imported = if matches!(system.kind, Kind::Coterie | Kind::Baseline) {
             import(&system.program, &running.addresses, target.data(), None).await?
         } else {
             target.load().await.map(|()| Imported::default())?
@@ -134,6 +134,7 @@ impl DataSet<'_> {
         let name = match kind {
             Kind::Coterie => format!("coterie-{servers}"),
             Kind::Baseline => format!("baseline-{servers}"),
+            Kind::RedisPort => format!("coterie-redis-{servers}"),
             // The members' addresses are part of etcd's data.
             Kind::Etcd => format!("etcd-{port}"),
             Kind::Valkey => "valkey".to_owned(),

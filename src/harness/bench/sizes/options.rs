@@ -58,6 +58,8 @@ pub enum Row {
     Set,
     /// Reads, then writes, at three times the rate of the closed loop
     Overload,
+    /// GET, SET and INCR of one key through the Redis port, and SET with 500 connections
+    Redis,
     /// Cached reads at --rate beside 5 % cold ones, with each disk read delayed by 1 ms
     Cold,
     /// CPU time per read on 6 nodes, with and without ring-aware routing

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::data_set::{self, DataSet};
 use super::options::{Options, Size};
@@ -23,6 +24,8 @@ use crate::proto::Consistency;
 const QUORUM: Consistency = Consistency::Quorum;
 /// The load of the overload row, as a multiple of the closed loop's throughput.
 const OVERLOAD: f64 = 3.0;
+/// The connections of the Redis row's second SET workload.
+const MANY_CONNECTIONS: usize = 500;
 /// The keys that the cached reads of the cold row choose from, at most.
 const HOT_KEYS: usize = 1_000;
 /// The share of that row's reads that choose from all keys.
@@ -97,6 +100,30 @@ impl Rows<'_> {
             let mut pair = self.series(&name, Figure::Rate, &cases).run(self.pairs(), run).await;
             pair[0].overloaded = true;
             outcomes.extend(pair);
+        }
+        Ok(outcomes)
+    }
+
+    /// Closed loops over RESP, after one pass over the data. Each client has its own connection.
+    pub async fn redis(self, cases: &[Case<'_>]) -> anyhow::Result<Vec<Outcome>> {
+        // The connections to two systems exceed the usual soft limit of 1,024 files. If it cannot
+        // be raised, the requests report that.
+        let files = getrlimit(Resource::Nofile);
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
+        for (name, target) in cases {
+            target.warm().await.context((*name).to_owned())?;
+        }
+        let (shape, mut outcomes) = (self.shape(), Vec::new());
+        let many = format!("redis SET, {MANY_CONNECTIONS} connections");
+        for (name, workload, clients) in [
+            ("redis GET", Workload::Get, shape.clients),
+            ("redis INCR of one key", Workload::Incr, shape.clients),
+            ("redis SET", Workload::Set, shape.clients),
+            (many.as_str(), Workload::Set, MANY_CONNECTIONS),
+        ] {
+            let shape = Shape { clients, ..shape };
+            let run = async |at: usize| cases[at].1.drive(&shape, workload, QUORUM).await;
+            outcomes.extend(self.series(name, Figure::Rate, cases).run(self.pairs(), run).await);
         }
         Ok(outcomes)
     }

@@ -28,7 +28,18 @@ pub async fn run(options: &Options) -> anyhow::Result<Results> {
     let systems = System::all(options);
     for &size in &options.sizes {
         let rows = Rows { options, size };
-        shared_rows(rows, &systems, &mut results).await?;
+        let reload = options.rows.contains(&Row::Import);
+        shared_rows(rows, &SHARED, &systems, reload, &mut results).await?;
+        if options.rows.contains(&Row::Redis) {
+            let port =
+                System { name: "coterie-redis", kind: Kind::RedisPort, ..systems[0].clone() };
+            // Valkey's data set was loaded again above.
+            if !reload || load(rows, &port, true, &mut results).await? {
+                let valkey = systems.iter().filter(|it| it.kind == Kind::Valkey).cloned();
+                let systems: Vec<_> = [port].into_iter().chain(valkey).collect();
+                shared_rows(rows, &[Row::Redis], &systems, false, &mut results).await?;
+            }
+        }
         for row in selected(options, &[Row::Cold, Row::Ring, Row::Join, Row::Expiry, Row::Space]) {
             let servers = if row == Row::Ring { RING_NODES } else { SERVERS };
             let system = System { servers, ..systems[0].clone() };
@@ -45,13 +56,15 @@ pub async fn run(options: &Options) -> anyhow::Result<Results> {
     Ok(results)
 }
 
+/// Runs the selected rows `among` these on one copy of each system.
 async fn shared_rows(
     rows: Rows<'_>,
+    among: &[Row],
     systems: &[System],
+    reload: bool,
     results: &mut Results,
 ) -> anyhow::Result<()> {
-    let selected = selected(rows.options, &SHARED);
-    let reload = rows.options.rows.contains(&Row::Import);
+    let selected = selected(rows.options, among);
     // No other system runs during a load.
     let mut loaded = Vec::new();
     for system in systems.iter().filter(|_| reload || !selected.is_empty()) {
@@ -82,6 +95,7 @@ async fn shared_rows(
             Row::Latency => Ok(rows.latency(&cases).await),
             Row::Set => Ok(rows.set(&cases).await),
             Row::Overload if first.system.kind == Kind::Coterie => rows.overload(target).await,
+            Row::Redis => rows.redis(&cases).await,
             _ => continue,
         };
         report(rows, row, outcomes, results)?;

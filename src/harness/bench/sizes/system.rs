@@ -1,6 +1,6 @@
 //! Starts the servers of one system on loopback: Coterie, etcd or Valkey.
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -14,7 +14,9 @@ use crate::harness::bench::link::Link;
 use crate::harness::bench::target::{Shape, Target, connections};
 use crate::harness::bench::usage;
 use crate::harness::bench::valkey::{self, Valkey};
-use crate::harness::cluster::{Cluster, Durability, POLL_INTERVAL, Place, Plan, Process};
+use crate::harness::cluster::{
+    Cluster, Durability, POLL_INTERVAL, Place, Plan, Process, RedisPorts,
+};
 use crate::proto::Consistency;
 use crate::term;
 
@@ -36,6 +38,8 @@ pub enum Kind {
     Coterie,
     /// Nodes that do not, because another build may not know those settings.
     Baseline,
+    /// Like [`Kind::Coterie`], but the load goes to the nodes' Redis ports.
+    RedisPort,
     Etcd,
     Valkey,
 }
@@ -95,7 +99,7 @@ impl System {
 
     /// Whether its servers are Coterie's nodes.
     pub fn has_nodes(&self) -> bool {
-        matches!(self.kind, Kind::Coterie | Kind::Baseline)
+        matches!(self.kind, Kind::Coterie | Kind::Baseline | Kind::RedisPort)
     }
 
     /// Starts the servers on the data in `dir`, and waits until they are ready and idle.
@@ -115,6 +119,7 @@ impl System {
     async fn start_nodes(&self, dir: &Path, patience: Duration) -> anyhow::Result<Running> {
         let plan = self.plan(dir, self.servers)?;
         plan.check_ports()?;
+        ensure_free(redis_addresses(&plan).map(|address| address.port()))?;
         let mut cluster = Cluster::new(plan)?;
         for node in 0..cluster.size() {
             self.configure(cluster.place_mut(node));
@@ -140,11 +145,7 @@ impl System {
 
     async fn start_peer(&self, dir: &Path, patience: Duration) -> anyhow::Result<Running> {
         let ports: Vec<u16> = (0..self.servers).map(|index| self.port + 10 * index).collect();
-        // Otherwise the load could reach a server that belongs to someone else.
-        for port in ports.iter().flat_map(|port| [*port, port + 1]) {
-            let free = TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-            free.with_context(|| format!("port {port} is in use: choose others with --port"))?;
-        }
+        ensure_free(ports.iter().flat_map(|port| [*port, port + 1]))?;
         let addresses = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let mut running =
             Running { system: self.clone(), addresses, cluster: None, others: Vec::new() };
@@ -174,7 +175,8 @@ impl System {
 
     fn plan(&self, dir: &Path, nodes: u16) -> anyhow::Result<Plan> {
         let plan = Plan::new(nodes, dir.to_owned(), self.port, Durability::Fsync)?;
-        Ok(Plan { program: self.program.clone(), ..plan })
+        let redis = if self.kind == Kind::RedisPort { RedisPorts::Auto } else { plan.redis };
+        Ok(Plan { program: self.program.clone(), redis, ..plan })
     }
 
     fn configure(&self, place: &mut Place) {
@@ -246,6 +248,11 @@ impl Running {
     async fn links(&self, count: usize) -> anyhow::Result<Vec<Link>> {
         let link: fn(Connection) -> Link = match self.system.kind {
             Kind::Valkey => return Ok(vec![Link::Valkey(Valkey::new(&self.addresses[0]))]),
+            Kind::RedisPort => {
+                let addresses = self.cluster.iter().flat_map(|it| redis_addresses(it.layout()));
+                let link = |at: SocketAddr| Link::Valkey(Valkey::of_coterie(&at.to_string()));
+                return Ok(addresses.map(link).collect());
+            }
             Kind::Etcd => |connection| Link::Etcd(Etcd::new(connection)),
             Kind::Coterie | Kind::Baseline => Link::grpc,
         };
@@ -263,6 +270,19 @@ impl Running {
         }
         Ok(())
     }
+}
+
+fn redis_addresses(plan: &Plan) -> impl Iterator<Item = SocketAddr> {
+    (0..plan.nodes).filter_map(|node| plan.redis_address(node))
+}
+
+/// Without this check, the load could reach a server that belongs to someone else.
+fn ensure_free(ports: impl Iterator<Item = u16>) -> anyhow::Result<()> {
+    for port in ports {
+        let free = TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+        free.with_context(|| format!("port {port} is in use: choose others with --port"))?;
+    }
+    Ok(())
 }
 
 fn on_path(command: &str) -> Option<PathBuf> {
