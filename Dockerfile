@@ -1,11 +1,15 @@
 # One node. It needs no shell, no root and no writable file but those of its data folder.
 #   docker build -t coterie:0.1.0 .
 
-# Any image with Rust and gcc, and any with glibc (not older than the builder's) and libgcc.
+# The builder needs Rust, gcc, and either g++ or apt-get: Luau, which runs Redis scripts, is C++.
+# The runtime needs glibc, libgcc and libstdc++, none older than the builder's. Distroless "cc" has them.
 ARG BUILDER=rust:1-slim-trixie
 ARG RUNTIME=gcr.io/distroless/cc-debian13:nonroot
 
 FROM ${BUILDER} AS builder
+RUN command -v g++ || { apt-get update \
+    && apt-get install --yes --no-install-recommends g++ \
+    && rm -rf /var/lib/apt/lists/*; }
 WORKDIR /source
 COPY . .
 # The names of functions stay for backtraces; the tables of lines are four fifths of the binary.
@@ -24,8 +28,8 @@ WORKDIR /data
 # One folder for all that must stay; it belongs to one node.
 VOLUME /data
 ENV COTERIE__NODE__DATA=/data/node
-# Clients by gRPC, other nodes by TCP and UDP, operators by HTTP.
-EXPOSE 7400 7401/tcp 7401/udp 7402
+# Clients by gRPC, other nodes by TCP and UDP, operators by HTTP, and Redis clients if listen.redis is set.
+EXPOSE 7400 7401/tcp 7401/udp 7402 6379
 # Whether this node answers its clients; whether others do is for `coterie status` to say.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s --retries=3 \
     CMD ["coterie", "probe"]

@@ -4,6 +4,7 @@
 #   docker compose up --build --detach
 #   coterie status --exit-when-healthy    once they have found each other
 #   coterie set greeting hello            any of 127.0.0.1:7400, :7410, :7420
+#   redis-cli incr visits                 any of 127.0.0.1:6379, :6389, :6399
 #   docker compose kill node-1            SIGKILL; then `coterie status`, and `coterie get greeting`
 #   docker compose start node-1           and `coterie status --exit-when-healthy`
 #   docker compose down --volumes
@@ -23,6 +24,7 @@ x-node: &node
 x-settings: &settings
   COTERIE__LISTEN__INTERNAL: 0.0.0.0:7401
   COTERIE__LISTEN__ADMIN: 0.0.0.0:7402
+  COTERIE__LISTEN__REDIS: 0.0.0.0:6379
   COTERIE__LISTEN__INSECURE: "true"
   COTERIE__BOOTSTRAP__SEEDS: dns:///nodes:7401
   COTERIE__TELEMETRY__OTLP_ENDPOINT: http://otel-collector:4317
@@ -41,8 +43,9 @@ services:
       COTERIE__ADVERTISE__CLIENT: 127.0.0.1:7400
       COTERIE__ADVERTISE__INTERNAL: 172.30.74.10:7401
       COTERIE__ADVERTISE__ADMIN: 127.0.0.1:7402
+      COTERIE__ADVERTISE__REDIS: 127.0.0.1:6379
       COTERIE_ADDR: 127.0.0.1:7400
-    ports: ["127.0.0.1:7400:7400", "127.0.0.1:7402:7402"]
+    ports: ["127.0.0.1:7400:7400", "127.0.0.1:7402:7402", "127.0.0.1:6379:6379"]
     volumes: ["node-0:/data"]
     networks:
       nodes: {ipv4_address: 172.30.74.10, aliases: [nodes]}
@@ -56,8 +59,9 @@ services:
       COTERIE__ADVERTISE__CLIENT: 127.0.0.1:7410
       COTERIE__ADVERTISE__INTERNAL: 172.30.74.11:7401
       COTERIE__ADVERTISE__ADMIN: 127.0.0.1:7412
+      COTERIE__ADVERTISE__REDIS: 127.0.0.1:6389
       COTERIE_ADDR: 127.0.0.1:7410
-    ports: ["127.0.0.1:7410:7410", "127.0.0.1:7412:7402"]
+    ports: ["127.0.0.1:7410:7410", "127.0.0.1:7412:7402", "127.0.0.1:6389:6379"]
     volumes: ["node-1:/data"]
     networks:
       nodes: {ipv4_address: 172.30.74.11, aliases: [nodes]}
@@ -71,8 +75,9 @@ services:
       COTERIE__ADVERTISE__CLIENT: 127.0.0.1:7420
       COTERIE__ADVERTISE__INTERNAL: 172.30.74.12:7401
       COTERIE__ADVERTISE__ADMIN: 127.0.0.1:7422
+      COTERIE__ADVERTISE__REDIS: 127.0.0.1:6399
       COTERIE_ADDR: 127.0.0.1:7420
-    ports: ["127.0.0.1:7420:7420", "127.0.0.1:7422:7402"]
+    ports: ["127.0.0.1:7420:7420", "127.0.0.1:7422:7402", "127.0.0.1:6399:6379"]
     volumes: ["node-2:/data"]
     networks:
       nodes: {ipv4_address: 172.30.74.12, aliases: [nodes]}

@@ -69,9 +69,11 @@ def check_nodes(pod, secrets, mode):
         path = f"{env['COTERIE__SECURITY__DIR']}/{name}"
         demand(files.get(path) == name, f"the nodes do not get {path}")
     check_client(pod, files, "kubectl", NODE_FILES)
-    advertised = env["COTERIE__ADVERTISE__CLIENT"].split(":")[0]
-    host = advertised.replace("$(POD_NAME)", "*").replace("$(POD_NAMESPACE)", "coterie")
-    demand(host in certificate_hosts(), f"the certificate is not valid for {host}")
+    client = env["COTERIE__ADVERTISE__CLIENT"]
+    for address in (client, env.get("COTERIE__ADVERTISE__REDIS", client)):
+        host = address.split(":")[0].replace("$(POD_NAME)", "*")
+        host = host.replace("$(POD_NAMESPACE)", "coterie")
+        demand(host in certificate_hosts(), f"the certificate is not valid for {host}")
     for name in ("startupProbe", "livenessProbe", "readinessProbe"):
         probe = pod["containers"][0][name]["httpGet"]
         demand("httpHeaders" not in probe, f"{name} must not depend on a credential")

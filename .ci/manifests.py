@@ -24,6 +24,9 @@ VERSIONS = ["1.32", "1.37"]
 DURATION = {"type": "string", "pattern": r"^([0-9]+(ms|s|m|h|d))+$"}
 TEXT = {"type": "string", "minLength": 1}
 TEXTS = {"type": "object", "additionalProperties": TEXT}
+# The rendered overlays that include the redis component.
+WITH_REDIS = {"all", "all-secure"}
+REDIS_PORT = 6379
 # How a dashboard query keeps to the selected cluster: by target labels, and then by node.
 TARGETS = 'job="$job",namespace="$namespace",cluster=~"$cluster|"'
 NODES = (
@@ -196,6 +199,21 @@ def check_backup(cron_job, documents):
     demand(writable, f"it cannot write to {directory}")
 
 
+def check_redis(overlay, documents):
+    """Only the component opens the port, and every object then agrees on its number."""
+    named = {(d["kind"], d["metadata"]["name"]): d for d in documents}
+    pod = flows.template_of(named["StatefulSet", "coterie"])["spec"]
+    env, service = credentials.variables(pod), named["Service", "coterie"]["spec"]
+    addresses = (env.get(f"COTERIE__{section}__REDIS") for section in ("LISTEN", "ADVERTISE"))
+    ports = [
+        *(int(address.rpartition(":")[2]) for address in addresses if address),
+        *(one["containerPort"] for one in pod["containers"][0]["ports"] if one["name"] == "redis"),
+        *(one["port"] for one in service["ports"] if one["targetPort"] == "redis"),
+    ]
+    expected = [REDIS_PORT] * 4 if overlay in WITH_REDIS else []
+    demand(ports == expected, f"the Redis ports are {ports}, not {expected}")
+
+
 def check_rules(document, config_maps):
     kind = document["kind"]
     if kind in flows.WORKLOADS:
@@ -234,6 +252,7 @@ def check_rendered(path):
     try:
         flows.check(documents)
         credentials.check(path.stem, documents)
+        check_redis(path.stem, documents)
     except KeyError as error:
         raise Wrong(f"{path.stem}: {error} is missing") from error
     except Wrong as wrong:
@@ -245,6 +264,11 @@ def check_compose(path):
     services = yaml.safe_load(path.read_text())["services"]
     for name, service in services.items():
         demand(pinned(service["image"]), f"{name}: {service['image']} has no fixed tag")
+        if service["image"].startswith("coterie:"):
+            env = service["environment"]
+            listens = env["COTERIE__LISTEN__REDIS"].endswith(f":{REDIS_PORT}")
+            published = f"{env['COTERIE__ADVERTISE__REDIS']}:{REDIS_PORT}" in service["ports"]
+            demand(listens and published, f"{name} does not publish the Redis port it advertises")
     return len(services)
 
 
