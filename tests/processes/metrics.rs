@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use coterie::client::ReadOptions;
 use coterie::proto::kv_client::KvClient;
 use coterie::proto::{BatchGetRequest, BatchSetEntry, BatchSetRequest};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use crate::cluster::{Cluster, LOOK_EVERY, folder, http_get};
 use crate::process::{PROGRAM, Signal};
@@ -31,8 +33,8 @@ impl Scrape {
         Self::parse(&text).unwrap_or_else(|why| panic!("{why}\n{text}"))
     }
 
-    /// Adds the metrics that a node exports only when it has security files.
-    async fn with_security(mut self) -> Self {
+    /// Adds the metrics that a node exports only with security files, or after a Redis command.
+    async fn with_optional(mut self) -> Self {
         let dir = folder();
         let mut init = std::process::Command::new(PROGRAM);
         let output = init.args(["security", "init", "--dir"]).arg(dir.path()).output().unwrap();
@@ -40,16 +42,28 @@ impl Scrape {
         // The caller already has a turn. A permissive node can be scraped without credentials.
         let mut cluster = Cluster::plan(None, 1);
         let dir_name = dir.path().display();
-        cluster.tell_all(&format!("[security]\nmode = 'permissive'\ndir = '{dir_name}'\n"));
-        let secured = Self::of(&cluster.run().await, 0).await;
+        cluster.tell_all(&format!(
+            "[listen]\nredis = 'auto'\n[security]\nmode = 'permissive'\ndir = '{dir_name}'\n"
+        ));
+        let cluster = cluster.run().await;
+        let client = cluster.place(0).client;
+        let mut redis = TcpStream::connect((client.ip(), client.port() + 3)).await.unwrap();
+        redis.write_all(b"PING\r\n").await.unwrap();
+        assert_eq!(redis.read_u8().await.unwrap(), b'+');
+        let secured = Self::of(&cluster, 0).await;
         secured.assert_names();
-        let is_security = |name: &str| {
-            ["coterie_security_", "coterie_certificate_", "coterie_gossip_datagrams_rejected_"]
-                .iter()
-                .any(|prefix| name.starts_with(prefix))
+        let is_optional = |name: &str| {
+            [
+                "coterie_security_",
+                "coterie_certificate_",
+                "coterie_gossip_datagrams_rejected_",
+                "coterie_redis_",
+            ]
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
         };
-        self.samples.extend(secured.samples.into_iter().filter(|(name, _)| is_security(name)));
-        self.families.extend(secured.families.into_iter().filter(|(name, _)| is_security(name)));
+        self.samples.extend(secured.samples.into_iter().filter(|(name, _)| is_optional(name)));
+        self.families.extend(secured.families.into_iter().filter(|(name, _)| is_optional(name)));
         self
     }
 
@@ -569,7 +583,7 @@ async fn a_node_shows_who_it_is_and_what_it_sees() {
     assert!(scrape.value("coterie_stuck").abs() < 0.5);
     assert!((scrape.value("coterie_members{state=\"alive\"}") - 3.0).abs() < 0.5);
 
-    let scrape = scrape.with_security().await;
+    let scrape = scrape.with_optional().await;
     for (name, place) in documented() {
         assert!(scrape.families.contains_key(&name), "{place} speaks of {name}");
     }

@@ -268,6 +268,29 @@ tests:
         exp_samples:
           - {value: 1, labels: '{alertname="CoterieRequestsFail", cluster_fingerprint="a"}'}
 
+  - name: CoterieRequestsFail sees failed Redis commands, but not the mistakes of Redis clients
+    interval: 1m
+    input_series:
+      - series: 'coterie_cluster_info{instance="a0", cluster_name="c", cluster_fingerprint="a"}'
+        values: 1x5
+      - series: 'coterie_cluster_info{instance="b0", cluster_name="c", cluster_fingerprint="b"}'
+        values: 1x5
+      - series: 'coterie_redis_commands_total{instance="a0", method="set", result="ok"}'
+        values: 0+100x5
+      - series: 'coterie_redis_commands_total{instance="a0", method="set", result="unavailable"}'
+        values: 0+1x5
+      - series: 'coterie_redis_commands_total{instance="b0", method="set", result="ok"}'
+        values: 0+10000x5
+      - series: 'coterie_redis_commands_total{instance="b0", method="set", result="unavailable"}'
+        values: 0+1x5
+      - series: 'coterie_redis_commands_total{instance="b0", method="incr", result="client_error"}'
+        values: 0+100x5
+    promql_expr_test:
+      - eval_time: 3m
+        expr: group by (alertname, cluster_fingerprint) (ALERTS{alertstate="firing", alertname=~"CoterieRequestsFail"})
+        exp_samples:
+          - {value: 1, labels: '{alertname="CoterieRequestsFail", cluster_fingerprint="a"}'}
+
   - name: CoterieRequestsFail sees refused batches among large ones
     interval: 1m
     input_series:
