@@ -349,7 +349,7 @@ fn block_seeds() -> Vec<Vec<u8>> {
     let compressed = encode_block(&[entry.clone(), entry.clone()]);
     entry.values.truncate(1);
     entry.values[0].bytes = "v".into();
-    let register = Entry::register(b"r", entry.values[0].clone()).unwrap();
+    let register = Entry::register(0, b"r", 0, entry.values[0].clone()).unwrap();
     vec![compressed, encode_block(&[entry]), encode_block(&[register])]
 }
 

@@ -153,7 +153,7 @@ impl Calls {
     /// The calls that write keys, for the console.
     pub(crate) fn writes(&self) -> Requests {
         self.requests(
-            &["Set", "Delete", "BatchSet", "Increment", "Expire"],
+            &["Set", "Delete", "BatchSet", "Increment", "Expire", "Load"],
             &self.keys_written,
             Tally::Write,
         )

@@ -38,6 +38,8 @@ const RULES: &[Route] = &[
     ("coterie.v1.Registers/Expire", Rule::Write),
     ("coterie.v1.Registers/Watch", Rule::Read),
     ("coterie.v1.Registers/Scan", Rule::Read),
+    ("coterie.v1.Registers/Load", Rule::Write),
+    ("coterie.v1.Registers/Limits", Rule::User),
     ("coterie.v1.RegisterAdmin/Inspect", Rule::Read),
     (STATUS, Rule::Monitor),
     ("coterie.v1.Admin/Members", Rule::Monitor),

@@ -17,7 +17,7 @@ use super::convert::{Answering, PutParts, get, put, shown, written};
 use super::error;
 use super::gate::{Gate, Place};
 use super::request::{self, Fields};
-use super::scan::{self, KeySpace};
+use super::scan::{self, Scope};
 use super::settings::Settings;
 use super::trace::{Sampling, Traced};
 use super::usage::Usage;
@@ -213,10 +213,10 @@ impl<B: Backend> KvService<B> {
         &self,
         call: Call,
         message: proto::ScanRequest,
-        space: KeySpace,
+        scope: Scope,
     ) -> Result<Response<BoxStream<proto::ScanResponse>>, Status> {
         let prefix = message.prefix.clone();
-        match self.walk(&call, message, space) {
+        match self.walk(&call, message, scope) {
             // It ends with its last answer.
             Ok((walk, place)) => {
                 let is_partial = walk.is_partial();
@@ -242,13 +242,13 @@ impl<B: Backend> KvService<B> {
         &self,
         call: &Call,
         message: proto::ScanRequest,
-        space: KeySpace,
+        scope: Scope,
     ) -> Result<(scan::Walk, Place<Arc<Gate>>), Status> {
         call.grant.scan(&message.prefix)?;
         let place = Gate::enter(self.scans.clone(), 1)?;
         let (cluster, partitions) = self.cluster()?;
         let settings = &self.settings;
-        let walk = scan::Walk::new(message, space, &call.metadata, cluster, partitions, settings)?;
+        let walk = scan::Walk::new(message, scope, &call.metadata, cluster, partitions, settings)?;
         Ok((walk, place))
     }
 
@@ -322,7 +322,7 @@ impl<B: Backend> Kv for KvService<B> {
         request: Request<proto::ScanRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
         let (call, message) = self.begin("coterie.v1.Kv/Scan", request);
-        self.scan_pages(call, message, KeySpace::Ordinary)
+        self.scan_pages(call, message, Scope::Keys)
     }
 }
 

@@ -17,17 +17,21 @@ impl<B: Backend> RegisterAdmin for RegisterAdminService<B> {
         &self,
         request: Request<InspectRegisterRequest>,
     ) -> Result<Response<InspectRegisterResponse>, Status> {
-        Grant::of(&request).read(&request.get_ref().key)?;
-        inspect(&self.0, &request.get_ref().key).await.map(Response::new)
+        let InspectRegisterRequest { key, database } = request.get_ref();
+        Grant::of(&request).read(key)?;
+        inspect(&self.0, *database, key).await.map(Response::new)
     }
 }
 
 /// Asks the replicas of the register `name`. The caller has checked the role.
 pub(crate) async fn inspect(
     backend: &impl Backend,
+    database: u32,
     name: &[u8],
 ) -> Result<InspectRegisterResponse, Status> {
     let mut fields = Fields::default();
-    let Some(key) = registers::key(&mut fields, name) else { return Err(fields.into_status()) };
+    let Some(key) = registers::key(&mut fields, database, name) else {
+        return Err(fields.into_status());
+    };
     backend.inspect_register(key).await.map_err(|failure| error::register_failed(failure, backend))
 }

@@ -14,7 +14,7 @@ use super::error;
 use super::gate::Gate;
 use super::kv::{Call, KvService, Leveled, places, unless_given_up};
 use super::request::{self, Fields};
-use super::scan::KeySpace;
+use super::scan::{Scope, register_entry};
 use crate::metrics::Limit;
 use crate::proto::register_condition::Kind;
 use crate::proto::registers_server::Registers;
@@ -55,7 +55,8 @@ at_quorum!(
     RegisterIncrementRequest,
     RegisterExpireRequest,
     RegisterWatchRequest,
-    RegisterScanRequest
+    RegisterScanRequest,
+    RegisterLoadRequest
 );
 
 impl<B: Backend> RegisterService<B> {
@@ -67,7 +68,7 @@ impl<B: Backend> RegisterService<B> {
         call.grant.read(name)?;
         let _place = Gate::enter(&self.keys.requests, 1)?;
         let mut fields = Fields::default();
-        let Some(key) = key(&mut fields, name) else { return Err(fields.into_status()) };
+        let Some(key) = key(&mut fields, 0, name) else { return Err(fields.into_status()) };
         self.run(call, key, Operation::Get, call.timeout).await.map(state)
     }
 
@@ -75,13 +76,14 @@ impl<B: Backend> RegisterService<B> {
     async fn write(
         &self,
         call: &Call,
+        database: u32,
         name: &Bytes,
         condition: Option<proto::RegisterCondition>,
         parse: impl FnOnce(&mut Fields) -> Option<Write>,
     ) -> Result<RegisterWriteResponse, Status> {
         call.grant.write(name)?;
         let mut fields = Fields::default();
-        let (key, write) = (key(&mut fields, name), parse(&mut fields));
+        let (key, write) = (key(&mut fields, database, name), parse(&mut fields));
         let condition = condition.and_then(|it| self.condition(&mut fields, it));
         let (Some(key), Some(write), false) = (key, write, fields.any_refused()) else {
             return Err(fields.into_status());
@@ -117,7 +119,7 @@ impl<B: Backend> RegisterService<B> {
             _ => fields
                 .refuse("timeout_ms", format!("the maximum is {} (1 hour)", WATCH_MAX.as_millis())),
         };
-        let (Some(key), Some(wait)) = (key(&mut fields, &name), wait) else {
+        let (Some(key), Some(wait)) = (key(&mut fields, 0, &name), wait) else {
             return Err(fields.into_status());
         };
         let _place = Gate::enter(&self.watches, 1)?;
@@ -140,6 +142,15 @@ impl<B: Backend> RegisterService<B> {
                 return self.run(call, key, Operation::Get, timeout).await.map(state);
             }
         }
+    }
+
+    fn check_level(&self) -> Result<(), Status> {
+        let backend = &self.keys.backend;
+        if backend.view().is_some_and(|view| view.feature_level() < FeatureLevel::REGISTERS) {
+            let refusal = RegisterError::NotStarted(Refusal::UpgradeRequired);
+            return Err(error::register_failed(refusal, backend));
+        }
+        Ok(())
     }
 
     fn condition(
@@ -200,7 +211,7 @@ impl<B: Backend> Registers for RegisterService<B> {
                 keep_ttl,
             })
         };
-        let answer = self.write(&call, &key, condition, parse).await;
+        let answer = self.write(&call, 0, &key, condition, parse).await;
         call.end(answer)
     }
 
@@ -210,7 +221,7 @@ impl<B: Backend> Registers for RegisterService<B> {
     ) -> Result<Response<RegisterWriteResponse>, Status> {
         let (call, message) = self.keys.begin("coterie.v1.Registers/Delete", request);
         let answer =
-            self.write(&call, &message.key, message.condition, |_| Some(Write::Delete)).await;
+            self.write(&call, 0, &message.key, message.condition, |_| Some(Write::Delete)).await;
         call.end(answer)
     }
 
@@ -222,7 +233,7 @@ impl<B: Backend> Registers for RegisterService<B> {
         let proto::RegisterIncrementRequest { key, delta, ttl_ms, condition } = message;
         let parse =
             |fields: &mut Fields| Some(Write::Increment { delta, ttl_ms: fields.ttl(ttl_ms)? });
-        let answer = self.write(&call, &key, condition, parse).await;
+        let answer = self.write(&call, 0, &key, condition, parse).await;
         call.end(answer)
     }
 
@@ -233,7 +244,7 @@ impl<B: Backend> Registers for RegisterService<B> {
         let (call, message) = self.keys.begin("coterie.v1.Registers/Expire", request);
         let proto::RegisterExpireRequest { key, ttl_ms, condition } = message;
         let parse = |fields: &mut Fields| Some(Write::Expire { ttl_ms: fields.ttl(ttl_ms)? });
-        let answer = self.write(&call, &key, condition, parse).await;
+        let answer = self.write(&call, 0, &key, condition, parse).await;
         call.end(answer)
     }
 
@@ -254,31 +265,83 @@ impl<B: Backend> Registers for RegisterService<B> {
         request: Request<proto::RegisterScanRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
         let (call, message) = self.keys.begin("coterie.v1.Registers/Scan", request);
-        let backend = &self.keys.backend;
-        if backend.view().is_some_and(|view| view.feature_level() < FeatureLevel::REGISTERS) {
-            let refusal = RegisterError::NotStarted(Refusal::UpgradeRequired);
-            return call.end(Err(error::register_failed(refusal, backend)));
-        }
-        let proto::RegisterScanRequest { prefix, page_token, keys_only } = message;
+        let scope = match self.check_level().and_then(|()| scope(&message)) {
+            Ok(scope) => scope,
+            Err(status) => return call.end(Err(status)),
+        };
+        let proto::RegisterScanRequest { prefix, page_token, keys_only, stored_values, .. } =
+            message;
         let level = call.metadata.get(proto::SCAN_CONSISTENCY);
         let consistency =
             level.map_or(0, |it| it.to_str().ok().and_then(|it| it.parse().ok()).unwrap_or(-1));
         let message =
             proto::ScanRequest { prefix, page_token, keys_only, consistency, ..Default::default() };
-        let pages = self.keys.scan_pages(call, message, KeySpace::Registers)?;
-        Ok(pages
-            .map(|pages| Box::pin(pages.map(|page| page.map(scan_response))) as Self::ScanStream))
+        let pages = self.keys.scan_pages(call, message, scope)?;
+        let convert = move |page: Result<_, _>| page.map(|page| scan_response(page, stored_values));
+        Ok(pages.map(|pages| Box::pin(pages.map(convert)) as Self::ScanStream))
+    }
+
+    async fn load(
+        &self,
+        request: Request<proto::RegisterLoadRequest>,
+    ) -> Result<Response<RegisterWriteResponse>, Status> {
+        let (call, message) = self.keys.begin("coterie.v1.Registers/Load", request);
+        let proto::RegisterLoadRequest { key, value, ttl_ms, condition, database, r#type } =
+            message;
+        let parse = |fields: &mut Fields| {
+            let value = fields.value(value, self.keys.settings.value_bytes_max)?;
+            let kind = checked_kind(fields, r#type, &value)? as u8;
+            Some(Write::Set {
+                kind,
+                value,
+                ttl_ms: (ttl_ms != 0).then_some(ttl_ms),
+                keep_ttl: false,
+            })
+        };
+        let answer = self.write(&call, database, &key, condition, parse).await;
+        call.end(answer)
+    }
+
+    async fn limits(
+        &self,
+        _: Request<proto::RegisterLimitsRequest>,
+    ) -> Result<Response<proto::RegisterLimits>, Status> {
+        self.check_level()?;
+        let value_bytes = self.keys.settings.value_bytes_max as u64;
+        Ok(Response::new(proto::RegisterLimits { value_bytes }))
     }
 }
 
-pub(super) fn key(fields: &mut Fields, name: &[u8]) -> Option<RegisterKey> {
-    RegisterKey::new(name).or_else(|| {
+pub(super) fn key(fields: &mut Fields, database: u32, name: &[u8]) -> Option<RegisterKey> {
+    let Some(database) = u8::try_from(database).ok().filter(|it| *it < RegisterKey::DATABASES)
+    else {
+        return fields.refuse("database", format!("the maximum is {}", RegisterKey::DATABASES - 1));
+    };
+    RegisterKey::in_database(database, name).or_else(|| {
         let (most, bytes) = (RegisterKey::NAME_BYTES_MAX, name.len());
         fields.refuse(
             "key",
             format!("a register's key is limited to {most} bytes, but this one has {bytes}"),
         )
     })
+}
+
+/// The type with this number, if `value` is a valid stored value of it.
+fn checked_kind(fields: &mut Fields, number: i32, value: &Bytes) -> Option<register::Kind> {
+    match register::Kind::from_wire(number) {
+        None => fields.refuse("type", format!("{number} is not a type that this node knows")),
+        Some(kind) if kind.decode(value.clone()).is_ok() => Some(kind),
+        Some(kind) => fields.refuse("value", format!("it is not a valid stored {}", kind.name())),
+    }
+}
+
+fn scope(message: &proto::RegisterScanRequest) -> Result<Scope, Status> {
+    if message.all_databases && (message.database != 0 || !message.prefix.is_empty()) {
+        let mut fields = Fields::default();
+        fields.refuse::<()>("all_databases", "it excludes a prefix and a database".to_owned());
+        return Err(fields.into_status());
+    }
+    Ok(Scope::Registers((!message.all_databases).then_some(message.database)))
 }
 
 fn state(answer: Answer) -> RegisterState {
@@ -289,11 +352,14 @@ fn state(answer: Answer) -> RegisterState {
     }
 }
 
-fn scan_response(page: proto::ScanResponse) -> proto::RegisterScanResponse {
+fn scan_response(page: proto::ScanResponse, stored_values: bool) -> proto::RegisterScanResponse {
     let proto::ScanResponse { entries, page_token, partitions_done, partitions_total } = page;
-    let entry = |proto::ScanEntry { key, value, context, expires_ms, .. }| {
-        let version = context[..].try_into().map_or(0, u64::from_le_bytes);
-        proto::RegisterEntry { key, value, version, expires_ms }
+    let entry = |entry| {
+        let mut entry = register_entry(entry);
+        if !stored_values && entry.r#type != i32::from(Value::PLAIN) {
+            entry.value = Bytes::new();
+        }
+        entry
     };
     let entries = entries.into_iter().map(entry).collect();
     proto::RegisterScanResponse { entries, page_token, partitions_done, partitions_total }

@@ -63,10 +63,11 @@ type Ahead = VecDeque<(Partition, JoinHandle<Read>)>;
 
 /// Which keys a scan lists.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum KeySpace {
-    Ordinary,
-    /// The `context` of each entry is then the register's version, little-endian.
-    Registers,
+pub(super) enum Scope {
+    Keys,
+    /// Those of one database, or of all. The prefix must be empty for all, because the database comes
+    /// first in a stored key. Read the entries with [`register_entry`].
+    Registers(Option<u32>),
 }
 
 /// A walk, and where it stands.
@@ -93,7 +94,7 @@ pub(super) struct Walk {
 /// What is shown of each key, beside its name.
 #[derive(Clone, Copy)]
 struct Show {
-    space: KeySpace,
+    scope: Scope,
     values: bool,
     all_siblings: bool,
     /// For contexts: the cluster that they are of.
@@ -117,18 +118,20 @@ enum End {
 impl Walk {
     pub(super) fn new(
         message: proto::ScanRequest,
-        space: KeySpace,
+        scope: Scope,
         metadata: &MetadataMap,
         cluster: ClusterId,
         partitions: u16,
         settings: &Settings,
     ) -> Result<Self, Status> {
         let mut fields = Fields::default();
-        let prefix = match space {
-            KeySpace::Ordinary => fields.prefix(message.prefix),
-            KeySpace::Registers => {
-                registers::key(&mut fields, &message.prefix).map(|key| key.stored().bytes().clone())
+        let prefix = match scope {
+            Scope::Keys => fields.prefix(message.prefix),
+            Scope::Registers(Some(database)) => {
+                let key = registers::key(&mut fields, database, &message.prefix);
+                key.map(|key| key.stored().bytes().clone())
             }
+            Scope::Registers(None) => Some(Bytes::new()),
         };
         let prefix_hash = token::prefix_hash(prefix.as_deref().unwrap_or_default());
         let consistency = fields.consistency(message.consistency);
@@ -147,7 +150,7 @@ impl Walk {
         let whole = || Instant::now() + request::timeout(metadata, Duration::from_secs(86_400));
         let until = asked.then(whole);
         let show = Show {
-            space,
+            scope,
             values: !message.keys_only,
             all_siblings: message.all_siblings,
             contexts: message.contexts.then_some(cluster),
@@ -266,7 +269,7 @@ impl Walk {
     async fn probe<B: Backend>(&self, backend: &B, partitions: Range<u16>) -> Vec<Partition> {
         let (prefix, consistency) = (self.prefix.clone(), self.consistency);
         // Most of the time is left for reading the partitions that the probe could not decide.
-        let stored = |index| self.show.space.partition(Partition(index)).0;
+        let stored = |index| self.show.scope.partition(Partition(index)).0;
         let partitions = stored(partitions.start)..stored(partitions.end);
         let query = ProbeQuery { partitions, prefix, consistency };
         let empty = backend.empty_partitions(query, self.limit / 4).await;
@@ -339,7 +342,7 @@ impl Walk {
     ) -> impl Future<Output = Read> + Send + use<B> {
         let omit_values_above = (!self.show.values).then_some(SMALL_RECORD_BYTES);
         let query = ScanQuery {
-            partition: self.show.space.partition(partition),
+            partition: self.show.scope.partition(partition),
             // For replicas that do not apply the filter.
             after: after.max(just_before(&self.prefix)),
             bytes_max: PAGE_BYTES,
@@ -401,11 +404,11 @@ fn refused(backend: &impl Backend, failure: &Failure) -> Status {
     error::not_serving(because.as_deref().unwrap_or("it is starting or stopping"))
 }
 
-impl KeySpace {
+impl Scope {
     fn partition(self, arc: Partition) -> Partition {
         match self {
-            Self::Ordinary => arc,
-            Self::Registers => arc.registers(),
+            Self::Keys => arc,
+            Self::Registers(_) => arc.registers(),
         }
     }
 }
@@ -428,13 +431,14 @@ impl Show {
             Context { cluster, key_hash: key.hash(), partial, seen: record.seen().clone() }
         });
         let all = if self.all_siblings { &visible[..] } else { &[] };
-        let (key, context) = match self.space {
-            KeySpace::Ordinary => {
+        let (key, context) = match self.scope {
+            Scope::Keys => {
                 (key.bytes().clone(), context.map(|context| context.encode()).unwrap_or_default())
             }
-            KeySpace::Registers => {
-                let version = State::of(record).version().to_le_bytes();
-                (RegisterKey::from_stored(key.clone())?.name(), Bytes::copy_from_slice(&version))
+            Scope::Registers(_) => {
+                let (key, state) = (RegisterKey::from_stored(key.clone())?, State::of(record));
+                let about = [key.database(), state.value.as_ref()?.kind];
+                (key.name(), [&state.version().to_le_bytes()[..], &about].concat().into())
             }
         };
         Some(proto::ScanEntry {
@@ -446,6 +450,14 @@ impl Show {
             all: all.iter().rev().map(sibling).collect(),
         })
     }
+}
+
+/// Converts an entry of a register scan, whose context holds the version, the database and the type.
+pub(super) fn register_entry(entry: proto::ScanEntry) -> proto::RegisterEntry {
+    let proto::ScanEntry { key, value, context, expires_ms, .. } = entry;
+    let [version @ .., database, kind] = <[u8; 10]>::try_from(&context[..]).unwrap_or_default();
+    let (version, database) = (u64::from_le_bytes(version), database.into());
+    proto::RegisterEntry { key, value, version, expires_ms, r#type: kind.into(), database }
 }
 
 impl Gathered {

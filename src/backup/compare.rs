@@ -6,15 +6,17 @@
 //! of about one partition at a time.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::entry::{Entry, Value};
-use super::online::{FullScan, Scanned};
+use super::online::Pages;
 use super::reader::Backup;
-use crate::types::{Key, Partition};
+use crate::client::Client;
+use crate::types::Partition;
 
 /// The part of a backup around the position of a scan.
 struct Window {
@@ -30,12 +32,13 @@ struct Window {
 /// Returns the first key or register with a value that the backup lacks. `progress` receives the
 /// partitions that are done.
 pub async fn find_other_data(
-    cluster: Scanned<'_>,
+    client: &Client,
+    patience: Duration,
     cluster_partitions: u16,
     backup: &Backup,
     mut progress: impl FnMut(u32),
 ) -> anyhow::Result<Option<Entry>> {
-    let mut scan = FullScan::new(cluster, &[]);
+    let mut scan = Pages::new(client, patience, &[]);
     let mut window = Window::new(backup, cluster_partitions);
     while let Some(page) = scan.next().await.context("cannot check that the cluster is empty")? {
         let page = page?;
@@ -68,25 +71,28 @@ impl Window {
         {
             for stored in batch? {
                 self.reached = Some(stored.partition(self.backup_partitions));
-                let (place, key) = (stored.partition(self.cluster_partitions), &stored.key);
-                self.values.extend(stored.values.iter().map(|it| (place, fingerprint(key, it))));
+                let place = stored.partition(self.cluster_partitions);
+                self.values
+                    .extend(stored.values.iter().map(|it| (place, fingerprint(&stored, it))));
             }
             self.values = self.values.split_off(&(partition, 0));
         }
-        let is_known = |value| self.values.contains(&(partition, fingerprint(&entry.key, value)));
+        let is_known = |value| self.values.contains(&(partition, fingerprint(entry, value)));
         Ok(entry.values.iter().all(is_known))
     }
 }
 
-/// Covers whether the value expires, but not when: a restore shifts the expiry slightly.
-fn fingerprint(key: &Key, value: &Value) -> u64 {
-    xxh3_64_with_seed(&value.bytes, key.hash()) ^ u64::from(value.expires_ms.is_some())
+/// Covers the type and whether the value expires, but not when: a restore shifts the expiry slightly.
+fn fingerprint(entry: &Entry, value: &Value) -> u64 {
+    let about = (entry.kind as u64) << 1 | u64::from(value.expires_ms.is_some());
+    xxh3_64_with_seed(&value.bytes, entry.key.hash()) ^ about
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::backup::format_tests::{PARTITIONS, entries, registers, write};
+    use crate::protocol::register::Kind;
 
     #[tokio::test]
     async fn a_backup_is_recognized_with_any_number_of_partitions() {
@@ -102,6 +108,9 @@ mod tests {
                 let mut changed = entry.clone();
                 changed.values.push(Value::new("other".into(), 0));
                 assert!(!window.contains(&changed).await.unwrap());
+                let retyped =
+                    Entry { kind: Kind::ALL[(entry.kind as usize + 1) % 4], ..entry.clone() };
+                assert!(!window.contains(&retyped).await.unwrap());
                 held_max = held_max.max(window.values.len());
             }
             assert!(partitions < PARTITIONS || held_max < 1_000, "{held_max}");

@@ -1,19 +1,16 @@
 //! One key or register of a backup, and its encoding.
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use bytes::{BufMut as _, Bytes};
 
-use crate::proto::{ScanEntry, Sibling};
+use crate::proto::{RegisterEntry, ScanEntry, Sibling};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::record::Record;
-use crate::protocol::register::{RegisterKey, State};
+use crate::protocol::register::{Kind, RegisterKey, State};
 use crate::types::{Key, Partition, Wall};
 
 /// An expiry and a length take at least one byte each.
 const VALUE_BYTES_MIN: usize = 2;
-/// The database and the type of every register. The format reserves the other numbers.
-const DATABASE: u64 = 0;
-const PLAIN: u8 = 0;
 
 /// In a backup, all ordinary keys come before the registers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +25,8 @@ pub struct Entry {
     pub space: KeySpace,
     /// For a register, this is its [stored key](RegisterKey::stored).
     pub key: Key,
+    /// Only a register can be a collection. Its value is then the stored form, and valid.
+    pub kind: Kind,
     /// Newest first, so the first is the one that a Get returns. Never empty.
     pub values: Vec<Value>,
 }
@@ -41,6 +40,31 @@ pub struct Value {
 }
 
 impl Entry {
+    pub fn ordinary(key: Key, values: Vec<Value>) -> Self {
+        Self { space: KeySpace::Ordinary, key, kind: Kind::String, values }
+    }
+
+    /// Takes the numbers of a database and a type, and checks everything.
+    pub fn register(database: u64, name: &[u8], kind: i32, value: Value) -> anyhow::Result<Self> {
+        let known = u8::try_from(database).ok().filter(|it| *it < RegisterKey::DATABASES);
+        let Some((database, kind)) = known.zip(Kind::from_wire(kind)) else {
+            bail!(
+                "a register has database {database} and type {kind}, which this build does not \
+                 support; use a newer release"
+            );
+        };
+        let key = RegisterKey::in_database(database, name).ok_or(DecodeError::Malformed("key"))?;
+        let checked = kind.decode(value.bytes.clone());
+        let entry = Self {
+            space: KeySpace::Registers,
+            key: key.stored().clone(),
+            kind,
+            values: vec![value],
+        };
+        checked.with_context(|| format!("{} has an invalid value", entry.label()))?;
+        Ok(entry)
+    }
+
     /// What a read of `record` returns at `now`, if anything.
     pub fn of_record(key: Key, record: &Record, now: Wall) -> Option<Self> {
         let values = record.visible(now).into_iter().rev().filter_map(|sibling| {
@@ -48,55 +72,54 @@ impl Entry {
             Some(Value { bytes: sibling.value()?.clone(), expires_ms })
         });
         let values: Vec<Value> = values.collect();
-        (!values.is_empty()).then_some(Self { space: KeySpace::Ordinary, key, values })
+        (!values.is_empty()).then(|| Self::ordinary(key, values))
     }
 
     /// The register that a record of a register partition holds, unless it is deleted or expired.
     pub(super) fn of_register_record(
-        key: Key,
+        key: &Key,
         record: &Record,
         now: Wall,
     ) -> anyhow::Result<Option<Self>> {
-        let Some(value) = State::of(record).value else { return Ok(None) };
-        ensure!(
-            value.kind == PLAIN && RegisterKey::from_stored(key.clone()).is_some(),
-            "the register {key:?} has a database or type that this build does not know; use a \
-             newer release"
-        );
-        let value = Value { bytes: value.bytes, expires_ms: value.expiry.map(|expiry| expiry.0) };
-        Ok(value.is_live(now.0).then(|| Self {
-            space: KeySpace::Registers,
-            key,
-            values: vec![value],
-        }))
-    }
-
-    /// `None` if the name is too long.
-    pub fn register(name: &[u8], value: Value) -> Option<Self> {
-        let key = RegisterKey::new(name)?.stored().clone();
-        Some(Self { space: KeySpace::Registers, key, values: vec![value] })
+        let Some(stored) = State::of(record).value else { return Ok(None) };
+        let value = Value { bytes: stored.bytes, expires_ms: stored.expiry.map(|expiry| expiry.0) };
+        let (database, name) = (key.bytes()[0].into(), &key.bytes()[1..]);
+        let is_live = value.is_live(now.0);
+        is_live.then(|| Self::register(database, name, stored.kind.into(), value)).transpose()
     }
 
     /// Converts an entry of a scan that asked for all siblings.
-    pub(super) fn of_scan(space: KeySpace, entry: ScanEntry) -> anyhow::Result<Self> {
-        if space == KeySpace::Registers {
-            let register = Self::register(&entry.key, Value::new(entry.value, entry.expires_ms));
-            return register.context("a register's key is too long");
-        }
+    pub(super) fn of_scan(entry: ScanEntry) -> anyhow::Result<Self> {
         let value = |sibling: Sibling| Value::new(sibling.value, sibling.expires_ms);
-        let values = entry.all.into_iter().map(value).collect();
-        Ok(Self { space, key: Key::new(entry.key)?, values })
+        Ok(Self::ordinary(Key::new(entry.key)?, entry.all.into_iter().map(value).collect()))
+    }
+
+    /// Converts an entry of a scan that asked for stored values.
+    pub(super) fn of_register_scan(entry: RegisterEntry) -> anyhow::Result<Self> {
+        let value = Value::new(entry.value, entry.expires_ms);
+        Self::register(entry.database.into(), &entry.key, entry.r#type, value)
     }
 
     /// The key as clients name it.
-    pub fn name(&self) -> Bytes {
-        self.register_key().map_or_else(|| self.key.bytes().clone(), |key| key.name())
+    pub fn name(&self) -> &[u8] {
+        &self.key.bytes()[usize::from(self.space == KeySpace::Registers)..]
+    }
+
+    /// 0 for an ordinary key.
+    pub fn database(&self) -> u8 {
+        if self.space == KeySpace::Registers { self.key.bytes()[0] } else { 0 }
     }
 
     /// Names the entry in a message.
     pub fn label(&self) -> String {
-        let suffix = if self.space == KeySpace::Registers { " (a register)" } else { "" };
-        format!("{}{suffix}", self.name().escape_ascii())
+        let name = self.name().escape_ascii();
+        match (self.space, self.database()) {
+            (KeySpace::Ordinary, _) => name.to_string(),
+            (KeySpace::Registers, 0) => format!("{name} (a register)"),
+            (KeySpace::Registers, database) => {
+                format!("{name} (a register of database {database})")
+            }
+        }
     }
 
     /// Its partition on a ring of this many. Register partitions follow all ordinary ones.
@@ -125,9 +148,9 @@ impl Entry {
             KeySpace::Registers => {
                 // No ordinary key is empty.
                 out.bytes(b"");
-                out.varint(DATABASE);
-                out.put_u8(PLAIN);
-                out.bytes(&self.name());
+                out.varint(self.database().into());
+                out.put_u8(self.kind as u8);
+                out.bytes(self.name());
             }
         }
         for value in &self.values {
@@ -139,7 +162,8 @@ impl Entry {
     pub(super) fn decode(reader: &mut Reader) -> anyhow::Result<Self> {
         let key = reader.bytes()?;
         if key.is_empty() {
-            return Self::decode_register(reader);
+            let (database, kind, name) = (reader.varint()?, reader.u8()?, reader.bytes()?);
+            return Self::register(database, &name, kind.into(), Value::decode(reader)?);
         }
         let key = Key::new(key).map_err(|_| DecodeError::Malformed("key"))?;
         let count = reader.count(VALUE_BYTES_MIN)?;
@@ -148,18 +172,7 @@ impl Entry {
         for _ in 0..count {
             values.push(Value::decode(reader)?);
         }
-        Ok(Self { space: KeySpace::Ordinary, key, values })
-    }
-
-    fn decode_register(reader: &mut Reader) -> anyhow::Result<Self> {
-        let (database, kind) = (reader.varint()?, reader.u8()?);
-        ensure!(
-            (database, kind) == (DATABASE, PLAIN),
-            "a register has database {database} and type {kind}, but this build supports only \
-             database {DATABASE} and type {PLAIN}; use a newer release"
-        );
-        let name = reader.bytes()?;
-        Ok(Self::register(&name, Value::decode(reader)?).ok_or(DecodeError::Malformed("key"))?)
+        Ok(Self::ordinary(key, values))
     }
 }
 

@@ -6,13 +6,14 @@ use std::path::Path;
 use rand::rngs::ChaCha8Rng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::entry::{Entry, KeySpace, Value};
+use super::entry::{Entry, Value};
 use super::manifest::{
     self, CHECKPOINT, Incomplete, MANIFEST, Manifest, Method, REGISTERS_POSITION, Source,
 };
 use super::reader::Backup;
 use super::writer::Writer;
 use crate::protocol::codec::Reader;
+use crate::protocol::register::{Kind, encode_elements};
 use crate::store::Visibility;
 use crate::types::Key;
 
@@ -44,18 +45,25 @@ pub(super) fn entries(count: u32, value_bytes: usize) -> Vec<Entry> {
         let mut values = vec![Value::new(bytes.into(), (number % 3).into())];
         values.extend(number.is_multiple_of(10).then(|| Value::new("".into(), u64::MAX)));
         let key = Key::new(number.to_le_bytes().to_vec()).unwrap();
-        Entry { space: KeySpace::Ordinary, key, values }
+        Entry::ordinary(key, values)
     };
     let mut entries: Vec<Entry> = (0..count).map(entry).collect();
     entries.sort_by_key(|entry| (entry.key.partition(PARTITIONS), entry.key.clone()));
     entries
 }
 
-/// Registers in backup order. They have the names of [`entries`], and the empty name.
+/// Registers in backup order. They have the names of [`entries`], the empty name, and every
+/// database and type.
 pub(super) fn registers(count: u32) -> Vec<Entry> {
     let register = |number: u32| {
         let name = if number == 0 { &[][..] } else { &number.to_le_bytes()[..] };
-        Entry::register(name, Value::new(number.to_string().into(), (number % 2).into())).unwrap()
+        let (kind, text) = (Kind::ALL[number as usize % 4], number.to_string().into());
+        let bytes = match kind {
+            Kind::String => text,
+            Kind::Hash | Kind::Set | Kind::List => encode_elements(&["".into(), text]),
+        };
+        let value = Value::new(bytes, (number % 2).into());
+        Entry::register((number / 4 % 16).into(), name, kind as i32, value).unwrap()
     };
     let mut registers: Vec<Entry> = (0..count).map(register).collect();
     registers.sort_by_key(|entry| (entry.partition(PARTITIONS), entry.key.clone()));
@@ -181,14 +189,18 @@ fn a_checkpoint_among_the_registers_has_format_2_even_if_the_backup_finds_none()
 }
 
 #[test]
-fn another_database_or_type_is_refused_and_named() {
-    for (at, cause) in [(1, "database 5 and type 0"), (2, "database 0 and type 5")] {
+fn an_unknown_database_or_type_and_an_invalid_collection_are_refused() {
+    for (at, number, cause) in [
+        (1, 16, "database 16 and type 0"),
+        (2, 4, "database 0 and type 4"),
+        (2, 3, "has an invalid value"),
+    ] {
         let mut bytes = Vec::new();
         registers(1)[0].encode(&mut bytes);
         assert_eq!(bytes, [0, 0, 0, 0, 0, 1, b'0']);
-        bytes[at] = 5;
+        bytes[at] = number;
         let error = Entry::decode(&mut Reader::new(bytes.into())).unwrap_err().to_string();
-        assert!(error.contains(cause) && error.contains("newer release"), "{error}");
+        assert!(error.contains(cause), "{error}");
     }
 }
 
@@ -257,10 +269,9 @@ fn the_fixture_of_format_1_is_read() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/backup-1");
     let mut entries = read(&dir).unwrap();
     entries.sort_by_key(|entry| entry.key.clone());
-    let entry = |key: &'static [u8], values: &[(&[u8], u64)]| Entry {
-        space: KeySpace::Ordinary,
-        key: Key::new(key).unwrap(),
-        values: values.iter().map(|it| Value::new(it.0.to_vec().into(), it.1)).collect(),
+    let entry = |key: &'static [u8], values: &[(&[u8], u64)]| {
+        let values = values.iter().map(|it| Value::new(it.0.to_vec().into(), it.1));
+        Entry::ordinary(Key::new(key).unwrap(), values.collect())
     };
     let expected = [
         entry(b"binary\xff", &[(b"\x00\xfe\n", 0)]),
@@ -275,17 +286,34 @@ fn the_fixture_of_format_1_is_read() {
 fn the_fixture_of_format_2_is_read() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/backup-2");
     let mut entries = read(&dir).unwrap();
-    entries[1..].sort_by_key(Entry::name);
+    entries[1..].sort_by_key(|entry| entry.key.clone());
     let register = |name: &[u8], value: &'static [u8], expires_ms| {
-        Entry::register(name, Value::new(value.into(), expires_ms)).unwrap()
+        Entry::register(0, name, 0, Value::new(value.into(), expires_ms)).unwrap()
     };
     let (key, values) = (Key::new("shared").unwrap(), vec![Value::new("ordinary".into(), 0)]);
     let expected = [
-        Entry { space: KeySpace::Ordinary, key, values },
+        Entry::ordinary(key, values),
         register(b"", b"", 0),
         register(b"lock", b"owner", 4_563_055_698_991),
         register(b"shared", b"register", 0),
         register(b"\xff\n", b"\x00\xfe", 0),
+    ];
+    assert_eq!(entries, expected);
+}
+
+#[test]
+fn the_fixture_of_format_2_with_every_type_is_read() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/backup-2-types");
+    let mut entries = read(&dir).unwrap();
+    entries.sort_by_key(|entry| entry.key.clone());
+    let register = |database, name: &[u8], kind: Kind, value: &'static [u8], expires_ms| {
+        Entry::register(database, name, kind as i32, Value::new(value.into(), expires_ms)).unwrap()
+    };
+    let expected = [
+        register(0, b"hash", Kind::Hash, b"\x01a\x011\x01b\x012", 0),
+        register(0, b"set", Kind::Set, b"\x01x\x01\xff", 0),
+        register(15, b"hash", Kind::String, b"other", 9_000_000_000_000_000_000),
+        register(15, b"list", Kind::List, b"\x01b\x01a\x01b", 0),
     ];
     assert_eq!(entries, expected);
 }

@@ -5,29 +5,23 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::task::spawn_blocking;
 
-use super::entry::{Entry, KeySpace};
+use super::entry::Entry;
 use super::manifest::{Incomplete, Manifest, REGISTERS_POSITION, Totals};
 use super::writer::Writer;
 use crate::client::{
-    Client, Consistency, Error, ErrorKind, Overload as _, RegisterPages, Scan, ScanOptions,
-    ScanPage, lacks_registers,
+    Client, Consistency, Error, ErrorKind, FullPage, FullScan, Overload as _, ScanOptions,
 };
-use crate::proto::ClusterView;
-use crate::protocol::feature::FeatureLevel;
 
 /// The pause between attempts while the cluster is unavailable.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// A scan of every key with all its siblings, and then of every register. It outlasts node failures
-/// and ring changes.
-pub(super) struct FullScan {
-    /// `None` once all ordinary keys have been read.
-    keys: Option<Scan>,
-    registers: RegisterPages,
+/// Every key with all its siblings, and then every register. It outlasts node failures and ring
+/// changes.
+pub(super) struct Pages {
+    scan: FullScan,
     patience: Duration,
 }
 
-/// One page of a [`FullScan`].
 pub(super) struct Page {
     pub(super) entries: Vec<Entry>,
     /// Starts from 0 again with the registers.
@@ -36,73 +30,61 @@ pub(super) struct Page {
     position: Vec<u8>,
 }
 
-/// The cluster to scan.
-#[derive(Clone, Copy)]
-pub struct Scanned<'a> {
-    pub client: &'a Client,
-    /// Whether some node has reported feature level 3. The scan then does not believe a node that
-    /// says that there are no registers.
-    pub has_registers: bool,
-    /// The scan fails once it has made no progress for this long.
-    pub patience: Duration,
-}
-
-impl<'a> Scanned<'a> {
-    pub fn new(client: &'a Client, view: &ClusterView, patience: Duration) -> Self {
-        let mut levels = view.nodes.iter().filter_map(|it| it.report.as_ref()?.features.as_ref());
-        let has_registers = levels.any(|it| it.feature_level >= FeatureLevel::REGISTERS.0.into());
-        Self { client, has_registers, patience }
-    }
-}
-
-impl FullScan {
-    /// Starts after `position`.
-    pub(super) fn new(cluster: Scanned, position: &[u8]) -> Self {
-        let Scanned { client, has_registers, patience } = cluster;
-        let options = |token: &[u8]| ScanOptions {
+impl Pages {
+    /// Starts after `position`. The scan fails once it has made no progress for `patience`.
+    pub(super) fn new(client: &Client, patience: Duration, position: &[u8]) -> Self {
+        let position = Bytes::copy_from_slice(position);
+        let options = ScanOptions {
             consistency: Some(Consistency::Quorum),
-            page_token: Bytes::copy_from_slice(token),
+            page_token: position.clone(),
             all_siblings: true,
             ..ScanOptions::default()
         };
-        let (keys, token) = match position.strip_prefix(REGISTERS_POSITION) {
-            Some(token) => (None, token),
-            None => (Some(client.scan(options(position))), &[][..]),
-        };
-        let registers = client.register_pages(options(token), has_registers || !token.is_empty());
-        Self { keys, registers, patience }
+        let mut scan = FullScan::new(client, options);
+        if position.starts_with(REGISTERS_POSITION) {
+            scan = scan.resume_registers(position.slice(REGISTERS_POSITION.len()..));
+        }
+        Self { scan, patience }
     }
 
     /// The outer error is the cluster's, and the inner one means that a page is malformed.
     pub(super) async fn next(&mut self) -> Result<Option<anyhow::Result<Page>>, Error> {
         let began = Instant::now();
         loop {
-            let (space, result) = match &mut self.keys {
-                Some(keys) => (KeySpace::Ordinary, keys.next().await),
-                None => (KeySpace::Registers, self.registers.next().await),
-            };
-            match result {
+            match self.scan.next().await {
                 Err(error) if is_transient(&error) && began.elapsed() < self.patience => {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
-                result => return Ok(result?.map(|page| self.convert(space, page))),
+                result => return Ok(result?.map(Page::of)),
             }
         }
     }
+}
 
-    fn convert(&mut self, space: KeySpace, page: ScanPage) -> anyhow::Result<Page> {
-        let position = match (space, &page.page_token[..]) {
-            (KeySpace::Ordinary, []) => {
-                self.keys = None;
-                REGISTERS_POSITION.to_vec()
+impl Page {
+    fn of(page: FullPage) -> anyhow::Result<Self> {
+        let (entries, partitions_done, position): (anyhow::Result<_>, _, _) = match page {
+            FullPage::Keys(page) => {
+                let token = &page.page_token[..];
+                let position = if token.is_empty() { REGISTERS_POSITION } else { token }.to_vec();
+                (
+                    page.entries.into_iter().map(Entry::of_scan).collect(),
+                    page.partitions_done,
+                    position,
+                )
             }
-            (KeySpace::Ordinary, token) => token.to_vec(),
-            (KeySpace::Registers, []) => Vec::new(),
-            (KeySpace::Registers, token) => [REGISTERS_POSITION, token].concat(),
+            FullPage::Registers(page) => {
+                let token = &page.page_token[..];
+                let position = if token.is_empty() {
+                    Vec::new()
+                } else {
+                    [REGISTERS_POSITION, token].concat()
+                };
+                let entries = page.entries.into_iter().map(Entry::of_register_scan).collect();
+                (entries, page.partitions_done, position)
+            }
         };
-        let entries = page.entries.into_iter().map(|entry| Entry::of_scan(space, entry));
-        let entries = entries.collect::<anyhow::Result<_>>()?;
-        Ok(Page { entries, partitions_done: page.partitions_done, position })
+        Ok(Self { entries: entries?, partitions_done, position })
     }
 }
 
@@ -111,7 +93,7 @@ impl FullScan {
 /// behind the cluster's feature level for a moment.
 pub(super) fn is_transient(error: &Error) -> bool {
     let is_final = matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Refused);
-    lacks_registers(error) || !(is_final || error.is_overload())
+    error.lacks_registers() || !(is_final || error.is_overload())
 }
 
 /// Says that a backup or restore is unfinished, with `advice` unless repeating it cannot help.
@@ -130,12 +112,13 @@ pub(super) fn unfinished(error: Error, what: &str, advice: &str) -> anyhow::Erro
 /// One page is decoded at a time. While it is written, the next ones arrive in the connection's
 /// flow-control window.
 pub async fn back_up(
-    cluster: Scanned<'_>,
+    client: &Client,
+    patience: Duration,
     mut writer: Writer,
     mut progress: impl FnMut(u32, &Totals),
 ) -> anyhow::Result<Manifest> {
     let mut position = writer.position().to_vec();
-    let mut scan = FullScan::new(cluster, &position);
+    let mut scan = Pages::new(client, patience, &position);
     loop {
         let page = match scan.next().await {
             Ok(Some(page)) => page?,

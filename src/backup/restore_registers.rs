@@ -5,37 +5,29 @@
 
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+
 use super::entry::Entry;
-use super::online::{RETRY_PAUSE, is_transient};
 use super::restore::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
-use crate::client::{Client, Error, RegisterLoad, ScanOptions, lacks_registers};
+use crate::client::registers::Load;
+use crate::client::{Client, Error};
 
 /// Concurrent writes of one batch. The API has no batch call for registers.
 const WRITES_IN_FLIGHT: usize = 32;
 /// After this many failed conditions, an application is busy with the register. The next write has
 /// no condition, so that the restore ends.
 const CONFLICTS_MAX: u32 = 3;
-/// The feature level rises within seconds once every node supports it.
-const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(10);
 
 /// Fails unless the cluster supports registers. Waits briefly for its feature level to rise.
 pub async fn check_support(client: &Client, patience: Duration) -> anyhow::Result<()> {
-    let options = ScanOptions { keys_only: true, ..ScanOptions::default() };
-    let (mut scan, began) = (client.register_pages(options, true), Instant::now());
-    loop {
-        let Err(error) = scan.next().await else { return Ok(()) };
-        let (within, context) = if lacks_registers(&error) {
-            let context = "the backup has registers, which the cluster does not support yet; \
-                           nothing was written. Upgrade every node, and run the command again";
-            (patience.min(LEVEL_RISES_WITHIN), context)
-        } else {
-            (patience, "cannot check that the cluster supports registers; nothing was written")
-        };
-        if !is_transient(&error) || began.elapsed() >= within {
-            return Err(anyhow::Error::new(error).context(context));
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
-    }
+    let Err(error) = client.registers().value_bytes_max(patience).await else { return Ok(()) };
+    let context = if error.lacks_registers() {
+        "the backup has registers, which the cluster does not support yet; nothing was written. \
+         Upgrade every node, and run the command again"
+    } else {
+        "cannot check that the cluster supports registers; nothing was written"
+    };
+    Err(anyhow::Error::new(error).context(context))
 }
 
 /// Writes a batch of registers.
@@ -60,31 +52,27 @@ pub(super) async fn write_all(restore: &Restore, entries: &[Entry]) -> Result<Re
 
 /// Returns false if the register has expired.
 async fn write(restore: &Restore, entry: &Entry) -> Result<bool, Error> {
-    let (value, began) = (&entry.values[0], Instant::now());
+    let (value, registers) = (&entry.values[0], restore.client.registers());
     let (mut version, mut conflicts, mut is_repeated) = (0, 0, false);
     loop {
         let (sent, now_ms) = (Instant::now(), restore.now_ms());
-        let load = RegisterLoad {
-            name: entry.name(),
+        let load = Load {
+            database: entry.database(),
+            name: Bytes::copy_from_slice(entry.name()),
+            kind: entry.kind,
             value: value.bytes.clone(),
             ttl: value.expires_ms.map(|at| Duration::from_millis(at.saturating_sub(now_ms))),
             version: (conflicts < CONFLICTS_MAX).then_some(version),
         };
-        match restore.client.load_register(&load).await {
-            Ok(None) => return Ok(is_repeated),
-            Ok(Some(response)) => {
-                version = response.state.map_or(0, |state| state.version);
-                let is_late = load.ttl.is_some() && sent.elapsed() > EXPIRY_DELAY_MAX;
-                if !response.succeeded {
-                    conflicts += 1;
-                } else if !is_late || std::mem::replace(&mut is_repeated, true) {
-                    return Ok(true);
-                }
-            }
-            Err(error) if is_transient(&error) && began.elapsed() < restore.patience => {
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
-            Err(error) => return Err(error),
+        let Some(response) = registers.load(&load, restore.patience).await? else {
+            return Ok(is_repeated);
+        };
+        version = response.state.map_or(0, |state| state.version);
+        let is_late = load.ttl.is_some() && sent.elapsed() > EXPIRY_DELAY_MAX;
+        if !response.succeeded {
+            conflicts += 1;
+        } else if !is_late || std::mem::replace(&mut is_repeated, true) {
+            return Ok(true);
         }
     }
 }

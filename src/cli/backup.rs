@@ -14,7 +14,6 @@ use super::series::{self, IfUnsure};
 use super::{failure, local_path};
 use crate::backup::hints::HintWait;
 use crate::backup::manifest::Totals;
-use crate::backup::online::Scanned;
 use crate::backup::{Backup, Entry, Manifest, Method, Source, Writer, online, retention};
 use crate::client::{Client, Options};
 use crate::proto::{ClusterView, CollectRequest, StatusResponse};
@@ -294,7 +293,7 @@ async fn take(args: &BackupArgs) -> anyhow::Result<(PathBuf, Manifest, bool)> {
     let show = |partitions: u32, totals: &Totals| {
         progress.show(partitions.into(), &format!("partitions, {}", totals.describe()));
     };
-    let finished = online::back_up(Scanned::new(&client, &view, args.timeout), writer, show).await;
+    let finished = online::back_up(&client, args.timeout, writer, show).await;
     progress.finish();
     Ok((dir, finished?, resumed))
 }

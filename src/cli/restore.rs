@@ -13,7 +13,6 @@ use super::local_path;
 use super::series::{self, IfUnsure};
 use crate::backup::compare::find_other_data;
 use crate::backup::lineage::{Lineage, Relation};
-use crate::backup::online::Scanned;
 use crate::backup::restore::{Extremes, Restore, Restored};
 use crate::backup::{Backup, KeySpace, restore_registers};
 use crate::client::Client;
@@ -141,8 +140,8 @@ async fn refuse_other_data(
     let status = view.asked();
     let progress = Progress::start("checking the cluster", Some(status.partitions.into()), "");
     let show = |done: u32| progress.show(done.into(), "partitions");
-    let cluster = Scanned::new(client, view, patience);
-    let other = find_other_data(cluster, status.partitions.try_into()?, backup, show).await;
+    let other =
+        find_other_data(client, patience, status.partitions.try_into()?, backup, show).await;
     progress.finish();
     let Some(entry) = other? else {
         // A scan does not show which keys were deleted after the backup.
@@ -160,10 +159,14 @@ async fn refuse_other_data(
         );
     };
     let noun = if entry.space == KeySpace::Registers { "the register " } else { "" };
+    let database = match entry.database() {
+        0 => String::new(),
+        database => format!(" in database {database}"),
+    };
     anyhow::bail!(
-        "the cluster {} holds data that is not in this backup, such as the value of {noun}`{}`; nothing \
-         was written. Restore into an empty cluster, or use --overwrite to replace the keys that \
-         are in the backup",
+        "the cluster {} holds data that is not in this backup, such as the value of \
+         {noun}`{}`{database}; nothing was written. Restore into an empty cluster, or use \
+         --overwrite to replace the keys that are in the backup",
         status.cluster_name,
         entry.name().escape_ascii(),
     )

@@ -13,6 +13,7 @@ use super::transport::{self, Effect};
 use crate::proto;
 use crate::proto::admin_client::AdminClient;
 use crate::proto::cluster_client::ClusterClient;
+use crate::proto::register_admin_client::RegisterAdminClient;
 use crate::proto::upgrade_client::UpgradeClient;
 
 /// A node may wait for one collection to end before it starts its own. Each takes up to 3 s.
@@ -204,6 +205,27 @@ impl Client {
                 answer => answer.map(|response| response.map(Some)),
             }
         };
+        transport::ask(channel, address, COLLECTED_WITHIN, message, Effect::Reads, rpc).await
+    }
+
+    /// Asks the node at `address` what the replicas of a register store.
+    pub(crate) async fn inspect_register(
+        &self,
+        address: &str,
+        database: u8,
+        key: Bytes,
+    ) -> Result<proto::InspectRegisterResponse, Error> {
+        let channel = self.channel_to(address)?;
+        let mut admin = RegisterAdminClient::new(channel.clone());
+        let rpc = |_, request| async move {
+            admin.inspect(request).await.map_err(|status| match status.code() {
+                Code::Unimplemented => {
+                    Status::unimplemented("the node runs a release without registers")
+                }
+                _ => status,
+            })
+        };
+        let message = proto::InspectRegisterRequest { key, database: database.into() };
         transport::ask(channel, address, COLLECTED_WITHIN, message, Effect::Reads, rpc).await
     }
 

@@ -179,6 +179,11 @@ impl Error {
             || [TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME].contains(&self.reason())
     }
 
+    /// Whether a node refused a call because its build or its feature level has no registers.
+    pub(crate) fn lacks_registers(&self) -> bool {
+        self.reason() == "UPGRADE_REQUIRED"
+    }
+
     /// A mistake that was found before anything was sent.
     pub(super) fn invalid(message: String) -> Self {
         let inner = Inner {

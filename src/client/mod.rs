@@ -47,13 +47,13 @@
 mod admin;
 mod batch;
 mod builder;
-mod bulk_registers;
 mod call;
 mod connection;
 mod connector;
 mod credentials;
 mod error;
 mod follow;
+mod full_scan;
 mod history;
 mod identity;
 mod kv;
@@ -72,10 +72,10 @@ mod transport;
 
 pub use self::batch::SetEntry;
 pub use self::builder::ClientBuilder;
-pub(crate) use self::bulk_registers::{RegisterLoad, RegisterPages, lacks_registers};
 pub use self::connection::Connection;
 pub(crate) use self::connection::Dialer;
 pub use self::error::{Error, ErrorKind};
+pub(crate) use self::full_scan::{FullPage, FullScan};
 pub use self::kv::{Client, Got, Reading, WriteReply, Written};
 pub use self::options::{BatchOptions, Options, ReadOptions, WriteOptions};
 pub(crate) use self::partial::Gaps;

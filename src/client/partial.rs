@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use prost::Message as _;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -45,21 +46,31 @@ impl Partial {
 
     /// Records the page's gaps, and leaves it an ordinary page token.
     pub(super) fn on_page(&mut self, page: &mut ScanResponse) -> Result<(), Status> {
+        self.on_progress(&mut page.page_token, page.partitions_done, page.partitions_total)
+    }
+
+    /// The same for the fields of a page.
+    pub(super) fn on_progress(
+        &mut self,
+        token: &mut Bytes,
+        done: u32,
+        total: u32,
+    ) -> Result<(), Status> {
         let mut gaps = lock(&self.gaps);
-        gaps.partitions = page.partitions_total;
+        gaps.partitions = total;
         if self.is_supported == Some(true) {
-            let told = PartialScanPage::decode(page.page_token.clone())
+            let told = PartialScanPage::decode(token.clone())
                 .map_err(|error| Status::internal(format!("malformed page token: {error}")))?;
-            page.page_token = told.page_token;
+            *token = told.page_token;
             gaps.incomplete.extend(told.incomplete);
             gaps.missing.extend(told.missing);
         }
         if self.has_fallen_back {
-            let finished = self.position..page.partitions_done;
+            let finished = self.position..done;
             let read: Vec<u32> = finished.filter(|it| !gaps.missing.contains(it)).collect();
             gaps.incomplete.extend(read);
         }
-        self.position = page.partitions_done;
+        self.position = done;
         Ok(())
     }
 

@@ -7,7 +7,7 @@ use crate::proto::{InspectRegisterResponse, RegisterReplica};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::register::{Ballot, Refusal, RegisterError, RegisterKey, State};
 use crate::protocol::worker::inspect::StoredCopy;
-use crate::types::{NodeId, Wall};
+use crate::types::{Key, NodeId, Wall};
 
 /// Implements [`Backend::inspect_register`](crate::api::backend::Backend::inspect_register).
 pub(super) async fn collect(
@@ -41,9 +41,10 @@ pub(super) async fn collect(
     })
 }
 
-/// What this node stores for the register `name`. The result does not name the node.
-pub(super) async fn own(node: &impl LocalNode, name: &[u8]) -> Result<RegisterReplica, String> {
-    let key = RegisterKey::new(name).ok_or("the key is too long")?;
+/// What this node stores for the register with this stored key. The result does not name the node.
+pub(super) async fn own(node: &impl LocalNode, stored: &[u8]) -> Result<RegisterReplica, String> {
+    let key = Key::new(stored.to_vec()).ok().and_then(RegisterKey::from_stored);
+    let key = key.ok_or("the key is not valid")?;
     let view = node.view().ok_or("it has not joined the cluster")?;
     let partition = key.partition(view.partitions());
     let read = |key| inspect::key_in(node.store(), view.clone(), partition, key);
@@ -67,9 +68,10 @@ async fn ask(
     id: Option<NodeId>,
     key: &RegisterKey,
 ) -> RegisterReplica {
+    let stored = key.stored().bytes();
     let answer = match id {
-        Some(id) if id == node.id() => own(node, &key.name()).await,
-        Some(id) => node.collector().calls.call_register(node.outlet(), id, key.name()).await,
+        Some(id) if id == node.id() => own(node, stored).await,
+        Some(id) => node.collector().calls.call_register(node.outlet(), id, stored.clone()).await,
         None => Err("it is not connected".to_owned()),
     };
     let replica = answer.unwrap_or_else(|error| RegisterReplica { error, ..Default::default() });
@@ -94,6 +96,7 @@ fn described(copy: &StoredCopy, now: Wall) -> RegisterReplica {
         version: state.version(),
         value_bytes: state.value.as_ref().map_or(0, |value| value.bytes.len() as u64),
         expires_ms: expiry.map_or(0, |expiry| expiry.0),
+        r#type: state.value.as_ref().map_or(0, |value| value.kind.into()),
         hash: sealed.hash().to_string(),
         ..of_kind(kind)
     }

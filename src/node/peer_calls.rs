@@ -52,7 +52,7 @@ struct Frame {
     /// The sender's [`Vitals`], with each answer.
     #[prost(bytes = "bytes", tag = "6")]
     vitals: Bytes,
-    /// With a request, asks for this register instead of a report. Needs feature level 3.
+    /// With a request, asks for the register with this stored key. Needs feature level 3.
     #[prost(bytes = "bytes", optional, tag = "7")]
     register: Option<Bytes>,
     #[prost(message, optional, tag = "8")]
@@ -172,10 +172,10 @@ impl PeerCalls {
         &self,
         outlet: &impl Outlet,
         peer: NodeId,
-        name: Bytes,
+        key: Bytes,
     ) -> Result<RegisterReplica, String> {
         let request = Some(CollectRequest::default());
-        let frame = Frame { request, register: Some(name), ..Frame::default() };
+        let frame = Frame { request, register: Some(key), ..Frame::default() };
         let answer = self.exchange(outlet, peer, frame).await?;
         answer.replica.ok_or(answer.error)
     }

@@ -32,6 +32,7 @@ mod exports;
 mod folders;
 mod garbage;
 mod handoff;
+mod import_redis;
 mod impostors;
 mod kills;
 mod load;

@@ -222,6 +222,11 @@ async fn data_directories_of_format_6_open_without_loss() {
 async fn data_directories_of_format_7_open_without_loss_and_keep_their_registers() {
     let fixture = Fixture::named("format-7");
     let mut cluster = fixture.open(7).await;
+    // `open` has compared the export.
+    let export = std::fs::read_to_string(fixture.export()).unwrap();
+    for part in [r#""type":"hash""#, r#""type":"set""#, r#""database":15,"type":"list""#] {
+        assert_eq!(export.matches(part).count(), PREFIXES.len(), "{part}");
+    }
     let (address, registers) = (cluster.address(2), fixture.lines("registers.ndjson"));
     assert_eq!(registers.len(), 6 * PREFIXES.len());
     for (key, expected) in registers {

@@ -154,7 +154,7 @@ impl Salvage {
             let mut merge = Merge::new(partition, copies, cuts);
             for (key, record) in merge.by_ref() {
                 let entry = if partition.holds_registers() {
-                    Entry::of_register_record(key, &record, now)?
+                    Entry::of_register_record(&key, &record, now)?
                 } else {
                     Entry::of_record(key, &record, now)
                 };

@@ -22,6 +22,7 @@ use super::ring::locate_by;
 use crate::health::explain::findings;
 use crate::health::explain::judge::judge;
 use crate::proto::CollectRequest;
+use crate::protocol::register::RegisterKey;
 use crate::term::Output;
 
 /// Compare the replicas of a key and show which are stale
@@ -49,6 +50,10 @@ pub struct ExplainArgs {
     /// Explain the register with this key, instead of the ordinary key
     #[arg(long)]
     register: bool,
+    /// The register's Redis database, 0 to 15
+    #[arg(long, value_name = "N", default_value_t = 0, requires = "register")]
+    #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(RegisterKey::DATABASES)))]
+    database: u8,
     #[command(flatten)]
     show: Show,
 }
@@ -59,7 +64,7 @@ pub struct ExplainArgs {
 /// If the key is none, no node answers, or standard output is closed.
 pub async fn explain(args: ExplainArgs) -> anyhow::Result<Exit> {
     if args.register {
-        return register::explain(&args.key, &args.show).await;
+        return register::explain(args.database, &args.key, &args.show).await;
     }
     let key = key_of(&args.key)?;
     let client = client(&args.show.target)?;

@@ -13,7 +13,7 @@ use crate::health::explain::register::{Explanation, Replica, State};
 use crate::protocol::register::RegisterKey;
 use crate::term::{self, Output};
 
-pub(super) async fn explain(key: &OsString, show: &Show) -> anyhow::Result<Exit> {
+pub(super) async fn explain(database: u8, key: &OsString, show: &Show) -> anyhow::Result<Exit> {
     let name = Bytes::copy_from_slice(key.as_encoded_bytes());
     if name.len() > RegisterKey::NAME_BYTES_MAX {
         let (most, bytes) = (RegisterKey::NAME_BYTES_MAX, name.len());
@@ -23,7 +23,7 @@ pub(super) async fn explain(key: &OsString, show: &Show) -> anyhow::Result<Exit>
     }
     let ask = |client: Client, address: String| {
         let name = name.clone();
-        async move { client.inspect_register(&address, name).await }
+        async move { client.inspect_register(&address, database, name).await }
     };
     let found = Explanation::of(&ask_any(&client(&show.target)?, ask).await?);
     match show.output {
@@ -46,8 +46,9 @@ fn print(key: &OsString, found: &Explanation) -> anyhow::Result<()> {
         found.placement_number,
         found.located_by
     ))?;
-    let mut rows =
-        term::table(&["NODE", "STATE", "PROMISE", "STAMP", "KIND", "VERSION", "BYTES", "EXPIRES"]);
+    let mut rows = term::table(&[
+        "NODE", "STATE", "PROMISE", "STAMP", "KIND", "TYPE", "VERSION", "BYTES", "EXPIRES",
+    ]);
     for replica in &found.replicas {
         rows.add_row(row(replica));
     }
@@ -74,6 +75,7 @@ fn row(replica: &Replica) -> Vec<String> {
         cells.extend([
             stored.stamp.clone(),
             stored.kind.to_owned(),
+            stored.type_name.unwrap_or("-").to_owned(),
             stored.version.clone(),
             term::grouped(stored.value_bytes),
             expiry(stored.expires_ms),

@@ -19,6 +19,9 @@ use crate::term;
 struct EntryDocument {
     #[serde(flatten)]
     record: Line,
+    /// Only for a collection, which has no value here.
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    collection: Option<&'static str>,
     version: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_ms: Option<u64>,
@@ -46,18 +49,24 @@ pub(super) async fn scan(args: ScanArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn line(entry: &Entry, args: &ScanArgs) -> serde_json::Result<Vec<u8>> {
-    let (mut line, value) = (Vec::new(), (!args.keys).then_some(&entry.value[..]));
+    let collection = (entry.type_name != "string").then_some(entry.type_name);
+    let value = (!args.keys && collection.is_none()).then_some(&entry.value[..]);
+    let mut line = Vec::new();
     match args.output {
         ScanOutput::Tsv => {
             tsv::escape(&entry.key, &mut line);
             if let Some(value) = value {
                 line.push(b'\t');
                 tsv::escape(value, &mut line);
+            } else if let Some(name) = collection.filter(|_| !args.keys) {
+                // No string has a third column.
+                line.extend(format!("\t\t{name}").bytes());
             }
         }
         ScanOutput::Json => {
             let (record, version) = (Line::of(&entry.key, value), entry.version.to_string());
-            let document = EntryDocument { record, version, expires_ms: entry.expires_ms };
+            let document =
+                EntryDocument { record, collection, version, expires_ms: entry.expires_ms };
             serde_json::to_writer(&mut line, &document)?;
         }
     }

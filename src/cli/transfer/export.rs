@@ -13,12 +13,11 @@ use serde::Serialize;
 
 use super::format::{self, Format};
 use super::partial::{self, Report};
-use super::scans::Scans;
 use super::sink::{Sink, Summary, including};
 use crate::cli::args::{self, Consistency, Target};
 use crate::cli::exit::{self, Exit};
 use crate::cli::local_path;
-use crate::client::{Error as CallError, Options, Overload as _, ScanOptions};
+use crate::client::{Error as CallError, FullPage, FullScan, Options, Overload as _, ScanOptions};
 use crate::store::Visibility;
 use crate::term::{self, Output, Progress};
 
@@ -96,7 +95,10 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
         consistency: Some(args.consistency.into()),
         ..ScanOptions::default()
     };
-    let mut scan = Scans::new(&client, scanned, format != Format::Ndjson);
+    let mut scan = FullScan::new(&client, scanned);
+    if format != Format::Ndjson {
+        scan.omit_register_values();
+    }
     let gaps = args.allow_partial.then(|| scan.allow_partial());
     let summary = if args.file == Path::new("-") {
         let out = io::stdout();
@@ -132,7 +134,7 @@ pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
 /// content only when everything is written; anything else (a device, a pipe, a link) is never
 /// replaced, only written to.
 async fn to_file(
-    scan: Scans,
+    scan: FullScan,
     format: Format,
     path: &Path,
     visibility: Visibility,
@@ -172,7 +174,7 @@ async fn to_file(
 
 /// Writes a file that will have the name `path`.
 async fn to_new_file(
-    scan: Scans,
+    scan: FullScan,
     format: Format,
     partial: &Path,
     path: &Path,
@@ -187,7 +189,7 @@ async fn to_new_file(
 
 /// Writes the content of the file `path`, compressed if its name says so.
 async fn write(
-    scan: Scans,
+    scan: FullScan,
     format: Format,
     out: impl Write,
     path: &Path,
@@ -207,7 +209,7 @@ async fn write(
 /// # Errors
 /// If the walk fails for good, or writing fails.
 pub async fn run(
-    mut scan: Scans,
+    mut scan: FullScan,
     format: Format,
     out: &mut impl Write,
     bar: bool,
@@ -216,7 +218,7 @@ pub async fn run(
     let mut progress = None;
     let (mut begun, mut failures) = (false, 0);
     loop {
-        let (space, page) = match scan.next().await {
+        let page = match scan.next().await {
             Ok(Some(page)) => page,
             Ok(None) => break,
             // A cluster that has never answered is not there: only what was begun is worth patience.
@@ -230,20 +232,30 @@ pub async fn run(
             }
         };
         (begun, failures) = (true, 0);
-        for entry in page.entries {
-            sink.push(space, entry).context("cannot write the records")?;
-        }
+        let (written, done, total) = match page {
+            FullPage::Keys(page) => {
+                let written = page.entries.into_iter().try_for_each(|it| sink.push(it));
+                (written, page.partitions_done, page.partitions_total)
+            }
+            FullPage::Registers(page) => {
+                let written = page.entries.into_iter().try_for_each(|it| sink.push_register(it));
+                (written, page.partitions_done, page.partitions_total)
+            }
+        };
+        written.context("cannot write the records")?;
         if bar {
-            let total = page.partitions_total.into();
             let progress =
-                progress.get_or_insert_with(|| Progress::start("export", Some(total), ""));
+                progress.get_or_insert_with(|| Progress::start("export", Some(total.into()), ""));
             let records = term::count(sink.records(), "record");
-            progress.show(page.partitions_done.into(), &format!("partitions, {records}"));
+            progress.show(done.into(), &format!("partitions, {records}"));
         }
     }
     let summary = sink.finish().context("cannot write the records")?;
     if let Some(progress) = progress {
         progress.finish();
+    }
+    if scan.lacks_registers() {
+        term::note("warning: no registers were exported, because the nodes do not serve them");
     }
     Ok(summary)
 }
@@ -311,8 +323,8 @@ mod tests {
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
     }
 
-    fn everything(client: &Client) -> Scans {
-        Scans::new(client, ScanOptions::default(), false)
+    fn everything(client: &Client) -> FullScan {
+        FullScan::new(client, ScanOptions::default())
     }
 
     fn sorted(text: &[u8]) -> Vec<&[u8]> {

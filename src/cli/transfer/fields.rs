@@ -25,6 +25,11 @@ impl<'a> Fields<'a> {
         self.0.into_iter().map(|(name, _)| name.0)
     }
 
+    /// Each name, with the JSON text of its value.
+    pub fn into_pairs(self) -> impl Iterator<Item = (Cow<'a, str>, &'a str)> {
+        self.0.into_iter().map(|(name, json)| (name.0, json.get()))
+    }
+
     /// Whether a field has this name, in any case.
     pub fn has(&self, name: &str) -> bool {
         self.names().any(|it| it.eq_ignore_ascii_case(name))

@@ -1,4 +1,4 @@
-//! `import`: lines of a file become writes.
+//! `import`: the lines of a file, or the keys of a Redis server, become writes.
 //!
 //! ```text
 //!   reader thread ── records, bounded ──▶ window: all that waits ──▶ rounds ──▶ batches
@@ -11,7 +11,7 @@
 //! key therefore wins. The client retries a failed write elsewhere under the same request ID.
 
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, Read};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,11 +29,13 @@ use tokio::sync::mpsc;
 use super::encoding;
 use super::options::{InputFormat, InputOptions};
 use super::reader::Reader;
-use super::record::{Place, Record};
+use super::record::{Parsed, Place, Record, Register, key_label};
+use super::redis::{self, RedisOptions, Skipped};
 use super::sink::{including, is_zero};
 use crate::cli::args::{self, Consistency, Target};
 use crate::cli::exit::{self, Coded, Exit};
-use crate::client::{Client, Error, Options, Overload as _, RegisterLoad, SetEntry};
+use crate::client::registers::Load;
+use crate::client::{Client, Error, Options, Overload as _, SetEntry};
 use crate::term::{self, Output, Progress};
 
 /// Batches under way at a time: enough that nodes have one to work at while others travel.
@@ -51,7 +53,7 @@ const PENDING_BYTES_MAX: u64 = 16 << 20;
 /// The memory that a pending record takes besides its key and value.
 const RECORD_OVERHEAD_BYTES: u64 = 128;
 
-/// Import records from a file
+/// Import records from a file, or from a Redis server
 #[derive(Args, Debug)]
 #[command(after_help = "\
 The format is detected, as are gzip, UTF-16, a byte order mark and the line endings:
@@ -64,16 +66,22 @@ The format is detected, as are gzip, UTF-16, a byte order mark and the line endi
 Records that have already expired are skipped.
 If a key appears more than once, its last line wins. It is safe to import a file again.
 
+--from-redis copies strings, hashes, sets and lists with their TTLs, and reports the keys that it
+skips. Its URL is redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS. Without a
+database, it copies all 16.
+
 Exit codes: 0 every record was written, 1 otherwise.
 
 Examples:
   coterie import records.tsv --addr 127.0.0.1:7400,127.0.0.1:7410
   coterie import dump.ndjson.gz
   coterie import users.csv --key-column id --value-column email
-  coterie scan users/ -o json --context old | coterie import - --context new")]
+  coterie scan users/ -o json --context old | coterie import - --context new
+  coterie import --from-redis redis://cache.example.com:6379")]
 pub struct ImportArgs {
     /// Input file, or `-` for standard input
-    file: PathBuf,
+    #[arg(required_unless_present = "from_redis")]
+    file: Option<PathBuf>,
     #[command(flatten)]
     input: InputOptions,
     /// Number of concurrent writes, sent in up to 8 batches
@@ -93,6 +101,8 @@ pub struct ImportArgs {
     output: Output,
     #[command(flatten)]
     target: Target,
+    #[command(flatten)]
+    redis: RedisOptions,
 }
 
 /// What was done.
@@ -120,6 +130,35 @@ pub struct Summary {
     /// Where the input may have been meant differently, and the flag for that.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Only in an import from Redis.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub skipped: Option<Skipped>,
+}
+
+/// Where records come from. It is read on a thread of its own.
+pub trait Source: Send + 'static {
+    /// The next record, or why the next part of the input is not one.
+    ///
+    /// # Errors
+    /// If reading cannot continue.
+    fn next(&mut self) -> io::Result<Option<Parsed>>;
+
+    /// Where the last result of [`Self::next`] was found.
+    fn place(&self) -> Place;
+
+    /// About how many records there are.
+    fn total(&self) -> Option<u64> {
+        None
+    }
+
+    /// The warnings and the skipped keys of the summary.
+    fn finish(self) -> Summary;
+}
+
+impl Summary {
+    fn skipped(&self) -> u64 {
+        self.skipped.as_ref().map_or(0, Skipped::total)
+    }
 }
 
 struct Numbered {
@@ -197,7 +236,8 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<Exit> {
     if args.input.delimiter.is_some() && !is_csv {
         return Err(Coded::error(Exit::Usage, "--delimiter applies only to --format csv"));
     }
-    let source = open(&args.file)?;
+    let server = args.redis.server()?;
+    let file = args.file.as_ref().map(|path| open(path).map(|it| (it, path))).transpose()?;
     let options = Options {
         timeout: args.timeout,
         attempts: 10,
@@ -206,18 +246,42 @@ pub async fn import(args: ImportArgs) -> anyhow::Result<Exit> {
         ..Options::default()
     };
     let client = args.target.client(options)?.throttled(args.timeout);
-    let reader = Reader::open(source, &args.file, &args.input)?;
-    let summary = run(client, reader, args.in_flight, args.failures_max).await?;
+    let summary = match (file, server) {
+        (Some((source, path)), _) => {
+            let reader = Reader::open(source, path, &args.input)?;
+            run(client, reader, args.in_flight, args.failures_max).await?
+        }
+        (None, Some(server)) => {
+            let value_bytes_max = value_bytes_max(&client, args.timeout).await?;
+            let keys = redis::Keys::open(&server, value_bytes_max, args.timeout)?;
+            run(client, keys, args.in_flight, args.failures_max).await?
+        }
+        (None, None) => unreachable!("clap requires a file or a server"),
+    };
     exit::told(match args.output {
         Output::Json => term::json(&summary),
         Output::Text => print(&summary),
     })?;
-    Ok(if summary.failed == 0 && summary.stopped.is_none() { Exit::Ok } else { Exit::Error })
+    let is_complete = summary.failed == 0 && summary.skipped() == 0 && summary.stopped.is_none();
+    Ok(if is_complete { Exit::Ok } else { Exit::Error })
+}
+
+async fn value_bytes_max(client: &Client, patience: Duration) -> anyhow::Result<usize> {
+    client.registers().value_bytes_max(patience).await.map_err(|error| {
+        let message = "cannot write registers to the cluster; nothing was imported".to_owned();
+        Coded { exit: Exit::Error, message, source: Some(error.into()) }.into()
+    })
 }
 
 fn open(path: &Path) -> anyhow::Result<Box<dyn Read + Send>> {
     if path == Path::new("-") {
         return Ok(Box::new(std::io::stdin()));
+    }
+    if path.to_str().and_then(redis::split_scheme).is_some() {
+        return Err(Coded::error(
+            Exit::Usage,
+            "to import from a Redis server, use --from-redis URL",
+        ));
     }
     let name = path.display();
     let mut file = File::open(path).with_context(|| format!("cannot open {name}"))?;
@@ -235,24 +299,22 @@ fn open(path: &Path) -> anyhow::Result<Box<dyn Read + Send>> {
 /// If the input cannot be read.
 pub async fn run(
     client: Client,
-    mut input: Reader,
+    mut input: impl Source,
     in_flight: u16,
     failures_max: u64,
 ) -> anyhow::Result<Summary> {
     let started = Instant::now();
-    let counts = Arc::new(Counts::default());
+    let (counts, total) = (Arc::new(Counts::default()), input.total());
     // `Counts::pending` bounds this queue.
     let (sender, queue) = mpsc::unbounded_channel();
     let reader = {
         let counts = counts.clone();
         std::thread::Builder::new()
             .name("import".to_owned())
-            .spawn(move || {
-                (read(&mut input, &sender, &counts, failures_max), input.into_warnings())
-            })
+            .spawn(move || (read(&mut input, &sender, &counts, failures_max), input.finish()))
             .context("cannot start a thread")?
     };
-    let progress = Progress::start("import", None, "records");
+    let progress = Progress::start("import", total, "records");
     let mut every = tokio::time::interval(Duration::from_millis(100));
     let writer =
         Writer { client, counts: &counts, in_flight: in_flight.max(1).into(), failures_max };
@@ -264,15 +326,15 @@ pub async fn run(
         }
     };
     progress.finish();
-    let (stopped, warnings) =
-        reader.join().unwrap_or_else(|_| (Some("reading failed".to_owned()), Vec::new()));
+    let (stopped, of_source) =
+        reader.join().unwrap_or_else(|_| (Some("reading failed".to_owned()), Summary::default()));
     let stopped = unsent.map(|place| counts.stopped_at(place)).or(stopped);
-    Ok(Summary { warnings, ..counts.summary(started.elapsed(), stopped) })
+    Ok(counts.summary(started.elapsed(), stopped, of_source))
 }
 
 /// Reads to the end, or says why not.
 fn read(
-    input: &mut Reader,
+    input: &mut impl Source,
     queue: &mpsc::UnboundedSender<Numbered>,
     counts: &Counts,
     failures_max: u64,
@@ -386,7 +448,7 @@ impl Writer<'_> {
         let counts = self.counts;
         let (pending, now_ms) = (batch.iter().map(Numbered::memory).sum(), term::now_ms());
         let (registers, batch): (Vec<_>, Vec<_>) =
-            batch.into_iter().partition(|numbered| numbered.record.is_register);
+            batch.into_iter().partition(|numbered| numbered.record.register.is_some());
         let (mut about, mut entries) =
             (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
         for numbered in batch {
@@ -403,7 +465,7 @@ impl Writer<'_> {
         counts.pending.fetch_sub(pending, Relaxed);
         let has_failed = results.iter().any(Result::is_err) || registers.contains(&true);
         for ((place, bytes), result) in about.into_iter().zip(results) {
-            counts.count(place, bytes, result.err());
+            counts.count(place, None, bytes, result.err());
         }
         has_failed
     }
@@ -411,26 +473,31 @@ impl Writer<'_> {
     /// Returns whether the write failed.
     async fn write_register(&self, numbered: Numbered, now_ms: u64) -> bool {
         let (counts, place, bytes) = (self.counts, numbered.place, numbered.bytes());
-        let Record { key, value, expires_ms, .. } = numbered.record;
+        let Record { key, value, expires_ms, register } = numbered.record;
+        let Register { database, kind } = register.expect("only registers are passed");
         let ttl = expires_ms.map(|at| Duration::from_millis(at.saturating_sub(now_ms)));
-        let load = RegisterLoad { name: key.into(), value: value.into(), ttl, version: None };
-        let Some(result) = self.client.load_register(&load).await.transpose() else {
+        let load =
+            Load { database, name: key.into(), kind, value: value.into(), ttl, version: None };
+        let registers = self.client.registers();
+        let Some(result) = registers.load(&load, registers.timeout()).await.transpose() else {
             counts.expired.fetch_add(1, Relaxed);
             return false;
         };
         let has_failed = result.is_err();
         counts.registers.fetch_add((!has_failed).into(), Relaxed);
-        counts.count(place, bytes, result.err());
+        // A key from Redis has no line that names it.
+        counts.count(place, place.database.map(|_| &load.name[..]), bytes, result.err());
         has_failed
     }
 }
 
 impl Counts {
     /// Counts the result of a write.
-    fn count(&self, place: Place, bytes: u64, error: Option<Error>) {
+    fn count(&self, place: Place, key: Option<&[u8]>, bytes: u64, error: Option<Error>) {
         if let Some(error) = error {
             self.overloaded.fetch_or(error.is_overload(), Relaxed);
-            self.fail(place, error.to_string());
+            let key = key.map(|key| key_label(key) + ": ").unwrap_or_default();
+            self.fail(place, format!("{key}{error}"));
         } else {
             self.written.fetch_add(1, Relaxed);
             self.bytes.fetch_add(bytes, Relaxed);
@@ -439,7 +506,7 @@ impl Counts {
 
     fn stopped_at(&self, first_unsent: Place) -> String {
         let why = if self.overloaded.load(Relaxed) {
-            "the cluster is overloaded; import the file again later, or raise --timeout"
+            "the cluster is overloaded; run the import again later, or raise --timeout"
         } else {
             "too many failures"
         };
@@ -456,7 +523,7 @@ impl Counts {
         }
     }
 
-    fn summary(&self, took: Duration, stopped: Option<String>) -> Summary {
+    fn summary(&self, took: Duration, stopped: Option<String>, of_source: Summary) -> Summary {
         let failures = self.failures.lock().map(|failures| failures.clone()).unwrap_or_default();
         Summary {
             written: self.written.load(Relaxed),
@@ -467,7 +534,7 @@ impl Counts {
             seconds: took.as_secs_f64(),
             stopped,
             failures: failures.iter().map(|(place, why)| format!("{place}: {why}")).collect(),
-            warnings: Vec::new(),
+            ..of_source
         }
     }
 }
@@ -485,6 +552,7 @@ fn print(summary: &Summary) -> anyhow::Result<()> {
         let records = term::count(summary.expired, "record");
         term::note(format_args!("skipped {records} that had already expired"));
     }
+    summary.skipped.iter().for_each(Skipped::print);
     for warning in &summary.warnings {
         term::note(format_args!("warning: {warning}"));
     }
@@ -501,7 +569,8 @@ fn print(summary: &Summary) -> anyhow::Result<()> {
             term::note(format_args!("  and {} more", term::grouped(more)));
         }
     }
-    if summary.written + summary.failed + summary.expired == 0 && summary.stopped.is_none() {
+    let counts = [summary.written, summary.failed, summary.expired, summary.skipped()];
+    if counts == [0; 4] && summary.stopped.is_none() {
         return Err(Coded::error(Exit::Error, "the input contains no records"));
     }
     Ok(())
@@ -610,7 +679,7 @@ mod tests {
         let text = r#"{"register":"r","value":"1"}{"key":"k","value":"2"}"#.replace("}{", "}\n{");
         let summary = import_text(&fake, &text, InputFormat::Ndjson).await;
         assert_eq!((summary.written, summary.failed, fake.value(b"r")), (1, 1, None));
-        assert!(summary.failures[0].contains("a release without registers"), "{summary:?}");
+        assert!(summary.failures[0].contains("does not serve registers"), "{summary:?}");
     }
 
     #[tokio::test]

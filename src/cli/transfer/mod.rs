@@ -2,11 +2,13 @@
 //!
 //! ```text
 //!   file ─▶ encoding ─▶ reader ─┬─ json ──────────┬─▶ lanes by key ─▶ client ─▶ any node
-//!           gzip, UTF-16        └─ rows ─▶ table ─┘
+//!           gzip, UTF-16        └─ rows ─▶ table ─┤
+//!   Redis server ─▶ redis ────────────────────────┘
 //!
-//!   file ◀─ gzip ◀─ sink ◀─ Format::encode ◀─ pages ◀─ scans ◀─ any node
+//!   file ◀─ gzip ◀─ sink ◀─ Format::encode ◀─ pages ◀─ FullScan ◀─ any node
 //! ```
 
+mod collection;
 mod csv;
 mod encoding;
 mod export;
@@ -24,8 +26,8 @@ mod reader;
 #[cfg(test)]
 mod reader_tests;
 mod record;
+mod redis;
 mod rows;
-mod scans;
 mod sink;
 mod table;
 pub mod tsv;

@@ -5,7 +5,7 @@
 //! with a TTL has `expires_ms`, in Unix milliseconds.
 //!
 //! A register has `register` or `register_b64` in place of the key. Older releases therefore refuse
-//! its line, and do not import it as an ordinary key.
+//! its line, and do not import it as an ordinary key. It may have a `database` and a `type`.
 
 use std::borrow::Cow;
 
@@ -13,10 +13,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 
+use super::collection::{self, Json};
 use super::fields::Fields;
 use super::options::InputOptions;
 use super::record::{LineError, Record, excerpt, list};
 use super::warnings::Doubt;
+use crate::protocol::register::Kind;
 
 /// The field with the key of a register.
 const REGISTER: &str = "register";
@@ -41,7 +43,7 @@ const RESHAPE: &str = "to import a map of keys to values, pipe it through `jq to
                        use `to_json(orient=\"records\")`";
 
 /// A record as a line has it: at most one of the two names of each field is there.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub struct Line {
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
@@ -52,9 +54,13 @@ pub struct Line {
     #[serde(skip_serializing_if = "Option::is_none")]
     register_b64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<String>,
+    database: Option<u8>,
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    kind: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    value_b64: Option<String>,
+    value: Option<Json>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_b64: Option<Json>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_ms: Option<u64>,
 }
@@ -74,24 +80,23 @@ impl Line {
     pub fn of(key: &[u8], value: Option<&[u8]>) -> Self {
         let (key, key_b64) = text_or_base64(key);
         let (value, value_b64) = value.map_or((None, None), text_or_base64);
-        Self {
-            key,
-            key_b64,
-            register: None,
-            register_b64: None,
-            value,
-            value_b64,
-            expires_ms: None,
-        }
+        let (value, value_b64) = (value.map(Json::Text), value_b64.map(Json::Text));
+        Self { key, key_b64, value, value_b64, ..Self::default() }
     }
 }
 
 /// Appends the record's line, line feed included.
 pub fn encode(record: &Record, out: &mut Vec<u8>) {
-    let mut line =
-        Line { expires_ms: record.expires_ms, ..Line::of(&record.key, Some(&record.value)) };
-    if record.is_register {
+    let kind = record.register.map(|it| it.kind).filter(|kind| *kind != Kind::String);
+    let text = kind.is_none().then_some(&record.value[..]);
+    let mut line = Line { expires_ms: record.expires_ms, ..Line::of(&record.key, text) };
+    if let Some(register) = record.register {
         (line.register, line.register_b64) = (line.key.take(), line.key_b64.take());
+        line.database = (register.database != 0).then_some(register.database);
+    }
+    if let Some(kind) = kind {
+        line.kind = Some(kind.name());
+        (line.value, line.value_b64) = collection::encode(kind, &record.value);
     }
     // Strings under fixed names always serialise, and a Vec takes every write.
     let _ = serde_json::to_writer(&mut *out, &line);
@@ -116,10 +121,17 @@ pub(super) fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decod
     let mut fields: Fields = serde_json::from_str(text).map_err(|error| invalid(&error))?;
     let mut doubts = Vec::new();
     let is_register = is_register(&fields, options);
+    let register = is_register.then(|| collection::take_register(&mut fields)).transpose()?;
     let [key, value] = field_names(&fields, options, is_register, &mut doubts)?;
-    let (key, value) =
-        (take_bytes(&mut fields, key, true)?, take_bytes(&mut fields, value, false)?);
-    let record = Record { key, value, expires_ms: take_expiry(&mut fields)?, is_register };
+    let key = take_bytes(&mut fields, key, true)?;
+    let value = match register.filter(|it| it.kind != Kind::String) {
+        Some(register) => {
+            let (json, is_base64) = take_json(&mut fields, value)?;
+            collection::decode(register.kind, json, is_base64)?
+        }
+        None => take_bytes(&mut fields, value, false)?,
+    };
+    let record = Record { key, value, expires_ms: take_expiry(&mut fields)?, register };
     // A context is only valid in the cluster that issued it.
     let is_from_scan = fields.names().all(|name| ["siblings", "context"].contains(&name));
     if is_from_scan {
@@ -141,7 +153,8 @@ pub(super) fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decod
 
 /// Whether the object names a register, and has nothing else that could be its key.
 fn is_register(fields: &Fields, options: &InputOptions) -> bool {
-    let is_foreign = |column| has(fields, column) || !fields.names().all(is_own);
+    let is_known = |name: &str| is_own(name) || ["database", "type"].contains(&name);
+    let is_foreign = |column| has(fields, column) || !fields.names().all(is_known);
     has(fields, REGISTER)
         && !has(fields, "key")
         && !options.key_column.as_deref().is_some_and(is_foreign)
@@ -195,22 +208,30 @@ fn base64_name(name: &str) -> Option<&'static str> {
     }
 }
 
-fn take_bytes(fields: &mut Fields, name: &str, is_key: bool) -> Result<Vec<u8>, LineError> {
+/// The JSON text of a field, and whether it came under its base64 name.
+fn take_json<'a>(fields: &mut Fields<'a>, name: &str) -> Result<(&'a str, bool), LineError> {
     let json = fields.take(name)?;
     let base64 = base64_name(name).map_or(Ok(None), |name| fields.take(name))?;
     match (json, base64) {
-        (Some(json), None) if is_key && json.starts_with(['{', '[']) => {
-            Err(LineError(format!("`{name}` must be a string or a number; {RESHAPE}")))
-        }
-        (Some(json), None) => text_of(name, json),
-        (None, Some(json)) if json.starts_with('"') => STANDARD
-            .decode(text_of(name, json)?)
-            .map_err(|error| LineError(format!("`{name}_b64` is not valid base64: {error}"))),
-        (None, Some(_)) => Err(LineError(format!("`{name}_b64` must be a string"))),
+        (Some(json), None) => Ok((json, false)),
+        (None, Some(json)) => Ok((json, true)),
         (None, None) => Err(LineError(format!("`{name}` is null, which cannot be stored"))),
         (Some(_), Some(_)) => {
             Err(LineError(format!("the record has both `{name}` and `{name}_b64`")))
         }
+    }
+}
+
+fn take_bytes(fields: &mut Fields, name: &str, is_key: bool) -> Result<Vec<u8>, LineError> {
+    match take_json(fields, name)? {
+        (json, false) if is_key && json.starts_with(['{', '[']) => {
+            Err(LineError(format!("`{name}` must be a string or a number; {RESHAPE}")))
+        }
+        (json, false) => text_of(name, json),
+        (json, true) if json.starts_with('"') => STANDARD
+            .decode(text_of(name, json)?)
+            .map_err(|error| LineError(format!("`{name}_b64` is not valid base64: {error}"))),
+        (_, true) => Err(LineError(format!("`{name}_b64` must be a string"))),
     }
 }
 
@@ -255,7 +276,7 @@ fn invalid(error: &serde_json::Error) -> LineError {
 
 /// The content of a string, or the text of any other value without its white space. Numbers keep
 /// their digits, and objects keep their order.
-fn text_of(name: &str, json: &str) -> Result<Vec<u8>, LineError> {
+pub(super) fn text_of(name: &str, json: &str) -> Result<Vec<u8>, LineError> {
     if let Some(string) = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
         if !string.contains('\\') {
             return Ok(string.into());
@@ -275,6 +296,7 @@ fn text_of(name: &str, json: &str) -> Result<Vec<u8>, LineError> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::record::{Register, stored_collection};
     use super::*;
     use proptest::prelude::*;
 
@@ -320,7 +342,7 @@ mod tests {
             let options =
                 InputOptions { key_column: key_column.map(String::from), ..Default::default() };
             let record = super::decode(line.as_bytes(), &options).ok()?.record;
-            Some((String::from_utf8(record.key).unwrap(), record.is_register))
+            Some((String::from_utf8(record.key).unwrap(), record.register.is_some()))
         };
         let register = r#"{"register":"r","value":1}"#;
         for key_column in [None, Some("key"), Some("id")] {
@@ -335,6 +357,30 @@ mod tests {
     }
 
     #[test]
+    fn a_collection_is_sorted_and_checked() {
+        let read = |rest: &str| decode(format!(r#"{{"register":"r",{rest}}}"#).as_bytes());
+        for (rest, stored) in [
+            (r#""type":"hash","value":{"b":1,"a":"x"}"#, "\x01a\x01x\x01b\x011"),
+            (r#""type":"set","value":["b","a","b"]"#, "\x01a\x01b"),
+            (r#""type":"list","value_b64":["Yg==",""]"#, "\x01b\x00"),
+            (r#""type":"string","value":["b"]"#, r#"["b"]"#),
+        ] {
+            assert_eq!(read(rest).unwrap().value, stored.as_bytes());
+        }
+        for rest in [
+            r#""type":"hash","value":{"a":1,"a":2}"#,
+            r#""type":"hash","value":["a","b"]"#,
+            r#""type":"set","value":[]"#,
+            r#""type":"list","value":[null]"#,
+            r#""type":"list","value_b64":["?"]"#,
+            r#""type":"zset","value":["a"]"#,
+            r#""database":16,"value":"a""#,
+        ] {
+            assert!(read(rest).is_err(), "accepted {rest}");
+        }
+    }
+
+    #[test]
     fn base64_is_read_for_text_too() {
         let record = decode(b"{\"key_b64\":\"aw==\",\"value_b64\":\"\"}").unwrap();
         assert_eq!(record, Record::new("k", ""));
@@ -344,10 +390,18 @@ mod tests {
         #[test]
         fn a_record_survives_the_way_through_a_line(
             key: Vec<u8>, value: Vec<u8>, text: String, expires_ms: Option<u64>, is_register: bool,
+            database in 0_u8..16, kind in 0_usize..4,
         ) {
             let expires_ms = expires_ms.filter(|&expires_ms| expires_ms >= EXPIRES_MS_MIN);
             for value in [value, text.into_bytes()] {
-                let record = Record { key: key.clone(), value, expires_ms, is_register };
+                let kind = Kind::ALL[kind];
+                let register = is_register.then_some(Register { database, kind });
+                let value = if is_register && kind != Kind::String {
+                    stored_collection(kind, vec![value.clone().into(), value.into()]).unwrap().into()
+                } else {
+                    value
+                };
+                let record = Record { key: key.clone(), value, expires_ms, register };
                 let mut line = Vec::new();
                 encode(&record, &mut line);
                 prop_assert_eq!(line.pop(), Some(b'\n'));

@@ -4,6 +4,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use super::format::Format;
+use super::import::{Source, Summary};
 use super::input::Input;
 use super::json::Json;
 use super::options::{InputFormat, InputOptions};
@@ -46,29 +47,25 @@ impl Reader {
         };
         Ok(Self { records, warnings })
     }
+}
 
-    /// The next record, or why the next part of the input is not one.
-    ///
-    /// # Errors
-    /// If reading cannot continue.
-    pub fn next(&mut self) -> io::Result<Option<Parsed>> {
+impl Source for Reader {
+    fn next(&mut self) -> io::Result<Option<Parsed>> {
         match &mut self.records {
             Records::Json(json) => json.next(&mut self.warnings),
             Records::Table(table) => table.next(&mut self.warnings),
         }
     }
 
-    /// Where the last result of [`Self::next`] was found.
-    pub fn place(&self) -> Place {
+    fn place(&self) -> Place {
         match &self.records {
             Records::Json(json) => json.place(),
             Records::Table(table) => table.place(),
         }
     }
 
-    /// What the user should know about the records that were read.
-    pub fn into_warnings(self) -> Vec<String> {
-        self.warnings.into_sentences()
+    fn finish(self) -> Summary {
+        Summary { warnings: self.warnings.into_sentences(), ..Summary::default() }
     }
 }
 

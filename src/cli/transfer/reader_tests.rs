@@ -9,11 +9,11 @@ use flate2::write::GzEncoder;
 use proptest::prelude::*;
 
 use super::format::Format;
+use super::import::Source as _;
 use super::options::InputOptions;
 use super::reader::Reader;
 use super::record::Record;
 use super::sink::Sink;
-use crate::backup::KeySpace;
 use crate::client::Entry;
 use crate::types::Key;
 
@@ -63,7 +63,7 @@ fn read_from(command: &str, source: impl Read + Send + 'static) -> Outcome {
             }
         }
     }
-    Outcome { warnings: reader.into_warnings(), ..outcome }
+    Outcome { warnings: reader.finish().warnings, ..outcome }
 }
 
 fn read(command: &str, bytes: impl AsRef<[u8]>) -> Outcome {
@@ -102,8 +102,7 @@ fn export(format: Format, records: &[Record]) -> Vec<u8> {
     let mut sink = Sink::new(&mut out, format);
     for Record { key, value, expires_ms, .. } in records.iter().cloned() {
         let (key, value, expires_ms) = (key.into(), value.into(), expires_ms.unwrap_or(0));
-        sink.push(KeySpace::Ordinary, Entry { key, value, expires_ms, ..Entry::default() })
-            .unwrap();
+        sink.push(Entry { key, value, expires_ms, ..Entry::default() }).unwrap();
     }
     assert_eq!(sink.finish().unwrap().bytes, out.len() as u64);
     out

@@ -2,34 +2,49 @@
 
 use std::fmt;
 
+use bytes::Bytes;
+
+use crate::protocol::register::{Kind, encode_elements};
+
 /// Characters of the input that a message quotes.
 const EXCERPT_CHARS_MAX: usize = 40;
+/// Bytes of a key that a message quotes.
+const LABEL_BYTES_MAX: usize = 200;
 /// Names that a message lists.
 pub const LISTED_MAX: usize = 8;
 
 /// A key and its value.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// The key's bytes.
     pub key: Vec<u8>,
-    /// The value's bytes.
+    /// The value's bytes, or the valid stored form of a collection.
     pub value: Vec<u8>,
     /// When the value expires, in Unix milliseconds.
     pub expires_ms: Option<u64>,
-    /// Whether it is a register. Only JSON can say so.
-    pub is_register: bool,
+    /// `None` for an ordinary key.
+    pub register: Option<Register>,
+}
+
+/// What a register has beyond an ordinary key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Register {
+    pub database: u8,
+    pub kind: Kind,
 }
 
 impl Record {
     /// An ordinary key that does not expire.
     pub fn new(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Self {
-        Self { key: key.into(), value: value.into(), expires_ms: None, is_register: false }
+        Self { key: key.into(), value: value.into(), expires_ms: None, register: None }
     }
 }
 
 /// Where a record starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
+    /// A key of a Redis server has only this.
+    pub database: Option<u8>,
     /// Counted from 1.
     pub line: u64,
     /// The position in a JSON array, counted from 1. A whole array may be on one line.
@@ -39,12 +54,15 @@ pub struct Place {
 impl Place {
     /// A line outside any JSON array.
     pub fn line(line: u64) -> Self {
-        Self { line, element: None }
+        Self { line, ..Self::default() }
     }
 }
 
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(database) = self.database {
+            return write!(f, "database {database}");
+        }
         write!(f, "line {}", self.line)?;
         self.element.map_or(Ok(()), |element| write!(f, ", element {element}"))
     }
@@ -63,6 +81,35 @@ impl LineError {
 
 /// A record, or why this part of the file is not one. Reading can continue in both cases.
 pub type Parsed = Result<Record, LineError>;
+
+/// The stored form of a collection. The elements of a hash are its fields and values in turn.
+///
+/// # Errors
+/// If it is empty, or has a field twice.
+pub fn stored_collection(kind: Kind, mut elements: Vec<Bytes>) -> Result<Bytes, LineError> {
+    match kind {
+        Kind::Hash => elements.as_chunks_mut::<2>().0.sort_unstable(),
+        Kind::Set => {
+            elements.sort_unstable();
+            elements.dedup();
+        }
+        Kind::String | Kind::List => {}
+    }
+    let stored = encode_elements(&elements);
+    match kind.decode(stored.clone()) {
+        Ok(_) => Ok(stored),
+        Err(_) if elements.is_empty() => {
+            Err(LineError(format!("a {} cannot be empty", kind.name())))
+        }
+        Err(_) => Err(LineError::new("the hash has a field twice")),
+    }
+}
+
+/// Names a key in a message.
+pub fn key_label(key: &[u8]) -> String {
+    let more = if key.len() > LABEL_BYTES_MAX { "…" } else { "" };
+    format!("key `{}{more}`", crate::term::shown(&key[..key.len().min(LABEL_BYTES_MAX)]))
+}
 
 /// The start of some input in backticks, for a message.
 pub fn excerpt(bytes: &[u8]) -> String {

@@ -5,10 +5,11 @@ use std::io::{self, Write};
 use serde::Serialize;
 
 use super::format::Format;
-use super::record::Record;
+use super::record::{Record, Register, key_label};
 use super::{csv, encoding};
-use crate::backup::KeySpace;
 use crate::client::Entry;
+use crate::proto::RegisterEntry;
+use crate::protocol::register::Kind;
 use crate::term;
 
 /// What was done.
@@ -77,28 +78,47 @@ impl<W: Write> Sink<W> {
         self.summary.records
     }
 
-    /// Writes an entry.
+    /// Writes an ordinary key.
     ///
     /// # Errors
     /// If writing fails.
-    pub fn push(&mut self, space: KeySpace, entry: Entry) -> io::Result<()> {
-        let is_register = space == KeySpace::Registers;
-        if is_register && self.format != Format::Ndjson {
+    pub fn push(&mut self, entry: Entry) -> io::Result<()> {
+        self.summary.with_siblings += u64::from(entry.siblings > 0);
+        self.write(Record::new(entry.key, entry.value), entry.expires_ms)
+    }
+
+    /// Writes a register, if the format can hold it.
+    ///
+    /// # Errors
+    /// If writing fails, or this build cannot decode the register.
+    pub fn push_register(&mut self, entry: RegisterEntry) -> io::Result<()> {
+        if self.format != Format::Ndjson {
             self.summary.registers_omitted += 1;
             return Ok(());
         }
-        let expires_ms = (entry.expires_ms != 0).then_some(entry.expires_ms);
+        let kind =
+            Kind::from_wire(entry.r#type).filter(|it| it.decode(entry.value.clone()).is_ok());
+        let Some((database, kind)) = u8::try_from(entry.database).ok().zip(kind) else {
+            let key = key_label(&entry.key);
+            return Err(io::Error::other(format!(
+                "cannot decode the register with the {key}; use a newer release"
+            )));
+        };
+        self.summary.registers += 1;
+        let register = Some(Register { database, kind });
+        self.write(Record { register, ..Record::new(entry.key, entry.value) }, entry.expires_ms)
+    }
+
+    fn write(&mut self, record: Record, expires_ms: u64) -> io::Result<()> {
+        let expires_ms = (expires_ms != 0).then_some(expires_ms);
         self.line.clear();
-        let record = Record { expires_ms, is_register, ..Record::new(entry.key, entry.value) };
-        self.format.encode(&record, &mut self.line);
+        self.format.encode(&Record { expires_ms, ..record }, &mut self.line);
         if self.summary.records == 0 {
             self.start()?;
         }
         self.out.write_all(&self.line)?;
         self.summary.records += 1;
-        self.summary.registers += u64::from(is_register);
         self.summary.bytes += self.line.len() as u64;
-        self.summary.with_siblings += u64::from(entry.siblings > 0);
         self.summary.expiry_dropped +=
             u64::from(expires_ms.is_some() && self.format != Format::Ndjson);
         Ok(())

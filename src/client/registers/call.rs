@@ -1,9 +1,8 @@
 //! One register call: attempts at one node after the other, for as long as that is safe.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::{Code, Request, Response, Status};
 
 use super::link::{Link, Stub};
@@ -11,6 +10,7 @@ use super::{Registers, time_until};
 use crate::client::call::{FURTHER_MIN, FURTHER_MIN_PART, within};
 use crate::client::error::{Error, ErrorKind};
 use crate::client::follow::{self, Shared};
+use crate::client::kv::Client;
 use crate::client::nodes::{Node, pause_before_attempt};
 use crate::client::trace::Attempt;
 use crate::client::transport::{is_cut_off, silent};
@@ -29,10 +29,13 @@ pub(super) enum Kind {
     GuardedWrite,
     /// A write whose caller does not mind if it takes effect twice.
     IdempotentWrite,
+    /// An idempotent write that can no longer start once its call has returned, so that it cannot
+    /// undo a later write.
+    Load,
 }
 
 pub(super) struct Call<'a> {
-    shared: &'a Arc<Shared>,
+    client: &'a Client,
     method: &'static str,
     kind: Kind,
     timeout: Duration,
@@ -55,7 +58,7 @@ impl Kind {
     fn writes(self) -> bool {
         match self {
             Self::Read | Self::Watch(_) | Self::Scan => false,
-            Self::Write | Self::GuardedWrite | Self::IdempotentWrite => true,
+            Self::Write | Self::GuardedWrite | Self::IdempotentWrite | Self::Load => true,
         }
     }
 
@@ -67,8 +70,8 @@ impl Kind {
 
 impl<'a> Call<'a> {
     pub(super) fn new(registers: &'a Registers, method: &'static str, kind: Kind) -> Self {
-        let (shared, timeout) = (&registers.client.shared, registers.timeout);
-        Self { shared, method, kind, timeout, until: within(timeout.saturating_add(kind.hold())) }
+        let (client, timeout) = (&registers.client, registers.timeout);
+        Self { client, method, kind, timeout, until: within(timeout.saturating_add(kind.hold())) }
     }
 
     /// `send` adds the message to a request, and sends it.
@@ -77,7 +80,7 @@ impl<'a> Call<'a> {
         F: Fn(Stub, Request<()>) -> Sent,
         Sent: Future<Output = Result<Response<R>, Status>>,
     {
-        let Shared { nodes, options, .. } = &**self.shared;
+        let Shared { nodes, options, .. } = &*self.client.shared;
         let all = nodes.all();
         let is_only_address = all.len() == 1;
         nodes.choose_cluster(&all, options, self.until).await?;
@@ -105,8 +108,14 @@ impl<'a> Call<'a> {
             if !error.outcome_is_known() {
                 doubt = Some(error.clone());
             }
-            let may_help = is_transient(&error) || nodes.dialer.was_outdated(credentials, &error);
-            if !may_help || (doubt.is_some() && self.kind == Kind::Write) {
+            // One node may be behind the cluster's feature level for a moment.
+            let may_help = is_transient(&error)
+                || (error.lacks_registers() && tried.len() < all.len())
+                || nodes.dialer.was_outdated(credentials, &error);
+            if !may_help
+                || self.client.leaves_to_throttle(&error, tried.len())
+                || (doubt.is_some() && self.kind == Kind::Write)
+            {
                 break Err(error);
             }
             let error = error.or_more_telling(told.take());
@@ -117,7 +126,7 @@ impl<'a> Call<'a> {
             told = Some(error);
             sleep(pause).await;
         };
-        follow::look_around(self.shared);
+        follow::look_around(&self.client.shared);
         let conclude = |mut error: Error| {
             error.note_attempts(attempts.max(1), !error.outcome_is_known());
             error.without_request_id()
@@ -128,10 +137,31 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// Runs calls until the client's throttle, if it has one, no longer asks for another.
+    pub(super) async fn throttled<R, F, Sent>(
+        registers: &'a Registers,
+        method: &'static str,
+        kind: Kind,
+        send: F,
+    ) -> Result<R, Error>
+    where
+        F: Fn(Stub, Request<()>) -> Sent,
+        Sent: Future<Output = Result<Response<R>, Status>>,
+    {
+        let call = || Self::new(registers, method, kind).run(&send);
+        let answered = match &registers.client.throttle {
+            Some(throttle) => throttle.one(call).await,
+            None => call().await,
+        };
+        Ok(answered?.response)
+    }
+
     /// How long the next attempt may take. It doubles with each attempt, in case all nodes are slow.
     fn patience(&self, attempts: u32, is_only_address: bool) -> Duration {
-        let options = &self.shared.options;
+        let options = &self.client.shared.options;
         let first = match self.kind {
+            // The rest is for other nodes. An attempt without an answer always takes this long.
+            Kind::Load => return options.attempt_timeout.max(self.timeout / 3),
             _ if attempts + 1 >= options.attempts => return self.timeout,
             Kind::Read | Kind::Watch(_) | Kind::IdempotentWrite => {
                 options.attempt_timeout.min(self.timeout / 2)
@@ -160,7 +190,7 @@ impl<'a> Call<'a> {
         F: Fn(Stub, Request<()>) -> Sent,
         Sent: Future<Output = Result<Response<R>, Status>>,
     {
-        let Shared { nodes, follow, .. } = &**self.shared;
+        let Shared { nodes, follow, .. } = &*self.client.shared;
         let is_watch = matches!(self.kind, Kind::Watch(_));
         let mut link = node.links.next(is_watch);
         let mut result = self.attempt(node, &link, patience, send).await;
@@ -193,7 +223,7 @@ impl<'a> Call<'a> {
         Sent: Future<Output = Result<Response<R>, Status>>,
     {
         if self.kind.writes() {
-            let limit = self.shared.options.attempt_timeout.min(time_until(self.until) / 2);
+            let limit = self.client.shared.options.attempt_timeout.min(time_until(self.until) / 2);
             link.confirm(limit).await.map_err(|status| Failed::of(status, node, false))?;
         }
         let end = self.until.min(within(patience.saturating_add(self.kind.hold())));
@@ -210,7 +240,16 @@ impl<'a> Call<'a> {
             Err(_) => Err(silent(limit)),
         };
         span.end(&answer);
-        let answer = answer.map_err(|status| Failed::of(status, node, self.kind.writes()))?;
+        let answer = answer.map_err(|status| Failed::of(status, node, self.kind.writes()));
+        if let Err(Failed { error, .. }) = &answer
+            && self.kind == Kind::Load
+            && !error.outcome_is_known()
+            && !error.is_an_answer()
+        {
+            // The node can start the write until its deadline.
+            sleep_until(end).await;
+        }
+        let answer = answer?;
         link.answered();
         node.answered();
         node.cluster.learn(answer.metadata());

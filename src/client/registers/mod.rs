@@ -44,6 +44,7 @@
 
 mod call;
 mod link;
+mod load;
 mod lock;
 mod scan;
 #[cfg(test)]
@@ -58,6 +59,7 @@ use tokio::time::Instant;
 
 use self::call::{Call, Kind};
 pub(super) use self::link::Links;
+pub(crate) use self::load::Load;
 pub use self::lock::Lock;
 pub use self::scan::{Entry, Scan};
 pub use self::update::Change;
@@ -105,6 +107,10 @@ impl Registers {
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { client: self.client.clone(), timeout }
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout
     }
 
     /// Reads a register. `None` if it does not exist.

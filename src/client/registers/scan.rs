@@ -1,19 +1,28 @@
 //! Lists registers.
 
 use bytes::Bytes;
-use tonic::{Response, Status, Streaming};
+use tonic::metadata::MetadataValue;
+use tonic::{Request, Response, Status, Streaming};
 
 use super::Registers;
 use super::call::{Call, Kind};
+use super::link::Stub;
 use crate::client::error::Error;
-use crate::proto::{RegisterEntry, RegisterScanRequest, RegisterScanResponse};
+use crate::client::partial::Partial;
+use crate::proto::{
+    ALLOW_PARTIAL, RegisterEntry, RegisterScanRequest, RegisterScanResponse, SCAN_CONSISTENCY,
+};
+use crate::protocol::register;
 
 /// A running scan. If it loses its node, it resumes on another.
 #[derive(Debug)]
 pub struct Scan {
     registers: Registers,
     /// Its page token is the position.
-    request: RegisterScanRequest,
+    pub(in crate::client) request: RegisterScanRequest,
+    /// The number of a consistency level. 0 is QUORUM.
+    pub(in crate::client) consistency: i32,
+    pub(in crate::client) partial: Option<Partial>,
     stream: Option<Streaming<RegisterScanResponse>>,
     has_ended: bool,
 }
@@ -24,8 +33,11 @@ pub struct Scan {
 pub struct Entry {
     /// Its key.
     pub key: Bytes,
-    /// Its value, which is empty with [`Scan::keys_only`].
+    /// Its value. It is empty with [`Scan::keys_only`], and for every type but a string.
     pub value: Bytes,
+    /// `string`, or what a Redis client has stored: `hash`, `set` or `list`. A type of a later release
+    /// is `unknown`.
+    pub type_name: &'static str,
     /// Its version.
     pub version: u64,
     /// When it expires, in Unix milliseconds.
@@ -33,14 +45,21 @@ pub struct Entry {
 }
 
 impl Registers {
-    /// Lists the registers with a prefix, ordered by partition and then by key.
+    /// Lists the registers of database 0 with a prefix, ordered by partition and then by key.
     ///
     /// A scan is not a snapshot, and is not linearizable. It can show a write whose outcome is
     /// unknown, and that never takes effect.
     #[must_use]
     pub fn scan(&self, prefix: impl Into<Bytes>) -> Scan {
         let request = RegisterScanRequest { prefix: prefix.into(), ..Default::default() };
-        Scan { registers: self.clone(), request, stream: None, has_ended: false }
+        Scan {
+            registers: self.clone(),
+            request,
+            consistency: 0,
+            partial: None,
+            stream: None,
+            has_ended: false,
+        }
     }
 }
 
@@ -57,22 +76,40 @@ impl Scan {
     /// # Errors
     /// See [`Error`]. The next call then resumes the scan.
     pub async fn next(&mut self) -> Result<Option<Vec<Entry>>, Error> {
-        if self.has_ended {
-            return Ok(None);
-        }
-        let page = match self.continue_stream().await {
-            Some(page) => page,
-            None => self.open_stream().await?,
-        };
-        self.has_ended = page.page_token.is_empty();
-        self.request.page_token = page.page_token;
-        let entry = |RegisterEntry { key, value, version, expires_ms }| Entry {
+        let entry = |RegisterEntry { key, value, version, expires_ms, r#type, .. }| Entry {
             key,
             value,
+            type_name: register::Kind::from_wire(r#type).map_or("unknown", register::Kind::name),
             version,
             expires_ms: (expires_ms != 0).then_some(expires_ms),
         };
-        Ok(Some(page.entries.into_iter().map(entry).collect()))
+        Ok(self.next_response().await?.map(|page| page.entries.into_iter().map(entry).collect()))
+    }
+
+    pub(in crate::client) async fn next_response(
+        &mut self,
+    ) -> Result<Option<RegisterScanResponse>, Error> {
+        if self.has_ended {
+            return Ok(None);
+        }
+        let mut page = match self.continue_stream().await {
+            Some(page) => page,
+            None => self.open_stream().await?,
+        };
+        if let Some(partial) = &mut self.partial {
+            partial
+                .on_progress(&mut page.page_token, page.partitions_done, page.partitions_total)
+                .map_err(|status| Error::from_status(status, "", false))?;
+        }
+        self.has_ended = page.page_token.is_empty();
+        self.request.page_token = page.page_token.clone();
+        Ok(Some(page))
+    }
+
+    /// After the end, starts again in the next database.
+    pub(in crate::client) fn start_next_database(&mut self) {
+        self.request.database += 1;
+        (self.stream, self.has_ended) = (None, false);
     }
 
     /// A failure is not reported, because a new stream will meet it again if it lasts.
@@ -85,15 +122,23 @@ impl Scan {
     }
 
     async fn open_stream(&mut self) -> Result<RegisterScanResponse, Error> {
-        let message = &self.request;
-        let call = Call::new(&self.registers, "coterie.v1.Registers/Scan", Kind::Scan);
-        let answered = call.run(|mut stub, request| async move {
+        let (message, consistency, is_partial) =
+            (&self.request, self.consistency, self.partial.is_some());
+        let send = |mut stub: Stub, mut request: Request<()>| async move {
+            request.metadata_mut().insert(SCAN_CONSISTENCY, consistency.into());
+            if is_partial {
+                request.metadata_mut().insert(ALLOW_PARTIAL, MetadataValue::from_static("true"));
+            }
             let (metadata, mut stream, extensions) =
                 stub.scan(request.map(|()| message.clone())).await?.into_parts();
             let page = next_page(&mut stream, &message.page_token).await?;
-            Ok(Response::from_parts(metadata, (stream, page), extensions))
-        });
-        let (stream, page) = answered.await?.response;
+            Ok(Response::from_parts(metadata.clone(), (metadata, stream, page), extensions))
+        };
+        let (metadata, stream, page) =
+            Call::throttled(&self.registers, "coterie.v1.Registers/Scan", Kind::Scan, send).await?;
+        if let Some(partial) = &mut self.partial {
+            partial.on_response(&metadata);
+        }
         self.stream = Some(stream);
         Ok(page)
     }

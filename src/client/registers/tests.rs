@@ -26,6 +26,7 @@ enum Step {
     ConflictWithOwn(u64),
     Refuse,
     Unknown,
+    Overloaded,
     Hang,
 }
 
@@ -50,6 +51,9 @@ impl Script {
             Step::Refuse => return Err(failure(Code::Unavailable, "QUORUM_NOT_REACHED", "known")),
             Step::Unknown => {
                 return Err(failure(Code::DeadlineExceeded, "OUTCOME_UNKNOWN", "unknown"));
+            }
+            Step::Overloaded => {
+                return Err(failure(Code::ResourceExhausted, "OVERLOADED", "known"));
             }
             Step::Hang => std::future::pending().await,
         };
@@ -102,6 +106,17 @@ impl registers_server::Registers for Script {
         _: Request<proto::RegisterExpireRequest>,
     ) -> Answer<RegisterWriteResponse> {
         self.play().await
+    }
+
+    async fn load(&self, _: Request<proto::RegisterLoadRequest>) -> Answer<RegisterWriteResponse> {
+        self.play().await
+    }
+
+    async fn limits(
+        &self,
+        _: Request<proto::RegisterLimitsRequest>,
+    ) -> Answer<proto::RegisterLimits> {
+        Ok(Response::new(proto::RegisterLimits::default()))
     }
 
     type ScanStream = BoxStream<proto::RegisterScanResponse>;
@@ -209,6 +224,38 @@ async fn a_lock_that_cannot_be_renewed_is_lost_when_its_ttl_ends() {
     assert!(lock.is_held());
     tokio::time::timeout_at(acquired + ttl, lock.lost()).await.unwrap();
     assert!(!lock.is_held() && began.elapsed() > ttl * 9 / 10);
+}
+
+fn load() -> Load {
+    let (name, value, kind) = ("k".into(), "v".into(), crate::protocol::register::Kind::String);
+    Load { database: 0, name, kind, value, ttl: None, version: None }
+}
+
+#[tokio::test]
+async fn a_load_outlasts_unknown_outcomes_refusals_and_an_overload() {
+    let outage = (0..5).map(|_| Step::Refuse);
+    let steps = [Step::Overloaded, Step::Unknown].into_iter().chain(outage);
+    let (registers, script) = scripted(steps.chain([Step::Succeed(1)])).await;
+    let registers = registers.client.throttled(LONG).registers();
+    let expired = Load { ttl: Some(Duration::ZERO), ..load() };
+    assert_eq!(registers.load(&expired, LONG).await.unwrap(), None);
+    assert!(registers.load(&load(), LONG).await.unwrap().unwrap().succeeded);
+    assert_eq!(script.left(), 0);
+}
+
+#[tokio::test]
+async fn a_load_whose_connection_broke_is_not_resent_before_its_deadline() {
+    let (registers, _) = scripted([]).await;
+    let sent = Mutex::new(Vec::new());
+    let call = Call::new(&registers, "load", Kind::Load);
+    let send = |_, _| {
+        sent.lock().unwrap().push(Instant::now());
+        let mut broken = Status::unavailable("the connection broke");
+        broken.set_source(Arc::new(std::io::Error::from(std::io::ErrorKind::ConnectionReset)));
+        std::future::ready(Err::<Response<()>, _>(broken))
+    };
+    assert!(tokio::time::timeout(Duration::from_secs(1), call.run(send)).await.is_err());
+    assert_eq!(sent.lock().unwrap().len(), 1);
 }
 
 #[tokio::test]

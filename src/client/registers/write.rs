@@ -184,7 +184,7 @@ impl Outcome {
 }
 
 impl Condition {
-    fn into_proto(self) -> proto::RegisterCondition {
+    pub(super) fn into_proto(self) -> proto::RegisterCondition {
         let kind = match self {
             Self::Absent => register_condition::Kind::Exists(false),
             Self::Present => register_condition::Kind::Exists(true),

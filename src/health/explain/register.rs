@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use crate::proto::register_replica::Kind;
 use crate::proto::{InspectRegisterResponse, RegisterReplica};
+use crate::protocol::register;
 
 /// What `coterie explain --register -o json` and the console show, except for the key.
 #[derive(Debug, Serialize)]
@@ -49,6 +50,9 @@ pub(crate) enum State {
 pub(crate) struct Stored {
     /// `value`, `tombstone` or `expired`.
     pub(crate) kind: &'static str,
+    /// `string`, `hash`, `set`, `list` or `unknown`. A tombstone has none.
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    pub(crate) type_name: Option<&'static str>,
     /// A string, because versions exceed the integers that JSON readers keep exact.
     pub(crate) version: String,
     /// The ballot and the sequence number, such as `7.2`.
@@ -97,8 +101,11 @@ impl Replica {
             Kind::Expired => Some("expired"),
             Kind::Unspecified | Kind::Absent | Kind::Corrupt => None,
         };
+        let type_name =
+            register::Kind::from_wire(own.r#type).map_or("unknown", register::Kind::name);
         let stored = kind.map(|kind| Stored {
             kind,
+            type_name: (own.kind() != Kind::Tombstone).then_some(type_name),
             version: own.version.to_string(),
             stamp: format!("{}.{}", own.stamp >> 32, own.stamp & u64::from(u32::MAX)),
             value_bytes: own.value_bytes,
@@ -138,6 +145,9 @@ fn agreement(replicas: &[Replica]) -> String {
         }
         Some(Stored { kind: "expired", version, .. }) => {
             format!("{who} version {version}, which has expired")
+        }
+        Some(Stored { type_name: Some(name @ ("hash" | "set" | "list")), version, .. }) => {
+            format!("{who} version {version}, a {name}")
         }
         Some(Stored { version, .. }) => format!("{who} version {version}"),
     }

@@ -177,7 +177,7 @@ async fn key<B: Backend>(
 }
 
 async fn register(backend: &impl Backend, name: &[u8]) -> Response {
-    match register_admin::inspect(backend, name).await {
+    match register_admin::inspect(backend, 0, name).await {
         Ok(found) => Json(Explanation::of(&found)).into_response(),
         Err(status) => {
             let is_invalid = status.code() == tonic::Code::InvalidArgument;

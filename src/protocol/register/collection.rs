@@ -24,6 +24,11 @@ impl Kind {
         Self::ALL.get(usize::from(number)).copied()
     }
 
+    /// The same for a `RegisterType` of the API.
+    pub(crate) fn from_wire(number: i32) -> Option<Self> {
+        Self::from_number(number.try_into().ok()?)
+    }
+
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::String => "string",

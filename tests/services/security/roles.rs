@@ -37,7 +37,8 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         | "/readyz"
         | "/servingz" => return None,
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
-        | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" => ANY_USER,
+        | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"
+        | "Registers/Limits" => ANY_USER,
         "Kv/Get"
         | "Kv/Scan"
         | "Admin/Inspect"
@@ -46,7 +47,9 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         | "Registers/Watch"
         | "Registers/Scan"
         | "RegisterAdmin/Inspect" => &["reader"],
-        "Kv/Set" | "Kv/Delete" | "Registers/Set" | "Registers/Delete" => &["writer"],
+        "Kv/Set" | "Kv/Delete" | "Registers/Set" | "Registers/Delete" | "Registers/Load" => {
+            &["writer"]
+        }
         // The outsider's batch is answered, with an error for each key.
         "Kv/BatchGet" => &["reader", "outsider"],
         "Kv/BatchSet" => &["writer", "outsider"],

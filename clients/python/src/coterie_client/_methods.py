@@ -13,6 +13,9 @@ from ._types import Entry, Record, RegisterEntry, Sibling, Written
 R = TypeVar("R")
 Page = tuple[list[R], bytes]  # The token is empty after the last page.
 
+_REGISTER_TYPES: dict[int, str] = {0: "string", 1: "hash", 2: "set", 3: "list"}
+# The end of the year 9999. A Redis client can set a later expiry than datetime can hold.
+_TIME_MS_MAX = 253_402_300_799_999
 _EPOCH = datetime.fromtimestamp(0, timezone.utc)
 
 
@@ -73,7 +76,8 @@ def scan_registers(
     start: proto.RegisterScanRequest, stream: Stream
 ) -> Method[Any, Page[RegisterEntry]]:
     def entry(it: proto.RegisterEntry) -> RegisterEntry:
-        return RegisterEntry(it.key, it.value, it.version, _expiry(it.expires_ms))
+        kind = _REGISTER_TYPES.get(it.type, "unknown")
+        return RegisterEntry(it.key, it.value, it.version, _expiry(it.expires_ms), kind)
 
     return _pages("Registers", start, proto.RegisterScanResponse, entry, stream)
 
@@ -120,7 +124,7 @@ def _written(send: Send, context: bytes) -> Written:
 
 
 def _time(unix_ms: int) -> datetime:
-    return _EPOCH + timedelta(milliseconds=unix_ms)
+    return _EPOCH + timedelta(milliseconds=min(unix_ms, _TIME_MS_MAX))
 
 
 def _expiry(unix_ms: int) -> datetime | None:

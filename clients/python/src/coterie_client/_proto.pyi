@@ -261,12 +261,24 @@ class ScanEntry(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., siblings: _Optional[int] = ..., context: _Optional[bytes] = ..., expires_ms: _Optional[int] = ..., all: _Optional[_Iterable[_Union[Sibling, _Mapping]]] = ...) -> None: ...
 
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from collections.abc import Iterable as _Iterable, Mapping as _Mapping
 from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class RegisterType(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    REGISTER_TYPE_STRING: _ClassVar[RegisterType]
+    REGISTER_TYPE_HASH: _ClassVar[RegisterType]
+    REGISTER_TYPE_SET: _ClassVar[RegisterType]
+    REGISTER_TYPE_LIST: _ClassVar[RegisterType]
+REGISTER_TYPE_STRING: RegisterType
+REGISTER_TYPE_HASH: RegisterType
+REGISTER_TYPE_SET: RegisterType
+REGISTER_TYPE_LIST: RegisterType
 
 class RegisterState(_message.Message):
     __slots__ = ("version", "value", "ttl_ms")
@@ -307,6 +319,32 @@ class RegisterSetRequest(_message.Message):
     keep_ttl: bool
     condition: RegisterCondition
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., keep_ttl: _Optional[bool] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ...) -> None: ...
+
+class RegisterLoadRequest(_message.Message):
+    __slots__ = ("key", "value", "ttl_ms", "condition", "database", "type")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    value: bytes
+    ttl_ms: int
+    condition: RegisterCondition
+    database: int
+    type: RegisterType
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., condition: _Optional[_Union[RegisterCondition, _Mapping]] = ..., database: _Optional[int] = ..., type: _Optional[_Union[RegisterType, str]] = ...) -> None: ...
+
+class RegisterLimitsRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class RegisterLimits(_message.Message):
+    __slots__ = ("value_bytes",)
+    VALUE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    value_bytes: int
+    def __init__(self, value_bytes: _Optional[int] = ...) -> None: ...
 
 class RegisterDeleteRequest(_message.Message):
     __slots__ = ("key", "condition")
@@ -359,14 +397,20 @@ class RegisterWatchRequest(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., version: _Optional[int] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
 
 class RegisterScanRequest(_message.Message):
-    __slots__ = ("prefix", "page_token", "keys_only")
+    __slots__ = ("prefix", "page_token", "keys_only", "stored_values", "database", "all_databases")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    STORED_VALUES_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
+    ALL_DATABASES_FIELD_NUMBER: _ClassVar[int]
     prefix: bytes
     page_token: bytes
     keys_only: bool
-    def __init__(self, prefix: _Optional[bytes] = ..., page_token: _Optional[bytes] = ..., keys_only: _Optional[bool] = ...) -> None: ...
+    stored_values: bool
+    database: int
+    all_databases: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., page_token: _Optional[bytes] = ..., keys_only: _Optional[bool] = ..., stored_values: _Optional[bool] = ..., database: _Optional[int] = ..., all_databases: _Optional[bool] = ...) -> None: ...
 
 class RegisterScanResponse(_message.Message):
     __slots__ = ("entries", "page_token", "partitions_done", "partitions_total")
@@ -381,16 +425,20 @@ class RegisterScanResponse(_message.Message):
     def __init__(self, entries: _Optional[_Iterable[_Union[RegisterEntry, _Mapping]]] = ..., page_token: _Optional[bytes] = ..., partitions_done: _Optional[int] = ..., partitions_total: _Optional[int] = ...) -> None: ...
 
 class RegisterEntry(_message.Message):
-    __slots__ = ("key", "value", "version", "expires_ms")
+    __slots__ = ("key", "value", "version", "expires_ms", "type", "database")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
     version: int
     expires_ms: int
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., expires_ms: _Optional[int] = ...) -> None: ...
+    type: RegisterType
+    database: int
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., expires_ms: _Optional[int] = ..., type: _Optional[_Union[RegisterType, str]] = ..., database: _Optional[int] = ...) -> None: ...
 
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor

@@ -173,9 +173,10 @@ class Outcome:
 
 @dataclass(frozen=True)
 class RegisterEntry:
-    """A register that a scan found."""
+    """A register that a scan found. Its value is empty unless its type is "string"."""
 
     key: bytes
     value: bytes
     version: int
     expires_at: datetime | None
+    type: str = "string"

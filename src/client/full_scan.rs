@@ -1,0 +1,136 @@
+//! What a backup and an export read: the ordinary keys, and then the registers of every database.
+
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use tonic::Code;
+
+use super::connection::Connection;
+use super::error::{Error, ErrorKind};
+use super::kv::Client;
+use super::partial::Gaps;
+use super::registers;
+use super::scan::{Scan, ScanOptions, ScanPage};
+use crate::proto::cluster_client::ClusterClient;
+use crate::proto::{CollectRequest, RegisterScanResponse};
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::register::RegisterKey;
+
+/// Without a prefix, the registers come in the order of their partitions and stored keys. With a
+/// prefix, they come database by database, because a node can seek a prefix only within one.
+pub(crate) struct FullScan {
+    client: Client,
+    /// `None` once all ordinary keys have been read.
+    keys: Option<Scan>,
+    /// `None` if no register can match the prefix.
+    registers: Option<registers::Scan>,
+    /// Whether the cluster supports registers, once that is known.
+    has_registers: Option<bool>,
+}
+
+/// One page of a [`FullScan`]. The progress starts from 0 again with the registers.
+pub(crate) enum FullPage {
+    Keys(ScanPage),
+    /// Its values are in their stored form.
+    Registers(RegisterScanResponse),
+}
+
+impl FullScan {
+    /// Only the prefix and the consistency level apply to registers too.
+    pub(crate) fn new(client: &Client, options: ScanOptions) -> Self {
+        let registers = (options.prefix.len() <= RegisterKey::NAME_BYTES_MAX).then(|| {
+            let mut scan = client.registers().scan(options.prefix.clone());
+            scan.request.stored_values = true;
+            scan.request.all_databases = options.prefix.is_empty();
+            scan.consistency = client.consistency(options.consistency);
+            scan
+        });
+        let keys = Some(client.scan(options));
+        Self { client: client.clone(), keys, registers, has_registers: None }
+    }
+
+    /// Skips the ordinary keys, and continues after a page of registers. It needs an empty prefix.
+    pub(crate) fn resume_registers(mut self, page_token: Bytes) -> Self {
+        self.keys = None;
+        self.has_registers = (!page_token.is_empty()).then_some(true);
+        if let Some(scan) = &mut self.registers {
+            scan.request.page_token = page_token;
+        }
+        self
+    }
+
+    pub(crate) fn omit_register_values(&mut self) {
+        self.registers = self.registers.take().map(registers::Scan::keys_only);
+    }
+
+    /// Makes both scans skip what is unreadable. Returns the gaps of each, which grow with each page.
+    pub(crate) fn allow_partial(&mut self) -> [Arc<Mutex<Gaps>>; 2] {
+        let keys = self.keys.as_mut().map(Scan::allow_partial);
+        let registers =
+            self.registers.as_mut().map(|it| it.partial.get_or_insert_default().gaps.clone());
+        [keys, registers].map(Option::unwrap_or_default)
+    }
+
+    /// Whether the scan has ended without registers, because the cluster does not support them.
+    pub(crate) fn lacks_registers(&self) -> bool {
+        self.has_registers == Some(false)
+    }
+
+    /// The next page, or `None` at the end. After an error, another call continues the scan.
+    pub(crate) async fn next(&mut self) -> Result<Option<FullPage>, Error> {
+        if let Some(keys) = &mut self.keys
+            && let Some(page) = keys.next().await?
+        {
+            return Ok(Some(FullPage::Keys(page)));
+        }
+        self.keys = None;
+        let Some(scan) = &mut self.registers else { return Ok(None) };
+        let mut page = match scan.next_response().await {
+            Ok(Some(page)) => page,
+            Ok(None) => return Ok(None),
+            Err(error) if error.lacks_registers() && self.has_registers.is_none() => {
+                let has_registers = has_reached_level(&self.client).await?;
+                self.has_registers = Some(has_registers);
+                if has_registers {
+                    return Err(error);
+                }
+                self.registers = None;
+                return Ok(None);
+            }
+            Err(error) => return Err(error),
+        };
+        self.has_registers = Some(true);
+        if !scan.request.all_databases {
+            let (database, databases) = (scan.request.database, u32::from(RegisterKey::DATABASES));
+            page.partitions_done =
+                (database * page.partitions_total + page.partitions_done) / databases;
+            if page.page_token.is_empty() && database + 1 < databases {
+                scan.start_next_database();
+            }
+        }
+        Ok(Some(FullPage::Registers(page)))
+    }
+}
+
+/// Whether some member reports the feature level of registers, so that a node which refuses them is
+/// only behind. A user without the monitor role has to believe the nodes that were asked.
+async fn has_reached_level(client: &Client) -> Result<bool, Error> {
+    let mut failure = None;
+    for node in client.shared.nodes.all().iter() {
+        let collect = async |mut it: ClusterClient<Connection>, request| it.collect(request).await;
+        match client.ask_cluster(&node.address, CollectRequest::default(), collect).await {
+            Ok(view) => {
+                let nodes = view.iter().flat_map(|view| &view.nodes);
+                let mut levels = nodes.filter_map(|it| it.report.as_ref()?.features.as_ref());
+                return Ok(levels.any(|it| it.feature_level >= FeatureLevel::REGISTERS.0.into()));
+            }
+            Err(error)
+                if error.kind() == ErrorKind::Refused || error.code() == Code::Unimplemented =>
+            {
+                return Ok(false);
+            }
+            Err(error) => failure = Some(error),
+        }
+    }
+    failure.map_or(Ok(false), Err)
+}

@@ -1,0 +1,109 @@
+//! The calls of the tools that copy registers: restore and import.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+use tonic::Request;
+
+use super::call::{Call, Kind};
+use super::link::Stub;
+use super::{Condition, Registers};
+use crate::client::error::{Error, ErrorKind};
+use crate::client::kv::millis;
+use crate::client::throttle::Overload as _;
+use crate::proto::{RegisterLimitsRequest, RegisterLoadRequest, RegisterWriteResponse};
+use crate::protocol::register;
+
+/// The pause after a call has failed at every node.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The feature level rises within seconds once every node supports it.
+const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(10);
+/// How long a node may be behind the cluster's feature level.
+const LEVEL_SPREADS_WITHIN: Duration = Duration::from_secs(2);
+
+/// A value to store in a register.
+pub(crate) struct Load {
+    pub(crate) database: u8,
+    pub(crate) name: Bytes,
+    pub(crate) kind: register::Kind,
+    /// In its stored form.
+    pub(crate) value: Bytes,
+    /// The time left when the call starts. Each attempt sends what remains of it.
+    pub(crate) ttl: Option<Duration>,
+    /// The version that the register must have.
+    pub(crate) version: Option<u64>,
+}
+
+impl Registers {
+    /// Stores a value, and retries for `patience`, even after an unknown outcome. Returns `None` if
+    /// the value has expired. A failed condition does not prove that no attempt took effect.
+    pub(crate) async fn load(
+        &self,
+        load: &Load,
+        patience: Duration,
+    ) -> Result<Option<RegisterWriteResponse>, Error> {
+        let began = Instant::now();
+        let ttl = || load.ttl.map(|ttl| ttl.saturating_sub(began.elapsed()));
+        let send = |mut stub: Stub, request: Request<()>| {
+            let request = request.map(|()| RegisterLoadRequest {
+                key: load.name.clone(),
+                value: load.value.clone(),
+                ttl_ms: ttl().map_or(0, millis),
+                condition: load.version.map(|it| Condition::Version(it).into_proto()),
+                database: load.database.into(),
+                r#type: load.kind as i32,
+            });
+            async move { stub.load(request).await }
+        };
+        let call = || async {
+            if ttl() == Some(Duration::ZERO) {
+                return Ok(None);
+            }
+            Call::throttled(self, "coterie.v1.Registers/Load", Kind::Load, &send).await.map(Some)
+        };
+        persist(patience, LEVEL_SPREADS_WITHIN, call).await
+    }
+
+    /// A node's `limits.value_bytes`. It retries for `patience`, and waits briefly for the cluster to
+    /// support registers.
+    pub(crate) async fn value_bytes_max(&self, patience: Duration) -> Result<usize, Error> {
+        let send = |mut stub: Stub, request: Request<()>| async move {
+            stub.limits(request.map(|()| RegisterLimitsRequest {})).await
+        };
+        let call = || Call::throttled(self, "coterie.v1.Registers/Limits", Kind::Read, send);
+        let limits = persist(patience, LEVEL_RISES_WITHIN, call).await?;
+        Ok(limits.value_bytes.try_into().unwrap_or(usize::MAX))
+    }
+}
+
+/// Repeats a call through an outage. The throttle has already waited out an overload.
+async fn persist<R, Called>(
+    patience: Duration,
+    for_feature_level: Duration,
+    call: impl Fn() -> Called,
+) -> Result<R, Error>
+where
+    Called: Future<Output = Result<R, Error>>,
+{
+    let began = Instant::now();
+    loop {
+        let error = match call().await {
+            Ok(response) => return Ok(response),
+            Err(error) => error,
+        };
+        // A load balancer can report a lost node with any code that maps to `Internal`.
+        let is_final = matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Refused);
+        let limit = if error.lacks_registers() {
+            patience.min(for_feature_level)
+        } else if is_final || error.is_overload() || error.is_denial() {
+            Duration::ZERO
+        } else {
+            patience
+        };
+        if began.elapsed() >= limit {
+            return Err(error);
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
