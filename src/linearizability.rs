@@ -249,7 +249,7 @@ impl State {
         let fits = self.version.map_or(version > self.floor.unwrap_or(0), |known| known == version)
             && value.is_none_or(|value| self.value.as_deref().unwrap_or_default() == &value[..]);
         let floor = self.floor.map(|floor| floor.max(version));
-        fits.then(|| Self { version: Some(version), floor, ..self })
+        fits.then_some(Self { version: Some(version), floor, ..self })
     }
 
     /// The sequential specification. `None` if the call changes nothing.

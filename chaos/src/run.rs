@@ -86,10 +86,12 @@ pub async fn run(job: &Job) -> anyhow::Result<()> {
         None => None,
     };
     match scenario.target {
-        TargetKind::Local => guarded(job, valkey, Local::new(&plan)?).await,
-        TargetKind::Netns => guarded(job, valkey, Local::in_namespaces(&plan)?).await,
-        TargetKind::Docker => guarded(job, valkey, Docker::new(&plan)).await,
-        TargetKind::Kubernetes => guarded(job, valkey, Kubernetes::find(&plan).await?).await,
+        TargetKind::Local => Box::pin(guarded(job, valkey, Local::new(&plan)?)).await,
+        TargetKind::Netns => Box::pin(guarded(job, valkey, Local::in_namespaces(&plan)?)).await,
+        TargetKind::Docker => Box::pin(guarded(job, valkey, Docker::new(&plan))).await,
+        TargetKind::Kubernetes => {
+            Box::pin(guarded(job, valkey, Kubernetes::find(&plan).await?)).await
+        }
     }
 }
 

@@ -168,14 +168,14 @@ impl Machine {
                 return Ok(None);
             }
             Block::Commands { protocol, commands, .. } => {
-                replies = self.run_all(commands, protocol)?
+                replies = self.run_all(commands, protocol)?;
             }
             // Without a tombstone, a key that is created and deleted again could look unchanged.
             Block::Watch if version == 0 => self.entry.replace(None),
             Block::Watch => {}
             Block::Dump => replies.extend(self.entry.stored().map(dump)),
             Block::Restore(dumped) => {
-                self.entry.replace(Some(undump(dumped).map_err(|why| format!("ERR {why}"))?))
+                self.entry.replace(Some(undump(dumped).map_err(|why| format!("ERR {why}"))?));
             }
         }
         Ok(Some(replies))

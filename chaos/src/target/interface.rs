@@ -22,6 +22,7 @@ pub const LEFT_WITHIN: Duration = Duration::from_secs(180);
 
 /// What a target is made from.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent needs of a scenario")]
 pub struct Plan {
     /// The `coterie` binary.
     pub program: PathBuf,

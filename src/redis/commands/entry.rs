@@ -80,7 +80,7 @@ impl Entry {
         match kind {
             Kind::String => return Ok(()),
             Kind::Hash => {
-                elements.map = std::iter::from_fn(|| all.next().zip(all.next())).collect()
+                elements.map = std::iter::from_fn(|| all.next().zip(all.next())).collect();
             }
             Kind::Set => elements.map = all.map(|member| (member, Bytes::new())).collect(),
             Kind::List => elements.list = all.collect(),

@@ -123,7 +123,8 @@ impl<B: Backend> Connection<'_, B> {
         while session.has_room() {
             if session.replay_next() {
                 continue;
-            } else if session.is_closing() {
+            }
+            if session.is_closing() {
                 return true;
             }
             let held = input.buffer.len() + input.parser.held_bytes() + session.held_bytes();

@@ -172,7 +172,7 @@ impl<'a, B: Backend> Session<'a, B> {
             }
             (_, Some(transaction)) => transaction.doom(),
             (Some(Run::Exclusive(ExclusiveCommand::Watch)), None) if has_key => {
-                self.watch = Watch::Failed
+                self.watch = Watch::Failed;
             }
             (_, None) => {}
         }

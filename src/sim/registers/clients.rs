@@ -50,7 +50,7 @@ impl Clients {
         let set = |ttl_ms| Write::Set { kind: 0, value: value.clone(), ttl_ms, keep_ttl: false };
         let operation = match self.mix[rng.random_range(0..self.mix.len())] {
             0 => Operation::Get,
-            1 if world.history.registers.len() % 2 == 0 => program::increment(),
+            1 if world.history.registers.len().is_multiple_of(2) => program::increment(),
             1 => Operation::Write(Write::Increment { delta: 1, ttl_ms: None }, None),
             2 => Operation::Write(set(None), None),
             3 => Operation::Write(set(ttl_ms), None),

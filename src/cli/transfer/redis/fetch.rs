@@ -75,7 +75,7 @@ impl Fetcher {
                 Some(kind) => typed.push((key, kind)),
                 None if name == "none" => {}
                 None => {
-                    results.push((key, Found::Unsupported(String::from_utf8_lossy(&name).into())))
+                    results.push((key, Found::Unsupported(String::from_utf8_lossy(&name).into())));
                 }
             }
         }
