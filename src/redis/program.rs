@@ -23,8 +23,8 @@ use crate::protocol::codec::{DecodeError, Reader, Write as _};
 use crate::protocol::register::{Interpreter, State, Step, Time, Value};
 use crate::types::Wall;
 
-/// No further block starts once the output has this size.
-const OUTPUT_BYTES: usize = 1 << 20;
+/// No further block starts once a program has replied or copied this much.
+const WORK_BYTES: usize = 1 << 20;
 /// What a request, or the replies of a block, may hold besides one value.
 const SLACK_BYTES: usize = 8 << 20;
 /// The scripts of one transaction may together run this many times as long as one may.
@@ -64,8 +64,8 @@ struct Machine {
     entry: Entry,
     limits: Limits,
     script_time_used: Duration,
-    /// The size of all replies so far, also of those that were too large to send.
-    replied: usize,
+    /// The bytes of all replies so far, also of those that were too large, and of all copies for undoing.
+    work: usize,
 }
 
 impl Limits {
@@ -120,10 +120,10 @@ fn interpret(code: Bytes, state: &State, time: Time) -> Result<(Step, Bytes), De
         usize::try_from(code.varint()?).map_err(|_| DecodeError::Malformed("limit"))?;
     let limits = Limits { value_bytes, script_time: Duration::from_micros(code.varint()?) };
     let entry = Entry::new(state.value.clone(), time, value_bytes);
-    let mut machine = Machine { entry, limits, script_time_used: Duration::ZERO, replied: 0 };
+    let mut machine = Machine { entry, limits, script_time_used: Duration::ZERO, work: 0 };
     let mut output = Vec::new();
     while !code.is_at_end()
-        && machine.replied < OUTPUT_BYTES
+        && machine.work < WORK_BYTES
         && machine.script_time_used <= limits.script_time
     {
         match machine.run(decode_block(&mut code)?, state.changed.0) {
@@ -191,15 +191,18 @@ impl Machine {
         let is_one_write =
             matches!(&commands[..], [args] if Command::of(args).is_ok_and(Command::writes));
         let before = (!is_one_write).then(|| self.entry.clone());
+        if commands.len() > 1 {
+            self.work += self.entry.size();
+        }
         let bytes_max = self.limits.message_bytes();
         let (bytes_end, time_max) =
-            (self.replied + bytes_max, self.limits.script_time * SCRIPTS_PER_BLOCK);
+            (self.work + bytes_max, self.limits.script_time * SCRIPTS_PER_BLOCK);
         let mut replies = Vec::with_capacity(commands.len());
         for args in commands {
             let reply = Reply::from(self.run_command(args));
-            self.replied += reply.size();
+            self.work += reply.size();
             let is_late = self.script_time_used > time_max;
-            if let Some(before) = before.as_ref().filter(|_| is_late || self.replied > bytes_end) {
+            if let Some(before) = before.as_ref().filter(|_| is_late || self.work > bytes_end) {
                 self.entry = before.clone();
                 return Err(if is_late {
                     script::stopped(time_max)

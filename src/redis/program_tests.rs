@@ -207,6 +207,8 @@ fn the_output_of_a_program_is_bounded() {
     let mut key = Key::new();
     key.call(&["SET", "k", &"v".repeat(600_000)]);
     assert_eq!(key.run(&vec![block(None, &[&["GET", "k"]]); 100]).len(), 2);
+    let copies = block(None, &[&["STRLEN", "k"], &["PERSIST", "k"]]);
+    assert_eq!(key.run(&vec![copies; 100]).len(), 2);
     let before = key.state.clone();
     for command in
         [&["GET", "k"][..], &["GETEX", "k", "EX", "9"], &["EVAL", "while true do end", "0"]]

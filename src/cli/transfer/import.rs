@@ -569,8 +569,9 @@ fn print(summary: &Summary) -> anyhow::Result<()> {
             term::note(format_args!("  and {} more", term::grouped(more)));
         }
     }
-    let counts = [summary.written, summary.failed, summary.expired, summary.skipped()];
-    if counts == [0; 4] && summary.stopped.is_none() {
+    // An empty Redis is no mistake. Only that source has `skipped`.
+    let counts = [summary.written, summary.failed, summary.expired];
+    if counts == [0; 3] && summary.skipped.is_none() && summary.stopped.is_none() {
         return Err(Coded::error(Exit::Error, "the input contains no records"));
     }
     Ok(())

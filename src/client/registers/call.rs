@@ -109,6 +109,9 @@ impl<'a> Call<'a> {
                 doubt = Some(error.clone());
             }
             // One node may be behind the cluster's feature level for a moment.
+            let shows_support = |it: &mut Error| it.is_an_answer() && !it.lacks_registers();
+            let error =
+                told.take_if(|it| error.lacks_registers() && shows_support(it)).unwrap_or(error);
             let may_help = is_transient(&error)
                 || (error.lacks_registers() && tried.len() < all.len())
                 || nodes.dialer.was_outdated(credentials, &error);
@@ -244,9 +247,9 @@ impl<'a> Call<'a> {
         if let Err(Failed { error, .. }) = &answer
             && self.kind == Kind::Load
             && !error.outcome_is_known()
-            && !error.is_an_answer()
+            && error.reason().is_empty()
         {
-            // The node can start the write until its deadline.
+            // A proxy may have given up. The node can start the write until its deadline.
             sleep_until(end).await;
         }
         let answer = answer?;

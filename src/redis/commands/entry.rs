@@ -43,6 +43,10 @@ impl Entry {
         Self { value, elements: None, size, size_max, is_changed: false, time }
     }
 
+    pub(in crate::redis) fn size(&self) -> usize {
+        self.size
+    }
+
     pub(in crate::redis) fn is_changed(&self) -> bool {
         self.is_changed
     }

@@ -58,14 +58,15 @@ impl Exclusive {
             ExclusiveCommand::FlushDatabase => requests.flush(*database..database + 1, args).await,
             ExclusiveCommand::Rename => requests.rename(key(1), key(2)).await,
             ExclusiveCommand::Watch => {
-                *watch = match std::mem::replace(watch, Watch::Failed) {
-                    Watch::Off | Watch::Failed => {
-                        Watch::On(key(1), requests.block(key(1), Block::Watch).await?.0)
+                let result = match &*watch {
+                    Watch::Off | Watch::Failed(_) => {
+                        let answer = requests.block(key(1), Block::Watch).await;
+                        answer.map(|(version, _)| *watch = Watch::On(key(1), version))
                     }
-                    Watch::On(old, _) if old != key(1) => return Err(several_keys(command).into()),
-                    same @ Watch::On(..) => same,
+                    Watch::On(old, _) if *old != key(1) => Err(several_keys(command).into()),
+                    Watch::On(..) | Watch::Broken => Ok(()),
                 };
-                Ok(OK)
+                result.inspect_err(|_| watch.fail(&args[1..])).map(|()| OK)
             }
         }
     }

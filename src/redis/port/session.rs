@@ -87,14 +87,15 @@ impl<'a, B: Backend> Session<'a, B> {
     /// Without `has_memory`, a transaction takes no further command.
     pub(super) fn admit(&mut self, args: Vec<Bytes>, has_memory: bool) {
         let mut plan = Plan::new(self.client.protocol);
-        let (named, has_key) = (Command::named(&args[0]), args.len() > 1);
+        let named = Command::named(&args[0]);
+        let run = named.map(|command| command.run);
+        let is_watch = matches!(run, Some(Run::Exclusive(ExclusiveCommand::Watch)));
+        let watched = if is_watch { args[1..].to_vec() } else { Vec::new() };
         plan.counted = named.map(|command| (command, Instant::now()));
         plan.shape = match self.dispatch(args, has_memory, &mut plan) {
             Ok(Some(shape)) => shape,
             Ok(None) => return,
-            Err(error) => {
-                Shape::Failed(self.note_refusal(named.map(|it| it.run), has_key, error).into())
-            }
+            Err(error) => Shape::Failed(self.note_refusal(run, &watched, error).into()),
         };
         self.pipeline.push(plan);
     }
@@ -107,7 +108,7 @@ impl<'a, B: Backend> Session<'a, B> {
     /// Answers a request that could not be parsed.
     pub(super) fn refuse(&mut self, error: Error) {
         let mut plan = Plan::new(self.client.protocol);
-        plan.shape = Shape::Failed(self.note_refusal(None, false, error).into());
+        plan.shape = Shape::Failed(self.note_refusal(None, &[], error).into());
         self.pipeline.push(plan);
     }
 
@@ -164,16 +165,15 @@ impl<'a, B: Backend> Session<'a, B> {
     }
 
     /// Keeps a transaction from running without a command that was refused. Returns the error to send.
-    fn note_refusal(&mut self, run: Option<Run>, has_key: bool, error: Error) -> Error {
+    /// `watched` has its keys if it was a WATCH.
+    fn note_refusal(&mut self, run: Option<Run>, watched: &[Bytes], error: Error) -> Error {
         match (run, &mut self.transaction) {
             (Some(Run::Transaction(TransactionCommand::Exec)), Some(_)) => {
                 (self.transaction, self.watch) = (None, Watch::Off);
                 return aborted(&error.0);
             }
             (_, Some(transaction)) => transaction.doom(),
-            (Some(Run::Exclusive(ExclusiveCommand::Watch)), None) if has_key => {
-                self.watch = Watch::Failed;
-            }
+            (_, None) if !watched.is_empty() => self.watch.fail(watched),
             (_, None) => {}
         }
         error

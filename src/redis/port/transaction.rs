@@ -1,6 +1,9 @@
 //! The commands between MULTI and EXEC, and whether they can run.
 
+use std::collections::HashSet;
+
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::protocol::register::RegisterKey;
 use crate::redis::parser;
@@ -9,6 +12,8 @@ use crate::redis::table::{Command, ConnectionCommand, ExclusiveCommand, Run};
 
 /// The size of the queued commands.
 pub(super) const BYTES_MAX: usize = 32 << 20;
+/// The keys of failed WATCH commands that a connection remembers.
+const FAILED_KEYS_MAX: usize = 1024;
 
 #[derive(Default)]
 pub(super) enum Watch {
@@ -16,8 +21,11 @@ pub(super) enum Watch {
     Off,
     /// The key that WATCH has named, and its version then.
     On(RegisterKey, u64),
-    /// WATCH does not fail in Redis, so the client may not have looked at its reply.
-    Failed,
+    /// WATCH does not fail in Redis, so the client may have ignored the error. It may also have put the
+    /// connection back into its pool, so only a transaction on these keys is refused. They are hashed.
+    Failed(HashSet<u64>),
+    /// A further WATCH has failed, so every transaction is refused.
+    Broken,
 }
 
 #[derive(Default)]
@@ -26,6 +34,19 @@ pub(super) struct Transaction {
     bytes: usize,
     /// Whether a command was refused, so that EXEC must run none.
     is_doomed: bool,
+}
+
+impl Watch {
+    /// A WATCH of these keys has failed.
+    pub(super) fn fail(&mut self, keys: &[Bytes]) {
+        match self {
+            Self::Off => *self = Self::Failed(keys.iter().map(|key| xxh3_64(key)).collect()),
+            Self::Failed(failed) if failed.len() + keys.len() <= FAILED_KEYS_MAX => {
+                failed.extend(keys.iter().map(|key| xxh3_64(key)));
+            }
+            Self::On(..) | Self::Failed(_) | Self::Broken => *self = Self::Broken,
+        }
+    }
 }
 
 impl Transaction {
@@ -72,18 +93,23 @@ impl Transaction {
         allows_non_atomic: bool,
     ) -> Result<(), Error> {
         let mut keys = self.commands.iter().flat_map(|(command, args)| command.keys_in(args));
+        let is_unprotected = match watch {
+            Watch::Off | Watch::On(..) => false,
+            Watch::Failed(failed) => keys.clone().any(|key| failed.contains(&xxh3_64(key))),
+            Watch::Broken => true,
+        };
         let is_atomic = !self.has_exclusive_command()
             && match watch {
                 Watch::On(watched, _) => {
                     keys.all(|key| watched.database() == database && watched.name() == key)
                 }
-                Watch::Off | Watch::Failed => {
+                Watch::Off | Watch::Failed(_) | Watch::Broken => {
                     keys.next().is_none_or(|first| keys.all(|key| key == first))
                 }
             };
         if self.is_doomed {
             Err(Error::fixed("EXECABORT Transaction discarded because of previous errors."))
-        } else if matches!(watch, Watch::Failed) {
+        } else if is_unprotected {
             Err(aborted("an earlier WATCH on this connection has failed"))
         } else if !is_atomic && matches!(watch, Watch::On(..)) {
             Err(aborted("after WATCH, a transaction can use only the watched key"))

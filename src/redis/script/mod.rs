@@ -30,14 +30,14 @@ pub(super) fn run(
     // that needs them reports a failure.
     let _ = entry.decode();
     let call = Call { entry: entry.clone(), args, may_write, time, room };
-    match with_machine(|machine| machine.run(call))
-        .unwrap_or_else(|error| (Err(error), Duration::MAX))
-    {
-        (Ok((reply, changed)), took) => {
+    match with_machine(|machine| machine.run(call)) {
+        Ok((Ok((reply, changed)), took)) => {
             *entry = changed;
             (Ok(reply), took)
         }
-        (Err(error), took) => (Err(error), took),
+        Ok((Err(error), took)) => (Err(error), took),
+        Err(error) if error.0.starts_with(STOPPED) => (Err(error), Duration::MAX),
+        Err(error) => (Err(error), Duration::ZERO),
     }
 }
 

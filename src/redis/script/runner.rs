@@ -17,7 +17,7 @@ use crate::sync::lock;
 const STACK_BYTES: usize = 128 << 20;
 /// This is elapsed time, so it is far above any script's CPU time.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// While this many threads are left running, no script starts.
+/// While this many threads are left running, no further one is started.
 const ABANDONED_MAX: usize = 2;
 
 static ABANDONED: Mutex<Vec<JoinHandle<()>>> = Mutex::new(Vec::new());

@@ -69,6 +69,17 @@ async fn any_node_serves_any_key_and_refuses_what_cannot_be_atomic() {
              INCR a => QUEUED
              EXEC => -EXECABORT Transaction discarded because of: an earlier WATCH
              MULTI => OK
+             EXEC => []
+             WATCH a b => -ERR WATCH over several keys
+             MULTI => OK
+             EXISTS unrelated => QUEUED
+             EXEC => [0]
+             WATCH a => OK
+             WATCH b => -ERR WATCH over several keys
+             WATCH a => OK
+             MULTI => OK
+             EXEC => -EXECABORT Transaction discarded because of: an earlier WATCH
+             MULTI => OK
              EXEC now => -EXECABORT Transaction discarded because of: wrong number
              EVAL 'return 1' 2 a b => -ERR EVAL over several keys
              ZADD z 1 m => -ERR unknown command 'ZADD'
