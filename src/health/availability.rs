@@ -7,6 +7,8 @@
 //!   placement version that it reads, and a replica that is being rebuilt does not count.
 //! - A replica that is in sync coordinates a strict write, so other nodes forward it. That replica
 //!   reads a majority, and then writes to a majority in every live placement version.
+//! - A register needs a majority of replicas that both accept writes and are not rebuilding registers.
+//!   Links are not considered for that, because its requests can be relayed.
 //!
 //! Hints are ignored. A request that is not strict may still succeed on a sloppy quorum.
 //! `coterie sim --verdict` compares this model with the core.
@@ -137,7 +139,9 @@ impl Availability {
         let is_in_sync = |at: usize| {
             let node = &self.nodes[at];
             let is_assumed = node.evidence == Evidence::Connection && node.pending_hints == 0;
-            (node.problem.is_none() || is_assumed) && !node.rebuilding.contains(partition)
+            let is_rebuilding =
+                node.rebuilding.has_keys(partition) || node.rebuilding.has_registers(partition);
+            (node.problem.is_none() || is_assumed) && !is_rebuilding
         };
         let is_cut_off = |at: usize| {
             let mut others = replicas.iter().map(|&other| &self.nodes[other]);
@@ -238,6 +242,7 @@ impl Quorums<'_> {
         if !node.is_confirmed {
             return -1;
         }
+        let read = node.writes.iter().map(|&it| self.register_spare(it)).fold(read, isize::min);
         let replicas = self.cluster.versions[node.reads].replicas(self.partition);
         if replicas.contains(&at) && self.is_readable(node) {
             return read.min(self.write_spare(at));
@@ -262,6 +267,17 @@ impl Quorums<'_> {
         node.writes.iter().map(write).fold(read, isize::min)
     }
 
+    fn register_spare(self, version: usize) -> isize {
+        let replicas = self.cluster.versions[version].replicas(self.partition);
+        let votes = |&&at: &&usize| {
+            let replica = self.node(at);
+            self.answers(at, at)
+                && replica.serves == Serves::Everything
+                && !replica.rebuilding.has_registers(self.partition)
+        };
+        replicas.iter().filter(votes).count().cast_signed() - majority(replicas.len()).cast_signed()
+    }
+
     fn spare_in(self, version: usize, from: usize, serves: impl Fn(&Node) -> bool) -> isize {
         let replicas = self.cluster.versions[version].replicas(self.partition);
         let answering =
@@ -280,7 +296,7 @@ impl Quorums<'_> {
     }
 
     fn is_readable(self, replica: &Node) -> bool {
-        replica.serves != Serves::Nothing && !replica.rebuilding.contains(self.partition)
+        replica.serves != Serves::Nothing && !replica.rebuilding.has_keys(self.partition)
     }
 
     fn node(&self, at: usize) -> &Node {

@@ -8,6 +8,7 @@ use crate::proto::{ClusterView, MemberStatus, NodeView, RingResponse, StatusResp
 use crate::protocol::control::WAITING_TO_REPLACE;
 use crate::protocol::placement::Placement;
 use crate::text::count;
+use crate::types::Partition;
 
 /// Why a node is not ready after it has refused a write. Other builds recognize this text.
 pub(crate) const DISK_FULL: &str = "storage is rejecting writes: the disk is too full";
@@ -99,7 +100,7 @@ pub(super) enum Serves {
 pub(super) enum Rebuilding {
     #[default]
     Nothing,
-    These(BTreeSet<usize>),
+    These(BTreeSet<Partition>),
     /// The node has reported only how many they are, so none of its copies counts.
     Unknown,
 }
@@ -141,7 +142,15 @@ impl Version {
 }
 
 impl Rebuilding {
-    pub(super) fn contains(&self, partition: usize) -> bool {
+    pub(super) fn has_keys(&self, partition: usize) -> bool {
+        u16::try_from(partition).is_ok_and(|it| self.contains(Partition(it)))
+    }
+
+    pub(super) fn has_registers(&self, partition: usize) -> bool {
+        u16::try_from(partition).is_ok_and(|it| self.contains(Partition(it).registers()))
+    }
+
+    fn contains(&self, partition: Partition) -> bool {
         match self {
             Self::Nothing => false,
             Self::These(partitions) => partitions.contains(&partition),
@@ -155,7 +164,7 @@ impl Rebuilding {
             || status.repair.as_ref().is_some_and(|repair| repair.rebuilding > 0);
         match state.map(|state| &state.rebuilding) {
             Some(these) if !these.is_empty() => {
-                Self::These(these.iter().map(|&partition| partition.into()).collect())
+                Self::These(these.iter().copied().map(Partition).collect())
             }
             None if is_rebuilding => Self::Unknown,
             Some(_) | None => Self::Nothing,

@@ -7,6 +7,7 @@ use super::replicas::{Node, Rebuilding};
 use super::under_way::UnderWay;
 use crate::proto::{CanRestartResponse, ClusterView, NodeView};
 use crate::text::count;
+use crate::types::Partition;
 
 /// Judges a view that includes the ring and the hints.
 pub(crate) fn can_restart(
@@ -54,7 +55,7 @@ fn why_not_in_sync(view: &ClusterView, node: &Node) -> Option<String> {
             _ if !status.rebuilding.is_empty() => {
                 return Some(format!("is rebuilding: {}", status.rebuilding));
             }
-            Rebuilding::These(partitions) => partitions.len() as u64,
+            Rebuilding::These(partitions) => Partition::count_ordinary(partitions) as u64,
             Rebuilding::Unknown => status.counters.unwrap_or_default().partitions_lost,
         };
         Some(format!("is rebuilding {}", count(partitions, "partition")))

@@ -53,7 +53,7 @@ pub(crate) struct Posture {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ReplicaState {
-    /// The partitions in which its copy of some key may be incomplete.
+    /// The partitions in which its copy of some key may be incomplete, in either key space.
     pub(crate) rebuilding: Vec<u16>,
     /// Whether a majority has confirmed, since its start, that its disk was not rolled back.
     pub(crate) is_confirmed: bool,

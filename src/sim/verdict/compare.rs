@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::probe::Failures;
+use super::probe::{Failures, Kind};
 use super::reports::{Access, Collected};
 use crate::health::{self, Health, PartitionState};
 
@@ -22,7 +22,7 @@ pub(super) fn status(collected: &Collected, failures: &Failures) -> Result<&'sta
     };
     if !collected.is_complete {
         let asked = view.asked();
-        let own = failures.partitions(|it| it.through == asked.name && !it.is_write);
+        let own = failures.partitions(|it| it.through == asked.name && it.kind == Kind::QuorumRead);
         let missed = own.difference(&unavailable).next().filter(|_| asked.ready);
         return missed.map_or(Ok("status from an incomplete view"), |it| Err(disagree(it)));
     }
@@ -32,7 +32,7 @@ pub(super) fn status(collected: &Collected, failures: &Failures) -> Result<&'sta
     }
     for name in availability.coordinators() {
         let expected = availability.unavailable_through(name).into_iter().collect();
-        let failed = failures.partitions(|it| it.through == name);
+        let failed = failures.partitions(|it| it.through == name && it.kind != Kind::RegisterRead);
         if let Some(partition) = failed.difference(&expected).next() {
             return Err(format!("{} misses that {name} fails in {partition}", who(collected)));
         }

@@ -5,8 +5,8 @@
 //!                                 └─ verdict ═╝         can-restart ═════════╝
 //! ```
 //!
-//! A *probe* sends a quorum read and a strict write for every partition through every ready node.
-//! Every live node is asked for the verdict, with and without security. The faults may destroy more
+//! A *probe* sends a quorum read, a strict write and a register read for every partition through every
+//! ready node. Every live node is asked for the verdict, with and without security. The faults may destroy more
 //! disks than the durability guarantee allows, so the other checkers do not run here.
 
 mod compare;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::reports::Reports;
 use crate::protocol::op::{Op, Reason};
 use crate::protocol::quorum::Consistency;
+use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterKey, Request};
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::history::End;
 use crate::sim::world::state::World;
@@ -24,44 +25,84 @@ pub(super) struct Failures {
 pub(super) struct Failed {
     pub(super) through: String,
     pub(super) partition: usize,
-    pub(super) is_write: bool,
-    reason: Option<Reason>,
+    pub(super) kind: Kind,
+    reason: String,
 }
 
-/// Sends a quorum read and a strict write for every partition through every ready node. Each request
-/// has a new key, so that no hint can answer for a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    QuorumRead,
+    StrictWrite,
+    /// A replica rebuilds registers separately, so they can lack a quorum that ordinary keys have. The
+    /// first read of a register needs a takeover or a tombstone, so it also needs disks with room.
+    RegisterRead,
+}
+
+/// Sends each kind of request for every partition through every ready node. Each request has a new key,
+/// so that no hint can answer for a replica.
 pub(super) fn probe(world: &mut World, reports: &Reports) -> Failures {
     let partitions = world.config.partitions;
     let mut sent = Vec::new();
     for report in reports.0.iter().filter(|report| report.status.ready) {
-        for (partition, is_write) in (0..partitions).flat_map(|it| [(it, false), (it, true)]) {
-            let number = world.history.ops.len();
-            let mut keys = (0..u32::MAX).filter_map(|it| Key::new(format!("{number}/{it}")).ok());
-            let Some(key) = keys.find(|key| key.partition(partitions).0 == partition) else {
-                continue;
-            };
-            let op = if is_write {
-                Op { strict: true, ..Op::set(key, "v".into(), Consistency::Quorum) }
-            } else {
-                Op::get(key, Consistency::Quorum)
-            };
-            let op = world.submit(0, op, vec![report.node], world.paced(TIMEOUT));
-            let through = report.status.name.clone();
-            sent.push((
-                op,
-                Failed { through, partition: partition.into(), is_write, reason: None },
-            ));
+        for partition in 0..partitions {
+            for kind in [Kind::QuorumRead, Kind::StrictWrite, Kind::RegisterRead] {
+                let (through, reason) = (report.status.name.clone(), String::new());
+                let call = send(world, report.node, partition, kind);
+                sent.extend(
+                    call.map(|it| {
+                        (it, Failed { through, partition: partition.into(), kind, reason })
+                    }),
+                );
+            }
         }
     }
     let unserved = if sent.is_empty() { partitions.into() } else { 0 };
-    let failed = |(op, request): (usize, Failed)| {
-        while world.history.ops[op].end.is_none() && world.next(Time::MAX).is_some() {}
-        let Some(End::Failed(failure)) = &world.history.ops[op].end else { return None };
-        let reason = failure.as_ref().map(|failure| failure.reason);
-        // A joining or leaving node refers strict requests to other nodes, and clients retry there.
-        (reason != Some(Reason::NotMember)).then_some(Failed { reason, ..request })
+    let failed = |(call, request): (usize, Failed)| {
+        Some(Failed { reason: await_failure(world, call, request.kind)?, ..request })
     };
     Failures { requests: sent.into_iter().filter_map(failed).collect(), unserved }
+}
+
+/// Returns the request's place in the history of its key space.
+fn send(world: &mut World, node: usize, partition: u16, kind: Kind) -> Option<usize> {
+    let (partitions, number) = (world.config.partitions, world.history.ops.len());
+    let names = (0..u32::MAX).map(|it| format!("{number}/{it}"));
+    if kind == Kind::RegisterRead {
+        let mut keys = names.filter_map(|name| RegisterKey::new(name.as_bytes()));
+        let key = keys.find(|key| key.partition(partitions).ordinary().0 == partition)?;
+        return Some(world.call_register(
+            node,
+            Request { key, operation: Operation::Get },
+            TIMEOUT,
+        ));
+    }
+    let mut keys = names.filter_map(|name| Key::new(name).ok());
+    let key = keys.find(|key| key.partition(partitions).0 == partition)?;
+    let op = if kind == Kind::StrictWrite {
+        Op { strict: true, ..Op::set(key, "v".into(), Consistency::Quorum) }
+    } else {
+        Op::get(key, Consistency::Quorum)
+    };
+    Some(world.submit(0, op, vec![node], world.paced(TIMEOUT)))
+}
+
+/// Waits for the end of a request, and returns why it has failed.
+fn await_failure(world: &mut World, call: usize, kind: Kind) -> Option<String> {
+    if kind == Kind::RegisterRead {
+        while world.history.registers[call].end.is_none() && world.next(Time::MAX).is_some() {}
+        let result = world.history.registers[call].end.as_ref().and_then(|(_, it)| it.as_ref());
+        // Below feature level 3, there are no registers to be unavailable.
+        let is_served = matches!(
+            result,
+            Some(Ok(_) | Err(RegisterError::NotStarted(Refusal::UpgradeRequired)))
+        );
+        return (!is_served).then(|| format!("{result:?}"));
+    }
+    while world.history.ops[call].end.is_none() && world.next(Time::MAX).is_some() {}
+    let Some(End::Failed(failure)) = &world.history.ops[call].end else { return None };
+    let reason = failure.as_ref().map(|failure| failure.reason);
+    // A joining or leaving node refers strict requests to other nodes, and clients retry there.
+    (reason != Some(Reason::NotMember)).then(|| format!("{reason:?}"))
 }
 
 impl Failures {
@@ -72,9 +113,8 @@ impl Failures {
     }
 
     pub(super) fn describe(&self, partition: usize) -> String {
-        let describe = |Failed { through, is_write, reason, .. }: &Failed| {
-            let what = if *is_write { "strict write" } else { "quorum read" };
-            format!("a {what} through {through} failed ({reason:?})")
+        let describe = |Failed { through, kind, reason, .. }: &Failed| {
+            format!("a {kind:?} through {through} failed ({reason})")
         };
         match self.requests.iter().find(|it| it.partition == partition) {
             Some(failed) => describe(failed),

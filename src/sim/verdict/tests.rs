@@ -39,6 +39,11 @@ fn the_only_live_member_serves_its_own_partitions_during_a_restart() {
     assert_agrees(&[809, 3501]);
 }
 
+#[test]
+fn a_replica_that_rebuilds_only_registers_counts_only_for_ordinary_keys() {
+    assert_agrees(&[3565, 3782]);
+}
+
 /// The first disagreement if every report is changed by `falsify`.
 fn disagreement(falsify: fn(&mut Report)) -> String {
     let failure = |seed| check(seed, TraceMode::Hash, falsify).failures.remove(&seed);

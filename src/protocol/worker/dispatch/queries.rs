@@ -55,7 +55,7 @@ impl Worker {
     pub(crate) fn incomplete_partitions(&self) -> Vec<Partition> {
         let all = self.cx.env.view().into_iter().flat_map(|view| view.all_partitions());
         let all = all.filter(|&it| self.cx.is_any_rebuilding(it) && self.cx.env.is_replica(it));
-        all.map(Partition::ordinary).collect::<BTreeSet<_>>().into_iter().collect()
+        all.collect()
     }
 
     pub(crate) fn register_stats(&self) -> RegisterStats {
