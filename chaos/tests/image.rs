@@ -14,12 +14,13 @@ case $1 in
 esac
 "#;
 
-/// The exit code for an image with one program of this name and size.
+/// The exit code for an image with libstdc++ and one program of this name and size.
 fn judged(program: &str, bytes: u64, settings: &[(&str, &str)]) -> Option<i32> {
     let dir = tempfile::tempdir().unwrap();
     let at = |path: &str| dir.path().join(path);
     fs::create_dir_all(at("files/bin")).unwrap();
     File::create(at("files/bin").join(program)).unwrap().set_len(bytes).unwrap();
+    File::create(at("files/bin/libstdc++.so.6")).unwrap();
     fs::write(at("script"), DOCKER).unwrap();
     // Another process writes what will be run: see the tests of the target kubernetes.
     let mut copy = Command::new("install");
