@@ -25,6 +25,7 @@ use crate::redis::program::INTERPRETER;
 use crate::redis::reply::{Error, OK, Outcome, Protocol, Reply, SYNTAX, integer, is};
 use crate::redis::table::{
     Access, Command, ConnectionCommand, ExclusiveCommand, Keys, Run, TransactionCommand,
+    script_keys,
 };
 use crate::types::Wall;
 
@@ -296,11 +297,15 @@ impl<'a, B: Backend> Session<'a, B> {
                 return Ok(self.encoded(&reply));
             }
             (Run::Script, _) if command.name.starts_with("evalsha") => {
+                script_keys(&args)?;
                 let source = self.node.scripts.source(&args[1]);
                 args[1] =
                     source.ok_or(Error::fixed("NOSCRIPT No matching script. Please use EVAL."))?;
             }
-            (Run::Script, _) => _ = self.node.scripts.load(&args[1])?,
+            (Run::Script, _) => {
+                script_keys(&args)?;
+                self.node.scripts.load(&args[1])?;
+            }
             (_, Keys::Pairs) => self.check_pairs(command, &args)?,
             _ => {}
         }

@@ -100,6 +100,7 @@ async fn any_node_serves_any_key_and_refuses_what_cannot_be_atomic() {
              SET absent 1 => OK
              DEL absent g nothing => 2
              EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0 => -NOSCRIPT
+             EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 2 => -ERR Number of keys
              SCRIPT LOAD 'return 1' => e0e1f9fabfc9d4800c877a703b823ac0578ff8db
              EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0 => 1",
         )
