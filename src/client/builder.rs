@@ -46,6 +46,7 @@ pub struct ClientBuilder {
     node_domain: Option<String>,
     allows_plaintext: bool,
     ignores_ring: bool,
+    auto_batch: bool,
 }
 
 impl Client {
@@ -93,6 +94,12 @@ impl ClientBuilder {
     /// [pinned](Options::pinned) client never uses the ring.
     pub fn ring_aware(mut self, enabled: bool) -> Self {
         self.ignores_ring = !enabled;
+        self
+    }
+
+    /// Sets whether concurrent gets, sets and deletes may share batch RPCs. Off by default.
+    pub fn auto_batch(mut self, enabled: bool) -> Self {
+        self.auto_batch = enabled;
         self
     }
 
