@@ -95,7 +95,7 @@ impl SetEntry {
 }
 
 /// A kind of batches.
-trait Kind: Clone + Send + Sync + 'static {
+pub(super) trait Kind: Clone + PartialEq + Send + Sync + 'static {
     type Entry: Clone + Send + Sync + 'static;
     type Request: Clone + Send + prost::Message;
     type Answer: Send + 'static;
@@ -120,19 +120,19 @@ trait Kind: Clone + Send + Sync + 'static {
 }
 
 /// What a node says of one entry.
-type Outcome<A> = Result<A, proto::KeyError>;
+pub(super) type Outcome<A> = Result<A, proto::KeyError>;
 
-#[derive(Clone)]
-struct Gets {
-    consistency: i32,
-    strict: bool,
-    all_siblings: bool,
+#[derive(Clone, PartialEq)]
+pub(super) struct Gets {
+    pub(super) consistency: i32,
+    pub(super) strict: bool,
+    pub(super) all_siblings: bool,
 }
 
-#[derive(Clone)]
-struct Sets {
-    consistency: i32,
-    strict: bool,
+#[derive(Clone, PartialEq)]
+pub(super) struct Sets {
+    pub(super) consistency: i32,
+    pub(super) strict: bool,
 }
 
 impl Client {
@@ -398,7 +398,7 @@ fn settle<K: Kind>(
 }
 
 /// The answer had no room for a key: it is to be asked for in another batch.
-const ANSWER_FULL: &str = "ANSWER_FULL";
+pub(super) const ANSWER_FULL: &str = "ANSWER_FULL";
 
 fn fail_all<E, A>(
     open: Vec<Open<E>>,

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use rustls::pki_types::ServerName;
+use tokio::runtime::Handle;
 
 use super::connection::{Connection, Dialer};
 use super::credentials::{Credentials, Source, Sources};
@@ -98,6 +99,17 @@ impl ClientBuilder {
     }
 
     /// Sets whether concurrent gets, sets and deletes may share batch RPCs. Off by default.
+    ///
+    /// A call to an idle node is sent at once. While it is in flight, further calls of this client
+    /// and its clones wait for at most 10 ms, and then go to that node together. This raises the
+    /// throughput of many concurrent callers. Each call keeps its own result, deadline, request ID and
+    /// retries, but a slow key delays the other answers of its batch.
+    ///
+    /// These calls are always sent alone:
+    /// - requests over 16 KiB, and attempts with less than 50 ms left;
+    /// - calls inside an OpenTelemetry span, because an RPC has only one trace context;
+    /// - [`Client::set_with_reply`] and [`Client::delete_with_reply`], because a batch does not report
+    ///   which of its writes were unchecked.
     pub fn auto_batch(mut self, enabled: bool) -> Self {
         self.auto_batch = enabled;
         self
@@ -191,7 +203,8 @@ impl ClientBuilder {
         let options = self.options.clone();
         let nodes = Nodes::new(addresses.into_iter(), dialer, &options)?;
         let router = (!self.ignores_ring).then(Router::default);
-        let shared = Shared { nodes, options, follow: Follow::default(), router };
+        let batching = self.auto_batch.then(Handle::current);
+        let shared = Shared { nodes, options, follow: Follow::default(), router, batching };
         Ok(Client { shared: Arc::new(shared), throttle: None })
     }
 

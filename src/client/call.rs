@@ -47,7 +47,7 @@ pub(super) struct Preference<'a> {
 /// Runs a call against one node after the other until one answers it.
 pub(super) async fn run<M, R, F, Called>(
     client: &Client,
-    Preference { replica, asked }: Preference<'_>,
+    preference: Preference<'_>,
     method: &'static str,
     message: M,
     effect: Effect,
@@ -58,6 +58,26 @@ where
     M: Clone + prost::Message,
     F: Fn(KvClient<Connection>, Request<M>) -> Called,
     Called: Future<Output = Result<Response<R>, Status>>,
+{
+    let bytes = message.encoded_len();
+    retry(client, preference, bytes, effect, until, move |node, end| {
+        let message = message.clone();
+        async move { attempt(&node, method, message, end, send).await }
+    })
+    .await
+}
+
+/// Like [`run`], for a request of `bytes`. `attempt` asks one node, and ends by the time it is given.
+pub(super) async fn retry<R, Attempted>(
+    client: &Client,
+    Preference { replica, asked }: Preference<'_>,
+    bytes: usize,
+    effect: Effect,
+    until: Instant,
+    attempt: impl Fn(Arc<Node>, Instant) -> Attempted,
+) -> Tried<R>
+where
+    Attempted: Future<Output = Result<R, Status>>,
 {
     let shared = &client.shared;
     let Shared { nodes, options, .. } = &**shared;
@@ -72,7 +92,7 @@ where
     let (mut outcome_unknown, mut told, mut unsent) = (false, None, 0);
     let whole = until.saturating_duration_since(Instant::now());
     let further_min = FURTHER_MIN.min(whole / FURTHER_MIN_PART);
-    let sending = SENDING_PER_BYTE * u32::try_from(message.encoded_len()).unwrap_or(u32::MAX);
+    let sending = SENDING_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
     // Half of the time is left for another node.
     let patience =
         options.attempt_timeout.max(options.attempt_timeout.saturating_add(sending).min(whole / 2));
@@ -86,7 +106,7 @@ where
         let last = attempts >= options.attempts;
         let end = attempt_end(until, all.len(), patience, last);
         let credentials = nodes.dialer.version();
-        let error = match attempt(&node, method, message.clone(), end, send).await {
+        let error = match attempt(node.clone(), end).await {
             Ok(answer) => {
                 if node.broke() {
                     // By now its address may be another's.
@@ -122,7 +142,8 @@ where
     end
 }
 
-async fn attempt<M, R, F, Called>(
+/// Sends one RPC to one node.
+pub(super) async fn attempt<M, R, F, Called>(
     node: &Node,
     method: &'static str,
     message: M,

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use super::identity::{ClusterIdentity, Membership, Report};
@@ -39,6 +40,8 @@ pub(super) struct Shared {
     pub(super) follow: Follow,
     /// `None` if the client ignores the ring.
     pub(super) router: Option<Router>,
+    /// The runtime that sends automatic batches. `None` if they are off.
+    pub(super) batching: Option<Handle>,
 }
 
 impl Shared {

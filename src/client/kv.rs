@@ -6,6 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tonic::{Request, Response, Status};
 
+use super::auto_batch::{self, Batchable, Joined};
+use super::batch::Kind;
 use super::call::{self, Preference, within};
 use super::connection::Connection;
 use super::error::Error;
@@ -13,7 +15,6 @@ use super::follow::Shared;
 use super::nodes::Node;
 use super::options::{ReadOptions, WriteOptions};
 use super::throttle::{Overload as _, Throttle};
-use super::transport::Effect;
 use crate::proto::kv_client::KvClient;
 use crate::proto::{self, UNCHECKED};
 use crate::protocol::quorum::Consistency;
@@ -143,18 +144,10 @@ impl Client {
             strict: options.strict.unwrap_or(self.shared.options.strict),
             all_siblings: options.all_siblings,
         };
-        let method = "coterie.v1.Kv/Get";
-        let answer = self
-            .call(
-                replica,
-                method,
-                message,
-                Effect::Reads,
-                options.timeout,
-                |mut kv, request| async move { kv.get(request).await },
-            )
-            .await?;
-        Ok(Reading::from(answer))
+        let send = |mut kv: KvClient<Connection>, request: Request<proto::GetRequest>| async move {
+            Ok(kv.get(request).await?.map(Reading::from))
+        };
+        self.call(replica, message, options.timeout, Some(std::convert::identity), send).await
     }
 
     /// Writes a value, over whatever is there.
@@ -179,7 +172,7 @@ impl Client {
         value: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<Written, Error> {
-        Ok(self.set_with_reply(key, value, options).await?.written)
+        Ok(self.send_set(key.into(), value.into(), options, Some(batched_reply)).await?.written)
     }
 
     /// Like [`Client::set_with`], and also reports whether the write was unchecked.
@@ -192,26 +185,29 @@ impl Client {
         value: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<WriteReply, Error> {
-        let key = key.into();
+        self.send_set(key.into(), value.into(), options, None).await
+    }
+
+    async fn send_set(
+        &self,
+        key: Bytes,
+        value: Bytes,
+        options: &WriteOptions,
+        batched: Option<fn(Written) -> WriteReply>,
+    ) -> Result<WriteReply, Error> {
         let replica = self.shared.replica(&key);
         let message = proto::SetRequest {
             key,
-            value: value.into(),
+            value,
             context: options.context.clone(),
             consistency: self.consistency(options.consistency),
             strict: options.strict.unwrap_or(self.shared.options.strict),
             ttl_ms: options.ttl.map_or(0, millis),
             request_id: request_id(options.request_id),
         };
-        let method = "coterie.v1.Kv/Set";
-        self.call(
-            replica,
-            method,
-            message,
-            Effect::Writes,
-            options.timeout,
-            |mut kv, request| async move { Ok(write_reply(kv.set(request).await?, Written::from)) },
-        )
+        self.call(replica, message, options.timeout, batched, |mut kv, request| async move {
+            Ok(write_reply(kv.set(request).await?, Written::from))
+        })
         .await
     }
 
@@ -232,7 +228,7 @@ impl Client {
         key: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<Written, Error> {
-        Ok(self.delete_with_reply(key, options).await?.written)
+        Ok(self.send_delete(key.into(), options, Some(batched_reply)).await?.written)
     }
 
     /// Like [`Client::delete_with`], and also reports whether the write was unchecked.
@@ -244,7 +240,15 @@ impl Client {
         key: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<WriteReply, Error> {
-        let key = key.into();
+        self.send_delete(key.into(), options, None).await
+    }
+
+    async fn send_delete(
+        &self,
+        key: Bytes,
+        options: &WriteOptions,
+        batched: Option<fn(Written) -> WriteReply>,
+    ) -> Result<WriteReply, Error> {
         let replica = self.shared.replica(&key);
         let message = proto::DeleteRequest {
             key,
@@ -253,20 +257,12 @@ impl Client {
             strict: options.strict.unwrap_or(self.shared.options.strict),
             request_id: request_id(options.request_id),
         };
-        let method = "coterie.v1.Kv/Delete";
-        self.call(
-            replica,
-            method,
-            message,
-            Effect::Writes,
-            options.timeout,
-            |mut kv, request| async move {
-                Ok(write_reply(kv.delete(request).await?, |answer| Written {
-                    context: answer.context,
-                    receipt: answer.receipt.unwrap_or_default(),
-                }))
-            },
-        )
+        self.call(replica, message, options.timeout, batched, |mut kv, request| async move {
+            Ok(write_reply(kv.delete(request).await?, |answer| Written {
+                context: answer.context,
+                receipt: answer.receipt.unwrap_or_default(),
+            }))
+        })
         .await
     }
 
@@ -287,31 +283,45 @@ impl Client {
         number_of(asked.unwrap_or(self.shared.options.consistency)) as i32
     }
 
-    /// Runs a call against one node after the other until one answers it.
-    async fn call<M, R, F, Called>(
+    /// Runs a call against one node after the other until one answers it. `batched` converts the
+    /// answer of an automatic batch. Without it, the call is always sent alone.
+    async fn call<M, K, R, F, Called>(
         &self,
         replica: Option<Arc<Node>>,
-        method: &'static str,
         message: M,
-        effect: Effect,
         limit: Option<Duration>,
+        batched: Option<fn(K::Answer) -> R>,
         send: F,
     ) -> Result<R, Error>
     where
-        M: Clone + prost::Message,
+        M: Batchable<Kind = K> + 'static,
+        K: Kind,
         F: Fn(KvClient<Connection>, Request<M>) -> Called,
         Called: Future<Output = Result<Response<R>, Status>>,
     {
-        let (replica, send) = (replica.as_ref(), &send);
-        let run = move |message: M| async move {
+        let (replica, message, send) = (replica.as_ref(), &message, &send);
+        let batching = self.shared.batching.as_ref().zip(batched);
+        let attempt = move |node: Arc<Node>, end| async move {
+            let _flight = match batching {
+                Some((runtime, convert)) => {
+                    match auto_batch::join(runtime, &node, message, end).await {
+                        Joined::Answered(answer) => return answer.map(convert),
+                        Joined::Alone(flight) => flight,
+                    }
+                }
+                None => None,
+            };
+            call::attempt(&node, M::METHOD, message.clone(), end, send).await
+        };
+        let run = move || async move {
             let until = within(limit.unwrap_or(self.shared.options.timeout));
-            let preference = Preference { replica, asked: &[] };
-            call::run(self, preference, method, message, effect, until, send).await.answer
+            let (preference, bytes) = (Preference { replica, asked: &[] }, message.encoded_len());
+            call::retry(self, preference, bytes, K::EFFECT, until, attempt).await.answer
         };
         match &self.throttle {
             // The box keeps the future of an ordinary call small.
-            Some(throttle) => Box::pin(throttle.one(|| run(message.clone()))).await,
-            None => run(message).await,
+            Some(throttle) => Box::pin(throttle.one(run)).await,
+            None => run().await,
         }
     }
 }
@@ -319,6 +329,11 @@ impl Client {
 fn write_reply<R>(response: Response<R>, written: fn(R) -> Written) -> Response<WriteReply> {
     let unchecked = response.metadata().contains_key(UNCHECKED);
     response.map(|answer| WriteReply { written: written(answer), unchecked })
+}
+
+/// Only for callers that ignore `unchecked`, which a batch does not report for each write.
+fn batched_reply(written: Written) -> WriteReply {
+    WriteReply { written, unchecked: false }
 }
 
 pub(super) fn request_id(given: Option<[u8; 16]>) -> Bytes {

@@ -17,6 +17,7 @@
 //!   only relay requests: it is asked when no other can be.
 //! - The client also learns the ring. A key's first attempt goes to one of its replicas, and a
 //!   retry to any node.
+//! - With [`ClientBuilder::auto_batch`], concurrent calls to a node share batch RPCs.
 //! - [`Client::registers`] serves a second key space, with atomic updates and its own retry rules.
 //! - For a secured cluster, give the credentials to a [`ClientBuilder`].
 //!
@@ -45,6 +46,7 @@
 //! ```
 
 mod admin;
+mod auto_batch;
 mod batch;
 mod builder;
 mod call;

@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
+use super::auto_batch::Lanes;
 use super::connection::{Connection, Dialer};
 use super::error::Error;
 use super::identity::ClusterIdentity;
@@ -52,6 +53,7 @@ pub(super) struct Node {
     pub(super) cluster: Arc<ClusterIdentity>,
     channels: Vec<Connection>,
     pub(super) links: Links,
+    pub(super) lanes: Lanes,
     turn: AtomicUsize,
     /// Milliseconds since `Nodes::started` until which the node is left out; 0: it is well.
     out_until: AtomicU64,
@@ -161,9 +163,21 @@ impl Node {
         let channels = (0..options.channels_per_node.max(1))
             .map(|_| dialer.checked_connection(endpoint.clone(), timeout, Some(check.clone())))
             .collect();
-        let (id, turn, out_until, broke, reserve) = Default::default();
+        let (id, lanes, turn, out_until, broke, reserve) = Default::default();
         let (cluster, links) = (cluster.clone(), Links::new(endpoint, dialer, options));
-        Ok(Self { address, given, id, cluster, channels, links, turn, out_until, broke, reserve })
+        Ok(Self {
+            address,
+            given,
+            id,
+            cluster,
+            channels,
+            links,
+            lanes,
+            turn,
+            out_until,
+            broke,
+            reserve,
+        })
     }
 
     pub(super) fn id(&self) -> Option<AsciiMetadataValue> {

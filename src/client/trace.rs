@@ -11,6 +11,11 @@ use opentelemetry::{Context, KeyValue};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+/// Whether the caller is inside an OpenTelemetry span.
+pub(super) fn is_active() -> bool {
+    Context::map_current(Context::has_active_span)
+}
+
 /// An attempt at a node. Its span, if it has one, ends when this is dropped.
 pub(super) struct Attempt(Option<BoxedSpan>);
 

@@ -198,3 +198,34 @@ async fn a_scan_goes_on_from_its_token_after_the_node_that_served_it_has_started
     stranger.assert_running();
     cluster.assert_running();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn automatic_batches_hide_a_killed_node_from_their_callers() {
+    let mut cluster = Cluster::start(4).await;
+    let client = Client::builder().auto_batch(true).connect(cluster.addresses()).unwrap();
+    let (progress, mut rounds) = tokio::sync::mpsc::unbounded_channel();
+    let mut callers = tokio::task::JoinSet::new();
+    for caller in 0..40 {
+        let (client, progress) = (client.clone(), progress.clone());
+        callers.spawn(async move {
+            for round in 0..10 {
+                let (key, value) = (format!("{caller}/{round}"), format!("{round} of {caller}"));
+                client.set(key.clone(), value.clone()).await.unwrap();
+                let got = client.get(key).await.unwrap().unwrap();
+                assert_eq!((got.value, got.siblings), (value.into(), 0));
+                progress.send(()).unwrap();
+            }
+        });
+    }
+    drop(progress);
+    for _ in 0..100 {
+        rounds.recv().await.unwrap();
+    }
+    let (_, metrics) = crate::cluster::http_get(cluster.place(0).admin, "/metrics").await.unwrap();
+    cluster.kill(0);
+    callers.join_all().await;
+    for method in ["BatchGet", "BatchSet"] {
+        let is_counted = |line: &str| line.contains(method) && !line.ends_with(" 0");
+        assert!(metrics.lines().any(is_counted), "no {method} in:\n{metrics}");
+    }
+}

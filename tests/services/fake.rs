@@ -55,6 +55,8 @@ pub struct State {
     pub batches: Vec<usize>,
     /// Ops wait for this long.
     pub delay: Duration,
+    /// Ops of these keys wait for this long instead.
+    pub slow_keys: BTreeMap<Bytes, Duration>,
     /// How many ops have begun.
     pub begun: usize,
     /// What was asked, in order.
@@ -228,7 +230,7 @@ impl Backend for Fake {
         let delay = {
             let mut state = self.state();
             state.begun += 1;
-            state.delay
+            state.slow_keys.get(op.key.bytes()).copied().unwrap_or(state.delay)
         };
         tokio::time::sleep(delay).await;
         let mut state = self.state();

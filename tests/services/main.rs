@@ -2,6 +2,7 @@
 //! a node that lives in memory.
 
 mod admin_port;
+mod auto_batch;
 mod bad_input;
 mod batches;
 mod client;

@@ -1,0 +1,375 @@
+//! Automatic batching: concurrent calls to one node share a batch RPC.
+//!
+//! ```text
+//!  attempt ──▶ lane idle? ── yes ──▶ a plain Get, Set or Delete
+//!                  │ no
+//!                  ▼
+//!                queue ── lane idle, queue full, or WAIT_MAX ──▶ BatchGet or BatchSet
+//! ```
+//!
+//! Only a single attempt is batched. Each call keeps its own retry loop in [`call`], so failover and
+//! unknown outcomes work as they do without batching. If a batch cannot give a call the answer of a
+//! plain RPC, and has certainly not applied it, the call sends that RPC within the same attempt.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout, timeout_at};
+use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt as _};
+
+use super::batch::{ANSWER_FULL, Gets, Kind, Sets};
+use super::error::Error;
+use super::nodes::Node;
+use super::transport::{Effect, silent};
+use super::{call, trace};
+use crate::proto;
+use crate::sync::lock;
+
+/// A queue of this many calls is sent at once, beside the RPCs in flight. A node starts this many
+/// reads of a batch together.
+const CALLS_MAX: usize = 32;
+/// A larger request gains nothing from a batch. This also keeps every batch within the nodes' limits.
+const CALL_BYTES_MAX: usize = 16 << 10;
+/// The longest wait in a queue. The RPCs in flight then count as slow, and delay no further calls.
+const WAIT_MAX: Duration = Duration::from_millis(10);
+/// An attempt with less time cannot afford that wait.
+const TIME_MIN: Duration = Duration::from_millis(50);
+/// How far apart the deadlines in a batch may be: this part of the time left, up to a maximum.
+///
+/// A batch carries its latest deadline. A node stops work a tenth of the time or 100 ms before that
+/// (see `api::request`), which is then still before the earliest deadline.
+const SPREAD_DIVISOR: u32 = 32;
+const SPREAD_MAX: Duration = Duration::from_millis(30);
+
+/// A request for one key that a batch can carry.
+pub(super) trait Batchable: Clone + prost::Message {
+    type Kind: Kind;
+
+    const METHOD: &'static str;
+
+    fn lane(lanes: &Lanes) -> &Lane<Self::Kind>;
+
+    /// The options that its batch must have, and its entry there.
+    fn to_entry(&self) -> (Self::Kind, <Self::Kind as Kind>::Entry);
+}
+
+/// The queues of one node. Reads have their own, so that they never wait for a disk.
+#[derive(Debug, Default)]
+pub(super) struct Lanes {
+    reads: Lane<Gets>,
+    writes: Lane<Sets>,
+}
+
+pub(super) struct Lane<K: Kind>(Mutex<State<K>>);
+
+struct State<K: Kind> {
+    /// The [`Flight`]s of the current epoch.
+    in_flight: usize,
+    /// Rises when the flights turn out to be slow, so that they no longer count.
+    epoch: u64,
+    queue: Option<Queue<K>>,
+}
+
+struct Queue<K: Kind> {
+    calls: Vec<Waiting<K>>,
+    /// Hands the calls and their flight's epoch to the task that sends them.
+    start: oneshot::Sender<(Vec<Waiting<K>>, u64)>,
+}
+
+struct Waiting<K: Kind> {
+    options: K,
+    entry: K::Entry,
+    deadline: Instant,
+    reply: Reply<K>,
+}
+
+/// `None` tells the caller to send a plain RPC.
+type Reply<K> = oneshot::Sender<Option<Result<<K as Kind>::Answer, Status>>>;
+
+/// An RPC in flight. Later calls queue until it is dropped.
+pub(super) struct Flight<'a, K: Kind> {
+    lane: &'a Lane<K>,
+    epoch: u64,
+}
+
+/// What became of an attempt.
+pub(super) enum Joined<'a, K: Kind> {
+    Answered(Result<K::Answer, Status>),
+    /// The caller sends a plain RPC, and holds the flight meanwhile.
+    Alone(Option<Flight<'a, K>>),
+}
+
+/// Calls that share one RPC.
+struct Batch<K: Kind> {
+    options: K,
+    earliest: Instant,
+    latest: Instant,
+    entries: Vec<K::Entry>,
+    replies: Vec<Reply<K>>,
+}
+
+/// Makes an attempt in a batch, if `node` is busy and the request can share one.
+pub(super) async fn join<'a, M: Batchable + 'static>(
+    runtime: &Handle,
+    node: &'a Arc<Node>,
+    message: &M,
+    deadline: Instant,
+) -> Joined<'a, M::Kind> {
+    let limit = deadline.saturating_duration_since(Instant::now());
+    // An RPC has only one trace context.
+    if limit < TIME_MIN || message.encoded_len() > CALL_BYTES_MAX || trace::is_active() {
+        return Joined::Alone(None);
+    }
+    let lane = M::lane(&node.lanes);
+    let (answer, started) = {
+        let mut state = lock(&lane.0);
+        if state.in_flight == 0 {
+            state.in_flight = 1;
+            return Joined::Alone(Some(Flight { lane, epoch: state.epoch }));
+        }
+        let ((options, entry), (reply, answer)) = (message.to_entry(), oneshot::channel());
+        (answer, state.push(Waiting { options, entry, deadline, reply }))
+    };
+    if let Some(started) = started {
+        runtime.spawn(send_queue::<M>(node.clone(), started));
+    }
+    Joined::Answered(match timeout_at(deadline, answer).await {
+        Ok(Ok(Some(answer))) => answer,
+        Ok(Ok(None)) if Instant::now() < deadline => return Joined::Alone(None),
+        Ok(Ok(None)) | Err(_) => Err(silent(limit)),
+        Ok(Err(_)) => Err(Status::unavailable("the client's runtime has shut down")),
+    })
+}
+
+/// Receives what [`Queue::start`] sends.
+type Started<K> = oneshot::Receiver<(Vec<Waiting<K>>, u64)>;
+
+/// Waits for a queue's turn, and sends its calls.
+async fn send_queue<M: Batchable>(node: Arc<Node>, mut started: Started<M::Kind>) {
+    let lane = M::lane(&node.lanes);
+    let queue = if let Ok(queue) = timeout(WAIT_MAX, &mut started).await {
+        queue.ok()
+    } else {
+        let mut state = lock(&lane.0);
+        started.try_recv().ok().or_else(|| {
+            (state.in_flight, state.epoch) = (0, state.epoch + 1);
+            state.start_queue();
+            started.try_recv().ok()
+        })
+    };
+    let Some((calls, epoch)) = queue else { return };
+    let _flight = Flight { lane, epoch };
+    join_all(Batch::group(calls).into_iter().map(|batch| batch.send(&node))).await;
+    // Callers that have their answers often call again, and can still join the next batch.
+    tokio::task::yield_now().await;
+}
+
+impl<K: Kind> State<K> {
+    /// Queues a call. If it begins a new queue, the result needs a [`send_queue`] task.
+    fn push(&mut self, call: Waiting<K>) -> Option<Started<K>> {
+        let mut started = None;
+        let queue = self.queue.get_or_insert_with(|| {
+            let (start, receiver) = oneshot::channel();
+            started = Some(receiver);
+            Queue { calls: Vec::with_capacity(CALLS_MAX / 2), start }
+        });
+        queue.calls.push(call);
+        if queue.calls.len() == CALLS_MAX {
+            self.start_queue();
+        }
+        started
+    }
+
+    fn start_queue(&mut self) {
+        let Some(Queue { calls, start }) = self.queue.take() else { return };
+        match start.send((calls, self.epoch)) {
+            Ok(()) => self.in_flight += 1,
+            Err((calls, _)) => send_alone::<K>(calls.into_iter().map(|call| call.reply)),
+        }
+    }
+}
+
+impl<K: Kind> Drop for Flight<'_, K> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.lane.0);
+        if state.epoch == self.epoch {
+            state.in_flight -= 1;
+            if state.in_flight == 0 {
+                state.start_queue();
+            }
+        }
+    }
+}
+
+impl<K: Kind> Batch<K> {
+    /// Sorts calls into batches, and leaves out those that were cancelled or have expired.
+    fn group(calls: Vec<Waiting<K>>) -> Vec<Self> {
+        let (now, mut room, mut batches) = (Instant::now(), calls.len(), Vec::<Self>::new());
+        for call in calls {
+            if call.reply.is_closed() || call.deadline <= now {
+                send_alone::<K>([call.reply]);
+                continue;
+            }
+            let at = batches.iter().position(|batch| batch.admits(&call, now));
+            let Waiting { options, entry, deadline, reply } = call;
+            let at = at.unwrap_or_else(|| {
+                let (entries, replies) = (Vec::with_capacity(room), Vec::with_capacity(room));
+                // Most calls fit the first batch.
+                room = 1;
+                let (earliest, latest) = (deadline, deadline);
+                batches.push(Self { options, earliest, latest, entries, replies });
+                batches.len() - 1
+            });
+            let batch = &mut batches[at];
+            batch.earliest = batch.earliest.min(deadline);
+            batch.latest = batch.latest.max(deadline);
+            batch.entries.push(entry);
+            batch.replies.push(reply);
+        }
+        batches
+    }
+
+    fn admits(&self, call: &Waiting<K>, now: Instant) -> bool {
+        let (earliest, latest) = (self.earliest.min(call.deadline), self.latest.max(call.deadline));
+        let has_key = || self.entries.iter().any(|entry| K::key(entry) == K::key(&call.entry));
+        self.options == call.options
+            && latest - earliest <= SPREAD_MAX.min((earliest - now) / SPREAD_DIVISOR)
+            && (K::EFFECT == Effect::Reads || !has_key())
+    }
+
+    async fn send(self, node: &Node) {
+        let Self { options, latest, entries, mut replies, .. } = self;
+        if replies.len() == 1 {
+            return send_alone::<K>(replies);
+        }
+        let all_cancelled = async {
+            for reply in &mut replies {
+                reply.closed().await;
+            }
+        };
+        let request = options.request(entries);
+        let answer = tokio::select! {
+            biased;
+            () = all_cancelled => return,
+            answer = call::attempt(node, K::METHOD, request, latest, &K::send) => answer,
+        };
+        let status = match answer {
+            Ok(outcomes) if outcomes.len() == replies.len() => {
+                for (reply, outcome) in replies.into_iter().zip(outcomes) {
+                    let _ = reply.send(match outcome {
+                        Ok(answer) => Some(Ok(answer)),
+                        Err(error) => status_of(error).map(Err),
+                    });
+                }
+                return;
+            }
+            Ok(_) => Status::internal("the node returned the wrong number of results for a batch"),
+            Err(status) => status,
+        };
+        let error = Error::from_status(status.clone(), &node.address, K::EFFECT == Effect::Writes);
+        if error.is_an_answer() && error.outcome_is_known() {
+            // A node that refuses a batch, for example for its size, may still accept its calls.
+            return send_alone::<K>(replies);
+        }
+        for reply in replies {
+            let _ = reply.send(Some(Err(status.clone())));
+        }
+    }
+}
+
+fn send_alone<K: Kind>(replies: impl IntoIterator<Item = Reply<K>>) {
+    for reply in replies {
+        // A cancelled call needs no reply.
+        let _ = reply.send(None);
+    }
+}
+
+/// The status that a plain RPC would have returned, or `None` if only that RPC can tell: the response
+/// had no room for the key, or the status would list the invalid fields.
+fn status_of(error: proto::KeyError) -> Option<Status> {
+    let code = Code::from_i32(error.code);
+    if error.reason == ANSWER_FULL || (code == Code::InvalidArgument && error.outcome_known) {
+        return None;
+    }
+    let metadata = [
+        ("outcome", if error.outcome_known { "known" } else { "unknown" }.to_owned()),
+        ("retry", if error.retry_safe { "safe" } else { "unsafe" }.to_owned()),
+        ("needed", error.needed.to_string()),
+        ("reached", error.reached.join(",")),
+        ("missing", error.missing.join(",")),
+    ];
+    let metadata = HashMap::from(metadata.map(|(key, value)| (key.to_owned(), value)));
+    let mut details = ErrorDetails::with_error_info(error.reason, proto::ERROR_DOMAIN, metadata);
+    // A `KeyError` does not distinguish a delay of zero from none.
+    let is_transient = matches!(code, Code::Unavailable | Code::DeadlineExceeded);
+    if error.retry_after_ms > 0 || (is_transient && error.retry_safe) {
+        details.set_retry_info(Some(Duration::from_millis(error.retry_after_ms)));
+    }
+    Some(Status::with_error_details(code, error.message, details))
+}
+
+impl<K: Kind> Default for Lane<K> {
+    fn default() -> Self {
+        Self(Mutex::new(State { in_flight: 0, epoch: 0, queue: None }))
+    }
+}
+
+impl<K: Kind> fmt::Debug for Lane<K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lane").finish_non_exhaustive()
+    }
+}
+
+impl Batchable for proto::GetRequest {
+    type Kind = Gets;
+
+    const METHOD: &'static str = "coterie.v1.Kv/Get";
+
+    fn lane(lanes: &Lanes) -> &Lane<Gets> {
+        &lanes.reads
+    }
+
+    fn to_entry(&self) -> (Gets, bytes::Bytes) {
+        let Self { key, consistency, strict, all_siblings } = self.clone();
+        (Gets { consistency, strict, all_siblings }, key)
+    }
+}
+
+impl Batchable for proto::SetRequest {
+    type Kind = Sets;
+
+    const METHOD: &'static str = "coterie.v1.Kv/Set";
+
+    fn lane(lanes: &Lanes) -> &Lane<Sets> {
+        &lanes.writes
+    }
+
+    fn to_entry(&self) -> (Sets, proto::BatchSetEntry) {
+        let Self { key, value, context, consistency, strict, ttl_ms, request_id } = self.clone();
+        let entry = proto::BatchSetEntry { key, value, context, ttl_ms, request_id, delete: false };
+        (Sets { consistency, strict }, entry)
+    }
+}
+
+impl Batchable for proto::DeleteRequest {
+    type Kind = Sets;
+
+    const METHOD: &'static str = "coterie.v1.Kv/Delete";
+
+    fn lane(lanes: &Lanes) -> &Lane<Sets> {
+        &lanes.writes
+    }
+
+    fn to_entry(&self) -> (Sets, proto::BatchSetEntry) {
+        let Self { key, context, consistency, strict, request_id } = self.clone();
+        let entry =
+            proto::BatchSetEntry { key, context, request_id, delete: true, ..Default::default() };
+        (Sets { consistency, strict }, entry)
+    }
+}
