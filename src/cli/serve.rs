@@ -5,7 +5,6 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::Context as _;
 use clap::Args;
 use serde::Serialize;
 
@@ -14,7 +13,7 @@ use super::settings::Layers;
 use super::{failure, local, shutdown};
 use crate::config::budget::Budget;
 use crate::config::{LogFormat, Redis, SecurityMode, Settings};
-use crate::node::{self, Ports};
+use crate::node::{self, Reserved};
 use crate::security::{self, Security};
 use crate::store::DataFolder;
 use crate::telemetry::{self, log_queue};
@@ -223,12 +222,8 @@ fn check(settings: &Settings, output: Output) -> anyhow::Result<Exit> {
     let expires = security.map(|security| security.current().expires());
     Budget::claim(settings).map_err(|error| cannot(error.into()))?;
     let disk = look(settings).map_err(cannot)?;
-    drop(Ports::bind(&settings.listen).map_err(|error| cannot(error.into()))?);
-    if let Some(address) = settings.redis().listen {
-        let context =
-            format!("cannot listen on {address} for Redis clients (setting `listen.redis`)");
-        drop(TcpListener::bind(address).context(context).map_err(|error| cannot(error.into()))?);
-    }
+    let redis = settings.redis().listen;
+    drop(Reserved::bind(&settings.listen, redis).map_err(|error| cannot(error.into()))?);
     let (node, listen) = (&settings.node, &settings.listen);
     let found = CheckDocument {
         node: node.name.as_str(),
@@ -238,7 +233,7 @@ fn check(settings: &Settings, output: Output) -> anyhow::Result<Exit> {
         client: listen.client,
         internal: listen.internal,
         admin: listen.admin,
-        redis: settings.redis().listen,
+        redis,
         founders: settings.bootstrap.founders.iter().map(NodeName::as_str).collect(),
         seeds: settings.bootstrap.seeds.iter().map(ToString::to_string).collect(),
         replicas: settings.replication.replicas,

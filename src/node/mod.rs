@@ -59,6 +59,7 @@ pub(crate) use cores::seeded_defect;
 pub use cores::{RealCores, serve};
 pub use ending::{ComesBack, Ending, Failed};
 pub use handle::{NodeHandle, Reports};
+pub(crate) use ports::Reserved;
 pub use ports::{PortError, Ports};
 pub use run::{Serve, Served, Services, run};
 pub use start::{Cores, Node, Prepared, Start};

@@ -32,7 +32,7 @@ pub struct Ports {
 
 /// All ports, bound but not listening. A conflict shows at once, and a client that calls during a
 /// slow start is refused instead of waiting in the listen queue.
-pub(super) struct Reserved {
+pub(crate) struct Reserved {
     pub(super) client: ReservedPort,
     pub(super) internal: ReservedPort,
     pub(super) gossip: UdpSocket,
@@ -77,7 +77,7 @@ impl Ports {
 }
 
 impl Reserved {
-    pub(super) fn bind(listen: &Listen, redis: Option<SocketAddr>) -> Result<Self, PortError> {
+    pub(crate) fn bind(listen: &Listen, redis: Option<SocketAddr>) -> Result<Self, PortError> {
         Ok(Self {
             client: ReservedPort::bind(listen.client, CLIENT)?,
             internal: ReservedPort::bind(listen.internal, INTERNAL)?,
