@@ -27,6 +27,8 @@ x-settings: &settings
   COTERIE__LISTEN__REDIS: 0.0.0.0:6379
   COTERIE__LISTEN__INSECURE: "true"
   COTERIE__BOOTSTRAP__SEEDS: dns:///nodes:7401
+  # The nodes share one node's default memory budget.
+  COTERIE__MEMORY__NODES: 3
   COTERIE__TELEMETRY__OTLP_ENDPOINT: http://otel-collector:4317
   # Every request, for looking at; the default is one in a hundred.
   COTERIE__TELEMETRY__SAMPLE_RATIO: 1

@@ -111,7 +111,8 @@ spec:
               sleep: {seconds: 5}
           resources:
             # No limit of processor time: a throttled node answers gossip late, and passes for dead.
-            requests: {cpu: 500m, memory: 512Mi}
+            # The memory budget is three quarters of the limit.
+            requests: {cpu: 500m, memory: 768Mi}
             limits: {memory: 1Gi}
           securityContext:
             allowPrivilegeEscalation: false

@@ -12,18 +12,40 @@ const LIMITS: [(&str, &str); 4] = [
     ("memory.stat", "hierarchical_memory_limit "),
 ];
 
-/// The lowest limit of this process's cgroup and its ancestors, or the machine's memory if that is
-/// less. `None` if neither is known.
-pub(super) fn memory_limit() -> Option<u64> {
-    static LIMIT: LazyLock<Option<u64>> =
-        LazyLock::new(|| limit(&|path| std::fs::read_to_string(path).unwrap_or_default()));
-    *LIMIT
+/// Version 1 reports a number above this for a cgroup without a limit.
+const UNLIMITED: u64 = 1 << 60;
+
+/// The memory that a process may use, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Available {
+    /// All of the machine's memory, which other programs need too.
+    Machine(u64),
+    /// The lowest limit of its cgroup and that group's ancestors, which is less than the machine has.
+    Cgroup(u64),
+    Unknown,
+}
+
+impl Available {
+    /// What this process may use.
+    pub(super) fn here() -> Self {
+        static HERE: LazyLock<Available> =
+            LazyLock::new(|| available(&|path| std::fs::read_to_string(path).unwrap_or_default()));
+        *HERE
+    }
+
+    pub(super) fn bytes(self) -> Option<u64> {
+        match self {
+            Self::Machine(bytes) | Self::Cgroup(bytes) => Some(bytes),
+            Self::Unknown => None,
+        }
+    }
 }
 
 /// `read` returns a file's text, which is empty if there is no such file.
-fn limit(read: &dyn Fn(&Path) -> String) -> Option<u64> {
+fn available(read: &dyn Fn(&Path) -> String) -> Available {
     let machine = number(&read(Path::new("/proc/meminfo")), "MemTotal:");
-    let mut limits: Vec<u64> = machine.iter().map(|kib| kib.saturating_mul(1024)).collect();
+    let machine = machine.map(|kib| kib.saturating_mul(1024));
+    let mut limits = Vec::new();
     let groups = read(Path::new("/proc/self/cgroup"));
     for mount in read(Path::new("/proc/self/mountinfo")).lines() {
         let Some((mounted_at, own)) = own_group(mount, &groups) else { continue };
@@ -32,7 +54,8 @@ fn limit(read: &dyn Fn(&Path) -> String) -> Option<u64> {
             limits.extend(LIMITS.iter().filter_map(of_file));
         }
     }
-    limits.into_iter().min()
+    let limit = limits.into_iter().min().filter(|&limit| limit < machine.unwrap_or(UNLIMITED));
+    limit.map(Available::Cgroup).or(machine.map(Available::Machine)).unwrap_or(Available::Unknown)
 }
 
 /// If a line of `mountinfo` mounts a hierarchy that can limit memory: its mount point, and the path
@@ -65,9 +88,9 @@ mod tests {
     const V2: (&str, &str) =
         ("/proc/self/mountinfo", "30 2 0:5 / /cg rw shared:4 - cgroup2 none rw\n");
 
-    fn limit_with(files: &[(&str, &str)]) -> Option<u64> {
+    fn limit_with(files: &[(&str, &str)]) -> Available {
         let file = |path: &Path| files.iter().find(|(name, _)| Path::new(name) == path);
-        limit(&|path| file(path).map_or("", |(_, text)| *text).to_owned())
+        available(&|path| file(path).map_or("", |(_, text)| *text).to_owned())
     }
 
     #[test]
@@ -81,9 +104,9 @@ mod tests {
             ("/cg/pods/memory.max", "5000\n"),
             ("/cg/other/memory.max", "10\n"),
         ];
-        assert_eq!(limit_with(&nested), Some(3000));
+        assert_eq!(limit_with(&nested), Available::Cgroup(3000));
         let namespace = [V2, ("/proc/self/cgroup", "0::/\n"), ("/cg/memory.high", "700\n")];
-        assert_eq!(limit_with(&namespace), Some(700));
+        assert_eq!(limit_with(&namespace), Available::Cgroup(700));
     }
 
     #[test]
@@ -96,15 +119,21 @@ mod tests {
             ("/proc/self/cgroup", "5:cpu:/docker/c\n4:memory:/docker/c/inner\n0::/\n"),
             ("/cg/memory/memory.limit_in_bytes", "9223372036854771712\n"),
         ];
-        assert_eq!(limit_with(&files), Some(8192));
+        assert_eq!(limit_with(&files), Available::Machine(8192));
         files.push(("/cg/memory/memory.stat", "cache 1\nhierarchical_memory_limit 4000\n"));
-        assert_eq!(limit_with(&files), Some(4000));
+        assert_eq!(limit_with(&files), Available::Cgroup(4000));
         files.push(("/cg/memory/inner/memory.limit_in_bytes", "2000\n"));
-        assert_eq!(limit_with(&files), Some(2000));
+        assert_eq!(limit_with(&files), Available::Cgroup(2000));
+    }
+
+    #[test]
+    fn a_limit_above_the_machines_memory_is_no_limit() {
+        let files = [MACHINE, V2, ("/proc/self/cgroup", "0::/\n"), ("/cg/memory.max", "9000\n")];
+        assert_eq!(limit_with(&files), Available::Machine(8192));
     }
 
     #[test]
     fn without_proc_nothing_is_known() {
-        assert_eq!(limit_with(&[]), None);
+        assert_eq!(limit_with(&[]), Available::Unknown);
     }
 }

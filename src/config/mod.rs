@@ -152,7 +152,7 @@ impl Settings {
         let advertise = Advertise::of(layers, &listen);
         let bootstrap = Bootstrap::of(layers, &node.name);
         let replication = Replication::of(layers, &bootstrap);
-        let memory = memory(layers);
+        let memory = memory(layers, advertise.internal, &bootstrap);
         let settings = Self {
             node,
             cluster: ClusterSettings { name: layers.get::<NodeName>("cluster.name").into() },
@@ -279,13 +279,25 @@ fn is_redis_auto(layers: &Layers) -> bool {
     layers.literal("listen.redis") == values::quoted(AUTO)
 }
 
-fn memory(layers: &mut Layers) -> Memory {
+fn memory(layers: &mut Layers, internal: SocketAddr, bootstrap: &Bootstrap) -> Memory {
     let AutoSize(budget) = layers.get("memory.budget");
     if budget.is_some_and(|budget| budget < budget::BUDGET_MIN) {
         let why = format!("the minimum is {}", size_text(budget::BUDGET_MIN));
         layers.refuse("memory.budget", why);
     }
-    Memory { budget }
+    let nodes = layers.number("memory.nodes", 0, 1024);
+    Memory { budget, nodes, local_nodes: local_nodes(internal, bootstrap) }
+}
+
+/// The nodes on this machine, as far as the settings show them. A node that advertises a loopback
+/// address shares the machine with its whole cluster.
+fn local_nodes(internal: SocketAddr, bootstrap: &Bootstrap) -> u16 {
+    if !internal.ip().is_loopback() {
+        return 1;
+    }
+    let own = internal.to_string();
+    let others = bootstrap.seeds.iter().filter(|seed| seed.to_string() != own).count();
+    u16::try_from(bootstrap.founders.len().max(others + 1)).unwrap_or(u16::MAX)
 }
 
 impl Storage {

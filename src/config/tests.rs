@@ -21,7 +21,7 @@ const NAMED: &str = "[node]\nname = \"node-1\"\n";
 fn the_defaults_are_complete_and_agree_with_the_code() {
     // The automatic budget depends on the machine.
     let settings = settings(&format!("memory.budget = \"512MiB\"\n{NAMED}"));
-    let tuning = Tuning { recent_bytes_max: 32 << 20, ..Tuning::default() };
+    let tuning = Tuning { recent_bytes_max: 80 << 20, ..Tuning::default() };
     let ours = settings.tuning(1);
     assert_eq!(format!("{ours:?}"), format!("{tuning:?}"));
     assert_eq!(settings.timeouts.request, Duration::from_secs(5));
@@ -58,14 +58,28 @@ fn every_default_is_documented_and_written_as_the_writer_writes_it() {
 fn caches_follow_the_memory_budget_unless_they_are_given() {
     let with = |text: &str| format!("{text}\n{NAMED}");
     let derived = settings(&with("memory.budget = \"288MiB\""));
-    assert_eq!((derived.storage.cache, derived.storage.record_cache), (32 << 20, 16 << 20));
+    assert_eq!((derived.storage.cache, derived.storage.record_cache), (18 << 20, 75 << 19));
     assert_eq!(derived.tuning(1).commit_bytes_max, 36 << 20);
     assert!(!derived.to_toml("").contains("cache"));
     let given = settings(&with("memory.budget = \"288MiB\"\nstorage.record_cache = 0"));
-    assert_eq!((given.storage.cache, given.storage.record_cache), (32 << 20, 0));
+    assert_eq!((given.storage.cache, given.storage.record_cache), (18 << 20, 0));
     assert_eq!(settings(&given.to_toml("")), given);
     assert!(problems(&with("memory.budget = 512")).contains("the minimum is 128MiB"));
     assert!(problems(&with("memory.budget = \"50%\"")).contains("or \"auto\""));
+}
+
+#[test]
+fn a_cluster_on_loopback_counts_as_nodes_of_one_machine() {
+    let local = |text: &str| settings(&format!("{text}\n{NAMED}")).memory.local_nodes;
+    assert_eq!(local("bootstrap.expect = 5"), 5);
+    let seeds = |ports: &[u16]| {
+        let seeds: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        format!("bootstrap.seeds = {seeds:?}")
+    };
+    assert_eq!(local(&seeds(&[7401, 7411, 7421])), 3, "its own address is a seed");
+    assert_eq!(local(&seeds(&[7411, 7421, 7431])), 4, "it joins three others");
+    let elsewhere = "192.0.2.1:7401".parse().unwrap();
+    assert_eq!(local_nodes(elsewhere, &settings(NAMED).bootstrap), 1);
 }
 
 #[test]
@@ -527,7 +541,9 @@ fn the_containers_of_the_compose_file_have_settings_that_hold() {
     let mut names = BTreeSet::new();
     for node in nodes.split("ports: ").take(3) {
         let settings = Settings::load(&[], shared.iter().cloned().chain(variables(node)), &[]);
-        names.insert(settings.unwrap().node.name);
+        let settings = settings.unwrap();
+        assert_eq!(settings.memory.nodes, 3);
+        names.insert(settings.node.name);
     }
     assert_eq!(names.len(), 3);
 }

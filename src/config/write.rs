@@ -67,6 +67,7 @@ impl Settings {
             ("storage.cache", unless(shares.block_cache, self.storage.cache)),
             ("storage.record_cache", unless(shares.record_cache, self.storage.record_cache)),
             ("memory.budget", self.memory.budget.map_or_else(|| quoted(AUTO), size)),
+            ("memory.nodes", self.memory.nodes.to_string()),
             ("limits.value_bytes", size(limits.value_bytes as u64)),
             ("limits.siblings", limits.siblings.to_string()),
             ("limits.record_bytes", size(limits.record_bytes as u64)),

@@ -77,12 +77,22 @@ pub async fn until_ready(place: &Place, limit: Duration) {
     }
 }
 
-/// Makes a node independent of this machine's CPUs and environment.
+/// Makes a node independent of this machine's CPUs, memory and environment.
 fn isolate(place: &mut Place) {
     "processes".clone_into(&mut place.cluster);
     place.more.clear();
     place.threads = 1;
     place.isolated = true;
+    fix_budget(place);
+}
+
+/// Gives a node a fixed memory budget, unless its configuration has one.
+pub fn fix_budget(place: &mut Place) {
+    const VARIABLE: &str = "COTERIE__MEMORY__BUDGET";
+    place.environment.retain(|(name, _)| *name != VARIABLE);
+    if !place.more.contains("[memory]") {
+        place.environment.push((VARIABLE, "512MiB".into()));
+    }
 }
 
 /// Starts the node, which must exit with `code` and log all of `parts`. Returns the new log text.
@@ -222,6 +232,7 @@ impl Cluster {
     }
 
     pub fn spawn(&mut self, node: usize) {
+        fix_budget(self.place_mut(node));
         self.nodes.spawn(node).unwrap();
     }
 

@@ -36,6 +36,7 @@ async fn connections_on_every_port_leave_the_store_its_files() {
     let (_turn, _dir, mut place) = single_node().await;
     limit_files(&mut place, 64, 128);
     place.more = "[memory]\nbudget = \"128MiB\"\n".to_owned();
+    crate::cluster::fix_budget(&mut place);
     let mut process = place.spawn().unwrap();
     until_ready(&place, Duration::from_secs(60)).await;
     let options = Options { timeout: Duration::from_secs(15), pinned: true, ..Options::default() };

@@ -8,7 +8,8 @@ use anyhow::{Context as _, bail};
 
 use super::command::{is_root, run};
 use super::interface::{
-    ANTI_ENTROPY, COLLECTION, LEFT_WITHIN, Plan, SETTLE, Target, linux_only, not_here,
+    ANTI_ENTROPY, COLLECTION, LEFT_WITHIN, MEMORY_BUDGET, Plan, SETTLE, Target, linux_only,
+    not_here,
 };
 use super::wires::{Port, Ports};
 use crate::fault::Fault;
@@ -83,6 +84,7 @@ impl Docker {
             ("BOOTSTRAP__SEEDS", seeds.join(",")),
             ("REPLICATION__REPLICAS", self.plan.replicas.to_string()),
             ("RUNTIME__THREADS", self.plan.threads_of(number).to_string()),
+            ("MEMORY__NODES", self.addresses.len().to_string()),
             ("MEMBERSHIP__SETTLE", SETTLE.to_owned()),
             ("ANTI_ENTROPY__INTERVAL", ANTI_ENTROPY.to_owned()),
             ("COLLECTION__INTERVAL", COLLECTION.to_owned()),
@@ -92,7 +94,8 @@ impl Docker {
             .map(str::to_owned)
             .to_vec();
         words.push(address.clone());
-        for (key, value) in settings {
+        let budget = std::env::var(MEMORY_BUDGET).ok().map(|budget| ("MEMORY__BUDGET", budget));
+        for (key, value) in settings.into_iter().chain(budget) {
             words.extend(["--env".to_owned(), format!("COTERIE__{key}={value}")]);
         }
         words.extend([self.plan.image.clone(), "serve".to_owned()]);

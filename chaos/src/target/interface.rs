@@ -20,6 +20,9 @@ pub const SETTLE: &str = "2s";
 /// How long a node that leaves may take to hand over what it holds, and to end.
 pub const LEFT_WITHIN: Duration = Duration::from_secs(180);
 
+/// The only setting that nodes inherit from the environment.
+pub(super) const MEMORY_BUDGET: &str = "COTERIE__MEMORY__BUDGET";
+
 /// What a target is made from.
 #[derive(Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent needs of a scenario")]

@@ -16,7 +16,9 @@ use tokio::process::{Child, ChildStdin, Command};
 use super::backup_tool::BackupTool;
 use super::command;
 use super::disk::OwnDisk;
-use super::interface::{ANTI_ENTROPY, Build, COLLECTION, LEFT_WITHIN, Plan, SETTLE, linux_only};
+use super::interface::{
+    ANTI_ENTROPY, Build, COLLECTION, LEFT_WITHIN, MEMORY_BUDGET, Plan, SETTLE, linux_only,
+};
 use super::security_tool::SecurityTool;
 use super::volume::Volume;
 
@@ -96,6 +98,13 @@ struct Node {
 /// The library that makes a process see another time.
 fn libfaketime() -> Option<&'static str> {
     LIBFAKETIME.iter().copied().find(|path| Path::new(path).exists())
+}
+
+/// Whether a binary has the setting `memory.nodes`. Older releases refuse it.
+fn knows_memory_nodes(program: &str) -> bool {
+    let mut command = std::process::Command::new(program);
+    command.args(["config", "show", "--set", "node.name=node-0", "--set", "memory.nodes=1"]);
+    command.env_clear().output().is_ok_and(|output| output.status.success())
 }
 
 /// What keeps clocks from being set, if anything does.
@@ -257,9 +266,13 @@ impl Processes {
         command.args(&words[1..]).args(["serve", "--exit-with-parent", "--config"]).arg(&config);
         command.stdin(Stdio::piped()).stdout(said).stderr(also).kill_on_drop(true).process_group(0);
         for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("COTERIE__") {
+            if name.to_string_lossy().starts_with("COTERIE__") && name != MEMORY_BUDGET {
                 command.env_remove(name);
             }
+        }
+        // Only nodes on loopback see for themselves that they share a machine.
+        if !prefix.is_empty() && knows_memory_nodes(&program) {
+            command.env("COTERIE__MEMORY__NODES", self.nodes.len().to_string());
         }
         if let Some(library) = self.faketime {
             command.env("LD_PRELOAD", library).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");

@@ -1,16 +1,16 @@
 //! The memory budget, and how it is divided.
 
 use crate::config::Storage;
-use crate::config::cgroup::memory_limit;
+use crate::config::cgroup::Available;
 
 /// The smallest `memory.budget`.
 pub(in crate::config) const BUDGET_MIN: u64 = 128 << 20;
-/// The largest automatic budget. Other memory is not wasted: reads use the page cache too.
-const AUTO_MAX: u64 = 512 << 20;
+/// The automatic budget on a system that does not report its memory.
+const AUTO_UNKNOWN: u64 = 512 << 20;
 /// What does not scale: the binary, the threads that every node has, Merkle trees and compaction
 /// buffers.
 const PROGRAM_BYTES: u64 = 32 << 20;
-/// The memtables and caches are sized from the part of the budget above this.
+/// The memtables are sized from the part of the budget above this.
 const UNCACHED_BYTES: u64 = 64 << 20;
 /// Three memtables of the engine's largest size. Larger ones would slow down recovery.
 const MEMTABLES_MAX: u64 = 192 << 20;
@@ -18,6 +18,20 @@ const MEMTABLES_MAX: u64 = 192 << 20;
 const QUEUE_MAX: u64 = 64 << 20;
 /// With many workers, the commit queue may grow until each has this much.
 const WORKER_QUEUE_BYTES: u64 = 16 << 20;
+/// The smallest queue for each of 64 workers, which is the most that a node runs.
+const COMMIT_QUEUE_MAX: u64 = 512 << 20;
+/// A mebibyte for each member of the largest cluster.
+const PEERS_MAX: u64 = 1 << 30;
+/// Enough for 256 request threads.
+const THREADS_MAX: u64 = 512 << 20;
+/// Filters and indexes take about 3 MiB for a million keys, so this serves over a billion.
+const BLOCK_CACHE_MAX: u64 = 4 << 30;
+/// The least that stays unassigned, for memory that the allocator has not returned yet.
+const SPARE_MIN: u64 = 8 << 20;
+/// The most for each pool of the Redis port: 2,048 connections at their own limit.
+const REDIS_POOL_MAX: u64 = 512 << 20;
+/// Up to this size, each of those pools gets a quarter of the budget.
+const REDIS_POOL_SMALL: u64 = 128 << 20;
 /// Client writes in progress. A slow disk commits those of three nodes in about two seconds.
 const WRITE_WINDOW_MAX: u64 = 8 << 20;
 
@@ -25,8 +39,12 @@ const WRITE_WINDOW_MAX: u64 = 8 << 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Memory {
-    /// Bytes of resident memory; none: derived from the limit of the process.
+    /// Bytes of resident memory; none: derived from the memory that the process may use.
     pub budget: Option<u64>,
+    /// `memory.nodes`.
+    pub(in crate::config) nodes: u16,
+    /// The nodes that the addresses show to be on this machine. It applies if `nodes` is 0.
+    pub(in crate::config) local_nodes: u16,
 }
 
 /// The parts of a budget, in bytes as their users count them.
@@ -46,7 +64,14 @@ pub(crate) struct Shares {
 impl Memory {
     /// The budget in effect.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes_within(memory_limit())
+        self.bytes_within(Available::here())
+    }
+
+    /// The bytes that the Redis port may hold in requests, and again in replies. They are not part of
+    /// the budget, so they grow more slowly than the room that it leaves under a cgroup's limit.
+    pub(crate) fn redis_pool(&self) -> u64 {
+        let budget = self.bytes();
+        (budget / 4).min(REDIS_POOL_SMALL).max(budget / 16).min(REDIS_POOL_MAX)
     }
 
     /// The shares when the caches are `"auto"`.
@@ -54,50 +79,61 @@ impl Memory {
         Shares::of(self.bytes())
     }
 
-    pub(super) fn bytes_within(&self, limit: Option<u64>) -> u64 {
-        let limit = limit.unwrap_or(u64::MAX);
-        // A cgroup is also charged for the page cache and for sockets, so a quarter is left to them.
-        let automatic = (limit / 4 * 3).min(AUTO_MAX);
-        self.budget.unwrap_or(automatic).min(limit).max(BUDGET_MIN)
+    pub(super) fn bytes_within(&self, available: Available) -> u64 {
+        let automatic = match available {
+            Available::Machine(bytes) => bytes / 4,
+            // A cgroup is also charged for the page cache and for sockets.
+            Available::Cgroup(bytes) => bytes / 4 * 3,
+            Available::Unknown => AUTO_UNKNOWN,
+        };
+        let nodes = if self.nodes == 0 { self.local_nodes.max(1) } else { self.nodes };
+        let budget = self.budget.unwrap_or(automatic / u64::from(nodes));
+        budget.min(available.bytes().unwrap_or(u64::MAX)).max(BUDGET_MIN)
     }
 }
 
 impl Shares {
+    /// The record cache gets whatever the other parts leave.
     pub(super) fn of(budget: u64) -> Self {
-        let (part, sixteenth) = ((budget - UNCACHED_BYTES) / 14, budget / 16);
-        let memtables = (4 * part).min(MEMTABLES_MAX);
-        // The caches get what the memtables and the queue have no use for in a large budget.
-        let record_cache = (9 * part - memtables - (2 * part).min(QUEUE_MAX)) / 3;
-        Self {
-            memtables,
-            block_cache: 2 * record_cache,
-            record_cache,
-            commit_queue: (2 * sixteenth).min(QUEUE_MAX).max(sixteenth),
+        let sixteenth = budget / 16;
+        let others = Self {
+            memtables: ((budget - UNCACHED_BYTES) / 14 * 4).min(MEMTABLES_MAX),
+            block_cache: sixteenth.min(BLOCK_CACHE_MAX),
+            record_cache: 0,
+            commit_queue: (2 * sixteenth).min(QUEUE_MAX).max(sixteenth).min(COMMIT_QUEUE_MAX),
             // One stalled peer can take two thirds of it.
-            peers: (3 * sixteenth).min(QUEUE_MAX / 2 * 3).max(sixteenth),
-            threads: sixteenth,
-        }
+            peers: (3 * sixteenth).min(QUEUE_MAX / 2 * 3).max(sixteenth).min(PEERS_MAX),
+            threads: sixteenth.min(THREADS_MAX),
+        };
+        let spare = (budget / 64).max(SPARE_MIN);
+        Self { record_cache: budget - others.total() - spare, ..others }
     }
 
     /// Applies the configured cache sizes and the threads' actual need. Both may exceed their
     /// shares, and the caches shrink as far as the total exceeds `limit`.
     pub(super) fn adjusted(self, storage: &Storage, threads: u64, limit: Option<u64>) -> Self {
         let others = Self { block_cache: 0, record_cache: 0, threads, ..self };
-        let room = limit.unwrap_or(u64::MAX).saturating_sub(others.total()) / 5 * 4;
+        let room = limit.unwrap_or(u64::MAX).saturating_sub(others.total());
         // Without its filters and indexes in memory, a node is too slow to be of use.
-        let room = u128::from(room.max(self.block_cache + self.record_cache));
-        let wanted = u128::from(storage.cache) + u128::from(storage.record_cache);
+        let room = room.max(resident(self.block_cache) + self.record_cache);
+        let (cache, mut record_cache) = (storage.cache, storage.record_cache);
+        if record_cache == self.record_cache {
+            // An automatic record cache makes way for a configured block cache.
+            record_cache =
+                room.saturating_sub(resident(cache)).clamp(record_cache / 8, record_cache);
+        }
+        let wanted = (u128::from(cache) * 5).div_ceil(4) + u128::from(record_cache);
+        let room = u128::from(room);
         let fit = |bytes: u64| {
             u64::try_from(u128::from(bytes) * room / wanted.max(room)).unwrap_or(bytes)
         };
-        Self { block_cache: fit(storage.cache), record_cache: fit(storage.record_cache), ..others }
+        Self { block_cache: fit(cache), record_cache: fit(record_cache), ..others }
     }
 
-    /// The resident memory when every part is full. The allocator rounds the entries of memtables
-    /// and caches up by as much as a quarter.
+    /// The resident memory when every part is full. The record cache counts its own overhead.
     pub(super) fn total(&self) -> u64 {
-        let entries = self.memtables + self.block_cache + self.record_cache;
-        PROGRAM_BYTES + entries + entries / 4 + self.commit_queue + self.peers + self.threads
+        let engine = resident(self.memtables) + resident(self.block_cache);
+        PROGRAM_BYTES + engine + self.record_cache + self.commit_queue + self.peers + self.threads
     }
 
     /// The part of the commit queue that each of `workers` may fill.
@@ -115,4 +151,10 @@ impl Shares {
     pub(crate) fn write_window(&self) -> u64 {
         (self.commit_queue / 4).min(WRITE_WINDOW_MAX)
     }
+}
+
+/// The memory that `bytes` of the engine's entries take. The allocator rounds them up by as much as
+/// a quarter.
+fn resident(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes.div_ceil(4))
 }

@@ -22,7 +22,7 @@ pub use self::memory::Memory;
 pub(crate) use self::memory::Shares;
 pub(crate) use self::threads::Threads;
 use super::Settings;
-use super::cgroup::memory_limit;
+use super::cgroup::Available;
 
 /// What each part of a node may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,8 +35,7 @@ pub(crate) struct Budget {
 /// What the system gives this process.
 #[derive(Clone, Copy, Debug)]
 struct Machine {
-    /// Bytes, if known.
-    memory: Option<u64>,
+    memory: Available,
     cpus: usize,
     open_files: usize,
 }
@@ -45,7 +44,7 @@ impl Budget {
     /// The budget of a node with these settings in this process.
     pub(crate) fn of(settings: &Settings) -> Self {
         let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
-        Self::on(Machine { memory: memory_limit(), cpus, open_files: files::limit() }, settings)
+        Self::on(Machine { memory: Available::here(), cpus, open_files: files::limit() }, settings)
     }
 
     /// Like [`Self::of`], for a node that is about to start. It first raises the soft limit on open
@@ -59,7 +58,7 @@ impl Budget {
     /// Logs the budget, and warns of settings that do not fit the machine.
     pub(crate) fn log(&self, settings: &Settings) {
         tracing::debug!(budget = ?self, "divided memory, threads and open files");
-        if let Some(limit) = memory_limit() {
+        if let Some(limit) = Available::here().bytes() {
             let budget = settings.memory.budget.unwrap_or(BUDGET_MIN);
             if budget > limit {
                 let in_effect = settings.memory.bytes();
@@ -84,7 +83,7 @@ impl Budget {
         let files = Files::of(machine.open_files, cluster_size(settings), &threads);
         let has_redis = settings.redis().listen.is_some();
         Self {
-            memory: shares.adjusted(&settings.storage, threads.bytes(), machine.memory),
+            memory: shares.adjusted(&settings.storage, threads.bytes(), machine.memory.bytes()),
             threads,
             files: if has_redis { files.with_redis(machine.open_files) } else { files },
         }

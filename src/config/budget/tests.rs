@@ -6,7 +6,7 @@ const MEMORY_LIMITS_MIB: [u64; 14] =
 const CPUS: [usize; 12] = [1, 2, 3, 4, 6, 8, 16, 24, 48, 64, 128, 256];
 
 fn machine(memory_mib: u64, cpus: usize, open_files: usize) -> Machine {
-    Machine { memory: Some(memory_mib * MIB), cpus, open_files }
+    Machine { memory: Available::Cgroup(memory_mib * MIB), cpus, open_files }
 }
 
 /// Settings as `machine` would load them: automatic caches follow its memory, not this host's.
@@ -14,7 +14,7 @@ fn settings(machine: Machine, budget: Option<u64>) -> Settings {
     static DEFAULT: std::sync::LazyLock<Settings> =
         std::sync::LazyLock::new(|| Settings::from_text("node.name = \"node-0\"", "test").unwrap());
     let mut settings = DEFAULT.clone();
-    settings.memory.budget = budget;
+    settings.memory = Memory { budget, ..Memory::default() };
     let shares = Shares::of(settings.memory.bytes_within(machine.memory));
     (settings.storage.cache, settings.storage.record_cache) =
         (shares.block_cache, shares.record_cache);
@@ -26,10 +26,41 @@ fn machines() -> impl Iterator<Item = Machine> {
 }
 
 #[test]
-fn the_automatic_budget_stays_below_the_limit() {
-    let budget = |mib: u64| Memory::default().bytes_within(Some(mib * MIB)) / MIB;
-    assert_eq!([64, 256, 512, 1024, 65_536].map(budget), [128, 192, 384, 512, 512]);
-    assert_eq!(Memory::default().bytes_within(None), 512 * MIB);
+fn the_automatic_budget_is_a_quarter_of_the_machine_or_most_of_a_cgroup() {
+    let budgets = |kind: fn(u64) -> Available| {
+        [64, 256, 1024, 65_536].map(|mib| Memory::default().bytes_within(kind(mib * MIB)) / MIB)
+    };
+    assert_eq!(budgets(Available::Machine), [128, 128, 256, 16_384]);
+    assert_eq!(budgets(Available::Cgroup), [128, 192, 768, 49_152]);
+    assert_eq!(Memory::default().bytes_within(Available::Unknown), 512 * MIB);
+}
+
+#[test]
+fn nodes_on_one_machine_divide_only_the_automatic_budget() {
+    let budget = |budget, nodes, local_nodes| {
+        Memory { budget, nodes, local_nodes }.bytes_within(Available::Machine(24_576 * MIB)) / MIB
+    };
+    assert_eq!([budget(None, 0, 3), budget(None, 1, 3), budget(None, 6, 1)], [2048, 6144, 1024]);
+    assert_eq!(budget(None, 100, 1), 128);
+    assert_eq!(budget(Some(4096 * MIB), 6, 3), 4096);
+}
+
+#[test]
+fn the_record_cache_gets_most_of_a_large_budget_and_some_of_any() {
+    for mib in (128..4096).chain([6144, 1 << 18, 1 << 40]) {
+        let shares = Shares::of(mib * MIB);
+        let least = if mib >= 1536 { mib / 2 } else { mib / 20 };
+        assert!(shares.record_cache >= least * MIB && shares.total() < mib * MIB, "{shares:?}");
+    }
+}
+
+#[test]
+fn an_automatic_record_cache_makes_way_for_a_configured_block_cache() {
+    let machine = machine(4096, 2, 1 << 20);
+    let mut settings = settings(machine, None);
+    settings.storage.cache = 2048 * MIB;
+    let memory = Budget::on(machine, &settings).memory;
+    assert_eq!((memory.block_cache, memory.total()), (2048 * MIB, 4096 * MIB));
 }
 
 #[test]
@@ -41,7 +72,7 @@ fn memory_and_threads_fit_the_budget_on_every_machine() {
             let budget @ Budget { memory, threads, .. } = Budget::on(machine, &settings);
             let bytes = settings.memory.bytes_within(machine.memory);
             let case = format!("{machine:?}, {given:?}: {budget:?}");
-            assert!(memory.total() <= bytes && Some(bytes) <= machine.memory, "{case}");
+            assert!(memory.total() <= bytes && Some(bytes) <= machine.memory.bytes(), "{case}");
             assert_eq!(memory.block_cache, settings.storage.cache, "{case}");
 
             let each = memory.commit_queue_each(threads.workers);
@@ -66,7 +97,8 @@ fn configured_caches_are_kept_as_far_as_they_fit_the_limit() {
             let automatic = Budget::on(machine, &settings).memory;
             (settings.storage.cache, settings.storage.record_cache) = (cache, record_cache);
             let memory = Budget::on(machine, &settings).memory;
-            let (limit, case) = (machine.memory.unwrap(), format!("{machine:?}: {memory:?}"));
+            let (limit, case) =
+                (machine.memory.bytes().unwrap(), format!("{machine:?}: {memory:?}"));
             assert!(memory.total() <= limit, "{case}");
             let is_kept = (memory.block_cache, memory.record_cache) == (cache, record_cache);
             assert!(is_kept || memory.total() > limit - MIB, "{case}");
@@ -118,7 +150,7 @@ fn open_files_fit_every_accepted_limit() {
 fn the_manual_shows_the_actual_shares() {
     let manual = include_str!("../../../docs/configuration.md");
     let mut rows = Vec::new();
-    for (name, mib) in [("128 MiB", 128), ("256 MiB", 256), ("512 MiB", 512), ("2 GiB", 2048)] {
+    for (name, mib) in [("128 MiB", 128), ("512 MiB", 512), ("2 GiB", 2048), ("8 GiB", 8192)] {
         let machine = machine(1 << 20, 256, 1 << 20);
         let Budget { memory, threads, .. } =
             Budget::on(machine, &settings(machine, Some(mib * MIB)));

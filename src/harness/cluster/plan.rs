@@ -248,6 +248,8 @@ mod tests {
             assert_eq!(settings.bootstrap.founders.len(), 5);
             assert_eq!(settings.bootstrap.seeds.len(), 4);
             assert_eq!(settings.replication.replicas, 3);
+            let fifth = Settings::from_text("node.name = \"node-0\"\nmemory.nodes = 5", "test");
+            assert_eq!(settings.memory.bytes(), fifth.unwrap().memory.bytes());
             assert_eq!(settings.storage.durability, crate::store::Durability::Buffered);
         }
     }

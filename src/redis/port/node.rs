@@ -18,8 +18,6 @@ use crate::redis::program::Limits;
 use crate::redis::reply::Error;
 use crate::redis::table::{Access, COMMANDS, Command};
 
-/// Requests and replies may each take this part of the memory budget.
-const BUDGET_DIVISOR: u64 = 4;
 /// The port starts at most this part of `limits.in_flight`, and queues the rest. The core refuses
 /// requests at that limit, and also counts those of gRPC clients and of other nodes.
 const IN_FLIGHT_DIVISOR: usize = 8;
@@ -67,8 +65,7 @@ impl<B: Backend> Node<B> {
         let (redis, telemetry) = (settings.redis().clone(), &settings.telemetry);
         let limits =
             Limits { value_bytes: settings.limits.value_bytes, script_time: redis.script_time };
-        let pool_bytes =
-            usize::try_from(settings.memory.bytes() / BUDGET_DIVISOR).unwrap_or(usize::MAX);
+        let pool_bytes = usize::try_from(settings.memory.redis_pool()).unwrap_or(usize::MAX);
         let pool = || Pool::new(pool_bytes.max(2 * limits.message_bytes()));
         let address = settings.redis_address().unwrap_or_default();
         let (ratio, slow) = (telemetry.sample_ratio, telemetry.slow_request);
