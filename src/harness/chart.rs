@@ -13,7 +13,8 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use super::bench::row::Row;
-use super::bench::sizes::outcome::{self, Outcome};
+use super::bench::sizes::outcome::Outcome;
+use super::bench::summary;
 use crate::term;
 
 /// Pixels of the picture's parts.
@@ -27,6 +28,12 @@ const TOP: f64 = 58.0;
 const BOTTOM: f64 = 34.0;
 /// The height of a line in the chart by size.
 const LINE: f64 = 22.0;
+/// The workloads of that chart, as they are laid out.
+const PANELS: [[&str; 2]; 3] = [
+    ["get", "set"],
+    ["redis GET", "redis SET"],
+    ["redis INCR of one key", "redis SET, 500 connections"],
+];
 
 /// Classes rather than variables: not every program that shows pictures knows those.
 const STYLE: &str = "\
@@ -53,56 +60,66 @@ pub fn svg(rows: &[Row]) -> String {
     let mut out = start(&format!("Throughput and latency of {} measurements", rows.len()), height);
     let decades = Decades::of(rows);
     head(&decades, height, &mut out);
-    let most = rows.iter().map(|row| row.per_second).fold(1.0, f64::max);
+    let most = rows.iter().map(|row| row.summary.per_second).fold(1.0, f64::max);
     for (at, row) in rows.iter().enumerate() {
         let middle = TOP + ROW * (at as f64 + 0.5);
-        bar(row, row.per_second / most, middle, &mut out);
+        bar(row, row.summary.per_second / most, middle, &mut out);
         latencies(row, &decades, middle, &mut out);
     }
     out.push_str("</svg>\n");
     out
 }
 
-/// The throughput of gets and of sets: a group of bars for each size, and a bar for each system.
+/// Throughput over gRPC and over RESP: a panel for each workload, with a bar for each size and system.
 #[must_use]
 pub fn by_size(outcomes: &[Outcome]) -> String {
-    let panels = [("get", LABELS), ("set", LABELS + (WIDTH - LABELS) / 2.0)];
-    let is_shown = |outcome: &&Outcome| panels.iter().any(|(name, _)| outcome.workload == *name);
-    let shown: Vec<&Outcome> = outcomes.iter().filter(is_shown).collect();
-    let most = |name: &str| {
-        let rates = shown.iter().filter(|it| it.workload == name).filter_map(|it| it.per_second);
-        rates.fold(1.0, f64::max)
-    };
-    // Coterie comes first in each group.
-    let lines: BTreeSet<_> =
-        shown.iter().map(|it| (it.size, it.system != "coterie", it.system.as_str())).collect();
-    let (mut body, mut y, mut group) = (String::new(), TOP / 2.0, None);
-    for (name, left) in panels {
-        text(left, y, "", &format!("{name}s per second"), &mut body);
-    }
-    for (size, _, system) in lines {
-        y += LINE;
-        if group.replace(size) != Some(size) {
-            y += LINE / 2.0;
-            text(16.0, y, "", &size.to_string(), &mut body);
-        }
-        text(LABELS - 12.0, y, "class=\"faint\" text-anchor=\"end\"", system, &mut body);
-        let colour = match system {
-            "coterie" => "own",
-            "echo" | "baseline" => "echo",
-            _ => "peer",
-        };
-        for (name, left) in panels {
-            let is_it =
-                |it: &&&Outcome| it.workload == name && it.size == size && it.system == system;
-            let Some(rate) = shown.iter().find(is_it).and_then(|it| it.per_second) else {
-                continue;
-            };
-            let width = rect(left, y - 4.0, LATENCIES * rate / most(name), colour, &mut body);
-            text(left + width + 8.0, y, "", &outcome::rate(rate), &mut body);
-        }
+    let (mut body, mut y) = (String::new(), 0.0);
+    for workloads in PANELS {
+        y = panels(workloads, outcomes, y, &mut body);
     }
     format!("{}{body}</svg>\n", start("Throughput by data size", y + LINE))
+}
+
+/// Draws two panels side by side below `y`, each to its own scale. Returns where they end.
+fn panels(workloads: [&str; 2], outcomes: &[Outcome], mut y: f64, out: &mut String) -> f64 {
+    let shown = || outcomes.iter().filter(|it| workloads.contains(&it.workload.as_str()));
+    // Coterie comes first in each group.
+    let lines: BTreeSet<_> =
+        shown().map(|it| (it.size, !it.system.starts_with("coterie"), &it.system)).collect();
+    if lines.is_empty() {
+        return y;
+    }
+    let panels = [(workloads[0], LABELS), (workloads[1], LABELS + (WIDTH - LABELS) / 2.0)];
+    y += 1.75 * LINE;
+    for (name, left) in panels {
+        let title = name
+            .strip_prefix("redis")
+            .map_or_else(|| format!("gRPC {name}"), |it| format!("Redis{it}"));
+        text(left, y, "style=\"font-weight: 600\"", &title, out);
+    }
+    let mut group = None;
+    for (size, is_other, system) in lines {
+        y += LINE;
+        if group.replace(size) != Some(size) {
+            y += LINE / 4.0;
+            text(16.0, y, "", &size.to_string(), out);
+        }
+        text(LABELS - 12.0, y, "class=\"faint\" text-anchor=\"end\"", system, out);
+        let colour = match system.as_str() {
+            "echo" | "baseline" => "echo",
+            _ if is_other => "peer",
+            _ => "own",
+        };
+        for (name, left) in panels {
+            let panel = || shown().filter(move |it| it.workload == name);
+            let most = panel().filter_map(|it| it.per_second).fold(1.0, f64::max);
+            let own = panel().find(|it| it.size == size && it.system == *system);
+            let Some(rate) = own.and_then(|it| it.per_second) else { continue };
+            let width = rect(left, y - 4.0, LATENCIES * rate / most, colour, out);
+            text(left + width + 8.0, y, "", &summary::rate(rate), out);
+        }
+    }
+    y
 }
 
 /// The opening tag, the style and the background.
@@ -157,21 +174,23 @@ fn bar(row: &Row, part: f64, middle: f64, out: &mut String) {
     text(LABELS - 12.0, middle + 12.0, &format!("class=\"faint\" {end}"), &load, out);
     let colour = if conditions.n == 0 { "echo" } else { "own" };
     let width = rect(LABELS, middle, BARS * part, colour, out);
-    let rate = format!("{:.0}", row.per_second);
+    let rate = format!("{:.0}", row.summary.per_second);
     text(LABELS + width + 8.0, middle + 4.0, "", &rate, out);
 }
 
 fn latencies(row: &Row, decades: &Decades, middle: f64, out: &mut String) {
     let left = LABELS + BARS + GAP;
     let x = |micros: f64| left + LATENCIES * decades.part(micros);
-    let (from, to) = (x(row.p50_us), x(row.p999_us));
+    let (from, to) = (x(row.summary.p50_us), x(row.summary.p999_us));
     let _ = writeln!(
         out,
         "<line x1=\"{from:.1}\" y1=\"{middle:.1}\" x2=\"{to:.1}\" y2=\"{middle:.1}\" \
          class=\"span\"/>"
     );
     let colour = if row.conditions.n == 0 { "echo" } else { "own" };
-    for (micros, colour) in [(row.p50_us, colour), (row.p99_us, colour), (row.p999_us, "tail")] {
+    for (micros, colour) in
+        [(row.summary.p50_us, colour), (row.summary.p99_us, colour), (row.summary.p999_us, "tail")]
+    {
         let _ = writeln!(
             out,
             "<circle cx=\"{:.1}\" cy=\"{middle:.1}\" r=\"5\" class=\"{colour}\">\
@@ -192,8 +211,8 @@ impl Decades {
     #[expect(clippy::cast_possible_truncation, reason = "a latency has a few digits")]
     fn of(rows: &[Row]) -> Self {
         let power = |micros: f64| micros.max(1.0).log10();
-        let first = rows.iter().map(|row| power(row.p50_us)).fold(f64::INFINITY, f64::min);
-        let last = rows.iter().map(|row| power(row.p999_us)).fold(0.0, f64::max);
+        let first = rows.iter().map(|row| power(row.summary.p50_us)).fold(f64::INFINITY, f64::min);
+        let last = rows.iter().map(|row| power(row.summary.p999_us)).fold(0.0, f64::max);
         let first = if first.is_finite() { first.floor() as i32 } else { 0 };
         Self { first, last: (last.ceil() as i32).max(first + 1) }
     }
@@ -242,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn the_chart_by_size_has_a_bar_for_each_get_and_set() {
+    fn the_chart_by_size_has_a_bar_for_each_grpc_and_redis_workload() {
         let outcome = |workload, system, size: &str| Outcome {
             per_second: Some(1500.0),
             ..Outcome::new(workload, system, size.parse().unwrap())
@@ -251,9 +270,11 @@ mod tests {
             outcome("get", "etcd", "1M"),
             outcome("set", "coterie", "1M"),
             outcome("get", "coterie", "20k"),
+            outcome("redis SET", "valkey", "1M"),
             outcome("import", "coterie", "10M"),
         ]);
-        assert_eq!(picture.matches("1,500/s").count(), 3, "{picture}");
+        assert_eq!(picture.matches("1,500/s").count(), 4, "{picture}");
+        assert!(picture.contains(">Redis SET<") && !picture.contains("INCR"));
         assert!(picture.find("20,000 ×").unwrap() < picture.find("1,000,000 ×").unwrap());
         assert!(!picture.contains("10,000,000") && !by_size(&[]).contains("NaN"));
     }

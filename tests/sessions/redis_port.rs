@@ -194,5 +194,23 @@ async fn the_redis_row_of_bench_measures_four_workloads_without_errors() {
     assert_eq!(workloads, ["import", "redis GET", "redis INCR of one key", "redis SET", set_many]);
     for outcome in outcomes {
         assert_eq!(outcome["system"], "coterie-redis", "{outcome}");
+        assert!(outcome["cpu_us"].is_f64() && outcome["memory_budget_bytes"].is_u64(), "{outcome}");
     }
+}
+
+#[tokio::test]
+async fn the_batching_row_of_bench_reports_a_ratio_for_gets_and_for_sets() {
+    let (_turn, folder) = (turn::shared().await, folder());
+    let line = format!(
+        "COTERIE__TIMEOUTS__REPLICA=5s coterie bench --data bench --rows batching --sizes 200 \
+         --pairs 1 --warm-up 0s --duration 500ms --port {} -o json",
+        free_port()
+    );
+    let said = Session::new(folder.path(), String::new()).unrecorded(&line).await.exits(0);
+    let report: serde_json::Value = serde_json::from_str(&said.out).unwrap();
+    let outcomes = report["outcomes"].as_array().unwrap();
+    assert_eq!(outcomes.len(), 5, "no peer takes part, so only Coterie is loaded: {report}");
+    let compared = outcomes.iter().filter(|it| it["ratio_of"] == "batched");
+    let workloads: Vec<_> = compared.map(|it| it["workload"].as_str().unwrap()).collect();
+    assert_eq!(workloads, ["Rust client get", "Rust client set"]);
 }

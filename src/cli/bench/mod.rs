@@ -15,12 +15,13 @@ use super::args::{self, Consistency, Target as Addresses};
 use super::exit::{self, Coded, Exit};
 use crate::harness::bench::book::{SEQUENCE_BYTES, Verified};
 use crate::harness::bench::compare::{self, Comparison};
-use crate::harness::bench::pairs::{self, PAIRS_FOR_A_CLAIM};
 use crate::harness::bench::request::Workload;
 use crate::harness::bench::row::{self, Row};
+use crate::harness::bench::series;
 use crate::harness::bench::servers::Servers;
 use crate::harness::bench::side::{Access, Own, Side, Who};
 use crate::harness::bench::suite;
+use crate::harness::bench::summary::PAIRS_FOR_A_CLAIM;
 use crate::harness::bench::target::Shape;
 use crate::harness::chart;
 use crate::harness::cluster::Durability;
@@ -205,7 +206,7 @@ async fn run(args: BenchArgs) -> anyhow::Result<Exit> {
 
 async fn suite_of(args: &BenchArgs) -> anyhow::Result<Report> {
     let shape = args.shape(args.clients[0]);
-    let takes = pairs::takes(&shape, suite::CASES, args.pairs);
+    let takes = series::takes(&shape, suite::CASES, args.pairs);
     term::note(format_args!("estimated run time: {}", term::span(takes)));
     let rows = suite::suite(&shape, args.port, args.pairs).await?;
     if (args.pairs as usize) < PAIRS_FOR_A_CLAIM {
@@ -218,7 +219,7 @@ async fn suite_of(args: &BenchArgs) -> anyhow::Result<Report> {
 
 async fn compared(args: &BenchArgs, differences: &[Difference]) -> anyhow::Result<Report> {
     let a = args.side(args.workload[0], args.clients[0])?;
-    let takes = pairs::takes(&a.shape, 2, args.pairs);
+    let takes = series::takes(&a.shape, 2, args.pairs);
     term::note(format_args!("estimated run time: {}", term::span(takes)));
     let b = difference::but_for(&a, differences).map_err(anyhow::Error::msg)?;
     let secure = differences.iter().rev().find_map(|difference| match difference {
@@ -329,7 +330,7 @@ impl BenchArgs {
 impl Report {
     fn is_sound(&self) -> bool {
         let verified = self.verified.is_none_or(|verified| verified.holds());
-        verified && self.rows.iter().all(|row| row.errors == 0)
+        verified && self.rows.iter().all(|row| row.summary.errors == 0)
     }
 
     fn print(&self) -> anyhow::Result<()> {
@@ -351,7 +352,7 @@ impl Report {
         }
         term::line(row::render(&self.rows))?;
         for row in &self.rows {
-            if let Some(error) = &row.first_error {
+            if let Some(error) = &row.summary.first_error {
                 term::note(format_args!("{}: {error}", row.conditions.workload));
             }
         }

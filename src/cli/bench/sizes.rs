@@ -86,7 +86,7 @@ impl SizesArgs {
     }
 }
 
-/// Runs the benchmark, and prints the tables or this run's outcomes.
+/// Runs the benchmark, and prints the table or this run's outcomes.
 pub async fn measure(options: &Options, output: Output) -> anyhow::Result<Exit> {
     let results = Box::pin(run::run(options)).await?;
     exit::told(match output {

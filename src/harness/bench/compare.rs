@@ -1,12 +1,11 @@
 //! `bench --compare`: two configurations in turns, and how one relates to the other.
 
-use anyhow::Context as _;
 use serde::Serialize;
 
-use super::pairs::{self, Ratio};
 use super::row::{Conditions, Row};
-use super::servers::Servers;
+use super::servers;
 use super::side::{Access, Side};
+use super::summary::{Figure, Ratio};
 use crate::harness::load::Measured;
 
 /// What came of it.
@@ -40,30 +39,15 @@ pub async fn compare(
     differences: Vec<String>,
     count: u32,
 ) -> anyhow::Result<Comparison> {
-    let of_a = Servers::start(&a.who, &a.shape, for_a).await.context("starting A")?;
-    let other;
-    let of_b = if a.who == b.who && for_a.secure == for_b.secure {
-        &of_a
-    } else {
-        other = Servers::start(&b.who, &b.shape, for_b).await.context("starting B")?;
-        &other
-    };
-    let to_a = of_a.target(&a.shape, for_a).await?;
-    let to_b = of_b.target(&b.shape, for_b).await?;
-    let cases = [("measuring A".to_owned(), &to_a, a), ("measuring B".to_owned(), &to_b, b)];
-    let runs = pairs::run("compare", &cases, count).await?;
-    let conditions = [of_a.conditions(a, for_a), of_b.conditions(b, for_b)];
-    Ok(Comparison::of(conditions, [&runs[0], &runs[1]], differences))
+    let measured = servers::measure("compare", &[("A", a, for_a), ("B", b, for_b)], count).await?;
+    let (a, b) = (&measured[0], &measured[1]);
+    Ok(Comparison::of([a.0.clone(), b.0.clone()], [&a.1, &b.1], differences))
 }
 
 impl Comparison {
     fn of(conditions: [Conditions; 2], [a, b]: [&[Measured]; 2], differences: Vec<String>) -> Self {
-        let mean = |runs: &[Measured], figure: &dyn Fn(&Measured) -> f64| {
-            runs.iter().map(figure).sum::<f64>() / runs.len() as f64
-        };
-        let ratio =
-            |figure: &dyn Fn(&Measured) -> f64| Ratio::of_runs(b, a, |runs| mean(runs, figure));
-        let per_second = Ratio::of_runs(b, a, pairs::rate);
+        let ratio = |figure| Ratio::of_runs(b, a, figure);
+        let per_second = ratio(Figure::Rate);
         let mut doubts: Vec<String> = per_second.iter().filter_map(Ratio::doubt).collect();
         doubts.extend(promise(&conditions));
         let [of_a, of_b] = conditions;
@@ -71,9 +55,9 @@ impl Comparison {
             rows: [Row::of(of_a, a), Row::of(of_b, b)],
             differences,
             per_second,
-            p50: ratio(&|run| run.micros(0.5)),
-            p99: ratio(&|run| run.micros(0.99)),
-            cpu: ratio(&|run| run.cpu_micros().unwrap_or(f64::NAN)),
+            p50: ratio(Figure::P50),
+            p99: ratio(Figure::P99),
+            cpu: ratio(Figure::Cpu),
             doubts,
         }
     }

@@ -97,6 +97,12 @@ impl Etcd {
         Ok(self.range(prefix, end.into()).await?.len())
     }
 
+    /// Reads consecutive keys as one range, and returns how many exist.
+    pub async fn get_consecutive(&mut self, keys: &[Bytes]) -> Result<usize, Status> {
+        let (Some(first), Some(last)) = (keys.first(), keys.last()) else { return Ok(0) };
+        Ok(self.range(first.clone(), [last, &b"\0"[..]].concat().into()).await?.len())
+    }
+
     /// Writes a key.
     pub async fn put(&mut self, key: Bytes, value: Bytes) -> Result<(), Status> {
         self.call("/etcdserverpb.KV/Put", PutRequest { key, value }).await

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use tonic::Status;
 
 use super::etcd::Etcd;
-use super::valkey::Valkey;
+use super::resp::Pool;
+use super::valkey;
 use crate::client::{Client, Connection};
 use crate::proto::kv_client::KvClient;
 use crate::proto::{self, Consistency, batch_get_result, batch_set_result};
@@ -18,8 +19,10 @@ pub enum Link {
     Client(Client),
     /// One etcd member.
     Etcd(Etcd),
-    /// A Valkey primary, or a node's Redis port.
-    Valkey(Valkey),
+    /// A Valkey primary.
+    Valkey(Pool),
+    /// A node's Redis port, which by itself replies only after two disks have a write.
+    Redis(Pool),
 }
 
 impl Link {
@@ -41,7 +44,7 @@ impl Link {
                 Ok(Box::pin(client.get(key)).await.map_err(failed)?.map(|got| got.value))
             }
             Self::Etcd(etcd) => etcd.get(key).await,
-            Self::Valkey(valkey) => valkey.get(&key).await,
+            Self::Valkey(pool) | Self::Redis(pool) => pool.get(&key).await,
         }
     }
 
@@ -62,30 +65,44 @@ impl Link {
                 Box::pin(client.set(key, value)).await.map(drop).map_err(failed)
             }
             Self::Etcd(etcd) => etcd.put(key, value).await,
-            Self::Valkey(valkey) => valkey.write(&[b"SET", &key, &value]).await,
+            Self::Valkey(pool) => valkey::write(pool, &[b"SET", &key, &value]).await,
+            Self::Redis(pool) => pool.call(&[&[b"SET", &key, &value]]).await.map(drop),
         }
     }
 
     /// Adds 1 to a counter.
     pub async fn increment(&mut self, key: &[u8]) -> Result<(), Status> {
-        let Self::Valkey(valkey) = self else {
-            return Err(Status::unimplemented("the benchmark increments only over RESP"));
-        };
-        valkey.write(&[b"INCR", key]).await
+        match self {
+            Self::Valkey(pool) => valkey::write(pool, &[b"INCR", key]).await,
+            Self::Redis(pool) => pool.call(&[&[b"INCR", key]]).await.map(drop),
+            Self::Grpc(_) | Self::Client(_) | Self::Etcd(_) => {
+                Err(Status::unimplemented("the benchmark increments only over RESP"))
+            }
+        }
     }
 
-    /// Reads several keys in one call. Fails unless all are found.
+    /// Reads several keys, which for etcd must be consecutive. Fails unless all are found.
     pub async fn get_many(&mut self, keys: Vec<Bytes>, level: Consistency) -> Result<(), Status> {
         let (asked, consistency) = (keys.len(), level.into());
-        let is_complete = if let Self::Valkey(valkey) = self {
-            valkey.get_many(&keys).await? == asked
-        } else {
-            let request = proto::BatchGetRequest { keys, consistency, ..Default::default() };
-            let results = self.kv()?.batch_get(request).await?.into_inner().results;
-            let found = |result: &proto::BatchGetResult| matches!(&result.result, Some(batch_get_result::Result::Ok(answer)) if answer.found);
-            results.len() == asked && results.iter().all(found)
+        let found = match self {
+            Self::Valkey(pool) | Self::Redis(pool) => pool.get_many(&keys).await?,
+            Self::Etcd(etcd) => etcd.get_consecutive(&keys).await?,
+            Self::Grpc(_) | Self::Client(_) => {
+                let request = proto::BatchGetRequest { keys, consistency, ..Default::default() };
+                let mut found = 0;
+                for result in self.kv()?.batch_get(request).await?.into_inner().results {
+                    match result.result {
+                        Some(batch_get_result::Result::Ok(got)) => found += usize::from(got.found),
+                        Some(batch_get_result::Result::Error(error)) => {
+                            return Err(Status::new(error.code.into(), error.message));
+                        }
+                        None => {}
+                    }
+                }
+                found
+            }
         };
-        if is_complete {
+        if found == asked {
             Ok(())
         } else {
             Err(Status::not_found("a batch read did not return every key"))
@@ -100,7 +117,8 @@ impl Link {
     ) -> Result<(), Status> {
         let kv = match self {
             Self::Etcd(etcd) => return etcd.put_many(records).await,
-            Self::Valkey(valkey) => return valkey.set_many(&records).await,
+            Self::Valkey(pool) => return valkey::set_many(pool, &records).await,
+            Self::Redis(pool) => return pool.set_many(&records).await,
             Self::Grpc(_) | Self::Client(_) => self.kv()?,
         };
         let entry = |(key, value)| proto::BatchSetEntry { key, value, ..Default::default() };
@@ -130,8 +148,8 @@ impl Link {
     pub async fn scan(&mut self, prefix: Bytes) -> Result<usize, Status> {
         let kv = match self {
             Self::Etcd(etcd) => return etcd.scan(prefix).await,
-            Self::Valkey(valkey) => return valkey.scan(&prefix).await,
-            Self::Grpc(_) | Self::Client(_) => self.kv()?,
+            Self::Valkey(pool) => return valkey::scan(pool, &prefix).await,
+            Self::Grpc(_) | Self::Client(_) | Self::Redis(_) => self.kv()?,
         };
         let request = proto::ScanRequest { prefix, ..Default::default() };
         let (mut pages, mut found) = (kv.scan(request).await?.into_inner(), 0);
@@ -151,7 +169,7 @@ impl Link {
     fn kv(&mut self) -> Result<&mut KvClient<Connection>, Status> {
         match self {
             Self::Grpc(kv) => Ok(kv),
-            Self::Client(_) | Self::Etcd(_) | Self::Valkey(_) => {
+            Self::Client(_) | Self::Etcd(_) | Self::Valkey(_) | Self::Redis(_) => {
                 Err(Status::unimplemented("the benchmark sends this request only over gRPC"))
             }
         }

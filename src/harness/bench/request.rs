@@ -127,8 +127,14 @@ impl Data {
 
     /// The key with this number.
     pub fn key(&self, at: usize) -> Bytes {
-        let width = self.key_bytes.saturating_sub(PREFIX.len());
-        format!("{PREFIX}{at:0width$}").into()
+        // With an exact capacity and without `format!`, this is one allocation for each request.
+        let digits = at.checked_ilog10().unwrap_or(0) as usize + 1;
+        let (mut key, mut rest) = (vec![b'0'; self.key_bytes.max(PREFIX.len() + digits)], at);
+        key[..PREFIX.len()].copy_from_slice(PREFIX.as_bytes());
+        for digit in key.iter_mut().rev().take(digits) {
+            (*digit, rest) = (b"0123456789"[rest % 10], rest / 10);
+        }
+        key.into()
     }
 
     /// A random value.
@@ -255,6 +261,7 @@ mod tests {
             let choice = Choice::new(Distribution::Uniform, 1000);
             let data = Data::new(1000, bytes, 64, choice, None);
             assert!((0..1000).all(|at| data.key(at).len() == bytes && data.value().len() == 64));
+            assert_eq!(data.key(907), format!("bench-{:01$}", 907, bytes - PREFIX.len()));
             assert!((0..10).any(|_| data.value() != data.value()));
         }
     }

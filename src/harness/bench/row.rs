@@ -1,11 +1,9 @@
 //! Rows of results: what was measured, under which conditions.
 
-use std::time::Duration;
-
 use serde::Serialize;
 
-use super::pairs::{Ratio, median};
 use super::request::Workload;
+use super::summary::{Ratio, Summary, time};
 use super::target::Shape;
 use crate::harness::load::Measured;
 use crate::proto::{Consistency, StatusResponse};
@@ -58,24 +56,9 @@ pub struct Row {
     /// What was measured.
     #[serde(flatten)]
     pub conditions: Conditions,
-    /// Requests (of batches: keys) a second: the median, if it was measured several times.
-    pub per_second: f64,
-    /// The best of them.
-    pub per_second_peak: f64,
-    /// Microseconds.
-    pub p50_us: f64,
-    /// Microseconds.
-    pub p99_us: f64,
-    /// Microseconds.
-    pub p999_us: f64,
-    /// Processor time of the nodes for each request (of batches: key), in microseconds.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub cpu_us: Option<f64>,
-    /// Requests that failed.
-    pub errors: u64,
-    /// The first of them.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub first_error: Option<String>,
+    /// Its figures.
+    #[serde(flatten)]
+    pub summary: Summary,
     /// The rate divided by that of the echo servers with as many requests under way.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to_echo: Option<Ratio>,
@@ -181,21 +164,7 @@ impl Row {
     /// The medians of runs under the same conditions, at least one.
     #[must_use]
     pub fn of(conditions: Conditions, runs: &[Measured]) -> Self {
-        let median_of = |of: &dyn Fn(&Measured) -> f64| median(runs.iter().map(of).collect());
-        let quantile = |part: f64| median_of(&|run: &Measured| run.micros(part));
-        let cpu: Vec<f64> = runs.iter().filter_map(Measured::cpu_micros).collect();
-        Self {
-            conditions,
-            per_second: median_of(&Measured::rate),
-            per_second_peak: runs.iter().map(Measured::rate).fold(0.0, f64::max),
-            p50_us: quantile(0.5),
-            p99_us: quantile(0.99),
-            p999_us: quantile(0.999),
-            cpu_us: (!cpu.is_empty()).then(|| median(cpu)),
-            errors: runs.iter().map(|run| run.errors).sum(),
-            first_error: runs.iter().find_map(|run| run.first_error.clone()),
-            to_echo: None,
-        }
+        Self { conditions, summary: Summary::of(runs), to_echo: None }
     }
 }
 
@@ -217,24 +186,21 @@ pub fn render(rows: &[Row]) -> String {
         "ERRORS",
         "OF ECHO",
     ]);
-    for row in rows {
-        let conditions = &row.conditions;
-        let time = |micros: f64| term::span(Duration::from_secs_f64(micros / 1e6));
-        let ratio = row.to_echo.map(|ratio| ratio.cell());
+    for Row { conditions, summary, to_echo } in rows {
         table.add_row([
             conditions.workload.to_owned(),
             conditions.servers(),
             conditions.quorum(),
             conditions.durability.clone(),
             conditions.load(),
-            format!("{:.0}", row.per_second),
-            format!("{:.0}", row.per_second_peak),
-            time(row.p50_us),
-            time(row.p99_us),
-            time(row.p999_us),
-            row.cpu_us.map_or_else(|| "-".to_owned(), time),
-            term::grouped(row.errors),
-            ratio.unwrap_or_default(),
+            format!("{:.0}", summary.per_second),
+            format!("{:.0}", summary.per_second_peak),
+            time(summary.p50_us),
+            time(summary.p99_us),
+            time(summary.p999_us),
+            summary.cpu_us.map_or_else(|| "-".to_owned(), time),
+            term::grouped(summary.errors),
+            to_echo.map(|ratio| ratio.cell()).unwrap_or_default(),
         ]);
     }
     table.to_string()

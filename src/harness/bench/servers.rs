@@ -1,5 +1,6 @@
 //! Who is measured: a cluster of our own, one that runs already, or echo servers.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -7,10 +8,12 @@ use tempfile::TempDir;
 
 use super::echo::EchoServers;
 use super::row::Conditions;
+use super::series::Series;
 use super::side::{Access, Side, Who};
 use super::target::{Shape, Target};
 use crate::client::{Client, Dialer, Options};
 use crate::harness::cluster::{Cluster, Plan, temporary_dir};
+use crate::harness::load::Measured;
 use crate::proto::StatusResponse;
 
 /// A cluster of our own is ready within this.
@@ -26,6 +29,44 @@ pub enum Servers {
     Own(Box<Cluster>, StatusResponse, #[expect(dead_code, reason = "removed on drop")] TempDir),
     /// An existing cluster, and its status.
     Given(Vec<String>, StatusResponse),
+}
+
+/// Measures named sides in interleaved pairs. Sides share servers and keys where they can.
+///
+/// # Errors
+/// If servers do not start, or no request of a run succeeds.
+pub async fn measure(
+    title: &str,
+    sides: &[(&str, &Side, &Access)],
+    pairs: u32,
+) -> anyhow::Result<Vec<(Conditions, Vec<Measured>)>> {
+    let (mut servers, mut targets) = (BTreeMap::new(), BTreeMap::new());
+    let (mut conditions, mut target_of) = (Vec::new(), Vec::new());
+    let data =
+        |Side { shape, .. }: &Side| (shape.connections, shape.distribution, shape.value_bytes);
+    for (at, &(name, side, access)) in sides.iter().enumerate() {
+        let shares =
+            |to: &usize| sides[*to].1.who == side.who && sides[*to].2.secure == access.secure;
+        let owner = (0..at).find(shares).unwrap_or(at);
+        if owner == at {
+            let started = Servers::start(&side.who, &side.shape, access).await;
+            servers.insert(at, started.with_context(|| format!("starting {name}"))?);
+        }
+        let loader = (0..at).filter(shares).find(|to| data(sides[*to].1) == data(side));
+        if loader.is_none() {
+            targets.insert(at, servers[&owner].target(&side.shape, access).await?);
+        }
+        conditions.push(servers[&owner].conditions(side, access));
+        target_of.push(loader.unwrap_or(at));
+    }
+    let cases: Vec<_> = sides.iter().zip(&target_of).map(|(it, at)| (it.0, &targets[at])).collect();
+    let run = async |at: usize| {
+        let (name, side, _) = sides[at];
+        let run = cases[at].1.drive(&side.shape, side.workload, side.consistency).await;
+        run.with_context(|| format!("measuring {name}"))
+    };
+    let runs = Series { title, cases: &cases, pairs, is_strict: true }.run(run).await;
+    conditions.into_iter().zip(runs).map(|(it, runs)| Ok((it, runs?.measured))).collect()
 }
 
 impl Servers {

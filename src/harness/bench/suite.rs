@@ -4,13 +4,13 @@
 //!   a pair:  echo · get R=1 · get R=2 · set … · set … · set … ── and back ──▶ echo
 //! ```
 //!
-//! Each ratio compares a case with the echo servers in the same pair: see [`pairs`].
+//! Each ratio compares a case with the echo servers in the same pair.
 
-use super::pairs::{self, Ratio};
 use super::request::Workload;
-use super::row::Row;
-use super::servers::Servers;
+use super::row::{Conditions, Row};
+use super::servers;
 use super::side::{Access, Own, Side, Who};
+use super::summary::{Figure, Ratio};
 use super::target::Shape;
 use crate::harness::cluster::{Durability, threads_of};
 use crate::proto::Consistency;
@@ -28,26 +28,14 @@ const MANY_CLIENTS: usize = 256;
 /// If servers do not start or a case fails altogether.
 pub async fn suite(shape: &Shape, port: u16, count: u32) -> anyhow::Result<Vec<Row>> {
     let (cases, access) = (cases(shape, port), Access::default());
-    let (mut started, mut used) = (Vec::new(), Vec::new());
-    for case in &cases {
-        let known = started.iter().position(|(who, _, _)| *who == case.who);
-        used.push(known.unwrap_or(started.len()));
-        if known.is_none() {
-            let servers = Servers::start(&case.who, shape, &access).await?;
-            started.push((case.who.clone(), servers.target(shape, &access).await?, servers));
-        }
-    }
-    let labelled = cases
-        .iter()
-        .zip(&used)
-        .map(|(case, &at)| (format!("case {}", case.workload.name()), &started[at].1, case));
-    let runs = pairs::run("suite", &labelled.collect::<Vec<_>>(), count).await?;
-    let row = |(at, case): (usize, &Side)| Row {
+    let sides = cases.each_ref().map(|case| (case.workload.name(), case, &access));
+    let measured = servers::measure("suite", &sides, count).await?;
+    let row = |(case, (conditions, runs)): (&Side, &(Conditions, Vec<_>))| Row {
         to_echo: echo_of(&cases, case)
-            .and_then(|echo| Ratio::of_runs(&runs[at], &runs[echo], pairs::rate)),
-        ..Row::of(started[used[at]].2.conditions(case, &access), &runs[at])
+            .and_then(|echo| Ratio::of_runs(runs, &measured[echo].1, Figure::Rate)),
+        ..Row::of(conditions.clone(), runs)
     };
-    Ok(cases.iter().enumerate().map(row).collect())
+    Ok(cases.iter().zip(&measured).map(row).collect())
 }
 
 fn cases(shape: &Shape, port: u16) -> [Side; CASES as usize] {

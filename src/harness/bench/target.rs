@@ -9,11 +9,13 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::net::TcpStream;
+use tonic::Status;
 use tonic::transport::Endpoint;
 
 use super::book::{Book, Verified};
 use super::link::Link;
 use super::request::{Data, Requests, Workload};
+use super::usage::Nodes;
 use crate::client::{Connection, Dialer, Overload as _, Throttle};
 use crate::harness::load::draw::{Choice, Distribution};
 use crate::harness::load::{Load, Measured, Phases, concurrently};
@@ -30,6 +32,8 @@ const PRELOAD_CLIENTS: usize = 64;
 const LOAD_CLIENTS: usize = 16;
 /// The records and the bytes of such a batch. These fit into a transaction of etcd.
 const LOAD_BATCH: (usize, usize) = (128, 1 << 20);
+/// A pass over all keys ends once this many batches have failed.
+pub const FAILED_BATCHES_MAX: usize = 100;
 /// How long loading and reading back wait for an overloaded cluster that accepts nothing.
 const OVERLOAD_PATIENCE: Duration = Duration::from_secs(15);
 /// The most scans in one run.
@@ -71,6 +75,7 @@ pub struct Target {
     links: Vec<Link>,
     data: Arc<Data>,
     processes: Vec<u32>,
+    pub nodes: Nodes,
 }
 
 /// Requests that are still not answered so long after the measurement count as failed.
@@ -122,7 +127,7 @@ impl Target {
         let choice = Choice::new(shape.distribution, shape.keys);
         let book = shape.verify.then(|| Book::new(shape.keys));
         let data = Data::new(shape.keys, shape.key_bytes, shape.value_bytes, choice, book);
-        Self { links, data: Arc::new(data), processes }
+        Self { links, data: Arc::new(data), processes, nodes: Nodes::default() }
     }
 
     /// The keys and values.
@@ -135,38 +140,27 @@ impl Target {
         &self.processes
     }
 
-    /// Writes every key once, in batches.
-    ///
-    /// # Errors
-    /// If a write fails.
-    pub async fn load(&self) -> anyhow::Result<()> {
-        let batch = self.load_batch();
-        let throttle = &Throttle::new(OVERLOAD_PATIENCE);
-        let write = |first: usize| async move {
-            let send = |keys: Vec<usize>| async move {
-                let (mut link, count) = (self.link(first / batch), keys.len());
-                let written = self.data.set_many(&mut link, keys, proto::Consistency::Quorum).await;
-                vec![written.map(drop); count]
-            };
-            let keys = (first..self.data.len()).take(batch).collect();
-            throttle.many(keys, send).await.into_iter().collect::<Result<(), _>>()
+    /// Writes every key once, in batches. Returns the batches that failed. Only a refusal for
+    /// overload is sent again.
+    pub async fn load(&self) -> Vec<Status> {
+        let write = async |mut link: Link, keys: Vec<usize>| {
+            self.data.set_many(&mut link, keys, proto::Consistency::Quorum).await.map(drop)
         };
-        let writes = concurrently(LOAD_CLIENTS, (0..self.data.len()).step_by(batch).map(write));
-        writes.try_collect::<()>().await.context("cannot load the records")
+        self.each_batch(0, write).await
     }
 
-    /// Reads every key once, to fill the caches.
-    ///
-    /// # Errors
-    /// If a read fails, or a key is missing.
-    pub async fn warm(&self) -> anyhow::Result<()> {
-        let batch = self.load_batch();
-        let read = |first: usize| async move {
-            let keys = (first..self.data.len()).take(batch).map(|at| self.data.key(at)).collect();
-            self.link(first / batch).get_many(keys, proto::Consistency::Quorum).await
+    /// Reads every key from all replicas, to fill the caches. Returns the batches that failed.
+    /// Each of the `passes` asks the next server, for stores that read from only one.
+    pub async fn warm(&self, passes: usize) -> Vec<Status> {
+        let read = async |mut link: Link, keys: Vec<usize>| {
+            let keys = keys.into_iter().map(|at| self.data.key(at)).collect();
+            link.get_many(keys, proto::Consistency::All).await
         };
-        let reads = concurrently(LOAD_CLIENTS, (0..self.data.len()).step_by(batch).map(read));
-        reads.try_collect::<()>().await.context("cannot read the records")
+        let mut failures = Vec::new();
+        for pass in 0..passes {
+            failures.extend(self.each_batch(pass, &read).await);
+        }
+        failures
     }
 
     /// Writes every key once.
@@ -293,8 +287,24 @@ impl Target {
         None
     }
 
-    fn load_batch(&self) -> usize {
-        (LOAD_BATCH.1 / self.data.record_bytes()).clamp(1, LOAD_BATCH.0)
+    /// Sends all keys in batches, starting on `first_link`. Gives up after many failures.
+    async fn each_batch(
+        &self,
+        first_link: usize,
+        send: impl AsyncFn(Link, Vec<usize>) -> Result<(), Status>,
+    ) -> Vec<Status> {
+        let batch = (LOAD_BATCH.1 / self.data.record_bytes()).clamp(1, LOAD_BATCH.0);
+        let (throttle, send) = (&Throttle::new(OVERLOAD_PATIENCE), &send);
+        let one = |first: usize| async move {
+            let part = |keys: Vec<usize>| async move {
+                let count = keys.len();
+                vec![send(self.link(first_link + first / batch), keys).await; count]
+            };
+            let keys = (first..self.data.len()).take(batch).collect();
+            throttle.many(keys, part).await.into_iter().find_map(Result::err)
+        };
+        let batches = concurrently(LOAD_CLIENTS, (0..self.data.len()).step_by(batch).map(one));
+        batches.filter_map(std::future::ready).take(FAILED_BATCHES_MAX).collect().await
     }
 
     fn link(&self, client: usize) -> Link {
@@ -373,8 +383,9 @@ pub mod tests {
         assert!(
             format!("{:#}", target.scan(Duration::ZERO).await.unwrap_err()).contains("0 of 10")
         );
+        assert_eq!(target.warm(1).await.len(), 3, "each batch misses its keys");
         fake.overload(4);
-        target.load().await.unwrap();
+        assert!(target.load().await.is_empty() && target.warm(1).await.is_empty());
         assert!((0..305).all(|at| fake.value(&target.data().key(at)).is_some()));
         assert_eq!(target.scan(Duration::ZERO).await.unwrap().keys, 1);
         assert_eq!(target.scan(Duration::MAX).await.unwrap().keys, SCANS_MAX);

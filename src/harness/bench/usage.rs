@@ -1,8 +1,13 @@
 //! What servers use besides CPU time, as Linux reports it, and waiting until they are idle.
 
+use std::collections::BTreeSet;
+use std::io::{self, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
 
 use crate::metrics::cpu_time;
 
@@ -10,6 +15,52 @@ use crate::metrics::cpu_time;
 const IDLE_CORES: f64 = 0.25;
 /// Idle servers together write less than this.
 const IDLE_BYTES_PER_SECOND: f64 = 5e6;
+const SCRAPE_WITHIN: Duration = Duration::from_secs(5);
+
+/// What is known of servers that are Coterie's nodes. It is empty for all others.
+#[derive(Clone, Default)]
+pub struct Nodes {
+    pub data_dirs: Vec<PathBuf>,
+    /// The `coterie_memory_budget_bytes` of each.
+    pub memory_budget_bytes: Option<u64>,
+}
+
+/// Changes to the table files of all nodes. A table that lives within one run is not counted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tables {
+    /// Created by flushes and compactions.
+    pub written: usize,
+    /// Removed by compactions.
+    pub compacted: usize,
+}
+
+impl Nodes {
+    /// The table files that exist now.
+    pub fn table_files(&self) -> BTreeSet<PathBuf> {
+        let list = |dir| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.path());
+        let keyspaces = self.data_dirs.iter().flat_map(|dir| list(dir.join("engine/keyspaces")));
+        keyspaces.flat_map(|keyspace| list(keyspace.join("tables"))).collect()
+    }
+}
+
+impl Tables {
+    /// Adds the difference between two results of [`Nodes::table_files`].
+    pub fn count(&mut self, before: &BTreeSet<PathBuf>, after: &BTreeSet<PathBuf>) {
+        self.written += after.difference(before).count();
+        self.compacted += before.difference(after).count();
+    }
+}
+
+/// Reads gauges from a node's admin port. It blocks.
+pub fn gauges<const N: usize>(admin: SocketAddr, names: [&str; N]) -> io::Result<[Option<u64>; N]> {
+    let mut stream = TcpStream::connect_timeout(&admin, SCRAPE_WITHIN)?;
+    stream.set_read_timeout(Some(SCRAPE_WITHIN))?;
+    // HTTP/1.0 has no chunked encoding.
+    stream.write_all(format!("GET /metrics HTTP/1.0\r\nHost: {admin}\r\n\r\n").as_bytes())?;
+    let mut page = String::new();
+    stream.read_to_string(&mut page)?;
+    Ok(names.map(|name| page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())))
+}
 
 /// The largest resident memory that one of the processes has had since it started.
 pub fn peak_memory_bytes(processes: &[u32]) -> Option<u64> {
@@ -36,6 +87,9 @@ pub fn disk_bytes(dir: &Path) -> u64 {
 /// the next run. Returns false if `limit` passes first.
 pub async fn settle(processes: &[u32], window: Duration, limit: Duration) -> bool {
     let began = Instant::now();
+    if processes.is_empty() {
+        return true;
+    }
     while began.elapsed() < limit {
         // Valkey rewrites its log in a child process.
         let all: Vec<u32> = processes.iter().flat_map(|id| with_children(*id)).collect();
@@ -66,6 +120,21 @@ fn field(id: u32, file: &str, name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tables_that_appear_and_disappear_are_counted() {
+        let dir = tempfile::tempdir().unwrap();
+        let nodes = Nodes { data_dirs: vec![dir.path().to_owned()], ..Nodes::default() };
+        let files = dir.path().join("engine/keyspaces/1/tables");
+        std::fs::create_dir_all(&files).unwrap();
+        let write = |names: [&str; 2]| names.map(|it| std::fs::write(files.join(it), "").unwrap());
+        write(["1", "2"]);
+        let (before, mut tables) = (nodes.table_files(), Tables::default());
+        write(["3", "4"]);
+        std::fs::remove_file(files.join("1")).unwrap();
+        tables.count(&before, &nodes.table_files());
+        assert_eq!(tables, Tables { written: 2, compacted: 1 });
+    }
 
     #[test]
     fn the_holes_of_a_sparse_file_are_not_counted() {

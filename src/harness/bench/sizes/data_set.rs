@@ -14,10 +14,11 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::{ChildStdin, Command};
 
 use super::options::{Options, Size};
-use super::outcome::{self, Outcome};
+use super::outcome::Outcome;
 use super::system::{Kind, Running, System};
 use crate::harness::bench::request::Data;
-use crate::harness::bench::usage;
+use crate::harness::bench::target::FAILED_BATCHES_MAX;
+use crate::harness::bench::{summary, usage};
 use crate::metrics::cpu_time;
 use crate::term;
 
@@ -107,7 +108,14 @@ impl DataSet<'_> {
         let imported = if matches!(system.kind, Kind::Coterie | Kind::Baseline) {
             import(&system.program, &running.addresses, target.data(), None).await?
         } else {
-            target.load().await.map(|()| Imported::default())?
+            let failures: Vec<_> =
+                target.load().await.iter().map(|it| it.message().to_owned()).collect();
+            ensure!(
+                failures.len() < FAILED_BATCHES_MAX,
+                "cannot load the records: {}",
+                failures[0]
+            );
+            Imported { failed: failures.len() as u64, failures, ..Imported::default() }
         };
         let seconds = began.elapsed().as_secs_f64();
         // The compactions that a load leaves behind are part of its cost.
@@ -117,13 +125,14 @@ impl DataSet<'_> {
         let records = size.records as f64;
         let payload = records * target.data().record_bytes() as f64;
         Ok(Outcome {
-            headline: outcome::rate(records / seconds),
+            headline: summary::rate(records / seconds),
             per_second: Some(records / seconds),
             seconds: Some(seconds),
             cpu_us: cpu.map(|cpu| cpu.as_secs_f64() * 1e6 / records),
             errors: imported.failed,
             first_error: imported.failures.into_iter().next(),
             peak_memory_bytes: usage::peak_memory_bytes(&processes),
+            memory_budget_bytes: target.nodes.memory_budget_bytes,
             written_per_payload: Some(written / processes.len() as f64 / payload),
             ..Outcome::new("import", system.name, size)
         })

@@ -1,7 +1,6 @@
 //! Samples the disk use of running nodes, each on its own thread.
 
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -13,7 +12,6 @@ use crate::harness::cluster::Place;
 
 /// Shorter than a compaction of a few tables.
 const INTERVAL: Duration = Duration::from_millis(50);
-const SCRAPE_WITHIN: Duration = Duration::from_secs(5);
 const TABLES: &str = "coterie_store_table_bytes";
 const RESERVED: &str = "coterie_store_reserved_bytes";
 
@@ -79,13 +77,7 @@ fn sample(data: &Path, admin: SocketAddr) -> anyhow::Result<Sample> {
     // count as temporary.
     let (at, allocated) = (Instant::now(), usage::disk_bytes(data));
     let table_files = usage::disk_bytes(&data.join("engine/keyspaces"));
-    let mut stream = TcpStream::connect_timeout(&admin, SCRAPE_WITHIN)?;
-    stream.set_read_timeout(Some(SCRAPE_WITHIN))?;
-    // HTTP/1.0 has no chunked encoding.
-    stream.write_all(format!("GET /metrics HTTP/1.0\r\nHost: {admin}\r\n\r\n").as_bytes())?;
-    let mut page = String::new();
-    stream.read_to_string(&mut page)?;
-    let gauge = |name| page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-    let tables = gauge(TABLES).context("the metric is missing")?;
-    Ok(Sample { at, allocated, table_files, tables, reserved: gauge(RESERVED) })
+    let [tables, reserved] = usage::gauges(admin, [TABLES, RESERVED])?;
+    let tables = tables.context("the metric is missing")?;
+    Ok(Sample { at, allocated, table_files, tables, reserved })
 }

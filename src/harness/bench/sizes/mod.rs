@@ -8,8 +8,8 @@
 //! ```
 //!
 //! [`run`] goes through the sizes. [`system`] starts servers, [`data_set`] loads and copies their
-//! data, and [`rows`] measures them with the interleaved runs of [`series`]. [`space`] is the row
-//! that measures disk use, from the samples of [`disk_watch`].
+//! data, and [`rows`] measures them. [`space`] is the row that measures disk use, from
+//! the samples of [`disk_watch`].
 
 mod data_set;
 mod disk_watch;
@@ -18,6 +18,5 @@ pub mod outcome;
 pub mod results;
 mod rows;
 pub mod run;
-mod series;
 mod space;
 mod system;

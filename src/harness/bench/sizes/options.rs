@@ -13,8 +13,6 @@ use crate::term;
 
 /// The value size of a [`Size`] that names none.
 const VALUE_BYTES: u64 = 128;
-/// From this many records on, runs take long enough to settle that three pairs have to do.
-const LARGE_RECORDS: usize = 10_000_000;
 
 /// One invocation.
 #[derive(Debug)]
@@ -58,6 +56,8 @@ pub enum Row {
     Set,
     /// Reads, then writes, at three times the rate of the closed loop
     Overload,
+    /// Reads, then writes, through one Rust client, with and without automatic batching
+    Batching,
     /// GET, SET and INCR of one key through the Redis port, and SET with 500 connections
     Redis,
     /// Cached reads at --rate beside 5 % cold ones, with each disk read delayed by 1 ms
@@ -93,11 +93,6 @@ impl Options {
     /// The closed loop over a data set.
     pub fn shape(&self, size: Size) -> Shape {
         Shape { keys: size.records, value_bytes: size.value_bytes, rate: None, ..self.shape }
-    }
-
-    /// The pairs of runs on a data set.
-    pub fn pairs(&self, size: Size) -> u32 {
-        if size.records >= LARGE_RECORDS { self.pairs.min(3) } else { self.pairs }
     }
 }
 

@@ -3,7 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::options::Size;
-use crate::harness::bench::pairs::Ratio;
+use crate::harness::bench::series::Case;
+use crate::harness::bench::summary::{Figure, Ratio, Summary, rate, time};
+use crate::harness::bench::usage::{self, Tables};
+use crate::harness::load::Measured;
 
 /// One line of `results.ndjson`. A figure that does not apply is null.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -37,6 +40,10 @@ pub struct Outcome {
     pub overloaded: bool,
     /// The largest resident memory of any server since it started.
     pub peak_memory_bytes: Option<u64>,
+    /// The memory budget of each of Coterie's nodes. Other servers have no limit.
+    pub memory_budget_bytes: Option<u64>,
+    /// The flushes and compactions of Coterie's nodes, in a workload that writes.
+    pub tables: Option<Tables>,
     /// The bytes that the average server wrote, divided by those of the keys and values.
     pub written_per_payload: Option<f64>,
     /// How long an import or a join took, or disk space took to return.
@@ -79,6 +86,35 @@ impl Outcome {
         Self { workload: workload.to_owned(), system: system.to_owned(), size, ..Self::default() }
     }
 
+    /// The medians of the runs of one case, with `figure` as the headline.
+    pub fn of(
+        workload: &str,
+        (system, target): Case<'_>,
+        size: Size,
+        figure: Figure,
+        runs: &[Measured],
+    ) -> Self {
+        let (summary, value) = (Summary::of(runs), figure.of(runs));
+        Self {
+            headline: match figure {
+                Figure::Rate => rate(value),
+                Figure::P50 => time(value),
+                Figure::P99 => format!("p99 {}", time(value)),
+                Figure::P999 => format!("p99.9 {}", time(value)),
+                Figure::Cpu => format!("{} of CPU", time(value)),
+            },
+            per_second: Some(summary.per_second),
+            p50_us: Some(summary.p50_us),
+            p99_us: Some(summary.p99_us),
+            cpu_us: summary.cpu_us,
+            errors: summary.errors,
+            first_error: summary.first_error,
+            peak_memory_bytes: usage::peak_memory_bytes(target.processes()),
+            memory_budget_bytes: target.nodes.memory_budget_bytes,
+            ..Self::new(workload, system, size)
+        }
+    }
+
     /// This outcome as a failure.
     #[must_use]
     pub fn failed(self, error: &anyhow::Error) -> Self {
@@ -90,18 +126,4 @@ impl Outcome {
         let is_within_reserve = self.temporary.is_none_or(|it| it.samples_over == 0);
         self.failure.is_none() && (self.errors == 0 || self.overloaded) && is_within_reserve
     }
-}
-
-/// A rate for people, such as `28,900/s`.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "rates are small")]
-pub fn rate(per_second: f64) -> String {
-    if per_second < 10.0 {
-        return format!("{per_second:.2}/s");
-    }
-    format!("{}/s", crate::term::grouped(per_second.round() as u64))
-}
-
-/// A time in microseconds, for people.
-pub fn time(micros: f64) -> String {
-    crate::term::span(std::time::Duration::try_from_secs_f64(micros / 1e6).unwrap_or_default())
 }

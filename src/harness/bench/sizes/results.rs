@@ -1,7 +1,6 @@
 //! The result files of a directory. They are complete after every outcome, so a run that is
 //! interrupted loses only the row that it was measuring.
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -9,13 +8,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 
-use super::outcome::{Outcome, rate, time};
+use super::outcome::Outcome;
+use crate::harness::bench::summary::time;
+use crate::harness::bench::usage::Tables;
 use crate::harness::chart;
 use crate::term;
 
 const LOG: &str = "results.ndjson";
-const DETAILS: &str = "Workload | Data | System | Operations | p50 | p99 | CPU per operation | \
-                       Errors | Peak memory | Written ÷ payload";
+const HEADER: &str = "Workload | Data | System | Result | Ratio | p50 | p99 | CPU per operation | \
+                      Errors | Peak memory | Written ÷ payload";
 
 /// The results in a directory, which is locked while this exists.
 pub struct Results {
@@ -70,17 +71,80 @@ impl Results {
         self.outcomes.iter().all(Outcome::is_sound)
     }
 
-    /// A table by size, a table of all figures, and the problems of this run.
+    /// One table of all sizes, how to read its memory column, and the problems of this run.
     pub fn markdown(&self) -> String {
         let mut outcomes: Vec<&Outcome> = self.latest.iter().collect();
         let first = |it: &Outcome| self.latest.iter().position(|at| at.workload == it.workload);
         outcomes.sort_by_key(|outcome| (first(outcome), outcome.size));
-        let details = table(DETAILS, outcomes.iter().copied().map(details));
-        let mut text = format!("{}\n{details}", by_size(&outcomes));
+        let mut text = format!("| {HEADER} |\n|{}\n", "---|".repeat(HEADER.split('|').count()));
+        for outcome in &outcomes {
+            let _ = writeln!(text, "| {} |", self.cells(outcome).join(" | "));
+        }
+        text.push_str(
+            "\nPeak memory is that of the largest server. For Coterie, it is followed by each node's \
+             `memory.budget`. Other servers run without a limit. Tables are counted on all nodes.\n",
+        );
+        for outcome in outcomes.iter().filter(|it| it.workload == "set") {
+            if outcome.tables.is_some_and(|tables| tables.compacted == 0) {
+                let Outcome { size, system, .. } = outcome;
+                let _ = write!(
+                    text,
+                    "\n- set, {size}, {system}: too short to compact; raise --duration"
+                );
+            }
+        }
         for problem in self.outcomes.iter().filter(|outcome| !outcome.is_sound()) {
             let _ = write!(text, "\n- {}", sentence(problem));
         }
         text
+    }
+
+    fn cells(&self, outcome: &Outcome) -> [String; 11] {
+        let tables = outcome.tables.map_or_else(String::new, |Tables { written, compacted }| {
+            format!(" ({written} tables written, {compacted} compacted)")
+        });
+        [
+            Some(outcome.workload.clone()),
+            Some(outcome.size.to_string()),
+            Some(outcome.system.clone()),
+            Some(outcome.headline.clone()),
+            ratio(outcome).or_else(|| self.ratio_to_smaller_size(outcome)),
+            outcome.p50_us.map(time),
+            outcome.p99_us.map(time),
+            outcome.cpu_us.map(time),
+            Some(term::grouped(outcome.errors)),
+            self.memory(outcome),
+            outcome.written_per_payload.map(|ratio| format!("{ratio:.1}{tables}")),
+        ]
+        .map(Option::unwrap_or_default)
+    }
+
+    /// The rate of gets or sets, divided by that with the next fewer records of the same size.
+    fn ratio_to_smaller_size(&self, outcome: &Outcome) -> Option<String> {
+        let Outcome { workload, system, size, per_second, .. } = outcome;
+        let is_smaller = |it: &&Outcome| {
+            (&it.workload, &it.system, it.size.value_bytes) == (workload, system, size.value_bytes)
+                && it.size < *size
+                && ["get", "set"].contains(&workload.as_str())
+        };
+        let smaller = self.latest.iter().filter(is_smaller).max_by_key(|it| it.size)?;
+        let [over, under] = [size, &smaller.size].map(|size| match size.records {
+            records if records % 1_000_000 == 0 => format!("{}M", records / 1_000_000),
+            records => term::grouped(records as u64),
+        });
+        Some(format!("{over} ÷ {under}: {:.2}", (*per_second)? / smaller.per_second?))
+    }
+
+    /// Flags a server that used more than a node of Coterie was given at that size.
+    fn memory(&self, outcome: &Outcome) -> Option<String> {
+        let (peak, mib) = (outcome.peak_memory_bytes?, |bytes: u64| term::grouped(bytes >> 20));
+        let beside = self.latest.iter().filter(|it| it.size == outcome.size);
+        let mut beside = beside.filter(|it| it.workload == outcome.workload);
+        let budget =
+            outcome.memory_budget_bytes.or_else(|| beside.find_map(|it| it.memory_budget_bytes));
+        let of = outcome.memory_budget_bytes.map(|bytes| format!(" of {}", mib(bytes)));
+        let flag = if budget.is_some_and(|bytes| peak > bytes) { ", over the budget" } else { "" };
+        Some(format!("{}{} MiB{flag}", mib(peak), of.unwrap_or_default()))
     }
 }
 
@@ -100,8 +164,8 @@ fn keep(latest: &mut Vec<Outcome>, new: Outcome) {
 fn sentence(outcome: &Outcome) -> String {
     let Outcome { workload, system, size, headline, errors, .. } = outcome;
     let mut text = format!("{workload}, {size}, {system}: {headline}");
-    if let Some((label, cell)) = ratio(outcome) {
-        let _ = write!(text, "; {label} {cell}");
+    if let Some(ratio) = ratio(outcome) {
+        let _ = write!(text, "; {ratio}");
     }
     if let Some(first) = &outcome.first_error {
         let _ = write!(text, "; {}, the first: {first}", term::count(*errors, "error"));
@@ -112,57 +176,14 @@ fn sentence(outcome: &Outcome) -> String {
     text
 }
 
-fn ratio(outcome: &Outcome) -> Option<(String, String)> {
-    Some((format!("{} ÷ {}", outcome.ratio_of.as_ref()?, outcome.system), outcome.ratio?.cell()))
-}
-
-/// A column for each size, and a line for each system's headline and each ratio.
-fn by_size(outcomes: &[&Outcome]) -> String {
-    let sizes: BTreeSet<_> = outcomes.iter().map(|outcome| outcome.size).collect();
-    let mut lines: Vec<Vec<String>> = Vec::new();
-    for outcome in outcomes {
-        let headline = (outcome.system.clone(), outcome.headline.clone());
-        for (label, cell) in [headline].into_iter().chain(ratio(outcome)) {
-            let start = [outcome.workload.clone(), label];
-            let at = lines.iter().position(|line| line.starts_with(&start)).unwrap_or_else(|| {
-                lines.push([start.to_vec(), vec![String::new(); sizes.len()]].concat());
-                lines.len() - 1
-            });
-            lines[at][start.len() + sizes.range(..outcome.size).count()] = cell;
-        }
-    }
-    let sizes: Vec<String> = sizes.iter().map(ToString::to_string).collect();
-    table(&format!("Workload | System | {}", sizes.join(" | ")), lines.into_iter())
-}
-
-fn details(outcome: &Outcome) -> Vec<String> {
-    let cells = [
-        Some(outcome.workload.clone()),
-        Some(outcome.size.to_string()),
-        Some(outcome.system.clone()),
-        outcome.per_second.map(rate),
-        outcome.p50_us.map(time),
-        outcome.p99_us.map(time),
-        outcome.cpu_us.map(time),
-        Some(term::grouped(outcome.errors)),
-        outcome.peak_memory_bytes.map(|bytes| format!("{} MiB", term::grouped(bytes >> 20))),
-        outcome.written_per_payload.map(|ratio| format!("{ratio:.1}")),
-    ];
-    cells.into_iter().map(Option::unwrap_or_default).collect()
-}
-
-fn table(header: &str, lines: impl Iterator<Item = Vec<String>>) -> String {
-    let mut text = format!("| {header} |\n|{}\n", "---|".repeat(header.split('|').count()));
-    for line in lines {
-        let _ = writeln!(text, "| {} |", line.join(" | "));
-    }
-    text
+fn ratio(outcome: &Outcome) -> Option<String> {
+    Some(format!("{} ÷ {}: {}", outcome.ratio_of.as_ref()?, outcome.system, outcome.ratio?.cell()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::harness::bench::pairs::Ratio;
+    use crate::harness::bench::summary::Ratio;
 
     fn get(system: &str, size: &str, headline: &str) -> Outcome {
         let headline = headline.to_owned();
@@ -186,14 +207,39 @@ mod tests {
         results.add(get("etcd", "1M", "").failed(&anyhow::anyhow!("no leader"))).unwrap();
         assert!(!results.is_sound());
         let text = fs::read_to_string(dir.path().join("results.md")).unwrap();
-        let expected = "\
-| Workload | System | 20,000 × 128 B | 1,000,000 × 128 B |
-|---|---|---|---|
-| get | coterie | 9/s | 4/s |
-| get | etcd |  | 2/s |
-| get | coterie ÷ etcd |  | 2.00 (2.00–2.00) |
+        let expected = "
+| get | 20,000 × 128 B | coterie | 9/s |  |  |  |  | 0 |  |  |
+| get | 1,000,000 × 128 B | coterie | 4/s |  |  |  |  | 0 |  |  |
+| get | 1,000,000 × 128 B | etcd | 2/s | coterie ÷ etcd: 2.00 (2.00–2.00) |  |  |  | 0 |  |  |
+
 ";
-        assert!(text.starts_with(expected) && text.ends_with("etcd: failed: no leader"), "{text}");
+        assert!(text.contains(expected) && text.ends_with("etcd: failed: no leader"), "{text}");
+    }
+
+    #[test]
+    fn the_table_compares_sizes_and_flags_memory_and_short_sets() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut results = Results::open(dir.path(), String::new()).unwrap();
+        for (system, size, rate, peak_mib) in
+            [("coterie", "10M", 60.0, 400), ("coterie", "1M", 80.0, 90), ("etcd", "1M", 9.0, 513)]
+        {
+            let is_ours = system == "coterie";
+            let outcome = Outcome {
+                per_second: Some(rate),
+                peak_memory_bytes: Some(peak_mib << 20),
+                memory_budget_bytes: is_ours.then_some(512 << 20),
+                tables: is_ours
+                    .then_some(Tables { written: 3, compacted: usize::from(size == "1M") }),
+                ..Outcome::new("set", system, size.parse().unwrap())
+            };
+            results.add(outcome).unwrap();
+        }
+        let text = results.markdown();
+        for once in
+            ["10M ÷ 1M: 0.75", "| 90 of 512 MiB |", "| 513 MiB, over the budget |", "too short"]
+        {
+            assert_eq!(text.matches(once).count(), 1, "{once} in {text}");
+        }
     }
 
     #[test]

@@ -8,13 +8,14 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::data_set::{self, DataSet};
 use super::options::{Options, Size};
-use super::outcome::{self, Outcome};
-use super::series::{Figure, Series};
+use super::outcome::Outcome;
 use super::system::{PORTS_APART, Running, SERVERS, System};
-use crate::client::Client;
+use crate::client::{Client, ClientBuilder};
 use crate::harness::bench::echo::EchoServers;
 use crate::harness::bench::link::Link;
 use crate::harness::bench::request::Workload;
+use crate::harness::bench::series::{Case, Series};
+use crate::harness::bench::summary::{self, Figure, Ratio};
 use crate::harness::bench::target::{Shape, Target};
 use crate::harness::bench::usage;
 use crate::harness::cluster::{this_program, threads_of};
@@ -41,9 +42,6 @@ const DISK_LEFT: f64 = 0.2;
 /// With these settings, tombstone GC collects a record within seconds of its expiry.
 const HURRY_GC: &[(&str, &str)] =
     &[("COTERIE__COLLECTION__INTERVAL", "1s"), ("COTERIE__CLOCK__MAX_SKEW", "1s")];
-
-/// A system's name, and the load generator's connections to it.
-pub type Case<'a> = (&'a str, &'a Target);
 
 /// The rows at one size.
 #[derive(Clone, Copy)]
@@ -75,14 +73,14 @@ impl Rows<'_> {
             let scans = tokio::time::timeout(patience, cases[at].1.scan(shape.measure));
             scans.await.context("a scan did not end")?
         };
-        self.series("prefix scan", Figure::P50, cases).run(self.pairs(), scan).await
+        self.series("prefix scan", Figure::P50, cases, scan).await
     }
 
     /// An open loop of reads, then one of writes.
     pub async fn latency(self, cases: &[Case<'_>]) -> Vec<Outcome> {
         let (rate, mut outcomes) = (self.options.rate, Vec::new());
         for workload in [Workload::Get, Workload::Set] {
-            let name = format!("{} at {}", workload.name(), outcome::rate(rate));
+            let name = format!("{} at {}", workload.name(), summary::rate(rate));
             outcomes.extend(self.drive(&name, Figure::P99, cases, workload, Some(rate)).await);
         }
         outcomes
@@ -97,22 +95,32 @@ impl Rows<'_> {
             let shapes = [Shape { rate: Some(OVERLOAD * most), ..closed }, closed];
             let run = async |at: usize| target.drive(&shapes[at], workload, QUORUM).await;
             let name = format!("{} under overload", workload.name());
-            let mut pair = self.series(&name, Figure::Rate, &cases).run(self.pairs(), run).await;
+            let mut pair = self.series(&name, Figure::Rate, &cases, run).await;
             pair[0].overloaded = true;
             outcomes.extend(pair);
         }
         Ok(outcomes)
     }
 
-    /// Closed loops over RESP, after one pass over the data. Each client has its own connection.
+    /// Closed loops whose callers share one Rust client, with and without automatic batching.
+    pub async fn batching(self, running: &Running) -> anyhow::Result<Vec<Outcome>> {
+        let target = |is_on| self.client(running, Client::builder().auto_batch(is_on));
+        let (batched, single) = (target(true)?, target(false)?);
+        let cases = [("batched", &batched), ("unbatched", &single)];
+        let mut outcomes = Vec::new();
+        for workload in [Workload::Get, Workload::Set] {
+            let name = format!("Rust client {}", workload.name());
+            outcomes.extend(self.drive(&name, Figure::Rate, &cases, workload, None).await);
+        }
+        Ok(outcomes)
+    }
+
+    /// Closed loops over RESP. Each client has its own connection.
     pub async fn redis(self, cases: &[Case<'_>]) -> anyhow::Result<Vec<Outcome>> {
         // The connections to two systems exceed the usual soft limit of 1,024 files. If it cannot
         // be raised, the requests report that.
         let files = getrlimit(Resource::Nofile);
         let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
-        for (name, target) in cases {
-            target.warm().await.context((*name).to_owned())?;
-        }
         let (shape, mut outcomes) = (self.shape(), Vec::new());
         let many = format!("redis SET, {MANY_CONNECTIONS} connections");
         for (name, workload, clients) in [
@@ -123,7 +131,7 @@ impl Rows<'_> {
         ] {
             let shape = Shape { clients, ..shape };
             let run = async |at: usize| cases[at].1.drive(&shape, workload, QUORUM).await;
-            outcomes.extend(self.series(name, Figure::Rate, cases).run(self.pairs(), run).await);
+            outcomes.extend(self.series(name, Figure::Rate, cases, run).await);
         }
         Ok(outcomes)
     }
@@ -153,21 +161,19 @@ impl Rows<'_> {
             anyhow::Ok(cached)
         };
         let cases = [("1 ms per disk read", &targets[0].0), ("no delay", &targets[1].0)];
-        let cached = self.series("cached get beside cold gets", Figure::P99, &cases);
-        let mut outcomes = cached.run(self.pairs(), run).await;
-        let cold = self.series("cold get", Figure::P50, &cases);
-        let runs = cold_runs.take().into_iter().enumerate().filter(|(_, runs)| !runs.is_empty());
-        outcomes.extend(runs.map(|(at, runs)| cold.outcome(at, &runs)));
+        let mut outcomes =
+            self.series("cached get beside cold gets", Figure::P99, &cases, run).await;
+        for (case, runs) in cases.into_iter().zip(cold_runs.take()).filter(|it| !it.1.is_empty()) {
+            outcomes.push(Outcome::of("cold get", case, self.size, Figure::P50, &runs));
+        }
         Ok(outcomes)
     }
 
     /// Reads through the Rust client, with and without ring-aware routing.
     pub async fn ring(self, system: &System) -> anyhow::Result<Vec<Outcome>> {
         let running = self.data_set(system).start().await?;
-        let target = |is_aware| {
-            let client = Client::builder().ring_aware(is_aware).connect(&running.addresses)?;
-            anyhow::Ok(Target::new(vec![Link::Client(client)], running.processes(), &self.shape()))
-        };
+        running.warm(&running.target(&self.shape()).await?).await?;
+        let target = |is_aware| self.client(&running, Client::builder().ring_aware(is_aware));
         let (aware, any) = (target(true)?, target(false)?);
         let cases = [("ring-aware client", &aware), ("any node", &any)];
         let name = format!("get on {} nodes", system.servers);
@@ -183,9 +189,8 @@ impl Rows<'_> {
         let join = tokio::time::timeout(self.options.patience, join(&mut running));
         let (run, took) = target.drive_while(&shape, Workload::Mixed, QUORUM, join).await?;
         let took = took.context("the join did not finish within --patience")??;
-        let cases = [(system.name, &target)];
-        let series = self.series("join", Figure::P99, &cases);
-        let outcome = series.outcome(0, &[Measured { cpu: None, ..run }]);
+        let runs = [Measured { cpu: None, ..run }];
+        let outcome = Outcome::of("join", (system.name, &target), self.size, Figure::P99, &runs);
         Ok(vec![Outcome {
             headline: format!("{}, {}", crate::term::span(took), outcome.headline),
             seconds: Some(took.as_secs_f64()),
@@ -255,15 +260,43 @@ impl Rows<'_> {
     ) -> Vec<Outcome> {
         let shape = Shape { rate, ..self.shape() };
         let run = async |at: usize| cases[at].1.drive(&shape, workload, QUORUM).await;
-        self.series(name, figure, cases).run(self.pairs(), run).await
+        self.series(name, figure, cases, run).await
     }
 
-    fn series<'a>(self, workload: &'a str, figure: Figure, cases: &'a [Case<'a>]) -> Series<'a> {
-        Series { workload, size: self.size, figure, cases }
+    /// Interleaves the cases, and compares the first with each of the others.
+    async fn series(
+        self,
+        workload: &str,
+        figure: Figure,
+        cases: &[Case<'_>],
+        run: impl AsyncFn(usize) -> anyhow::Result<Measured>,
+    ) -> Vec<Outcome> {
+        crate::term::note(format_args!("measuring {workload}, {} …", self.size));
+        let series = Series { title: workload, cases, pairs: self.options.pairs, is_strict: false };
+        let all = series.run(run).await;
+        let outcome = |(at, &(name, target)): (usize, &Case<'_>)| {
+            let runs = match &all[at] {
+                Ok(runs) => runs,
+                Err(error) => return Outcome::new(workload, name, self.size).failed(error),
+            };
+            let first = all[0].as_ref().ok().filter(|_| at > 0);
+            let ratio = first.and_then(|it| Ratio::of_runs(&it.measured, &runs.measured, figure));
+            let payload = runs.payload_bytes as f64 * target.processes().len() as f64;
+            Outcome {
+                ratio,
+                ratio_of: ratio.map(|_| cases[0].0.to_owned()),
+                written_per_payload: (payload > 0.0).then(|| runs.written_bytes as f64 / payload),
+                tables: (payload > 0.0 && !target.nodes.data_dirs.is_empty())
+                    .then_some(runs.tables),
+                ..Outcome::of(workload, (name, target), self.size, figure, &runs.measured)
+            }
+        };
+        cases.iter().enumerate().map(outcome).collect()
     }
 
-    fn pairs(self) -> u32 {
-        self.options.pairs(self.size)
+    /// A target whose callers share one Rust client.
+    fn client(self, running: &Running, builder: ClientBuilder) -> anyhow::Result<Target> {
+        running.target_on(vec![Link::Client(builder.connect(&running.addresses)?)], &self.shape())
     }
 }
 

@@ -14,7 +14,10 @@ use super::system::{Kind, Running, SERVERS, System};
 use crate::harness::bench::target::Target;
 
 /// The rows that share one running copy of each system.
-const SHARED: [Row; 5] = [Row::Get, Row::Scan, Row::Latency, Row::Set, Row::Overload];
+const SHARED: [Row; 6] =
+    [Row::Get, Row::Scan, Row::Latency, Row::Set, Row::Overload, Row::Batching];
+/// The last of those measure only Coterie. The other systems are stopped first.
+const ALONE: [Row; 2] = [Row::Overload, Row::Batching];
 /// The nodes of the ring row. With fewer, any node is a replica of most keys.
 const RING_NODES: u16 = 6;
 
@@ -65,10 +68,12 @@ async fn shared_rows(
     results: &mut Results,
 ) -> anyhow::Result<()> {
     let selected = selected(rows.options, among);
+    let is_alone = selected.iter().all(|row| ALONE.contains(row));
     // No other system runs during a load.
     let mut loaded = Vec::new();
-    for system in systems.iter().filter(|_| reload || !selected.is_empty()) {
-        if load(rows, system, reload, results).await? && !selected.is_empty() {
+    for system in systems {
+        let is_used = !selected.is_empty() && (!is_alone || system.kind == Kind::Coterie);
+        if (is_used || reload) && load(rows, system, reload, results).await? && is_used {
             loaded.push(system);
         }
     }
@@ -79,22 +84,32 @@ async fn shared_rows(
             let target = running.target(&rows.shape()).await?;
             anyhow::Ok((running, target))
         };
-        match start.await {
-            Ok(both) => started.push(both),
-            Err(error) => {
-                results.add(Outcome::new("start", system.name, rows.size).failed(&error))?;
+        // A system whose caches could not all be filled is still measured.
+        let ready = match start.await {
+            Ok((running, target)) => {
+                let warmed = running.warm(&target).await;
+                started.push((running, target));
+                warmed
             }
+            Err(error) => Err(error),
+        };
+        if let Err(error) = ready {
+            results.add(Outcome::new("start", system.name, rows.size).failed(&error))?;
         }
     }
-    let Some((first, target)) = started.first() else { return Ok(()) };
-    let cases: Vec<_> = started.iter().map(|(it, target)| (it.system.name, target)).collect();
     for row in selected {
+        if ALONE.contains(&row) {
+            started.retain(|(running, _)| running.system.kind == Kind::Coterie);
+        }
+        let Some((first, target)) = started.first() else { break };
+        let cases: Vec<_> = started.iter().map(|(it, target)| (it.system.name, target)).collect();
         let outcomes = match row {
             Row::Get => rows.get(&cases).await,
             Row::Scan => Ok(rows.scan(&cases).await),
             Row::Latency => Ok(rows.latency(&cases).await),
             Row::Set => Ok(rows.set(&cases).await),
-            Row::Overload if first.system.kind == Kind::Coterie => rows.overload(target).await,
+            Row::Overload => rows.overload(target).await,
+            Row::Batching => rows.batching(first).await,
             Row::Redis => rows.redis(&cases).await,
             _ => continue,
         };

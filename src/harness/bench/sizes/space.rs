@@ -9,10 +9,10 @@ use super::data_set;
 use super::disk_watch::{DiskWatch, Sample};
 use super::outcome::{Outcome, Temporary};
 use super::rows::Rows;
-use super::series::{Figure, Series};
 use super::system::System;
 use crate::client::Client;
 use crate::harness::bench::request::{Data, Workload};
+use crate::harness::bench::summary::Figure;
 use crate::harness::bench::target::{Shape, Target};
 use crate::harness::cluster::this_program;
 use crate::harness::load::concurrently;
@@ -99,12 +99,13 @@ impl SpaceRow<'_> {
         let ratio = |span: &[Instant]| mean_allocated(&samples, span[0], span[1]) / live as f64;
         let disk_per_live: Vec<f64> = bounds?.windows(2).map(ratio).collect();
         let ratios: Vec<String> = disk_per_live.iter().map(|it| format!("{it:.2}")).collect();
-        let (headline, cases) = (ratios.join(", "), &[(system, target)]);
-        let series =
-            Series { workload: "steady overwrites", size: rows.size, figure: Figure::Rate, cases };
+        let (headline, case) = (ratios.join(", "), (system, target));
         let seconds = Some(run.span.as_secs_f64());
         Ok([
-            Outcome { seconds, ..series.outcome(0, &[run]) },
+            Outcome {
+                seconds,
+                ..Outcome::of("steady overwrites", case, rows.size, Figure::Rate, &[run])
+            },
             Outcome { headline, disk_per_live, ..self.outcome("disk ÷ live data, by quarter") },
         ])
     }

@@ -11,9 +11,10 @@ use super::options::{Options, Peer};
 use crate::client::{Connection, Dialer};
 use crate::harness::bench::etcd::{self, Etcd};
 use crate::harness::bench::link::Link;
+use crate::harness::bench::resp::Pool;
 use crate::harness::bench::target::{Shape, Target, connections};
-use crate::harness::bench::usage;
-use crate::harness::bench::valkey::{self, Valkey};
+use crate::harness::bench::usage::{self, Nodes};
+use crate::harness::bench::valkey;
 use crate::harness::cluster::{
     Cluster, Durability, POLL_INTERVAL, Place, Plan, Process, RedisPorts,
 };
@@ -28,6 +29,7 @@ pub const PORTS_APART: u16 = 100;
 const LEVEL_WITHIN: Duration = Duration::from_secs(20);
 /// After a start or a load, servers must be idle for this long.
 const IDLE_WINDOW: Duration = Duration::from_secs(1);
+const BUDGET: &str = "coterie_memory_budget_bytes";
 /// One readiness check of a peer.
 const PROBE_WITHIN: Duration = Duration::from_secs(2);
 
@@ -211,7 +213,34 @@ impl Running {
     /// # Errors
     /// If a server cannot be reached.
     pub async fn target(&self, shape: &Shape) -> anyhow::Result<Target> {
-        Ok(Target::new(self.links(shape.connections).await?, self.processes(), shape))
+        self.target_on(self.links(shape.connections).await?, shape)
+    }
+
+    /// A target that reaches the servers through these links.
+    ///
+    /// # Errors
+    /// If a node's metrics cannot be read.
+    pub fn target_on(&self, links: Vec<Link>, shape: &Shape) -> anyhow::Result<Target> {
+        let budget = self.places().next().map(|place| usage::gauges(place.admin, [BUDGET]));
+        let budget = budget.transpose().with_context(|| format!("cannot read {BUDGET}"))?;
+        let mut target = Target::new(links, self.processes(), shape);
+        target.nodes = Nodes {
+            data_dirs: self.places().map(|place| place.data.clone()).collect(),
+            memory_budget_bytes: budget.and_then(|[bytes]| bytes),
+        };
+        Ok(target)
+    }
+
+    /// Fills the caches of every server that answers reads, with one pass over the data.
+    ///
+    /// # Errors
+    /// If a read fails, or a key is missing.
+    pub async fn warm(&self, target: &Target) -> anyhow::Result<()> {
+        let (System { name, kind, servers, .. }, began) = (&self.system, Instant::now());
+        let failures = target.warm(if *kind == Kind::Etcd { (*servers).into() } else { 1 }).await;
+        term::note(format_args!("warmed the caches of {name} in {}", term::span(began.elapsed())));
+        let Some(first) = failures.first() else { return Ok(()) };
+        bail!("{} of the reads that warm the caches failed: {}", failures.len(), first.message())
     }
 
     /// Waits until the servers are idle, or warns that they are not.
@@ -247,10 +276,10 @@ impl Running {
 
     async fn links(&self, count: usize) -> anyhow::Result<Vec<Link>> {
         let link: fn(Connection) -> Link = match self.system.kind {
-            Kind::Valkey => return Ok(vec![Link::Valkey(Valkey::new(&self.addresses[0]))]),
+            Kind::Valkey => return Ok(vec![Link::Valkey(Pool::new(&self.addresses[0]))]),
             Kind::RedisPort => {
                 let addresses = self.cluster.iter().flat_map(|it| redis_addresses(it.layout()));
-                let link = |at: SocketAddr| Link::Valkey(Valkey::of_coterie(&at.to_string()));
+                let link = |at: SocketAddr| Link::Redis(Pool::new(&at.to_string()));
                 return Ok(addresses.map(link).collect());
             }
             Kind::Etcd => |connection| Link::Etcd(Etcd::new(connection)),
@@ -264,7 +293,7 @@ impl Running {
     async fn probe(&self) -> anyhow::Result<()> {
         for link in self.links(self.addresses.len()).await? {
             match link {
-                Link::Valkey(valkey) => valkey.probe().await?,
+                Link::Valkey(pool) => valkey::probe(&pool).await?,
                 mut member => drop(member.get("probe".into(), Consistency::Quorum).await?),
             }
         }

@@ -1,21 +1,8 @@
-//! Runs in pairs, forth and back, so that a drift of the machine cancels.
-//!
-//! ```text
-//!   a pair:  A · B · C … ── and back ──▶ … C · B · A
-//! ```
-//!
-//! The mean time of every case's two runs of a pair is the same. A ratio compares the two runs of
-//! one case with the two runs of another in the same pair.
+//! From runs to figures: the medians of one case, and the ratios between two.
 
-use std::time::Duration;
-
-use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
-use super::side::Side;
-use super::target::{Shape, Target};
 use crate::harness::load::Measured;
-use crate::term::Progress;
 
 /// With fewer pairs than this, a ratio is an indication and not a claim.
 pub const PAIRS_FOR_A_CLAIM: usize = 5;
@@ -33,40 +20,64 @@ pub struct Ratio {
     pub pairs: usize,
 }
 
-/// Runs each case twice per pair, and returns the runs of each. A case's label names it in errors.
-///
-/// # Errors
-/// If no request of a run succeeds.
-pub async fn run(
-    title: &str,
-    cases: &[(String, &Target, &Side)],
-    pairs: u32,
-) -> anyhow::Result<Vec<Vec<Measured>>> {
-    let progress = Progress::start(title, Some(u64::from(pairs) * 2 * cases.len() as u64), "runs");
-    let mut runs = vec![Vec::new(); cases.len()];
-    for (done, at) in (1..).zip(order(cases.len(), pairs)) {
-        let (label, target, side) = &cases[at];
-        let run = target.drive(&side.shape, side.workload, side.consistency).await;
-        runs[at].push(run.with_context(|| label.clone())?);
-        progress.set(done);
+/// Something that is measured in each run.
+#[derive(Clone, Copy)]
+pub enum Figure {
+    Rate,
+    P50,
+    P99,
+    P999,
+    Cpu,
+}
+
+/// The medians of the runs of one case. With batches, rates and CPU times are per key.
+#[derive(Clone, Debug, Serialize)]
+pub struct Summary {
+    /// Successful requests per second.
+    pub per_second: f64,
+    /// That of the best run.
+    pub per_second_peak: f64,
+    pub p50_us: f64,
+    pub p99_us: f64,
+    pub p999_us: f64,
+    /// CPU time of all servers per request, if they are ours.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpu_us: Option<f64>,
+    /// Requests that failed, in all runs.
+    pub errors: u64,
+    /// The first of them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_error: Option<String>,
+}
+
+impl Figure {
+    /// The median over the runs. Times are in microseconds, and an unknown CPU time is NaN.
+    pub fn of(self, runs: &[Measured]) -> f64 {
+        let of_run = |run: &Measured| match self {
+            Self::Rate => run.rate(),
+            Self::P50 => run.micros(0.5),
+            Self::P99 => run.micros(0.99),
+            Self::P999 => run.micros(0.999),
+            Self::Cpu => run.cpu_micros().unwrap_or(f64::NAN),
+        };
+        median(runs.iter().map(of_run).collect())
     }
-    progress.finish();
-    Ok(runs)
 }
 
-/// How long [`run`] takes.
-pub fn takes(shape: &Shape, cases: u32, pairs: u32) -> Duration {
-    (shape.warm_up + shape.measure) * cases * 2 * pairs
-}
-
-/// Which of so many cases runs when, for so many pairs.
-pub fn order(cases: usize, pairs: u32) -> impl Iterator<Item = usize> {
-    (0..pairs).flat_map(move |_| (0..cases).chain((0..cases).rev()))
-}
-
-/// What is compared, of the runs of one case in one pair.
-pub fn rate(runs: &[Measured]) -> f64 {
-    runs.iter().map(Measured::rate).sum()
+impl Summary {
+    /// Summarises at least one run.
+    pub fn of(runs: &[Measured]) -> Self {
+        Self {
+            per_second: Figure::Rate.of(runs),
+            per_second_peak: runs.iter().map(Measured::rate).fold(0.0, f64::max),
+            p50_us: Figure::P50.of(runs),
+            p99_us: Figure::P99.of(runs),
+            p999_us: Figure::P999.of(runs),
+            cpu_us: Some(Figure::Cpu.of(runs)).filter(|micros| micros.is_finite()),
+            errors: runs.iter().map(|run| run.errors).sum(),
+            first_error: runs.iter().find_map(|run| run.first_error.clone()),
+        }
+    }
 }
 
 impl Ratio {
@@ -83,13 +94,10 @@ impl Ratio {
 
     /// Of some figure of the runs of `over` to that of the runs of `under`, pair by pair.
     #[must_use]
-    pub fn of_runs(
-        over: &[Measured],
-        under: &[Measured],
-        figure: impl Fn(&[Measured]) -> f64,
-    ) -> Option<Self> {
+    pub fn of_runs(over: &[Measured], under: &[Measured], figure: Figure) -> Option<Self> {
         let pairs = over.chunks_exact(2).zip(under.chunks_exact(2));
-        let ratios: Vec<f64> = pairs.map(|(over, under)| figure(over) / figure(under)).collect();
+        let ratios: Vec<f64> =
+            pairs.map(|(over, under)| figure.of(over) / figure.of(under)).collect();
         Self::of(&ratios)
     }
 
@@ -115,9 +123,22 @@ impl Ratio {
     }
 }
 
+/// A rate for people, such as `28,900/s`.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "rates are small")]
+pub fn rate(per_second: f64) -> String {
+    if per_second < 10.0 {
+        return format!("{per_second:.2}/s");
+    }
+    format!("{}/s", crate::term::grouped(per_second.round() as u64))
+}
+
+/// A time in microseconds, for people.
+pub fn time(micros: f64) -> String {
+    crate::term::span(std::time::Duration::try_from_secs_f64(micros / 1e6).unwrap_or_default())
+}
+
 /// The middle value, or the mean of the two in the middle; 0 of none.
-#[must_use]
-pub fn median(mut values: Vec<f64>) -> f64 {
+fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     match (values.len() / 2, values.len() % 2) {
         (0, 0) => 0.0,
@@ -135,14 +156,6 @@ mod tests {
         assert!((median(vec![3.0, 1.0, 2.0]) - 2.0).abs() < 1e-9);
         assert!((median(vec![4.0, 1.0, 2.0, 3.0]) - 2.5).abs() < 1e-9);
         assert!(median(vec![]).abs() < 1e-9);
-    }
-
-    #[test]
-    fn cases_run_forth_and_back() {
-        assert_eq!(order(3, 2).collect::<Vec<_>>(), [0, 1, 2, 2, 1, 0, 0, 1, 2, 2, 1, 0]);
-        let (warm_up, measure) = (Duration::from_secs(1), Duration::from_secs(3));
-        let shape = Shape { warm_up, measure, ..crate::harness::bench::target::tests::shape() };
-        assert_eq!(takes(&shape, 8, 5), Duration::from_secs(8 * 2 * 5 * 4));
     }
 
     #[test]
