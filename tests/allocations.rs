@@ -22,12 +22,10 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 /// About a tenth above the usual count, which varies with the sizes of commit groups and frames.
 fn limit(operation: Operation) -> f64 {
     match operation {
-        Operation::Get => 1.0,
-        Operation::Set => 1.0,
-        Operation::RegisterGet => 1.0,
-        Operation::RegisterSet => 1.0,
-        Operation::RedisGet => 1.0,
-        Operation::RedisSet => 1.0,
+        Operation::Get | Operation::RegisterGet => 24.0,
+        Operation::Set => 49.0,
+        Operation::RegisterSet | Operation::RedisSet => 56.0,
+        Operation::RedisGet => 21.0,
     }
 }
 

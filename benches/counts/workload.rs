@@ -24,8 +24,10 @@ const NODES: u16 = 3;
 const VALUE: &[u8] = &[b'v'; 128];
 /// Far longer than a start under Valgrind takes.
 const START_LIMIT: Duration = Duration::from_secs(300);
-/// Hedges, retries and background repair would make the counts depend on the machine's speed.
-const SETTINGS: [(&str, &str); 6] = [
+/// Hedges and retries would make the counts depend on the machine's speed. So would the periodic work
+/// on each partition, which gets fifty times its usual share when Valgrind slows the requests down.
+const SETTINGS: [(&str, &str); 7] = [
+    ("COTERIE__REPLICATION__PARTITIONS", "128"),
     ("COTERIE__TIMEOUTS__REQUEST", "120s"),
     ("COTERIE__TIMEOUTS__REPLICA", "20s"),
     ("COTERIE__TIMEOUTS__HEDGE", "10s"),
@@ -45,8 +47,14 @@ pub enum Operation {
 }
 
 impl Operation {
-    pub const ALL: [Self; 6] =
-        [Self::Get, Self::Set, Self::RegisterGet, Self::RegisterSet, Self::RedisGet, Self::RedisSet];
+    pub const ALL: [Self; 6] = [
+        Self::Get,
+        Self::Set,
+        Self::RegisterGet,
+        Self::RegisterSet,
+        Self::RedisGet,
+        Self::RedisSet,
+    ];
 }
 
 /// A loaded cluster and its clients.
@@ -100,7 +108,8 @@ impl Workload {
     pub async fn pass(&mut self, operation: Operation) -> anyhow::Result<()> {
         for first in (0..KEYS).step_by(WAVE) {
             let callers = self.callers.iter_mut().zip(first..);
-            let wave = callers.map(|(caller, key)| caller.send(operation, format!("key-{key:012}")));
+            let wave =
+                callers.map(|(caller, key)| caller.send(operation, format!("key-{key:012}")));
             try_join_all(wave).await.with_context(|| format!("{operation:?} failed"))?;
         }
         Ok(())

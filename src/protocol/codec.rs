@@ -164,6 +164,11 @@ impl Reader {
     }
 }
 
+/// The bytes that [`Write::varint`] takes for a length.
+pub(crate) fn varint_len(length: usize) -> usize {
+    (length | 1).ilog2() as usize / 7 + 1
+}
+
 /// The writing counterpart of [`Reader`], for anything that bytes can be put into.
 pub trait Write: BufMut {
     /// A length or a small number, in the shortest encoding.

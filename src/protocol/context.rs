@@ -12,6 +12,8 @@ use super::record::VersionVector;
 use crate::types::{ClusterId, Key};
 
 const FORMAT: u8 = 1;
+/// The format, the cluster, the key's hash, the flag and the checksum.
+const FIXED_BYTES: usize = 1 + 16 + 8 + 1 + 4;
 
 /// What a client has read of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +62,8 @@ impl Context {
     /// The opaque string for a client.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(40 + self.seen.entries().len() * 16);
+        // With the exact capacity, `freeze` needs no second allocation.
+        let mut out = BytesMut::with_capacity(FIXED_BYTES + self.seen.encoded_len());
         out.put_u8(FORMAT);
         out.put_u128_le(self.cluster.0);
         out.put_u64_le(self.key_hash);

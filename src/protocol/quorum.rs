@@ -8,6 +8,8 @@
 //! another, both may lie on that home's disk later. The count is how many distinct disks hold the record whichever hints have been
 //! delivered: the size of the smallest set of disks that meets each acknowledgement, at the node that gave it or at the home that it is for.
 
+use smallvec::SmallVec;
+
 use crate::types::NodeId;
 
 /// How many of N must answer.
@@ -25,7 +27,7 @@ pub enum Consistency {
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
     /// (slot, node) pairs that have acknowledged.
-    acks: Vec<(usize, NodeId)>,
+    acks: SmallVec<[(usize, NodeId); 3]>,
 }
 
 /// How many of `n` are a majority.

@@ -21,9 +21,10 @@ mod stand_in;
 mod vector;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use smallvec::SmallVec;
 
 pub(crate) use self::history::{Fingerprint, REPLACES_MAX};
-use self::history::{History, Lineage};
+use self::history::{Histories, History, Lineage};
 pub use self::sibling::{Content, Sibling};
 pub use self::vector::VersionVector;
 use super::codec::{DecodeError, Reader, Write};
@@ -42,10 +43,13 @@ const SIBLING_BYTES_MIN: usize = 18;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Record {
     seen: VersionVector,
-    siblings: Vec<Sibling>,
+    siblings: Siblings,
     /// For the siblings that have one, sorted by dot.
-    histories: Vec<(Dot, History)>,
+    histories: Histories,
 }
+
+/// Nearly every record has one sibling, which then needs no allocation.
+type Siblings = SmallVec<[Sibling; 1]>;
 
 /// A record's checksum over partition, key and canonical bytes, and those bytes: the only shape
 /// in which a record travels or is stored. Cheap to clone.
@@ -61,11 +65,14 @@ impl Record {
     /// # Errors
     /// [`DecodeError::Malformed`] if they do not keep the invariants of a record.
     pub fn from_parts(seen: VersionVector, siblings: Vec<Sibling>) -> Result<Self, DecodeError> {
-        let sorted = siblings.is_sorted_by(|a, b| a.dot < b.dot);
-        if !sorted || !siblings.iter().all(|sibling| seen.covers(sibling.dot)) {
-            return Err(DecodeError::Malformed("record"));
-        }
-        Ok(Self { seen, siblings, histories: vec![] })
+        let record = Self { seen, siblings: siblings.into(), histories: Histories::new() };
+        record.check().map(|()| record)
+    }
+
+    fn check(&self) -> Result<(), DecodeError> {
+        let is_valid = self.siblings.is_sorted_by(|a, b| a.dot < b.dot)
+            && self.siblings.iter().all(|sibling| self.seen.covers(sibling.dot));
+        if is_valid { Ok(()) } else { Err(DecodeError::Malformed("record")) }
     }
 
     /// What has seen this, and holds nothing.
@@ -96,9 +103,13 @@ impl Record {
     /// and replaced ones are hidden, and of several with one request id only the last is shown.
     #[must_use]
     pub fn visible(&self, wall: Wall) -> Vec<&Sibling> {
-        // Nearly every record; a scan asks for each.
+        self.shown(wall).into_vec()
+    }
+
+    /// Like [`Self::visible`], but a record with one sibling needs no allocation.
+    pub(crate) fn shown(&self, wall: Wall) -> SmallVec<[&Sibling; 1]> {
         if let [only] = &self.siblings[..] {
-            return if only.is_live(wall) { vec![only] } else { vec![] };
+            return only.is_live(wall).then_some(only).into_iter().collect();
         }
         let live = self.lineage().readable(wall);
         let is_twin = |at: usize, sibling: &Sibling| {
@@ -120,7 +131,7 @@ impl Record {
     /// A sibling stays if both have it, or if the other has not seen its dot.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
-        let mut siblings = Vec::with_capacity(self.siblings.len().max(other.siblings.len()));
+        let mut siblings = Siblings::with_capacity(self.siblings.len().max(other.siblings.len()));
         let (mut left, mut right) =
             (self.siblings.iter().peekable(), other.siblings.iter().peekable());
         loop {
@@ -176,7 +187,7 @@ impl Record {
         assert!(!seen.covers(sibling.dot), "the dot {:?} is used twice", sibling.dot);
         seen.add(sibling.dot);
         let kept = self.siblings.iter().filter(|old| !context.covers(old.dot));
-        let mut siblings: Vec<Sibling> = kept.cloned().collect();
+        let mut siblings: Siblings = kept.cloned().collect();
         let at = siblings.partition_point(|old| old.dot < sibling.dot);
         siblings.insert(at, sibling);
         Self { seen, histories: Lineage::histories_of(&siblings, &[self.lineage()]), siblings }
@@ -213,7 +224,7 @@ impl Record {
 
     /// The siblings that no other sibling has replaced, oldest first.
     pub(crate) fn unreplaced(&self) -> Vec<&Sibling> {
-        self.lineage().unreplaced()
+        self.lineage().unreplaced().into_vec()
     }
 
     fn lineage(&self) -> Lineage<'_> {
@@ -222,7 +233,7 @@ impl Record {
 
     /// The same record with only the siblings that `keep` accepts.
     pub(crate) fn retaining(&self, keep: impl Fn(&Sibling) -> bool) -> Self {
-        let siblings: Vec<Sibling> = self.siblings.iter().filter(|it| keep(it)).cloned().collect();
+        let siblings: Siblings = self.siblings.iter().filter(|it| keep(it)).cloned().collect();
         let histories = Lineage::histories_of(&siblings, &[self.lineage()]);
         Self { seen: self.seen.clone(), siblings, histories }
     }
@@ -269,7 +280,7 @@ impl Record {
         24 + self.seen.entries.len() * 16 + self.siblings.len() * 52 + values
     }
 
-    fn encode_into(&self, out: &mut BytesMut) {
+    fn encode_into(&self, out: &mut impl Write) {
         out.put_u8(if self.has_history() { FORMAT_WITH_HISTORY } else { FORMAT });
         self.seen.encode(out);
         out.varint(self.siblings.len() as u64);
@@ -292,14 +303,17 @@ impl Record {
             FORMAT_WITH_HISTORY => true,
             other => return Err(DecodeError::Version(other)),
         };
-        let seen = VersionVector::decode(&mut reader)?;
+        let mut record = Self::only_seen(VersionVector::decode(&mut reader)?);
+        let Self { siblings, histories, .. } = &mut record;
         let count = reader.count(SIBLING_BYTES_MIN)?;
-        let (mut siblings, mut histories) = (Vec::with_capacity(count), Vec::new());
+        siblings.reserve_exact(count);
         for _ in 0..count {
             let sibling = Sibling::decode(&mut reader)?;
             if has_history {
                 let history = History::decode(&mut reader)?;
-                histories.extend((history != *History::NONE).then_some((sibling.dot, history)));
+                if history != *History::NONE {
+                    histories.push((sibling.dot, history));
+                }
             }
             siblings.push(sibling);
         }
@@ -307,18 +321,18 @@ impl Record {
         if has_history && histories.is_empty() {
             return Err(DecodeError::Malformed("write history"));
         }
-        Ok(Self { histories, ..Self::from_parts(seen, siblings)? })
+        record.check().map(|()| record)
     }
 
     /// The record ready to travel or to be stored, as the record of `key`.
     #[must_use]
     pub fn seal(&self, partition: Partition, key: &Key) -> Sealed {
-        let mut stored = BytesMut::with_capacity(CRC_BYTES + self.encoded_len_max());
+        let mut stored = Vec::with_capacity(CRC_BYTES + self.encoded_len_max());
         stored.put_u32_le(0);
         self.encode_into(&mut stored);
         let crc = checksum(partition, key, &stored[CRC_BYTES..]);
         stored[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
-        Sealed { stored: stored.freeze() }
+        Sealed { stored: stored.into() }
     }
 }
 
@@ -357,7 +371,7 @@ impl Sealed {
     /// The hash by which two replicas find out that they hold the same.
     #[must_use]
     pub fn hash(&self) -> RecordHash {
-        RecordHash(xxhash_rust::xxh3::xxh3_128(&self.stored[CRC_BYTES..]))
+        stored_hash(&self.stored).expect("it has a checksum")
     }
 
     /// The checksum over partition, key and canonical bytes.
@@ -373,6 +387,11 @@ impl Sealed {
     }
 }
 
+/// The [hash](Sealed::hash) of a stored record, unless it is too short to be one.
+pub(crate) fn stored_hash(stored: &[u8]) -> Option<RecordHash> {
+    Some(RecordHash(xxhash_rust::xxh3::xxh3_128(stored.get(CRC_BYTES..)?)))
+}
+
 /// Whether `stored` is an intact record in a format that only a later release can read. Such a
 /// record is unreadable here, but it is not damaged and must not be dropped or rebuilt.
 pub(crate) fn is_newer_format(partition: Partition, key: &Key, stored: &Bytes) -> bool {
@@ -384,9 +403,8 @@ pub(crate) fn is_newer_format(partition: Partition, key: &Key, stored: &Bytes) -
 /// written or delivered to the wrong place does not pass for that place's own.
 pub(crate) fn checksum(partition: Partition, key: &Key, canonical: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&partition.0.to_le_bytes());
     #[expect(clippy::cast_possible_truncation, reason = "a key has at most 4096 bytes")]
-    hasher.update(&(key.bytes().len() as u16).to_le_bytes());
+    hasher.update(&(u32::from(partition.0) | (key.bytes().len() as u32) << 16).to_le_bytes());
     hasher.update(key.bytes());
     hasher.update(canonical);
     hasher.finalize()

@@ -2,27 +2,35 @@
 //!
 //! A timer whose cause is gone may be taken back, or else finds nothing to do when it goes off.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 
 use crate::types::Mono;
 
-/// Names a timer, to take it back.
+/// Cancelled keys are purged from the heap once they outnumber the others by this many.
+const CANCELLED_SLACK: usize = 64;
+
+/// Names a timer, to take it back: when it is due, its number, and its slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TimerKey(Mono, u64);
+pub struct TimerKey(Mono, u64, usize);
 
 /// All timers of a core, in the order in which they are due; those of one moment in the order
 /// in which they were set.
+///
+/// Nearly every timer is cancelled, so that only empties its slot. Its key stays in the heap for a while.
 #[derive(Debug)]
 pub struct Timers<T> {
-    set: BTreeMap<TimerKey, T>,
-    /// The first of them: it is asked for before and after every input.
-    first: Option<TimerKey>,
+    /// The first key is never that of a cancelled timer.
+    heap: BinaryHeap<Reverse<TimerKey>>,
+    /// Each timer with its number.
+    slots: Vec<Option<(u64, T)>>,
+    free: Vec<usize>,
     last: u64,
 }
 
 impl<T> Default for Timers<T> {
     fn default() -> Self {
-        Self { set: BTreeMap::new(), first: None, last: 0 }
+        Self { heap: BinaryHeap::new(), slots: Vec::new(), free: Vec::new(), last: 0 }
     }
 }
 
@@ -30,48 +38,59 @@ impl<T> Timers<T> {
     /// Sets one.
     pub fn set(&mut self, at: Mono, timer: T) -> TimerKey {
         self.last += 1;
-        let key = TimerKey(at, self.last);
-        self.set.insert(key, timer);
-        self.first = Some(self.first.map_or(key, |first| first.min(key)));
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots.len() - 1
+        });
+        self.slots[slot] = Some((self.last, timer));
+        let key = TimerKey(at, self.last, slot);
+        self.heap.push(Reverse(key));
         key
     }
 
     /// Takes one back; nothing happens if it has gone off.
     pub fn cancel(&mut self, key: TimerKey) {
-        self.set.remove(&key);
-        if self.first == Some(key) {
-            self.find_first();
-        }
+        self.take(key);
     }
 
     /// When the first is due.
     pub fn next(&self) -> Option<Mono> {
-        self.first.map(|key| key.0)
+        self.heap.peek().map(|Reverse(key)| key.0)
     }
 
     /// The first that is due by `now`.
     pub fn pop(&mut self, now: Mono) -> Option<T> {
-        let first = self.first.filter(|key| key.0 <= now)?;
-        let timer = self.set.remove(&first);
-        self.find_first();
-        timer
+        let &Reverse(first) = self.heap.peek().filter(|Reverse(key)| key.0 <= now)?;
+        self.take(first)
     }
 
     /// How many are set.
     pub fn count(&self) -> usize {
-        self.set.len()
+        self.slots.len() - self.free.len()
     }
 
-    /// Puts all of them off by so much. None of them can be taken back any more.
+    /// Puts all of them off by so much.
     pub fn delay(&mut self, micros: u64) {
-        let later =
-            |(key, timer): (TimerKey, T)| (TimerKey(key.0.after_micros(micros), key.1), timer);
-        self.set = std::mem::take(&mut self.set).into_iter().map(later).collect();
-        self.find_first();
+        let later = |Reverse(TimerKey(at, number, slot))| {
+            Reverse(TimerKey(at.after_micros(micros), number, slot))
+        };
+        self.heap = self.heap.drain().map(later).collect();
     }
 
-    fn find_first(&mut self) {
-        self.first = self.set.keys().next().copied();
+    fn take(&mut self, TimerKey(_, number, slot): TimerKey) -> Option<T> {
+        let (_, timer) = self.slots.get_mut(slot)?.take_if(|(held, _)| *held == number)?;
+        self.free.push(slot);
+        let (count, slots) = (self.count(), &self.slots);
+        let is_set = |Reverse(key): &Reverse<TimerKey>| {
+            slots[key.2].as_ref().is_some_and(|(number, _)| *number == key.1)
+        };
+        if self.heap.len() > 2 * count + CANCELLED_SLACK {
+            self.heap.retain(is_set);
+        }
+        while self.heap.peek().is_some_and(|first| !is_set(first)) {
+            self.heap.pop();
+        }
+        Some(timer)
     }
 }
 
@@ -94,5 +113,20 @@ mod tests {
         assert_eq!((timers.pop(Mono(29)), timers.count()), (None, 1));
         assert_eq!(timers.pop(Mono(30)), Some("last"));
         assert_eq!((timers.pop(Mono(30)), timers.next()), (None, None));
+    }
+
+    #[test]
+    fn cancelled_timers_do_not_pile_up_and_their_keys_cancel_no_later_one() {
+        let mut timers = Timers::default();
+        timers.set(Mono(1), 0);
+        let first = timers.set(Mono(2), 0);
+        timers.cancel(first);
+        for at in 3..10_000 {
+            let key = timers.set(Mono(at), at);
+            timers.cancel(first);
+            assert_eq!(timers.count(), 2);
+            timers.cancel(key);
+        }
+        assert!(timers.heap.len() < 2 * CANCELLED_SLACK && timers.slots.len() == 2);
     }
 }

@@ -10,6 +10,7 @@
 //!   dropping listed siblings in a merge would make merging depend on its order.
 //! - A record without any history is encoded in format 1, which the first release reads.
 
+use smallvec::{SmallVec, smallvec};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::sibling::Sibling;
@@ -23,6 +24,9 @@ pub(crate) const REPLACES_MAX: usize = 8;
 const REPLACES_DECODED_MAX: u8 = 32;
 /// The first byte of a history holds its [`Basis`] in these bits, and its length in the others.
 const BASIS_BITS: u8 = 0xc0;
+
+/// The histories of a record's siblings.
+pub(super) type Histories = SmallVec<[(Dot, History); 1]>;
 
 /// Identifies a request by its id and its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -106,10 +110,13 @@ impl History {
         if count > REPLACES_DECODED_MAX {
             return Err(DecodeError::Malformed("write history"));
         }
-        let replaces = (0..count).map(|_| reader.u64().map(Fingerprint));
+        let mut replaces = Vec::with_capacity(count.into());
+        for _ in 0..count {
+            replaces.push(Fingerprint(reader.u64()?));
+        }
         let plain = [Basis::Majority, Basis::Blind, Basis::BlindOverBlind];
         let basis = plain.into_iter().find(|it| *it as u8 == head & BASIS_BITS).unwrap_or_default();
-        Ok(Self { basis, replaces: replaces.collect::<Result<_, _>>()? })
+        Ok(Self { basis, replaces })
     }
 }
 
@@ -164,9 +171,9 @@ impl<'a> Lineage<'a> {
 
     /// The siblings that no other sibling has replaced, oldest first. Two retried writes can
     /// replace each other; if that leaves none, all of them count.
-    pub(super) fn unreplaced(self) -> Vec<&'a Sibling> {
+    pub(super) fn unreplaced(self) -> SmallVec<[&'a Sibling; 1]> {
         match self.siblings {
-            [only] => vec![only],
+            [only] => smallvec![only],
             all => {
                 let listed: Vec<&Fingerprint> =
                     all.iter().flat_map(|it| self.list_of(it)).collect();
@@ -174,7 +181,7 @@ impl<'a> Lineage<'a> {
                     !listed.is_empty()
                         && (self.identify)(sibling).is_some_and(|it| listed.contains(&&it))
                 };
-                let left: Vec<&Sibling> = all.iter().filter(|it| !is_listed(it)).collect();
+                let left: SmallVec<_> = all.iter().filter(|it| !is_listed(it)).collect();
                 if left.is_empty() { all.iter().collect() } else { left }
             }
         }
@@ -184,7 +191,7 @@ impl<'a> Lineage<'a> {
     /// the last writer wins, also when it is a tombstone or has expired. A list that is ignored
     /// otherwise still hides the siblings that its writer beats by timestamp.
     pub(super) fn readable(self, wall: Wall) -> Vec<&'a Sibling> {
-        let mut left = self.unreplaced();
+        let mut left = self.unreplaced().into_vec();
         let doubtful: Vec<Dot> =
             left.iter().filter(|it| self.is_doubtful(it)).map(|it| it.dot).collect();
         for dot in doubtful {
@@ -204,7 +211,7 @@ impl<'a> Lineage<'a> {
     }
 
     /// The histories of `siblings`, each taken from the first of `sources` that has one.
-    pub(super) fn histories_of(siblings: &[Sibling], sources: &[Self]) -> Vec<(Dot, History)> {
+    pub(super) fn histories_of(siblings: &[Sibling], sources: &[Self]) -> Histories {
         let find = |sibling: &Sibling| {
             let mut found = sources.iter().map(|source| source.history(sibling.dot));
             Some((sibling.dot, found.find(|history| *history != History::NONE)?.clone()))
@@ -220,11 +227,12 @@ impl<'a> Lineage<'a> {
         let mut superseded = self.unreplaced();
         superseded.retain(|sibling| context.covers(sibling.dot));
         let newest_first = || superseded.iter().rev();
-        let lists: Vec<_> = newest_first().map(|it| self.list_of(it)).collect();
+        let lists: SmallVec<[_; 1]> = newest_first().map(|it| self.list_of(it)).collect();
         let inherited = merge_lists(&lists);
         let mut replaces = Vec::new();
         for request in newest_first().filter_map(|it| (self.identify)(it)).chain(inherited) {
             if replaces.len() < REPLACES_MAX && !replaces.contains(&request) {
+                replaces.reserve_exact(REPLACES_MAX - replaces.len());
                 replaces.push(request);
             }
         }
@@ -235,7 +243,7 @@ impl<'a> Lineage<'a> {
 /// Interleaves lists that are each newest first. A request that several lists share ranks as old as
 /// the list that knows most writes after it, so a stale list cannot displace newer requests.
 fn merge_lists(lists: &[&[Fingerprint]]) -> impl Iterator<Item = Fingerprint> {
-    let mut ages: Vec<(Fingerprint, usize)> = Vec::new();
+    let mut ages = SmallVec::<[(Fingerprint, usize); REPLACES_MAX]>::new();
     // The second pass applies to the first lists what the later ones have shown.
     for list in lists.iter().chain(lists) {
         let mut age = 0;

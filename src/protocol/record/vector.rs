@@ -1,12 +1,22 @@
 //! Version vectors.
 
-use crate::protocol::codec::{DecodeError, Reader, Write};
+use smallvec::SmallVec;
+
+use crate::protocol::codec::{DecodeError, Reader, Write, varint_len};
 use crate::types::{Actor, Dot, Stamp};
 
 /// Which dots are known: for each actor, all up to a stamp.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub struct VersionVector {
-    pub(super) entries: Vec<(Actor, Stamp)>,
+    /// Most keys are written by no more than their three replicas.
+    pub(super) entries: SmallVec<[(Actor, Stamp); 3]>,
+}
+
+// The derived clone would copy entry by entry.
+impl Clone for VersionVector {
+    fn clone(&self) -> Self {
+        Self { entries: SmallVec::from_slice(&self.entries) }
+    }
 }
 
 impl VersionVector {
@@ -64,6 +74,10 @@ impl VersionVector {
         &self.entries
     }
 
+    pub(crate) fn encoded_len(&self) -> usize {
+        varint_len(self.entries.len()) + 16 * self.entries.len()
+    }
+
     pub(crate) fn encode(&self, out: &mut impl Write) {
         out.varint(self.entries.len() as u64);
         for &(actor, stamp) in &self.entries {
@@ -74,7 +88,7 @@ impl VersionVector {
 
     pub(crate) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         let count = reader.count(16)?;
-        let mut entries: Vec<(Actor, Stamp)> = Vec::with_capacity(count);
+        let mut entries = SmallVec::<[(Actor, Stamp); 3]>::with_capacity(count);
         for _ in 0..count {
             let entry = (Actor(reader.u64()?), Stamp(reader.u64()?));
             if entries.last().is_some_and(|last| last.0 >= entry.0) {

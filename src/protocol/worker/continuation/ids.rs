@@ -4,9 +4,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::protocol::codec::DecodeError;
 use crate::protocol::message::PlacementTag;
+pub(crate) use crate::protocol::record::stored_hash;
 use crate::protocol::record::{Record, Sealed, is_newer_format};
 use crate::protocol::step::Space;
-use crate::types::{Key, NodeId, NodeName, Partition, RecordHash, TraceContext};
+use crate::types::{Key, NodeId, NodeName, Partition, TraceContext};
 
 /// Identifies a client request that this node coordinates or forwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -101,9 +102,4 @@ pub fn put_hint_prefix(out: &mut BytesMut, target: &NodeName) {
 /// The client's key within a key of [`Space::Records`], which starts with the partition.
 pub fn stored_name(stored_key: &Bytes) -> Option<Key> {
     Key::new(stored_key.slice(2.min(stored_key.len())..)).ok()
-}
-
-/// The hash of a stored record.
-pub fn stored_hash(stored: &Bytes) -> Option<RecordHash> {
-    Some(Sealed::from_stored(stored.clone()).ok()?.hash())
 }

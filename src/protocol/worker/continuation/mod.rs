@@ -83,7 +83,7 @@ pub enum Purpose {
 #[derive(Debug)]
 pub enum Reading {
     /// The tasks that are queued on a record.
-    Record(RecordId),
+    Record(RecordId, CacheVersion),
     QuorumRead {
         op: OpId,
         ask: usize,
@@ -120,7 +120,7 @@ impl Reading {
     /// The record, if a single one is being read.
     pub fn record(&self) -> Option<&RecordId> {
         match self {
-            Self::Record(id) | Self::QuorumRead { id, .. } => Some(id),
+            Self::Record(id, _) | Self::QuorumRead { id, .. } => Some(id),
             Self::Replica(read) => Some(&read.id),
             Self::SyncKey(request) => Some(&request.id),
             _ => None,
@@ -142,8 +142,8 @@ impl Reading {
 /// Work on one record, which runs once the record is in memory.
 #[derive(Debug)]
 pub enum Task {
-    /// Apply a client's write.
-    Write(OpId),
+    /// Apply a client's write. It may have read the record already.
+    Write(OpId, Option<Decoded>),
     /// Show the record to a coordinator that is not a replica, before it writes.
     Consult(OpId),
     Merge(Incoming, Waiter),
@@ -208,11 +208,18 @@ pub enum Signal {
     GcRoundMissed(Partition, RoundNumber),
     Quarantined(Partition),
     /// A register message from this node to itself.
-    Register(Partition, Option<TraceContext>, Box<RegisterMessage>),
+    Register(Partition, Option<TraceContext>, RegisterMessage),
     /// A peer has left a register message unanswered for a replica timeout.
     TimedOut(NodeId),
     /// A peer has not answered a ping.
     Silent(NodeId),
+}
+
+/// A stored record that has been verified and decoded.
+#[derive(Clone, Debug)]
+pub struct Decoded {
+    pub record: Arc<Record>,
+    pub hash: RecordHash,
 }
 
 /// A record to merge, with its encoding if that is at hand.

@@ -9,9 +9,11 @@ use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
+use smallvec::{SmallVec, smallvec};
+
 use crate::protocol::defect::Defect;
 use crate::protocol::message::PlacementTag;
-use crate::protocol::placement::{LIVE_MAX, Versions};
+use crate::protocol::placement::Versions;
 use crate::protocol::quorum::{Consistency, Tally};
 use crate::protocol::worker::services::{Env, Needed, Route};
 use crate::types::{NodeId, NodeName};
@@ -24,9 +26,10 @@ pub struct Acks {
     strict: bool,
     /// The route's versions that have since retired. Nobody reads them, so they need no quorum.
     retired: Versions,
-    asks: Vec<Ask>,
-    stored: [Tally; LIVE_MAX],
-    counted: [Tally; LIVE_MAX],
+    asks: SmallVec<[Ask; 3]>,
+    /// One tally for each live version.
+    stored: SmallVec<[Tally; 1]>,
+    counted: SmallVec<[Tally; 1]>,
     /// All acknowledgements, duplicates included. Only a seeded defect uses it.
     total: usize,
 }
@@ -82,14 +85,15 @@ impl AskState {
 
 impl Acks {
     pub fn new(route: Arc<Route>, consistency: Consistency, strict: bool) -> Self {
+        let tallies = || smallvec![Tally::default(); route.view.live().len()];
         Self {
             needed: route.needed(consistency, strict),
+            stored: tallies(),
+            counted: tallies(),
             route,
             strict,
             retired: Versions::NONE,
-            asks: Vec::new(),
-            stored: Default::default(),
-            counted: Default::default(),
+            asks: SmallVec::new(),
             total: 0,
         }
     }

@@ -86,7 +86,7 @@ impl Forwarder {
             Action::Put(put) => put,
             Action::Get => {
                 let get = Op { key, consistency, strict, action: Action::Get };
-                return coordinator.get(origin, get, deadline, trace, cx);
+                return coordinator.get(origin, partition, get, deadline, trace, cx);
             }
         };
         let write = ClientWrite {

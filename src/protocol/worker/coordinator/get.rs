@@ -30,7 +30,7 @@ pub struct GetRequest {
     local_due: Mono,
     /// Whether a replica may no longer store what it answered.
     has_lost_answer: bool,
-    write_back: Option<Replication>,
+    write_back: Option<Box<Replication>>,
 }
 
 impl GetRequest {
@@ -85,7 +85,7 @@ impl GetRequest {
     }
 
     pub fn replication_mut(&mut self) -> Option<&mut Replication> {
-        self.write_back.as_mut()
+        self.write_back.as_deref_mut()
     }
 
     pub fn lower_round(&mut self, round: RoundNumber) {
@@ -178,7 +178,7 @@ impl GetRequest {
         {
             cx.store.submit(RecordId::own(route.partition, key), Task::Merge(incoming, waiter));
         }
-        self.write_back = Some(replication);
+        self.write_back = Some(Box::new(replication));
         self.on_write_progress(&mut cx.env)
     }
 
@@ -219,6 +219,6 @@ fn read_outcome(record: &Record, env: &Env) -> Outcome {
         let value = sibling.value()?.clone();
         Some(VisibleSibling { value, dot: sibling.dot, expiry: sibling.expiry })
     };
-    let visible = record.visible(clock.earliest(env.now)).into_iter().filter_map(show).collect();
+    let visible = record.shown(clock.earliest(env.now)).into_iter().filter_map(show).collect();
     Outcome::Read(ReadOutcome { visible, seen: record.seen().clone() })
 }

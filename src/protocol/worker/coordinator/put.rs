@@ -56,9 +56,9 @@ pub struct PutRequest {
     /// A write reads only once: a second read would receive the first one's late answers.
     has_read: bool,
     /// What the write is applied to, besides the local copy.
-    base: Record,
+    base: Option<Arc<Record>>,
     /// What the peers that answered with a digest store.
-    digest: Option<Digest>,
+    digest: Option<Box<Digest>>,
     /// The lowest GC round of anything that the write is applied to.
     round: RoundNumber,
 }
@@ -151,7 +151,7 @@ impl PutRequest {
             check,
             read_policy: ReadPolicy { required, majority_due, as_digest },
             has_read: false,
-            base: Record::default(),
+            base: None,
             digest: None,
         };
         let status = match put.route.own_target {
@@ -211,9 +211,10 @@ impl PutRequest {
         if !hint.is_empty() {
             self.round = self.round.min(cx.gc.hint_round(self.route.partition));
         }
-        self.base = self.base.merge(hint);
         *left -= 1;
-        if *left == 0 { self.start_read(cx) } else { Status::Running }
+        let is_last = *left == 0;
+        self.add_to_base(Arc::new(hint.clone()));
+        if is_last { self.start_read(cx) } else { Status::Running }
     }
 
     pub fn on_read_progress(&mut self, cx: &mut Context) -> Status {
@@ -415,18 +416,28 @@ impl PutRequest {
 
     /// Ends the read, if any. A replica then waits for its local copy; any other node has none.
     fn start_applying(&mut self, cx: &mut Context) -> Status {
-        if let Stage::Reading(read) = mem::replace(&mut self.stage, Stage::Applying) {
+        let mut local = None;
+        if let Stage::Reading(mut read) = mem::replace(&mut self.stage, Stage::Applying) {
+            local = read.take_local();
             self.round = self.round.min(read.round());
             self.check = self.check.after_reading(read.has_majority());
             let (merged, digest) = read.finish();
-            self.base = if self.base.is_empty() { merged } else { self.base.merge(&merged) };
+            merged.into_iter().for_each(|merged| self.add_to_base(merged));
             self.digest = digest;
         }
         if self.route.own_target.is_none() {
             return self.apply(&Record::default(), cx);
         }
-        cx.store.submit(RecordId::own(self.route.partition, self.key()), Task::Write(self.op));
+        cx.store
+            .submit(RecordId::own(self.route.partition, self.key()), Task::Write(self.op, local));
         Status::Running
+    }
+
+    fn add_to_base(&mut self, record: Arc<Record>) {
+        if !record.is_empty() {
+            let merged = self.base.as_ref().map(|base| Arc::new(base.merge(&record)));
+            self.base = merged.or(Some(record));
+        }
     }
 
     fn apply(&mut self, local: &Record, cx: &mut Context) -> Status {
@@ -434,11 +445,8 @@ impl PutRequest {
         if self.timer.has_expired(&cx.env) {
             return self.reject(Reason::QuorumNotReached, &mut cx.env);
         }
-        let base = if local.contains(&self.base) {
-            Cow::Borrowed(local)
-        } else {
-            Cow::Owned(local.merge(&self.base))
-        };
+        let unseen = self.base.as_deref().filter(|base| !local.contains(base));
+        let base = unseen.map_or(Cow::Borrowed(local), |base| Cow::Owned(local.merge(base)));
         if self.should_read_context(&base)
             && let Some(due) = majority_read_due(&self.route, self.key(), self.deadline(), cx)
         {
@@ -475,7 +483,7 @@ impl PutRequest {
         // A replica that has never opened a GC round takes the lowest round that was merged into it,
         // and that may have dropped since the write began.
         self.round = self.round.min(cx.gc.own_round(self.route.partition));
-        if !self.base.is_empty() || self.digest.is_some() {
+        if self.base.is_some() || self.digest.is_some() {
             cx.note_merged_round(self.route.partition, self.round);
         }
         let plan = ReplicationPlan {
@@ -496,7 +504,7 @@ impl PutRequest {
 
     fn acknowledge(&self, origin: Origin, written: &Written, env: &mut Env) {
         let (record, acks) = (written.replication.record(), written.replication.acks());
-        let visible = record.visible(env.expiry_clock().earliest(env.now));
+        let visible = record.shown(env.expiry_clock().earliest(env.now));
         let receipt = Receipt {
             dot: written.dot,
             seen: record.seen().clone(),

@@ -12,6 +12,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use crate::protocol::message::{DataMessage, Known, ReadAnswer, ReadRequest};
 use crate::protocol::op::{Failure, Reason};
@@ -19,9 +20,9 @@ use crate::protocol::quorum::{Tally, majority};
 use crate::protocol::record::digest::Digest;
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::step::ReadFailed;
-use crate::protocol::worker::continuation::{OpId, Purpose, Reading, RecordId, Sender};
+use crate::protocol::worker::continuation::{Decoded, OpId, Purpose, Reading, RecordId, Sender};
 use crate::protocol::worker::services::{Context, Route, stored_hash};
-use crate::types::{Key, NodeId, RecordHash, RoundNumber, TraceContext};
+use crate::types::{Key, NodeId, RoundNumber, TraceContext};
 
 /// A read of one key in progress.
 #[derive(Debug)]
@@ -37,14 +38,14 @@ pub struct QuorumRead {
     /// The lowest GC round of any answer.
     round: RoundNumber,
     /// Whom to ask, in order. `answers[i]` is from `candidates[i]`.
-    candidates: Vec<Candidate>,
-    answers: Vec<Answer>,
+    candidates: Candidates,
+    answers: SmallVec<[Answer; 3]>,
     tally: Tally,
     merged: Option<Arc<Record>>,
     /// The merge of the answers that are digests. Elsewhere they count as empty records.
-    digest: Option<Digest>,
-    /// This node's durable copy and its hash.
-    local: Option<(Arc<Record>, RecordHash)>,
+    digest: Option<Box<Digest>>,
+    /// This node's durable copy.
+    local: Option<Decoded>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +63,8 @@ struct Candidate {
     node: NodeId,
     hint: bool,
 }
+
+type Candidates = SmallVec<[Candidate; 3]>;
 
 #[derive(Debug)]
 enum Answer {
@@ -94,7 +97,7 @@ impl QuorumRead {
             precedes_write: false,
             as_digest: false,
             trace,
-            answers: Vec::new(),
+            answers: SmallVec::new(),
             tally: Tally::default(),
             merged: None,
             digest: None,
@@ -143,11 +146,13 @@ impl QuorumRead {
         self.merged.clone().unwrap_or_default()
     }
 
+    pub fn take_local(&mut self) -> Option<Decoded> {
+        self.local.take()
+    }
+
     /// Ends the read. Returns the merge of the records that it received, and that of the digests.
-    pub fn finish(self) -> (Record, Option<Digest>) {
-        // They may share the merged record, which would then be copied.
-        drop((self.answers, self.local));
-        (self.merged.map(Arc::unwrap_or_clone).unwrap_or_default(), self.digest)
+    pub fn finish(self) -> (Option<Arc<Record>>, Option<Box<Digest>>) {
+        (self.merged, self.digest)
     }
 
     pub fn progress(&self) -> ReadProgress {
@@ -245,7 +250,7 @@ impl QuorumRead {
             self.read_local(ask, RecordId { hint_for, partition, key }, cx);
             return true;
         }
-        let known = self.local.as_ref().map(|(local, hash)| {
+        let known = self.local.as_ref().map(|Decoded { record: local, hash }| {
             let reusable = if self.as_digest { &[] } else { local.siblings() };
             Known { hash: *hash, dots: reusable.iter().map(|sibling| sibling.dot).collect() }
         });
@@ -286,7 +291,7 @@ impl QuorumRead {
         }
         let adds_data = !matches!(answer, ReadAnswer::Equal | ReadAnswer::Absent);
         let (partition, key) = (self.route.partition, &self.key);
-        let local = || self.local.as_ref().map(|(record, _)| record.clone());
+        let local = || self.local.as_ref().map(|local| local.record.clone());
         let record = match answer {
             // This answer is invalid if the request carried no hash.
             ReadAnswer::Equal => local(),
@@ -395,7 +400,7 @@ impl QuorumRead {
             return self.on_failed(ask);
         };
         if is_replica && let Some(hash) = hash {
-            self.local = Some((record.clone(), hash));
+            self.local = Some(Decoded { record: record.clone(), hash });
         }
         self.accept(ask, record);
     }
@@ -404,10 +409,10 @@ impl QuorumRead {
     fn merge_digest(&mut self, sealed: &Sealed) -> bool {
         let opened = Digest::open(sealed, self.route.partition, &self.key).ok();
         let Some(new) = opened.filter(|_| self.as_digest) else { return false };
-        self.digest = Some(match &self.digest {
+        self.digest = Some(Box::new(match &self.digest {
             Some(merged) => merged.merge(&new),
             None => new,
-        });
+        }));
         true
     }
 
@@ -416,7 +421,7 @@ impl QuorumRead {
         self.tally.ack(who.slot, who.node);
         self.merged = Some(match self.merged.take() {
             None => record.clone(),
-            Some(merged) if merged == record => merged,
+            Some(merged) if Arc::ptr_eq(&merged, &record) || merged == record => merged,
             Some(merged) => Arc::new(merged.merge(&record)),
         });
         self.answers[ask] = Answer::Received(record);
@@ -424,13 +429,14 @@ impl QuorumRead {
 }
 
 /// Whom to ask, in order: this node, reachable replicas, fallbacks, and unreachable replicas.
-fn candidates(route: &Route, key: &Key, strict: bool, cx: &Context) -> Vec<Candidate> {
+fn candidates(route: &Route, key: &Key, strict: bool, cx: &Context) -> Candidates {
     let peers = &cx.rpc.peers;
     let replica = |slot, node| Candidate { slot, node, hint: false };
     let own = route.own.filter(|_| !cx.is_rebuilding(route.partition, key));
     let others = route.slots.iter().enumerate().filter(|&(slot, _)| Some(slot) != route.own);
     let others = others.filter_map(|(slot, &(_, node))| Some(replica(slot, node?)));
-    let (mut up, down): (Vec<_>, Vec<_>) = others.partition(|who| peers.is_reachable(who.node));
+    let (mut up, down): (Candidates, Candidates) =
+        others.partition(|who| peers.is_reachable(who.node));
     up.sort_by_key(|who| (peers.latency(who.node) / 1024, who.slot));
     let mut all = up;
     if let Some(slot) = own {

@@ -20,9 +20,6 @@ pub struct ReadRepair {
 impl ReadRepair {
     /// If any replica diverged, repairs all that are not known to store the merged record.
     pub fn repair(&mut self, read: &QuorumRead, cx: &mut Context) {
-        if read.is_unanimous() {
-            return;
-        }
         let merged = read.merged();
         let (equal, divergent) = read.compare(&merged);
         // A node that was not a member when the read began took no part in tombstone GC, so what it

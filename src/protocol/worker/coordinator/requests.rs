@@ -81,12 +81,13 @@ impl Coordinator {
     pub(super) fn get(
         &mut self,
         origin: Origin,
+        partition: Partition,
         request: Op,
         deadline: Mono,
         trace: Option<TraceContext>,
         cx: &mut Context,
     ) {
-        let Some(route) = cx.env.route(partition_of(&request.key, &cx.env)) else {
+        let Some(route) = cx.env.route(partition) else {
             return origin.reject(Reason::NotFounded, &mut cx.env);
         };
         let op = self.next_op();
@@ -517,7 +518,7 @@ impl Coordinator {
         }
         match self.requests.remove(&op) {
             Some(Request::Get(get)) => {
-                if !self.putting.contains_key(get.read().key()) {
+                if !get.read().is_unanimous() && !self.putting.contains_key(get.read().key()) {
                     self.read_repair.repair(get.read(), cx);
                 }
             }

@@ -193,7 +193,7 @@ impl Worker {
     fn resume_read(&mut self, reading: Reading, result: Result<Option<Bytes>, ReadFailed>) {
         let cx = &mut self.cx;
         match reading {
-            Reading::Record(id) => self.on_record_read(&id, result),
+            Reading::Record(id, version) => self.on_record_read(&id, version, result),
             Reading::QuorumRead { op, ask, id, version } => {
                 cx.store.cache_read(&id, &result, version, &cx.env);
                 self.coordinator.on_local_read(op, ask, &id, result, cx);
@@ -236,7 +236,7 @@ impl Worker {
             Reading::Cleanup(partition) => {
                 self.rebalance.cleanup.on_page(partition, result, trees, cx);
             }
-            Reading::Record(_)
+            Reading::Record(..)
             | Reading::QuorumRead { .. }
             | Reading::Replica(_)
             | Reading::SyncKey(_)
@@ -344,7 +344,7 @@ impl Worker {
                 let (from, placement) = (view.me, view.newest().tag());
                 let sender =
                     Sender { from, placement, confirmed: cx.env.conditions.confirmed, trace };
-                self.registers.on_message(sender, partition, *message, cx);
+                self.registers.on_message(sender, partition, message, cx);
             }
             Signal::TimedOut(node) => self.count_timeout(node),
             Signal::Silent(node) => {

@@ -88,7 +88,7 @@ impl Worker {
 
     /// The same in either key space.
     pub(crate) fn cached(&self, partition: Partition, key: &Key) -> Option<Bytes> {
-        self.cx.store.cache.get(&RecordId::own(partition, key))
+        self.cx.store.cache.peek(&RecordId::own(partition, key))
     }
 
     /// The Merkle tree of a partition, if it is known.

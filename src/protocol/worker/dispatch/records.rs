@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use smallvec::smallvec;
 
 use super::Worker;
 use crate::protocol::defect::Defect;
@@ -11,7 +12,7 @@ use crate::protocol::record::Record;
 use crate::protocol::step::{Change, CommitId, Event, ReadFailed};
 use crate::protocol::worker::anti_entropy::AntiEntropy;
 use crate::protocol::worker::continuation::{
-    Durable, HintChange, Incoming, RecordId, Task, Waiter,
+    CacheVersion, Durable, HintChange, Incoming, RecordId, Task, Waiter,
 };
 use crate::protocol::worker::replica::merge::{self, Staged};
 use crate::protocol::worker::services::{Commit, Opened, mark_record_lost};
@@ -19,7 +20,7 @@ use crate::protocol::worker::tombstone_gc;
 
 impl Worker {
     pub(super) fn start_task(&mut self, id: &RecordId, task: Task) {
-        let put = if let Task::Write(op) = task { Some(op) } else { None };
+        let put = if let Task::Write(op, _) = task { Some(op) } else { None };
         match self.cx.store.open(id, task, &mut self.cx.env) {
             Opened::Ready(task) => self.run_task(id, task),
             Opened::Cached(stored, task) => self.load_and_run(id, stored, [task]),
@@ -34,9 +35,14 @@ impl Worker {
     pub(super) fn on_record_read(
         &mut self,
         id: &RecordId,
+        version: CacheVersion,
         read: Result<Option<Bytes>, ReadFailed>,
     ) {
         let Some(tasks) = self.cx.store.take_waiting(id) else { return };
+        // Other reads of ordinary keys fill the cache, but registers are only ever read for a vote.
+        if matches!(tasks.first(), Some(Task::Vote(_))) {
+            self.cx.store.cache_read(id, &read, version, &self.cx.env);
+        }
         match read {
             Ok(stored) => self.load_and_run(id, stored, tasks),
             Err(ReadFailed) => tasks.into_iter().for_each(|task| self.fail_task(id, task)),
@@ -75,7 +81,10 @@ impl Worker {
         stored: Option<Bytes>,
         tasks: impl IntoIterator<Item = Task>,
     ) {
-        if !self.cx.store.load(id, stored) {
+        let mut tasks = tasks.into_iter().peekable();
+        let decoded =
+            if let Some(Task::Write(_, it)) = tasks.peek_mut() { it.take() } else { None };
+        if !self.cx.store.load(id, stored, decoded) {
             self.delete_damaged(id);
         }
         for task in tasks {
@@ -109,7 +118,7 @@ impl Worker {
         let cx = &mut self.cx;
         let Some(record) = cx.store.record(id) else { return };
         let write = match task {
-            Task::Write(op) => self.coordinator.apply_write(op, &record, cx),
+            Task::Write(op, _) => self.coordinator.apply_write(op, &record, cx),
             Task::Consult(op) => return self.coordinator.on_local_hint(op, &record, cx),
             Task::Merge(_, waiter) if merge::skips_promise(id, cx) => {
                 return self.notify(waiter, Some(id), true);
@@ -147,7 +156,7 @@ impl Worker {
     fn fail_task(&mut self, id: &RecordId, task: Task) {
         let cx = &mut self.cx;
         match task {
-            Task::Write(op) => self.coordinator.on_record_unreadable(op, cx),
+            Task::Write(op, _) => self.coordinator.on_record_unreadable(op, cx),
             Task::Consult(op) => self.coordinator.on_local_hint(op, &Record::default(), cx),
             Task::Merge(_, waiter) => self.notify(waiter, Some(id), false),
             Task::DropHint(_) => {}
@@ -200,9 +209,9 @@ impl Worker {
         });
         let waiters = if cx.env.has(Defect::AckBeforeFsync) {
             self.notify(waiter, Some(id), true);
-            vec![Waiter::None]
+            smallvec![Waiter::None]
         } else {
-            vec![waiter]
+            smallvec![waiter]
         };
         let (record, stored, hint) = (Some(id.clone()), update.stored, update.hint);
         let commit = Commit { record, stored, waiters, hint, tree };

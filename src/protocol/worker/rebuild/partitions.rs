@@ -75,7 +75,7 @@ impl PartitionRebuild {
         for partition in cx.losses.partitions() {
             self.start(partition, sync, trees, cx);
         }
-        if !lost_arcs(cx).is_empty() {
+        if lost_arc_count(cx) > 0 {
             self.retry_later(cx);
         }
     }
@@ -186,9 +186,11 @@ impl PartitionRebuild {
             let is_unmarking = |it| self.unmarking.contains(&it);
             if ![arc, arc.registers()].into_iter().any(|it| is_due(it, cx) || is_unmarking(it)) {
                 cx.env.stats.partitions_rebuilt += 1;
-                let mut remaining = lost_arcs(cx);
-                remaining.extend(self.unmarking.iter().map(|it| it.ordinary()));
-                cx.env.event(Event::PartitionRebuilt(arc, remaining.len()));
+                let is_lost = |arc: &Partition| is_due(*arc, cx) || is_due(arc.registers(), cx);
+                let unmarking = self.unmarking.iter().map(|it| it.ordinary());
+                let unmarking: BTreeSet<_> = unmarking.filter(|arc| !is_lost(arc)).collect();
+                let remaining = lost_arc_count(cx) + unmarking.len();
+                cx.env.event(Event::PartitionRebuilt(arc, remaining));
             }
         } else {
             cx.losses.note_lost(partition);
@@ -308,13 +310,17 @@ impl PartitionRebuild {
 /// The number of partitions that wait for a rebuild. A non-member rebuilds nothing.
 pub fn partitions_rebuilding(cx: &Context) -> u64 {
     let rebuilds = cx.env.view().is_none_or(|view| view.is_member());
-    if rebuilds { lost_arcs(cx).len() as u64 } else { 0 }
+    if rebuilds { lost_arc_count(cx) as u64 } else { 0 }
 }
 
 /// The ordinary partitions that wait for a rebuild, or whose register partitions do.
 pub fn lost_arcs(cx: &Context) -> BTreeSet<Partition> {
     let lost = cx.losses.partitions().into_iter().filter(|&partition| is_due(partition, cx));
     lost.map(Partition::ordinary).collect()
+}
+
+fn lost_arc_count(cx: &Context) -> usize {
+    cx.losses.count(cx.env.has_level(FeatureLevel::REGISTERS))
 }
 
 /// A lost register partition can be rebuilt only from feature level 3, and nothing needs it before.

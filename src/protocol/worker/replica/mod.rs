@@ -59,6 +59,11 @@ impl Replica {
         }
         let version = cx.store.cache.version();
         let id = RecordId { hint_for, partition, key };
+        // A copy with the hash of the coordinator's verified one is intact too.
+        if !is_hint && known.as_ref().is_some_and(|it| cx.store.cache.hash(&id) == Some(it.hash)) {
+            let answer = DataMessage::ReadReply(call, round, ReadAnswer::Equal);
+            return reply(sender, partition, answer, cx);
+        }
         let cached = if is_hint { None } else { cx.store.cache.get(&id) };
         let read = ReplicaRead { sender, call, id, known, as_digest, version, round };
         if cached.is_some() {
@@ -285,7 +290,7 @@ mod tests {
         cx.env.config.tuning.commit_bytes_max = 1;
         write(0, &mut cx);
         let Some((id, Task::Merge(_, waiter))) = cx.store.next_task() else { panic!("no merge") };
-        cx.store.load(&id, None);
+        cx.store.load(&id, None, None);
         let commit = Commit { record: Some(id.clone()), ..Commit::default() };
         cx.store.commit_record(commit, vec![], &mut cx.env);
         cx.store.add_waiter(&id, waiter);

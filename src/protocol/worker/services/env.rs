@@ -218,7 +218,7 @@ impl Env {
         message: RegisterMessage,
     ) {
         if self.view().is_some_and(|view| view.me == to) {
-            self.signal(Signal::Register(partition, trace, Box::new(message)));
+            self.signal(Signal::Register(partition, trace, message));
         } else {
             self.emit(WorkerEffect::SendRegister { to, trace, partition, message });
         }

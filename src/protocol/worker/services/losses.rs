@@ -17,6 +17,9 @@ pub const LOST_RECORD_PREFIX: &[u8] = b"rebuilding/";
 #[derive(Debug, Default)]
 pub struct Losses {
     partitions: BTreeMap<Partition, LostPartition>,
+    /// How many of those are ordinary partitions, and how many of these have lost their registers too.
+    ordinary: usize,
+    pairs: usize,
     /// Partitions whose GC state was lost, and that were not rebuilt because this node was not a
     /// replica of them.
     forgotten_rounds: BTreeSet<Partition>,
@@ -32,6 +35,11 @@ struct LostPartition {
     is_refilled: bool,
 }
 
+/// The same partition of the other key space.
+fn twin(partition: Partition) -> Partition {
+    if partition.holds_registers() { partition.ordinary() } else { partition.registers() }
+}
+
 impl Losses {
     pub fn is_lost(&self, partition: Partition) -> bool {
         self.partitions.contains_key(&partition)
@@ -44,12 +52,26 @@ impl Losses {
 
     /// Adds a partition that is durably marked as lost. The next rebuild pass picks it up.
     pub fn note_lost(&mut self, partition: Partition) {
-        self.partitions.entry(partition).or_default();
+        if !self.is_lost(partition) {
+            self.partitions.insert(partition, LostPartition::default());
+            self.ordinary += usize::from(!partition.holds_registers());
+            self.pairs += usize::from(self.is_lost(twin(partition)));
+        }
     }
 
     /// Removes a partition. Returns whether it was lost.
     pub fn clear_partition(&mut self, partition: Partition) -> bool {
-        self.partitions.remove(&partition).is_some()
+        let was_lost = self.partitions.remove(&partition).is_some();
+        if was_lost {
+            self.ordinary -= usize::from(!partition.holds_registers());
+            self.pairs -= usize::from(self.is_lost(twin(partition)));
+        }
+        was_lost
+    }
+
+    /// The number of lost partitions. One that has lost both key spaces counts once.
+    pub fn count(&self, with_registers: bool) -> usize {
+        if with_registers { self.partitions.len() - self.pairs } else { self.ordinary }
     }
 
     /// The replicas that have been merged into a partition, if it is lost.
@@ -142,4 +164,22 @@ pub fn parse_lost_record_marker(marker: &Bytes) -> Option<(Partition, Key)> {
 pub fn mark_record_lost(partition: Partition, key: &Key) -> Change {
     let (key, value) = (lost_record_marker(partition, key), Some(Bytes::from_static(&[1])));
     Change { space: Space::Meta, key, value }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partition_counts_once_whichever_of_its_key_spaces_are_lost() {
+        let (mut losses, first, second) = (Losses::default(), Partition(1), Partition(2));
+        for partition in [first, first, first.registers(), second.registers()] {
+            losses.note_lost(partition);
+        }
+        assert_eq!((losses.count(true), losses.count(false)), (2, 1));
+        for partition in [first, second] {
+            losses.clear_partition(partition);
+        }
+        assert_eq!((losses.count(true), losses.count(false)), (2, 0));
+    }
 }

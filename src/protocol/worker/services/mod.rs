@@ -1,5 +1,6 @@
 //! Services that every component may borrow, through a [`Context`].
 
+mod cache_log;
 mod context;
 mod env;
 mod epochs;
@@ -30,4 +31,5 @@ pub use self::route::*;
 pub use self::sessions::*;
 pub use self::storage::*;
 pub use self::transfer::*;
-pub use super::continuation::{RecordId, Sender, put_hint_prefix, stored_hash, stored_name};
+pub(crate) use super::continuation::stored_hash;
+pub use super::continuation::{RecordId, Sender, put_hint_prefix, stored_name};

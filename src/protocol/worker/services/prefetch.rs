@@ -90,6 +90,9 @@ impl Prefetch {
     }
 
     fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+        if self.entries.is_empty() {
+            return None;
+        }
         let entry = self.entries.remove(key)?;
         if let Entry::Read { record, .. } = &entry {
             self.bytes -= record.weight(key);

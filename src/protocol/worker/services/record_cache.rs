@@ -8,78 +8,69 @@
 //! - The store shows a commit before it is reported. While a key has such a commit, it is not
 //!   cached. Otherwise one read could return the newer record and the next one the older.
 //! - The result of a read is cached only if nothing changed since the read was issued.
-//! - Entries are copies, so that none keeps a network buffer or an engine block alive.
 //!
 //! Damage on disk goes unnoticed while a good copy is cached, so a scrub must read the disk.
 
-use bytes::Bytes;
-use quick_cache::unsync::{Cache, DefaultLifecycle};
-use quick_cache::{Equivalent, OptionsBuilder, Weighter};
+use bytes::{Bytes, BytesMut};
 
+use super::cache_log::CacheLog;
 use super::hashing::Seeded;
-use crate::protocol::worker::continuation::{CacheVersion, RecordId};
-use crate::types::Partition;
+use crate::protocol::register::Ballot;
+use crate::protocol::worker::continuation::{CacheVersion, RecordId, stored_hash};
+use crate::types::RecordHash;
 
 /// A larger record is not cached: copying it costs more than finding it.
 const RECORD_BYTES_MAX: usize = 16 << 10;
-/// The overhead of an entry.
-const ENTRY_BYTES: u64 = 128;
-/// The typical weight of an entry, from which the expected number follows.
-const EXPECTED_BYTES: u64 = 512;
-
-/// The partition tells a register from an ordinary key with the same bytes.
-type CacheKey = (Partition, Bytes);
-
-/// A borrowed [`CacheKey`], with the same hash.
-#[derive(Hash)]
-struct Lookup<'a>(Partition, &'a Bytes);
-
-impl<'a> Lookup<'a> {
-    fn of(id: &'a RecordId) -> Self {
-        Self(id.partition, id.key.bytes())
-    }
-}
-
-impl Equivalent<CacheKey> for Lookup<'_> {
-    fn equivalent(&self, (partition, key): &CacheKey) -> bool {
-        self.0 == *partition && self.1 == key
-    }
-}
+/// Small records are copied out into shared buffers of this size, and then need no allocation.
+const COPIES_BYTES: usize = 4 << 10;
 
 /// Stored records by key. Hints are not cached.
 #[derive(Debug)]
 pub struct RecordCache {
-    /// `None` if the cache is disabled.
-    copies: Option<Cache<CacheKey, Bytes, Weight, Seeded>>,
+    log: CacheLog,
+    copies: BytesMut,
     /// Counts commits and invalidations.
     changes: u64,
-}
-
-#[derive(Clone, Debug)]
-struct Weight;
-
-impl Weighter<CacheKey, Bytes> for Weight {
-    fn weight(&self, (_, key): &CacheKey, stored: &Bytes) -> u64 {
-        ENTRY_BYTES + key.len() as u64 + stored.len() as u64
-    }
 }
 
 impl RecordCache {
     /// A capacity of zero disables the cache.
     pub fn new(bytes_max: usize, hashing: Seeded) -> Self {
-        let options = OptionsBuilder::new()
-            .estimated_items_capacity(bytes_max / usize::try_from(EXPECTED_BYTES).unwrap_or(1))
-            .weight_capacity(bytes_max as u64)
-            .build();
-        let options = options.ok().filter(|_| bytes_max > 0);
-        let copies = options.map(|options| {
-            Cache::with_options(options, Weight, hashing, DefaultLifecycle::default())
-        });
-        Self { copies, changes: 0 }
+        Self { log: CacheLog::new(bytes_max, hashing), copies: BytesMut::new(), changes: 0 }
     }
 
-    pub fn get(&self, id: &RecordId) -> Option<Bytes> {
-        self.copies.as_ref()?.get(&Lookup::of(id)).cloned()
+    pub fn get(&mut self, id: &RecordId) -> Option<Bytes> {
+        self.get_settled(id).map(|(stored, _)| stored)
+    }
+
+    /// The record, and the last ballot in which it was [settled](Self::note_settled), or zero.
+    pub fn get_settled(&mut self, id: &RecordId) -> Option<(Bytes, Ballot)> {
+        let entry = self.log.get(id.partition, id.key.bytes())?;
+        let stored = entry.value();
+        if self.copies.capacity() < stored.len() && !self.copies.try_reclaim(stored.len()) {
+            self.copies = BytesMut::with_capacity(stored.len().max(COPIES_BYTES));
+        }
+        self.copies.extend_from_slice(stored);
+        Some((self.copies.split().freeze(), Ballot(entry.mark())))
+    }
+
+    /// Like [`Self::get`], without an effect on what is evicted.
+    pub fn peek(&self, id: &RecordId) -> Option<Bytes> {
+        Some(Bytes::copy_from_slice(self.log.peek(id.partition, id.key.bytes())?.value()))
+    }
+
+    /// The hash of a cached record.
+    pub fn hash(&mut self, id: &RecordId) -> Option<RecordHash> {
+        stored_hash(self.log.get(id.partition, id.key.bytes())?.value())
+    }
+
+    /// Notes that all replicas have returned `stored` for a register in this ballot. The note lasts
+    /// as long as the cache holds these bytes.
+    pub fn note_settled(&mut self, id: &RecordId, stored: &[u8], ballot: Ballot) {
+        let entry = self.log.get(id.partition, id.key.bytes());
+        if let Some(mut entry) = entry.filter(|entry| entry.value() == stored) {
+            entry.set_mark(ballot.0);
+        }
     }
 
     /// The version to pass to [`Self::keep_read`] for a read that is issued now.
@@ -89,13 +80,12 @@ impl RecordCache {
 
     /// Caches the result of a read that was issued at `version`.
     pub fn keep_read(&mut self, id: &RecordId, stored: &Bytes, version: CacheVersion) {
+        let (partition, key) = (id.partition, id.key.bytes());
         if version == self.version() {
             self.insert(id, stored);
-        } else if let Some(copies) = &mut self.copies
-            && copies.get(&Lookup::of(id)).is_some_and(|held| held != stored)
-        {
+        } else if self.log.peek(partition, key).is_some_and(|held| held.value() != stored) {
             // Either may be newer: the read may show a commit that is not reported yet.
-            copies.remove(&Lookup::of(id));
+            self.log.remove(partition, key);
         }
     }
 
@@ -107,40 +97,27 @@ impl RecordCache {
 
     pub fn forget(&mut self, id: &RecordId) {
         self.changes += 1;
-        if let Some(copies) = &mut self.copies {
-            copies.remove(&Lookup::of(id));
-        }
+        self.log.remove(id.partition, id.key.bytes());
     }
 
     pub fn clear(&mut self) {
         self.changes += 1;
-        if let Some(copies) = &mut self.copies {
-            copies.clear();
-        }
+        self.log.clear();
     }
 
-    fn insert(&mut self, id: &RecordId, stored: &Bytes) {
-        let Some(copies) = &mut self.copies else { return };
+    fn insert(&mut self, id: &RecordId, stored: &[u8]) {
         if stored.len() > RECORD_BYTES_MAX {
-            copies.remove(&Lookup::of(id));
-            return;
+            self.log.remove(id.partition, id.key.bytes());
+        } else {
+            self.log.insert(id.partition, id.key.bytes(), stored);
         }
-        let copy = Bytes::copy_from_slice(stored);
-        // A larger record needs a full insert, which may evict others.
-        if let Some(mut held) = copies.get_mut(&Lookup::of(id))
-            && copy.len() <= held.len()
-        {
-            *held = copy;
-            return;
-        }
-        copies.insert((id.partition, Bytes::copy_from_slice(id.key.bytes())), copy);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Key;
+    use crate::types::{Key, Partition};
 
     fn key(name: &'static str) -> RecordId {
         RecordId::own(Partition(0), &Key::new(name).unwrap())
@@ -186,8 +163,20 @@ mod tests {
             let key = Key::new(Bytes::copy_from_slice(&n.to_be_bytes())).unwrap();
             cache.keep_committed(&RecordId::own(Partition(0), &key), &Bytes::from(vec![0; 200]));
         }
-        let weight = cache.copies.as_ref().unwrap().weight();
+        let weight = cache.log.size();
         assert!(weight > 32 << 10 && weight <= 64 << 10, "{weight}");
+    }
+
+    #[test]
+    fn a_register_is_settled_only_while_it_has_the_bytes_that_were_compared() {
+        let (mut cache, id) = (cache(1 << 20), key("k"));
+        cache.keep_committed(&id, &Bytes::from_static(b"old"));
+        cache.note_settled(&id, b"new", Ballot(4));
+        assert_eq!(cache.get_settled(&id), Some(("old".into(), Ballot(0))));
+        cache.note_settled(&id, b"old", Ballot(5));
+        assert_eq!(cache.get_settled(&id), Some(("old".into(), Ballot(5))));
+        cache.keep_committed(&id, &Bytes::from_static(b"new"));
+        assert_eq!(cache.get_settled(&id), Some(("new".into(), Ballot(0))));
     }
 
     #[test]

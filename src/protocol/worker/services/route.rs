@@ -15,6 +15,8 @@
 
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{LIVE_MAX, Versions, View};
 use crate::protocol::quorum::Consistency;
@@ -28,11 +30,11 @@ pub struct Route {
     /// The view epoch in which it was computed.
     pub epoch: u64,
     /// The replicas that reads use: the index among the members, and the node ID if it is known.
-    pub slots: Vec<(u16, Option<NodeId>)>,
+    pub slots: SmallVec<[(u16, Option<NodeId>); 3]>,
     /// Which slot is this node's.
     pub own: Option<usize>,
     /// The replicas in all live versions; those of `slots` first, in the same order.
-    pub targets: Vec<Target>,
+    pub targets: SmallVec<[Target; 3]>,
     /// Which target is this node.
     pub own_target: Option<usize>,
     /// How many replicas each live version has.
@@ -62,7 +64,7 @@ impl Route {
             epoch,
             slots,
             own,
-            targets: Vec::with_capacity(homes.len() + 1),
+            targets: SmallVec::new(),
             own_target: None,
             sizes: [0; LIVE_MAX],
             live: view.live().len(),

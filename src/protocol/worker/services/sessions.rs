@@ -7,7 +7,7 @@
 //!
 //! A session belongs to a peer and a lane, because a lane maps to one worker at each end.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::protocol::message::Session;
 use crate::protocol::worker::continuation::OpId;
@@ -36,7 +36,8 @@ struct Inbound {
     nonce: u64,
     /// Every sequence number up to this one counts as seen.
     floor: u64,
-    seen: BTreeSet<u64>,
+    /// Sorted.
+    seen: VecDeque<u64>,
 }
 
 /// What the receiver knows about a forwarded write.
@@ -55,7 +56,7 @@ impl InboundSessions {
             return session.nonce;
         }
         let nonce = new_nonce();
-        self.0.insert(link, Inbound { boot, nonce, floor: 0, seen: BTreeSet::new() });
+        self.0.insert(link, Inbound { boot, nonce, floor: 0, seen: VecDeque::new() });
         nonce
     }
 
@@ -68,11 +69,15 @@ impl InboundSessions {
         let Some(session) = self.0.get_mut(&link).filter(|session| session.nonce == nonce) else {
             return Delivery::UnknownSession;
         };
-        if sequence <= session.floor || !session.seen.insert(sequence) {
-            return Delivery::Duplicate;
+        let seen = &mut session.seen;
+        // Nearly all arrive in order.
+        let is_newest = seen.back().is_none_or(|last| *last < sequence);
+        match if is_newest { Err(seen.len()) } else { seen.binary_search(&sequence) } {
+            Err(at) if sequence > session.floor => seen.insert(at, sequence),
+            Ok(_) | Err(_) => return Delivery::Duplicate,
         }
-        if session.seen.len() > SEEN_MAX
-            && let Some(oldest) = session.seen.pop_first()
+        if seen.len() > SEEN_MAX
+            && let Some(oldest) = seen.pop_front()
         {
             session.floor = oldest;
         }

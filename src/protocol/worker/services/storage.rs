@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
+use smallvec::{SmallVec, smallvec};
 
 use super::env::Env;
 use super::hashing::Seeded;
@@ -28,9 +29,11 @@ use super::record_cache::RecordCache;
 use crate::protocol::defect::Defect;
 use crate::protocol::message::Question;
 use crate::protocol::record::{Record, Sealed};
+use crate::protocol::register::Ballot;
 use crate::protocol::step::{Change, CommitId, Effect, Page, ReadFailed, Space, Token};
 use crate::protocol::worker::continuation::{
-    CacheVersion, HintChange, Incoming, Reading, RecordId, Task, TreeChange, Waiter, stored_hash,
+    CacheVersion, Decoded, HintChange, Incoming, Reading, RecordId, Task, TreeChange, Waiter,
+    stored_hash,
 };
 use crate::types::{Key, Partition, RecordHash};
 
@@ -110,7 +113,7 @@ pub struct Commit {
     pub record: Option<RecordId>,
     /// What it stores there.
     pub stored: Option<Bytes>,
-    pub waiters: Vec<Waiter>,
+    pub waiters: SmallVec<[Waiter; 1]>,
     /// To be undone if the commit is refused.
     pub hint: HintChange,
     /// To be applied to the Merkle tree once the commit is durable.
@@ -185,6 +188,12 @@ impl Storage {
         if let Some(key) = prefetched {
             self.prefetch.start(key, token);
         }
+    }
+
+    /// The cached record and its [settled ballot](RecordCache::note_settled), unless it is being
+    /// read or committed.
+    pub fn cached_at_rest(&mut self, id: &RecordId) -> Option<(Bytes, Ballot)> {
+        if self.may_be_changing(id) { None } else { self.cache.get_settled(id) }
     }
 
     /// Whether a commit of the record may be pending.
@@ -383,7 +392,7 @@ impl Storage {
                     return Opened::Cached(stored, task);
                 }
                 self.records.insert(id.clone(), Entry::Reading(vec![task]));
-                self.read(space, key, Reading::Record(id.clone()), env);
+                self.read(space, key, Reading::Record(id.clone(), self.cache.version()), env);
             }
         }
         self.waiting_bytes += bytes;
@@ -400,11 +409,17 @@ impl Storage {
     }
 
     /// Loads a record from its stored bytes. A damaged one loads as empty, and returns false.
-    pub fn load(&mut self, id: &RecordId, stored: Option<Bytes>) -> bool {
-        let hash = stored.as_ref().filter(|_| id.hint_for.is_none()).and_then(stored_hash);
-        let record = stored.map_or(Ok(Record::default()), |stored| id.open(stored));
+    /// `known` saves the decoding if it has the same hash.
+    pub fn load(&mut self, id: &RecordId, stored: Option<Bytes>, known: Option<Decoded>) -> bool {
+        let hash = stored.as_ref().filter(|_| id.hint_for.is_none());
+        let hash = hash.and_then(|stored| stored_hash(stored));
+        let record = match (known.filter(|known| Some(known.hash) == hash), stored) {
+            (Some(known), _) => Ok(known.record),
+            (None, Some(stored)) => id.open(stored).map(Arc::new),
+            (None, None) => Ok(Arc::default()),
+        };
         let is_intact = record.is_ok();
-        let (record, hash) = (Arc::new(record.unwrap_or_default()), hash.filter(|_| is_intact));
+        let (record, hash) = (record.unwrap_or_default(), hash.filter(|_| is_intact));
         let loaded = Loaded { record, hash, pending_commits: 0, last_commit: CommitId(0) };
         self.records.insert(id.clone(), Entry::Loaded(loaded));
         is_intact
@@ -474,7 +489,11 @@ impl Storage {
 impl Storage {
     /// Commits changes atomically, bypassing the loaded records.
     pub fn commit(&mut self, changes: Vec<Change>, waiter: Waiter, env: &mut Env) {
-        self.commit_record(Commit { waiters: vec![waiter], ..Commit::default() }, changes, env);
+        self.commit_record(
+            Commit { waiters: smallvec![waiter], ..Commit::default() },
+            changes,
+            env,
+        );
     }
 
     /// Sets or deletes one metadata entry. Nobody waits for it.
@@ -526,8 +545,8 @@ impl Storage {
     pub fn pop_durable(&mut self, through: CommitId, env: &Env) -> Option<Commit> {
         self.commits.front().filter(|(id, _)| *id <= through)?;
         let (_, commit) = self.commits.pop_front()?;
-        self.release(&commit);
-        self.cache_commit(&commit, env);
+        let has_later = self.release(&commit);
+        self.cache_commit(&commit, has_later, env);
         Some(commit)
     }
 
@@ -535,8 +554,7 @@ impl Storage {
     /// with it the change of a hint's size, which then needs no undoing.
     pub fn take_refused(&mut self, id: CommitId) -> Option<Commit> {
         let (_, mut refused) = self.commits.remove(self.position(id)?)?;
-        self.release(&refused);
-        if refused.record.as_ref().is_some_and(|record| self.loaded(record).is_some())
+        if self.release(&refused)
             && let Some((_, next)) =
                 self.commits.iter_mut().find(|(_, next)| next.record == refused.record)
         {
@@ -554,23 +572,24 @@ impl Storage {
         self.commits.binary_search_by_key(&commit, |(id, _)| *id).ok()
     }
 
-    fn release(&mut self, commit: &Commit) {
+    /// Returns whether a later commit of its record is pending.
+    fn release(&mut self, commit: &Commit) -> bool {
         self.commit_bytes -= commit.bytes();
         self.hint_bytes_freeing -= commit.hint.bytes_freed();
-        let Some(id) = &commit.record else { return };
-        if let Some(Entry::Loaded(loaded)) = self.records.get_mut(id) {
-            loaded.pending_commits -= 1;
-            if loaded.pending_commits == 0 {
-                self.records.remove(id);
-            }
+        let Some(id) = &commit.record else { return false };
+        let Some(Entry::Loaded(loaded)) = self.records.get_mut(id) else { return false };
+        loaded.pending_commits -= 1;
+        let has_later = loaded.pending_commits > 0;
+        if !has_later {
+            self.records.remove(id);
         }
+        has_later
     }
 
     /// Updates the cache before the waiters of a durable commit are told. While a later commit of
     /// the key is pending, the store may already show it, so the key is not cached.
-    fn cache_commit(&mut self, commit: &Commit, env: &Env) {
+    fn cache_commit(&mut self, commit: &Commit, has_later: bool, env: &Env) {
         let Some(id) = commit.record.as_ref().filter(|id| id.hint_for.is_none()) else { return };
-        let has_later = self.records.contains_key(id);
         if has_later && env.has(Defect::LagRecent) {
             return;
         }
