@@ -14,6 +14,8 @@ pub(crate) enum RegisterDefect {
     GrantEqualBallot,
     /// The proposer answers a read from its own copy alone.
     ReadWithoutCheck,
+    /// A read is answered after a check that began before the read arrived.
+    JoinRunningCheck,
     /// The proposer trusts its own copy from an earlier ballot.
     TrustColdCopy,
     /// Equal copies on a majority count as final.

@@ -4,6 +4,8 @@
 //! observer checks its invariants throughout.
 
 mod clients;
+#[cfg(test)]
+mod reads;
 mod run;
 #[cfg(test)]
 mod scenarios;

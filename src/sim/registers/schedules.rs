@@ -3,7 +3,7 @@
 use super::script::{A, B, C, D, E, F, Kind, Script, add, delete, get, replicas, set};
 use crate::protocol::lost::Mark;
 use crate::protocol::register::{RegisterDefect, RegisterError, RegisterKey, Status};
-use crate::protocol::step::Tuning;
+use crate::protocol::step::{Input, Reach, Tuning};
 use crate::sim::model::clock::SECOND;
 
 macro_rules! schedules {
@@ -30,6 +30,7 @@ schedules! {
     BallotCheckedOnArrival: a_ballot_is_checked_after_the_disk_read,
     GrantEqualBallot: a_ballot_has_one_winner,
     ReadWithoutCheck: a_deposed_proposer_cannot_read,
+    JoinRunningCheck: a_read_waits_for_a_check_that_begins_after_it,
     TrustColdCopy: a_new_proposer_reads_a_quorum,
     EqualMeansChosen: a_read_settles_an_unknown_write,
     BallotSurvivesLoss: a_corrupt_record_ends_the_ballot,
@@ -61,6 +62,9 @@ fn check(defect: RegisterDefect) {
     if matches!(defect, AcceptAfterClose | MissIsFinal) {
         (tuning.collect_interval, tuning.collect_rest, tuning.skew_ms_max) =
             (2 * SECOND, 1_000, 1_000);
+    }
+    if defect == RegisterDefect::JoinRunningCheck {
+        tuning.recent_bytes_max = Tuning::default().recent_bytes_max;
     }
     // Only control cores admit a replaced disk.
     let control = matches!(defect, VoteWhileRebuilding | RebuildSkipsPromise | FencedVoteCounts);
@@ -180,6 +184,20 @@ fn a_ballot_has_one_winner(s: &mut Script) {
     for call in calls {
         s.result(call);
     }
+}
+
+fn a_read_waits_for_a_check_that_begins_after_it(s: &mut Script) {
+    s.hold(|_, to, kind| to == A && kind == Kind::Vote);
+    s.begin(A, get());
+    // The votes for that check are on their way, while B takes over without A's knowledge.
+    s.hold(|from, to, _| (from == A) != (to == A));
+    let away = Input::Reachability(s.world.nodes[A].id, Reach::Away);
+    [B, C].into_iter().for_each(|node| s.feed(node, &away));
+    assert_eq!(s.value(B, add()), "2");
+    let late = s.begin(A, get());
+    s.hold(|from, to, kind| from == A && to != A || to == A && from != A && kind != Kind::Vote);
+    s.release();
+    s.result(late);
 }
 
 fn a_deposed_proposer_cannot_read(s: &mut Script) {

@@ -37,6 +37,8 @@ const PATIENCE: Time = 120 * SECOND;
 pub(super) enum Kind {
     Prepare,
     Accept,
+    Confirm,
+    Read,
     Vote,
     /// A request of anti-entropy, a rebuild or a transfer.
     Sync,
@@ -368,6 +370,8 @@ fn message_kind(bytes: &Bytes) -> Option<Kind> {
         }
         Body::Register(_, RegisterMessage::Ask(_, _, Question::Prepare)) => Kind::Prepare,
         Body::Register(_, RegisterMessage::Ask(_, _, Question::Accept { .. })) => Kind::Accept,
+        Body::Register(_, RegisterMessage::Ask(_, _, Question::Confirm)) => Kind::Confirm,
+        Body::Register(_, RegisterMessage::Ask(_, _, Question::Read { .. })) => Kind::Read,
         Body::Register(_, RegisterMessage::Vote(..)) => Kind::Vote,
         Body::Released(_) | Body::Register(..) => Kind::Data,
     })

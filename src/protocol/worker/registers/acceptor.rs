@@ -59,7 +59,7 @@ impl Acceptor {
         }
         match self.promises.get(&partition) {
             Some(promise) if is_in_term(&asked) && promise.durable >= asked.ballot => {
-                self.on_promised(Box::new(asked), disks, cx);
+                self.on_promised(asked, disks, cx);
             }
             Some(_) | None => {
                 let id = RecordId::own(partition, &RegisterKey::promise());
@@ -113,7 +113,7 @@ impl Acceptor {
         if RegisterKey::is_promise(&id.key) {
             promise.durable = promise.durable.max(asked.ballot);
             if is_in_term(&asked) {
-                return self.on_promised(asked, disks, cx);
+                return self.on_promised(*asked, disks, cx);
             }
         }
         let mut grant = std::mem::take(&mut asked.grant);
@@ -136,7 +136,7 @@ impl Acceptor {
     }
 
     /// The promise is durably at least the ballot of a Confirm, Read or Accept.
-    fn on_promised(&mut self, asked: Box<Asked>, disks: &Disks, cx: &mut Context) {
+    fn on_promised(&mut self, asked: Asked, disks: &Disks, cx: &mut Context) {
         if let Err(answer) = self.check_ballot(&asked, cx) {
             return vote(&asked, answer, disks, cx);
         }
@@ -144,7 +144,7 @@ impl Acceptor {
             promise.proposer = Some((asked.sender.from, cx.env.now.mono));
         }
         match asked.question.key().map(|key| RecordId::own(asked.partition, key.stored())) {
-            Some(id) => cx.store.submit(id, Task::Vote(asked)),
+            Some(id) => cx.store.submit(id, Task::Vote(Box::new(asked))),
             None => vote(&asked, Vote::Granted(Grant::default()), disks, cx),
         }
     }

@@ -21,7 +21,7 @@ use crate::protocol::register::{
     RegisterResult, State, Status, Step, Time,
 };
 use crate::protocol::worker::continuation::OpId;
-use crate::protocol::worker::services::{Context, Env, Route};
+use crate::protocol::worker::services::{Context, Env, RecordId, Route};
 use crate::types::{Mono, NodeId, RoundNumber, Stamp, TraceContext, Wall};
 
 /// Requests in order of arrival.
@@ -215,6 +215,10 @@ impl Batch {
             });
         let is_own = round.own_grant().is_some_and(|own| own.stamp == highest.stamp);
         let is_final = is_current && is_own || are_equal && is_enough;
+        if is_final && let Some(own) = round.own_grant().and_then(|own| own.state.as_ref()) {
+            let id = RecordId::own(round.route().partition, self.key.stored());
+            cx.store.cache.note_settled(&id, own.stored(), ballot);
+        }
         Ok(Base { state, is_final, is_confirmed: true })
     }
 
@@ -240,8 +244,8 @@ fn apply(
     cx: &Context,
 ) -> Applied {
     let (env, has_room) = (&cx.env, term.disks.have_room(route, cx));
-    let (clock, Base { mut state, is_final, is_confirmed }) = (env.expiry_clock(), base);
-    let (now, base_stamp) = (clock.earliest(env.now), state.stamp);
+    let (time, Base { mut state, is_final, is_confirmed }) = (time(env), base);
+    let (now, base_stamp) = (time.earliest, state.stamp);
     if has_expired(&mut state, term.stamps.ballot, now, env) {
         state.value = None;
         if !env.has_register_defect(RegisterDefect::ExpiryNotAgreed) {
@@ -249,7 +253,6 @@ fn apply(
             state.changed = state.stamp;
         }
     }
-    let time = Time { earliest: now, latest: clock.expiry(env.now, 0) };
     let mut run = |request: &Queued| {
         let (operation, not_started) = (&request.operation, RegisterError::NotStarted);
         if operation.is_write() && env.now.mono >= request.start_by {
@@ -288,8 +291,13 @@ fn apply(
     Applied { results, state, question }
 }
 
+pub fn time(env: &Env) -> Time {
+    let clock = env.expiry_clock();
+    Time { earliest: clock.earliest(env.now), latest: clock.expiry(env.now, 0) }
+}
+
 /// An earlier proposer's clock may have been behind this one, so its expiry times get a margin.
-fn has_expired(state: &mut State, ballot: Ballot, now: Wall, env: &Env) -> bool {
+pub fn has_expired(state: &mut State, ballot: Ballot, now: Wall, env: &Env) -> bool {
     let is_inherited = Ballot::of(state.stamp) < ballot;
     let Some(value) = &mut state.value else { return false };
     if is_inherited {

@@ -15,6 +15,7 @@ mod batch;
 mod contact;
 mod disks;
 mod proposer;
+mod reads;
 mod round;
 mod router;
 mod takeover;

@@ -8,6 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rustc_hash::FxHashMap;
+
 use super::RegisterStats;
 use super::batch::Queued;
 use super::disks::Disks;
@@ -33,7 +35,7 @@ const DEFER_TIMEOUTS: u64 = 2;
 pub struct Proposer {
     pub disks: Disks,
     pub interpreter: Interpreter,
-    terms: BTreeMap<Partition, Term>,
+    terms: FxHashMap<Partition, Term>,
     /// The takeovers of the terms that have no ballot yet.
     takeovers: BTreeMap<Partition, Takeover>,
     pauses: BTreeMap<Partition, Pause>,
@@ -196,7 +198,7 @@ impl Proposer {
 
     /// Checks every term against the current view and conditions.
     pub fn review(&mut self, cx: &mut Context) {
-        for partition in self.terms.keys().copied().collect::<Vec<_>>() {
+        for partition in self.partitions() {
             let route = cx.env.route(partition).filter(|route| {
                 route.own.is_some() || cx.env.has_register_defect(RegisterDefect::LeavingProposer)
             });
@@ -221,7 +223,7 @@ impl Proposer {
 
     pub fn on_unreachable(&mut self, node: NodeId, cx: &mut Context) {
         self.pauses.retain(|_, pause| pause.instead != Some(node));
-        for partition in self.terms.keys().copied().collect::<Vec<_>>() {
+        for partition in self.partitions() {
             match self.takeovers.get_mut(&partition) {
                 Some(takeover) => {
                     let progress = takeover.advance(&self.disks, cx);
@@ -244,6 +246,13 @@ impl Proposer {
 
     pub fn stats(&self) -> RegisterStats {
         RegisterStats { proposing: (self.terms.len() - self.takeovers.len()) as u64, ..self.stats }
+    }
+
+    /// The partitions that have a term, in order.
+    fn partitions(&self) -> Vec<Partition> {
+        let mut partitions: Vec<Partition> = self.terms.keys().copied().collect();
+        partitions.sort_unstable();
+        partitions
     }
 
     /// Returns the partition's route if this node can run the request, or can try to take over.

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use crate::protocol::message::{CallId, Grant, Question, RegisterMessage, Vote};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Ballot, RegisterDefect};
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{RegisterTimer, Signal, Timer};
 use crate::protocol::worker::services::{Context, Env, Route};
-use crate::types::{NodeId, TraceContext};
+use crate::types::{Mono, NodeId, TraceContext};
 
 /// The replica timeouts after which a question is sent again to those that have not voted.
 const RESEND_AFTER: [u64; 3] = [1, 3, 7];
@@ -24,11 +26,20 @@ pub struct Round {
     route: Arc<Route>,
     trace: Option<TraceContext>,
     /// The last vote of each replica. A grant is final.
-    votes: Vec<(NodeId, Vote)>,
+    votes: SmallVec<[(NodeId, Vote); 3]>,
     /// Whether the other replicas have been asked.
     is_open: bool,
+    /// Set while only some of them have been asked.
+    narrow: Option<Narrow>,
     timeouts: u64,
     timer: TimerKey,
+}
+
+/// The peers that were asked first.
+#[derive(Debug)]
+struct Narrow {
+    peers: SmallVec<[NodeId; 2]>,
+    asked: Mono,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,10 +58,48 @@ impl Round {
         trace: Option<TraceContext>,
         cx: &mut Context,
     ) -> Self {
+        Self::new(ballot, question, route, trace, cx.env.config.tuning.replica_timeout, cx)
+    }
+
+    /// Asks the fastest replicas that make a quorum, and the others only if one of those is late.
+    pub fn to_quorum(
+        ballot: Ballot,
+        question: Question,
+        route: Arc<Route>,
+        trace: Option<TraceContext>,
+        cx: &mut Context,
+    ) -> Self {
+        let (known, tuning, me) = (&cx.rpc.peers, &cx.env.config.tuning, route.view.me);
+        let reachable = route.others().flatten().filter(|&node| known.is_reachable(node));
+        let mut peers: SmallVec<[NodeId; 2]> = reachable.collect();
+        peers.sort_by_key(|&node| known.latency(node) / 1024);
+        let is_enough = |count: &usize| {
+            is_quorum(&route, |node| node == me || peers[..*count].contains(&node), &cx.env)
+        };
+        let needed = (0..peers.len()).find(is_enough).unwrap_or(peers.len());
+        peers.truncate(needed);
+        let patience = peers.iter().map(|&node| known.patience(node)).max().unwrap_or(0);
+        let patience = patience.max(tuning.hedge_min).min(tuning.replica_timeout);
+        let mut round = Self::new(ballot, question, route, trace, patience, cx);
+        peers.iter().for_each(|&node| round.ask(node, cx));
+        round.narrow = Some(Narrow { peers, asked: cx.env.now.mono });
+        round
+    }
+
+    /// Asks the local replica, and arms the timer to fire in `micros`.
+    fn new(
+        ballot: Ballot,
+        question: Question,
+        route: Arc<Route>,
+        trace: Option<TraceContext>,
+        micros: u64,
+        cx: &mut Context,
+    ) -> Self {
         let call = cx.rpc.next_call(&cx.env);
-        let timer = arm(&route, call, &mut cx.env);
-        let (votes, is_open, timeouts) = (Vec::new(), false, 0);
-        let round = Self { call, ballot, question, route, trace, votes, is_open, timeouts, timer };
+        let timer = arm(&route, call, micros, &mut cx.env);
+        let (votes, is_open, narrow, timeouts) = (SmallVec::new(), false, None, 0);
+        let round =
+            Self { call, ballot, question, route, trace, votes, is_open, narrow, timeouts, timer };
         round.ask(round.route.view.me, cx);
         round
     }
@@ -81,7 +130,7 @@ impl Round {
     pub fn restart(&mut self, question: Question, route: Arc<Route>, cx: &mut Context) {
         self.cancel(&mut cx.env);
         let mut round = Self::local(self.ballot, question, route, self.trace, cx);
-        if self.is_open {
+        if self.is_open || self.narrow.is_some() {
             round.open(None, cx);
         }
         *self = round;
@@ -114,10 +163,43 @@ impl Round {
         }
     }
 
-    /// A replica timeout has passed.
+    /// Counts a vote of a round [to a quorum](Self::to_quorum), and notes how long it took.
+    pub fn on_timed_vote(&mut self, from: NodeId, vote: Vote, cx: &mut Context) {
+        if let Some(narrow) = self.narrow.as_ref().filter(|it| it.peers.contains(&from)) {
+            cx.rpc.peers.observe(from, cx.env.now.mono.micros_since(narrow.asked));
+        }
+        self.on_vote(from, vote);
+    }
+
+    /// Asks all replicas if one of those that were asked first will not grant.
+    pub fn widen_if_hopeless(&mut self, cx: &mut Context) {
+        let may_grant = |&node: &NodeId| match self.vote(node) {
+            Some(vote) => matches!(vote, Vote::Granted(_)),
+            None => cx.rpc.peers.is_reachable(node),
+        };
+        if self.narrow.as_ref().is_some_and(|it| !it.peers.iter().all(may_grant)) {
+            self.widen(cx);
+        }
+    }
+
+    fn widen(&mut self, cx: &mut Context) {
+        self.narrow = None;
+        self.cancel(&mut cx.env);
+        self.timer = arm(&self.route, self.call, cx.env.config.tuning.replica_timeout, &mut cx.env);
+        self.open(None, cx);
+    }
+
+    /// A replica timeout has passed, or the peers that were asked first are late.
     pub fn on_timer(&mut self, cx: &mut Context) {
+        if let Some(narrow) = &self.narrow {
+            // A frozen peer never answers, so only this makes later rounds prefer another.
+            for &node in narrow.peers.iter().filter(|&&node| self.vote(node).is_none()) {
+                cx.rpc.peers.observe(node, cx.env.now.mono.micros_since(narrow.asked));
+            }
+            return self.widen(cx);
+        }
         self.timeouts += 1;
-        self.timer = arm(&self.route, self.call, &mut cx.env);
+        self.timer = arm(&self.route, self.call, cx.env.config.tuning.replica_timeout, &mut cx.env);
         if !RESEND_AFTER.contains(&self.timeouts) {
             return;
         }
@@ -224,7 +306,7 @@ pub fn is_majority(route: &Route, counts: impl Fn(NodeId) -> bool, env: &Env) ->
     route.needed(Consistency::Quorum, true).met(count)
 }
 
-fn arm(route: &Route, call: CallId, env: &mut Env) -> TimerKey {
-    let due = env.now.mono.after_micros(env.config.tuning.replica_timeout);
+fn arm(route: &Route, call: CallId, micros: u64, env: &mut Env) -> TimerKey {
+    let due = env.now.mono.after_micros(micros);
     env.timers.set(due, Timer::Register(RegisterTimer::Round(route.partition, call)))
 }

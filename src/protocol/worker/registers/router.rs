@@ -9,9 +9,8 @@
 //! - An unknown outcome is reported only after the write has started, or after its start deadline. It
 //!   therefore cannot overtake the client's next request.
 
-use std::collections::BTreeMap;
-
 use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
 
 use super::batch::Queued;
 use super::proposer::Proposer;
@@ -43,7 +42,7 @@ const PASSES_MIN: u32 = 4;
 
 #[derive(Debug)]
 pub struct Router {
-    requests: BTreeMap<OpId, Routed>,
+    requests: FxHashMap<OpId, Routed>,
     /// The request of each forward that awaits its reply.
     calls: FxHashMap<CallId, OpId>,
     inbound: InboundSessions,
@@ -69,7 +68,7 @@ struct Routed {
     /// Until when a watch may wait, over all attempts.
     hold_until: Mono,
     /// The replicas that are left to try in this pass, the next one last.
-    candidates: Vec<NodeId>,
+    candidates: SmallVec<[NodeId; 3]>,
     passes: u32,
     /// The best reason that any replica has given.
     refusal: Refusal,
@@ -106,7 +105,7 @@ struct Sent {
 impl Default for Router {
     fn default() -> Self {
         Self {
-            requests: BTreeMap::new(),
+            requests: FxHashMap::default(),
             calls: FxHashMap::default(),
             inbound: InboundSessions::default(),
             outbound: OutboundSessions::allowing_for_drift(),
@@ -210,7 +209,7 @@ impl Router {
         let Some(it) = self.requests.get_mut(&op) else { return };
         let may_relay = !matches!(it.origin, Origin::Peer { may_relay: false, .. });
         if let Some(node) = proposer.instead(it.partition, &cx.env).filter(|_| may_relay) {
-            it.candidates.retain(|&other| other != node);
+            it.candidates.retain(|other| *other != node);
             it.candidates.push(node);
         }
         self.on_result(op, result, proposer, cx);
@@ -346,6 +345,7 @@ impl Router {
                 affected.extend((!it.request.operation.is_write()).then_some(*op));
             }
         }
+        affected.sort_unstable();
         affected.into_iter().for_each(|op| self.try_next(op, proposer, cx));
     }
 
@@ -411,7 +411,7 @@ impl Router {
             trace,
             deadline,
             last_start,
-            candidates: Vec::new(),
+            candidates: SmallVec::new(),
             passes: 0,
             refusal: Refusal::Stale,
             attempt: Attempt::Paused,

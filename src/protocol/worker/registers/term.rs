@@ -13,11 +13,12 @@ use rustc_hash::FxHashMap;
 use super::batch::{Batch, Proposing, Queued, Requests, Stamps};
 use super::contact::Contact;
 use super::disks::Disks;
+use super::reads::{Check, read_cached};
 use super::round::{Round, Tally};
-use crate::protocol::message::{CallId, Vote};
+use crate::protocol::message::{CallId, Question, Vote};
 use crate::protocol::register::{
-    Answer, Ballot, Interpreter, Operation, Refusal, RegisterError, RegisterKey, RegisterResult,
-    Status,
+    Answer, Ballot, Interpreter, Operation, Refusal, RegisterDefect, RegisterError, RegisterKey,
+    RegisterResult, Status,
 };
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, RegisterTimer, Timer};
@@ -36,9 +37,11 @@ pub struct Term {
     /// `None` until the takeover is won.
     stamps: Option<Stamps>,
     /// The keys that have requests.
-    keys: BTreeMap<RegisterKey, KeyQueue>,
+    keys: BTreeMap<RegisterKey, Box<KeyQueue>>,
     /// The key of each running round.
     rounds: FxHashMap<CallId, RegisterKey>,
+    /// The check of the reads that were answered from the cache.
+    check: Option<Box<Check>>,
     /// Whether it only finishes its running batches.
     is_yielding: bool,
     contact: Contact,
@@ -71,8 +74,8 @@ impl Shared<'_> {
 
 impl Term {
     pub fn new(route: Arc<Route>) -> Self {
-        let (keys, rounds) = (BTreeMap::new(), FxHashMap::default());
-        Self { route, stamps: None, keys, rounds, is_yielding: false, contact: Contact::default() }
+        let (keys, rounds, contact) = (BTreeMap::new(), FxHashMap::default(), Contact::default());
+        Self { route, stamps: None, keys, rounds, check: None, is_yielding: false, contact }
     }
 
     pub fn route(&self) -> &Arc<Route> {
@@ -116,6 +119,22 @@ impl Term {
         shared: &mut Shared<'_>,
         cx: &mut Context,
     ) {
+        if let Some(ballot) = self.ballot().filter(|_| self.may_skip_batch(key, &request))
+            && let Some(result) =
+                read_cached(self.route.partition, key, &request, ballot, shared.interpreter, cx)
+        {
+            let (answer, trace) = ((op, result), request.trace);
+            if cx.env.has_register_defect(RegisterDefect::ReadWithoutCheck) {
+                shared.results.push_back(answer);
+            } else if let Some(check) = &mut self.check {
+                check.add(answer, trace, &cx.env);
+            } else {
+                *shared.batches += 1;
+                self.check =
+                    Some(Check::start(answer, trace, ballot, self.route.clone(), cx).into());
+            }
+            return;
+        }
         self.keys.entry(key.clone()).or_default().waiting.insert(op, request);
         self.start_batch(key, shared, cx);
     }
@@ -147,6 +166,13 @@ impl Term {
         shared: &mut Shared<'_>,
         cx: &mut Context,
     ) -> Result<(), Lost> {
+        if let Some(check) = self.check.as_mut().filter(|check| check.is(call)) {
+            match vote {
+                Some((from, vote)) => check.round.on_timed_vote(from, vote, cx),
+                None => check.round.on_timer(cx),
+            }
+            return self.advance_check(shared, cx);
+        }
         self.advance(call, shared, cx, |batch, cx| match vote {
             Some((from, vote)) => batch.on_vote(from, vote, cx),
             None => batch.round.on_timer(cx),
@@ -164,6 +190,7 @@ impl Term {
             return Ok(());
         }
         self.contact.on_unreachable();
+        self.advance_check(shared, cx)?;
         let calls: Vec<CallId> = self.running().map(Round::call).collect();
         calls.into_iter().try_for_each(|call| self.advance(call, shared, cx, |_, _| {}))
     }
@@ -172,6 +199,9 @@ impl Term {
     pub fn set_route(&mut self, route: Arc<Route>, restart: bool, cx: &mut Context) {
         self.route = route;
         if restart {
+            if let Some(check) = &mut self.check {
+                check.round.restart(Question::Confirm, self.route.clone(), cx);
+            }
             self.rounds.clear();
             for (key, queue) in &mut self.keys {
                 if let Some(batch) = &mut queue.batch {
@@ -185,6 +215,9 @@ impl Term {
     /// Refuses the requests that are in no batch, and all later ones.
     pub fn start_yielding(&mut self, refusal: Refusal, results: &mut Results, env: &mut Env) {
         self.is_yielding = true;
+        if let Some(check) = self.check.take() {
+            check.abandon(refusal, results, env);
+        }
         self.keys.retain(|_, queue| {
             queue.unpark_all(env);
             let waiting = std::mem::take(&mut queue.waiting).into_keys();
@@ -209,6 +242,26 @@ impl Term {
 
     fn running(&self) -> impl Iterator<Item = &Round> {
         self.keys.values().flat_map(|queue| &queue.batch).map(|batch| &batch.round)
+    }
+
+    fn may_skip_batch(&self, key: &RegisterKey, request: &Queued) -> bool {
+        let is_at_rest = |queue: &KeyQueue| queue.batch.is_none() && queue.waiting.is_empty();
+        !request.operation.is_write()
+            && !request.operation.is_watch()
+            && self.keys.get(key).is_none_or(|queue| is_at_rest(queue))
+    }
+
+    fn advance_check(&mut self, shared: &mut Shared<'_>, cx: &mut Context) -> Result<(), Lost> {
+        let (Some(ballot), Some(check)) = (self.ballot(), &mut self.check) else { return Ok(()) };
+        match check.advance(ballot, &self.route, shared, cx) {
+            Tally::Pending => {}
+            Tally::Lost => return Err(Lost),
+            Tally::Won => {
+                self.contact.on_win(&self.route, cx);
+                self.check.take_if(|check| check.is_done());
+            }
+        }
+        Ok(())
     }
 
     fn start_batch(&mut self, key: &RegisterKey, shared: &mut Shared<'_>, cx: &mut Context) {

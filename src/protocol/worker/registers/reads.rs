@@ -1,0 +1,120 @@
+//! Reads that the proposer answers from its cached copy, without a batch.
+//!
+//! The copy is the register's state if no batch of its key is running, and if it either carries the
+//! current ballot or was found on all replicas during it. The answer is held back until a quorum has
+//! confirmed the ballot in a round that began after the read arrived. A partition runs one such *check*
+//! at a time, and all reads that arrive meanwhile share the next one.
+
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use super::batch::{Queued, has_expired, time};
+use super::round::{Round, Tally};
+use super::term::{Results, Shared};
+use crate::protocol::message::{CallId, Question};
+use crate::protocol::register::{
+    Ballot, Interpreter, Refusal, RegisterDefect, RegisterError, RegisterKey, RegisterResult,
+    State, Status,
+};
+use crate::protocol::worker::continuation::OpId;
+use crate::protocol::worker::services::{Context, Env, RecordId, Route};
+use crate::types::{Partition, TraceContext};
+
+/// A running check, and the answers that wait for it or for the next one.
+#[derive(Debug)]
+pub struct Check {
+    pub round: Round,
+    answers: Answers,
+    next: Answers,
+    /// The first sampled trace among those of the next check.
+    next_trace: Option<TraceContext>,
+}
+
+type Answers = SmallVec<[(OpId, RegisterResult); 1]>;
+
+/// The result of a read, unless it needs a batch. No batch of the key may be running or due.
+pub fn read_cached(
+    partition: Partition,
+    key: &RegisterKey,
+    request: &Queued,
+    ballot: Ballot,
+    interpreter: Interpreter,
+    cx: &mut Context,
+) -> Option<RegisterResult> {
+    let id = RecordId::own(partition, key.stored());
+    let (stored, settled) = cx.store.cached_at_rest(&id)?;
+    let (mut state, time) = (State::of(&id.open(stored).ok()?), time(&cx.env));
+    let is_final = [Ballot::of(state.stamp), settled].contains(&ballot)
+        || cx.env.has_register_defect(RegisterDefect::TrustColdCopy);
+    if !is_final || has_expired(&mut state, ballot, time.earliest, &cx.env) {
+        return None;
+    }
+    let operation = &request.operation;
+    let answer = |(_, output)| operation.answer(Status::Unchanged, output, &state, time.earliest);
+    Some(operation.evaluate(&state, time, interpreter).map(answer))
+}
+
+impl Check {
+    pub fn start(
+        answer: (OpId, RegisterResult),
+        trace: Option<TraceContext>,
+        ballot: Ballot,
+        route: Arc<Route>,
+        cx: &mut Context,
+    ) -> Self {
+        let trace = trace.filter(TraceContext::is_sampled);
+        let round = Round::to_quorum(ballot, Question::Confirm, route, trace, cx);
+        Self { round, answers: Answers::from_buf([answer]), next: Answers::new(), next_trace: None }
+    }
+
+    /// Adds an answer to the next check. The running one may have been granted before its read arrived.
+    pub fn add(&mut self, answer: (OpId, RegisterResult), trace: Option<TraceContext>, env: &Env) {
+        if env.has_register_defect(RegisterDefect::JoinRunningCheck) {
+            return self.answers.push(answer);
+        }
+        self.next.push(answer);
+        self.next_trace = self.next_trace.or(trace.filter(TraceContext::is_sampled));
+    }
+
+    pub fn is(&self, call: CallId) -> bool {
+        self.round.call() == call
+    }
+
+    /// Releases the answers if the round is won, and then starts the next check if one is due.
+    pub fn advance(
+        &mut self,
+        ballot: Ballot,
+        route: &Arc<Route>,
+        shared: &mut Shared<'_>,
+        cx: &mut Context,
+    ) -> Tally {
+        let tally = self.round.tally(cx);
+        match tally {
+            Tally::Pending => self.round.widen_if_hopeless(cx),
+            Tally::Lost => {}
+            Tally::Won => {
+                self.round.cancel(&mut cx.env);
+                shared.results.extend(self.answers.drain(..));
+                if !self.next.is_empty() {
+                    let (route, trace) = (route.clone(), self.next_trace.take());
+                    self.round = Round::to_quorum(ballot, Question::Confirm, route, trace, cx);
+                    std::mem::swap(&mut self.answers, &mut self.next);
+                    *shared.batches += 1;
+                }
+            }
+        }
+        tally
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.answers.is_empty()
+    }
+
+    /// Refuses all its reads.
+    pub fn abandon(self, refusal: Refusal, results: &mut Results, env: &mut Env) {
+        self.round.cancel(env);
+        let reads = self.answers.into_iter().chain(self.next);
+        results.extend(reads.map(|(op, _)| (op, Err(RegisterError::NotStarted(refusal)))));
+    }
+}

@@ -1,0 +1,79 @@
+//! What reads of a cached register cost.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use super::script::{A, B, C, Kind, Script, add, get};
+use crate::protocol::step::Tuning;
+use crate::sim::faults::inject::Fault;
+
+fn cluster() -> Script {
+    let hedge_min = Tuning::default().replica_timeout / 5;
+    Script::new(false, Tuning { hedge_min, ..Tuning::default() }, None)
+}
+
+/// The Confirm and Read questions that peers receive during `run`.
+fn questions(s: &mut Script, run: impl FnOnce(&mut Script)) -> Vec<Kind> {
+    let seen = Rc::new(RefCell::new(Vec::new()));
+    let noted = seen.clone();
+    s.hold(move |_, _, kind| {
+        noted.borrow_mut().extend(matches!(kind, Kind::Confirm | Kind::Read).then_some(kind));
+        false
+    });
+    run(s);
+    s.release();
+    seen.take()
+}
+
+fn read(s: &mut Script, expected: &'static str) -> Vec<Kind> {
+    questions(s, |s| assert_eq!(s.value(A, get()), expected))
+}
+
+#[test]
+fn concurrent_reads_of_a_partition_share_a_check_with_one_peer() {
+    let mut s = cluster();
+    let first = s.key.clone();
+    let partition = s.place().partition;
+    s.use_key(|key| key.partition(16) == partition);
+    let keys = [first, s.key.clone()];
+    let asked = questions(&mut s, |s| {
+        let mut send = |n: usize| {
+            s.key = keys[n % 2].clone();
+            s.send(A, get())
+        };
+        for call in (0..20).map(&mut send).collect::<Vec<_>>() {
+            assert_eq!(s.result(call).unwrap().unwrap().value, "1");
+        }
+    });
+    assert_eq!((asked, s.violation()), (vec![Kind::Confirm; 2], None));
+}
+
+#[test]
+fn a_key_of_an_earlier_ballot_is_compared_on_all_replicas_once_in_each_term() {
+    let mut s = cluster();
+    for _ in 0..2 {
+        s.restart(A);
+        s.run(5_000);
+        assert_eq!(read(&mut s, "1"), [Kind::Read; 2]);
+        assert_eq!(read(&mut s, "1"), [Kind::Confirm]);
+    }
+    assert_eq!(s.value(B, add()), "2");
+    assert_eq!((read(&mut s, "2"), s.violation()), (vec![Kind::Confirm], None));
+}
+
+#[test]
+fn reads_soon_avoid_a_frozen_replica() {
+    for frozen in [B, C] {
+        let mut s = cluster();
+        s.world.inflict(&Fault::Pause(frozen));
+        let hedge = s.world.config.tuning.hedge_min;
+        let mut time_a_read = || {
+            let start = s.world.time;
+            assert_eq!(s.value(A, get()), "1");
+            s.world.time - start
+        };
+        let times: Vec<_> = (0..20).map(|_| time_a_read()).collect();
+        assert!(times.iter().all(|&took| took < 2 * hedge), "{times:?}");
+        assert!(times.iter().filter(|&&took| took >= hedge).count() <= 2, "{times:?}");
+    }
+}
