@@ -3,6 +3,9 @@
 //! A request is held in memory until it is whole, and only then known for what it is. Thousands of large ones at once would take
 //! more than there is.
 
+use std::borrow::Borrow;
+use std::error::Error;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,10 +13,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body::{Frame, SizeHint};
+use http_body::{Body, Frame};
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
-use tonic::body::Body;
 
 use super::error;
 use crate::metrics::Limit;
@@ -39,9 +41,11 @@ pub(super) struct Reservation {
 }
 
 /// The body of a request.
-pub(super) struct Arriving {
-    body: Body,
-    reservation: Arc<Reservation>,
+pub(super) struct Arriving<B, R = Reservation> {
+    body: B,
+    reservation: R,
+    /// A frame that has been counted, but not taken yet.
+    peeked: Option<Frame<Bytes>>,
     /// Once it has been waited for: when to give up.
     late: Option<Pin<Box<Sleep>>>,
 }
@@ -76,18 +80,44 @@ impl Drop for Reservation {
     }
 }
 
-impl Arriving {
-    pub(super) fn new(body: Body, room: Arc<Room>) -> Self {
-        let reservation = Arc::new(Reservation { room, held: AtomicUsize::new(0) });
-        Self { body, reservation, late: None }
+impl<B> Arriving<B> {
+    pub(super) fn new(body: B, room: Arc<Room>) -> Self {
+        let reservation = Reservation { room, held: AtomicUsize::new(0) };
+        Self { body, reservation, peeked: None, late: None }
     }
 
+    /// The body without any limit. Nothing must have been read.
+    pub(super) fn into_inner(self) -> B {
+        self.body
+    }
+
+    /// The same body, with a reservation that can outlive it.
+    pub(super) fn shared(self) -> Arriving<B, Arc<Reservation>> {
+        let Self { body, reservation, peeked, late } = self;
+        Arriving { body, reservation: Arc::new(reservation), peeked, late }
+    }
+
+    /// The data of the next frame, which stays in the body.
+    pub(super) async fn peek(&mut self) -> Result<Option<&Bytes>, Status>
+    where
+        Self: Body<Data = Bytes, Error = Status> + Unpin,
+    {
+        self.peeked = poll_fn(|cx| Pin::new(&mut *self).poll_frame(cx)).await.transpose()?;
+        Ok(self.peeked.as_ref().and_then(Frame::data_ref))
+    }
+}
+
+impl<B> Arriving<B, Arc<Reservation>> {
     pub(super) fn reservation(&self) -> Arc<Reservation> {
         self.reservation.clone()
     }
 }
 
-impl http_body::Body for Arriving {
+impl<B, R> Body for Arriving<B, R>
+where
+    B: Body<Data = Bytes, Error: Error + Send + Sync + 'static> + Unpin,
+    R: Borrow<Reservation> + Unpin,
+{
     type Data = Bytes;
     type Error = Status;
 
@@ -96,6 +126,10 @@ impl http_body::Body for Arriving {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
+        if let Some(frame) = this.peeked.take() {
+            return Poll::Ready(Some(Ok(frame)));
+        }
+        let reservation: &Reservation = this.reservation.borrow();
         match Pin::new(&mut this.body).poll_frame(cx) {
             Poll::Ready(Some(Ok(frame))) => {
                 let bytes = frame.data_ref().map_or(0, Bytes::len);
@@ -104,11 +138,14 @@ impl http_body::Body for Arriving {
                         + MICROS_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
                     late.as_mut().reset(due);
                 }
-                Poll::Ready(Some(this.reservation.grow(bytes).map(|()| frame)))
+                Poll::Ready(Some(reservation.grow(bytes).map(|()| frame)))
             }
-            Poll::Ready(ended) => Poll::Ready(ended),
+            Poll::Ready(Some(Err(error))) => {
+                Poll::Ready(Some(Err(Status::from_error(error.into()))))
+            }
+            Poll::Ready(None) => Poll::Ready(None),
             Poll::Pending => {
-                let within = this.reservation.room.within;
+                let within = reservation.room.within;
                 let late = this.late.get_or_insert_with(|| Box::pin(sleep(within)));
                 ready!(late.as_mut().poll(cx));
                 Poll::Ready(Some(Err(error::not_whole(within))))
@@ -117,11 +154,7 @@ impl http_body::Body for Arriving {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        self.peeked.is_none() && self.body.is_end_stream()
     }
 }
 
@@ -130,9 +163,10 @@ mod tests {
     use super::*;
     use http_body_util::{BodyExt, Full};
     use tonic::Code;
+    use tonic::body::Body;
 
     /// A request that ends with what it has, or goes on without anything more to come.
-    fn request(bytes: usize, ends: bool, room: &Arc<Room>) -> Arriving {
+    fn request(bytes: usize, ends: bool, room: &Arc<Room>) -> Arriving<Body> {
         let sent = Full::new(Bytes::from(vec![7; bytes]));
         let body = if ends { Body::new(sent) } else { Body::new(sent.with_trailers(pending())) };
         Arriving::new(body, room.clone())

@@ -1,7 +1,7 @@
 //! How long each call took, and how it ended.
 //!
 //! ```text
-//!   Dispatch::call ──▶ Calls::begin ──▶ Timed { the call } ──▶ answer: its status is in the header
+//!   Dispatch::call ──▶ Calls::time  ──▶ Timed { the call } ──▶ answer: its status is in the header
 //!                                          └── dropped before: the client has cancelled it
 //! ```
 //!
@@ -309,7 +309,7 @@ impl Drop for Streamed {
 }
 
 fn code_of(headers: &http::HeaderMap) -> Code {
-    headers.get("grpc-status").map_or(Code::Ok, |status| Code::from_bytes(status.as_bytes()))
+    headers.get(Status::GRPC_STATUS).map_or(Code::Ok, |status| Code::from_bytes(status.as_bytes()))
 }
 
 #[cfg(test)]

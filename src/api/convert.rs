@@ -1,5 +1,7 @@
 //! Converts requests to operations, and outcomes to responses.
 
+use std::fmt::Write as _;
+
 use bytes::Bytes;
 use tonic::Status;
 
@@ -9,6 +11,9 @@ use crate::proto;
 use crate::protocol::context::Context;
 use crate::protocol::op::{Action, Failure, Op, Outcome, Put, Reason, Receipt, VisibleSibling};
 use crate::types::{ClusterId, Key};
+
+/// Enough for a dot as text.
+const DOT_BYTES: usize = 48;
 
 /// What is needed to answer for an op that has been handed over.
 pub(super) struct Answering {
@@ -128,8 +133,10 @@ pub(super) fn written(
 }
 
 fn receipt(receipt: Receipt) -> proto::Receipt {
+    let mut dot = String::with_capacity(DOT_BYTES);
+    write!(dot, "{:?}", receipt.dot).expect("a string takes any write");
     proto::Receipt {
-        dot: format!("{:?}", receipt.dot),
+        dot,
         homes: receipt.homes.into_iter().map(String::from).collect(),
         hints: receipt.hints.into_iter().map(String::from).collect(),
         placement: receipt.placement,

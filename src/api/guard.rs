@@ -1,21 +1,17 @@
-//! The rule of every RPC, and the layer that applies it before anything else sees a call.
+//! The rule of every RPC, and the check that applies it before anything else sees a call.
 
-use std::convert::Infallible;
-use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use axum::http::{Request, Response};
+use axum::http::Response;
+use axum::http::request::Parts;
 use bytes::Bytes;
 use http_body::Frame;
 use tonic::body::Body;
-use tonic::codegen::Service;
 use tonic::{Code, Status};
 
 use super::access::{self, Grant, Route, Rule, UNKNOWN_ROUTE};
-use super::calls::{Calls, status_name};
-use super::remote::Remote;
+use super::calls::status_name;
 use super::usage::Usage;
 use crate::proto::identity::DISCOVERY;
 use crate::security::Security;
@@ -62,20 +58,6 @@ const RULES: &[Route] = &[
     ("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Rule::User),
 ];
 
-/// Passes admitted calls to `inner` with their [`Grant`]. Without security it passes all calls.
-#[derive(Clone)]
-pub(super) struct Guard<S> {
-    pub(super) security: Option<Security>,
-    pub(super) calls: Arc<Calls>,
-    pub(super) inner: S,
-}
-
-/// The response to a guarded call.
-pub(super) enum Guarded<F> {
-    Denied(Status),
-    Admitted(F, Audit),
-}
-
 /// Holds the grant of an admin action until its line is written.
 pub(super) struct Audit(Option<Grant>);
 
@@ -85,77 +67,46 @@ struct Renewing {
     grant: Grant,
 }
 
-fn route(request: &Request<Body>) -> Option<Route> {
-    let name = request.uri().path().strip_prefix('/')?;
-    let route = *RULES.iter().find(|route| route.0 == name)?;
-    // Every client has to find the nodes and the replicas. The service then leaves out the rest.
-    let is_discovery =
-        matches!(route.0, STATUS | RING) && request.headers().contains_key(DISCOVERY);
-    Some(if is_discovery { (route.0, Rule::User) } else { route })
-}
-
-fn admit(security: &Security, request: &mut Request<Body>) -> Result<Audit, Status> {
-    let route = route(request);
-    let usage = request.extensions().get::<Arc<Usage>>();
-    let remote = usage.map_or_else(Remote::unknown, |usage| usage.remote());
-    let headers = request.headers_mut();
-    let grant = access::admit(security, remote, headers, route.unwrap_or(UNKNOWN_ROUTE))?;
-    let Some((name, rule)) = route else {
+/// Checks a call's credentials, and attaches its [`Grant`]. Without security it admits all calls.
+pub(super) fn admit(
+    security: Option<&Security>,
+    head: &mut Parts,
+    usage: &Usage,
+) -> Result<Audit, Status> {
+    let Some(security) = security else { return Ok(Audit(None)) };
+    let (route, headers) = (route(head), &mut head.headers);
+    let grant = access::admit(security, usage.remote(), headers, route.unwrap_or(UNKNOWN_ROUTE))?;
+    let Some((_, rule)) = route else {
         return Err(Status::unimplemented("this node has no such method"));
     };
-    if name.starts_with("grpc.reflection.") {
-        let body = std::mem::take(request.body_mut());
-        *request.body_mut() = Body::new(Renewing { body, grant: grant.clone() });
-    }
     let audit = Audit((rule == Rule::Admin).then(|| grant.clone()));
-    request.extensions_mut().insert(grant);
+    head.extensions.insert(grant);
     Ok(audit)
 }
 
-impl<S> Service<Request<Body>> for Guard<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Unpin>,
-{
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Guarded<S::Future>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.inner.poll_ready(cx)
-    }
-
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        let admitted = self.security.as_ref().map(|security| admit(security, &mut request));
-        match admitted.unwrap_or(Ok(Audit(None))) {
-            Ok(audit) => Guarded::Admitted(self.inner.call(request), audit),
-            Err(status) => {
-                self.calls.count_refused(request.uri().path(), status.code());
-                Guarded::Denied(status)
-            }
-        }
-    }
+/// Makes the requests of an admitted stream end when its caller's credentials are revoked.
+pub(super) fn renewing(body: Body, head: &Parts) -> Body {
+    Body::new(Renewing { body, grant: head.extensions.get().cloned().unwrap_or_default() })
 }
 
-impl<F> Future for Guarded<F>
-where
-    F: Future<Output = Result<Response<Body>, Infallible>> + Unpin,
-{
-    type Output = F::Output;
+fn route(head: &Parts) -> Option<Route> {
+    let name = head.uri.path().strip_prefix('/')?;
+    let route = *RULES.iter().find(|route| route.0 == name)?;
+    // Every client has to find the nodes and the replicas. The service then leaves out the rest.
+    let is_discovery = matches!(route.0, STATUS | RING) && head.headers.contains_key(DISCOVERY);
+    Some(if is_discovery { (route.0, Rule::User) } else { route })
+}
 
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        match self.get_mut() {
-            Self::Denied(status) => Poll::Ready(Ok(status.clone().into_http())),
-            Self::Admitted(pending, audit) => {
-                let Ok(response) = ready!(Pin::new(pending).poll(cx));
-                if let Some(grant) = audit.0.take() {
-                    // A successful response has its status in the trailers.
-                    let status = response.headers().get("grpc-status");
-                    let code = status.map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()));
-                    grant.audit(status_name(code));
-                }
-                Poll::Ready(Ok(response))
-            }
+impl Audit {
+    /// Writes the audit line, if the call is an admin action.
+    pub(super) fn end(mut self, response: Response<Body>) -> Response<Body> {
+        if let Some(grant) = self.0.take() {
+            // A successful response has its status in the trailers.
+            let status = response.headers().get(Status::GRPC_STATUS);
+            let code = status.map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()));
+            grant.audit(status_name(code));
         }
+        response
     }
 }
 

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use axum::http::{HeaderMap, HeaderValue};
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use http_body::Frame;
 use tokio_stream::Stream as _;
@@ -18,11 +18,10 @@ use tonic::{Code, Status, Streaming};
 
 use super::arriving::Reservation;
 use super::error;
+use super::unary::PREFIX_BYTES;
 
-const ENCODING: &str = "grpc-encoding";
+pub(super) static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
-/// A gRPC message starts with a compression flag and a 32-bit length.
-const PREFIX_BYTES: usize = 5;
 
 /// A request body whose messages are decompressed.
 pub(super) struct Decompressed {
@@ -38,9 +37,9 @@ struct Reframe;
 
 /// Removes the header that declares gzip, and returns whether it was present.
 pub(super) fn take_header(request: &mut HeaderMap) -> bool {
-    let is_gzip = request.get(ENCODING).is_some_and(|encoding| encoding == "gzip");
+    let is_gzip = request.get(&ENCODING).is_some_and(|encoding| encoding == "gzip");
     if is_gzip {
-        request.remove(ENCODING);
+        request.remove(&ENCODING);
     }
     is_gzip
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use axum::http::{HeaderMap, HeaderName};
 use bytes::Bytes;
 use opentelemetry::trace::TraceState;
 use tonic::Status;
@@ -14,6 +15,9 @@ use crate::protocol::quorum::Consistency;
 use crate::telemetry::Caller;
 use crate::types::{KEY_BYTES_MAX, Key, RequestId, TraceContext};
 
+// A header is looked up faster by its parsed name than by a string.
+static GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+static TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 /// The longest life of a value: 100 years. Beyond it, clocks and sums would have to be doubted.
 pub(super) const TTL_MS_MAX: u64 = 100 * 365 * 24 * 3600 * 1000;
 /// How many fields are told of, and how much of each.
@@ -127,10 +131,14 @@ impl Fields {
 /// How long a request may take: what the client says, less the answer's way back, and no more
 /// than `longest`.
 pub(super) fn timeout(metadata: &MetadataMap, longest: Duration) -> Duration {
-    let asked = metadata.get("grpc-timeout").and_then(|text| grpc_timeout(text.as_bytes()));
-    let Some(asked) = asked else { return longest };
+    let Some(asked) = client_timeout(metadata.as_ref()) else { return longest };
     let way_back = (asked / WAY_BACK_PART).min(WAY_BACK_MAX);
     asked.saturating_sub(way_back).clamp(TIMEOUT_MIN, longest.max(TIMEOUT_MIN))
+}
+
+/// How long the client waits for its call, if it says so.
+pub(super) fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
+    grpc_timeout(headers.get(&GRPC_TIMEOUT)?.as_bytes())
 }
 
 /// Up to eight digits and a unit, as the gRPC protocol has it; none if it is anything else.
@@ -153,7 +161,7 @@ fn grpc_timeout(text: &[u8]) -> Option<Duration> {
 
 /// The W3C trace context of a request, if it has a valid one.
 pub(super) fn caller(metadata: &MetadataMap) -> Option<Caller> {
-    let context = traceparent(metadata.get("traceparent")?.as_bytes())?;
+    let context = traceparent(metadata.as_ref().get(&TRACEPARENT)?.as_bytes())?;
     Some(Caller { context, state: tracestate(metadata) })
 }
 

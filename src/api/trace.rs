@@ -205,8 +205,10 @@ impl Traced {
 
 impl Drop for Traced {
     fn drop(&mut self) {
-        let told = "the client cancelled the call";
-        self.close(Code::Cancelled, Some(("cancelled".to_owned(), told)));
+        if self.is_on() {
+            let told = "the client cancelled the call";
+            self.close(Code::Cancelled, Some(("cancelled".to_owned(), told)));
+        }
     }
 }
 

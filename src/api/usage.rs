@@ -1,4 +1,4 @@
-//! What one client connection is using. Every request carries it as an extension.
+//! What one client connection is using. A request that needs it carries it as an extension.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -10,6 +10,7 @@ mod client;
 mod common;
 mod fake;
 mod follow;
+mod framing;
 mod gzip;
 mod identity;
 mod limits;

@@ -1,0 +1,103 @@
+//! The HTTP/2 server of the client port.
+//!
+//! It uses hyper directly. tonic's own server clones and boxes its whole stack of layers for each
+//! call, which costs about as much as the rest of a cached read.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::serve::Listener as _;
+use hyper::server::conn::http2::Builder;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tonic::transport::server::Connected as _;
+
+use super::backend::Backend;
+use super::connection::{Connection, Incoming};
+use super::dispatch::Dispatch;
+use super::usage::STREAMS_PER_CONNECTION;
+
+/// Calls that a client may cancel before the server has started them. Beyond this, h2 closes the
+/// connection. A connection reads about 128 KiB before it starts its calls, and that cannot hold so
+/// many, however long the node has stalled.
+const PENDING_RESETS_MAX: usize = 16_384;
+/// What a call may send ahead of being read: a value of the default limit fits.
+const STREAM_WINDOW_BYTES: u32 = (1 << 20) + (64 << 10);
+/// What a connection may send ahead of being read.
+const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+/// Headers of a call: names, a deadline, a trace.
+const HEADER_BYTES_MAX: u32 = 16 << 10;
+/// A connection whose other end has vanished is noticed within the sum of these.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Resets that this node may send on one connection: one a second for six months. The count never
+/// falls, and it includes data that was in flight when a call was refused. The default of 1,024 would
+/// therefore close a long-lived channel.
+const LOCAL_RESETS_MAX: usize = 1 << 24;
+
+/// Serves until `shutdown` completes, and then waits up to `grace` for the running calls.
+pub(super) async fn serve<B: Backend>(
+    mut incoming: Incoming,
+    dispatch: Dispatch<B>,
+    shutdown: impl Future<Output = ()>,
+    grace: Duration,
+) {
+    let (dispatch, mut shutdown) = (Arc::new(dispatch), pin!(shutdown));
+    let (stop, connections) = (CancellationToken::new(), TaskTracker::new());
+    loop {
+        let (stream, _) = tokio::select! {
+            () = &mut shutdown => break,
+            accepted = incoming.accept() => accepted,
+        };
+        connections.spawn(serve_connection(stream, dispatch.clone(), stop.child_token()));
+    }
+    // While the port is open, new clients would connect and then wait in vain.
+    drop(incoming);
+    stop.cancel();
+    connections.close();
+    if tokio::time::timeout(grace, connections.wait()).await.is_err() {
+        tracing::warn!(?grace, "calls were still running at the end of the shutdown grace period");
+    }
+}
+
+async fn serve_connection<B: Backend>(
+    stream: Connection,
+    dispatch: Arc<Dispatch<B>>,
+    stop: CancellationToken,
+) {
+    let usage = stream.connect_info();
+    let service = service_fn(move |request| {
+        let (dispatch, usage) = (dispatch.clone(), usage.clone());
+        // The future takes kilobytes, and spawning it would copy it several times.
+        Box::pin(async move { Ok::<_, Infallible>(dispatch.call(request, usage).await) })
+    });
+    let mut connection = pin!(builder().serve_connection(TokioIo::new(stream), service));
+    let mut ended = stop.run_until_cancelled(connection.as_mut()).await;
+    if ended.is_none() {
+        connection.as_mut().graceful_shutdown();
+        ended = Some(connection.await);
+    }
+    if let Some(Err(error)) = ended {
+        tracing::debug!(%error, "a client connection failed");
+    }
+}
+
+fn builder() -> Builder<TokioExecutor> {
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder
+        .timer(TokioTimer::new())
+        .auto_date_header(false)
+        .max_concurrent_streams(STREAMS_PER_CONNECTION)
+        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
+        .max_local_error_reset_streams(LOCAL_RESETS_MAX)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT);
+    builder
+}
