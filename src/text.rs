@@ -1,5 +1,15 @@
 //! Formats numbers and ages for messages.
 
+use std::fmt::Write as _;
+
+/// Two lower-case hexadecimal digits for each byte.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut text, byte| {
+        let _ = write!(text, "{byte:02x}");
+        text
+    })
+}
+
 /// How long, to the precision that an operator needs: `45s`, `12m`, `3h`, `9d`.
 pub fn coarse(millis: u64) -> String {
     match millis / 1000 {

@@ -78,15 +78,23 @@ pub trait Backend: Clone + Send + Sync + 'static {
         async move { self.run_many(ops, timeout, trace).await.into_iter().map(Reply::from).collect() }
     }
 
-    /// Runs one operation on a register. By default, the cluster has no registers.
+    /// Runs operations on registers together, and returns their results in order. By default, the
+    /// cluster has no registers.
     #[doc(hidden)]
-    fn register(
+    fn registers(
         &self,
-        _request: register::Request,
+        requests: Vec<(register::Request, Option<TraceContext>)>,
         _timeout: Duration,
-        _trace: Option<TraceContext>,
-    ) -> impl Future<Output = RegisterResult> + Send {
-        async { Err(RegisterError::NotStarted(register::Refusal::UpgradeRequired)) }
+    ) -> impl Future<Output = Vec<RegisterResult>> + Send {
+        let refused = Err(RegisterError::NotStarted(register::Refusal::UpgradeRequired));
+        std::future::ready(vec![refused; requests.len()])
+    }
+
+    /// Whether this node reaches a majority of the members, itself included.
+    #[doc(hidden)]
+    fn reaches_majority(&self) -> bool {
+        let status = self.status();
+        MemberStatus::is_majority_reached(&status.members, &status.node_id)
     }
 
     /// Asks every replica of a register what it stores. By default, the cluster has no registers.
@@ -383,5 +391,13 @@ impl MemberStatus {
             zone: member.zone,
             weight: member.weight,
         }
+    }
+}
+
+impl MemberStatus {
+    /// Whether the node with the ID `me` reaches a majority of the members that store data.
+    pub(crate) fn is_majority_reached(members: &[Self], me: &str) -> bool {
+        let members = || members.iter().filter(|member| member.home);
+        2 * members().filter(|it| it.reachable || it.node_id == me).count() > members().count()
     }
 }

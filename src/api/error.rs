@@ -54,22 +54,35 @@ pub(crate) fn failed(failure: &Failure, action: &Action) -> Status {
     status(told.name, code, sentence(failure, safe), metadata(failure, safe), delay)
 }
 
+/// Ends the message of an operation on a register that has had no effect.
+pub(crate) const NOTHING_CHANGED: &str = "; nothing was changed";
+
 /// The status of an operation on a register that failed.
 pub(crate) fn register_failed(error: RegisterError, backend: &impl Backend) -> Status {
+    register_failed_as("register", error, backend)
+}
+
+/// The same for a client that calls a register `noun`.
+pub(crate) fn register_failed_as(
+    noun: &str,
+    error: RegisterError,
+    backend: &impl Backend,
+) -> Status {
     let rejected = |name, why: &str| {
-        not_begun(name, Code::FailedPrecondition, format!("{why}; nothing was changed"))
+        not_begun(name, Code::FailedPrecondition, format!("{why}{NOTHING_CHANGED}"))
     };
     let refused = |reason: Reason, why: &str| {
         let Told { name, code, retry_after } = told(reason);
-        status(name, code, format!("{why}; nothing was changed"), nothing_begun(), retry_after)
+        status(name, code, format!("{why}{NOTHING_CHANGED}"), nothing_begun(), retry_after)
     };
     match error {
-        RegisterError::NotAnInteger => {
-            rejected("NOT_AN_INTEGER", "the register's value is not a decimal 64-bit integer")
-        }
+        RegisterError::NotAnInteger => rejected(
+            "NOT_AN_INTEGER",
+            &format!("the {noun}'s value is not a decimal 64-bit integer"),
+        ),
         RegisterError::Overflow => rejected("OVERFLOW", "the sum would not fit a 64-bit integer"),
         RegisterError::WrongType => {
-            rejected("WRONG_TYPE", "the register does not hold a plain value")
+            rejected("WRONG_TYPE", &format!("the {noun} does not hold a plain value"))
         }
         RegisterError::NotStarted(Refusal::UpgradeRequired) => {
             let FeatureReport { level, mut blockers, .. } = backend.features();
@@ -79,20 +92,24 @@ pub(crate) fn register_failed(error: RegisterError, backend: &impl Backend) -> S
             } else {
                 format!("but the cluster is at level {level}: {}", blockers.join("; "))
             };
-            rejected("UPGRADE_REQUIRED", &format!("registers need feature level 3, {why}"))
+            rejected("UPGRADE_REQUIRED", &format!("{noun}s need feature level 3, {why}"))
         }
         RegisterError::NotStarted(Refusal::Stale | Refusal::NotProposer | Refusal::NoQuorum) => {
             refused(
                 Reason::QuorumNotReached,
-                "a majority of the register's replicas is not available (see `coterie status`)",
+                &format!(
+                    "a majority of the {noun}'s replicas is not available (see `coterie status`)"
+                ),
             )
         }
         RegisterError::NotStarted(Refusal::DiskFull) => refused(
             Reason::StoreRefused,
-            "too many of the register's replicas have a full disk, so only reads and deletes work",
+            &format!(
+                "too many of the {noun}'s replicas have a full disk, so only reads and deletes work"
+            ),
         ),
         RegisterError::NotStarted(Refusal::Overloaded) => {
-            refused(Reason::Overloaded, "the node or the register's proposer is overloaded")
+            refused(Reason::Overloaded, &format!("the node or the {noun}'s proposer is overloaded"))
         }
         RegisterError::NotStarted(Refusal::ShuttingDown) => {
             refused(Reason::ShuttingDown, "the node is shutting down")
@@ -102,10 +119,12 @@ pub(crate) fn register_failed(error: RegisterError, backend: &impl Backend) -> S
             refused(Reason::NotFounded, &format!("this node is not ready: {why}"))
         }
         RegisterError::Unknown => {
-            let message = "outcome unknown: a replica failed during the write, which may have taken \
-                           effect; read the register to find out";
+            let message = format!(
+                "outcome unknown: a replica failed during the write, which may have taken effect; \
+                 read the {noun} to find out"
+            );
             let verdict = verdict("unknown", "unsafe");
-            status("OUTCOME_UNKNOWN", Code::DeadlineExceeded, message.to_owned(), verdict, None)
+            status("OUTCOME_UNKNOWN", Code::DeadlineExceeded, message, verdict, None)
         }
     }
 }

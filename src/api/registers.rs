@@ -180,7 +180,8 @@ impl<B: Backend> RegisterService<B> {
         timeout: Duration,
     ) -> Result<Answer, Status> {
         let (backend, request) = (&self.keys.backend, register::Request { key, operation });
-        let result = backend.register(request, timeout, call.traced.context()).await;
+        let result = backend.registers(vec![(request, call.traced.context())], timeout).await.pop();
+        let result = result.ok_or_else(|| error::defect("a request has no result"))?;
         result.map_err(|failure| error::register_failed(failure, backend))
     }
 }

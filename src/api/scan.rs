@@ -30,7 +30,7 @@ use super::error;
 use super::gate::{Gate, Place};
 use super::registers;
 use super::request::{self, Fields};
-use super::scan_plan::Plan;
+use super::scan_plan::{PAGE_BYTES, Plan, SMALL_RECORD_BYTES, next_page};
 use super::settings::Settings;
 use super::token::{self, PageToken};
 use super::trace::Traced;
@@ -46,15 +46,11 @@ use crate::types::{ClusterId, KEY_BYTES_MAX, Key, Partition, Wall};
 
 /// Partitions that are asked for ahead of the one that is being walked.
 const AHEAD: usize = 8;
-/// About how many bytes of records a page has.
-const PAGE_BYTES: u32 = 256 << 10;
 /// A message is sent once it has this many bytes, or after this time so that progress can be shown.
 const MESSAGE_DUE: (usize, Duration) = (256 << 10, Duration::from_millis(250));
 /// The same for a scan with a prefix, whose few keys should arrive in one message. With one more
 /// page, that message stays below the 4 MiB that gRPC clients accept by default.
 const PREFIX_MESSAGE_DUE: (usize, Duration) = (704 << 10, Duration::from_millis(500));
-/// A keys-only scan gets smaller records whole: encoding them again would cost more than sending them.
-const SMALL_RECORD_BYTES: u32 = 512;
 
 type Sender = mpsc::Sender<Result<proto::ScanResponse, Status>>;
 /// A page, and whether R replicas contributed to it.
@@ -302,16 +298,9 @@ impl Walk {
                 now => now,
             };
             gathered.add(entries, &self.prefix, self.show, now);
+            let next = next_page(next, &self.after, &self.prefix).map_err(End::Failed)?;
             let Some(next) = next else { return Ok(()) };
-            // A page that does not advance would be walked for ever.
-            if next.bytes() <= &self.after {
-                return Err(End::Failed(error::defect("a scan page made no progress")));
-            }
-            // Keys are sorted, so none of the rest has the prefix.
-            if next.bytes() > &self.prefix && !next.bytes().starts_with(&self.prefix) {
-                return Ok(());
-            }
-            self.after = next.bytes().clone();
+            self.after = next;
             if self.is_due(gathered) {
                 self.send(gathered, sender).await?;
             }

@@ -7,8 +7,16 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use crate::types::Partition;
+use bytes::Bytes;
+use tonic::Status;
 
+use super::error;
+use crate::types::{Key, Partition};
+
+/// About how many bytes of records a page has.
+pub(crate) const PAGE_BYTES: u32 = 256 << 10;
+/// A keys-only scan gets smaller records whole: encoding them again would cost more than sending them.
+pub(crate) const SMALL_RECORD_BYTES: u32 = 512;
 /// After this many empty partitions in a row, a probe is likely to save more than it costs.
 const EMPTY_IN_A_ROW: u8 = 4;
 /// Partitions in one probe: 16 of each lane. With more, a slow disk would delay the progress
@@ -24,6 +32,20 @@ pub(crate) struct Plan {
     /// The end of the last window, and the empty partitions in it.
     probed_until: u16,
     empty: BTreeSet<Partition>,
+}
+
+/// Where the next page of a partition starts, given the `next` of the page that followed `after`.
+/// `None` if the partition has no further key with the prefix.
+pub(crate) fn next_page(
+    next: Option<Key>,
+    after: &[u8],
+    prefix: &[u8],
+) -> Result<Option<Bytes>, Status> {
+    let Some(next) = next.map(|next| next.bytes().clone()) else { return Ok(None) };
+    if *next <= *after {
+        return Err(error::defect("a scan page made no progress"));
+    }
+    Ok((*next < *prefix || next.starts_with(prefix)).then_some(next))
 }
 
 impl Plan {

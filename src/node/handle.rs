@@ -319,21 +319,27 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         replies
     }
 
-    async fn register(
+    async fn registers(
         &self,
-        request: register::Request,
+        mut requests: Vec<(register::Request, Option<TraceContext>)>,
         timeout: Duration,
-        trace: Option<TraceContext>,
-    ) -> RegisterResult {
-        let host = &self.0.node.host;
-        if !request.operation.is_write() {
-            return host.register(request, micros(timeout), trace).await;
-        }
-        let Some(turn) = self.0.writes.enter_register(&request, timeout).await else {
+    ) -> Vec<RegisterResult> {
+        let writes: Vec<bool> = requests.iter().map(|(it, _)| it.operation.is_write()).collect();
+        let turn = self.0.writes.enter_registers(&requests, timeout).await;
+        if turn.is_none() {
             Limit::Overload.reached(None);
-            return Err(RegisterError::NotStarted(register::Refusal::Overloaded));
-        };
-        host.register(request, micros(turn.time_left), trace).await
+            requests.retain(|(request, _)| !request.operation.is_write());
+        }
+        let time_left = turn.as_ref().map_or(timeout / 2, |turn| turn.time_left);
+        let mut begun = self.0.node.host.begin_registers(requests, micros(time_left)).into_iter();
+        let mut results = Vec::with_capacity(writes.len());
+        for is_write in writes {
+            results.push(match (turn.is_some() || !is_write).then(|| begun.next()).flatten() {
+                Some(result) => result.await,
+                None => Err(RegisterError::NotStarted(register::Refusal::Overloaded)),
+            });
+        }
+        results
     }
 
     async fn scan(
@@ -470,6 +476,11 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         max_age: Option<Duration>,
     ) -> Option<ClusterView> {
         Some(collector::view(self, request, max_age).await)
+    }
+
+    fn reaches_majority(&self) -> bool {
+        let (me, members) = (self.0.node.me.to_string(), self.members());
+        MemberStatus::is_majority_reached(&members, &me)
     }
 
     fn permissive_nodes(&self) -> Vec<String> {

@@ -24,6 +24,7 @@ mod turn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
+use std::vec::Drain;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
@@ -315,24 +316,40 @@ impl<C: DataCore> Host<C> {
         }
     }
 
-    /// Runs one operation on a register to its end.
-    pub(super) async fn register(
+    /// Starts operations on registers, and returns their future results in order. Those of one worker
+    /// share a turn.
+    pub(super) fn begin_registers(
         &self,
-        request: Request,
+        requests: Vec<(Request, Option<TraceContext>)>,
         timeout_micros: u64,
-        trace: Option<TraceContext>,
-    ) -> RegisterResult {
-        let not_started = RegisterError::NotStarted;
-        let partitions = self.partitions().ok_or(not_started(Refusal::NotBootstrapped))?;
-        let (is_write, (answer, answered)) = (request.operation.is_write(), oneshot::channel());
-        self.turn(self.index(request.key.partition(partitions)), |turn| {
-            let deadline = turn.now.mono.after_micros(timeout_micros);
-            let ticket = turn.state.expect(Waiter::Register(answer));
-            turn.input(WorkerInput::Register { ticket, request, deadline, trace });
-        });
-        let cut_off =
-            if is_write { RegisterError::Unknown } else { not_started(Refusal::ShuttingDown) };
-        answered.await.unwrap_or(Err(cut_off))
+    ) -> Vec<impl Future<Output = RegisterResult> + use<C>> {
+        let partitions = self.partitions();
+        let mut results = Vec::with_capacity(requests.len());
+        let mut unstarted = Vec::with_capacity(requests.len());
+        for (request, trace) in requests {
+            let (answer, answered) = oneshot::channel();
+            let cut_off = match partitions {
+                None => RegisterError::NotStarted(Refusal::NotBootstrapped),
+                Some(_) if request.operation.is_write() => RegisterError::Unknown,
+                Some(_) => RegisterError::NotStarted(Refusal::ShuttingDown),
+            };
+            results.push(async move { answered.await.unwrap_or(Err(cut_off)) });
+            let index = partitions.map(|it| self.index(request.key.partition(it)));
+            unstarted.extend(index.map(|index| (index, request, trace, answer)));
+        }
+        while let Some(&(index, ..)) = unstarted.first() {
+            let mut own = unstarted.extract_if(.., |it| it.0 == index);
+            self.turn(index, |turn| {
+                let deadline = turn.now.mono.after_micros(timeout_micros);
+                for (_, request, trace, answer) in own.by_ref() {
+                    let ticket = turn.state.expect(Waiter::Register(answer));
+                    turn.input(WorkerInput::Register { ticket, request, deadline, trace });
+                }
+            });
+            // A node that has failed takes none.
+            own.for_each(drop);
+        }
+        results
     }
 
     /// One page of a partition, merged from R homes.
@@ -403,20 +420,24 @@ impl<C: DataCore> Host<C> {
 
     /// Like [`Self::messages`], for all kinds of messages.
     pub(crate) fn packets(&self, batch: &mut Vec<Packet>) {
-        let mut rest = std::mem::take(batch).into_iter().peekable();
-        while let Some(first) = rest.next_if(|_| true) {
-            let Some(index) = self.worker_of(&first) else {
-                batch.push(first);
+        let (mut rest, mut others) = (batch.drain(..), Vec::new());
+        let next_worker =
+            |rest: &Drain<'_, Packet>| rest.as_slice().first().map(|it| self.worker_of(it));
+        while let Some(worker) = next_worker(&rest) {
+            let Some(index) = worker else {
+                others.extend(rest.next());
                 continue;
             };
             // Neighbours for the same worker share its lock and the wake-ups at the end.
-            self.turn(index, |turn| {
-                turn.message(first);
-                while let Some(next) = rest.next_if(|next| self.worker_of(next) == Some(index)) {
-                    turn.message(next);
-                }
-            });
+            let count =
+                rest.as_slice().iter().take_while(|it| self.worker_of(it) == worker).count();
+            let mut neighbours = rest.by_ref().take(count);
+            self.turn(index, |turn| neighbours.by_ref().for_each(|packet| turn.message(packet)));
+            // A node that has failed takes none.
+            neighbours.for_each(drop);
         }
+        drop(rest);
+        batch.append(&mut others);
     }
 
     /// Reports about one worker's commits, in their order.

@@ -10,6 +10,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::protocol::op::{Action, Op};
 use crate::protocol::register::Request;
+use crate::types::TraceContext;
 
 /// What a write costs besides its key and value, as bytes.
 const OVERHEAD_BYTES: usize = 2 << 10;
@@ -39,14 +40,22 @@ impl WriteWindow {
         self.take(ops.iter().map(cost).sum(), timeout).await
     }
 
-    /// The same for a write to a register.
-    pub async fn enter_register(&self, request: &Request, timeout: Duration) -> Option<Turn<'_>> {
-        let bytes = request.key.stored().bytes().len() + request.operation.value_bytes();
-        self.take(OVERHEAD_BYTES + bytes, timeout).await
+    /// The same for requests to registers. Reads need no room.
+    pub async fn enter_registers(
+        &self,
+        requests: &[(Request, Option<TraceContext>)],
+        timeout: Duration,
+    ) -> Option<Turn<'_>> {
+        let cost = |it: &Request| {
+            OVERHEAD_BYTES + it.key.stored().bytes().len() + it.operation.value_bytes()
+        };
+        let writes = requests.iter().map(|it| &it.0).filter(|it| it.operation.is_write());
+        self.take(writes.map(cost).sum(), timeout).await
     }
 
     async fn take(&self, bytes: usize, timeout: Duration) -> Option<Turn<'_>> {
-        let bytes = u32::try_from(CALL_BYTES + bytes).unwrap_or(u32::MAX).min(REQUEST_BYTES_MAX);
+        let bytes = if bytes == 0 { 0 } else { CALL_BYTES + bytes };
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(REQUEST_BYTES_MAX);
         if let Ok(share) = self.0.try_acquire_many(bytes) {
             return Some(Turn { _share: share, time_left: timeout });
         }

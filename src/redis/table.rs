@@ -238,9 +238,16 @@ impl Command {
 
     /// The command that `args` call, if they are as many as it takes.
     pub(super) fn of(args: &[Bytes]) -> Result<&'static Self, Error> {
-        let name = args.first().map_or(&[][..], |name| name);
-        let Some(command) = Self::named(name) else {
-            let name = quoted(name);
+        Self::called(args.first().and_then(|name| Self::named(name)), args)
+    }
+
+    /// Like [`Self::of`], given the result of [`Self::named`].
+    pub(super) fn called(
+        named: Option<&'static Self>,
+        args: &[Bytes],
+    ) -> Result<&'static Self, Error> {
+        let Some(command) = named else {
+            let name = quoted(args.first().map_or(&[], |name| name));
             return Err(format!("ERR unknown command '{name}', or not supported by Coterie").into());
         };
         let least = usize::from(command.arity.unsigned_abs());
@@ -250,7 +257,7 @@ impl Command {
 
     /// Its position in [`COMMANDS`].
     pub(super) fn number(&self) -> usize {
-        POSITIONS[self.name.as_bytes()]
+        (std::ptr::from_ref(self).addr() - COMMANDS.as_ptr().addr()) / size_of::<Self>()
     }
 
     pub(super) fn writes(&self) -> bool {

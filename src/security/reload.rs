@@ -14,9 +14,10 @@ use super::pem::{Identity, Roots};
 use super::revoked::Revoked;
 use super::settings::Paths;
 use super::snapshot::Material;
-use super::token::{Hash, hex, sha256};
+use super::token::{Hash, sha256};
 use super::verify::Trust;
 use crate::metrics::{Kind, Page};
+use crate::text::hex;
 
 /// Enough of a hash to tell two versions of a file apart.
 const SHOWN_HASH_BYTES: usize = 6;

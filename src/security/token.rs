@@ -1,6 +1,6 @@
 //! Bearer tokens and their hashes.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::path::Path;
 
 use ring::digest::{SHA256, digest};
@@ -8,6 +8,7 @@ use ring::rand::SystemRandom;
 
 use super::error::{Error, Result};
 use super::files;
+use crate::text::hex;
 
 /// Lets secret scanners and people recognise a generated token.
 pub(super) const TOKEN_PREFIX: &str = "cot_";
@@ -70,11 +71,4 @@ pub(super) fn sha256(bytes: &[u8]) -> Hash {
     let mut hash = Hash::default();
     hash.copy_from_slice(digest(&SHA256, bytes).as_ref());
     hash
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::{DataCore, Host};
@@ -89,7 +90,7 @@ pub(super) struct Turn<'a, C> {
 /// Whom to wake once the worker's lock is free.
 #[derive(Default)]
 pub(super) struct Wakeups {
-    pub streams: Vec<Wake>,
+    pub streams: SmallVec<[Wake; 4]>,
     pub committer: bool,
     pub readers: bool,
 }
@@ -132,17 +133,18 @@ impl<'a, C: DataCore> Turn<'a, C> {
 
     /// Steps the worker, and carries out what it says until nothing is left.
     pub fn input(&mut self, input: impl Into<WorkerInput>) {
-        let (input, mut effects) = (input.into(), std::mem::take(&mut self.state.effects));
+        let input = input.into();
+        let mut effects = std::mem::take(&mut self.state.effects);
         match &input {
             WorkerInput::Released(input) => self.state.spans.before(self.now.mono, input),
             WorkerInput::Register { trace, .. } => self.state.spans.before_register(*trace),
             WorkerInput::RegisterMessage(..) | WorkerInput::DiskFull(_) => {}
         }
-        let mut next = Some(input);
-        while let Some(input) = next {
-            self.state.core.handle(self.now, input, &mut effects);
+        self.state.core.handle(self.now, input, &mut effects);
+        loop {
             effects.drain(..).for_each(|effect| self.carry_out(effect));
-            next = self.state.answers.pop_front().map(WorkerInput::from);
+            let Some(answer) = self.state.answers.pop_front() else { break };
+            self.state.core.handle(self.now, answer.into(), &mut effects);
         }
         self.state.spans.after();
         self.state.effects = effects;
@@ -229,7 +231,9 @@ impl<'a, C: DataCore> Turn<'a, C> {
         let (around, State { placement, confirmed, .. }) = (&self.host.0.around, &*self.state);
         let (from, placement, confirmed) = (around.me, *placement, *confirmed);
         let header = Header { from, placement, synced: self.synced, confirmed, trace };
-        self.wakeups.streams.extend(around.peers.send_packet(to, &Packet { header, body }));
+        if let Some(wake) = around.peers.send_packet(to, &Packet { header, body }) {
+            self.wakeups.streams.push(wake);
+        }
     }
 
     fn reply(&mut self, ticket: Ticket, reply: Reply) {

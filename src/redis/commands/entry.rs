@@ -12,7 +12,7 @@ use crate::protocol::register::{Kind, Step, Time, Value, encode_elements};
 use crate::redis::reply::Error;
 use crate::types::Wall;
 
-const WRONG_TYPE: Error =
+pub(in crate::redis) const WRONG_TYPE: Error =
     Error::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
 
 /// The fields of a hash, or the members of a set with empty values.

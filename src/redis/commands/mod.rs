@@ -12,7 +12,7 @@ pub(super) mod strings;
 
 use bytes::Bytes;
 
-pub(super) use self::entry::{Entry, check_size};
+pub(super) use self::entry::{Entry, WRONG_TYPE, check_size};
 use super::reply::{Error, Outcome, Reply};
 
 pub(super) fn ping(_: &mut Entry, args: &[Bytes]) -> Outcome {

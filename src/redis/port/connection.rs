@@ -109,7 +109,7 @@ impl<B: Backend> Connection<'_, B> {
                 written = output.write_some(), if writes => written?,
                 () = &mut stopped, if !input.has_ended => input.has_ended = true,
                 read = input.read(), if reads => read?,
-                () = sleep(STALL_MAX), if writes => if input.has_ended || output.is_full() {
+                () = async { sleep(STALL_MAX).await }, if writes => if input.has_ended || output.is_full() {
                     Limit::RedisReplies.reached(UNREAD_BYTES_MAX);
                     return Err(io::ErrorKind::TimedOut.into());
                 },

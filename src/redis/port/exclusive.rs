@@ -8,8 +8,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::keyspace::{self, Walk};
-use super::node::{Failure, Node};
-use super::plan::unreadable;
+use super::node::{Failure, Node, unreadable};
 use super::transaction::Watch;
 use crate::api::access::Grant;
 use crate::api::backend::Backend;
@@ -24,6 +23,7 @@ const DELETES_MAX: usize = 256;
 
 /// A command whose roles and keys have been checked.
 pub(super) struct Exclusive {
+    pub(super) which: ExclusiveCommand,
     pub(super) command: &'static Command,
     pub(super) args: Vec<Bytes>,
     pub(super) database: u8,
@@ -41,7 +41,6 @@ struct Requests<'a, B> {
 impl Exclusive {
     pub(super) async fn run<B: Backend>(
         &self,
-        which: ExclusiveCommand,
         node: &Node<B>,
         client: &Arc<Usage>,
         watch: &mut Watch,
@@ -50,7 +49,7 @@ impl Exclusive {
         let requests = Requests { node, command, client };
         let key =
             |at: usize| RegisterKey::in_database(*database, &args[at]).expect("it was checked");
-        match which {
+        match self.which {
             ExclusiveCommand::Count => keyspace::count(node, *database, grant).await,
             ExclusiveCommand::Keys => keyspace::keys(node, *database, grant, &args[1]).await,
             ExclusiveCommand::Scan => keyspace::scan(node, *database, grant, args).await,

@@ -17,7 +17,7 @@ use super::pipeline::{REPLY_BYTES_MAX, too_large};
 use crate::api::access::Grant;
 use crate::api::backend::Backend;
 use crate::api::error::{failed, register_failed};
-use crate::api::scan_plan::Plan;
+use crate::api::scan_plan::{PAGE_BYTES, Plan, SMALL_RECORD_BYTES, next_page};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::op::Action;
 use crate::protocol::quorum::Consistency;
@@ -28,9 +28,6 @@ use crate::types::Partition;
 
 /// Partitions that are read at a time.
 const WIDTH: usize = 8;
-const PAGE_BYTES: u32 = 256 << 10;
-/// Larger records travel without their values.
-const SMALL_RECORD_BYTES: u32 = 512;
 /// A SCAN returns at most this many keys, and ends after this time even with fewer than COUNT.
 const SCAN_KEYS_MAX: usize = 10_000;
 const SCAN_TIME: Duration = Duration::from_millis(100);
@@ -203,9 +200,9 @@ impl<'a, B: Backend> Walk<'a, B> {
             if after.is_empty() {
                 self.plan.note_read(page.entries.is_empty());
             }
-            let next = page.next.map(|next| next.bytes().clone());
-            let has_more = |next: &Bytes| *next < self.prefix || next.starts_with(&self.prefix);
-            self.open.extend(next.filter(has_more).map(|next| (partition, next)));
+            let next =
+                next_page(page.next, &after, &self.prefix).map_err(|it| unavailable(node, &it))?;
+            self.open.extend(next.map(|next| (partition, next)));
             let wanted =
                 page.entries.into_iter().filter(|(key, _)| key.bytes().starts_with(&self.prefix));
             found.extend(wanted.filter_map(|(key, record)| {

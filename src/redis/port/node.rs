@@ -3,17 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use smallvec::SmallVec;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::memory::Pool;
 use super::scripts::Scripts;
 use crate::api::backend::Backend;
-use crate::api::error::register_failed;
-use crate::api::trace::Sampling;
+use crate::api::error::{NOTHING_CHANGED, register_failed_as};
+use crate::api::trace::{Sampling, Traced};
 use crate::api::usage::Usage;
 use crate::config::{Redis, Settings};
 use crate::metrics::{CommandMeters, Limit, RequestResult, Tally};
-use crate::protocol::register::{Answer, Refusal, RegisterError, Request};
+use crate::protocol::register::{Answer, Refusal, RegisterError, RegisterResult, Request};
+use crate::redis::commands::WRONG_TYPE;
 use crate::redis::program::Limits;
 use crate::redis::reply::Error;
 use crate::redis::table::{Access, COMMANDS, Command};
@@ -37,6 +39,8 @@ pub(super) struct Node<B> {
     pub(super) replies: Pool,
     pub(super) walks: Semaphore,
     in_flight: Semaphore,
+    /// The requests that all connections together may run at a time.
+    pub(super) in_flight_max: usize,
     sampling: Arc<Sampling>,
 }
 
@@ -51,6 +55,8 @@ pub(super) struct Failure {
 pub(super) enum Cause {
     /// The command itself is wrong.
     Client,
+    /// A plain Get has found a collection.
+    WrongType,
     DiskFull,
     Overloaded,
     Unavailable,
@@ -72,6 +78,7 @@ impl<B: Backend> Node<B> {
         let sampling = Sampling::new(backend.traces(), ratio, slow, || None).for_redis(address.1);
         let meters = Arc::new(CommandMeters::new(COMMANDS.iter().map(|it| (it.name, tally(it)))));
         backend.calls().add_redis(meters.clone());
+        let in_flight_max = settings.limits.in_flight.div_ceil(IN_FLIGHT_DIVISOR);
         Self {
             backend,
             settings: redis,
@@ -83,7 +90,8 @@ impl<B: Backend> Node<B> {
             requests: pool(),
             replies: pool(),
             walks: Semaphore::new(WALKS_MAX),
-            in_flight: Semaphore::new(settings.limits.in_flight.div_ceil(IN_FLIGHT_DIVISOR)),
+            in_flight: Semaphore::new(in_flight_max),
+            in_flight_max,
             sampling: Arc::new(sampling),
         }
     }
@@ -92,33 +100,50 @@ impl<B: Backend> Node<B> {
     pub(super) async fn run(
         &self,
         request: Request,
-        command: &Command,
+        command: &'static Command,
         client: &Arc<Usage>,
     ) -> Result<Answer, Failure> {
-        let mut traced = self.sampling.begin(command.label, None);
-        traced.note_register_client(client);
-        let result = match tokio::time::timeout(self.timeout, self.in_flight.acquire()).await {
-            Ok(_place) => self.backend.register(request, self.timeout, traced.context()).await,
-            Err(_) => Err(RegisterError::NotStarted(Refusal::Overloaded)),
+        let mut results = self.run_all(vec![(request, command)], client).await;
+        results.pop().unwrap_or_else(|| Err(unreadable()))
+    }
+
+    /// Runs up to `in_flight_max` requests together, and returns their results in order.
+    pub(super) async fn run_all(
+        &self,
+        requests: Vec<(Request, &'static Command)>,
+        client: &Arc<Usage>,
+    ) -> Vec<Result<Answer, Failure>> {
+        let mut spans = SmallVec::<[Traced; 1]>::new();
+        let begin = |(request, command): (Request, &Command)| {
+            let mut traced = self.sampling.begin(command.label, None);
+            traced.note_register_client(client);
+            let context = traced.context();
+            spans.push(traced);
+            (request, context)
         };
-        let (error, status) = match result {
+        let requests: Vec<_> = requests.into_iter().map(begin).collect();
+        let results = match self.enter(requests.len()).await {
+            Some(_places) => self.backend.registers(requests, self.timeout).await,
+            None => vec![Err(RegisterError::NotStarted(Refusal::Overloaded)); requests.len()],
+        };
+        let end = |(result, traced): (RegisterResult, Traced)| match result {
             Ok(answer) => {
                 traced.end(&Ok(()));
-                return Ok(answer);
+                Ok(answer)
             }
-            Err(error) => (error, register_failed(error, &self.backend)),
+            Err(error) => {
+                let status = register_failed_as("key", error, &self.backend);
+                let failure = self.failure(error, status.message());
+                traced.end::<()>(&Err(status));
+                Err(failure)
+            }
         };
-        let (cause, text) = (self.cause(error), status.message().replace("register", "key"));
-        traced.end::<()>(&Err(status));
-        Err(Failure::new(cause, &text))
+        results.into_iter().zip(spans).map(end).collect()
     }
 
     /// Whether this node is not serving, or reaches fewer than a majority of the members.
     pub(super) fn is_cut_off(&self) -> bool {
-        let status = self.backend.status();
-        let members = || status.members.iter().filter(|member| member.home);
-        let reached = members().filter(|it| it.reachable || it.node_id == status.node_id).count();
-        2 * reached <= members().count() || self.backend.not_serving().is_some()
+        !self.backend.reaches_majority() || self.backend.not_serving().is_some()
     }
 
     pub(super) fn out_of_memory(&self) -> Error {
@@ -128,17 +153,29 @@ impl<B: Backend> Node<B> {
         )
     }
 
-    fn cause(&self, error: RegisterError) -> Cause {
-        match error {
-            RegisterError::Unknown => Cause::Unknown,
-            RegisterError::NotAnInteger | RegisterError::Overflow | RegisterError::WrongType => {
-                Cause::Client
+    /// Waits until so many requests may start, but no longer than the request timeout.
+    async fn enter(&self, requests: usize) -> Option<SemaphorePermit<'_>> {
+        let places = u32::try_from(requests).unwrap_or(u32::MAX);
+        if let Ok(places) = self.in_flight.try_acquire_many(places) {
+            return Some(places);
+        }
+        let wait = tokio::time::timeout(self.timeout, self.in_flight.acquire_many(places));
+        Box::pin(wait).await.ok()?.ok()
+    }
+
+    fn failure(&self, error: RegisterError, text: &str) -> Failure {
+        let cause = match error {
+            RegisterError::WrongType => {
+                return Failure { error: WRONG_TYPE, cause: Cause::WrongType };
             }
+            RegisterError::Unknown => Cause::Unknown,
+            RegisterError::NotAnInteger | RegisterError::Overflow => Cause::Client,
             RegisterError::NotStarted(Refusal::DiskFull) => Cause::DiskFull,
             RegisterError::NotStarted(Refusal::Overloaded) => Cause::Overloaded,
             RegisterError::NotStarted(_) if self.is_cut_off() => Cause::CutOff,
             RegisterError::NotStarted(_) => Cause::Unavailable,
-        }
+        };
+        Failure::new(cause, text)
     }
 }
 
@@ -151,7 +188,7 @@ impl Failure {
 
     pub(super) fn result(&self) -> RequestResult {
         match self.cause {
-            Cause::Client => RequestResult::ClientError,
+            Cause::Client | Cause::WrongType => RequestResult::ClientError,
             Cause::Overloaded => RequestResult::Overloaded,
             Cause::DiskFull | Cause::Unavailable | Cause::CutOff | Cause::Unknown => {
                 RequestResult::Unavailable
@@ -162,7 +199,7 @@ impl Failure {
     /// The failure of a command that may already have changed other keys.
     pub(super) fn after_changes(&self) -> Self {
         let why = self.error.0.split_once(' ').map_or("", |(_code, why)| why);
-        let why = why.trim_end_matches("; nothing was changed");
+        let why = why.trim_end_matches(NOTHING_CHANGED);
         let text =
             format!("ERR outcome unknown: other keys may have been changed; for one key, {why}");
         Self { error: text.into(), cause: Cause::Unknown }
@@ -173,6 +210,13 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         Self { error, cause: Cause::Client }
     }
+}
+
+/// The failure for an answer that this build cannot decode.
+pub(super) fn unreadable() -> Failure {
+    let error =
+        Error::fixed("ERR outcome unknown: a replica sent an answer that this node cannot read");
+    Failure { error, cause: Cause::Unknown }
 }
 
 /// How the console counts a command.

@@ -3,17 +3,18 @@
 //! They run in *rounds*. A round has one request for each of a few keys, with all waiting tasks of that
 //! key in order. Replies leave in the order of their commands.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
+use smallvec::SmallVec;
 
-use super::node::{Cause, Failure};
-use super::plan::{Plan, Task, unreadable};
+use super::node::{Cause, Failure, unreadable};
+use super::plan::{Plan, Task};
 use crate::metrics::RequestResult;
 use crate::protocol::register::{Operation, Program, RegisterKey, Value, Write};
 use crate::redis::commands::strings::as_blind_write;
 use crate::redis::program::{self, Block, Limits};
-use crate::redis::reply::{Error, OK, Protocol};
+use crate::redis::reply::{Error, OK, Reply, is};
 use crate::redis::script::STOPPED;
 use crate::redis::table::{Command, Run};
 
@@ -37,8 +38,7 @@ pub(super) struct Pipeline {
     /// The size of the tasks in the queue.
     bytes: usize,
     width: usize,
-    /// Whether a round has only one key.
-    is_ordered: bool,
+    width_max: usize,
 }
 
 struct Queued {
@@ -53,7 +53,7 @@ pub(super) struct Request {
     pub(super) key: Option<RegisterKey>,
     pub(super) command: &'static Command,
     /// The position of each in the queue and in its plan.
-    tasks: Vec<(usize, usize)>,
+    tasks: SmallVec<[(usize, usize); 1]>,
     size: usize,
 }
 
@@ -61,13 +61,16 @@ pub(super) struct Request {
 pub(super) enum Returned {
     /// A plain Set has been stored.
     Stored,
+    /// What a plain Get has found.
+    Value(Option<Bytes>),
     Output(Bytes),
     Failed(Failure),
 }
 
 impl Pipeline {
-    pub(super) fn new(is_ordered: bool) -> Self {
-        Self { queue: VecDeque::new(), bytes: 0, width: WIDTH_FIRST, is_ordered }
+    /// A round has at most `width_max` keys.
+    pub(super) fn new(width_max: usize) -> Self {
+        Self { queue: VecDeque::new(), bytes: 0, width: WIDTH_FIRST, width_max }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -105,16 +108,21 @@ impl Pipeline {
         // Replies that wait for an earlier one must not pile up.
         let is_ahead =
             self.queue.iter().skip(1).map(|it| it.reply_bytes).sum::<usize>() > ROUND_BYTES;
-        let width = if self.is_ordered || is_ahead { 1 } else { self.width };
-        let (mut round, mut positions) = (Vec::<Request>::new(), HashMap::new());
+        let width = if is_ahead { 1 } else { self.width.min(self.width_max) };
+        let (mut round, mut positions) = (Vec::<Request>::new(), BTreeMap::new());
         for (place, task) in self.waiting() {
-            let at = *positions.entry(&task.key).or_insert(round.len());
+            let at = match round.first() {
+                Some(first) if first.key != task.key => {
+                    *positions.entry(&task.key).or_insert(round.len())
+                }
+                Some(_) | None => 0,
+            };
             let is_script = matches!(task.command.run, Run::Script);
             if at == width || is_script && at >= SCRIPTS_WIDTH_MAX {
                 break;
             } else if at == round.len() {
                 let (key, command) = (task.key.clone(), task.command);
-                round.push(Request { key, command, tasks: Vec::new(), size: 0 });
+                round.push(Request { key, command, tasks: SmallVec::new(), size: 0 });
             }
             if round[at].size < REQUEST_BYTES {
                 round[at].tasks.push(place);
@@ -130,23 +138,29 @@ impl Pipeline {
         if let (1, Some(Block::Commands { watched: None, commands, .. })) =
             (request.tasks.len(), tasks().next().map(|task| &task.block))
             && let [args] = &commands[..]
-            && let Some((value, ttl_ms)) = as_blind_write(args, limits.value_bytes)
         {
-            let set = Write::Set { kind: Value::PLAIN, value, ttl_ms, keep_ttl: false };
-            return Operation::Write(set, None);
+            if is(&args[0], "get") {
+                return Operation::Get;
+            } else if let Some((value, ttl_ms)) = as_blind_write(args, limits.value_bytes) {
+                let set = Write::Set { kind: Value::PLAIN, value, ttl_ms, keep_ttl: false };
+                return Operation::Write(set, None);
+            }
         }
         let code = program::encode(limits, tasks().map(|task| &task.block));
         Operation::Run(Program { code, writes: tasks().any(|task| task.writes) })
     }
 
     pub(super) fn end_round(&mut self, round: Vec<Request>, returned: Vec<Returned>) {
-        let size = |it: &Returned| if let Returned::Output(output) = it { output.len() } else { 0 };
+        let size = |it: &Returned| match it {
+            Returned::Output(bytes) | Returned::Value(Some(bytes)) => bytes.len(),
+            Returned::Stored | Returned::Value(None) | Returned::Failed(_) => 0,
+        };
         let largest = returned.iter().map(size).max().unwrap_or(0);
         let widest = if round.len() == self.width { 2 * self.width } else { self.width };
         self.width = (ROUND_BYTES / largest.max(1)).clamp(1, widest.min(WIDTH_MAX));
         let cut_off = |it: &Returned| match it {
             Returned::Failed(failure) if failure.cause == Cause::CutOff => Some(failure.clone()),
-            Returned::Stored | Returned::Output(_) | Returned::Failed(_) => None,
+            _ => None,
         };
         let cut_off =
             returned.iter().map(cut_off).collect::<Option<Vec<_>>>().and_then(|mut it| it.pop());
@@ -170,9 +184,15 @@ impl Pipeline {
 
     /// The tasks that get no result here run again in the next round.
     fn end_request(&mut self, request: &Request, returned: Returned) {
-        let stored = || vec![Ok(Some(vec![OK.encoded(Protocol::Resp2)]))];
         let all = match returned {
-            Returned::Stored => Ok(stored()),
+            Returned::Stored => return self.end_plain(request, &OK),
+            Returned::Value(value) => {
+                return self.end_plain(request, &value.map_or(Reply::Null, Reply::Bulk));
+            }
+            // Within a transaction, this is the reply of the command, and not that of EXEC.
+            Returned::Failed(Failure { error, cause: Cause::WrongType }) => {
+                return self.end_plain(request, &Reply::Error(error));
+            }
             Returned::Output(output) => program::decode_output(output).ok_or_else(unreadable),
             Returned::Failed(failure) => Err(failure),
         };
@@ -206,6 +226,14 @@ impl Pipeline {
                 }
             }
         }
+    }
+
+    /// Ends a request whose only command has run as a plain operation.
+    fn end_plain(&mut self, request: &Request, reply: &Reply) {
+        let (queued, task) = (&mut self.queue[request.tasks[0].0], request.tasks[0].1);
+        let reply = reply.encoded(queued.plan.protocol);
+        queued.reply_bytes += reply.len();
+        queued.plan.tasks[task].result = Some(Ok(Some(vec![reply])));
     }
 
     fn waiting(&self) -> impl Iterator<Item = ((usize, usize), &Task)> {

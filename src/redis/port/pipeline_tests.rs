@@ -5,11 +5,12 @@ use std::time::Duration;
 use super::super::plan::Shape;
 use super::*;
 use crate::protocol::codec::Write as _;
+use crate::redis::reply::Protocol;
 
 const LIMITS: Limits = Limits { value_bytes: 100, script_time: Duration::ZERO };
 
 fn pipeline(is_ordered: bool, commands: &[&str]) -> Pipeline {
-    let mut pipeline = Pipeline::new(is_ordered);
+    let mut pipeline = Pipeline::new(if is_ordered { 1 } else { WIDTH_MAX });
     for command in commands {
         let mut plan = Plan::new(Protocol::Resp2);
         plan.shape = add(&mut plan, command);

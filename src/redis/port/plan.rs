@@ -1,11 +1,12 @@
 //! The plan of a command or a transaction: one task for each key, and how their replies combine.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
+use smallvec::SmallVec;
 
-use super::node::{Cause, Failure};
+use super::node::{Cause, Failure, unreadable};
 use crate::metrics::RequestResult;
 use crate::protocol::register::{RegisterKey, integer};
 use crate::redis::parser;
@@ -16,13 +17,13 @@ use crate::redis::table::{Command, Keys};
 pub(super) struct Plan {
     /// The command under which it is counted.
     pub(super) counted: Option<(&'static Command, Instant)>,
-    pub(super) tasks: Vec<Task>,
+    pub(super) tasks: SmallVec<[Task; 1]>,
     pub(super) shape: Shape,
     /// The size of its tasks, and of the known replies within a transaction.
     pub(super) bytes: usize,
-    protocol: Protocol,
+    pub(super) protocol: Protocol,
     /// The task of each key, once there are several.
-    positions: HashMap<Option<RegisterKey>, usize>,
+    positions: BTreeMap<Option<RegisterKey>, usize>,
 }
 
 /// The commands of a plan that run together on one key.
@@ -63,11 +64,11 @@ impl Plan {
         let shape = Shape::Encoded(Bytes::new());
         Self {
             counted: None,
-            tasks: Vec::new(),
+            tasks: SmallVec::new(),
             shape,
             bytes: 0,
             protocol,
-            positions: HashMap::new(),
+            positions: BTreeMap::new(),
         }
     }
 
@@ -128,8 +129,9 @@ impl Plan {
     ) -> Part {
         let at = self.task(key, command);
         let task = &mut self.tasks[at];
-        task.size += parser::size(&args);
-        self.bytes += parser::size(&args);
+        let size = parser::size(&args);
+        task.size += size;
+        self.bytes += size;
         task.writes |= command.writes();
         task.needs_space |= command.needs_space();
         let Block::Commands { commands, .. } = &mut task.block else {
@@ -248,13 +250,6 @@ impl Shape {
 pub(super) fn names_several_keys(command: &Command, args: &[Bytes]) -> bool {
     let mut keys = command.keys_in(args);
     keys.next().is_some_and(|first| keys.any(|key| key != first))
-}
-
-/// The failure for an answer that this build cannot decode.
-pub(super) fn unreadable() -> Failure {
-    let error =
-        Error::fixed("ERR outcome unknown: a replica sent an answer that this node cannot read");
-    Failure { error, cause: Cause::Unknown }
 }
 
 pub(super) fn array_header(count: usize, out: &mut impl for<'a> Extend<&'a u8>) {

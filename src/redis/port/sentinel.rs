@@ -29,10 +29,10 @@ pub(super) fn query<B: Backend>(node: &Node<B>, args: &[Bytes]) -> Outcome {
             let address = Reply::Array(vec![Reply::text(host), Reply::text(port.to_string())]);
             Ok(if node.is_cut_off() { Reply::NullArray } else { address })
         }
-        [query, name] if is_any(query, &["master", "primary"]) => Ok(master(node, name.clone())),
+        [query, name] if is_any(query, &["master", "primary"]) => Ok(master(node)(name.clone())),
         [query] if is_any(query, &["masters", "primaries"]) => {
             let names = node.settings.sentinel_names.iter().cloned();
-            Ok(Reply::Array(names.map(|name| master(node, name.into())).collect()))
+            Ok(Reply::Array(names.map(Bytes::from).map(master(node)).collect()))
         }
         [query, _] if is(query, "sentinels") => Ok(Reply::Array(sentinels(node))),
         [query, _] if is_any(query, &["replicas", "slaves"]) => Ok(Reply::Array(Vec::new())),
@@ -49,18 +49,22 @@ pub(super) fn pong(args: &[Bytes]) -> Reply {
     Reply::Array(vec![Reply::text("pong"), Reply::Bulk(args.get(1).cloned().unwrap_or_default())])
 }
 
-fn master<B: Backend>(node: &Node<B>, name: Bytes) -> Reply {
-    let (host, port) = &node.address;
-    Reply::map([
-        ("name", Reply::Bulk(name)),
-        ("ip", Reply::text(host)),
-        ("port", Reply::text(port.to_string())),
-        ("flags", Reply::text(if node.is_cut_off() { "master,s_down,o_down" } else { "master" })),
-        ("role-reported", Reply::text("master")),
-        ("num-slaves", Reply::text("0")),
-        ("num-other-sentinels", Reply::text(sentinels(node).len().to_string())),
-        ("quorum", Reply::text("1")),
-    ])
+/// Describes this node as the master of any name.
+fn master<B: Backend>(node: &Node<B>) -> impl Fn(Bytes) -> Reply {
+    let ((host, port), others) = (node.address.clone(), sentinels(node).len());
+    let flags = if node.is_cut_off() { "master,s_down,o_down" } else { "master" };
+    move |name| {
+        Reply::map([
+            ("name", Reply::Bulk(name)),
+            ("ip", Reply::text(&host)),
+            ("port", Reply::text(port.to_string())),
+            ("flags", Reply::text(flags)),
+            ("role-reported", Reply::text("master")),
+            ("num-slaves", Reply::text("0")),
+            ("num-other-sentinels", Reply::text(others.to_string())),
+            ("quorum", Reply::text("1")),
+        ])
+    }
 }
 
 /// The other nodes that have reported an open Redis port.

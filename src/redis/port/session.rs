@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::future::join_all;
+use smallvec::SmallVec;
 
 use super::exclusive::{Exclusive, check_flush_mode, several_keys};
 use super::hello::{self, Client};
@@ -19,7 +19,7 @@ use crate::api::access::{Grant, Rule};
 use crate::api::backend::Backend;
 use crate::api::usage::Usage;
 use crate::health::now_ms;
-use crate::protocol::register::{self, Operation, RegisterKey, State, Time};
+use crate::protocol::register::{self, Answer, Operation, RegisterKey, State, Time};
 use crate::redis::commands::{Entry, check_size};
 use crate::redis::program::INTERPRETER;
 use crate::redis::reply::{Error, OK, Outcome, Protocol, Reply, SYNTAX, integer, is};
@@ -42,7 +42,7 @@ pub(super) struct Session<'a, B> {
     replay: VecDeque<Vec<Bytes>>,
     pipeline: Pipeline,
     /// It runs once the pipeline is empty. No command is admitted meanwhile.
-    exclusive: Option<(ExclusiveCommand, Exclusive)>,
+    exclusive: Option<Exclusive>,
     is_closing: bool,
 }
 
@@ -58,7 +58,11 @@ impl<'a, B: Backend> Session<'a, B> {
             watch: Watch::Off,
             transaction: None,
             replay: VecDeque::new(),
-            pipeline: Pipeline::new(node.settings.ordered_pipelines),
+            pipeline: Pipeline::new(if node.settings.ordered_pipelines {
+                1
+            } else {
+                node.in_flight_max
+            }),
             exclusive: None,
             is_closing: false,
         }
@@ -93,7 +97,7 @@ impl<'a, B: Backend> Session<'a, B> {
         let is_watch = matches!(run, Some(Run::Exclusive(ExclusiveCommand::Watch)));
         let watched = if is_watch { args[1..].to_vec() } else { Vec::new() };
         plan.counted = named.map(|command| (command, Instant::now()));
-        plan.shape = match self.dispatch(args, has_memory, &mut plan) {
+        plan.shape = match self.dispatch(named, args, has_memory, &mut plan) {
             Ok(Some(shape)) => shape,
             Ok(None) => return,
             Err(error) => Shape::Failed(self.note_refusal(run, &watched, error).into()),
@@ -130,39 +134,48 @@ impl<'a, B: Backend> Session<'a, B> {
     pub(super) async fn advance(&mut self) {
         if !self.pipeline.is_empty() {
             let round = self.pipeline.next_round();
-            let returned = join_all(round.iter().map(|request| self.run(request))).await;
+            let returned = self.run(&round).await;
             self.pipeline.end_round(round, returned);
-        } else if let Some((which, exclusive)) = self.exclusive.take() {
+        } else if let Some(exclusive) = self.exclusive.take() {
             let mut plan = Plan::new(self.client.protocol);
             plan.counted = Some((exclusive.command, exclusive.began));
-            let reply = exclusive.run(which, self.node, &self.usage, &mut self.watch).await;
+            let reply = Box::pin(exclusive.run(self.node, &self.usage, &mut self.watch)).await;
             plan.shape = reply.map_or_else(Shape::Failed, |reply| self.encoded(&reply));
             self.pipeline.push(plan);
         }
     }
 
-    async fn run(&self, request: &Request) -> Returned {
-        let operation = self.pipeline.operation(request, self.node.limits);
-        let is_program = matches!(operation, Operation::Run(_));
-        match (request.key.clone(), operation) {
-            (None, Operation::Run(program)) => {
-                tokio::task::yield_now().await;
-                Returned::Output(program.run(INTERPRETER, &State::default(), local_time()).1)
-            }
-            (None, _) => unreachable!("only a script has no key"),
-            (Some(key), operation) => {
-                let run = self.node.run(
-                    register::Request { key, operation },
-                    request.command,
-                    &self.usage,
-                );
-                match run.await {
-                    Ok(answer) if is_program => Returned::Output(answer.value),
-                    Ok(_) => Returned::Stored,
-                    Err(failure) => Returned::Failed(failure),
+    /// Hands the requests of a round to the node together. Scripts without a key run here.
+    async fn run(&self, round: &[Request]) -> Vec<Returned> {
+        let (mut requests, mut keyless) = (Vec::with_capacity(round.len()), Bytes::new());
+        let mut readers = SmallVec::<[fn(Answer) -> Returned; 4]>::new();
+        for request @ Request { key, command, .. } in round {
+            let operation = self.pipeline.operation(request, self.node.limits);
+            match (key.clone(), operation) {
+                (None, Operation::Run(program)) => {
+                    tokio::task::yield_now().await;
+                    keyless = program.run(INTERPRETER, &State::default(), local_time()).1;
+                }
+                (None, _) => unreachable!("only a script has no key"),
+                (Some(key), operation) => {
+                    readers.push(match operation {
+                        Operation::Run(_) => |answer| Returned::Output(answer.value),
+                        Operation::Write(..) => |_| Returned::Stored,
+                        Operation::Get | Operation::Watch { .. } => {
+                            |answer| Returned::Value((answer.version != 0).then_some(answer.value))
+                        }
+                    });
+                    requests.push((register::Request { key, operation }, *command));
                 }
             }
         }
+        let results = self.node.run_all(requests, &self.usage).await.into_iter().zip(readers);
+        let mut returned: Vec<Returned> =
+            results.map(|(result, read)| result.map_or_else(Returned::Failed, read)).collect();
+        if let Some(at) = round.iter().position(|request| request.key.is_none()) {
+            returned.insert(at, Returned::Output(keyless));
+        }
+        returned
     }
 
     /// Keeps a transaction from running without a command that was refused. Returns the error to send.
@@ -183,11 +196,12 @@ impl<'a, B: Backend> Session<'a, B> {
     /// `None` if the command waits to run exclusively.
     fn dispatch(
         &mut self,
+        named: Option<&'static Command>,
         args: Vec<Bytes>,
         has_memory: bool,
         plan: &mut Plan,
     ) -> Result<Option<Shape>, Error> {
-        let command = Command::of(&args)?;
+        let command = Command::called(named, &args)?;
         let grant = self.check(command, &args)?;
         let reply = match (command.run, &mut self.transaction) {
             (Run::Transaction(TransactionCommand::Quit), _) => {
@@ -217,7 +231,7 @@ impl<'a, B: Backend> Session<'a, B> {
             }
             (Run::Exclusive(which), None) => {
                 let (database, began) = (self.database, Instant::now());
-                self.exclusive = Some((which, Exclusive { command, args, database, grant, began }));
+                self.exclusive = Some(Exclusive { which, command, args, database, grant, began });
                 return Ok(None);
             }
             (Run::Pure(_) | Run::Script | Run::Connection(_), None) => {
@@ -296,15 +310,14 @@ impl<'a, B: Backend> Session<'a, B> {
                 };
                 return Ok(self.encoded(&reply));
             }
-            (Run::Script, _) if command.name.starts_with("evalsha") => {
-                script_keys(&args)?;
-                let source = self.node.scripts.source(&args[1]);
-                args[1] =
-                    source.ok_or(Error::fixed("NOSCRIPT No matching script. Please use EVAL."))?;
-            }
             (Run::Script, _) => {
                 script_keys(&args)?;
-                self.node.scripts.load(&args[1])?;
+                if command.name.starts_with("evalsha") {
+                    let missing = Error::fixed("NOSCRIPT No matching script. Please use EVAL.");
+                    args[1] = self.node.scripts.source(&args[1]).ok_or(missing)?;
+                } else {
+                    self.node.scripts.load(&args[1])?;
+                }
             }
             (_, Keys::Pairs) => self.check_pairs(command, &args)?,
             _ => {}

@@ -1,7 +1,6 @@
 //! A Luau virtual machine. It keeps only compiled scripts between runs.
 
 use std::collections::HashMap;
-use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,6 +12,7 @@ use super::convert::{error_text, to_argument, to_lua, to_reply};
 use crate::redis::commands::Entry;
 use crate::redis::reply::{Error, Outcome, Reply};
 use crate::redis::table::{Command, Run, script_keys};
+use crate::text::hex;
 
 /// Compiling cannot be interrupted. This much takes about ten milliseconds.
 const SOURCE_BYTES_MAX: usize = 128 << 10;
@@ -63,11 +63,7 @@ struct Timer {
 
 /// The name of a script in EVALSHA.
 pub(in crate::redis) fn sha1_hex(source: &[u8]) -> String {
-    let digest = ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, source);
-    digest.as_ref().iter().fold(String::new(), |mut hex, byte| {
-        let _ = write!(hex, "{byte:02x}");
-        hex
-    })
+    hex(ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, source).as_ref())
 }
 
 pub(in crate::redis) fn stopped(after: Duration) -> Error {

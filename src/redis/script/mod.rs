@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use self::machine::Call;
 pub(super) use self::machine::{STOPPED, sha1_hex, stopped};
-use self::runner::with_machine;
+use self::runner::{WAIT_MAX, with_machine};
 use super::commands::Entry;
 use super::reply::{Error, Outcome};
 
@@ -31,12 +31,12 @@ pub(super) fn run(
     let _ = entry.decode();
     let call = Call { entry: entry.clone(), args, may_write, time, room };
     match with_machine(|machine| machine.run(call)) {
-        Ok((Ok((reply, changed)), took)) => {
+        Ok(Some((Ok((reply, changed)), took))) => {
             *entry = changed;
             (Ok(reply), took)
         }
-        Ok((Err(error), took)) => (Err(error), took),
-        Err(error) if error.0.starts_with(STOPPED) => (Err(error), Duration::MAX),
+        Ok(Some((Err(error), took))) => (Err(error), took),
+        Ok(None) => (Err(stopped(WAIT_MAX)), Duration::MAX),
         Err(error) => (Err(error), Duration::ZERO),
     }
 }
@@ -44,4 +44,5 @@ pub(super) fn run(
 /// Fails unless the source compiles.
 pub(super) fn check(source: Bytes) -> Result<(), Error> {
     with_machine(move |machine| machine.compile(&source).map(drop))?
+        .unwrap_or_else(|| Err(stopped(WAIT_MAX)))
 }

@@ -9,14 +9,14 @@ use std::sync::{Mutex, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use super::machine::{Machine, stopped};
+use super::machine::Machine;
 use crate::redis::reply::Error;
 use crate::sync::lock;
 
 /// Only the pages that are used take memory. The longest script needs about a quarter of this.
 const STACK_BYTES: usize = 128 << 20;
 /// This is elapsed time, so it is far above any script's CPU time.
-const WAIT_MAX: Duration = Duration::from_secs(1);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(1);
 /// While this many threads are left running, no further one is started.
 const ABANDONED_MAX: usize = 2;
 
@@ -33,10 +33,10 @@ struct Runner {
     thread: JoinHandle<()>,
 }
 
-/// Blocks until `work` has ended.
+/// Blocks until `work` has ended. `None` if it took too long, and was left running.
 pub(super) fn with_machine<T: Send + 'static>(
     work: impl FnOnce(&mut Machine) -> T + Send + 'static,
-) -> Result<T, Error> {
+) -> Result<Option<T>, Error> {
     let runner = RUNNER.take().map_or_else(Runner::start, Ok)?;
     let (sender, result) = mpsc::sync_channel(1);
     let _ = runner.jobs.send(Box::new(move |kept| {
@@ -49,10 +49,10 @@ pub(super) fn with_machine<T: Send + 'static>(
     }));
     if let Ok(result) = result.recv_timeout(WAIT_MAX) {
         RUNNER.set(Some(runner));
-        return result;
+        return result.map(Some);
     }
     lock(&ABANDONED).push(runner.thread);
-    Err(stopped(WAIT_MAX))
+    Ok(None)
 }
 
 impl Runner {

@@ -41,6 +41,36 @@ async fn connect(cluster: &Cluster, node: usize) -> Redis {
 }
 
 #[tokio::test]
+async fn a_pipeline_that_is_wider_than_the_in_flight_limit_is_not_refused() {
+    let cluster = start(1, "[limits]\nin_flight = 128\n").await;
+    let sets: Vec<String> = (0..700).map(|key| format!("SET {key} v => OK")).collect();
+    connect(&cluster, 0).await.play(&sets.join("\n")).await;
+}
+
+/// A GET that is alone in its round does not run as a program.
+#[tokio::test]
+async fn a_single_get_tells_an_empty_value_from_none_and_from_another_type() {
+    let cluster = start(1, "").await;
+    let mut redis = connect(&cluster, 0).await;
+    for step in [
+        "GET k => nil",
+        "SET k '' => OK",
+        "GET k => ",
+        "DEL k => 1",
+        "GET k => nil",
+        "SADD k a => 1",
+        "GET k => -WRONGTYPE Operation against a key",
+        "MULTI => OK\nGET k => QUEUED",
+        "EXEC => [-WRONGTYPE Operation against a key holding the wrong kind of value]",
+        "SET k v PX 1 => OK",
+    ] {
+        redis.play(step).await;
+    }
+    wait_until(LONG, "it did not expire", async || redis.call("GET k").await == "nil").await;
+    redis.play("GET a => nil\nEVAL 'return 7' 0 => 7\nSET b 1 => OK\nINCR c => 1").await;
+}
+
+#[tokio::test]
 async fn any_node_serves_any_key_and_refuses_what_cannot_be_atomic() {
     let cluster = start(3, "").await;
     let (mut first, mut second) = (connect(&cluster, 0).await, connect(&cluster, 1).await);
