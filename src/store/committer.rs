@@ -17,6 +17,9 @@
 //! - a refused batch has no number and leaves nothing behind;
 //! - after `Failed` nothing is acknowledged any more, ever.
 //!
+//! Under load, the committer pauses briefly between batches, so that they grow. A node that is not
+//! busy commits each write at once.
+//!
 //! With [`Durability::Buffered`] batches reach the kernel only; the committer then syncs every
 //! second while there is something to sync, so that a power cut takes about a second at most.
 //! A batch that holds a hint is synced all the same: a hint is the only copy that its target will
@@ -188,7 +191,7 @@ fn commit_all(shared: &Arc<Shared>, mut desk: Desk) {
     let _guard = EndGuard(Arc::clone(shared));
     loop {
         let done = match desk.next() {
-            Next::Batch => desk.commit_batch(),
+            Next::Batch => desk.commit_batch().map(std::thread::sleep),
             Next::Sync => desk.sync(),
             Next::Stop => {
                 if let Err(reason) = desk.sync() {

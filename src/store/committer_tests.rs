@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::super::desk::{BATCH_BYTES_MAX, BATCH_SUBMISSIONS_MAX, SYNC_EVERY};
+use super::super::desk::{BATCH_BYTES_MAX, BATCH_SUBMISSIONS_MAX, SYNC_EVERY, pause_after};
 use super::super::point::{BatchPoint, COMMIT_KEY};
 use super::super::{Change, MemoryStore, NOTES, Page, Space, StoreError};
 use super::*;
@@ -178,6 +178,16 @@ fn what_queues_up_behind_a_commit_becomes_one_batch_and_one_report() {
     assert_eq!(rig.store.commits.load(Ordering::SeqCst), 2);
     assert_eq!(rig.committer.synced(), CommitNumber(2));
     assert_eq!(rig.store.point(), CommitPoint { number: CommitNumber(2), clock: Stamp(50) });
+}
+
+#[test]
+fn the_committer_pauses_only_under_a_load_of_small_writes_and_never_for_long() {
+    let (micros, small) = (Duration::from_micros, 4 << 10);
+    assert_eq!(pause_after(20, small, micros(600)), micros(600));
+    assert_eq!(pause_after(20, small, micros(50_000)), micros(2_000));
+    for (submissions, bytes) in [(1, small), (7, small), (1_000, small), (20, 1 << 20)] {
+        assert_eq!(pause_after(submissions, bytes, micros(600)), Duration::ZERO);
+    }
 }
 
 #[test]

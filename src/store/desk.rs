@@ -1,6 +1,7 @@
 //! The committer's desk: where batches are made, one at a time.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -21,6 +22,14 @@ pub(super) const BATCH_BYTES_MAX: usize = 8 << 20;
 pub(super) const BATCH_SUBMISSIONS_MAX: usize = 8192;
 /// What a power cut may take of acknowledged writes where durability is buffered.
 pub(super) const SYNC_EVERY: Duration = Duration::from_secs(1);
+
+/// After a batch of this many submissions, the committer pauses before the next. Fewer mean that the
+/// node is not busy, and more already share the cost of a sync well.
+const PAUSE_AFTER: Range<usize> = 8..256;
+/// A larger batch takes its time for its bytes, not for the sync.
+const PAUSE_BYTES_MAX: usize = 256 << 10;
+/// The pause is as long as the batch took, and at most this.
+const PAUSE_MAX: Duration = Duration::from_millis(2);
 
 /// What the committer's thread does next.
 pub(super) enum Next {
@@ -116,8 +125,9 @@ impl Desk {
         if queue.phase == Phase::Stopping { Next::Stop } else { Next::Wait(sync_in) }
     }
 
-    /// Commits as much of the backlog as one batch takes, and reports it.
-    pub fn commit_batch(&mut self) -> Result<(), String> {
+    /// Commits as much of the backlog as one batch takes, and reports it. Returns how long to let the
+    /// next batch grow.
+    pub fn commit_batch(&mut self) -> Result<Duration, String> {
         self.fill_batch();
         let number = CommitNumber(self.last.number.0 + 1);
         let point = CommitPoint { number, clock: self.last.clock };
@@ -129,7 +139,8 @@ impl Desk {
         });
         let began = Instant::now();
         let committed = self.store.commit(&self.changes, self.batch_durability());
-        self.shared.meters.durations.record_time(began.elapsed());
+        let took = began.elapsed();
+        self.shared.meters.durations.record_time(took);
         self.shared.meters.sizes.record(self.members.len() as u64);
         let completions = match committed {
             Ok(()) => {
@@ -150,7 +161,7 @@ impl Desk {
             Err(StoreError::Full { .. }) if !self.is_full && self.members.len() > 1 => {
                 self.is_full = true;
                 self.split_batch();
-                return Ok(());
+                return Ok(Duration::ZERO);
             }
             Err(StoreError::Full { .. }) => {
                 self.is_full = true;
@@ -164,7 +175,8 @@ impl Desk {
         (self.complete)(&completions);
         self.shared.outstanding.fetch_sub(self.members.len(), Ordering::Relaxed);
         self.shared.progressed();
-        Ok(())
+        let bytes = self.changes.iter().map(change_bytes).sum();
+        Ok(pause_after(self.members.len(), bytes, took))
     }
 
     /// What the batch must survive before it is reported.
@@ -230,6 +242,13 @@ impl Desk {
         lock(&self.shared.queue).phase = Phase::Ended;
         (self.complete)(&[Completion::Failed(reason)]);
     }
+}
+
+/// A sync costs as much CPU time as several small writes. Under load, a short pause lets the clients of
+/// one batch send their next writes in time for the following one, which then has more to share it.
+pub(super) fn pause_after(submissions: usize, bytes: usize, took: Duration) -> Duration {
+    let is_worthwhile = PAUSE_AFTER.contains(&submissions) && bytes < PAUSE_BYTES_MAX;
+    if is_worthwhile { took.min(PAUSE_MAX) } else { Duration::ZERO }
 }
 
 /// Whether something must survive power loss whatever the durability of records is.
