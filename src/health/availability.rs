@@ -267,22 +267,24 @@ impl Quorums<'_> {
         node.writes.iter().map(write).fold(read, isize::min)
     }
 
+    /// Any replica can be the proposer, so this does not depend on the client's node.
     fn register_spare(self, version: usize) -> isize {
-        let replicas = self.cluster.versions[version].replicas(self.partition);
-        let votes = |&&at: &&usize| {
-            let replica = self.node(at);
+        self.spare_of(version, |at, replica| {
             self.answers(at, at)
                 && replica.serves == Serves::Everything
                 && !replica.rebuilding.has_registers(self.partition)
-        };
-        replicas.iter().filter(votes).count().cast_signed() - majority(replicas.len()).cast_signed()
+        })
     }
 
     fn spare_in(self, version: usize, from: usize, serves: impl Fn(&Node) -> bool) -> isize {
+        self.spare_of(version, |to, replica| self.answers(from, to) && serves(replica))
+    }
+
+    /// By how many the replicas that count exceed a majority.
+    fn spare_of(self, version: usize, counts: impl Fn(usize, &Node) -> bool) -> isize {
         let replicas = self.cluster.versions[version].replicas(self.partition);
-        let answering =
-            replicas.iter().filter(|&&to| self.answers(from, to) && serves(self.node(to)));
-        answering.count().cast_signed() - majority(replicas.len()).cast_signed()
+        let counted = replicas.iter().filter(|&&at| counts(at, self.node(at)));
+        counted.count().cast_signed() - majority(replicas.len()).cast_signed()
     }
 
     fn answers(self, from: usize, to: usize) -> bool {
