@@ -129,6 +129,7 @@ enum Command {
 /// Parses the flags of this process, runs the command and reports how it ended.
 #[must_use]
 pub fn main() -> ExitCode {
+    crate::config::budget::huge_pages::turn_off();
     let words: Vec<OsString> = std::env::args_os().collect();
     let json = failure::asks_for_json(&words);
     let cli = match parse(&words) {

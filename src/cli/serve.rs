@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::exit::{self, Coded, Exit};
 use super::settings::Layers;
 use super::{failure, local, shutdown};
-use crate::config::budget::Budget;
+use crate::config::budget::{Budget, huge_pages};
 use crate::config::{LogFormat, Redis, SecurityMode, Settings};
 use crate::node::{self, Reserved};
 use crate::security::{self, Security};
@@ -93,6 +93,7 @@ pub fn serve(args: &ServeArgs) -> anyhow::Result<Exit> {
         let command = local::redis_cli(reachable(address), secure);
         announce(&settings, &format!("Redis clients: {command}"));
     }
+    huge_pages::allow_within(settings.memory.bytes());
     // From here on SIGTERM is handled, so no thread may block on standard error.
     log_queue::capture_panics();
     let _flush = log_queue::FlushOnDrop;

@@ -30,8 +30,6 @@ const BLOCK_CACHE_MAX: u64 = 4 << 30;
 const SPARE_MIN: u64 = 8 << 20;
 /// The most for each pool of the Redis port: 2,048 connections at their own limit.
 const REDIS_POOL_MAX: u64 = 512 << 20;
-/// Up to this size, each of those pools gets a quarter of the budget.
-const REDIS_POOL_SMALL: u64 = 128 << 20;
 /// Client writes in progress. A slow disk commits those of three nodes in about two seconds.
 const WRITE_WINDOW_MAX: u64 = 8 << 20;
 
@@ -68,10 +66,9 @@ impl Memory {
     }
 
     /// The bytes that the Redis port may hold in requests, and again in replies. They are not part of
-    /// the budget, so they grow more slowly than the room that it leaves under a cgroup's limit.
+    /// the budget, and must fit the room that it leaves under a cgroup's limit.
     pub(crate) fn redis_pool(&self) -> u64 {
-        let budget = self.bytes();
-        (budget / 4).min(REDIS_POOL_SMALL).max(budget / 16).min(REDIS_POOL_MAX)
+        (self.bytes() / 8).min(REDIS_POOL_MAX)
     }
 
     /// The shares when the caches are `"auto"`.
@@ -119,8 +116,9 @@ impl Shares {
         let (cache, mut record_cache) = (storage.cache, storage.record_cache);
         if record_cache == self.record_cache {
             // An automatic record cache makes way for a configured block cache.
+            let both = resident(self.block_cache) + record_cache;
             record_cache =
-                room.saturating_sub(resident(cache)).clamp(record_cache / 8, record_cache);
+                both.saturating_sub(resident(cache)).clamp(record_cache / 8, record_cache);
         }
         let wanted = (u128::from(cache) * 5).div_ceil(4) + u128::from(record_cache);
         let room = u128::from(room);

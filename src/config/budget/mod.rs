@@ -9,6 +9,7 @@
 //! The shares add up to no more than the limit, which `tests.rs` checks for a range of machines.
 
 mod files;
+pub(crate) mod huge_pages;
 mod memory;
 #[cfg(test)]
 mod tests;

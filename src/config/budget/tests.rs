@@ -58,9 +58,10 @@ fn the_record_cache_gets_most_of_a_large_budget_and_some_of_any() {
 fn an_automatic_record_cache_makes_way_for_a_configured_block_cache() {
     let machine = machine(4096, 2, 1 << 20);
     let mut settings = settings(machine, None);
-    settings.storage.cache = 2048 * MIB;
+    settings.storage.cache = 1024 * MIB;
     let memory = Budget::on(machine, &settings).memory;
-    assert_eq!((memory.block_cache, memory.total()), (2048 * MIB, 4096 * MIB));
+    assert_eq!(memory.block_cache, 1024 * MIB);
+    assert!(memory.total() <= settings.memory.bytes_within(machine.memory), "{memory:?}");
 }
 
 #[test]
