@@ -17,6 +17,7 @@ use crate::types::{Key, NodeName, Partition};
 
 /// What is stored in one place.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "it is released, and built only for an operator")]
 pub enum StoredCopy {
     /// Nothing.
     Absent,

@@ -73,7 +73,11 @@ async fn shared_rows(
     let mut loaded = Vec::new();
     for system in systems {
         let is_used = !selected.is_empty() && (!is_alone || system.kind == Kind::Coterie);
-        if (is_used || reload) && load(rows, system, reload, results).await? && is_used {
+        if !is_used && !reload {
+            continue;
+        }
+        let is_loaded = load(rows, system, reload, results).await?;
+        if is_loaded && is_used {
             loaded.push(system);
         }
     }
