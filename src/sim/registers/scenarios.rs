@@ -100,6 +100,9 @@ fn one_full_disk_refuses_nothing_and_more_refuse_only_new_values() {
     fill(&mut s, A);
     assert_eq!([s.value(A, add()), s.value(C, add())], ["2", "3"]);
     fill(&mut s, C);
+    // The proposer learns of it from C's next vote. Only a write is sure to ask for one.
+    assert_eq!(s.answer(B, set("3", None)).status, Status::Changed);
+    s.run(10);
     assert_eq!(s.value(B, get()), "3");
     assert_eq!(s.ask(B, add()), refused(Refusal::DiskFull));
     // The only disk with room cannot be the proposer's.

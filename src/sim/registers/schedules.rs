@@ -194,6 +194,7 @@ fn a_read_waits_for_a_check_that_begins_after_it(s: &mut Script) {
     let away = Input::Reachability(s.world.nodes[A].id, Reach::Away);
     [B, C].into_iter().for_each(|node| s.feed(node, &away));
     assert_eq!(s.value(B, add()), "2");
+    s.run(1);
     let late = s.begin(A, get());
     s.hold(|from, to, kind| from == A && to != A || to == A && from != A && kind != Kind::Vote);
     s.release();
