@@ -58,7 +58,7 @@ impl Series<'_> {
                     break;
                 }
             }
-            progress.set(done);
+            progress.show(done, "runs");
         }
         progress.finish();
         all
