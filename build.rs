@@ -22,6 +22,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let builder = printed.iter().fold(tonic_prost_build::configure(), |builder, name| {
         builder.type_attribute(format!(".coterie.v1.{name}"), "#[derive(serde::Serialize)]")
     });
-    builder.bytes(".").codec_path("crate::api::codec::SmallBuffers").compile_fds(descriptors)?;
+    builder.bytes(".").codec_path("crate::codec::SmallBuffers").compile_fds(descriptors)?;
     Ok(())
 }

@@ -1,33 +1,100 @@
-//! Coterie: a leaderless, Dynamo-style replicated key-value store.
+//! The Rust client of Coterie, a leaderless, Dynamo-style replicated key-value store.
 //!
-//! `ARCHITECTURE.md` is the map of the modules.
+//! Start a cluster with `coterie local`, and connect to any of its nodes:
+//!
+//! ```no_run
+//! use coterie::client::{Client, Options};
+//!
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> Result<(), coterie::client::Error> {
+//!     let client = Client::connect(["127.0.0.1:7400"], Options::default())?;
+//!
+//!     client.set("greeting", "hello").await?;
+//!     if let Some(found) = client.get("greeting").await? {
+//!         assert_eq!(found.value, "hello");
+//!     }
+//!
+//!     // Registers are a second key space, with atomic updates.
+//!     let visits = client.registers().increment("visits", 1).await?;
+//!     println!("visits: {:?}", visits.integer());
+//!     Ok(())
+//! }
+//! ```
+//!
+//! [`client`] describes retries, batches and scans, and [`client::registers`] describes
+//! compare-and-set, locks and watches. [`proto`] has the generated gRPC messages and stubs.
+//!
+//! # Features
+//!
+//! The default feature `server` builds the node and the `coterie` binary. An application that only
+//! needs the client sets `default-features = false`, and then compiles no storage engine, gossip,
+//! command line or Lua.
 
-pub mod api;
-mod backup;
-pub mod cli;
+// The client shares some modules with the server, and uses only a part of each.
+#![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports))]
+
 pub mod client;
+mod codec;
+mod consistency;
+mod security;
+mod sync;
+mod text;
+#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
+pub mod types;
+
+// The server. Its public modules are released API, but no application needs them. To see them in the
+// documentation, pass `--cfg internal_docs` in RUSTDOCFLAGS.
+#[cfg(feature = "server")]
+#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
+pub mod api;
+#[cfg(feature = "server")]
+mod backup;
+#[cfg(feature = "server")]
+#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
+pub mod cli;
+#[cfg(feature = "server")]
+#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod config;
-#[cfg(any(test, fuzzing))]
+#[cfg(all(feature = "server", any(test, fuzzing)))]
 pub mod fuzz;
+#[cfg(feature = "server")]
+#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod gossip;
+#[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod harness;
+#[cfg(feature = "server")]
 mod health;
+#[cfg(feature = "server")]
+#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod http;
+#[cfg(feature = "server")]
 mod linearizability;
+#[cfg(feature = "server")]
+#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod metrics;
+#[cfg(feature = "server")]
+#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod node;
+#[cfg(feature = "server")]
+#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod peers;
+#[cfg(feature = "server")]
+#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod protocol;
+#[cfg(feature = "server")]
 mod redis;
-mod security;
+#[cfg(feature = "server")]
+#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod sim;
+#[cfg(feature = "server")]
+#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod store;
-mod sync;
+#[cfg(feature = "server")]
+#[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod telemetry;
+#[cfg(feature = "server")]
 mod term;
-mod text;
-pub mod types;
 
 /// The protocol buffers of `proto/coterie/v1`, generated.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]

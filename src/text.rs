@@ -21,12 +21,14 @@ pub fn coarse(millis: u64) -> String {
 }
 
 /// `n` with its digits in groups of three.
+#[cfg(feature = "server")]
 #[must_use]
 pub fn grouped(n: u64) -> String {
     indicatif::HumanCount(n).to_string()
 }
 
 /// `1 record`, `2 records`.
+#[cfg(feature = "server")]
 #[must_use]
 pub fn count(n: u64, noun: &str) -> String {
     format!("{} {noun}{}", grouped(n), if n == 1 { "" } else { "s" })

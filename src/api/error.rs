@@ -178,12 +178,6 @@ pub(super) fn not_whole(within: Duration) -> Status {
     not_begun("REQUEST_NOT_WHOLE", Code::DeadlineExceeded, message)
 }
 
-/// The status of a message with so many fields that it would take many times its size in memory.
-pub(super) fn too_many_fields(most: usize) -> Status {
-    let message = format!("a message is limited to {most} fields; the request was not started");
-    not_begun("INVALID_REQUEST", Code::InvalidArgument, message)
-}
-
 /// The status of a read that has used up the time that its client gave it.
 pub(super) fn out_of_time(what: &str) -> Status {
     let message = format!("the {what} timed out; resume it from its last page_token");

@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{BoxFuture, Either};
+use http_body_util::{BodyExt as _, Full};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tonic::body::Body;
@@ -127,12 +128,11 @@ impl Secured {
     async fn send(self: Arc<Self>, request: Request<Body>) -> Answer {
         let Some(fallback) = &self.fallback else { return self.send_with_tls(request).await };
         let (head, body) = request.into_parts();
-        let body = match axum::body::to_bytes(axum::body::Body::new(body), usize::MAX).await {
-            Ok(body) => body,
+        let body = match body.collect().await {
+            Ok(body) => body.to_bytes(),
             Err(error) => return Ok(Status::invalid_argument(error.to_string()).into_http()),
         };
-        let copy =
-            || Request::from_parts(head.clone(), Body::new(axum::body::Body::from(body.clone())));
+        let copy = || Request::from_parts(head.clone(), Body::new(Full::new(body.clone())));
         if !fallback.is_in_use() {
             let answer = self.send_with_tls(copy()).await;
             if answer.is_ok() {

@@ -15,9 +15,9 @@ use super::follow::Shared;
 use super::nodes::Node;
 use super::options::{ReadOptions, WriteOptions};
 use super::throttle::{Overload as _, Throttle};
+use crate::consistency::Consistency;
 use crate::proto::kv_client::KvClient;
 use crate::proto::{self, UNCHECKED};
-use crate::protocol::quorum::Consistency;
 
 /// A value that was found.
 #[derive(Clone, Debug, PartialEq, Eq)]

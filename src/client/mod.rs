@@ -55,6 +55,7 @@ mod connector;
 mod credentials;
 mod error;
 mod follow;
+#[cfg(feature = "server")]
 mod full_scan;
 mod history;
 mod identity;
@@ -77,6 +78,7 @@ pub use self::builder::ClientBuilder;
 pub use self::connection::Connection;
 pub(crate) use self::connection::Dialer;
 pub use self::error::{Error, ErrorKind};
+#[cfg(feature = "server")]
 pub(crate) use self::full_scan::{FullPage, FullScan};
 pub use self::kv::{Client, Got, Reading, WriteReply, Written};
 pub use self::options::{BatchOptions, Options, ReadOptions, WriteOptions};
@@ -87,4 +89,4 @@ pub(crate) use self::tls::{
     TLS_HANDSHAKE_FAILED, TLS_NOT_OFFERED, TLS_UNTRUSTED_CERTIFICATE, TLS_WRONG_NAME,
 };
 pub use self::transport::ANSWER_BYTES_MAX;
-pub use crate::protocol::quorum::Consistency;
+pub use crate::consistency::Consistency;

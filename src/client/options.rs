@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::protocol::quorum::Consistency;
+use crate::consistency::Consistency;
 
 /// How a client behaves; the defaults suit a cluster on one network.
 #[derive(Clone, Debug)]

@@ -16,8 +16,8 @@ use super::partial::{Gaps, Partial};
 use super::throttle::Overload as _;
 use super::trace::Attempt;
 use super::transport::silent;
+use crate::consistency::Consistency;
 use crate::proto;
-use crate::protocol::quorum::Consistency;
 
 /// What a walk shows, and where it starts.
 #[derive(Clone, Debug, Default)]

@@ -11,48 +11,67 @@
 //! - A node without security has no [`Security`] at all.
 //! - No type here shows a key or a token in its `Debug` output or in an error.
 
-mod access;
-pub(crate) mod audit;
-mod authority;
-mod caller;
+// The client needs these too.
 mod certificate;
 mod chain;
-mod directory;
 mod error;
 mod files;
-pub(crate) mod gossip;
-mod handle;
-mod keyring;
 mod pem;
-mod posture;
-mod reload;
-mod revocation;
 mod revoked;
 pub(crate) mod secrets;
 mod sections;
 mod settings;
-mod snapshot;
 mod stream;
+mod token;
+mod verify;
+mod version1;
+
+#[cfg(feature = "server")]
+mod access;
+#[cfg(feature = "server")]
+pub(crate) mod audit;
+#[cfg(feature = "server")]
+mod authority;
+#[cfg(feature = "server")]
+mod caller;
+#[cfg(feature = "server")]
+mod directory;
+#[cfg(feature = "server")]
+pub(crate) mod gossip;
+#[cfg(feature = "server")]
+mod handle;
+#[cfg(feature = "server")]
+mod keyring;
+#[cfg(feature = "server")]
+mod posture;
+#[cfg(feature = "server")]
+mod reload;
+#[cfg(feature = "server")]
+mod revocation;
+#[cfg(feature = "server")]
+mod snapshot;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
-mod token;
 #[cfg(test)]
 mod trust_tests;
-mod verify;
-mod version1;
 
-pub(crate) use self::access::Principal;
-pub(crate) use self::authority::CertificateOptions;
-pub(crate) use self::caller::{AuthError, Caller};
-pub(crate) use self::directory::{Directory, Inventory, Step, WILDCARD};
 pub(crate) use self::error::{Error, describe, describe_io, is_not_tls, tls_error};
+#[cfg(feature = "server")]
 pub use self::handle::Security;
 pub(crate) use self::pem::{Identity, Roots, client_config};
-pub(crate) use self::revocation::{Revocation, Target};
 pub use self::settings::{Mode, SecuritySettings};
 pub(crate) use self::settings::{NODE_DOMAIN, node_server_name};
-pub(crate) use self::snapshot::{Port, Snapshot, any_peer};
-pub(crate) use self::stream::{Stream, accept, connect, is_tls};
+pub(crate) use self::stream::{Stream, connect, is_tls};
 pub(crate) use self::token::Token;
+#[cfg(feature = "server")]
+pub(crate) use self::{
+    access::Principal,
+    authority::CertificateOptions,
+    caller::{AuthError, Caller},
+    directory::{Directory, Inventory, Step, WILDCARD},
+    revocation::{Revocation, Target},
+    snapshot::{Port, Snapshot, any_peer},
+    stream::accept,
+};

@@ -11,8 +11,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use super::handle::Security;
-use super::snapshot::Port;
+#[cfg(feature = "server")]
+use super::{handle::Security, snapshot::Port};
 
 /// The first byte of a TLS handshake. Neither HTTP nor the peer protocol starts with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
@@ -34,6 +34,7 @@ pub(crate) async fn is_tls(tcp: &TcpStream) -> io::Result<bool> {
 }
 
 /// Completes the handshake if the other side starts one. The caller decides about plaintext.
+#[cfg(feature = "server")]
 pub(crate) async fn accept(tcp: TcpStream, security: &Security, port: Port) -> io::Result<Stream> {
     if !is_tls(&tcp).await? {
         return Ok(Stream::Plain(tcp));

@@ -44,6 +44,7 @@
 
 mod call;
 mod link;
+#[cfg(feature = "server")]
 mod load;
 mod lock;
 mod scan;
@@ -59,6 +60,7 @@ use tokio::time::Instant;
 
 use self::call::{Call, Kind};
 pub(super) use self::link::Links;
+#[cfg(feature = "server")]
 pub(crate) use self::load::Load;
 pub use self::lock::Lock;
 pub use self::scan::{Entry, Scan};

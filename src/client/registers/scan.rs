@@ -10,9 +10,9 @@ use super::link::Stub;
 use crate::client::error::Error;
 use crate::client::partial::Partial;
 use crate::proto::{
-    ALLOW_PARTIAL, RegisterEntry, RegisterScanRequest, RegisterScanResponse, SCAN_CONSISTENCY,
+    ALLOW_PARTIAL, RegisterEntry, RegisterScanRequest, RegisterScanResponse, RegisterType,
+    SCAN_CONSISTENCY,
 };
-use crate::protocol::register;
 
 /// A running scan. If it loses its node, it resumes on another.
 #[derive(Debug)]
@@ -79,7 +79,7 @@ impl Scan {
         let entry = |RegisterEntry { key, value, version, expires_ms, r#type, .. }| Entry {
             key,
             value,
-            type_name: register::Kind::from_wire(r#type).map_or("unknown", register::Kind::name),
+            type_name: type_name(r#type),
             version,
             expires_ms: (expires_ms != 0).then_some(expires_ms),
         };
@@ -141,6 +141,16 @@ impl Scan {
         }
         self.stream = Some(stream);
         Ok(page)
+    }
+}
+
+fn type_name(number: i32) -> &'static str {
+    match RegisterType::try_from(number) {
+        Ok(RegisterType::String) => "string",
+        Ok(RegisterType::Hash) => "hash",
+        Ok(RegisterType::Set) => "set",
+        Ok(RegisterType::List) => "list",
+        Err(_) => "unknown",
     }
 }
 

@@ -1,0 +1,36 @@
+//! Consistency levels, which the client shares with the protocol core.
+
+/// How many of N must answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Consistency {
+    /// One.
+    One,
+    /// A majority of N; never of those that happen to live.
+    Quorum,
+    /// All N.
+    All,
+}
+
+/// How many of `n` are a majority.
+#[must_use]
+pub fn majority(n: usize) -> usize {
+    n / 2 + 1
+}
+
+impl Consistency {
+    /// How many of `n` must answer a request: a strict one needs a majority at least.
+    #[must_use]
+    pub fn needed(self, n: usize, strict: bool) -> usize {
+        self.of(n).max(if strict { majority(n) } else { 0 })
+    }
+
+    /// How many of `n` must answer.
+    #[must_use]
+    pub fn of(self, n: usize) -> usize {
+        match self {
+            Self::One => 1.min(n),
+            Self::Quorum => majority(n),
+            Self::All => n,
+        }
+    }
+}
