@@ -1,8 +1,18 @@
-//! Compiles the protocol definitions with protox: no protoc is needed.
+//! Compiles the protocol definitions with protox, so no protoc is needed, and records the commit.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs};
+
+/// What the binary is made of.
+const SOURCES: [&str; 6] = ["Cargo.lock", "Cargo.toml", "build.rs", "config", "proto", "src"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    record_commit();
+    compile_protos()
+}
+
+fn compile_protos() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
         "proto/coterie/v1/kv.proto",
         "proto/coterie/v1/admin.proto",
@@ -15,8 +25,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!("cargo::rerun-if-changed={file}");
     }
     let descriptors = protox::compile(files, ["proto"])?;
-    let out = PathBuf::from(std::env::var("OUT_DIR")?);
-    std::fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
+    let out = PathBuf::from(env::var("OUT_DIR")?);
+    fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
     // `-o json` prints these messages as they are, so their field names are part of the CLI's output.
     let printed = ["Move", "Place", "RingMember", "Stage"];
     let builder = printed.iter().fold(tonic_prost_build::configure(), |builder, name| {
@@ -24,4 +34,50 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     });
     builder.bytes(".").codec_path("crate::codec::SmallBuffers").compile_fds(descriptors)?;
     Ok(())
+}
+
+/// Sets `COTERIE_BUILD_COMMIT` to a short hash, with `-dirty` if the sources differ from that
+/// commit. It is empty if the commit is unknown.
+fn record_commit() {
+    println!("cargo::rerun-if-env-changed=COTERIE_COMMIT");
+    let given = env::var("COTERIE_COMMIT").ok().filter(|hash| !hash.is_empty());
+    let given = given.map(|hash| (hash.clone(), hash.ends_with("-dirty")));
+    let commit = given.or_else(commit_of_package).or_else(commit_of_checkout);
+    let label = commit.map_or_else(String::new, |(hash, is_dirty)| {
+        let short = hash.get(..7).filter(|it| it.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        let short = short.unwrap_or_else(|| panic!("`{hash}` is not a commit hash"));
+        format!("{}{}", short.to_ascii_lowercase(), if is_dirty { "-dirty" } else { "" })
+    });
+    println!("cargo::rustc-env=COTERIE_BUILD_COMMIT={label}");
+}
+
+/// `cargo package` notes the commit in the package.
+fn commit_of_package() -> Option<(String, bool)> {
+    let info = fs::read_to_string(".cargo_vcs_info.json").ok()?;
+    let hash = info.split_once("\"sha1\"")?.1.split('"').nth(1)?;
+    Some((hash.to_owned(), info.contains("\"dirty\": true")))
+}
+
+fn commit_of_checkout() -> Option<(String, bool)> {
+    // A copy inside another project's repository must not report that project's commit.
+    if !Path::new(".git").exists() {
+        return None;
+    }
+    let hash = git(&["rev-parse", "HEAD"])?;
+    let changes = git(&[&["status", "--porcelain", "--"], &SOURCES[..]].concat())?;
+    let mut watched = SOURCES.map(str::to_owned).to_vec();
+    // The reflog grows whenever HEAD moves. A debug build is not worth repeating for that alone.
+    if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
+        watched.extend(git(&["rev-parse", "--git-path", "logs/HEAD"]));
+    }
+    for path in watched.iter().filter(|path| Path::new(path).exists()) {
+        println!("cargo::rerun-if-changed={path}");
+    }
+    Some((hash, !changes.is_empty()))
+}
+
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = Command::new("git").arg("--no-optional-locks").args(arguments).output().ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    output.status.success().then(|| text.trim().to_owned())
 }

@@ -114,6 +114,8 @@ pub mod proto {
     /// The response metadata of `Health` and `CanRestart` with the counts of partitions.
     pub(crate) const UNDER_REPLICATED: &str = "coterie-under-replicated-partitions";
     pub(crate) const UNAVAILABLE: &str = "coterie-unavailable-partitions";
+    /// The response metadata of `Health` with the commit of each node.
+    pub(crate) const COMMITS: &str = "coterie-commits";
 
     /// The request metadata that asks for a partial scan. A node that supports those echoes it.
     pub(crate) const ALLOW_PARTIAL: &str = "coterie-allow-partial";

@@ -62,7 +62,7 @@ spec:
               app.kubernetes.io/component: node
       containers:
         - name: coterie
-          image: coterie:0.1.0
+          image: coterie:0.1.1
           imagePullPolicy: IfNotPresent
           args: [serve, --config, /etc/coterie/coterie.toml]
           env:

@@ -11,7 +11,7 @@ use super::backend::Backend;
 use super::discovery;
 use super::upgrade::UpgradeService;
 use crate::health::vitals::Vitals;
-use crate::health::{self, Availability};
+use crate::health::{self, Availability, Commits};
 use crate::proto::admin_server::Admin;
 use crate::proto::cluster_server::Cluster;
 use crate::proto::upgrade_server::Upgrade;
@@ -53,8 +53,14 @@ impl<B: Backend> Cluster for ClusterService<B> {
     ) -> Result<Response<proto::ClusterHealth>, Status> {
         let max_age = Duration::from_millis(request.get_ref().max_age_ms.into()).min(AGE_MAX);
         let view = self.view(CollectRequest::default(), Some(max_age)).await?;
-        let (verdict, availability) = verdict(&self.0, view, &self.0.vitals());
-        Ok(with_counts(verdict, &availability))
+        let vitals = self.0.vitals();
+        let commits = Commits::of(&vitals).encode(&view);
+        let (verdict, availability) = verdict(&self.0, view, &vitals);
+        let mut response = with_counts(verdict, &availability);
+        if let Ok(commits) = commits.parse() {
+            response.metadata_mut().insert(proto::COMMITS, commits);
+        }
+        Ok(response)
     }
 
     async fn can_restart(

@@ -8,10 +8,10 @@ use tonic::Response;
 
 use super::nodes::ask_any;
 use crate::client::{Client, Error};
-use crate::health::{self, Availability, Counts, Health, Reply, SecurityNotes};
+use crate::health::{self, Availability, Commits, Counts, Health, Reply, SecurityNotes};
 use crate::proto::{
-    self, CanRestartRequest, CanRestartResponse, ClusterHealthRequest, ClusterView, CollectRequest,
-    MemberStatus, NodeView, RingResponse,
+    self, CanRestartRequest, CanRestartResponse, ClusterHealth, ClusterHealthRequest, ClusterView,
+    CollectRequest, MemberStatus, NodeView, RingResponse,
 };
 
 /// The current health of the cluster.
@@ -23,13 +23,15 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
         let answer = client.ask_cluster(
             &address,
             ClusterHealthRequest::default(),
-            async |mut it, request| it.health(request).await.map(with_counts),
+            async |mut it, request| it.health(request).await.map(with_commits).map(with_counts),
         );
-        let verdict = match answer.await? {
-            Some((verdict, Some(counts))) if verdict.view.as_ref().is_some_and(is_complete) => {
-                return Ok(Health::new(verdict, Some(counts)));
+        let (verdict, commits) = match answer.await? {
+            Some(((verdict, commits), Some(counts)))
+                if verdict.view.as_ref().is_some_and(is_complete) =>
+            {
+                return Ok(Health::new(verdict, Some(counts), &commits));
             }
-            answer => answer.map(|(verdict, _)| verdict),
+            answer => answer.map(|(answer, _)| answer).unzip(),
         };
         let security = verdict.as_ref().map(SecurityNotes::of).unwrap_or_default();
         let view = verdict.and_then(|verdict| verdict.view);
@@ -37,7 +39,7 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
         let ring = ring(&client, &address, &view).await?;
         let availability = Availability::with_ring(&view, ring.as_ref());
         let verdict = security.add_to(health::judge(view, &availability));
-        Ok(Health::new(verdict, availability.counts()))
+        Ok(Health::new(verdict, availability.counts(), &commits.unwrap_or_default()))
     };
     ask_any(client, ask).await
 }
@@ -92,6 +94,14 @@ pub(super) async fn collect_at(
         .ask_cluster(&address, request.clone(), async |mut it, request| it.collect(request).await);
     let view = view.await?;
     complete(&client, &address, &request, view).await
+}
+
+/// Adds the commits in a response's metadata to its message.
+fn with_commits(response: Response<ClusterHealth>) -> Response<(ClusterHealth, Commits)> {
+    let text = response.metadata().get(proto::COMMITS).and_then(|value| value.to_str().ok());
+    let commits = text.zip(response.get_ref().view.as_ref());
+    let commits = commits.map(|(text, view)| Commits::decode(text, view)).unwrap_or_default();
+    response.map(|message| (message, commits))
 }
 
 /// Adds the counts in a response's metadata to its message.

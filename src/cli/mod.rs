@@ -53,19 +53,26 @@ mod transfer;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
+use crate::health::own_commit;
 use crate::term;
 use exit::Exit;
 use runtime::on_one_thread;
+
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    let commit = own_commit().map(|commit| format!(" ({commit})"));
+    format!("{}{}", env!("CARGO_PKG_VERSION"), commit.unwrap_or_default())
+});
 
 /// A leaderless, replicated key-value store
 #[derive(Parser, Debug)]
 #[command(
     name = "coterie",
-    version,
+    version = VERSION.as_str(),
     about,
     propagate_version = true,
     max_term_width = 100,

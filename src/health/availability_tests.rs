@@ -108,7 +108,11 @@ impl Cluster {
 
     fn health(&self) -> Health {
         let availability = self.availability();
-        Health::new(judge(self.view(), &availability), availability.counts())
+        Health::new(
+            judge(self.view(), &availability),
+            availability.counts(),
+            &super::Commits::default(),
+        )
     }
 
     /// The numbers of under-replicated and of unavailable partitions.

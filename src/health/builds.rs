@@ -8,6 +8,7 @@ use crate::proto::FeatureLevelResponse;
 #[derive(Clone, Debug, Serialize)]
 pub struct Build {
     version: String,
+    commit: Option<String>,
     /// The level whose formats the node writes.
     feature_level: u32,
     /// The highest level that its build supports.
@@ -28,9 +29,10 @@ pub(crate) struct ClusterLevel {
 }
 
 impl Build {
-    pub(super) fn new(version: &str, said: FeatureLevelResponse) -> Self {
+    pub(super) fn new(version: &str, commit: Option<&str>, said: FeatureLevelResponse) -> Self {
         Self {
             version: version.to_owned(),
+            commit: commit.map(str::to_owned),
             feature_level: said.feature_level,
             supported_feature_level: said.supported_level,
             required_feature_level: said.required_level,
@@ -39,9 +41,10 @@ impl Build {
     }
 
     pub(crate) fn label(&self) -> String {
+        let commit = self.commit.as_ref().map_or_else(String::new, |commit| format!("{commit}, "));
         match self.supported_feature_level {
-            0 => format!("{} (level 0)", self.version),
-            newest => format!("{} (levels 0-{newest})", self.version),
+            0 => format!("{} ({commit}level 0)", self.version),
+            newest => format!("{} ({commit}levels 0-{newest})", self.version),
         }
     }
 }
@@ -75,7 +78,7 @@ mod tests {
         let required_level = feature_level;
         let said =
             FeatureLevelResponse { feature_level, supported_level, required_level, blockers };
-        Build::new("0.1.0", said)
+        Build::new("0.1.0", None, said)
     }
 
     #[test]
@@ -86,6 +89,12 @@ mod tests {
         assert_eq!(level.blockers(), ["node-0 is old"]);
         assert_eq!(builds[0].label(), "0.1.0 (level 0)");
         assert_eq!(builds[1].label(), "0.1.0 (levels 0-1)");
+    }
+
+    #[test]
+    fn the_label_has_the_commit_if_it_is_known() {
+        let build = Build { commit: Some("0123abc".to_owned()), ..build(3, 3, &[]) };
+        assert_eq!(build.label(), "0.1.0 (0123abc, levels 0-3)");
     }
 
     #[test]

@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use super::availability::Counts;
 use super::builds::{Build, ClusterLevel};
+use super::commits::Commits;
 use super::security::{self, SecurityWarning};
 use super::under_way::UnderWay;
 use crate::proto::{ClusterHealth, NodeHealth, NodeView, StatusResponse, node_health};
@@ -139,11 +140,16 @@ fn serialize_says<S: serde::Serializer>(
 }
 
 impl Health {
-    pub(crate) fn new(verdict: ClusterHealth, counts: Option<Counts>) -> Self {
+    pub(crate) fn new(verdict: ClusterHealth, counts: Option<Counts>, commits: &Commits) -> Self {
         let headline = headline(&verdict.summary, counts);
         let word = headline.split(':').next().unwrap_or_default();
         let view = verdict.view.unwrap_or_default();
-        let mut members: Vec<Row> = verdict.nodes.into_iter().zip(&view.nodes).map(row).collect();
+        let mut members: Vec<Row> = verdict
+            .nodes
+            .into_iter()
+            .zip(&view.nodes)
+            .map(|(it, node)| row(it, node, commits))
+            .collect();
         members.sort_by(|a, b| (a.grade, &a.name).cmp(&(b.grade, &b.name)));
         let asked = view.asked();
         let flagged = members.iter().filter(|row| security::is_permissive(&row.note));
@@ -195,7 +201,7 @@ impl From<node_health::Grade> for Grade {
     }
 }
 
-fn row((verdict, node): (NodeHealth, &NodeView)) -> Row {
+fn row(verdict: NodeHealth, node: &NodeView, commits: &Commits) -> Row {
     let features = node.report.as_ref().and_then(|report| report.features.clone());
     Row {
         grade: verdict.grade().into(),
@@ -204,7 +210,10 @@ fn row((verdict, node): (NodeHealth, &NodeView)) -> Row {
         troubles: verdict.warnings,
         client_address: node.member().client_address.clone(),
         status: node.status().cloned(),
-        build: node.status().zip(features).map(|(it, features)| Build::new(&it.version, features)),
+        build: node
+            .status()
+            .zip(features)
+            .map(|(it, features)| Build::new(&it.version, commits.get(node), features)),
         clock_skew_ms: verdict.clock_skew_ms,
         note: verdict.note,
     }

@@ -15,7 +15,7 @@ fn view(answers: &[StatusResponse]) -> ClusterView {
 }
 
 fn judge(answers: &[StatusResponse]) -> Health {
-    Health::new(verdict(view(answers)), None)
+    Health::new(verdict(view(answers)), None, &super::Commits::default())
 }
 
 /// Judges a cluster with one partition, which the first N members replicate.
@@ -330,7 +330,7 @@ fn permissive_nodes_are_flagged_and_the_cluster_stays_healthy() {
     let ids = ["node-0".to_owned(), "node-2".to_owned()];
     let view = view(&cluster());
     let notes = super::SecurityNotes::new(&view.nodes, &ids, &std::collections::BTreeMap::new(), 0);
-    let health = Health::new(notes.add_to(verdict(view)), None);
+    let health = Health::new(notes.add_to(verdict(view)), None, &super::Commits::default());
     let summary = "OK: all 3 nodes are healthy; security is PERMISSIVE on node-0, node-2";
     assert_eq!((health.fine, health.summary.as_str()), (true, summary));
     assert_eq!(health.permissive, ids);

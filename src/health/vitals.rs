@@ -34,6 +34,9 @@ pub struct Vitals {
     /// The host and port for Redis clients, if that port is open.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) redis: Option<(String, u16)>,
+    /// `None` if its build does not know its commit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) commit: Option<String>,
     /// Oldest first. The console's document has them in one timeline instead.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) events: Vec<Event>,

@@ -43,7 +43,7 @@ use crate::api::backend::Backend;
 use crate::api::cluster;
 use crate::api::connection::Patience;
 use crate::config::budget::Files;
-use crate::health::Health;
+use crate::health::{Commits, Health};
 use crate::metrics;
 use crate::proto::CollectRequest;
 use crate::protocol::step::ReadFailed;
@@ -181,8 +181,10 @@ type AskedFormat = (Result<Query<ViewQuery>, QueryRejection>, HeaderMap);
 async fn cluster_status<B: Backend>(State(backend): State<B>, asked: AskedFormat) -> Response {
     match backend.cluster_view(CollectRequest::default(), Some(VIEW_AGE_MAX)).await {
         Some(view) => {
-            let (verdict, availability) = cluster::verdict(&backend, view, &backend.vitals());
-            written(&serde_json::json!(Health::new(verdict, availability.counts())), asked)
+            let vitals = backend.vitals();
+            let (verdict, availability) = cluster::verdict(&backend, view, &vitals);
+            let health = Health::new(verdict, availability.counts(), &Commits::of(&vitals));
+            written(&serde_json::json!(health), asked)
         }
         None => unavailable(NO_PEERS),
     }

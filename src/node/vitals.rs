@@ -9,6 +9,7 @@ use super::host::DataCore;
 use super::wires::Switchboard;
 use crate::api::calls::Calls;
 use crate::config::Settings;
+use crate::health::own_commit;
 use crate::health::vitals::{Disk, DiskFault, Hints, ReplicaState, Vitals};
 use crate::store::Store;
 use crate::sync::lock;
@@ -62,6 +63,7 @@ pub(super) fn read<W: DataCore, K: Reports>(
         gc_records: stats.records_collected,
         hears,
         redis: settings.redis_address(),
+        commit: own_commit().map(str::to_owned),
         events: node.collector.timeline.events(),
         ..Vitals::default()
     };

@@ -68,3 +68,4 @@ mod tour;
 mod traces;
 mod transfer;
 mod turn;
+mod version;

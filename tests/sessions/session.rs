@@ -17,6 +17,9 @@ const FILTERS: &[(&str, &str)] = &[
     (r"127\.\d+\.\d+\.\d+", "[host]"),
     (r#""context":( ?)"[^"]*""#, r#""context":$1"[context]""#),
     (r#""seconds": [\d.e-]+"#, r#""seconds": [seconds]"#),
+    // The commit of the build, which may be unknown.
+    (r"\([0-9a-f]{7}(-dirty)?, levels", "(levels"),
+    (r#""commit": ("[^"]*"|null)"#, r#""commit": [commit]"#),
     // Dots, ids of disks and requests, hashes, and ids as tables shorten them.
     (r"\b[0-9a-f]{16}@\d+\.\d+", "[dot]"),
     (r"\b[0-9a-f]{32}\b", "[id]"),

@@ -12,7 +12,7 @@ components:
 images:
   - name: coterie
     newName: registry.example.org/coterie
-    newTag: 0.1.0
+    newTag: 0.1.1
 patches:
   - target: {kind: StatefulSet, name: coterie}
     patch: |-

@@ -15,6 +15,7 @@ pub(crate) use self::key::KeyDocument;
 use self::ring::Ring;
 use super::Availability;
 use super::builds::Build;
+use super::commits::Commits;
 use super::document::Grade;
 use super::security::SecurityWarning;
 use super::vitals::Vitals;
@@ -86,6 +87,7 @@ impl State {
         let view = verdict.view.unwrap_or_default();
         let notes = verdict.nodes.iter().map(|node| (node.name.as_str(), node.note.as_str()));
         let security_warnings = SecurityWarning::collect(notes);
+        let commits = Commits::of(&vitals);
         let events = gossip::timeline(&view, &mut vitals);
         let node = |(health, node): (NodeHealth, &NodeView)| {
             let id = &node.member().node_id;
@@ -99,7 +101,7 @@ impl State {
                 name: health.name,
                 warnings: health.warnings,
                 note: health.note,
-                report: Report::of(node),
+                report: Report::of(node, &commits),
                 vitals: vitals.remove(id).filter(|_| node.report.is_some() && !node.direct),
                 sees: gossip::sights(&view, node, differences),
             }
@@ -122,13 +124,13 @@ impl State {
 }
 
 impl Report {
-    fn of(node: &NodeView) -> Option<Self> {
+    fn of(node: &NodeView, commits: &Commits) -> Option<Self> {
         let status = node.status()?;
         let features = node.report.as_ref()?.features.clone().unwrap_or_default();
         let Repair { partitions, rebuilding, waits_for, whole, .. } =
             status.repair.clone().unwrap_or_default();
         Some(Self {
-            build: Build::new(&status.version, features).label(),
+            build: Build::new(&status.version, commits.get(node), features).label(),
             uptime_ms: status.uptime_ms,
             hints: status.counters.unwrap_or_default().hints_held,
             partitions,

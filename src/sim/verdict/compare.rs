@@ -37,7 +37,11 @@ pub(super) fn status(collected: &Collected, failures: &Failures) -> Result<&'sta
             return Err(format!("{} misses that {name} fails in {partition}", who(collected)));
         }
     }
-    let health = Health::new(health::judge(view.clone(), availability), availability.counts());
+    let health = Health::new(
+        health::judge(view.clone(), availability),
+        availability.counts(),
+        &health::Commits::default(),
+    );
     match (health.verdict.as_str(), failed.is_empty()) {
         ("unavailable", false) => Ok("status is UNAVAILABLE"),
         ("degraded", true) => Ok("status is DEGRADED"),

@@ -1,0 +1,33 @@
+//! Every place that names a build shows the same version and commit.
+
+use serde_json::Value;
+
+use crate::cluster::{Cluster, http_get};
+use crate::process::coterie;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_flag_status_and_the_console_show_the_version_and_the_commit() {
+    let version = env!("CARGO_PKG_VERSION");
+    let commit = Some(env!("COTERIE_BUILD_COMMIT")).filter(|commit| !commit.is_empty());
+    let (flag, label) = match commit {
+        Some(commit) => (format!("{version} ({commit})"), format!("{version} ({commit}, levels")),
+        None => (version.to_owned(), format!("{version} (levels")),
+    };
+    assert_eq!(coterie(&["--version"]).await.out, format!("coterie {flag}\n"));
+
+    let cluster = Cluster::start(3).await;
+    let status = ["status", "--exit-when-healthy", "--addr", &cluster.addresses()[0]];
+    let text = coterie(&status).await.exits(0).out;
+    assert_eq!(text.matches(&label).count(), 3, "{text}");
+
+    let admin = cluster.places[1].admin;
+    let (_, console) = http_get(admin, "/ui/api/state").await.unwrap();
+    assert_eq!(console.matches(&label).count(), 3, "{console}");
+
+    let (_, served) = http_get(admin, "/cluster/status").await.unwrap();
+    for json in [served, coterie(&[&status[..], &["-o", "json"]].concat()).await.out] {
+        let json: Value = serde_json::from_str(&json).unwrap();
+        let build = &json["members"][2]["build"];
+        assert_eq!((build["version"].as_str(), build["commit"].as_str()), (Some(version), commit));
+    }
+}
