@@ -11,9 +11,20 @@ RUN command -v g++ || { apt-get update \
     && apt-get install --yes --no-install-recommends g++ \
     && rm -rf /var/lib/apt/lists/*; }
 WORKDIR /source
+# This layer builds the dependencies with empty sources, so it stays cached until a manifest changes.
+COPY Cargo.toml Cargo.lock ./
+COPY chaos/Cargo.toml chaos/
+RUN mkdir src chaos/src \
+    && touch src/lib.rs chaos/src/lib.rs \
+    && echo 'fn main() {}' | tee build.rs >src/main.rs \
+    && cargo build --release --locked --package coterie
 COPY . .
+# The commit for `coterie --version`. The build context has no git history.
+ARG COTERIE_COMMIT
+# Cargo compares modification times, and the copied files are older than the empty ones.
 # The names of functions stay for backtraces; the tables of lines are four fifths of the binary.
-RUN cargo build --release --locked --package coterie \
+RUN touch build.rs src/lib.rs src/main.rs \
+    && cargo build --release --locked --package coterie \
     && strip --strip-debug target/release/coterie \
     && install -D -m 755 target/release/coterie /image/usr/local/bin/coterie \
     && install -D -m 644 LICENSE /image/usr/share/doc/coterie/LICENSE \
@@ -28,8 +39,11 @@ WORKDIR /data
 # One folder for all that must stay; it belongs to one node.
 VOLUME /data
 ENV COTERIE__NODE__DATA=/data/node
+# `serve --dev` listens here, because published ports do not reach loopback.
+ENV COTERIE_DEV_HOST=0.0.0.0
 # Clients by gRPC, other nodes by TCP and UDP, operators by HTTP, and Redis clients if listen.redis is set.
-EXPOSE 7400 7401/tcp 7401/udp 7402 6379
+# `serve --dev` serves them on 7403.
+EXPOSE 7400 7401/tcp 7401/udp 7402 7403 6379
 # Whether this node answers its clients; whether others do is for `coterie status` to say.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s --retries=3 \
     CMD ["coterie", "probe"]

@@ -24,6 +24,7 @@ mod cluster_view;
 mod completions;
 mod credentials;
 mod demo;
+mod dev;
 pub mod exit;
 mod explain;
 mod failure;

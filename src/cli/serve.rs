@@ -1,6 +1,6 @@
 //! `serve`: one node.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::exit::{self, Coded, Exit};
 use super::settings::Layers;
-use super::{failure, local, shutdown};
+use super::{dev, failure, local, shutdown};
 use crate::config::budget::{Budget, huge_pages};
 use crate::config::{LogFormat, Redis, SecurityMode, Settings};
 use crate::node::{self, Reserved};
@@ -20,16 +20,6 @@ use crate::telemetry::{self, log_queue};
 use crate::term;
 use crate::term::Output;
 use crate::types::{NodeId, NodeName};
-
-/// What `--dev` changes from the built-in defaults.
-const DEV_SETTINGS: [(&str, &str); 6] = [
-    ("node.name", "node-0"),
-    ("node.data", "coterie-dev-data"),
-    ("cluster.name", "dev"),
-    ("listen.redis", "auto"),
-    ("bootstrap.expect", "1"),
-    ("replication.replicas", "1"),
-];
 
 const FIRST_STEPS: &str = "To try Coterie without a configuration, run one of:
   coterie local          three nodes on this machine
@@ -57,7 +47,11 @@ pub struct ServeArgs {
     /// The node listens for clients on 127.0.0.1:7400, and for Redis clients on port 7403 if that is
     /// free. It stores one copy of each key in ./coterie-dev-data. Environment variables and --set
     /// override these settings.
+    ///
+    /// With COTERIE_DEV_HOST=0.0.0.0, which the container image sets, the client, Redis and admin
+    /// ports listen on all interfaces, without authentication.
     #[arg(long, conflicts_with = "config")]
+    #[expect(clippy::doc_markdown, reason = "the comment is help text")]
     dev: bool,
     /// Check the settings, security files, ports and data directory without starting the node
     ///
@@ -90,8 +84,11 @@ pub fn serve(args: &ServeArgs) -> anyhow::Result<Exit> {
     }
     if let Some(address) = settings.redis().listen.filter(|_| args.dev) {
         let secure = settings.security.mode == SecurityMode::Enforced;
-        let command = local::redis_cli(reachable(address), secure);
+        let command = local::redis_cli(dev::reachable(address), secure);
         announce(&settings, &format!("Redis clients: {command}"));
+    }
+    if let Some(warning) = dev::exposure(&settings).filter(|_| args.dev) {
+        announce(&settings, &warning);
     }
     huge_pages::allow_within(settings.memory.bytes());
     // From here on SIGTERM is handled, so no thread may block on standard error.
@@ -121,16 +118,6 @@ fn free_redis_address(settings: &Settings) -> Result<SocketAddr, String> {
     Ok(address)
 }
 
-/// Where a client on this machine reaches a listener.
-fn reachable(mut address: SocketAddr) -> SocketAddr {
-    match address.ip() {
-        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
-        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => address.set_ip(Ipv6Addr::LOCALHOST.into()),
-        IpAddr::V4(_) | IpAddr::V6(_) => {}
-    }
-    address
-}
-
 /// Prints a line before the log starts. A JSON log stays JSON.
 fn announce(settings: &Settings, text: &str) {
     if settings.log.format == LogFormat::Json {
@@ -157,7 +144,7 @@ impl ServeArgs {
     fn settings(&self) -> anyhow::Result<Settings> {
         let load = if self.check { Layers::settings } else { Layers::await_settings };
         if self.dev {
-            return load(&self.layers.with_defaults(&DEV_SETTINGS));
+            return load(&dev::layers(&self.layers, dev::host()?));
         }
         match load(&self.layers) {
             Err(error) if self.layers.is_unconfigured() => {

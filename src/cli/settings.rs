@@ -149,6 +149,12 @@ impl Layers {
         Self { config: self.config.clone(), set: defaults.chain(self.set.clone()).collect() }
     }
 
+    /// Whether the environment or a flag sets `key`.
+    pub(super) fn overrides(&self, key: &str) -> bool {
+        let mut keys = self.set.iter().filter_map(|flag| Some(flag.split_once('=')?.0.trim()));
+        is_in_environment(key) || keys.any(|set| set == key)
+    }
+
     /// Whether there is no file, no flag and no node name in the environment.
     #[must_use]
     pub fn is_unconfigured(&self) -> bool {
