@@ -20,7 +20,7 @@ async fn the_flag_status_and_the_console_show_the_version_and_the_commit() {
     let text = coterie(&status).await.exits(0).out;
     assert_eq!(text.matches(&label).count(), 3, "{text}");
 
-    let admin = cluster.places[1].admin;
+    let admin = cluster.place(1).admin;
     let (_, console) = http_get(admin, "/ui/api/state").await.unwrap();
     assert_eq!(console.matches(&label).count(), 3, "{console}");
 

@@ -1,0 +1,198 @@
+//! The modules of a crate, and what the names in each refer to.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use quote::ToTokens as _;
+use syn::{Attribute, Ident, Item, UseTree, Visibility};
+
+/// The path of a module. That of the crate root is empty.
+pub type ModulePath = Vec<String>;
+
+#[derive(Default)]
+pub struct Modules(pub BTreeMap<ModulePath, Module>);
+
+#[derive(Default)]
+pub struct Module {
+    pub items: Vec<Item>,
+    pub imports: Vec<Import>,
+}
+
+/// One leaf of a `use` declaration.
+pub struct Import {
+    pub path: Vec<String>,
+    /// `None` for a glob.
+    pub name: Option<String>,
+    pub is_public: bool,
+}
+
+pub enum Definition<'a> {
+    Module(ModulePath),
+    Item(&'a Item),
+}
+
+impl Modules {
+    /// Parses a crate root whose other files are in `directory`.
+    pub fn parse(source: &str, directory: &Path) -> Self {
+        let mut modules = Self::default();
+        modules.add(&[], syn::parse_file(source).unwrap().items, directory);
+        modules
+    }
+
+    /// What `path` names in `module`. It is empty for an item of another crate.
+    pub fn resolve(&self, module: &[String], path: &[String]) -> Vec<Definition<'_>> {
+        self.follow(module, path, &mut vec![])
+    }
+
+    fn add(&mut self, path: &[String], mut items: Vec<Item>, directory: &Path) {
+        let mut module = Module::default();
+        while let Some(item) = items.pop() {
+            match &item {
+                _ if is_for_tests(&item) => continue,
+                Item::Use(it) => flatten(&it.tree, &[], is_public(&it.vis), &mut module.imports),
+                Item::Macro(it) if segments(&it.mac.path) == ["tonic", "include_proto"] => {
+                    let package = it.mac.parse_body::<syn::LitStr>().unwrap().value();
+                    items.extend(read(&Path::new(env!("OUT_DIR")).join(package + ".rs")));
+                    continue;
+                }
+                Item::Mod(it) => {
+                    let inner = directory.join(it.ident.to_string());
+                    let files = [inner.with_extension("rs"), inner.join("mod.rs")];
+                    let content = match &it.content {
+                        Some((_, content)) => content.clone(),
+                        None => read(files.iter().find(|file| file.exists()).unwrap()),
+                    };
+                    self.add(&[path, &[it.ident.to_string()]].concat(), content, &inner);
+                }
+                _ => {}
+            }
+            module.items.push(item);
+        }
+        self.0.insert(path.to_vec(), module);
+    }
+
+    /// `open` holds the lookups in progress, because globs can import each other.
+    fn follow(
+        &self,
+        module: &[String],
+        path: &[String],
+        open: &mut Vec<ModulePath>,
+    ) -> Vec<Definition<'_>> {
+        let mut found = vec![Definition::Module(module.to_vec())];
+        for segment in path {
+            let Some(module) = found.into_iter().find_map(Definition::into_module) else {
+                return vec![];
+            };
+            found = match segment.as_str() {
+                "crate" => vec![Definition::Module(vec![])],
+                "self" => vec![Definition::Module(module)],
+                "super" => vec![Definition::Module(module[..module.len() - 1].to_vec())],
+                name => self.look_up(&module, name, open),
+            };
+        }
+        found
+    }
+
+    fn look_up(
+        &self,
+        module: &[String],
+        name: &str,
+        open: &mut Vec<ModulePath>,
+    ) -> Vec<Definition<'_>> {
+        let full = [module, &[name.to_owned()]].concat();
+        if open.contains(&full) {
+            return vec![];
+        }
+        open.push(full.clone());
+        let Module { items, imports } = &self.0[module];
+        let mut found = vec![];
+        for item in items.iter().filter(|item| head(item).is_some_and(|it| it.0 == name)) {
+            found.push(match item {
+                Item::Mod(_) => Definition::Module(full.clone()),
+                _ => Definition::Item(item),
+            });
+        }
+        let named: Vec<_> = imports.iter().filter(|it| it.name.as_deref() == Some(name)).collect();
+        for import in &named {
+            found.extend(self.follow(module, &import.path, open));
+        }
+        if found.is_empty() && named.is_empty() {
+            for glob in imports.iter().filter(|import| import.name.is_none()) {
+                let path = [&glob.path[..], &[name.to_owned()]].concat();
+                found.extend(self.follow(module, &path, open));
+            }
+        }
+        open.pop();
+        found
+    }
+}
+
+impl Definition<'_> {
+    pub fn into_module(self) -> Option<ModulePath> {
+        match self {
+            Self::Module(path) => Some(path),
+            Self::Item(_) => None,
+        }
+    }
+}
+
+/// The name, visibility and attributes of an item that has a name.
+pub fn head(item: &Item) -> Option<(&Ident, &Visibility, &[Attribute])> {
+    Some(match item {
+        Item::Const(it) => (&it.ident, &it.vis, &it.attrs),
+        Item::Enum(it) => (&it.ident, &it.vis, &it.attrs),
+        Item::Fn(it) => (&it.sig.ident, &it.vis, &it.attrs),
+        Item::Mod(it) => (&it.ident, &it.vis, &it.attrs),
+        Item::Static(it) => (&it.ident, &it.vis, &it.attrs),
+        Item::Struct(it) => (&it.ident, &it.vis, &it.attrs),
+        Item::Trait(it) => (&it.ident, &it.vis, &it.attrs),
+        Item::Type(it) => (&it.ident, &it.vis, &it.attrs),
+        _ => return None,
+    })
+}
+
+pub fn is_public(visibility: &Visibility) -> bool {
+    matches!(visibility, Visibility::Public(_))
+}
+
+pub fn segments(path: &syn::Path) -> Vec<String> {
+    path.segments.iter().map(|segment| segment.ident.to_string()).collect()
+}
+
+/// Whether these attributes leave an item out of the library that applications get.
+pub fn needs_cfg_test(attributes: &[Attribute]) -> bool {
+    let conditions = attributes.iter().filter(|it| it.path().is_ident("cfg"));
+    let mut conditions =
+        conditions.map(|it| it.meta.to_token_stream().to_string().replace(' ', ""));
+    conditions.any(|text| {
+        ["cfg(test)", "all(test,", "any(test,fuzzing)"].iter().any(|it| text.contains(it))
+    })
+}
+
+fn is_for_tests(item: &Item) -> bool {
+    needs_cfg_test(match item {
+        Item::Use(it) => &it.attrs,
+        Item::Impl(it) => &it.attrs,
+        _ => head(item).map_or(&[], |it| it.2),
+    })
+}
+
+fn read(file: &Path) -> Vec<Item> {
+    syn::parse_file(&fs::read_to_string(file).unwrap()).unwrap().items
+}
+
+fn flatten(tree: &UseTree, prefix: &[String], is_public: bool, imports: &mut Vec<Import>) {
+    let with = |last: &Ident| [prefix, &[last.to_string()]].concat();
+    let (path, name) = match tree {
+        UseTree::Path(it) => return flatten(&it.tree, &with(&it.ident), is_public, imports),
+        UseTree::Group(it) => {
+            return it.items.iter().for_each(|tree| flatten(tree, prefix, is_public, imports));
+        }
+        UseTree::Name(it) if it.ident == "self" => (prefix.to_vec(), prefix.last().cloned()),
+        UseTree::Name(it) => (with(&it.ident), Some(it.ident.to_string())),
+        UseTree::Rename(it) => (with(&it.ident), Some(it.rename.to_string())),
+        UseTree::Glob(_) => (prefix.to_vec(), None),
+    };
+    imports.push(Import { path, name, is_public });
+}
