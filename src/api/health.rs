@@ -13,6 +13,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use super::backend::Backend;
 use super::usage::Usage;
 use crate::metrics::Limit;
+use crate::task::erased;
 
 /// The services that can be asked about; the empty name is the node as a whole.
 const SERVICES: [&str; 6] = [
@@ -66,7 +67,7 @@ impl<B: Backend> HealthService<B> {
     /// Must be called within a tokio runtime.
     pub(super) fn server(backend: B, extra_watches_max: usize) -> HealthServer<Self> {
         let status = Arc::new(watch::Sender::new(Checks::default()));
-        tokio::spawn(keep_current(backend.clone(), Arc::downgrade(&status)));
+        tokio::spawn(erased(keep_current(backend.clone(), Arc::downgrade(&status))));
         let extra_watches = Arc::new(Semaphore::new(extra_watches_max));
         HealthServer::new(Self { backend, status, extra_watches, extra_watches_max })
     }
@@ -122,7 +123,7 @@ impl<B: Backend> Health for HealthService<B> {
         let (sender, receiver) = mpsc::channel(1);
         refresh(&self.backend, &self.status);
         let mut current = self.status.subscribe();
-        tokio::spawn(async move {
+        tokio::spawn(erased(async move {
             let _place = place;
             let mut told = None;
             loop {
@@ -138,7 +139,7 @@ impl<B: Backend> Health for HealthService<B> {
                     () = sender.closed() => return,
                 }
             }
-        });
+        }));
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 }

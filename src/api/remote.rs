@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use futures_util::task::AtomicWaker;
 
 use crate::security::Caller;
+use crate::task::erased;
 
 /// Time for the responses that explain a close to reach the client.
 const CLOSE_AFTER: Duration = Duration::from_secs(1);
@@ -85,10 +86,10 @@ impl Remote {
     pub(super) fn close_soon(self: &Arc<Self>) {
         if !self.closing.swap(true, Ordering::Relaxed) {
             let remote = self.clone();
-            tokio::spawn(async move {
+            tokio::spawn(erased(async move {
                 tokio::time::sleep(CLOSE_AFTER).await;
                 remote.close();
-            });
+            }));
         }
     }
 

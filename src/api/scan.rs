@@ -42,6 +42,7 @@ use crate::protocol::record::{Record, Sibling};
 use crate::protocol::register::{RegisterKey, State};
 use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
 use crate::protocol::step::MergedPage;
+use crate::task::erased;
 use crate::types::{ClusterId, KEY_BYTES_MAX, Key, Partition, Wall};
 
 /// Partitions that are asked for ahead of the one that is being walked.
@@ -183,7 +184,7 @@ impl Walk {
     ) -> ReceiverStream<Result<proto::ScanResponse, Status>> {
         // Room for a message, and for the status at the end: it never waits for the client.
         let (sender, receiver) = mpsc::channel(2);
-        tokio::spawn(async move {
+        tokio::spawn(erased(async move {
             let Ok(last) = sender.clone().reserve_owned().await else { return };
             let mut ahead = Ahead::new();
             let gone = sender.clone();
@@ -205,7 +206,7 @@ impl Walk {
             if let Err(status) = answer {
                 last.send(Err(status));
             }
-        });
+        }));
         ReceiverStream::new(receiver)
     }
 

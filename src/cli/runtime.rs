@@ -1,5 +1,7 @@
 //! Runs an async command on a new runtime.
 
+use std::pin::{Pin, pin};
+
 use anyhow::Context as _;
 use tokio::runtime::Builder;
 
@@ -10,7 +12,7 @@ use super::exit::Exit;
 pub(super) fn on_one_thread<T>(
     command: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
-    on(&mut Builder::new_current_thread(), command)
+    on(&mut Builder::new_current_thread(), pin!(command))
 }
 
 /// For a command that is told how many threads it may take: with one, only the caller's.
@@ -20,13 +22,14 @@ pub(super) fn on_threads(
 ) -> anyhow::Result<Exit> {
     match threads {
         1 => on_one_thread(command),
-        _ => on(Builder::new_multi_thread().worker_threads(threads.into()), command),
+        _ => on(Builder::new_multi_thread().worker_threads(threads.into()), pin!(command)),
     }
 }
 
+/// The future is a trait object, so that all commands share one copy of the runtime's code.
 fn on<T>(
     runtime: &mut Builder,
-    command: impl Future<Output = anyhow::Result<T>>,
+    command: Pin<&mut dyn Future<Output = anyhow::Result<T>>>,
 ) -> anyhow::Result<T> {
     let runtime = runtime.enable_all().build().context("cannot start the runtime")?;
     let ran = runtime.block_on(command);

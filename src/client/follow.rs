@@ -22,6 +22,7 @@ use super::nodes::{All, Node, Nodes};
 use super::options::Options;
 use super::ring::Router;
 use crate::proto::StatusResponse;
+use crate::task::erased;
 
 /// How often the members are asked for: they change when an operator wants it.
 const EVERY_MS: u64 = 30_000;
@@ -82,7 +83,7 @@ impl Follow {
 pub(super) fn look_around(shared: &Arc<Shared>) {
     if !shared.options.pinned && shared.follow.is_due(shared.nodes.now()) {
         let shared = shared.clone();
-        tokio::spawn(async move { refresh(&shared).await });
+        tokio::spawn(erased(async move { refresh(&shared).await }));
     }
 }
 
@@ -99,7 +100,7 @@ async fn refresh(shared: &Arc<Shared>) {
         all.iter().filter(|node| node.given || is_member(node)).cloned().collect();
     let mut asking = JoinSet::new();
     for node in kept.iter().filter(|node| node.id().is_none() || node.broke()) {
-        asking.spawn(ask(node.clone(), cluster.clone()));
+        asking.spawn(erased(ask(node.clone(), cluster.clone())));
     }
     for member in &seen.members {
         let address = &member.client_address;
@@ -111,7 +112,7 @@ async fn refresh(shared: &Arc<Shared>) {
             && can_be_asked(address)
             && let Ok(node) = Node::new(address.clone(), false, cluster, dialer, &shared.options)
         {
-            asking.spawn(ask(Arc::new(node), cluster.clone()));
+            asking.spawn(erased(ask(Arc::new(node), cluster.clone())));
         }
     }
     let mut learned = Vec::new();

@@ -21,6 +21,7 @@ use crate::protocol::control::{
 use crate::protocol::placement::View;
 use crate::protocol::step::{Change, Conditions, Reach};
 use crate::security::gossip::Sessions;
+use crate::task::erased;
 use crate::types::{Mono, NodeId, Now};
 
 /// The largest datagram that UDP can carry.
@@ -136,7 +137,7 @@ impl Gossip {
                 let sender = options.socket.try_clone()?;
                 let socket = UdpSocket::from_std(options.socket)?;
                 let resolver = Resolver::new(options.seeds, socket.local_addr()?);
-                tokio::spawn(resolve(resolver, core.clone(), mailbox));
+                tokio::spawn(erased(resolve(resolver, core.clone(), mailbox)));
                 let driver = Driver {
                     core,
                     letters,

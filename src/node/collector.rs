@@ -27,6 +27,7 @@ use crate::protocol::control::GossipReport;
 use crate::security::Mode;
 use crate::store::Store;
 use crate::sync::lock;
+use crate::task::erased;
 use crate::types::NodeId;
 
 /// Calls from peers that are answered at a time. Those that count hints wait for each other.
@@ -168,7 +169,7 @@ pub(super) async fn answer_peers(node: impl LocalNode, stop: CancellationToken) 
             && let Some(call) = node.collector().calls.next().await
         {
             let node = node.clone();
-            tokio::spawn(async move {
+            tokio::spawn(erased(async move {
                 let report = async {
                     match &call.register {
                         Some(name) => {
@@ -184,7 +185,7 @@ pub(super) async fn answer_peers(node: impl LocalNode, stop: CancellationToken) 
                     node.collector().calls.answer(node.outlet(), &call, report, &node.own_vitals());
                 }
                 drop(permit);
-            });
+            }));
         }
     };
     stop.run_until_cancelled(answer).await;

@@ -24,6 +24,7 @@ use crate::peers::{Inbox, Limits, Peers};
 use crate::protocol::control::{self, ControlInput, Identity};
 use crate::security::Security;
 use crate::store::{self, Begin, Committer, DataFolder, FjallStore, Loss, Opened, StoreOptions};
+use crate::task::erased;
 use crate::telemetry::Traces;
 use crate::types::{Boot, NodeId, Now, Stamp};
 
@@ -394,12 +395,12 @@ fn spawn(
     work: impl Future<Output = ()> + Send + 'static,
 ) {
     let (tasks, ending) = (tasks.clone(), ending.clone());
-    let work = tokio::spawn(tasks.run_until_cancelled_owned(work));
-    tokio::spawn(async move {
+    let work = tokio::spawn(erased(tasks.run_until_cancelled_owned(work)));
+    tokio::spawn(erased(async move {
         if work.await.is_err_and(|error| error.is_panic()) {
             ending.defect(&format!("the task for {what} panicked"));
         }
-    });
+    }));
 }
 
 fn seeds(settings: &Settings) -> Vec<Seed> {

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::draw::until_next;
 use super::record::{Recorder, Sample};
 use crate::sync::lock;
+use crate::task::erased;
 
 /// An open loop fails requests beyond this many in flight, because each is a task and a stream.
 const IN_FLIGHT_MAX: usize = 16_384;
@@ -57,7 +58,7 @@ impl<O: Operation, R: Recorder<O::Output>> Load<O, R> {
         let (shared, mut tasks) = (Arc::new(Shared::<R>::default()), JoinSet::new());
         for mut client in clients {
             let shared = shared.clone();
-            tasks.spawn(async move {
+            tasks.spawn(erased(async move {
                 loop {
                     let think_time = client.think_time();
                     if !think_time.is_zero() {
@@ -68,7 +69,7 @@ impl<O: Operation, R: Recorder<O::Output>> Load<O, R> {
                     }
                     shared.send(&mut client, Instant::now()).await;
                 }
-            });
+            }));
         }
         Self { shared, tasks }
     }
@@ -81,7 +82,7 @@ impl<O: Operation, R: Recorder<O::Output>> Load<O, R> {
         let mut schedule = schedule(rate)?;
         let mut load = Self::closed([]);
         let shared = load.shared.clone();
-        load.tasks.spawn(async move {
+        load.tasks.spawn(erased(async move {
             let mut requests = JoinSet::new();
             loop {
                 let due = tokio::select! {
@@ -109,7 +110,7 @@ impl<O: Operation, R: Recorder<O::Output>> Load<O, R> {
             drop(schedule);
             requests.join_all().await;
             None
-        });
+        }));
         Ok(load)
     }
 

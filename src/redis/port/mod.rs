@@ -37,6 +37,7 @@ use crate::api::connection::{Incoming, Patience};
 use crate::config::Settings;
 use crate::config::budget::Budget;
 use crate::security::Port;
+use crate::task::erased;
 
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
@@ -57,17 +58,17 @@ impl Server {
                 .refusing_with(TOO_MANY);
         let node = Arc::new(Node::new(backend, settings));
         let (stopped, tracker) = (stop.clone(), connections.clone());
-        tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+        tokio::spawn(erased(stop.clone().run_until_cancelled_owned(async move {
             loop {
                 let (stream, _) = incoming.accept().await;
-                tokio::spawn(connection::serve(
+                tokio::spawn(erased(connection::serve(
                     stream,
                     node.clone(),
                     stopped.child_token(),
                     tracker.token(),
-                ));
+                )));
             }
-        }));
+        })));
         Self { stop, connections }
     }
 
