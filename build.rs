@@ -5,7 +5,8 @@ use std::process::Command;
 use std::{env, fs};
 
 /// What the binary is made of.
-const SOURCES: [&str; 6] = ["Cargo.lock", "Cargo.toml", "build.rs", "config", "proto", "src"];
+const SOURCES: [&str; 6] =
+    ["Cargo.lock", "Cargo.toml", "build.rs", "config/coterie.toml", "proto", "src"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     record_commit();

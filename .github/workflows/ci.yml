@@ -29,6 +29,14 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
 
+  oldest-rust:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    container: rust:1.90-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo check --workspace --locked
+
   image:
     runs-on: ubuntu-24.04
     timeout-minutes: 45

@@ -63,7 +63,10 @@ impl<'a> Listing<'a> {
             }
             let Some((name, ..)) = head(item).filter(|it| is_public(it.1)) else { continue };
             let definition = match item {
-                Item::Mod(_) => Definition::Module([module, &[name.to_string()]].concat()),
+                Item::Mod(it) => {
+                    self.add_condition(&format!("{at}::{name}"), &it.attrs, "mod");
+                    Definition::Module([module, &[name.to_string()]].concat())
+                }
                 _ => Definition::Item(item),
             };
             self.export(definition, format!("{at}::{name}"));
@@ -71,6 +74,7 @@ impl<'a> Listing<'a> {
         for import in content.imports.iter().filter(|import| import.is_public) {
             let found = self.modules.resolve(module, &import.path);
             let path = format!("{at}::{}", import.name.as_deref().unwrap_or("*"));
+            self.add_condition(&path, &import.attributes, "use");
             if found.is_empty() {
                 self.lines.insert(format!("{path} | use {}", import.path.join("::")));
             }
@@ -80,6 +84,13 @@ impl<'a> Listing<'a> {
                     _ => self.export(definition, path.clone()),
                 }
             }
+        }
+    }
+
+    fn add_condition(&mut self, path: &str, attributes: &[Attribute], kind: &str) {
+        let marks = marks(attributes);
+        if !marks.is_empty() {
+            self.lines.insert(format!("{path} | {marks}{kind}"));
         }
     }
 
@@ -139,8 +150,16 @@ fn item_facts(item: &Item) -> Vec<String> {
 }
 
 fn impl_facts(block: &ItemImpl) -> Vec<String> {
+    let condition = marks(&block.attrs);
     if let Some((_, name, _)) = &block.trait_ {
-        return vec![format!("impl{} {}", text(&block.generics), text(name))];
+        let bounds = &block.generics.where_clause;
+        let head =
+            format!("{condition}impl{} {}", text(&block.generics), text(&quote!(#name #bounds)));
+        let types = block.items.iter().filter_map(|member| match member {
+            ImplItem::Type(it) => Some(format!("{head}: type {} = {}", it.ident, text(&it.ty))),
+            _ => None,
+        });
+        return types.chain([head.clone()]).collect();
     }
     let members = block.items.iter().filter_map(|member| match member {
         ImplItem::Fn(it) if is_public(&it.vis) && !needs_cfg_test(&it.attrs) => {
@@ -151,7 +170,7 @@ fn impl_facts(block: &ItemImpl) -> Vec<String> {
         }
         _ => None,
     });
-    members.collect()
+    members.map(|member| format!("{condition}{member}")).collect()
 }
 
 fn variant(variant: &syn::Variant) -> String {

@@ -5,7 +5,8 @@
 //! released programs.
 //!
 //! The list comes from the sources, because rustdoc's JSON needs a nightly compiler. It therefore
-//! lacks auto traits, and shows a macro call in place of what that generates.
+//! lacks auto traits, names types as the source spells them, and shows a macro call in place of
+//! what that generates.
 
 mod listing;
 mod modules;
@@ -40,8 +41,10 @@ fn the_public_api_is_as_recorded() {
 #[test]
 fn the_list_follows_exports_and_omits_private_items() {
     let source = "
+        #[cfg(unix)]
         pub mod open {
             pub use crate::closed::{Point as Spot, more::*};
+            #[cfg(unix)]
             pub use std::time::Duration;
             pub(crate) fn internal() {}
             #[cfg(test)]
@@ -60,6 +63,8 @@ fn the_list_follows_exports_and_omits_private_items() {
                 trait Secret {}
                 impl Secret for Point {}
                 impl Draw for Point { fn draw(&self) {} }
+                #[cfg(unix)]
+                impl Iterator for Point { type Item = u8; }
                 impl Point { pub fn new(x: u8) -> Self { loop {} } fn secret() {} }
             }
         }";
@@ -67,6 +72,7 @@ fn the_list_follows_exports_and_omits_private_items() {
         "coterie::open::Draw | fn draw(&self) (required)",
         "coterie::open::Draw | fn erase(&self)",
         "coterie::open::Draw | trait",
+        "coterie::open::Duration | #[cfg(unix)] use",
         "coterie::open::Duration | use std::time::Duration",
         "coterie::open::Shape | #[non_exhaustive] enum",
         "coterie::open::Shape | variant Dot(Point)",
@@ -75,6 +81,9 @@ fn the_list_follows_exports_and_omits_private_items() {
         "coterie::open::Spot | fn new(x: u8) -> Self",
         "coterie::open::Spot | has private fields",
         "coterie::open::Spot | impl Draw",
+        "coterie::open::Spot | #[cfg(unix)] impl Iterator",
+        "coterie::open::Spot | #[cfg(unix)] impl Iterator: type Item = u8",
+        "coterie::open | #[cfg(unix)] mod",
         "coterie::open | mod",
     ];
     let lines = listing::lines(&Modules::parse(source, Path::new("")));

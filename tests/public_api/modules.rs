@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use quote::ToTokens as _;
-use syn::{Attribute, Ident, Item, UseTree, Visibility};
+use syn::{Attribute, Ident, Item, ItemUse, UseTree, Visibility};
 
 /// The path of a module. That of the crate root is empty.
 pub type ModulePath = Vec<String>;
@@ -25,6 +25,7 @@ pub struct Import {
     /// `None` for a glob.
     pub name: Option<String>,
     pub is_public: bool,
+    pub attributes: Vec<Attribute>,
 }
 
 pub enum Definition<'a> {
@@ -50,7 +51,7 @@ impl Modules {
         while let Some(item) = items.pop() {
             match &item {
                 _ if is_for_tests(&item) => continue,
-                Item::Use(it) => flatten(&it.tree, &[], is_public(&it.vis), &mut module.imports),
+                Item::Use(it) => flatten(&it.tree, &[], it, &mut module.imports),
                 Item::Macro(it) if segments(&it.mac.path) == ["tonic", "include_proto"] => {
                     let package = it.mac.parse_body::<syn::LitStr>().unwrap().value();
                     items.extend(read(&Path::new(env!("OUT_DIR")).join(package + ".rs")));
@@ -182,17 +183,22 @@ fn read(file: &Path) -> Vec<Item> {
     syn::parse_file(&fs::read_to_string(file).unwrap()).unwrap().items
 }
 
-fn flatten(tree: &UseTree, prefix: &[String], is_public: bool, imports: &mut Vec<Import>) {
+fn flatten(tree: &UseTree, prefix: &[String], item: &ItemUse, imports: &mut Vec<Import>) {
     let with = |last: &Ident| [prefix, &[last.to_string()]].concat();
     let (path, name) = match tree {
-        UseTree::Path(it) => return flatten(&it.tree, &with(&it.ident), is_public, imports),
+        UseTree::Path(it) => return flatten(&it.tree, &with(&it.ident), item, imports),
         UseTree::Group(it) => {
-            return it.items.iter().for_each(|tree| flatten(tree, prefix, is_public, imports));
+            return it.items.iter().for_each(|tree| flatten(tree, prefix, item, imports));
         }
         UseTree::Name(it) if it.ident == "self" => (prefix.to_vec(), prefix.last().cloned()),
         UseTree::Name(it) => (with(&it.ident), Some(it.ident.to_string())),
         UseTree::Rename(it) => (with(&it.ident), Some(it.rename.to_string())),
         UseTree::Glob(_) => (prefix.to_vec(), None),
     };
-    imports.push(Import { path, name, is_public });
+    imports.push(Import {
+        path,
+        name,
+        is_public: is_public(&item.vis),
+        attributes: item.attrs.clone(),
+    });
 }
