@@ -118,7 +118,10 @@ impl Control {
             }
             ControlInput::Broken(conn) => peers.on_broken(conn, env.now.mono),
             ControlInput::DialFailed(address) => detector.on_dial_failed(env, peers, address),
-            ControlInput::Answering(id, answering) => peers.set_silent(id, !answering),
+            // Members ignore a node's requests until they admit it, so their silence says nothing.
+            ControlInput::Answering(id, answering) => {
+                peers.set_silent(id, !answering && self.topology.is_voter());
+            }
             ControlInput::Persisted(number) => {
                 while let Some(write) = self.env.persistence.complete(number) {
                     self.on_durable(write);

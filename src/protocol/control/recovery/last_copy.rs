@@ -3,7 +3,7 @@
 //! Fencing is permanent, and an empty or old data directory may only mean that the wrong volume is
 //! mounted. So a replacement proposes its admission only while each of its partitions has another
 //! replica that is reachable and does not still need the old disk's data. `coterie remove` asks the
-//! members the same question.
+//! reachable members the same question.
 //!
 //! Only a replica that is itself a replacement can lack data in that way. Its control core does not
 //! know how far its rebuild is, so the driver asks for its report ([`LastCopy::on_reports`]).

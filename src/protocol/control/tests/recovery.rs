@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::net::{Index, Snapshot, World, name};
 use super::ring::{give, settles};
-use crate::protocol::control::{Consent, Order, forget};
+use crate::protocol::control::{Consent, ControlInput, Order, forget};
 use crate::types::{NodeId, Partition, Wall};
 
 /// Long enough for several admissions.
@@ -93,6 +93,26 @@ fn empty_directories_on_all_replicas_of_a_partition_fence_nothing() {
         world.reach(ADMITTED_MS, all_serve);
         assert!(world.view(0).fenced.is_empty());
     }
+}
+
+/// Simulator seed 22579: members ignore a replacement's requests until they have admitted it, so
+/// its workers find them silent.
+#[test]
+fn a_replacement_that_was_sent_client_requests_is_still_admitted() {
+    let mut world = cluster(1, 3, 3);
+    world.replace_disk(2);
+    world.run_ms(1_000);
+    for _ in 0..ADMITTED_MS / 10 {
+        if is_admitted(&world, 2) {
+            return;
+        }
+        for peer in [0, 1] {
+            let id = world.nodes[peer].id;
+            world.step(2, ControlInput::Answering(id, false));
+        }
+        world.run_ms(10);
+    }
+    panic!("{:?}", world.control(2).not_ready());
 }
 
 #[test]
