@@ -401,6 +401,7 @@ impl PutRequest {
         }
         if !self.read_policy.required {
             read.skip_away(cx);
+            read.seek_confirmed();
         }
         self.has_read = true;
         read.ask_enough(cx);

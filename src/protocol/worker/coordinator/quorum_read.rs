@@ -31,7 +31,7 @@ pub struct QuorumRead {
     route: Arc<Route>,
     key: Key,
     needed: usize,
-    strict: bool,
+    counting: Counting,
     precedes_write: bool,
     as_digest: bool,
     trace: Option<TraceContext>,
@@ -56,6 +56,16 @@ pub enum ReadProgress {
     Exhausted,
 }
 
+/// Whose answers count. An unconfirmed node may be a restored snapshot that does not know it yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Counting {
+    Any,
+    /// An unconfirmed answer is merged, because it may have the newest write, but another is sought.
+    Confirmed,
+    /// An unconfirmed answer is ignored.
+    Strict,
+}
+
 /// A node that can answer for a slot of the preference list.
 #[derive(Debug, Clone, Copy)]
 struct Candidate {
@@ -72,7 +82,10 @@ enum Answer {
     /// Timed out, so another node may be asked. The answer still counts if it arrives.
     Late,
     Failed,
-    Received(Arc<Record>),
+    Received {
+        record: Arc<Record>,
+        is_confirmed: bool,
+    },
 }
 
 impl QuorumRead {
@@ -93,7 +106,7 @@ impl QuorumRead {
             route,
             key,
             needed,
-            strict,
+            counting: if strict { Counting::Strict } else { Counting::Any },
             precedes_write: false,
             as_digest: false,
             trace,
@@ -119,6 +132,13 @@ impl QuorumRead {
     /// Leaves out the fallbacks. Call it before anyone is asked.
     pub fn skip_hints(&mut self) {
         self.candidates.retain(|who| !who.hint);
+    }
+
+    /// Makes the quorum need confirmed nodes. Call it before anyone is asked.
+    pub fn seek_confirmed(&mut self) {
+        if self.counting == Counting::Any {
+            self.counting = Counting::Confirmed;
+        }
     }
 
     pub fn route(&self) -> &Arc<Route> {
@@ -170,9 +190,12 @@ impl QuorumRead {
         !self.answers.iter().any(|answer| matches!(answer, Answer::Outstanding | Answer::Late))
     }
 
-    /// Whether a majority of the replicas themselves have answered.
+    /// Whether a majority of the replicas themselves have answered, and were confirmed.
     pub fn has_majority(&self) -> bool {
-        self.received().filter(|(who, _)| !who.hint).count() >= majority(self.route.slots.len())
+        let counted = self.asked().filter(|(who, answer)| {
+            !who.hint && matches!(answer, Answer::Received { is_confirmed: true, .. })
+        });
+        counted.count() >= majority(self.route.slots.len())
     }
 
     /// Whether `node` was asked, and its answer counts or still can.
@@ -206,7 +229,7 @@ impl QuorumRead {
         for (who, answer) in self.asked() {
             let name = self.route.view.name_of(who.node).cloned();
             match answer {
-                Answer::Received(_) => failure.reached.extend(name),
+                Answer::Received { .. } => failure.reached.extend(name),
                 // Most fallbacks have no hint for the key, which is no fault of theirs.
                 Answer::Failed if who.hint => {}
                 Answer::Outstanding | Answer::Late | Answer::Failed => failure.missing.extend(name),
@@ -285,8 +308,7 @@ impl QuorumRead {
             cx.notify_if_behind(sender.from, self.route.partition, round);
             return self.on_failed(ask);
         }
-        // An unconfirmed node may have been rolled back without knowing it yet.
-        if self.strict && !sender.confirmed {
+        if self.counting == Counting::Strict && !sender.confirmed {
             return self.on_failed(ask);
         }
         let adds_data = !matches!(answer, ReadAnswer::Equal | ReadAnswer::Absent);
@@ -312,7 +334,7 @@ impl QuorumRead {
         if adds_data {
             self.lower_round(round);
         }
-        self.accept(ask, record);
+        self.accept(ask, record, sender.confirmed);
     }
 
     /// A peer has timed out. Returns whether that is news.
@@ -363,7 +385,7 @@ impl QuorumRead {
 
     fn received(&self) -> impl Iterator<Item = (&Candidate, &Arc<Record>)> {
         self.asked().filter_map(|(who, answer)| match answer {
-            Answer::Received(record) => Some((who, record)),
+            Answer::Received { record, .. } => Some((who, record)),
             Answer::Outstanding | Answer::Late | Answer::Failed => None,
         })
     }
@@ -387,11 +409,11 @@ impl QuorumRead {
         result: Result<Option<Bytes>, ReadFailed>,
         cx: &mut Context,
     ) {
-        let is_replica = id.hint_for.is_none();
+        let (is_replica, is_confirmed) = (id.hint_for.is_none(), cx.env.conditions.confirmed);
         let stored = match result {
             Ok(Some(stored)) => stored,
             // A replica without the key is an answer; a missing hint is not.
-            Ok(None) if is_replica => return self.accept(ask, Arc::default()),
+            Ok(None) if is_replica => return self.accept(ask, Arc::default(), is_confirmed),
             Ok(None) | Err(ReadFailed) => return self.on_failed(ask),
         };
         let hash = stored_hash(&stored);
@@ -402,7 +424,7 @@ impl QuorumRead {
         if is_replica && let Some(hash) = hash {
             self.local = Some(Decoded { record: record.clone(), hash });
         }
-        self.accept(ask, record);
+        self.accept(ask, record, is_confirmed);
     }
 
     /// Returns false if the digest is damaged or was not requested.
@@ -416,15 +438,17 @@ impl QuorumRead {
         true
     }
 
-    fn accept(&mut self, ask: usize, record: Arc<Record>) {
-        let who = self.candidates[ask];
-        self.tally.ack(who.slot, who.node);
+    fn accept(&mut self, ask: usize, record: Arc<Record>, is_confirmed: bool) {
         self.merged = Some(match self.merged.take() {
             None => record.clone(),
             Some(merged) if Arc::ptr_eq(&merged, &record) || merged == record => merged,
             Some(merged) => Arc::new(merged.merge(&record)),
         });
-        self.answers[ask] = Answer::Received(record);
+        if is_confirmed || self.counting != Counting::Confirmed {
+            let who = self.candidates[ask];
+            self.tally.ack(who.slot, who.node);
+        }
+        self.answers[ask] = Answer::Received { record, is_confirmed };
     }
 }
 

@@ -9,6 +9,7 @@ use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;
 use crate::protocol::step::{Effect, Reach, Ticket};
 use crate::protocol::worker::continuation::{OpId, Purpose, RecordId, Sender};
+use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::Context;
 use crate::protocol::worker::services::testing::node_id;
 use crate::types::{Key, NodeId};
@@ -95,6 +96,53 @@ fn a_get_repairs_a_replica_that_lacks_the_record() {
     assert!(
         calls.any(|call| call.to == from && matches!(call.purpose, Purpose::ReadRepair { .. }))
     );
+}
+
+/// Simulator seed 11245: the replica was a restored snapshot, and lacked the previous write.
+#[test]
+fn an_unconfirmed_replica_does_not_complete_the_majority_check() {
+    let id = RecordId::own(key().partition(64), &key());
+    for (own, peer) in [(true, true), (true, false), (false, true)] {
+        let mut node = Node::new();
+        node.cx.env.conditions.confirmed = own;
+        node.request(Consistency::Quorum, put());
+        node.coordinator.on_local_read(OP, 0, &id, Ok(None), &mut node.cx);
+        let mut asked = node.output().0;
+        let (from, placement) = (asked[0].0, PlacementTag::default());
+        let sender = Sender { from, placement, confirmed: peer, trace: None };
+        let round = node.cx.gc.own_round(id.partition);
+        node.coordinator.on_read_reply(OP, 1, sender, round, ReadAnswer::Absent, &mut node.cx);
+        asked.extend(node.output().0);
+        assert_eq!(asked.len(), if own && peer { 1 } else { 2 }, "own {own}, peer {peer}");
+    }
+}
+
+#[test]
+fn a_write_that_has_read_an_unconfirmed_replica_supersedes_its_value_and_is_unchecked() {
+    let id = RecordId::own(key().partition(64), &key());
+    let previous = Node::new().write();
+    for confirmed in [true, false] {
+        let mut node = Node::new();
+        node.cx.env.now.wall.0 += 1_000_000;
+        node.cx.rpc.peers.set_reach(node_id(2), Reach::Away);
+        node.request(Consistency::Quorum, put());
+        node.coordinator.on_local_read(OP, 0, &id, Ok(None), &mut node.cx);
+        let (from, tag) = (node.output().0[0].0, PlacementTag::default());
+        let sender = Sender { from, placement: tag, confirmed, trace: None };
+        let answer = ReadAnswer::Record(previous.seal(id.partition, &id.key));
+        let round = node.cx.gc.own_round(id.partition);
+        node.coordinator.on_read_reply(OP, 1, sender, round, answer, &mut node.cx);
+        let (new, _) = node.coordinator.apply_write(OP, &Record::default(), &mut node.cx).unwrap();
+        assert!(new.record.seen().covers_all(previous.seen()));
+        assert_ne!(new.record.siblings()[0].dot, previous.siblings()[0].dot);
+        let stored = WriteAnswer::Stored(new.record.seal(id.partition, &id.key).hash());
+        node.coordinator.on_local_commit(OP, 0, true, &mut node.cx);
+        node.coordinator.on_replicate_reply(OP, 1, tag, stored, &mut node.cx);
+        let mut effects = Vec::new();
+        node.cx.env.swap_effects(&mut effects);
+        let is_unchecked = effects.iter().any(|it| matches!(it, WorkerEffect::UncheckedReply(..)));
+        assert_eq!(is_unchecked, !confirmed);
+    }
 }
 
 #[test]
