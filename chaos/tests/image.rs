@@ -5,12 +5,14 @@ use std::path::Path;
 use std::process::Command;
 
 /// An engine with an image of the files in `FILES`, which runs as `RUNS_AS`; none if `ENGINE` is not 0.
+/// It also stands in for curl, and then exits with `CURL`.
 const DOCKER: &str = r#"#!/bin/sh
 case $1 in
   info) exit "$ENGINE" ;;
   create) echo c1 ;;
   export) tar -cf "$3" -C "$FILES" . ;;
   image) echo "$RUNS_AS" ;;
+  --silent) exit "$CURL" ;;
 esac
 "#;
 
@@ -23,14 +25,16 @@ fn judged(program: &str, bytes: u64, settings: &[(&str, &str)]) -> Option<i32> {
     File::create(at("files/bin/libstdc++.so.6")).unwrap();
     fs::write(at("script"), DOCKER).unwrap();
     // Another process writes what will be run: see the tests of the target kubernetes.
-    let mut copy = Command::new("install");
-    copy.args(["-m", "755"]).args([at("script"), at("docker")]);
-    assert!(copy.status().unwrap().success());
+    for name in ["docker", "curl"] {
+        let mut copy = Command::new("install");
+        copy.args(["-m", "755"]).args([at("script"), at(name)]);
+        assert!(copy.status().unwrap().success());
+    }
     let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap());
     let mut command = Command::new("bash");
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.ci/image"));
     command.env("PATH", path).env("FILES", at("files"));
-    command.envs([("ENGINE", "0"), ("RUNS_AS", "65532:65532")]);
+    command.envs([("ENGINE", "0"), ("CURL", "0"), ("RUNS_AS", "65532:65532")]);
     command.envs(settings.iter().copied()).output().unwrap().status.code()
 }
 
@@ -42,6 +46,11 @@ fn an_image_that_is_large_or_has_a_shell_or_runs_as_root_is_refused() {
     for root in ["", "root", "0:65532"] {
         assert_eq!(judged("coterie", 1000, &[("RUNS_AS", root)]), Some(1), "as `{root}`");
     }
+}
+
+#[test]
+fn an_image_whose_published_port_is_dead_is_refused() {
+    assert_eq!(judged("coterie", 1000, &[("CURL", "7")]), Some(1));
 }
 
 #[test]
