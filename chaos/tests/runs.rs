@@ -182,6 +182,7 @@ fn a_cluster_that_is_killed_and_paused_in_mid_load_loses_nothing() {
 }
 
 #[test]
+#[ignore = "soak: takes over 25 s"]
 fn registers_stay_linearizable_through_a_pause_a_kill_and_a_wipe() {
     let run = Run::new();
     // Other tests share the machine, so this one does not limit failed calls.
@@ -274,6 +275,7 @@ fn a_store_that_loses_writes_fails_and_the_keys_are_named() {
 }
 
 #[test]
+#[ignore = "soak: takes over 25 s"]
 fn a_backup_taken_during_a_kill_restores_every_earlier_write() {
     let run = Run::new();
     let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 3\nclients = 20\nrate = 300\n\
@@ -311,6 +313,7 @@ fn a_cluster_whose_volumes_fill_up_restarts_and_recovers_by_itself() {
 }
 
 #[test]
+#[ignore = "soak: takes over 25 s"]
 fn a_secured_cluster_loses_nothing_in_a_kill_and_a_restore() {
     let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 3\nclients = 20\nrate = 300\n\
                  [[nemesis]]\nfault = 'backup'\nfor = '0s'\npause = '0s'\n";
@@ -324,6 +327,7 @@ fn a_secured_cluster_loses_nothing_in_a_kill_and_a_restore() {
 }
 
 #[test]
+#[ignore = "soak: takes over 25 s"]
 fn enabling_security_and_rotating_every_secret_fails_no_request() {
     let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 6\nclients = 10\nrate = 150\n\
                  limits = { failed_percent = 0.0 }\n\

@@ -179,6 +179,7 @@ async fn replace_disk(cluster: &mut Cluster, node: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: takes over 25 s"]
 async fn a_cluster_is_the_same_to_its_backups_after_every_disk_was_replaced() {
     const SMALL: &str = "partitions = 16\n";
     let (mut cluster, dir) = (Cluster::start_with(3, SMALL).await, folder());

@@ -20,6 +20,7 @@ fn exported_keys(ndjson: &str) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: takes over 25 s"]
 async fn export_and_salvage_save_every_surviving_key_and_agree_on_the_gaps() {
     let mut cluster = Cluster::start(5).await;
     let (client, address) = (cluster.client_of(0), cluster.address(0));

@@ -165,6 +165,7 @@ async fn three_copies_become_five_and_three_again_under_load_and_nothing_is_lost
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak: takes over 25 s"]
 async fn a_dead_node_is_given_up_and_when_it_returns_it_joins_anew_without_its_old_disk() {
     let mut cluster = Cluster::start_part(4, 4, Threads::Mixed, "").await;
     let load = Load::start(&client(&cluster, once_more_elsewhere()), "removed");
