@@ -38,7 +38,6 @@ mod codec;
 mod consistency;
 mod security;
 mod sync;
-mod task;
 mod text;
 #[cfg_attr(all(doc, not(internal_docs)), doc(hidden))]
 pub mod types;

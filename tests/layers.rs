@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 /// The layers, lowest first. A module imports only modules of lower layers (and, within its own
 /// folder, its neighbours).
 const LAYERS: &[&[&str]] = &[
-    &["types", "text", "sync", "task", "codec", "consistency", "linearizability"],
+    &["types", "text", "sync", "codec", "consistency", "linearizability"],
     &["protocol"],
     &["metrics", "health"],
     &["security"],

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -13,7 +14,6 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use super::backend::Backend;
 use super::usage::Usage;
 use crate::metrics::Limit;
-use crate::task::erased;
 
 /// The services that can be asked about; the empty name is the node as a whole.
 const SERVICES: [&str; 6] = [
@@ -67,7 +67,7 @@ impl<B: Backend> HealthService<B> {
     /// Must be called within a tokio runtime.
     pub(super) fn server(backend: B, extra_watches_max: usize) -> HealthServer<Self> {
         let status = Arc::new(watch::Sender::new(Checks::default()));
-        tokio::spawn(erased(keep_current(backend.clone(), Arc::downgrade(&status))));
+        tokio::spawn(keep_current(backend.clone(), Arc::downgrade(&status)).boxed());
         let extra_watches = Arc::new(Semaphore::new(extra_watches_max));
         HealthServer::new(Self { backend, status, extra_watches, extra_watches_max })
     }
@@ -123,23 +123,26 @@ impl<B: Backend> Health for HealthService<B> {
         let (sender, receiver) = mpsc::channel(1);
         refresh(&self.backend, &self.status);
         let mut current = self.status.subscribe();
-        tokio::spawn(erased(async move {
-            let _place = place;
-            let mut told = None;
-            loop {
-                let status = current.borrow_and_update().status(&service);
-                if told != Some(status) {
-                    told = Some(status);
-                    if sender.send(Ok(response(status))).await.is_err() {
-                        return;
+        tokio::spawn(
+            async move {
+                let _place = place;
+                let mut told = None;
+                loop {
+                    let status = current.borrow_and_update().status(&service);
+                    if told != Some(status) {
+                        told = Some(status);
+                        if sender.send(Ok(response(status))).await.is_err() {
+                            return;
+                        }
+                    }
+                    tokio::select! {
+                        Ok(()) = current.changed() => {}
+                        () = sender.closed() => return,
                     }
                 }
-                tokio::select! {
-                    Ok(()) = current.changed() => {}
-                    () = sender.closed() => return,
-                }
             }
-        }));
+            .boxed(),
+        );
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 }

@@ -6,10 +6,10 @@ use std::sync::{Arc, OnceLock};
 use std::task::Context;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use futures_util::task::AtomicWaker;
 
 use crate::security::Caller;
-use crate::task::erased;
 
 /// Time for the responses that explain a close to reach the client.
 const CLOSE_AFTER: Duration = Duration::from_secs(1);
@@ -86,10 +86,13 @@ impl Remote {
     pub(super) fn close_soon(self: &Arc<Self>) {
         if !self.closing.swap(true, Ordering::Relaxed) {
             let remote = self.clone();
-            tokio::spawn(erased(async move {
-                tokio::time::sleep(CLOSE_AFTER).await;
-                remote.close();
-            }));
+            tokio::spawn(
+                async move {
+                    tokio::time::sleep(CLOSE_AFTER).await;
+                    remote.close();
+                }
+                .boxed(),
+            );
         }
     }
 

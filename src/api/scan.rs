@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use prost::Message as _;
 use tokio::sync::mpsc::{self, error::SendTimeoutError};
 use tokio::task::JoinHandle;
@@ -42,7 +43,6 @@ use crate::protocol::record::{Record, Sibling};
 use crate::protocol::register::{RegisterKey, State};
 use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
 use crate::protocol::step::MergedPage;
-use crate::task::erased;
 use crate::types::{ClusterId, KEY_BYTES_MAX, Key, Partition, Wall};
 
 /// Partitions that are asked for ahead of the one that is being walked.
@@ -184,29 +184,32 @@ impl Walk {
     ) -> ReceiverStream<Result<proto::ScanResponse, Status>> {
         // Room for a message, and for the status at the end: it never waits for the client.
         let (sender, receiver) = mpsc::channel(2);
-        tokio::spawn(erased(async move {
-            let Ok(last) = sender.clone().reserve_owned().await else { return };
-            let mut ahead = Ahead::new();
-            let gone = sender.clone();
-            let ended = tokio::select! {
-                ended = self.walk(&backend, &mut ahead, &sender) => ended,
-                () = gone.closed() => Err(End::Gone),
-            };
-            for (_, page) in &ahead {
-                page.abort();
+        tokio::spawn(
+            async move {
+                let Ok(last) = sender.clone().reserve_owned().await else { return };
+                let mut ahead = Ahead::new();
+                let gone = sender.clone();
+                let ended = tokio::select! {
+                    ended = self.walk(&backend, &mut ahead, &sender) => ended,
+                    () = gone.closed() => Err(End::Gone),
+                };
+                for (_, page) in &ahead {
+                    page.abort();
+                }
+                drop(place);
+                let answer = match ended {
+                    Ok(()) => Ok(()),
+                    Err(End::Failed(status)) => Err(status),
+                    // Nobody needs to know; the span is told as cancelled.
+                    Err(End::Gone) => return,
+                };
+                traced.end(&answer);
+                if let Err(status) = answer {
+                    last.send(Err(status));
+                }
             }
-            drop(place);
-            let answer = match ended {
-                Ok(()) => Ok(()),
-                Err(End::Failed(status)) => Err(status),
-                // Nobody needs to know; the span is told as cancelled.
-                Err(End::Gone) => return,
-            };
-            traced.end(&answer);
-            if let Err(status) = answer {
-                last.send(Err(status));
-            }
-        }));
+            .boxed(),
+        );
         ReceiverStream::new(receiver)
     }
 

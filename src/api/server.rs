@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::serve::Listener as _;
+use futures_util::FutureExt as _;
 use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -20,7 +21,6 @@ use super::backend::Backend;
 use super::connection::{Connection, Incoming};
 use super::dispatch::Dispatch;
 use super::usage::STREAMS_PER_CONNECTION;
-use crate::task::erased;
 
 /// Calls that a client may cancel before the server has started them. Beyond this, h2 closes the
 /// connection. A connection reads about 128 KiB before it starts its calls, and that cannot hold so
@@ -54,7 +54,7 @@ pub(super) async fn serve<B: Backend>(
             () = &mut shutdown => break,
             accepted = incoming.accept() => accepted,
         };
-        connections.spawn(erased(serve_connection(stream, dispatch.clone(), stop.child_token())));
+        connections.spawn(serve_connection(stream, dispatch.clone(), stop.child_token()).boxed());
     }
     // While the port is open, new clients would connect and then wait in vain.
     drop(incoming);

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
@@ -22,7 +23,6 @@ use super::nodes::{All, Node, Nodes};
 use super::options::Options;
 use super::ring::Router;
 use crate::proto::StatusResponse;
-use crate::task::erased;
 
 /// How often the members are asked for: they change when an operator wants it.
 const EVERY_MS: u64 = 30_000;
@@ -83,7 +83,7 @@ impl Follow {
 pub(super) fn look_around(shared: &Arc<Shared>) {
     if !shared.options.pinned && shared.follow.is_due(shared.nodes.now()) {
         let shared = shared.clone();
-        tokio::spawn(erased(async move { refresh(&shared).await }));
+        tokio::spawn(async move { refresh(&shared).await }.boxed());
     }
 }
 
@@ -100,7 +100,7 @@ async fn refresh(shared: &Arc<Shared>) {
         all.iter().filter(|node| node.given || is_member(node)).cloned().collect();
     let mut asking = JoinSet::new();
     for node in kept.iter().filter(|node| node.id().is_none() || node.broke()) {
-        asking.spawn(erased(ask(node.clone(), cluster.clone())));
+        asking.spawn(ask(node.clone(), cluster.clone()).boxed());
     }
     for member in &seen.members {
         let address = &member.client_address;
@@ -112,7 +112,7 @@ async fn refresh(shared: &Arc<Shared>) {
             && can_be_asked(address)
             && let Ok(node) = Node::new(address.clone(), false, cluster, dialer, &shared.options)
         {
-            asking.spawn(erased(ask(Arc::new(node), cluster.clone())));
+            asking.spawn(ask(Arc::new(node), cluster.clone()).boxed());
         }
     }
     let mut learned = Vec::new();

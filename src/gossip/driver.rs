@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
 
@@ -21,7 +22,6 @@ use crate::protocol::control::{
 use crate::protocol::placement::View;
 use crate::protocol::step::{Change, Conditions, Reach};
 use crate::security::gossip::Sessions;
-use crate::task::erased;
 use crate::types::{Mono, NodeId, Now};
 
 /// The largest datagram that UDP can carry.
@@ -137,7 +137,7 @@ impl Gossip {
                 let sender = options.socket.try_clone()?;
                 let socket = UdpSocket::from_std(options.socket)?;
                 let resolver = Resolver::new(options.seeds, socket.local_addr()?);
-                tokio::spawn(erased(resolve(resolver, core.clone(), mailbox)));
+                tokio::spawn(resolve(resolver, core.clone(), mailbox).boxed());
                 let driver = Driver {
                     core,
                     letters,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -27,7 +28,6 @@ use crate::protocol::control::GossipReport;
 use crate::security::Mode;
 use crate::store::Store;
 use crate::sync::lock;
-use crate::task::erased;
 use crate::types::NodeId;
 
 /// Calls from peers that are answered at a time. Those that count hints wait for each other.
@@ -169,23 +169,31 @@ pub(super) async fn answer_peers(node: impl LocalNode, stop: CancellationToken) 
             && let Some(call) = node.collector().calls.next().await
         {
             let node = node.clone();
-            tokio::spawn(erased(async move {
-                let report = async {
-                    match &call.register {
-                        Some(name) => {
-                            inspect_register::own(&node, name).await.map(Answer::Register)
+            tokio::spawn(
+                async move {
+                    let report = async {
+                        match &call.register {
+                            Some(name) => {
+                                inspect_register::own(&node, name).await.map(Answer::Register)
+                            }
+                            None => cluster::report(&node, call.request.clone())
+                                .await
+                                .map(|it| Answer::Report(it.into())),
                         }
-                        None => cluster::report(&node, call.request.clone())
-                            .await
-                            .map(|it| Answer::Report(it.into())),
+                    };
+                    // After that, the caller has given up.
+                    if let Ok(report) = tokio::time::timeout(ANSWER_WITHIN, report).await {
+                        node.collector().calls.answer(
+                            node.outlet(),
+                            &call,
+                            report,
+                            &node.own_vitals(),
+                        );
                     }
-                };
-                // After that, the caller has given up.
-                if let Ok(report) = tokio::time::timeout(ANSWER_WITHIN, report).await {
-                    node.collector().calls.answer(node.outlet(), &call, report, &node.own_vitals());
+                    drop(permit);
                 }
-                drop(permit);
-            }));
+                .boxed(),
+            );
         }
     };
     stop.run_until_cancelled(answer).await;

@@ -4,6 +4,7 @@ use std::pin::{Pin, pin};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use futures_util::FutureExt as _;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
@@ -25,7 +26,6 @@ use crate::config::Settings;
 use crate::config::budget::{Budget, Threads};
 use crate::gossip::ControlCore;
 use crate::redis;
-use crate::task::erased;
 use crate::telemetry::{self, TelemetryError};
 
 /// Requests under way may end for so long after the node was told to stop.
@@ -145,26 +145,30 @@ async fn live<C: Cores>(
         |runtime: &Handle, what: &'static str, serve: Serve<_>, port: Result<_, PortError>| {
             let (handle, settings) = (node.handle.clone(), settings.clone());
             let (close, ending) = (close.clone(), node.ending().clone());
-            runtime.spawn(erased(async move {
-                let served = async {
-                    let listener = TcpListener::from_std(port?)?;
-                    serve(listener, handle, &settings, close.clone()).await
-                };
-                let ended = served.await;
-                if !close.is_cancelled() {
-                    let why = ended
-                        .err()
-                        .map_or_else(|| "the server exited".into(), |error| format!("{error:#}"));
-                    ending.fail(format!("cannot serve the {what} port: {why}"));
+            runtime.spawn(
+                async move {
+                    let served = async {
+                        let listener = TcpListener::from_std(port?)?;
+                        serve(listener, handle, &settings, close.clone()).await
+                    };
+                    let ended = served.await;
+                    if !close.is_cancelled() {
+                        let why = ended.err().map_or_else(
+                            || "the server exited".into(),
+                            |error| format!("{error:#}"),
+                        );
+                        ending.fail(format!("cannot serve the {what} port: {why}"));
+                    }
                 }
-            }))
+                .boxed(),
+            )
         };
-    admin.spawn(erased(collector::answer_peers(node.handle.clone(), close.clone())));
-    admin.spawn(erased(availability::watch(node.handle.clone(), close.clone())));
-    admin.spawn(erased(hint_age::watch(node.handle.clone(), close.clone())));
+    admin.spawn(collector::answer_peers(node.handle.clone(), close.clone()).boxed());
+    admin.spawn(availability::watch(node.handle.clone(), close.clone()).boxed());
+    admin.spawn(hint_age::watch(node.handle.clone(), close.clone()).boxed());
     let metrics = logs.as_ref().and_then(telemetry::Guard::metrics).map(|metrics| {
         let handle = node.handle.clone();
-        admin.spawn(erased(metrics.send(move || handle.metrics(), close.clone())))
+        admin.spawn(metrics.send(move || handle.metrics(), close.clone()).boxed())
     });
     let (handle, ending) = (node.handle.clone(), node.ending().clone());
     let watch =
@@ -215,8 +219,8 @@ async fn until_told<W: DataCore, K: ControlCore + Reports>(
     redis: Option<redis::Server>,
     shutdown: impl Future<Output = ()>,
 ) {
-    let ready = tokio::spawn(erased(readiness::watch(node.handle.clone())));
-    let reports = tokio::spawn(erased(rebuild_reports::collect(node.handle.clone())));
+    let ready = tokio::spawn(readiness::watch(node.handle.clone()).boxed());
+    let reports = tokio::spawn(rebuild_reports::collect(node.handle.clone()).boxed());
     tokio::select! {
         () = shutdown => tracing::info!("stopping: no longer accepting requests"),
         () = node.ending().left() => {}

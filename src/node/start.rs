@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use futures_util::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -24,7 +25,6 @@ use crate::peers::{Inbox, Limits, Peers};
 use crate::protocol::control::{self, ControlInput, Identity};
 use crate::security::Security;
 use crate::store::{self, Begin, Committer, DataFolder, FjallStore, Loss, Opened, StoreOptions};
-use crate::task::erased;
 use crate::telemetry::Traces;
 use crate::types::{Boot, NodeId, Now, Stamp};
 
@@ -395,12 +395,15 @@ fn spawn(
     work: impl Future<Output = ()> + Send + 'static,
 ) {
     let (tasks, ending) = (tasks.clone(), ending.clone());
-    let work = tokio::spawn(erased(tasks.run_until_cancelled_owned(work)));
-    tokio::spawn(erased(async move {
-        if work.await.is_err_and(|error| error.is_panic()) {
-            ending.defect(&format!("the task for {what} panicked"));
+    let work = tokio::spawn(tasks.run_until_cancelled_owned(work).boxed());
+    tokio::spawn(
+        async move {
+            if work.await.is_err_and(|error| error.is_panic()) {
+                ending.defect(&format!("the task for {what} panicked"));
+            }
         }
-    }));
+        .boxed(),
+    );
 }
 
 fn seeds(settings: &Settings) -> Vec<Seed> {

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt as _;
 use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -24,7 +25,6 @@ use crate::protocol::control::{ConnId, ControlInput};
 use crate::protocol::message::{Envelope, Packet};
 use crate::security::Security;
 use crate::security::gossip::{Session, Sessions, TlsPeer};
-use crate::task::erased;
 use crate::types::NodeId;
 
 /// From the first byte to the control core's verdict.
@@ -175,10 +175,10 @@ impl Peers {
     /// Begins to take in streams. To be called once, before [`Self::connect`].
     pub fn start(&self, listener: TcpListener, inbox: Weak<dyn Inbox>) {
         assert!(self.0.inbox.set(inbox).is_ok(), "the streams are started once");
-        self.0.runtime.spawn(erased(self.clone().listen(listener)));
+        self.0.runtime.spawn(self.clone().listen(listener).boxed());
         if let Some(sessions) = self.sessions() {
             let watch = self.clone().watch_certificates(sessions);
-            self.0.runtime.spawn(erased(self.0.stop.clone().run_until_cancelled_owned(watch)));
+            self.0.runtime.spawn(self.0.stop.clone().run_until_cancelled_owned(watch).boxed());
         }
     }
 
@@ -222,7 +222,7 @@ impl Peers {
             if !streams.dialling.contains_key(address) {
                 let stop = self.0.stop.child_token();
                 streams.dialling.insert(*address, stop.clone());
-                self.0.runtime.spawn(erased(self.clone().redial(*address, stop)));
+                self.0.runtime.spawn(self.clone().redial(*address, stop).boxed());
             }
         }
     }
@@ -391,7 +391,7 @@ impl Peers {
                 () = stop.cancelled() => return,
                 () = outdated.cancelled() => {
                     // The stream carries messages until its replacement is accepted.
-                    self.0.runtime.spawn(erased(stream));
+                    self.0.runtime.spawn(stream.boxed());
                     backoff = BACKOFF_MIN;
                     continue;
                 }
@@ -474,10 +474,13 @@ impl Peers {
             let slot = Some(handshakes.add(remote, closing.clone()));
             let origin = Origin { remote, dialled: false, closing, outdated, slot };
             let peers = self.clone();
-            self.0.runtime.spawn(erased(async move {
-                peers.serve(transport::accept(socket, peers.security()), origin).await;
-                drop(stream);
-            }));
+            self.0.runtime.spawn(
+                async move {
+                    peers.serve(transport::accept(socket, peers.security()), origin).await;
+                    drop(stream);
+                }
+                .boxed(),
+            );
         }
     }
 
@@ -526,11 +529,10 @@ impl Peers {
             }
         };
         drop(slot);
-        let mut writer = self.0.runtime.spawn(erased(link::write_all(
-            link.clone(),
-            write,
-            self.0.counters.clone(),
-        )));
+        let mut writer = self
+            .0
+            .runtime
+            .spawn(link::write_all(link.clone(), write, self.0.counters.clone()).boxed());
         let reading = read.messages(&link, peer, inbox.as_ref(), &self.0.counters);
         let drained = async {
             let _ = (&mut writer).await;

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -15,7 +16,6 @@ use super::call::{Answered, Kind};
 use super::{Condition, Outcome, Registers, time_until};
 use crate::client::call::within;
 use crate::client::error::Error;
-use crate::task::erased;
 
 /// Renewals per TTL. After one that fails, two thirds of the TTL are left for retries.
 const RENEWALS_PER_TTL: u32 = 3;
@@ -93,7 +93,7 @@ impl Registers {
 impl Lock {
     fn new(holder: Holder, token: u64, since: Instant) -> Self {
         let (sender, valid_until) = watch::channel(since + holder.validity());
-        let renewal = tokio::spawn(erased(holder.clone().keep_renewing(since, sender)));
+        let renewal = tokio::spawn(holder.clone().keep_renewing(since, sender).boxed());
         Self { holder, token, valid_until, renewal, is_released: false }
     }
 
@@ -147,7 +147,7 @@ impl Drop for Lock {
     fn drop(&mut self) {
         self.renewal.abort();
         if let (false, Ok(runtime)) = (self.is_released, tokio::runtime::Handle::try_current()) {
-            runtime.spawn(erased(self.holder.clone().delete()));
+            runtime.spawn(self.holder.clone().delete().boxed());
         }
     }
 }

@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::serve::Listener as _;
+use futures_util::FutureExt as _;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -37,7 +38,6 @@ use crate::api::connection::{Incoming, Patience};
 use crate::config::Settings;
 use crate::config::budget::Budget;
 use crate::security::Port;
-use crate::task::erased;
 
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
@@ -58,17 +58,24 @@ impl Server {
                 .refusing_with(TOO_MANY);
         let node = Arc::new(Node::new(backend, settings));
         let (stopped, tracker) = (stop.clone(), connections.clone());
-        tokio::spawn(erased(stop.clone().run_until_cancelled_owned(async move {
-            loop {
-                let (stream, _) = incoming.accept().await;
-                tokio::spawn(erased(connection::serve(
-                    stream,
-                    node.clone(),
-                    stopped.child_token(),
-                    tracker.token(),
-                )));
-            }
-        })));
+        tokio::spawn(
+            stop.clone()
+                .run_until_cancelled_owned(async move {
+                    loop {
+                        let (stream, _) = incoming.accept().await;
+                        tokio::spawn(
+                            connection::serve(
+                                stream,
+                                node.clone(),
+                                stopped.child_token(),
+                                tracker.token(),
+                            )
+                            .boxed(),
+                        );
+                    }
+                })
+                .boxed(),
+        );
         Self { stop, connections }
     }
 
