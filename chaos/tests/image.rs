@@ -5,16 +5,16 @@ use std::path::Path;
 use std::process::Command;
 
 /// An engine with an image of the files in `FILES`, which runs as `RUNS_AS`; none if `ENGINE` is not 0.
-/// It also stands in for curl, and then exits with `CURL`.
 const DOCKER: &str = r#"#!/bin/sh
 case $1 in
   info) exit "$ENGINE" ;;
   create) echo c1 ;;
   export) tar -cf "$3" -C "$FILES" . ;;
   image) echo "$RUNS_AS" ;;
-  --silent) exit "$CURL" ;;
 esac
 "#;
+/// A curl that exits with the code in the variable `CURL`.
+const CURL: &str = "#!/bin/sh\nexit \"$CURL\"\n";
 
 /// The exit code for an image with libstdc++ and one program of this name and size.
 fn judged(program: &str, bytes: u64, settings: &[(&str, &str)]) -> Option<i32> {
@@ -23,9 +23,9 @@ fn judged(program: &str, bytes: u64, settings: &[(&str, &str)]) -> Option<i32> {
     fs::create_dir_all(at("files/bin")).unwrap();
     File::create(at("files/bin").join(program)).unwrap().set_len(bytes).unwrap();
     File::create(at("files/bin/libstdc++.so.6")).unwrap();
-    fs::write(at("script"), DOCKER).unwrap();
     // Another process writes what will be run: see the tests of the target kubernetes.
-    for name in ["docker", "curl"] {
+    for (name, script) in [("docker", DOCKER), ("curl", CURL)] {
+        fs::write(at("script"), script).unwrap();
         let mut copy = Command::new("install");
         copy.args(["-m", "755"]).args([at("script"), at(name)]);
         assert!(copy.status().unwrap().success());
