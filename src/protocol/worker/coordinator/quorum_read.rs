@@ -134,11 +134,9 @@ impl QuorumRead {
         self.candidates.retain(|who| !who.hint);
     }
 
-    /// Makes the quorum need confirmed nodes. Call it before anyone is asked.
+    /// Makes a read that is not strict need confirmed nodes. Call it before anyone is asked.
     pub fn seek_confirmed(&mut self) {
-        if self.counting == Counting::Any {
-            self.counting = Counting::Confirmed;
-        }
+        self.counting = Counting::Confirmed;
     }
 
     pub fn route(&self) -> &Arc<Route> {
