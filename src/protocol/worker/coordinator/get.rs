@@ -95,6 +95,7 @@ impl GetRequest {
 
     pub fn on_read_progress(&mut self, cx: &mut Context) -> Status {
         if !self.has_replied() {
+            self.read.ask_enough(cx);
             match self.read.progress() {
                 ReadProgress::Quorum if self.write_back.is_some() => {}
                 ReadProgress::Quorum if self.needs_write_back() => {
@@ -103,7 +104,7 @@ impl GetRequest {
                 ReadProgress::Quorum => {
                     self.reply(read_outcome(&self.read.merged(), &cx.env), &mut cx.env);
                 }
-                ReadProgress::Waiting => self.read.ask_enough(cx),
+                ReadProgress::Waiting => {}
                 ReadProgress::Exhausted => self.fail(&mut cx.env),
             }
         }
@@ -146,6 +147,9 @@ impl GetRequest {
                 }
                 let due = cx.env.now.mono.after_micros(self.read.hedge_delay(cx));
                 self.timer.reset(due, &mut cx.env);
+                if self.read.progress() != ReadProgress::Waiting {
+                    return self.on_read_progress(cx);
+                }
             }
         }
         self.finish_if_idle(&mut cx.env)

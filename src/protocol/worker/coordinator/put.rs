@@ -219,11 +219,9 @@ impl PutRequest {
 
     pub fn on_read_progress(&mut self, cx: &mut Context) -> Status {
         let Stage::Reading(read) = &mut self.stage else { return Status::Running };
+        read.ask_enough(cx);
         match read.progress() {
-            ReadProgress::Waiting => {
-                read.ask_enough(cx);
-                Status::Running
-            }
+            ReadProgress::Waiting => Status::Running,
             ReadProgress::Exhausted if self.read_policy.required => {
                 let failure = read.failure();
                 self.abort(failure, &mut cx.env)
@@ -324,7 +322,10 @@ impl PutRequest {
         if let Some(until) = until.filter(|until| now < *until) {
             read.ask_next(cx);
             self.timer.reset(now.after_micros(read.hedge_delay(cx)).min(until), &mut cx.env);
-            return Status::Running;
+            return match read.progress() {
+                ReadProgress::Waiting => Status::Running,
+                ReadProgress::Quorum | ReadProgress::Exhausted => self.on_read_progress(cx),
+            };
         }
         self.timer.reset(deadline, &mut cx.env);
         self.start_applying(cx)

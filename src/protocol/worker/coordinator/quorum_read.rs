@@ -251,6 +251,8 @@ impl QuorumRead {
 
     /// Asks enough candidates for a quorum if all of them answer. It first waits for the local copy,
     /// whose hash keeps the value out of the other answers.
+    ///
+    /// The record cache answers at once, so this and [`Self::ask_next`] can end the read.
     pub fn ask_enough(&mut self, cx: &mut Context) {
         while !self.needs_local_copy()
             && self.tally.count(|_| None) + self.outstanding().count() < self.needed

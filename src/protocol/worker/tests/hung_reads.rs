@@ -151,3 +151,28 @@ fn late_scans_do_not_affect_writes_or_point_reads() {
         assert_eq!(cluster.get(0, &key, Consistency::All), ["v"]);
     }
 }
+
+/// A node with a stalled disk asks itself last, and its record cache then answers without an event.
+#[test]
+fn a_cached_copy_that_is_asked_last_completes_the_quorum() {
+    for is_link_closed in [true, false] {
+        let (mut cluster, cached) = (Cluster::new(3, 3), key("cached"));
+        cluster.tune(0, Tuning::default());
+        cluster.set(0, &cached, "v");
+        cluster.hang_reads(0);
+        cluster.start(0, ClientOp::get(key("cold"), Consistency::Quorum));
+        cluster.pass(SECOND);
+
+        cluster.nodes[2].down = true;
+        let ticket = cluster.start(0, ClientOp::get(cached, Consistency::Quorum));
+        assert_eq!(cluster.replies.get(&ticket), None);
+        if is_link_closed {
+            cluster.input(0, Input::Reachability(id(2), Reach::Away));
+        } else {
+            // Long enough for a hedge, but not for the peer to time out.
+            cluster.pass(Tuning::default().replica_timeout / 2);
+        }
+        let reply = cluster.replies.get(&ticket);
+        assert!(matches!(reply, Some(Outcome::Read(_))), "closed {is_link_closed}: {reply:?}");
+    }
+}
