@@ -123,26 +123,24 @@ impl<B: Backend> Health for HealthService<B> {
         let (sender, receiver) = mpsc::channel(1);
         refresh(&self.backend, &self.status);
         let mut current = self.status.subscribe();
-        tokio::spawn(
-            async move {
-                let _place = place;
-                let mut told = None;
-                loop {
-                    let status = current.borrow_and_update().status(&service);
-                    if told != Some(status) {
-                        told = Some(status);
-                        if sender.send(Ok(response(status))).await.is_err() {
-                            return;
-                        }
-                    }
-                    tokio::select! {
-                        Ok(()) = current.changed() => {}
-                        () = sender.closed() => return,
+        let task = async move {
+            let _place = place;
+            let mut told = None;
+            loop {
+                let status = current.borrow_and_update().status(&service);
+                if told != Some(status) {
+                    told = Some(status);
+                    if sender.send(Ok(response(status))).await.is_err() {
+                        return;
                     }
                 }
+                tokio::select! {
+                    Ok(()) = current.changed() => {}
+                    () = sender.closed() => return,
+                }
             }
-            .boxed(),
-        );
+        };
+        tokio::spawn(task.boxed());
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 }

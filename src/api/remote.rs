@@ -86,13 +86,11 @@ impl Remote {
     pub(super) fn close_soon(self: &Arc<Self>) {
         if !self.closing.swap(true, Ordering::Relaxed) {
             let remote = self.clone();
-            tokio::spawn(
-                async move {
-                    tokio::time::sleep(CLOSE_AFTER).await;
-                    remote.close();
-                }
-                .boxed(),
-            );
+            let task = async move {
+                tokio::time::sleep(CLOSE_AFTER).await;
+                remote.close();
+            };
+            tokio::spawn(task.boxed());
         }
     }
 

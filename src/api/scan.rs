@@ -184,32 +184,30 @@ impl Walk {
     ) -> ReceiverStream<Result<proto::ScanResponse, Status>> {
         // Room for a message, and for the status at the end: it never waits for the client.
         let (sender, receiver) = mpsc::channel(2);
-        tokio::spawn(
-            async move {
-                let Ok(last) = sender.clone().reserve_owned().await else { return };
-                let mut ahead = Ahead::new();
-                let gone = sender.clone();
-                let ended = tokio::select! {
-                    ended = self.walk(&backend, &mut ahead, &sender) => ended,
-                    () = gone.closed() => Err(End::Gone),
-                };
-                for (_, page) in &ahead {
-                    page.abort();
-                }
-                drop(place);
-                let answer = match ended {
-                    Ok(()) => Ok(()),
-                    Err(End::Failed(status)) => Err(status),
-                    // Nobody needs to know; the span is told as cancelled.
-                    Err(End::Gone) => return,
-                };
-                traced.end(&answer);
-                if let Err(status) = answer {
-                    last.send(Err(status));
-                }
+        let task = async move {
+            let Ok(last) = sender.clone().reserve_owned().await else { return };
+            let mut ahead = Ahead::new();
+            let gone = sender.clone();
+            let ended = tokio::select! {
+                ended = self.walk(&backend, &mut ahead, &sender) => ended,
+                () = gone.closed() => Err(End::Gone),
+            };
+            for (_, page) in &ahead {
+                page.abort();
             }
-            .boxed(),
-        );
+            drop(place);
+            let answer = match ended {
+                Ok(()) => Ok(()),
+                Err(End::Failed(status)) => Err(status),
+                // Nobody needs to know; the span is told as cancelled.
+                Err(End::Gone) => return,
+            };
+            traced.end(&answer);
+            if let Err(status) = answer {
+                last.send(Err(status));
+            }
+        };
+        tokio::spawn(task.boxed());
         ReceiverStream::new(receiver)
     }
 

@@ -169,31 +169,24 @@ pub(super) async fn answer_peers(node: impl LocalNode, stop: CancellationToken) 
             && let Some(call) = node.collector().calls.next().await
         {
             let node = node.clone();
-            tokio::spawn(
-                async move {
-                    let report = async {
-                        match &call.register {
-                            Some(name) => {
-                                inspect_register::own(&node, name).await.map(Answer::Register)
-                            }
-                            None => cluster::report(&node, call.request.clone())
-                                .await
-                                .map(|it| Answer::Report(it.into())),
+            let task = async move {
+                let report = async {
+                    match &call.register {
+                        Some(name) => {
+                            inspect_register::own(&node, name).await.map(Answer::Register)
                         }
-                    };
-                    // After that, the caller has given up.
-                    if let Ok(report) = tokio::time::timeout(ANSWER_WITHIN, report).await {
-                        node.collector().calls.answer(
-                            node.outlet(),
-                            &call,
-                            report,
-                            &node.own_vitals(),
-                        );
+                        None => cluster::report(&node, call.request.clone())
+                            .await
+                            .map(|it| Answer::Report(it.into())),
                     }
-                    drop(permit);
+                };
+                // After that, the caller has given up.
+                if let Ok(report) = tokio::time::timeout(ANSWER_WITHIN, report).await {
+                    node.collector().calls.answer(node.outlet(), &call, report, &node.own_vitals());
                 }
-                .boxed(),
-            );
+                drop(permit);
+            };
+            tokio::spawn(task.boxed());
         }
     };
     stop.run_until_cancelled(answer).await;

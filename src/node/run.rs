@@ -145,23 +145,20 @@ async fn live<C: Cores>(
         |runtime: &Handle, what: &'static str, serve: Serve<_>, port: Result<_, PortError>| {
             let (handle, settings) = (node.handle.clone(), settings.clone());
             let (close, ending) = (close.clone(), node.ending().clone());
-            runtime.spawn(
-                async move {
-                    let served = async {
-                        let listener = TcpListener::from_std(port?)?;
-                        serve(listener, handle, &settings, close.clone()).await
-                    };
-                    let ended = served.await;
-                    if !close.is_cancelled() {
-                        let why = ended.err().map_or_else(
-                            || "the server exited".into(),
-                            |error| format!("{error:#}"),
-                        );
-                        ending.fail(format!("cannot serve the {what} port: {why}"));
-                    }
+            let task = async move {
+                let served = async {
+                    let listener = TcpListener::from_std(port?)?;
+                    serve(listener, handle, &settings, close.clone()).await
+                };
+                let ended = served.await;
+                if !close.is_cancelled() {
+                    let why = ended
+                        .err()
+                        .map_or_else(|| "the server exited".into(), |error| format!("{error:#}"));
+                    ending.fail(format!("cannot serve the {what} port: {why}"));
                 }
-                .boxed(),
-            )
+            };
+            runtime.spawn(task.boxed())
         };
     admin.spawn(collector::answer_peers(node.handle.clone(), close.clone()).boxed());
     admin.spawn(availability::watch(node.handle.clone(), close.clone()).boxed());

@@ -396,14 +396,12 @@ fn spawn(
 ) {
     let (tasks, ending) = (tasks.clone(), ending.clone());
     let work = tokio::spawn(tasks.run_until_cancelled_owned(work).boxed());
-    tokio::spawn(
-        async move {
-            if work.await.is_err_and(|error| error.is_panic()) {
-                ending.defect(&format!("the task for {what} panicked"));
-            }
+    let task = async move {
+        if work.await.is_err_and(|error| error.is_panic()) {
+            ending.defect(&format!("the task for {what} panicked"));
         }
-        .boxed(),
-    );
+    };
+    tokio::spawn(task.boxed());
 }
 
 fn seeds(settings: &Settings) -> Vec<Seed> {

@@ -474,13 +474,11 @@ impl Peers {
             let slot = Some(handshakes.add(remote, closing.clone()));
             let origin = Origin { remote, dialled: false, closing, outdated, slot };
             let peers = self.clone();
-            self.0.runtime.spawn(
-                async move {
-                    peers.serve(transport::accept(socket, peers.security()), origin).await;
-                    drop(stream);
-                }
-                .boxed(),
-            );
+            let task = async move {
+                peers.serve(transport::accept(socket, peers.security()), origin).await;
+                drop(stream);
+            };
+            self.0.runtime.spawn(task.boxed());
         }
     }
 
@@ -529,10 +527,8 @@ impl Peers {
             }
         };
         drop(slot);
-        let mut writer = self
-            .0
-            .runtime
-            .spawn(link::write_all(link.clone(), write, self.0.counters.clone()).boxed());
+        let writing = link::write_all(link.clone(), write, self.0.counters.clone());
+        let mut writer = self.0.runtime.spawn(writing.boxed());
         let reading = read.messages(&link, peer, inbox.as_ref(), &self.0.counters);
         let drained = async {
             let _ = (&mut writer).await;

@@ -9,8 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use futures_util::FutureExt as _;
-use futures_util::{Stream, StreamExt as _, stream};
+use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::sync::mpsc;
@@ -58,21 +57,19 @@ impl<O: Operation, R: Recorder<O::Output>> Load<O, R> {
         let (shared, mut tasks) = (Arc::new(Shared::<R>::default()), JoinSet::new());
         for mut client in clients {
             let shared = shared.clone();
-            tasks.spawn(
-                async move {
-                    loop {
-                        let think_time = client.think_time();
-                        if !think_time.is_zero() {
-                            tokio::time::sleep(think_time).await;
-                        }
-                        if shared.stop.is_cancelled() {
-                            return Some(client);
-                        }
-                        shared.send(&mut client, Instant::now()).await;
+            let task = async move {
+                loop {
+                    let think_time = client.think_time();
+                    if !think_time.is_zero() {
+                        tokio::time::sleep(think_time).await;
                     }
+                    if shared.stop.is_cancelled() {
+                        return Some(client);
+                    }
+                    shared.send(&mut client, Instant::now()).await;
                 }
-                .boxed(),
-            );
+            };
+            tasks.spawn(task.boxed());
         }
         Self { shared, tasks }
     }
@@ -85,38 +82,36 @@ impl<O: Operation, R: Recorder<O::Output>> Load<O, R> {
         let mut schedule = schedule(rate)?;
         let mut load = Self::closed([]);
         let shared = load.shared.clone();
-        load.tasks.spawn(
-            async move {
-                let mut requests = JoinSet::new();
-                loop {
-                    let due = tokio::select! {
-                        biased;
-                        Some(done) = requests.join_next() => {
-                            done.expect("a request panicked");
-                            continue;
-                        }
-                        // Requests that are already due are still sent.
-                        () = shared.stop.cancelled() => schedule.try_recv().ok(),
-                        due = schedule.recv() => due,
-                    };
-                    let Some(due) = due else { break };
-                    if shared.stop.is_cancelled() {
-                        schedule.close();
+        let task = async move {
+            let mut requests = JoinSet::new();
+            loop {
+                let due = tokio::select! {
+                    biased;
+                    Some(done) = requests.join_next() => {
+                        done.expect("a request panicked");
+                        continue;
                     }
-                    if requests.len() < IN_FLIGHT_MAX {
-                        let (shared, mut client) = (shared.clone(), client());
-                        requests.spawn(async move { shared.send(&mut client, due).await });
-                    } else {
-                        let error = format!("{IN_FLIGHT_MAX} requests are already in flight");
-                        shared.record::<O::Output>(due, Err(error));
-                    }
+                    // Requests that are already due are still sent.
+                    () = shared.stop.cancelled() => schedule.try_recv().ok(),
+                    due = schedule.recv() => due,
+                };
+                let Some(due) = due else { break };
+                if shared.stop.is_cancelled() {
+                    schedule.close();
                 }
-                drop(schedule);
-                requests.join_all().await;
-                None
+                if requests.len() < IN_FLIGHT_MAX {
+                    let (shared, mut client) = (shared.clone(), client());
+                    requests.spawn(async move { shared.send(&mut client, due).await });
+                } else {
+                    let error = format!("{IN_FLIGHT_MAX} requests are already in flight");
+                    shared.record::<O::Output>(due, Err(error));
+                }
             }
-            .boxed(),
-        );
+            drop(schedule);
+            requests.join_all().await;
+            None
+        };
+        load.tasks.spawn(task.boxed());
         Ok(load)
     }
 

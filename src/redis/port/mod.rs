@@ -58,24 +58,15 @@ impl Server {
                 .refusing_with(TOO_MANY);
         let node = Arc::new(Node::new(backend, settings));
         let (stopped, tracker) = (stop.clone(), connections.clone());
-        tokio::spawn(
-            stop.clone()
-                .run_until_cancelled_owned(async move {
-                    loop {
-                        let (stream, _) = incoming.accept().await;
-                        tokio::spawn(
-                            connection::serve(
-                                stream,
-                                node.clone(),
-                                stopped.child_token(),
-                                tracker.token(),
-                            )
-                            .boxed(),
-                        );
-                    }
-                })
-                .boxed(),
-        );
+        let accept = async move {
+            loop {
+                let (stream, _) = incoming.accept().await;
+                let serve =
+                    connection::serve(stream, node.clone(), stopped.child_token(), tracker.token());
+                tokio::spawn(serve.boxed());
+            }
+        };
+        tokio::spawn(stop.clone().run_until_cancelled_owned(accept).boxed());
         Self { stop, connections }
     }
 
