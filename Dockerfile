@@ -22,7 +22,7 @@ COPY . .
 # The commit for `coterie --version`. The build context has no git history.
 ARG COTERIE_COMMIT
 # Cargo compares modification times, and the copied files are older than the empty ones.
-# The names of functions stay for backtraces; the tables of lines are four fifths of the binary.
+# The names of functions stay for backtraces.
 RUN touch build.rs src/lib.rs src/main.rs \
     && cargo build --release --locked --package coterie \
     && strip --strip-debug target/release/coterie \
