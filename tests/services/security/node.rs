@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fs, io};
 
+use coterie::client::{Client, ClientBuilder};
 use hyper_util::rt::TokioIo;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair,
@@ -136,6 +137,12 @@ impl Node {
         let dialer = self.dialer(self.client, b"h2", identity);
         let endpoint = self.endpoint().initial_stream_window_size(64 << 10);
         endpoint.connect_with_connector(dialer).await.unwrap()
+    }
+
+    /// The Rust client, with the token of `user`.
+    pub fn client_of(&self, user: &str) -> ClientBuilder {
+        let trusting = Client::builder().ca_pem(self.ca.0.pem()).server_name(NODE_NAME);
+        trusting.token(format!("token-of-{user}"))
     }
 
     pub async fn plaintext_channel(&self) -> Channel {

@@ -8,6 +8,7 @@ use coterie::proto::{
     self, BatchGetRequest, BatchSetEntry, BatchSetRequest, CollectRequest, RemoveRequest,
     RingRequest, ScanRequest, StatusRequest, batch_get_result, batch_set_result,
 };
+use futures_util::future::join_all;
 use prost::Message;
 use prost_types::FileDescriptorSet;
 use tokio::net::TcpStream;
@@ -180,6 +181,34 @@ async fn every_rpc_and_http_route_has_a_rule_that_holds_for_every_role() {
     prefixes_confine_batches_and_scans(&tls).await;
     users_of_keys_see_their_keys_and_the_nodes_only(&tls).await;
     admin_actions_and_denials_are_audited(&node, &tls).await;
+}
+
+#[tokio::test]
+async fn automatic_batches_carry_the_token_and_deny_only_the_foreign_keys() {
+    let node = Node::start("enforced").await;
+    let connect = |user| node.client_of(user).auto_batch(true).connect([node.client.to_string()]);
+    let (writer, reader) = (connect("writer").unwrap(), connect("reader").unwrap());
+    writer.set(KEY, "connected").await.unwrap();
+    reader.get(KEY).await.unwrap();
+
+    let keys = ["app/1", "app/2", "other/3", "app/4"];
+    let written = join_all(keys.map(|key| writer.set(key, key))).await;
+    let read = join_all(keys.map(|key| reader.get(key))).await;
+    for ((key, written), read) in keys.into_iter().zip(written).zip(read) {
+        if key.starts_with("app/") {
+            written.unwrap();
+            assert_eq!(read.unwrap().unwrap().value, key);
+        } else {
+            for error in [written.unwrap_err(), read.unwrap_err()] {
+                assert!(error.message().contains("start with 'app/'"), "{error}");
+            }
+        }
+    }
+    let (_, metrics) = node.https("/metrics", Some("monitor")).await;
+    for method in ["BatchGet", "BatchSet"] {
+        let is_counted = |line: &str| line.contains(method) && !line.ends_with(" 0");
+        assert!(metrics.lines().any(is_counted), "no {method} in:\n{metrics}");
+    }
 }
 
 async fn prefixes_confine_batches_and_scans(channel: &Channel) {
