@@ -22,10 +22,10 @@ COPY . .
 # The commit for `coterie --version`. The build context has no git history.
 ARG COTERIE_COMMIT
 # Cargo compares modification times, and the copied files are older than the empty ones.
-# The names of functions stay for backtraces.
+# The symbol table is a fifth of the binary. Without it, a panic still names its file and line.
 RUN touch build.rs src/lib.rs src/main.rs \
     && cargo build --release --locked --package coterie \
-    && strip --strip-debug target/release/coterie \
+    && strip target/release/coterie \
     && install -D -m 755 target/release/coterie /image/usr/local/bin/coterie \
     && install -D -m 644 LICENSE /image/usr/share/doc/coterie/LICENSE \
     && mkdir /data
