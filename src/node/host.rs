@@ -471,6 +471,11 @@ impl<C: DataCore> Host<C> {
         self.each_turn(|turn| turn.input(Input::Reachability(peer, reach)));
     }
 
+    /// Tells every worker of a new connection with a peer.
+    pub(super) fn connected(&self, peer: NodeId) {
+        self.each_turn(|turn| turn.input(WorkerInput::Connected(peer)));
+    }
+
     /// Tells every worker the node's conditions.
     pub fn set_conditions(&self, conditions: Conditions) {
         self.each_turn(|turn| {

@@ -133,6 +133,7 @@ impl Completions {
 /// News of the control core for the workers.
 pub(super) enum News {
     View(Arc<View>),
+    Connected(NodeId),
     Reachability(NodeId, Reach),
     Conditions(Conditions),
 }
@@ -150,6 +151,7 @@ pub(super) async fn tell_news<W: DataCore>(
                 membership.view(&view);
                 host.set_view(&view);
             }
+            News::Connected(peer) => host.connected(peer),
             News::Reachability(peer, reach) => {
                 if host.has_failed() {
                     membership.stop();
@@ -265,6 +267,7 @@ impl<W: DataCore, K: ControlCore> Outlet for Switchboard<W, K> {
     }
 
     fn accept(&self, conn: ConnId, peer: NodeId) {
+        let _ = self.news.send(News::Connected(peer));
         self.peers.accept(conn, peer);
         self.collector.calls.connected(self, peer);
     }

@@ -138,7 +138,9 @@ impl<'a, C: DataCore> Turn<'a, C> {
         match &input {
             WorkerInput::Released(input) => self.state.spans.before(self.now.mono, input),
             WorkerInput::Register { trace, .. } => self.state.spans.before_register(*trace),
-            WorkerInput::RegisterMessage(..) | WorkerInput::DiskFull(_) => {}
+            WorkerInput::RegisterMessage(..)
+            | WorkerInput::DiskFull(_)
+            | WorkerInput::Connected(_) => {}
         }
         self.state.core.handle(self.now, input, &mut effects);
         loop {

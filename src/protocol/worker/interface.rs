@@ -24,6 +24,8 @@ pub enum WorkerInput {
     RegisterMessage(Sender, Partition, RegisterMessage),
     /// Whether the store refuses new values has changed.
     DiskFull(bool),
+    /// A new connection with a peer was accepted. The peer may have restarted.
+    Connected(NodeId),
 }
 
 /// What a worker wants done.

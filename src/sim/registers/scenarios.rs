@@ -149,6 +149,44 @@ fn a_duplicate_that_reaches_a_restarted_proposer_does_not_repeat_the_write() {
     assert_eq!(s.value(C, get()), "2");
 }
 
+/// Writes through B once it has accepted A's new process. The link is so slow that A's uptime cannot
+/// prove that its predecessor missed the write.
+fn write_after_restart(s: &mut Script) {
+    s.world.start(A);
+    let (id, process) = (s.world.nodes[A].id, (A, s.world.nodes[A].starts));
+    assert!(s.wait(|s| s.world.is_accepted(B, id, process)));
+    s.hold(|from, to, kind| (from, to, kind) == (A, B, Kind::Data));
+    let call = s.begin(B, add());
+    s.run(2_000);
+    s.release();
+    assert_eq!(s.result(call).unwrap().map(|answer| answer.value), Ok("3".into()));
+    assert_eq!((s.value(C, get()), s.violation()), ("3".into(), None));
+}
+
+/// A cluster in which B has a session with A, and waits long for its answers.
+fn patient_cluster() -> Script {
+    let mut s =
+        Script::new(true, Tuning { replica_timeout: 3 * SECOND, ..Tuning::default() }, None);
+    assert_eq!(s.value(B, add()), "2");
+    s
+}
+
+#[test]
+fn the_first_write_to_a_restarted_proposer_has_a_known_outcome() {
+    let mut s = patient_cluster();
+    s.world.kill(A);
+    s.run(100);
+    write_after_restart(&mut s);
+}
+
+#[test]
+fn a_restart_that_broke_no_connection_causes_no_unknown_outcome() {
+    let mut s = patient_cluster();
+    s.world.streams.set_timeout(60 * SECOND);
+    s.world.lose_power(A);
+    write_after_restart(&mut s);
+}
+
 #[test]
 fn a_proposer_that_shuts_down_leaves_no_outcome_unknown() {
     let mut s = cluster(false);

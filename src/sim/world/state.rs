@@ -166,6 +166,14 @@ pub(crate) struct Streams {
     pub(super) count: u64,
 }
 
+#[cfg(test)]
+impl Streams {
+    /// Sets how long the open streams may stall before they break.
+    pub(crate) fn set_timeout(&mut self, timeout: Time) {
+        self.open.values_mut().for_each(|stream| stream.patience = timeout);
+    }
+}
+
 /// What has been ordered, and who was struck by it.
 #[derive(Debug, Default)]
 pub(crate) struct Orders {

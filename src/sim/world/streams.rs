@@ -19,6 +19,7 @@ use rand::RngExt;
 use super::state::{End, Stream, World};
 use crate::protocol::control::{ConnId, ControlInput};
 use crate::protocol::message::{Envelope, Message};
+use crate::protocol::worker::WorkerInput;
 use crate::sim::model::clock::Time;
 use crate::sim::model::event::{Event, Frame};
 use crate::sim::model::tally::FaultKind;
@@ -200,6 +201,9 @@ impl World {
         let process = self.nodes[at].process.as_mut();
         if let Some(mind) = process.and_then(|process| process.brain.mind_mut()) {
             mind.streams.insert(peer, mine);
+        }
+        for worker in 0..self.config.workers {
+            self.feed(at, worker, WorkerInput::Connected(peer));
         }
     }
 

@@ -47,8 +47,7 @@ async fn sentinel_clients_are_sent_away_from_a_node_without_a_majority() {
     redis.play("INCR n => -READONLY a majority\nGET m => -READONLY a majority\nPING => PONG").await;
 
     cluster.start_nodes([1, 2]).await;
-    // The read also replaces the session of the killed proposer: see the known issues in docs/limits.md.
-    redis.play("GET n => 1\nINCR n => 2").await;
+    redis.play("INCR n => 2").await;
     assert_eq!(redis.call("SENTINEL get-master-addr-by-name any").await, master);
 }
 

@@ -86,6 +86,7 @@ impl Worker {
                 self.on_register_message(sender, partition, message);
             }
             WorkerInput::DiskFull(is_full) => self.registers.on_disk_full(is_full),
+            WorkerInput::Connected(node) => self.registers.on_connected(node),
         }
         self.settle();
         while let Some(timer) = self.cx.env.timers.pop(now.mono) {

@@ -223,6 +223,10 @@ impl Registers {
         self.proposer.disks.set_full(is_full);
     }
 
+    pub fn on_connected(&mut self, node: NodeId) {
+        self.router.on_connected(node);
+    }
+
     pub fn on_unreachable(&mut self, node: NodeId, reach: Reach, cx: &mut Context) {
         self.proposer.on_unreachable(node, cx);
         self.router.on_unreachable(node, reach, &mut self.proposer, cx);

@@ -167,6 +167,12 @@ impl OutboundSessions {
         }
     }
 
+    /// Makes the next write to `node` request its session again. Unless the peer has restarted, the same
+    /// session comes back, so writes in flight are not affected.
+    pub fn expire(&mut self, node: NodeId) {
+        self.links.retain(|link, it| link.0 != node || matches!(it, Outbound::Requested { .. }));
+    }
+
     pub fn is_requested(&self, link: Link) -> bool {
         matches!(self.links.get(&link), Some(Outbound::Requested { .. }))
     }
