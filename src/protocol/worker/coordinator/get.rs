@@ -34,7 +34,7 @@ pub struct GetRequest {
 }
 
 impl GetRequest {
-    /// Asks the first replicas. The caller follows with [`Self::on_read_progress`], because the
+    /// Asks the first replicas. The caller follows with [`Self::check_quorum`], because the
     /// record cache may already have answered.
     pub fn start(
         op: OpId,
@@ -96,6 +96,12 @@ impl GetRequest {
     pub fn on_read_progress(&mut self, cx: &mut Context) -> Status {
         if !self.has_replied() {
             self.read.ask_enough(cx);
+        }
+        self.check_quorum(cx)
+    }
+
+    pub fn check_quorum(&mut self, cx: &mut Context) -> Status {
+        if !self.has_replied() {
             match self.read.progress() {
                 ReadProgress::Quorum if self.write_back.is_some() => {}
                 ReadProgress::Quorum if self.needs_write_back() => {

@@ -218,8 +218,14 @@ impl PutRequest {
     }
 
     pub fn on_read_progress(&mut self, cx: &mut Context) -> Status {
-        let Stage::Reading(read) = &mut self.stage else { return Status::Running };
-        read.ask_enough(cx);
+        if let Stage::Reading(read) = &mut self.stage {
+            read.ask_enough(cx);
+        }
+        self.check_quorum(cx)
+    }
+
+    fn check_quorum(&mut self, cx: &mut Context) -> Status {
+        let Stage::Reading(read) = &self.stage else { return Status::Running };
         match read.progress() {
             ReadProgress::Waiting => Status::Running,
             ReadProgress::Exhausted if self.read_policy.required => {
@@ -413,7 +419,7 @@ impl PutRequest {
         let delay = read.hedge_delay(cx).min(half).max(cx.env.config.tuning.hedge_min);
         self.timer.reset(now.after_micros(delay), &mut cx.env);
         self.stage = Stage::Reading(read);
-        self.on_read_progress(cx)
+        self.check_quorum(cx)
     }
 
     /// Ends the read, if any. A replica then waits for its local copy; any other node has none.

@@ -92,7 +92,7 @@ impl Coordinator {
         };
         let op = self.next_op();
         let mut get = Box::new(GetRequest::start(op, origin, route, request, deadline, trace, cx));
-        let status = get.on_read_progress(cx);
+        let status = get.check_quorum(cx);
         self.insert(op, Request::Get(get), status, cx);
     }
 
