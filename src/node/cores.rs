@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::handle::{NodeHandle, Reports};
-use super::host::DataCore;
 use super::run::{Services, run};
 use super::start::{Cores, Start};
 use crate::api::backend::MemberStatus;
@@ -20,9 +19,8 @@ use crate::protocol::control::{
 use crate::protocol::defect::Defect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::placement::Placement;
-use crate::protocol::step::{Effect, Input, RepairReport, Stats};
-use crate::protocol::worker::{RegisterStats, Worker, WorkerConfig, WorkerEffect, WorkerInput};
-use crate::types::{Mono, NodeId, NodeName, Now, Partition, Wall};
+use crate::protocol::worker::{Worker, WorkerConfig};
+use crate::types::{Mono, NodeId, Now, Wall};
 use crate::{api, http, redis};
 
 /// Runs one node as the configuration says, until `shutdown` or until it fails: see [`run`].
@@ -106,44 +104,6 @@ pub(crate) fn seeded_defect() -> Option<Defect> {
     let found =
         Defect::ALL.into_iter().find(|defect| format!("{defect:?}").eq_ignore_ascii_case(&name));
     Some(found.unwrap_or_else(|| panic!("there is no defect `{name}`")))
-}
-
-impl DataCore for Worker {
-    fn step(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) {
-        Worker::step(self, now, input, out);
-    }
-
-    fn handle(&mut self, now: Now, input: WorkerInput, out: &mut Vec<WorkerEffect>) {
-        Worker::handle(self, now, input, out);
-    }
-
-    fn next_timer(&self) -> Option<Mono> {
-        Worker::next_timer(self)
-    }
-
-    fn serves(&self) -> bool {
-        Worker::serves(self)
-    }
-
-    fn stats(&self) -> Stats {
-        Worker::stats(self)
-    }
-
-    fn repair_report(&mut self) -> RepairReport {
-        Worker::repair_report(self)
-    }
-
-    fn register_stats(&self) -> RegisterStats {
-        Worker::register_stats(self)
-    }
-
-    fn hints_by_target(&self) -> Vec<(NodeName, u64, u64)> {
-        self.hint_usage()
-    }
-
-    fn rebuilding_partitions(&self) -> Vec<Partition> {
-        self.incomplete_partitions()
-    }
 }
 
 impl ControlCore for Control {

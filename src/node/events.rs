@@ -1,48 +1,48 @@
 //! Log lines for the events that workers report.
 
-use crate::protocol::step::Event;
+use crate::protocol::worker::WorkerEvent;
 use crate::types::NodeId;
 
 /// Logs one event. `name_of` gives the name of a peer.
-pub(super) fn log(event: &Event, name_of: impl Fn(NodeId) -> String) {
+pub(super) fn log(event: &WorkerEvent, name_of: impl Fn(NodeId) -> String) {
     match event {
-        Event::RecordLost(partition, key) => {
+        WorkerEvent::RecordLost(partition, key) => {
             tracing::error!(%partition, ?key, "a stored record is corrupt; rebuilding it");
         }
-        Event::RecordRebuilt(partition, key) => {
+        WorkerEvent::RecordRebuilt(partition, key) => {
             tracing::warn!(%partition, ?key, "rebuilt a corrupt record from the other replicas");
         }
-        Event::TenureEnded(partition, why) => {
+        WorkerEvent::TenureEnded(partition, why) => {
             tracing::debug!(%partition, why, "started a new actor epoch");
         }
-        Event::PassedAgain(_) => {
+        WorkerEvent::PassedAgain(_) => {
             tracing::debug!("forwarding a write again: the first replica is gone");
         }
-        // The client is told.
-        Event::WriteUnchecked(_) | Event::ScanIncomplete(_) => {}
-        Event::HintUnknown { from, name, target } => {
+        WorkerEvent::HintUnknown { from, name, target } => {
             let peer = name.as_ref().map_or_else(|| from.to_string(), ToString::to_string);
             tracing::warn!(peer, %target, "a peer sent a hint for a node that is not a member");
         }
-        Event::HintsFull => tracing::warn!(
+        WorkerEvent::HintsFull => tracing::warn!(
             "hint storage is full (hints.max_bytes); writes that need a sloppy quorum may \
              fail until the unavailable replicas return"
         ),
-        Event::ReplayStarted(target) => tracing::info!(peer = name_of(*target), "replaying hints"),
-        Event::ReplayDone(target, delivered) => {
+        WorkerEvent::ReplayStarted(target) => {
+            tracing::info!(peer = name_of(*target), "replaying hints")
+        }
+        WorkerEvent::ReplayDone(target, delivered) => {
             tracing::info!(peer = name_of(*target), delivered, "hinted handoff is complete");
         }
-        Event::Mended(peer, records) => {
+        WorkerEvent::Mended(peer, records) => {
             let peer = name_of(*peer);
             tracing::debug!(peer, records, "anti-entropy exchanged records");
         }
-        Event::PartitionRebuilt(partition, left) => {
+        WorkerEvent::PartitionRebuilt(partition, left) => {
             tracing::debug!(%partition, left, "rebuilt a lost partition");
             if *left == 0 {
                 tracing::info!("rebuilt all lost partitions from the other replicas");
             }
         }
-        Event::RecordRefused(peer, what) => {
+        WorkerEvent::RecordRefused(peer, what) => {
             let peer = name_of(*peer);
             tracing::warn!(
                 peer,
@@ -51,33 +51,33 @@ pub(super) fn log(event: &Event, name_of: impl Fn(NodeId) -> String) {
                  counted but not logged"
             );
         }
-        Event::SyncRefused(peer, why) => {
+        WorkerEvent::SyncRefused(peer, why) => {
             let peer = name_of(*peer);
             tracing::warn!(peer, why, "anti-entropy aborted: invalid message from the peer");
         }
-        Event::SyncStopped(peer, why) => {
+        WorkerEvent::SyncStopped(peer, why) => {
             let peer = name_of(*peer);
             tracing::info!(peer, why, "anti-entropy was interrupted and will be retried");
         }
-        Event::TreeRebuilt(partition) => {
+        WorkerEvent::TreeRebuilt(partition) => {
             tracing::warn!(%partition, "rebuilt a Merkle tree that did not match the data");
         }
-        Event::RoundOver(partition, records) => {
+        WorkerEvent::RoundOver(partition, records) => {
             tracing::debug!(%partition, records, "tombstone GC finished on all members");
         }
-        Event::RoundWaits(partition, members) => {
+        WorkerEvent::RoundWaits(partition, members) => {
             tracing::warn!(%partition, ?members, "tombstone GC is waiting for these members");
         }
-        Event::CaughtUp(partition) => tracing::info!(
+        WorkerEvent::CaughtUp(partition) => tracing::info!(
             %partition,
             "this replica missed a tombstone GC round; it has caught up and is being rebuilt"
         ),
-        Event::KeptAll(partition) => tracing::warn!(
+        WorkerEvent::KeptAll(partition) => tracing::warn!(
             %partition,
             "this replica missed a tombstone GC round whose contents are no longer known; its \
              data is kept, so a deleted value may reappear"
         ),
-        Event::SetAside(partition) => tracing::error!(
+        WorkerEvent::SetAside(partition) => tracing::error!(
             %partition,
             "this replica missed tombstone GC rounds that no other replica remembers; its \
              copy of the partition is quarantined"

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::availability;
 use super::collector::{self, Collector, LocalNode};
 use super::disk_watch::{self, DiskWatch, STUCK_AFTER};
-use super::host::DataCore;
+use super::hosted::HostedWorker;
 use super::metrics::{self, Meters, OldestHint};
 use super::readiness::{self, MajorityLatch};
 use super::vitals;
@@ -34,8 +34,8 @@ use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::{Placement, View};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{self, RegisterError, RegisterResult};
-use crate::protocol::scan::{ProbeQuery, ScanQuery};
-use crate::protocol::step::{Input, MergedPage, ReadFailed};
+use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
+use crate::protocol::step::{MergedPage, ReadFailed};
 use crate::protocol::worker::inspect::Inspection;
 use crate::security::Security;
 use crate::store::{Beat, Store};
@@ -137,7 +137,7 @@ impl<W, K> Clone for NodeHandle<W, K> {
     }
 }
 
-impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
+impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
     pub(super) fn new(
         settings: Settings,
         security: Option<Security>,
@@ -239,7 +239,7 @@ impl<W: DataCore, K: ControlCore + Reports> NodeHandle<W, K> {
     }
 }
 
-impl<W: DataCore, K: ControlCore + Reports> LocalNode for NodeHandle<W, K> {
+impl<W: HostedWorker, K: ControlCore + Reports> LocalNode for NodeHandle<W, K> {
     fn id(&self) -> NodeId {
         self.0.node.me
     }
@@ -265,7 +265,7 @@ impl<W: DataCore, K: ControlCore + Reports> LocalNode for NodeHandle<W, K> {
     }
 }
 
-impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
+impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
     async fn run(&self, op: Op, timeout: Duration, trace: Option<TraceContext>) -> Outcome {
         self.0.node.host.run(op, micros(timeout), trace).await
     }
@@ -361,15 +361,9 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         consistency: Consistency,
         timeout: Duration,
     ) -> Result<(MergedPage, bool), Failure> {
-        let input = |ticket, deadline| Input::PartialScanPage {
-            ticket,
-            partition,
-            after,
-            bytes_max,
-            consistency,
-            deadline,
-        };
-        self.0.node.host.page(partition, micros(timeout), input).await
+        let (partial, filter) = (true, ScanFilter::default());
+        let query = ScanQuery { partition, after, bytes_max, consistency, partial, filter };
+        self.0.node.host.page(query, micros(timeout)).await
     }
 
     async fn scan_filtered(
@@ -377,9 +371,7 @@ impl<W: DataCore, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         query: ScanQuery,
         timeout: Duration,
     ) -> Result<(MergedPage, bool), Failure> {
-        let partition = query.partition;
-        let input = |ticket, deadline| Input::FilteredScanPage { ticket, query, deadline };
-        self.0.node.host.page(partition, micros(timeout), input).await
+        self.0.node.host.page(query, micros(timeout)).await
     }
 
     async fn empty_partitions(&self, query: ProbeQuery, timeout: Duration) -> Vec<Partition> {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::handle::{NodeHandle, Reports};
-use super::host::DataCore;
+use super::hosted::HostedWorker;
 use crate::api::backend::Backend;
 use crate::gossip::ControlCore;
 
@@ -28,7 +28,7 @@ const REST_FACTOR: u32 = 50;
 /// Looks until `end`.
 pub(super) async fn watch<W, K>(handle: NodeHandle<W, K>, end: CancellationToken)
 where
-    W: DataCore,
+    W: HostedWorker,
     K: ControlCore + Reports,
 {
     loop {

@@ -30,71 +30,30 @@ use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 
 use self::turn::{State, Turn, Waiter, Wakeups};
+pub use super::compat::DataCore;
 use super::ending::Ending;
+use super::hosted::HostedWorker;
 use super::readers::Readers;
 use crate::api::backend::Reply;
 use crate::config::budget::Threads;
 use crate::gossip::{Mailbox, SystemClock};
 use crate::peers::quiet::Quiet;
 use crate::peers::{Peers, Wake};
-use crate::protocol::message::{Envelope, Packet};
+use crate::protocol::message::Packet;
 use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progresses;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Refusal, RegisterError, RegisterResult, Request};
-use crate::protocol::scan::ProbeQuery;
+use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
 use crate::protocol::step::{
-    Change, Conditions, Effect, Input, MergedPage, Reach, ReadFailed, RepairReport, Space, Stats,
-    Ticket, Token,
+    Change, Conditions, MergedPage, Reach, ReadFailed, RepairReport, Space, Stats, Ticket, Token,
 };
-use crate::protocol::worker::{RegisterStats, WorkerEffect, WorkerInput};
+use crate::protocol::worker::{RegisterStats, WorkerInput};
 use crate::store::{Store, StoreError};
 use crate::sync::lock;
 use crate::telemetry::Traces;
-use crate::types::{CommitNumber, Mono, NodeId, NodeName, Now, Partition, Stamp, TraceContext};
-
-/// What the host needs of a worker.
-pub trait DataCore: Send + 'static {
-    /// Takes one input.
-    fn step(&mut self, now: Now, input: Input, out: &mut Vec<Effect>);
-
-    /// Like [`DataCore::step`], for all inputs and effects. By default, only released inputs are taken.
-    fn handle(&mut self, now: Now, input: WorkerInput, out: &mut Vec<WorkerEffect>) {
-        let mut effects = Vec::new();
-        if let WorkerInput::Released(input) = input {
-            self.step(now, input, &mut effects);
-        }
-        out.extend(effects.into_iter().map(WorkerEffect::from));
-    }
-
-    /// When to step with [`Input::Tick`] at the latest.
-    fn next_timer(&self) -> Option<Mono>;
-
-    /// Whether it has read what it must know, and serves.
-    fn serves(&self) -> bool;
-
-    /// What it has done.
-    fn stats(&self) -> Stats;
-
-    /// How whole its copies are.
-    fn repair_report(&mut self) -> RepairReport;
-
-    /// What it has done for registers.
-    fn register_stats(&self) -> RegisterStats {
-        RegisterStats::default()
-    }
-
-    /// The number and the bytes of its hints for each target that has any.
-    fn hints_by_target(&self) -> Vec<(NodeName, u64, u64)> {
-        Vec::new()
-    }
-
-    /// The partitions in which its copy of some key may be incomplete.
-    fn rebuilding_partitions(&self) -> Vec<Partition> {
-        Vec::new()
-    }
-}
+use crate::types::{CommitNumber, Mono, NodeId, NodeName, Partition, Stamp, TraceContext};
 
 /// What the host needs of the committer.
 pub trait Commits: Send + Sync + 'static {
@@ -164,14 +123,14 @@ struct Slot<C> {
     /// Its next timer, in microseconds; the maximum if it has none.
     next: AtomicU64,
     /// Answers of the readers. While there are any, a task is about to deliver them.
-    read: Mutex<Vec<Input>>,
+    read: Mutex<Vec<WorkerInput>>,
 }
 
 const NEVER: u64 = u64::MAX;
 /// Ops of a batch that a worker begins in one turn: few milliseconds, in which others wait.
 const OPS_A_TURN: usize = 128;
 
-impl<C: DataCore> Host<C> {
+impl<C: HostedWorker> Host<C> {
     /// A host of these workers; worker i owns the partitions whose `worker(len)` is i.
     ///
     /// # Panics
@@ -230,7 +189,7 @@ impl<C: DataCore> Host<C> {
                 let Some((op, answer)) = request.take_if(|_| !again) else { return };
                 let deadline = turn.now.mono.after_micros(timeout_micros);
                 let ticket = turn.state.expect(Waiter::Op(answer));
-                turn.input(Input::Client { ticket, op, deadline, trace });
+                turn.input(WorkerInput::Client { ticket, op, deadline, trace });
             });
             if !again {
                 break;
@@ -310,7 +269,7 @@ impl<C: DataCore> Host<C> {
                 let deadline = turn.now.mono.after_micros(timeout_micros);
                 for (op, answer) in some {
                     let ticket = turn.state.expect(Waiter::Op(answer));
-                    turn.input(Input::Client { ticket, op, deadline, trace });
+                    turn.input(WorkerInput::Client { ticket, op, deadline, trace });
                 }
             });
         }
@@ -364,30 +323,22 @@ impl<C: DataCore> Host<C> {
         consistency: Consistency,
         timeout_micros: u64,
     ) -> Result<MergedPage, Failure> {
-        let input = |ticket, deadline| Input::ScanPage {
-            ticket,
-            partition,
-            after,
-            bytes_max,
-            consistency,
-            deadline,
-        };
-        Ok(self.page(partition, timeout_micros, input).await?.0)
+        let (partial, filter) = (false, ScanFilter::default());
+        let query = ScanQuery { partition, after, bytes_max, consistency, partial, filter };
+        Ok(self.page(query, timeout_micros).await?.0)
     }
 
-    /// Gives a partition's worker the scan that `input` makes of a ticket and a deadline. Returns the
-    /// page, and whether R replicas contributed to it.
+    /// Returns a page, and whether R replicas contributed to it.
     pub(super) async fn page(
         &self,
-        partition: Partition,
+        query: ScanQuery,
         timeout_micros: u64,
-        input: impl FnOnce(Ticket, Mono) -> Input,
     ) -> Result<(MergedPage, bool), Failure> {
         let (answer, answered) = oneshot::channel();
-        self.turn(self.index(partition), |turn| {
+        self.turn(self.index(query.partition), |turn| {
             let deadline = turn.now.mono.after_micros(timeout_micros);
             let ticket = turn.state.expect(Waiter::Scan(answer));
-            turn.input(input(ticket, deadline));
+            turn.input(WorkerInput::ScanPage { ticket, query, deadline });
         });
         answered.await.unwrap_or_else(|_| Err(cut_off(false)))
     }
@@ -399,7 +350,7 @@ impl<C: DataCore> Host<C> {
             self.turn(index, |turn| {
                 let deadline = turn.now.mono.after_micros(timeout_micros);
                 let ticket = turn.state.expect(Waiter::Probe(answer));
-                turn.input(Input::PrefixProbe { ticket, query: query.clone(), deadline });
+                turn.input(WorkerInput::PrefixProbe { ticket, query: query.clone(), deadline });
             });
             answered
         };
@@ -412,13 +363,6 @@ impl<C: DataCore> Host<C> {
     }
 
     /// Hands over the data messages of one peer; others are left in `batch`.
-    pub fn messages(&self, batch: &mut Vec<Envelope>) {
-        let mut packets = batch.drain(..).map(Packet::from).collect();
-        self.packets(&mut packets);
-        batch.extend(packets.into_iter().filter_map(Packet::into_envelope));
-    }
-
-    /// Like [`Self::messages`], for all kinds of messages.
     pub(crate) fn packets(&self, batch: &mut Vec<Packet>) {
         let (mut rest, mut others) = (batch.drain(..), Vec::new());
         let next_worker =
@@ -440,9 +384,9 @@ impl<C: DataCore> Host<C> {
         batch.append(&mut others);
     }
 
-    /// Reports about one worker's commits, in their order.
-    pub fn committed(&self, worker: usize, reports: impl IntoIterator<Item = Input>) {
-        self.turn(worker, |turn| reports.into_iter().for_each(|report| turn.input(report)));
+    /// Gives one worker these inputs in one turn.
+    pub(super) fn feed(&self, worker: usize, inputs: impl IntoIterator<Item = WorkerInput>) {
+        self.turn(worker, |turn| inputs.into_iter().for_each(|input| turn.input(input)));
     }
 
     /// Tells every worker what the cluster is now.
@@ -454,7 +398,7 @@ impl<C: DataCore> Host<C> {
         let tag = view.newest().tag();
         self.each_turn(|turn| {
             turn.state.placement = tag;
-            turn.input(Input::View(view.clone()));
+            turn.input(WorkerInput::View(view.clone()));
         });
     }
 
@@ -468,7 +412,7 @@ impl<C: DataCore> Host<C> {
 
     /// Tells every worker whether a peer can be reached.
     pub fn set_reachability(&self, peer: NodeId, reach: Reach) {
-        self.each_turn(|turn| turn.input(Input::Reachability(peer, reach)));
+        self.each_turn(|turn| turn.input(WorkerInput::Reachability(peer, reach)));
     }
 
     /// Tells every worker of a new connection with a peer.
@@ -480,7 +424,7 @@ impl<C: DataCore> Host<C> {
     pub fn set_conditions(&self, conditions: Conditions) {
         self.each_turn(|turn| {
             turn.state.confirmed = conditions.confirmed;
-            turn.input(Input::Conditions(conditions));
+            turn.input(WorkerInput::Conditions(conditions));
         });
     }
 
@@ -519,13 +463,13 @@ impl<C: DataCore> Host<C> {
         sum
     }
 
-    /// [`DataCore::hints_by_target`] of every worker. A target can appear once for each.
+    /// [`HostedWorker::hints_by_target`] of every worker. A target can appear once for each.
     pub(super) fn hints_by_target(&self) -> Vec<(NodeName, u64, u64)> {
         let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
         states.flat_map(|state| state.core.hints_by_target()).collect()
     }
 
-    /// [`DataCore::rebuilding_partitions`] of every worker.
+    /// [`HostedWorker::rebuilding_partitions`] of every worker.
     pub(super) fn rebuilding_partitions(&self) -> Vec<Partition> {
         let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
         states.flat_map(|state| state.core.rebuilding_partitions()).collect()
@@ -571,7 +515,7 @@ impl<C: DataCore> Host<C> {
             let now = clock.mono();
             for index in 0..self.0.workers.len() {
                 if self.0.workers[index].next.load(Ordering::SeqCst) <= now.0 {
-                    self.turn(index, |turn| turn.input(Input::Tick));
+                    self.turn(index, |turn| turn.input(WorkerInput::Tick));
                 }
             }
         }
@@ -648,7 +592,7 @@ impl<C: DataCore> Host<C> {
         let Ok(found) = catch_unwind(AssertUnwindSafe(|| around.store.get(space, key))) else {
             return around.ending.defect("a read of the store has panicked");
         };
-        let answer = Input::ReadDone(token, found.map_err(|error| self.read_failed(&error)));
+        let answer = WorkerInput::ReadDone(token, found.map_err(|error| self.read_failed(&error)));
         let mut answers = lock(&self.0.workers[index].read);
         answers.push(answer);
         if answers.len() == 1 {

@@ -22,6 +22,7 @@ mod capture_tests;
 #[cfg(test)]
 mod cluster_tests;
 mod collector;
+mod compat;
 mod cores;
 mod directory_watch;
 mod disk_watch;
@@ -32,6 +33,7 @@ mod hint_age;
 pub mod host;
 #[cfg(test)]
 mod host_tests;
+mod hosted;
 mod inspect;
 mod inspect_register;
 mod membership_log;

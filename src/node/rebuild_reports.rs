@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::collector;
 use super::handle::{NodeHandle, Reports};
-use super::host::DataCore;
+use super::hosted::HostedWorker;
 use crate::gossip::ControlCore;
 use crate::health::in_sync_without;
 use crate::proto::CollectRequest;
@@ -13,7 +13,7 @@ use crate::proto::CollectRequest;
 const POLL_EVERY: Duration = Duration::from_millis(500);
 
 /// Runs until the node is ready.
-pub(super) async fn collect<W: DataCore, K: ControlCore + Reports>(handle: NodeHandle<W, K>) {
+pub(super) async fn collect<W: HostedWorker, K: ControlCore + Reports>(handle: NodeHandle<W, K>) {
     while handle.not_ready().is_some() {
         if handle.core().needs_rebuild_reports() {
             let view = collector::view(&handle, CollectRequest::default(), None).await;

@@ -16,7 +16,7 @@ use super::disk_watch;
 use super::ending::{ComesBack, Ending, Failed};
 use super::handle::{NodeHandle, Reports};
 use super::hint_age;
-use super::host::DataCore;
+use super::hosted::HostedWorker;
 use super::ports::{PortError, Reserved, ReservedPort};
 use super::readiness;
 use super::rebuild_reports;
@@ -200,7 +200,7 @@ async fn live<C: Cores>(
 }
 
 /// A failure ends the node.
-fn serve_redis<W: DataCore, K: ControlCore + Reports>(
+fn serve_redis<W: HostedWorker, K: ControlCore + Reports>(
     port: ReservedPort,
     node: &Node<W, K>,
     settings: &Settings,
@@ -211,7 +211,7 @@ fn serve_redis<W: DataCore, K: ControlCore + Reports>(
 }
 
 /// Waits until the node is told to stop, has left or must not go on, and then for the requests under way.
-async fn until_told<W: DataCore, K: ControlCore + Reports>(
+async fn until_told<W: HostedWorker, K: ControlCore + Reports>(
     node: &Node<W, K>,
     redis: Option<redis::Server>,
     shutdown: impl Future<Output = ()>,
@@ -240,7 +240,7 @@ async fn until_told<W: DataCore, K: ControlCore + Reports>(
 
 /// Stops the node on a new thread. A disk that hangs must not keep the process from ending, and
 /// hung scans may occupy the whole blocking pool.
-async fn stop<W: DataCore, K: ControlCore + Reports>(node: Node<W, K>) {
+async fn stop<W: HostedWorker, K: ControlCore + Reports>(node: Node<W, K>) {
     let (ending, (done, stopped)) = (node.ending().clone(), oneshot::channel());
     let thread = std::thread::Builder::new().name("stop".into()).spawn(move || {
         node.stop();
@@ -256,7 +256,7 @@ async fn stop<W: DataCore, K: ControlCore + Reports>(node: Node<W, K>) {
     }
 }
 
-async fn tidy_store<W: DataCore, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
+async fn tidy_store<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
     loop {
         let handle = handle.clone();
         // What has panicked there is tried again.
@@ -266,7 +266,7 @@ async fn tidy_store<W: DataCore, K: ControlCore + Reports>(handle: &NodeHandle<W
 }
 
 /// Ends the node if its disk hangs: the process, if the data path waits for the disk, too, and hears of nothing.
-async fn watch_disk<W: DataCore, K: ControlCore + Reports>(
+async fn watch_disk<W: HostedWorker, K: ControlCore + Reports>(
     handle: &NodeHandle<W, K>,
     ending: &Ending,
 ) {
@@ -281,7 +281,7 @@ async fn watch_disk<W: DataCore, K: ControlCore + Reports>(
 }
 
 /// Waits until no request is under way, but not for long.
-async fn drained<W: DataCore, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
+async fn drained<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
     let start = Instant::now();
     loop {
         // The workers have yet to hear of it when this begins.

@@ -28,11 +28,11 @@ use std::time::Duration;
 use opentelemetry::trace::SpanKind;
 
 use self::tables::{Call, Calls, ENTRIES_MAX, Recent};
-use crate::protocol::message::{CallId, DataMessage, PassAnswer, WriteAnswer};
+use crate::protocol::message::{CallId, PassAnswer, PeerMessage, WriteAnswer};
 use crate::protocol::placement::View;
 use crate::protocol::record::Sealed;
-use crate::protocol::step::{Change, CommitId, Input, Reach, Space};
-use crate::protocol::worker::RecordId;
+use crate::protocol::step::{Change, CommitId, Reach, Space};
+use crate::protocol::worker::{RecordId, WorkerInput};
 use crate::telemetry::{OpenSpan, Origin, Traces};
 use crate::types::{Mono, NodeId, Partition, RecordHash, TraceContext};
 
@@ -96,8 +96,11 @@ impl Spans {
         from: NodeId,
         trace: Option<TraceContext>,
         partition: Partition,
-        message: &DataMessage,
+        message: &PeerMessage,
     ) -> Option<TraceContext> {
+        if let PeerMessage::Register(message) = message {
+            return self.received_register(now, from, trace, partition, message);
+        }
         if !self.traces.are_on() {
             return trace;
         }
@@ -108,11 +111,11 @@ impl Spans {
                 self.describe_call(&mut span, from, partition);
                 let own = span.context();
                 let mut deadline = self.default_deadline(now);
-                if let DataMessage::Pass(pass) = message {
+                if let PeerMessage::Pass(pass) = message {
                     self.requests
                         .insert(own.span, Request { deadline: pass.deadline, is_read: false });
                     deadline = self.earliest_deadline(pass.deadline.max(now));
-                } else if let DataMessage::Write(write) = message {
+                } else if let PeerMessage::Write(write) = message {
                     if let Some(target) = &write.hint_for {
                         span.tell(HINT_TARGET, target.to_string());
                         self.written.insert(write.record.hash(), own);
@@ -130,7 +133,7 @@ impl Spans {
                 if let Some(call) = self.asked.close(call) {
                     self.current = call.within;
                     if call.within.is_none()
-                        && let DataMessage::WriteReply(_, WriteAnswer::Stored(hash)) = message
+                        && let PeerMessage::WriteReply(_, WriteAnswer::Stored(hash)) = message
                     {
                         self.hinted.remove(*hash);
                     }
@@ -149,8 +152,11 @@ impl Spans {
         to: NodeId,
         trace: Option<TraceContext>,
         partition: Partition,
-        message: &DataMessage,
+        message: &PeerMessage,
     ) -> Option<TraceContext> {
+        if let PeerMessage::Register(message) = message {
+            return self.sent_register(now, to, trace, partition, message);
+        }
         if !self.traces.are_on() {
             // A client may have set the bit.
             return trace.map(|trace| with_repair_flag(trace, false));
@@ -160,7 +166,7 @@ impl Spans {
                 let mut span = self.begin_call(name, Origin::Within(within), to, partition)?;
                 let request = self.requests.get(within.span);
                 let mut is_repair = false;
-                if let DataMessage::Write(write) = message {
+                if let PeerMessage::Write(write) = message {
                     self.written.insert(write.record.hash(), within);
                     if let Some(target) = &write.hint_for {
                         span.tell(HINT_TARGET, target.to_string());
@@ -195,22 +201,25 @@ impl Spans {
     }
 
     /// The core is about to get an input.
-    pub(super) fn before(&mut self, now: Mono, input: &Input) {
+    pub(super) fn before(&mut self, now: Mono, input: &WorkerInput) {
         if !self.traces.are_on() {
             return;
         }
         match input {
-            Input::Client { trace: Some(trace), op, deadline, .. } if trace.is_sampled() => {
+            WorkerInput::Client { trace: Some(trace), op, deadline, .. } if trace.is_sampled() => {
                 self.current = Some(*trace);
                 let is_read = !op.action.is_write();
                 self.requests.insert(trace.span, Request { deadline: *deadline, is_read });
             }
-            Input::Committed(through) => {
+            WorkerInput::Register { trace, .. } => {
+                self.current = trace.filter(TraceContext::is_sampled);
+            }
+            WorkerInput::Committed(through) => {
                 while self.commits.front().is_some_and(|(id, _)| id <= through) {
                     self.commits.pop_front();
                 }
             }
-            Input::Refused(refused) => self.commits.retain_mut(|(id, span)| {
+            WorkerInput::Refused(refused) => self.commits.retain_mut(|(id, span)| {
                 if id == refused {
                     span.tell("error.type", "refused");
                     span.fail("refused");
@@ -218,7 +227,7 @@ impl Spans {
                 id != refused
             }),
             // A peer that is only silent can still answer in time.
-            Input::Reachability(peer, Reach::Away) => {
+            WorkerInput::Reachability(peer, Reach::Away) => {
                 for call in self.asked.close_all_of(*peer) {
                     let name = self.name(*peer);
                     let why =
@@ -226,8 +235,8 @@ impl Spans {
                     call.fail("unreachable", why);
                 }
             }
-            Input::View(view) => self.view = Some(view.clone()),
-            Input::Tick => self.expire(now),
+            WorkerInput::View(view) => self.view = Some(view.clone()),
+            WorkerInput::Tick => self.expire(now),
             _ => {}
         }
     }
@@ -237,7 +246,7 @@ impl Spans {
         self.current = None;
     }
 
-    /// When the worker must get [`Input::Tick`] so that an unanswered span ends on time.
+    /// When the worker must get [`WorkerInput::Tick`] so that an unanswered span ends on time.
     pub(super) fn next_deadline(&self) -> Option<Mono> {
         self.asked.next_deadline().into_iter().chain(self.serving.next_deadline()).min()
     }
@@ -316,8 +325,8 @@ impl Spans {
     }
 
     /// The write whose hint this message replays, if it is known.
-    fn replayed(&self, message: &DataMessage) -> Option<TraceContext> {
-        let DataMessage::Write(write) = message else { return None };
+    fn replayed(&self, message: &PeerMessage) -> Option<TraceContext> {
+        let PeerMessage::Write(write) = message else { return None };
         if self.hinted.is_empty() || !write.from_hint {
             return None;
         }
@@ -366,32 +375,33 @@ fn with_repair_flag(trace: TraceContext, is_repair: bool) -> TraceContext {
     TraceContext { flags: (trace.flags & !READ_REPAIR_FLAG) | flag, ..trace }
 }
 
-fn part(message: &DataMessage) -> Part {
+fn part(message: &PeerMessage) -> Part {
     match message {
-        DataMessage::Read(request) | DataMessage::ReadDigest(request) => {
+        PeerMessage::Read(request) | PeerMessage::ReadDigest(request) => {
             Part::Question("peer read", request.call)
         }
-        DataMessage::Write(request) if request.hint_for.is_some() => {
+        PeerMessage::Write(request) if request.hint_for.is_some() => {
             Part::Question("peer keep hint", request.call)
         }
-        DataMessage::Write(request) => Part::Question("peer write", request.call),
-        DataMessage::Pass(pass) => Part::Question("peer coordinate", pass.call),
-        DataMessage::ReadReply(call, ..) => Part::Answer(*call, true),
-        DataMessage::WriteReply(call, answer) => {
+        PeerMessage::Write(request) => Part::Question("peer write", request.call),
+        PeerMessage::Pass(pass) => Part::Question("peer coordinate", pass.call),
+        PeerMessage::ReadReply(call, ..) => Part::Answer(*call, true),
+        PeerMessage::WriteReply(call, answer) => {
             Part::Answer(*call, matches!(answer, WriteAnswer::Stored(_)))
         }
-        DataMessage::PassReply(call, answer) => {
+        PeerMessage::PassReply(call, answer) => {
             Part::Answer(*call, matches!(answer, PassAnswer::Ended(_) | PassAnswer::Unchecked(_)))
         }
-        DataMessage::OpenSession(_)
-        | DataMessage::Session(_)
-        | DataMessage::Scan(_)
-        | DataMessage::ScanReply(..)
-        | DataMessage::FilteredScan(..)
-        | DataMessage::Probe(..)
-        | DataMessage::ProbeReply(..)
-        | DataMessage::Sync(..)
-        | DataMessage::SyncReply(..)
-        | DataMessage::Round(_) => Part::Other,
+        PeerMessage::OpenSession(_)
+        | PeerMessage::Session(_)
+        | PeerMessage::Scan(_)
+        | PeerMessage::ScanReply(..)
+        | PeerMessage::FilteredScan(..)
+        | PeerMessage::Probe(..)
+        | PeerMessage::ProbeReply(..)
+        | PeerMessage::Sync(..)
+        | PeerMessage::SyncReply(..)
+        | PeerMessage::Round(_)
+        | PeerMessage::Register(_) => Part::Other,
     }
 }

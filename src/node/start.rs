@@ -14,6 +14,7 @@ use super::directory_watch::DirectoryWatch;
 use super::ending::Ending;
 use super::handle::{Beats, NodeHandle, Reports};
 use super::host::{DataCore, Host, Surroundings};
+use super::hosted::HostedWorker;
 use super::orders::Orders;
 use super::watched_store::WatchedStore;
 use super::wires::{Completions, News, Switchboard, tell_news};
@@ -21,7 +22,7 @@ use super::write_window::WriteWindow;
 use crate::config::budget::Budget;
 use crate::config::{Seed as ConfiguredSeed, Settings, units};
 use crate::gossip::{ControlCore, Gossip, Mailbox, Options, Outlet, Seed, SystemClock};
-use crate::peers::{Inbox, Limits, Peers};
+use crate::peers::{Limits, Peers};
 use crate::protocol::control::{self, ControlInput, Identity};
 use crate::security::Security;
 use crate::store::{self, Begin, Committer, DataFolder, FjallStore, Loss, Opened, StoreOptions};
@@ -195,7 +196,7 @@ fn identity(Opened { folder, recovered, .. }: &Opened) -> Identity {
     }
 }
 
-impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
+impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
     /// Starts a node on the present runtime; the services are not started.
     ///
     /// # Errors
@@ -271,9 +272,9 @@ impl<W: DataCore, K: ControlCore + Reports> Node<W, K> {
         let note = note_cluster(switchboard.host.clone(), settings.clone());
         spawn(&tasks, &switchboard.ending, "the cluster's name", note);
 
-        let inbox: Arc<dyn Inbox> = switchboard.clone();
+        let inbox = Arc::downgrade(&switchboard);
         let listener = tokio::net::TcpListener::from_std(internal)?;
-        switchboard.peers.start(listener, Arc::downgrade(&inbox));
+        switchboard.peers.start_with(listener, Box::new(move || Some(inbox.upgrade()?)));
         let outlet: Arc<dyn Outlet> = switchboard.clone();
         let options = Options { socket: gossip, seeds: seeds(settings), clock };
         let (mail, sessions) = ((mailbox, letters), peers.sessions());
@@ -350,7 +351,7 @@ fn peers(budget: &Budget, runtime: tokio::runtime::Handle, security: Option<Secu
 }
 
 /// Starts everything that must go on until the node ends; the last one notes that its loop turns.
-fn spawn_tasks<W: DataCore, K: ControlCore>(
+fn spawn_tasks<W: HostedWorker, K: ControlCore>(
     tasks: &CancellationToken,
     switchboard: &Switchboard<W, K>,
     completions: &Arc<Completions>,
@@ -377,7 +378,7 @@ async fn keep_beat(clock: SystemClock, beat: Arc<AtomicU64>) {
 
 /// Once the cluster is founded, leaves its name beside the data, for `serve --check`. Nothing
 /// depends on it but what an operator is told.
-async fn note_cluster<W: DataCore>(host: Host<W>, settings: Settings) {
+async fn note_cluster<W: HostedWorker>(host: Host<W>, settings: Settings) {
     while host.view().is_none() {
         tokio::time::sleep(BEAT_EVERY).await;
     }

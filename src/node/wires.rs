@@ -18,16 +18,18 @@ use tokio::sync::{Notify, mpsc};
 
 use super::collector::Collector;
 use super::ending::Ending;
-use super::host::{Commits, DataCore, Host};
+use super::host::{Commits, Host};
+use super::hosted::HostedWorker;
 use super::membership_log::{MembershipLog, Timeline};
 use super::orders::Orders;
 use crate::gossip::{ControlCore, Mail, Mailbox, Outlet, SystemClock};
-use crate::peers::{Inbox, Peers};
+use crate::peers::{PacketInbox, Peers};
 use crate::protocol::control::{Agreed, ConnId, ControlInput, OrderId, Refusal};
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::{Body, Envelope, Message, Packet};
+use crate::protocol::message::{Body, Header, Packet};
 use crate::protocol::placement::View;
-use crate::protocol::step::{Change, CommitId, Conditions, Input, Reach};
+use crate::protocol::step::{Change, CommitId, Conditions, Reach};
+use crate::protocol::worker::WorkerInput;
 use crate::store::{Committer, Completion, NOTES, Submission};
 use crate::sync::lock;
 use crate::types::{CommitNumber, Mono, NodeId, Stamp};
@@ -100,25 +102,27 @@ impl Completions {
     }
 
     /// Hands the reports to the workers, for ever.
-    pub(super) async fn deliver<W: DataCore>(self: Arc<Self>, host: Host<W>) {
+    pub(super) async fn deliver<W: HostedWorker>(self: Arc<Self>, host: Host<W>) {
         let mut reports = Vec::new();
-        let mut of_workers: BTreeMap<usize, Vec<Input>> = BTreeMap::new();
+        let mut of_workers: BTreeMap<usize, Vec<WorkerInput>> = BTreeMap::new();
         loop {
             self.ready.notified().await;
             std::mem::swap(&mut *lock(&self.queue), &mut reports);
             for report in reports.drain(..) {
                 let (source, input) = match report {
                     Completion::Done { source, through } => {
-                        (source, Input::Committed(CommitId(through)))
+                        (source, WorkerInput::Committed(CommitId(through)))
                     }
-                    Completion::Refused { source, id } => (source, Input::Refused(CommitId(id))),
+                    Completion::Refused { source, id } => {
+                        (source, WorkerInput::Refused(CommitId(id)))
+                    }
                     Completion::Failed(_) => continue,
                 };
                 of_workers.entry(source as usize).or_default().push(input);
             }
             for (worker, inputs) in &mut of_workers {
                 if !inputs.is_empty() {
-                    host.committed(*worker, inputs.drain(..));
+                    host.feed(*worker, inputs.drain(..));
                 }
             }
         }
@@ -139,7 +143,7 @@ pub(super) enum News {
 }
 
 /// Hands news to the workers, for ever.
-pub(super) async fn tell_news<W: DataCore>(
+pub(super) async fn tell_news<W: HostedWorker>(
     host: Host<W>,
     mut news: mpsc::UnboundedReceiver<News>,
     timeline: Timeline,
@@ -221,16 +225,12 @@ pub(super) struct Switchboard<W, K> {
     pub(super) ending: Ending,
 }
 
-impl<W: DataCore, K: ControlCore> Inbox for Switchboard<W, K> {
-    fn messages(&self, from: NodeId, batch: &mut Vec<Envelope>) {
-        self.packets(from, &mut batch.drain(..).map(Packet::from).collect());
-    }
-
+impl<W: HostedWorker, K: ControlCore> PacketInbox for Switchboard<W, K> {
     fn packets(&self, from: NodeId, batch: &mut Vec<Packet>) {
         self.synced.note(from, batch);
         self.host.packets(batch);
         for packet in batch.drain(..) {
-            if let Body::Released(Message::Control(bytes)) = packet.body
+            if let Body::Control(bytes) = packet.body
                 && !self.collector.calls.receive(self, from, &bytes)
             {
                 self.mailbox.input(ControlInput::Message(from, bytes));
@@ -251,13 +251,13 @@ impl<W: DataCore, K: ControlCore> Inbox for Switchboard<W, K> {
     }
 }
 
-impl<W: DataCore, K: ControlCore> Outlet for Switchboard<W, K> {
+impl<W: HostedWorker, K: ControlCore> Outlet for Switchboard<W, K> {
     fn send(&self, to: NodeId, message: Bytes) {
         let placement = self.host.view().map(|view| view.newest().tag()).unwrap_or_default();
-        let (synced, message) = (self.committer.announced(), Message::Control(message));
-        let envelope =
-            Envelope { from: self.me, placement, synced, confirmed: false, trace: None, message };
-        if let Some(wake) = self.peers.send(to, &envelope) {
+        let synced = self.committer.announced();
+        let header = Header { from: self.me, placement, synced, confirmed: false, trace: None };
+        let packet = Packet { header, body: Body::Control(message) };
+        if let Some(wake) = self.peers.send_packet(to, &packet) {
             wake.wake();
         }
     }

@@ -6,21 +6,14 @@ use bytes::Bytes;
 
 use crate::protocol::codec::DecodeError;
 use crate::protocol::control::{ControlInput, hello_sender};
-use crate::protocol::message::{Envelope, Packet};
+use crate::protocol::message::Packet;
 use crate::types::{NodeId, NodeName};
 
 /// Where what comes over the streams goes.
-pub trait Inbox: Send + Sync + 'static {
+pub(crate) trait PacketInbox: Send + Sync + 'static {
     /// The messages of one read, in order, from one accepted peer. What is left in `batch` is
     /// dropped.
-    fn messages(&self, from: NodeId, batch: &mut Vec<Envelope>);
-
-    /// Like [`Inbox::messages`], for all kinds of messages. By default, those that no envelope can
-    /// hold are dropped.
-    #[doc(hidden)]
-    fn packets(&self, from: NodeId, batch: &mut Vec<Packet>) {
-        self.messages(from, &mut batch.drain(..).filter_map(Packet::into_envelope).collect());
-    }
+    fn packets(&self, from: NodeId, batch: &mut Vec<Packet>);
 
     /// News for the control core; must not be lost.
     fn control(&self, input: ControlInput);

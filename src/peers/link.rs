@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::counters::Counters;
 use super::frame::{self, Decoder, Frame, FrameError};
-use super::inbox::Inbox;
+use super::inbox::PacketInbox;
 use super::pool::Account;
 use super::queue::Queue;
 use crate::metrics::Limit;
@@ -332,7 +332,7 @@ impl ReadHalf {
         &mut self,
         link: &Link,
         peer: NodeId,
-        inbox: &dyn Inbox,
+        inbox: &dyn PacketInbox,
         counters: &Counters,
     ) -> Ended {
         self.decoder.trust();
@@ -362,7 +362,7 @@ impl ReadHalf {
         &mut self,
         peer: NodeId,
         batch: &mut Vec<Packet>,
-        inbox: &dyn Inbox,
+        inbox: &dyn PacketInbox,
         counters: &Counters,
     ) -> Result<(), Ended> {
         while let Some(frame) = self.decoder.next(&mut self.read)? {

@@ -28,6 +28,7 @@
 //! Batching needs no timer: whoever sends encodes into the queue of the stream, whose writer
 //! takes all of it at once and writes it in one go. While it writes, the next batch gathers.
 
+mod compat;
 #[cfg(test)]
 mod compat_tests;
 mod counters;
@@ -48,6 +49,7 @@ mod security_tests;
 #[cfg(test)]
 mod tests;
 
-pub use inbox::Inbox;
+pub use compat::Inbox;
+pub(crate) use inbox::PacketInbox;
 pub use link::Wake;
 pub use registry::{Limits, Peers, Report};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -16,13 +16,13 @@ use tokio_util::sync::CancellationToken;
 use super::counters::Counters;
 use super::frame::{self, FrameError};
 use super::handshakes::{Handshakes, Slot};
-use super::inbox::Inbox;
+use super::inbox::PacketInbox;
 use super::link::{self, Ended, Link, Presented, Queued, ReadHalf, Wake, Writer};
 use super::pool::Pool;
 use super::transport::{self, Socket, Tls};
 use crate::metrics::Limit;
 use crate::protocol::control::{ConnId, ControlInput};
-use crate::protocol::message::{Envelope, Packet};
+use crate::protocol::message::Packet;
 use crate::security::Security;
 use crate::security::gossip::{Session, Sessions, TlsPeer};
 use crate::types::NodeId;
@@ -102,6 +102,9 @@ struct Streams {
     dialling: BTreeMap<SocketAddr, CancellationToken>,
 }
 
+/// Returns the inbox without keeping it alive.
+type WeakInbox = Box<dyn Fn() -> Option<Arc<dyn PacketInbox>> + Send + Sync>;
+
 struct Inner {
     limits: Limits,
     pool: Arc<Pool>,
@@ -109,7 +112,7 @@ struct Inner {
     dials: Semaphore,
     counters: Arc<Counters>,
     /// Held by whoever holds the node: its end is the streams' end.
-    inbox: OnceLock<Weak<dyn Inbox>>,
+    inbox: OnceLock<WeakInbox>,
     runtime: tokio::runtime::Handle,
     streams: Mutex<Streams>,
     /// The stream to send on, for each peer that has one.
@@ -173,7 +176,7 @@ impl Peers {
     }
 
     /// Begins to take in streams. To be called once, before [`Self::connect`].
-    pub fn start(&self, listener: TcpListener, inbox: Weak<dyn Inbox>) {
+    pub(crate) fn start_with(&self, listener: TcpListener, inbox: WeakInbox) {
         assert!(self.0.inbox.set(inbox).is_ok(), "the streams are started once");
         self.0.runtime.spawn(self.clone().listen(listener).boxed());
         if let Some(sessions) = self.sessions() {
@@ -273,11 +276,6 @@ impl Peers {
     }
 
     /// Queues a message for a peer. The writer must be woken if this says so.
-    pub fn send(&self, to: NodeId, envelope: &Envelope) -> Option<Wake> {
-        self.send_packet(to, &envelope.clone().into())
-    }
-
-    /// Like [`Self::send`], for any message.
     pub(crate) fn send_packet(&self, to: NodeId, packet: &Packet) -> Option<Wake> {
         let routes = self.0.routes.read().unwrap_or_else(PoisonError::into_inner);
         let counters = &self.0.counters;
@@ -320,8 +318,8 @@ impl Peers {
         self.0.sessions.as_deref().map(Sessions::security)
     }
 
-    fn inbox(&self) -> Option<Arc<dyn Inbox>> {
-        self.0.inbox.get().and_then(Weak::upgrade)
+    fn inbox(&self) -> Option<Arc<dyn PacketInbox>> {
+        self.0.inbox.get().and_then(|upgrade| upgrade())
     }
 
     fn tell(&self, input: ControlInput) {
@@ -566,7 +564,7 @@ impl Peers {
         link: &Link,
         tls: Option<TlsPeer>,
         hello: Bytes,
-        inbox: &dyn Inbox,
+        inbox: &dyn PacketInbox,
     ) -> Result<Option<Session>, String> {
         let Some(security) = self.security() else { return Ok(None) };
         if self.forbids(link) {
@@ -592,7 +590,7 @@ impl Peers {
         tls: Option<TlsPeer>,
         read: &mut ReadHalf,
         write: &mut Writer,
-        inbox: &dyn Inbox,
+        inbox: &dyn PacketInbox,
     ) -> Result<NodeId, Ended> {
         let before = self.security().map(Security::current);
         let shaking = async {
@@ -686,7 +684,7 @@ impl Drop for Forget<'_> {
 }
 
 /// What a peer has given as its reason is for the control core to judge.
-fn pass_on_refusal(inbox: &dyn Inbox, id: ConnId, ended: &Ended) {
+fn pass_on_refusal(inbox: &dyn PacketInbox, id: ConnId, ended: &Ended) {
     if let Ended::Refused(reason) = ended {
         inbox.control(ControlInput::Rejected(id, reason.clone()));
     }

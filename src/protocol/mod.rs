@@ -3,19 +3,21 @@
 //! ```text
 //!   machines      control    founding, membership, placement, admissions: one a node
 //!                 worker     reads, writes, hints, repair, collection: one or more a node
-//!   interfaces    step       what goes into a machine, and what comes out
+//!   interfaces    step       what the inputs and effects of a machine carry
 //!                 op         a client's request and its outcome
 //!                 register   the keys, states and operations of registers
 //!                 scan       requests for pages and prefix probes
 //!                 message    what nodes say to each other
+//!                 compat     released inputs, effects and messages, and their conversions
 //!   arithmetic    clock · expiry · record · quorum · tree · rounds · placement · progress · context · timers
 //!   bytes         codec · lost (marks of lost partitions) · meta (names of what is no record)
 //! ```
 //!
-//! Start with [`step`], then [`worker::Worker`]. Whoever carries effects out is in `node`, and in `sim`.
+//! Start with `worker/interface.rs`, then [`worker::Worker`]. Whoever carries effects out is in `node`, and in `sim`.
 
 pub mod clock;
 pub mod codec;
+pub(crate) mod compat;
 #[cfg(test)]
 pub(crate) mod compat_tests;
 pub mod context;

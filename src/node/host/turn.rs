@@ -8,17 +8,18 @@ use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use super::{DataCore, Host};
+use super::Host;
 use crate::api::backend::Reply;
 use crate::metrics::Limit;
 use crate::node::events;
+use crate::node::hosted::HostedWorker;
 use crate::node::spans::Spans;
 use crate::peers::Wake;
 use crate::protocol::control::ControlInput;
-use crate::protocol::message::{Body, Header, Message, Packet, PlacementTag};
+use crate::protocol::message::{Body, Header, Packet, PlacementTag};
 use crate::protocol::op::{Failure, Outcome, Reason};
 use crate::protocol::register::{Refusal, RegisterError, RegisterResult};
-use crate::protocol::step::{Effect, Input, MergedPage, Page, ReadFailed, Space, Ticket, Token};
+use crate::protocol::step::{MergedPage, Page, ReadFailed, Space, Ticket, Token};
 use crate::protocol::worker::{Sender, WorkerEffect, WorkerInput};
 use crate::store::{Store, StoreError};
 use crate::telemetry::Traces;
@@ -29,7 +30,7 @@ pub(super) struct State<C> {
     pub core: C,
     effects: Vec<WorkerEffect>,
     /// Answers of the store that the worker has not been given yet.
-    answers: VecDeque<Input>,
+    answers: VecDeque<WorkerInput>,
     pub waiting: FxHashMap<Ticket, Waiter>,
     next_ticket: u64,
     /// The placement that the worker knows.
@@ -70,8 +71,8 @@ impl<C> State<C> {
     }
 }
 
-impl<C: DataCore> State<C> {
-    /// When the worker needs [`Input::Tick`], for the core or for an unanswered span.
+impl<C: HostedWorker> State<C> {
+    /// When the worker needs [`WorkerInput::Tick`], for the core or for an unanswered span.
     pub fn next_timer(&self) -> Option<Mono> {
         self.core.next_timer().into_iter().chain(self.spans.next_deadline()).min()
     }
@@ -95,7 +96,7 @@ pub(super) struct Wakeups {
     pub readers: bool,
 }
 
-impl<'a, C: DataCore> Turn<'a, C> {
+impl<'a, C: HostedWorker> Turn<'a, C> {
     pub fn new(host: &'a Host<C>, index: usize, state: &'a mut State<C>) -> Self {
         let (now, synced) = (host.0.around.clock.now(), host.0.around.commits.announced());
         Self { host, index, now, synced, state, wakeups: Wakeups::default() }
@@ -107,54 +108,29 @@ impl<'a, C: DataCore> Turn<'a, C> {
 
     pub fn message(&mut self, packet: Packet) {
         let Header { from, placement, confirmed, trace, synced: _ } = packet.header;
-        match packet.body {
-            Body::Released(Message::Data(partition, message)) => {
-                let spans = &mut self.state.spans;
-                let trace = spans.received(self.now.mono, from, trace, partition, &message);
-                self.input(Input::Message {
-                    from,
-                    placement,
-                    confirmed,
-                    trace,
-                    partition,
-                    message,
-                });
-            }
-            Body::Register(partition, message) => {
-                let spans = &mut self.state.spans;
-                let trace =
-                    spans.received_register(self.now.mono, from, trace, partition, &message);
-                let sender = Sender { from, placement, confirmed, trace };
-                self.input(WorkerInput::RegisterMessage(sender, partition, message));
-            }
-            Body::Released(Message::Control(_)) => {}
-        }
+        let Body::Data(partition, message) = packet.body else { return };
+        let trace = self.state.spans.received(self.now.mono, from, trace, partition, &message);
+        let sender = Sender { from, placement, confirmed, trace };
+        self.input(WorkerInput::Message(sender, partition, message));
     }
 
     /// Steps the worker, and carries out what it says until nothing is left.
-    pub fn input(&mut self, input: impl Into<WorkerInput>) {
-        let input = input.into();
+    pub fn input(&mut self, input: WorkerInput) {
         let mut effects = std::mem::take(&mut self.state.effects);
-        match &input {
-            WorkerInput::Released(input) => self.state.spans.before(self.now.mono, input),
-            WorkerInput::Register { trace, .. } => self.state.spans.before_register(*trace),
-            WorkerInput::RegisterMessage(..)
-            | WorkerInput::DiskFull(_)
-            | WorkerInput::Connected(_) => {}
-        }
+        self.state.spans.before(self.now.mono, &input);
         self.state.core.handle(self.now, input, &mut effects);
         loop {
             effects.drain(..).for_each(|effect| self.carry_out(effect));
             let Some(answer) = self.state.answers.pop_front() else { break };
-            self.state.core.handle(self.now, answer.into(), &mut effects);
+            self.state.core.handle(self.now, answer, &mut effects);
         }
         self.state.spans.after();
         self.state.effects = effects;
     }
 
     fn carry_out(&mut self, effect: WorkerEffect) {
+        let around = &self.host.0.around;
         match effect {
-            WorkerEffect::Released(effect) => self.carry_out_released(effect),
             WorkerEffect::UncheckedReply(ticket, receipt) => {
                 self.host.0.unchecked.fetch_add(1, Ordering::Relaxed);
                 self.reply(ticket, Reply { outcome: Outcome::Written(receipt), unchecked: true });
@@ -167,65 +143,54 @@ impl<'a, C: DataCore> Turn<'a, C> {
                     let _ = answer.send(result);
                 }
             }
-            WorkerEffect::SendRegister { to, trace, partition, message } => {
-                let spans = &mut self.state.spans;
-                let trace = spans.sent_register(self.now.mono, to, trace, partition, &message);
-                self.send(to, trace, Body::Register(partition, message));
-            }
             WorkerEffect::IncompletePage(ticket, page) => {
                 self.reply_page(ticket, Ok((page, false)));
             }
-        }
-    }
-
-    fn carry_out_released(&mut self, effect: Effect) {
-        let around = &self.host.0.around;
-        match effect {
-            Effect::Read { token, space, key } => self.read(token, space, key),
-            Effect::Scan { token, space, prefix, after, bytes_max } => {
+            WorkerEffect::Read { token, space, key } => self.read(token, space, key),
+            WorkerEffect::Scan { token, space, prefix, after, bytes_max } => {
                 self.scan(token, move |store| store.scan(space, &prefix, &after, bytes_max));
             }
-            Effect::Seek { token, prefixes } => self.scan(token, move |store| {
+            WorkerEffect::Seek { token, prefixes } => self.scan(token, move |store| {
                 store.occupied(Space::Records, &prefixes).map(Page::of_prefixes)
             }),
-            Effect::Commit { id, changes, clock } => {
+            WorkerEffect::Commit { id, changes, clock } => {
                 self.state.spans.committing(id, &changes);
                 around.commits.queue(self.index, id.0, changes, clock);
                 self.wakeups.committer = true;
             }
-            Effect::Send { to, trace, partition, message } => {
+            WorkerEffect::Send { to, trace, partition, message } => {
                 let spans = &mut self.state.spans;
                 let trace = spans.sent(self.now.mono, to, trace, partition, &message);
-                self.send(to, trace, Body::Released(Message::Data(partition, message)));
+                self.send(to, trace, Body::Data(partition, message));
             }
-            Effect::Reply(ticket, outcome) => {
+            WorkerEffect::Reply(ticket, outcome) => {
                 if let Outcome::Failed(failure) = &outcome {
                     count_overload(failure);
                 }
                 self.reply(ticket, outcome.into());
             }
-            Effect::ScanReply(ticket, page) => {
+            WorkerEffect::ScanReply(ticket, page) => {
                 if let Err(failure) = &page {
                     count_overload(failure);
                 }
                 self.reply_page(ticket, page.map(|page| (page, true)));
             }
-            Effect::ProbeReply(ticket, empty) => {
+            WorkerEffect::ProbeReply(ticket, empty) => {
                 if let Some(Waiter::Probe(answer)) = self.state.waiting.remove(&ticket) {
                     let _ = answer.send(empty);
                 }
             }
-            Effect::Reachable(peer, reachable) => {
+            WorkerEffect::Reachable(peer, reachable) => {
                 around.control.input(ControlInput::Answering(peer, reachable));
             }
-            Effect::Progress(progress) => {
+            WorkerEffect::Progress(progress) => {
                 if let Ok(mut told) = self.host.0.progress.lock()
                     && let Some(progress) = told.told(self.index, progress)
                 {
                     around.control.input(ControlInput::Progress(progress));
                 }
             }
-            Effect::Event(event) => events::log(&event, |id| self.host.name(id)),
+            WorkerEffect::Event(event) => events::log(&event, |id| self.host.name(id)),
         }
     }
 
@@ -265,7 +230,7 @@ impl<'a, C: DataCore> Turn<'a, C> {
             }
         };
         let found = found.map_err(|error| self.host.read_failed(&error));
-        self.state.answers.push_back(Input::ReadDone(token, found));
+        self.state.answers.push_back(WorkerInput::ReadDone(token, found));
     }
 
     /// A scan may take long: it is carried out elsewhere, and its answer comes as an input.
@@ -278,7 +243,7 @@ impl<'a, C: DataCore> Turn<'a, C> {
         self.host.0.around.runtime.spawn_blocking(move || {
             let page = read(&*host.0.around.store);
             let page: Result<Page, ReadFailed> = page.map_err(|error| host.read_failed(&error));
-            host.turn(index, |turn| turn.input(Input::Scanned(token, page)));
+            host.turn(index, |turn| turn.input(WorkerInput::Scanned(token, page)));
         });
     }
 }

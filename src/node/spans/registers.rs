@@ -9,13 +9,8 @@ use crate::telemetry::Origin;
 use crate::types::{Mono, NodeId, Partition, TraceContext};
 
 impl Spans {
-    /// A client's request is about to enter the core.
-    pub(in crate::node) fn before_register(&mut self, trace: Option<TraceContext>) {
-        self.current = trace.filter(|trace| self.traces.are_on() && trace.is_sampled());
-    }
-
     /// Like [`Self::received`].
-    pub(in crate::node) fn received_register(
+    pub(super) fn received_register(
         &mut self,
         now: Mono,
         from: NodeId,
@@ -47,7 +42,7 @@ impl Spans {
     }
 
     /// Like [`Self::sent`].
-    pub(in crate::node) fn sent_register(
+    pub(super) fn sent_register(
         &mut self,
         now: Mono,
         to: NodeId,

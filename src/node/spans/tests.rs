@@ -19,9 +19,9 @@ fn ms(millis: u64) -> Mono {
     Mono(0).after_millis(millis)
 }
 
-fn question(call: u64) -> DataMessage {
+fn question(call: u64) -> PeerMessage {
     let key = Key::new("k").unwrap();
-    DataMessage::Read(ReadRequest { call: CallId(call), key, hint_for: None, known: None })
+    PeerMessage::Read(ReadRequest { call: CallId(call), key, hint_for: None, known: None })
 }
 
 fn ask(spans: &mut Spans, at: Mono, call: u64, trace: TraceContext) -> Option<TraceContext> {
@@ -32,21 +32,22 @@ fn ask(spans: &mut Spans, at: Mono, call: u64, trace: TraceContext) -> Option<Tr
 fn a_call_stays_open_until_its_answer_its_deadline_or_the_loss_of_its_peer() {
     let mut spans = Spans::new(traces());
     let op = Op::get(Key::new("k").unwrap(), Consistency::Quorum);
-    let request = Input::Client { ticket: Ticket(1), op, deadline: ms(900), trace: Some(WITHIN) };
+    let request =
+        WorkerInput::Client { ticket: Ticket(1), op, deadline: ms(900), trace: Some(WITHIN) };
     spans.before(ms(0), &request);
     ask(&mut spans, ms(0), 1, WITHIN);
     ask(&mut spans, ms(800), 2, WITHIN);
-    spans.before(ms(899), &Input::Tick);
-    spans.before(ms(899), &Input::Reachability(PEER, Reach::Silent));
-    spans.before(ms(899), &Input::Reachability(NodeId(3), Reach::Away));
+    spans.before(ms(899), &WorkerInput::Tick);
+    spans.before(ms(899), &WorkerInput::Reachability(PEER, Reach::Silent));
+    spans.before(ms(899), &WorkerInput::Reachability(NodeId(3), Reach::Away));
     assert_eq!(spans.next_deadline(), Some(ms(900)));
-    spans.before(ms(900), &Input::Tick);
+    spans.before(ms(900), &WorkerInput::Tick);
     assert_eq!(spans.next_deadline(), Some(after(ms(800), REPLICA_TIMEOUT_DEFAULT)));
-    spans.before(ms(901), &Input::Reachability(PEER, Reach::Away));
+    spans.before(ms(901), &WorkerInput::Reachability(PEER, Reach::Away));
     assert_eq!(spans.next_deadline(), None);
 
     ask(&mut spans, ms(902), 3, WITHIN);
-    let answer = DataMessage::WriteReply(CallId(3), WriteAnswer::Stored(RecordHash(0)));
+    let answer = PeerMessage::WriteReply(CallId(3), WriteAnswer::Stored(RecordHash(0)));
     spans.received(ms(903), PEER, None, Partition(0), &answer);
     assert_eq!(spans.next_deadline(), None);
 }

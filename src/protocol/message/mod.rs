@@ -26,6 +26,7 @@
 
 mod fields;
 mod packet;
+mod peer;
 mod register;
 mod round;
 mod scan;
@@ -37,19 +38,17 @@ use std::fmt;
 use bytes::Bytes;
 
 pub(crate) use self::packet::{Body, Header, Packet};
+pub(crate) use self::peer::PeerMessage;
 pub(crate) use self::register::{Disk, Forward, Grant, Question, RegisterMessage, Vote};
 pub use self::round::{Reached, RoundMessage};
 pub use self::scan::{ProbeAnswer, ProbeRequest};
 pub use self::sync::{SyncAnswer, SyncAsk, SyncDifference, SyncRange};
 use super::codec::DecodeError;
+pub use super::compat::{DataMessage, Envelope, Message};
 use super::op::{Outcome, Put, Receipt};
 use super::quorum::Consistency;
 use super::record::{Content, Record, Sealed, Sibling, VersionVector};
-use super::scan::ScanFilter;
-use crate::types::{
-    Boot, CommitNumber, Dot, Key, Mono, NodeId, NodeName, Partition, RecordHash, RoundNumber,
-    TraceContext,
-};
+use crate::types::{Boot, Dot, Key, Mono, NodeName, Partition, RecordHash, RoundNumber};
 
 /// The version of the envelope and of every message in it.
 pub const FORMAT: u8 = 8;
@@ -81,72 +80,6 @@ impl fmt::Display for PlacementTag {
 /// Joins an answer to its question; chosen by the asker, unique within its process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(pub u64);
-
-/// A message and what every message says of its sender.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Envelope {
-    /// The sender.
-    pub from: NodeId,
-    /// The sender's newest placement version.
-    pub placement: PlacementTag,
-    /// The sender's highest synced commit.
-    pub synced: CommitNumber,
-    /// Whether members have confirmed, since the sender's start, that it has forgotten nothing; said to workers only.
-    pub confirmed: bool,
-    /// The trace that the message belongs to.
-    pub trace: Option<TraceContext>,
-    /// What is said.
-    pub message: Message,
-}
-
-/// What one node says to another.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Message {
-    /// To or from a worker, about a partition.
-    Data(Partition, DataMessage),
-    /// To or from the control core, in its own encoding.
-    Control(Bytes),
-}
-
-/// What one worker says to another about a partition.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DataMessage {
-    /// What do you hold of this key?
-    Read(ReadRequest),
-    /// The same, for a write that will supersede the record: a digest is enough. Sent from feature
-    /// level 2.
-    ReadDigest(ReadRequest),
-    /// The answer, and the round that it was read in.
-    ReadReply(CallId, RoundNumber, ReadAnswer),
-    /// Merge this record, as yours or as a hint.
-    Write(WriteRequest),
-    /// The answer, after the commit.
-    WriteReply(CallId, WriteAnswer),
-    /// Give me a session in which to pass requests to you.
-    OpenSession(OpenSession),
-    /// The answer to that.
-    Session(Session),
-    /// Coordinate this write.
-    Pass(Pass),
-    /// The answer to that.
-    PassReply(CallId, PassAnswer),
-    /// What do you hold of this partition?
-    Scan(ScanRequest),
-    /// The answer.
-    ScanReply(CallId, ScanAnswer),
-    /// Do we hold the same?
-    Sync(CallId, SyncAsk),
-    /// The answer.
-    SyncReply(CallId, SyncAnswer),
-    /// Of a round of collection.
-    Round(RoundMessage),
-    /// Like [`DataMessage::Scan`], for part of the partition. Sent from feature level 2.
-    FilteredScan(ScanRequest, ScanFilter),
-    /// Which of these partitions have a record with this prefix? Sent from feature level 2.
-    Probe(CallId, ProbeRequest),
-    /// The answer.
-    ProbeReply(CallId, ProbeAnswer),
-}
 
 /// A question for what a replica holds durably of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -181,7 +114,7 @@ pub enum ReadAnswer {
     Record(Sealed),
     /// This, with the values left out that the asker has.
     Partial(PartialRecord),
-    /// The record with fingerprints in place of its values, for [`DataMessage::ReadDigest`].
+    /// The record with fingerprints in place of its values, for a digest read.
     Digest(Sealed),
     /// No answer: I keep no hint for that home and key. It does not count toward R.
     NoHint,

@@ -1,14 +1,10 @@
 //! Packets: all that one node sends to another.
-//!
-//! [`Envelope`] and [`Message`] are released and cannot gain variants, so [`Body`] wraps the latter.
-//! A packet with a released message is encoded exactly like its envelope.
 
 use bytes::Bytes;
 
 use super::fields::option;
-use super::register::{FIRST_TAG, RegisterMessage};
 use super::wire::{decode_data, encode_data};
-use super::{Envelope, FORMAT, Message, PlacementTag};
+use super::{FORMAT, PeerMessage, PlacementTag};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::types::{CommitNumber, NodeId, Partition, TraceContext};
 
@@ -22,30 +18,32 @@ pub struct Packet {
     pub(crate) body: Body,
 }
 
-/// The fields are those of [`Envelope`]. Workers' messages with equal headers can share a frame.
+/// The sender's state. Workers' messages with equal headers can share a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub from: NodeId,
     pub placement: PlacementTag,
+    /// Its highest synced commit.
     pub synced: CommitNumber,
+    /// Whether members have confirmed that its disk was not rolled back. Only workers set it.
     pub confirmed: bool,
     pub trace: Option<TraceContext>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Body {
-    Released(Message),
-    Register(Partition, RegisterMessage),
+    /// For the control core, in its own encoding.
+    Control(Bytes),
+    /// For the worker of a partition.
+    Data(Partition, PeerMessage),
 }
 
 impl Packet {
     /// The partition, unless this is a message of the control core.
     pub(crate) fn partition(&self) -> Option<Partition> {
         match self.body {
-            Body::Released(Message::Control(_)) => None,
-            Body::Released(Message::Data(partition, _)) | Body::Register(partition, _) => {
-                Some(partition)
-            }
+            Body::Control(_) => None,
+            Body::Data(partition, _) => Some(partition),
         }
     }
 
@@ -59,14 +57,10 @@ impl Packet {
     /// the same header in this way.
     pub(crate) fn encode_body(&self, out: &mut impl Write) {
         match &self.body {
-            Body::Released(Message::Control(bytes)) => out.put_slice(bytes),
-            Body::Released(Message::Data(partition, message)) => {
+            Body::Control(bytes) => out.put_slice(bytes),
+            Body::Data(partition, message) => {
                 out.put_u16_le(partition.0);
                 encode_data(message, out);
-            }
-            Body::Register(partition, message) => {
-                out.put_u16_le(partition.0);
-                message.encode(out);
             }
         }
     }
@@ -89,22 +83,11 @@ impl Packet {
         Ok(())
     }
 
-    /// The envelope, if the message is a released one.
-    pub(crate) fn into_envelope(self) -> Option<Envelope> {
-        let Header { from, placement, synced, confirmed, trace } = self.header;
-        match self.body {
-            Body::Released(message) => {
-                Some(Envelope { from, placement, synced, confirmed, trace, message })
-            }
-            Body::Register(..) => None,
-        }
-    }
-
     fn decode_first(bytes: Bytes) -> Result<(Self, Reader), DecodeError> {
         let mut r = Reader::new(bytes);
         let header = Header::decode(&mut r)?;
         let (body, rest) = match r.u8()? {
-            CONTROL => (Body::Released(Message::Control(r.rest())), Reader::new(Bytes::new())),
+            CONTROL => (Body::Control(r.rest()), Reader::new(Bytes::new())),
             DATA => (decode_body(&mut r)?, r),
             _ => return Err(DecodeError::Malformed("message")),
         };
@@ -114,34 +97,7 @@ impl Packet {
 
 fn decode_body(r: &mut Reader) -> Result<Body, DecodeError> {
     let (partition, tag) = (Partition(r.u16()?), r.u8()?);
-    Ok(if tag < FIRST_TAG {
-        Body::Released(Message::Data(partition, decode_data(tag, r)?))
-    } else {
-        Body::Register(partition, RegisterMessage::decode(tag, r)?)
-    })
-}
-
-impl From<Envelope> for Packet {
-    fn from(envelope: Envelope) -> Self {
-        let Envelope { from, placement, synced, confirmed, trace, message } = envelope;
-        let header = Header { from, placement, synced, confirmed, trace };
-        Self { header, body: Body::Released(message) }
-    }
-}
-
-impl Envelope {
-    /// Appends the encoding.
-    pub fn encode(&self, out: &mut impl Write) {
-        Packet::from(self.clone()).encode(out);
-    }
-
-    /// Reads an envelope; byte strings in it share the input's memory.
-    ///
-    /// # Errors
-    /// [`DecodeError`] if it is not one, or is of a newer format.
-    pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
-        Packet::decode(bytes)?.into_envelope().ok_or(DecodeError::Malformed("message"))
-    }
+    Ok(Body::Data(partition, decode_data(tag, r)?))
 }
 
 impl Header {

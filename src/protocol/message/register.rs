@@ -19,7 +19,7 @@ use crate::protocol::register::{
 };
 use crate::types::{Mono, NodeId, RoundNumber, Stamp};
 
-/// Tags from this one on are those of [`RegisterMessage`]. `DataMessage` has the lower ones.
+/// Tags from this one on are those of [`RegisterMessage`]. `PeerMessage` has the lower ones.
 pub(super) const FIRST_TAG: u8 = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,9 +3,10 @@
 use super::fields::{
     decode_key, decode_records, decode_sealed, encode_records, encode_sealed, list, option,
 };
+use super::register::{FIRST_TAG, RegisterMessage};
 use super::scan::{ProbeAnswer, ProbeRequest, decode_filter, encode_filter};
 use super::{
-    CallId, DataMessage, Known, OpenSession, PartialRecord, PartialSibling, Pass, PassAnswer,
+    CallId, Known, OpenSession, PartialRecord, PartialSibling, Pass, PassAnswer, PeerMessage,
     ReadAnswer, ReadRequest, Refusal, RoundMessage, ScanAnswer, ScanRequest, Session, WriteAnswer,
     WriteRequest, sync,
 };
@@ -17,23 +18,23 @@ use crate::protocol::record::{Sibling, VersionVector};
 use crate::protocol::scan::ScanFilter;
 use crate::types::{Actor, Boot, Dot, Mono, NodeName, RecordHash, RequestId, RoundNumber, Stamp};
 
-pub(super) fn encode_data(message: &DataMessage, out: &mut impl Write) {
+pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
     match message {
-        DataMessage::Read(read) => {
+        PeerMessage::Read(read) => {
             out.put_u8(1);
             encode_read(read, out);
         }
-        DataMessage::ReadDigest(read) => {
+        PeerMessage::ReadDigest(read) => {
             out.put_u8(32);
             encode_read(read, out);
         }
-        DataMessage::ReadReply(call, round, answer) => {
+        PeerMessage::ReadReply(call, round, answer) => {
             out.put_u8(2);
             out.put_u64_le(call.0);
             out.varint(round.0);
             encode_read_answer(answer, out);
         }
-        DataMessage::Write(write) => {
+        PeerMessage::Write(write) => {
             out.put_u8(3);
             out.put_u64_le(write.call.0);
             out.bytes(write.key.bytes());
@@ -42,69 +43,70 @@ pub(super) fn encode_data(message: &DataMessage, out: &mut impl Write) {
             out.bool(write.from_hint);
             encode_sealed(&write.record, out);
         }
-        DataMessage::WriteReply(call, answer) => {
+        PeerMessage::WriteReply(call, answer) => {
             out.put_u8(4);
             out.put_u64_le(call.0);
             encode_write_answer(*answer, out);
         }
-        DataMessage::OpenSession(open) => {
+        PeerMessage::OpenSession(open) => {
             out.put_u8(5);
             out.put_u64_le(open.boot.0);
         }
-        DataMessage::Session(session) => {
+        PeerMessage::Session(session) => {
             out.put_u8(6);
             out.put_u64_le(session.boot.0);
             out.put_u64_le(session.nonce);
             out.put_u64_le(session.now.0);
         }
-        DataMessage::Pass(pass) => {
+        PeerMessage::Pass(pass) => {
             out.put_u8(7);
             encode_pass(pass, out);
         }
-        DataMessage::PassReply(call, answer) => {
+        PeerMessage::PassReply(call, answer) => {
             out.put_u8(8);
             out.put_u64_le(call.0);
             encode_pass_answer(answer, out);
         }
-        DataMessage::Scan(scan) => {
+        PeerMessage::Scan(scan) => {
             out.put_u8(9);
             encode_scan(scan, out);
         }
-        DataMessage::ScanReply(call, answer) => {
+        PeerMessage::ScanReply(call, answer) => {
             out.put_u8(10);
             out.put_u64_le(call.0);
             encode_scan_answer(answer, out);
         }
-        DataMessage::Sync(call, ask) => {
+        PeerMessage::Sync(call, ask) => {
             out.put_u8(11);
             out.put_u64_le(call.0);
             sync::encode_ask(ask, out);
         }
-        DataMessage::SyncReply(call, answer) => {
+        PeerMessage::SyncReply(call, answer) => {
             out.put_u8(12);
             out.put_u64_le(call.0);
             sync::encode_answer(answer, out);
         }
-        DataMessage::Round(round) => {
+        PeerMessage::Round(round) => {
             out.put_u8(13);
             round.encode(out);
         }
-        DataMessage::FilteredScan(scan, filter) => encode_filtered_scan(scan, filter, out),
-        DataMessage::Probe(call, request) => encode_probe(*call, request, out),
-        DataMessage::ProbeReply(call, answer) => encode_probe_reply(*call, answer, out),
+        PeerMessage::FilteredScan(scan, filter) => encode_filtered_scan(scan, filter, out),
+        PeerMessage::Probe(call, request) => encode_probe(*call, request, out),
+        PeerMessage::ProbeReply(call, answer) => encode_probe_reply(*call, answer, out),
+        PeerMessage::Register(message) => message.encode(out),
     }
 }
 
-pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<DataMessage, DecodeError> {
+pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, DecodeError> {
     Ok(match tag {
-        1 => DataMessage::Read(decode_read(r)?),
-        32 => DataMessage::ReadDigest(decode_read(r)?),
-        2 => DataMessage::ReadReply(
+        1 => PeerMessage::Read(decode_read(r)?),
+        32 => PeerMessage::ReadDigest(decode_read(r)?),
+        2 => PeerMessage::ReadReply(
             CallId(r.u64()?),
             RoundNumber(r.varint()?),
             decode_read_answer(r)?,
         ),
-        3 => DataMessage::Write(WriteRequest {
+        3 => PeerMessage::Write(WriteRequest {
             call: CallId(r.u64()?),
             key: decode_key(r)?,
             hint_for: option(r, decode_name)?,
@@ -112,23 +114,24 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<DataMessage, Decode
             from_hint: r.bool()?,
             record: decode_sealed(r)?,
         }),
-        4 => DataMessage::WriteReply(CallId(r.u64()?), decode_write_answer(r)?),
-        5 => DataMessage::OpenSession(OpenSession { boot: Boot(r.u64()?) }),
-        6 => DataMessage::Session(Session {
+        4 => PeerMessage::WriteReply(CallId(r.u64()?), decode_write_answer(r)?),
+        5 => PeerMessage::OpenSession(OpenSession { boot: Boot(r.u64()?) }),
+        6 => PeerMessage::Session(Session {
             boot: Boot(r.u64()?),
             nonce: r.u64()?,
             now: Mono(r.u64()?),
         }),
-        7 => DataMessage::Pass(decode_pass(r)?),
-        8 => DataMessage::PassReply(CallId(r.u64()?), decode_pass_answer(r)?),
-        9 => DataMessage::Scan(decode_scan(r)?),
-        10 => DataMessage::ScanReply(CallId(r.u64()?), decode_scan_answer(r)?),
-        11 => DataMessage::Sync(CallId(r.u64()?), sync::decode_ask(r)?),
-        12 => DataMessage::SyncReply(CallId(r.u64()?), sync::decode_answer(r)?),
-        13 => DataMessage::Round(RoundMessage::decode(r)?),
-        20 => DataMessage::FilteredScan(decode_scan(r)?, decode_filter(r)?),
-        21 => DataMessage::Probe(CallId(r.u64()?), ProbeRequest::decode(r)?),
-        22 => DataMessage::ProbeReply(CallId(r.u64()?), ProbeAnswer::decode(r)?),
+        7 => PeerMessage::Pass(decode_pass(r)?),
+        8 => PeerMessage::PassReply(CallId(r.u64()?), decode_pass_answer(r)?),
+        9 => PeerMessage::Scan(decode_scan(r)?),
+        10 => PeerMessage::ScanReply(CallId(r.u64()?), decode_scan_answer(r)?),
+        11 => PeerMessage::Sync(CallId(r.u64()?), sync::decode_ask(r)?),
+        12 => PeerMessage::SyncReply(CallId(r.u64()?), sync::decode_answer(r)?),
+        13 => PeerMessage::Round(RoundMessage::decode(r)?),
+        20 => PeerMessage::FilteredScan(decode_scan(r)?, decode_filter(r)?),
+        21 => PeerMessage::Probe(CallId(r.u64()?), ProbeRequest::decode(r)?),
+        22 => PeerMessage::ProbeReply(CallId(r.u64()?), ProbeAnswer::decode(r)?),
+        FIRST_TAG.. => PeerMessage::Register(RegisterMessage::decode(tag, r)?),
         _ => return Err(DecodeError::Malformed("message")),
     })
 }

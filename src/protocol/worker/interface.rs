@@ -1,77 +1,162 @@
-//! All that goes into a worker and comes out of it.
+//! The interface of the data-path core: inputs in, effects out.
 //!
-//! [`Input`] and [`Effect`] are released and cannot gain variants, so these types wrap them. They
-//! follow the rules in [`crate::protocol::step`].
+//! A worker is driven by `handle(now, input, &mut effects)`. The order of effects
+//! is part of the interface:
+//!
+//! - effects are carried out in the order given, and those of one step before those of the next;
+//!   commits in particular reach the committer in that order;
+//! - a commit is reported by [`WorkerInput::Committed`] only when it is as durable as was asked for;
+//!   reports come in the order of the commits;
+//! - a [`WorkerEffect::Read`], [`WorkerEffect::Scan`] or [`WorkerEffect::Seek`] sees every commit that was reported
+//!   before it is carried out; its answer may be delivered at any later time;
+//! - sends may be lost, duplicated or reordered.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
 
 use super::continuation::Sender;
-use crate::protocol::message::RegisterMessage;
-use crate::protocol::op::{Outcome, Receipt};
+use crate::protocol::message::PeerMessage;
+use crate::protocol::op::{Failure, Op, Outcome, Receipt};
+use crate::protocol::placement::View;
+use crate::protocol::progress::Progress;
 use crate::protocol::register::{RegisterResult, Request};
-use crate::protocol::step::{Effect, Event, Input, MergedPage, Ticket};
-use crate::types::{Mono, NodeId, Partition, TraceContext};
+use crate::protocol::scan::{ProbeQuery, ScanQuery};
+use crate::protocol::step::{
+    Change, CommitId, Conditions, MergedPage, Page, Reach, ReadFailed, Space, Ticket, Token,
+};
+use crate::types::{Key, Mono, NodeId, NodeName, Partition, RequestId, Stamp, TraceContext};
 
 /// What a worker is told.
 #[derive(Clone, Debug)]
 pub enum WorkerInput {
-    Released(Input),
-    /// A client's request. The answer is due by `deadline`.
-    Register {
-        ticket: Ticket,
-        request: Request,
-        deadline: Mono,
-        trace: Option<TraceContext>,
-    },
-    RegisterMessage(Sender, Partition, RegisterMessage),
-    /// Whether the store refuses new values has changed.
-    DiskFull(bool),
+    // Clients. Each request gets one reply with its ticket, by its deadline.
+    /// A read or write of an ordinary key.
+    Client { ticket: Ticket, op: Op, deadline: Mono, trace: Option<TraceContext> },
+    /// An operation on a register.
+    Register { ticket: Ticket, request: Request, deadline: Mono, trace: Option<TraceContext> },
+    /// A request for a page of a partition, merged from R replicas.
+    ScanPage { ticket: Ticket, query: ScanQuery, deadline: Mono },
+    /// A scan asks which of this worker's partitions it can skip.
+    PrefixProbe { ticket: Ticket, query: ProbeQuery, deadline: Mono },
+
+    // Peers.
+    /// A peer's message about a partition.
+    Message(Sender, Partition, PeerMessage),
     /// A new connection with a peer was accepted. The peer may have restarted.
     Connected(NodeId),
+    /// A peer's reachability has changed.
+    Reachability(NodeId, Reach),
+
+    // Storage.
+    /// The answer to [`WorkerEffect::Read`].
+    ReadDone(Token, Result<Option<Bytes>, ReadFailed>),
+    /// The answer to [`WorkerEffect::Scan`] or [`WorkerEffect::Seek`].
+    Scanned(Token, Result<Page, ReadFailed>),
+    /// Every commit up to this one is durable, except those that were reported as refused.
+    Committed(CommitId),
+    /// Nothing of this commit is stored.
+    Refused(CommitId),
+    /// Whether the store refuses new values.
+    DiskFull(bool),
+
+    // The node.
+    /// The current membership and placement.
+    View(Arc<View>),
+    /// The node's conditions have changed.
+    Conditions(Conditions),
+    /// A timer may be due.
+    Tick,
 }
 
 /// What a worker wants done.
 #[derive(Clone, Debug)]
 pub enum WorkerEffect {
-    Released(Effect),
+    // Clients.
+    /// Answer [`WorkerInput::Client`].
+    Reply(Ticket, Outcome),
     /// Acknowledge a write without a context that did not read, or was not stored by, a majority.
     UncheckedReply(Ticket, Receipt),
+    /// Answer [`WorkerInput::Register`].
+    RegisterReply(Ticket, RegisterResult),
+    /// Answer [`WorkerInput::ScanPage`].
+    ScanReply(Ticket, Result<MergedPage, Failure>),
     /// Answer a partial scan with a page that fewer than R replicas contributed to.
     IncompletePage(Ticket, MergedPage),
-    RegisterReply(Ticket, RegisterResult),
-    SendRegister {
-        to: NodeId,
-        trace: Option<TraceContext>,
-        partition: Partition,
-        message: RegisterMessage,
-    },
+    /// Answer a prefix probe with the partitions in which R replicas hold no record with the prefix.
+    ProbeReply(Ticket, Vec<Partition>),
+
+    // Peers.
+    /// Send a message about a partition.
+    Send { to: NodeId, trace: Option<TraceContext>, partition: Partition, message: PeerMessage },
+    /// A peer has timed out several times in a row, or has answered again after that.
+    Reachable(NodeId, bool),
+
+    // Storage.
+    /// Read one key.
+    Read { token: Token, space: Space, key: Bytes },
+    /// Read about `bytes_max` of the entries under a prefix. An empty `after` starts at the first.
+    Scan { token: Token, space: Space, prefix: Bytes, after: Bytes, bytes_max: usize },
+    /// Find which of these non-empty prefixes may have a record. They are the keys of the answer's page.
+    Seek { token: Token, prefixes: Vec<Bytes> },
+    /// Make changes durable atomically, together with the worker's clock.
+    Commit { id: CommitId, changes: Vec<Change>, clock: Stamp },
+
+    // The node.
+    /// Report progress in a ring change. Every worker does so at least once after its first view.
+    Progress(Progress),
+    /// Log an event.
+    Event(WorkerEvent),
 }
 
-impl From<Input> for WorkerInput {
-    fn from(input: Input) -> Self {
-        Self::Released(input)
-    }
-}
+/// What a worker reports to the log, or to a simulator's trace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WorkerEvent {
+    // Writes.
+    /// An actor epoch ended for this reason.
+    TenureEnded(Partition, &'static str),
+    /// A write is forwarded again, because its first coordinator is gone.
+    PassedAgain(RequestId),
 
-impl From<Effect> for WorkerEffect {
-    fn from(effect: Effect) -> Self {
-        Self::Released(effect)
-    }
-}
+    // Hinted handoff.
+    /// Hint replay to this node has started.
+    ReplayStarted(NodeId),
+    /// No hint is left for this node. This many were delivered.
+    ReplayDone(NodeId, u64),
+    /// A peer sent a hint for a node that is not a member. Reported once per peer.
+    HintUnknown { from: NodeId, name: Option<NodeName>, target: NodeName },
+    /// Hint storage has become full.
+    HintsFull,
 
-impl WorkerEffect {
-    /// Appends the released effects that stand for this one.
-    pub(crate) fn into_released(self, out: &mut Vec<Effect>) {
-        match self {
-            Self::Released(effect) => out.push(effect),
-            Self::UncheckedReply(ticket, receipt) => out.extend([
-                Effect::Event(Event::WriteUnchecked(ticket)),
-                Effect::Reply(ticket, Outcome::Written(receipt)),
-            ]),
-            Self::IncompletePage(ticket, page) => out.extend([
-                Effect::Event(Event::ScanIncomplete(ticket)),
-                Effect::ScanReply(ticket, Ok(page)),
-            ]),
-            // No released input leads to these.
-            Self::RegisterReply(..) | Self::SendRegister { .. } => {}
-        }
-    }
+    // Anti-entropy. Problems are reported once per peer and reason.
+    /// This many differing records were exchanged with a peer.
+    Mended(NodeId, u64),
+    /// A peer sent a record that is corrupt or was not requested.
+    RecordRefused(NodeId, &'static str),
+    /// A session was ended because of a peer's invalid message.
+    SyncRefused(NodeId, &'static str),
+    /// A session was interrupted, and will be retried.
+    SyncStopped(NodeId, &'static str),
+    /// A Merkle tree disagreed with the store, and was rebuilt.
+    TreeRebuilt(Partition),
+
+    // Rebuilds.
+    /// A stored record is corrupt.
+    RecordLost(Partition, Key),
+    /// A lost record has been merged from every other replica.
+    RecordRebuilt(Partition, Key),
+    /// The same for a partition. This many of the worker's partitions are left.
+    PartitionRebuilt(Partition, usize),
+
+    // Tombstone GC.
+    /// A round that this node drives has removed this many records.
+    RoundOver(Partition, u64),
+    /// A round that this node drives has waited long for these members.
+    RoundWaits(Partition, Vec<NodeName>),
+    /// This replica has applied a round that it had missed.
+    CaughtUp(Partition),
+    /// This replica is quarantined, because no other remembers the rounds that it missed.
+    SetAside(Partition),
+    /// Such a replica is kept, because it may be the last. Deleted values may reappear.
+    KeptAll(Partition),
 }

@@ -5,7 +5,7 @@
 //! | Module | Role |
 //! |---|---|
 //! | `dispatch` | [`Worker`]: owns the components, and routes each input to one of them |
-//! | `interface` | The inputs and effects, which wrap the released ones |
+//! | `interface` | The inputs, effects and events |
 //! | `coordinator` | Client requests: quorum reads, replication, read repair, scans, forwarding |
 //! | `replica` | Reads and writes that other coordinators request |
 //! | `replica::scan` | Pages and prefix probes that other coordinators request |
@@ -38,7 +38,7 @@ mod tests;
 mod tombstone_gc;
 
 pub use self::dispatch::Worker;
-pub(crate) use self::interface::{WorkerEffect, WorkerInput};
+pub(crate) use self::interface::{WorkerEffect, WorkerEvent, WorkerInput};
 pub(crate) use self::registers::RegisterStats;
 pub use self::services::WorkerConfig;
 pub(crate) use self::services::{LOST_RECORD_PREFIX, ROUNDS_PREFIX, RecordId, Sender};

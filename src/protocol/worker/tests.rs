@@ -31,16 +31,17 @@ use super::services::*;
 use super::*;
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{
-    CallId, DataMessage, Pass, PlacementTag, Session, SyncAsk, WriteRequest,
+    CallId, Pass, PeerMessage, PlacementTag, Session, SyncAsk, WriteRequest,
 };
 use crate::protocol::op::{Action, Failure, Op as ClientOp, Outcome, Put, Reason, Receipt};
 use crate::protocol::placement::{Member, Placement, View};
 use crate::protocol::progress::Progress;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Content, Record, Sealed, Sibling, VersionVector};
+use crate::protocol::scan::{ScanFilter, ScanQuery};
 use crate::protocol::step::{
-    Change, CommitId, Conditions, Effect, Event, Input, MergedPage, Page, Reach, ReadFailed, Space,
-    Stats, Ticket, Token, Tuning,
+    Change, CommitId, Conditions, MergedPage, Page, Reach, ReadFailed, Space, Stats, Ticket, Token,
+    Tuning,
 };
 use crate::types::{
     Actor, Boot, ClusterId, Dot, Key, Mono, NodeId, NodeName, Now, Partition, RequestId,
@@ -59,7 +60,7 @@ struct Node {
     /// Whether commits stay queued until they are released.
     held: bool,
     /// Answers of scans, while they are late.
-    late_scans: Option<Vec<Input>>,
+    late_scans: Option<Vec<WorkerInput>>,
     /// Reads, while their answers are late.
     late_reads: Option<Vec<(Token, Space, Bytes)>>,
     /// How many point reads of records it has served.
@@ -87,14 +88,17 @@ struct Cluster {
     /// Whether nobody has confirmed of any peer that it has forgotten nothing.
     unconfirmed: bool,
     now: Now,
-    messages: VecDeque<(usize, NodeId, Partition, DataMessage)>,
+    messages: VecDeque<(usize, NodeId, Partition, PeerMessage)>,
     /// Everything that was sent, for whoever wants to look.
-    sent: Vec<(usize, NodeId, DataMessage)>,
+    sent: Vec<(usize, NodeId, PeerMessage)>,
     replies: BTreeMap<Ticket, Outcome>,
     pages: Vec<Result<MergedPage, Failure>>,
     /// The empty partitions of each prefix probe.
     probes: Vec<Vec<Partition>>,
-    events: Vec<(usize, Event)>,
+    events: Vec<(usize, WorkerEvent)>,
+    /// The nodes that have acknowledged an unchecked write.
+    unchecked: Vec<usize>,
+    incomplete_pages: usize,
     tickets: u64,
     progress: Vec<Progress>,
     /// Who has found whom silent, or answering again.
@@ -124,6 +128,8 @@ impl Cluster {
             pages: vec![],
             probes: vec![],
             events: vec![],
+            unchecked: vec![],
+            incomplete_pages: 0,
             tickets: 0,
             progress: vec![Progress::default(); count],
             found: vec![],
@@ -164,10 +170,10 @@ impl Cluster {
     fn introduce(&mut self, node: usize) {
         self.show(node);
         let conditions = Conditions { confirmed: true, ..Conditions::default() };
-        self.input(node, Input::Conditions(conditions));
+        self.input(node, WorkerInput::Conditions(conditions));
         for other in (0..self.nodes.len()).filter(|&other| other != node) {
             let reach = if self.nodes[other].down { Reach::Away } else { Reach::Answers };
-            self.input(node, Input::Reachability(id(other), reach));
+            self.input(node, WorkerInput::Reachability(id(other), reach));
         }
     }
 
@@ -180,7 +186,7 @@ impl Cluster {
         let view = view.with_live(live, live[*reads].tag, Some(live[*acked].tag));
         let view = view.replacing(self.replaced.contains(&node));
         let view = view.with_past(self.with_past.contains(&node));
-        self.input(node, Input::View(Arc::new(view)));
+        self.input(node, WorkerInput::View(Arc::new(view)));
     }
 
     /// A peer says something to a node.
@@ -190,25 +196,28 @@ impl Cluster {
         from: NodeId,
         placement: PlacementTag,
         partition: Partition,
-        message: DataMessage,
+        message: PeerMessage,
     ) {
         let (confirmed, trace) = (!self.unconfirmed, None);
-        self.input(node, Input::Message { from, placement, confirmed, trace, partition, message });
+        self.input(
+            node,
+            WorkerInput::Message(Sender { from, placement, confirmed, trace }, partition, message),
+        );
     }
 
-    fn input(&mut self, node: usize, input: Input) {
+    fn input(&mut self, node: usize, input: WorkerInput) {
         let mut out = vec![];
-        self.workers[node].step(self.now, input, &mut out);
+        self.workers[node].handle(self.now, input, &mut out);
         self.carry_out_all(node, out);
     }
 
     /// Carries effects out, and all that follows from them.
-    fn carry_out_all(&mut self, node: usize, effects: Vec<Effect>) {
+    fn carry_out_all(&mut self, node: usize, effects: Vec<WorkerEffect>) {
         let mut effects = VecDeque::from(effects);
         while let Some(effect) = effects.pop_front() {
             for input in self.carry_out(node, effect) {
                 let mut out = vec![];
-                self.workers[node].step(self.now, input, &mut out);
+                self.workers[node].handle(self.now, input, &mut out);
                 effects.extend(out);
             }
         }
@@ -224,77 +233,87 @@ impl Cluster {
         self.carry_out_all(node, effects);
     }
 
-    fn carry_out(&mut self, node: usize, effect: Effect) -> Vec<Input> {
+    fn carry_out(&mut self, node: usize, effect: WorkerEffect) -> Vec<WorkerInput> {
         match effect {
-            Effect::Read { token, space, key } => {
+            WorkerEffect::Read { token, space, key } => {
                 self.nodes[node].reads += usize::from(space == Space::Records);
                 if let Some(late) = &mut self.nodes[node].late_reads {
                     late.push((token, space, key));
                     return vec![];
                 }
                 let value = self.nodes[node].disk.get(&(space, key)).cloned();
-                return vec![Input::ReadDone(token, Ok(value))];
+                return vec![WorkerInput::ReadDone(token, Ok(value))];
             }
-            Effect::Scan { token, space, prefix, .. }
+            WorkerEffect::Scan { token, space, prefix, .. }
                 if space == Space::Records
                     && self.nodes[node]
                         .unreadable
                         .is_some_and(|p| prefix == p.0.to_be_bytes()[..]) =>
             {
-                return vec![Input::Scanned(token, Err(ReadFailed))];
+                return vec![WorkerInput::Scanned(token, Err(ReadFailed))];
             }
-            Effect::Scan { token, space, prefix, after, bytes_max } => {
+            WorkerEffect::Scan { token, space, prefix, after, bytes_max } => {
                 let page = page(&self.nodes[node].disk, space, &prefix, after, bytes_max);
                 return self.answer_scan(node, token, page);
             }
-            Effect::Seek { token, mut prefixes } => {
+            WorkerEffect::Seek { token, mut prefixes } => {
                 let disk = &self.nodes[node].disk;
                 prefixes.retain(|it| {
                     !page(disk, Space::Records, it, Bytes::new(), 0).entries.is_empty()
                 });
                 return self.answer_scan(node, token, Page::of_prefixes(prefixes));
             }
-            Effect::Commit { id, changes, .. } => {
+            WorkerEffect::Commit { id, changes, .. } => {
                 self.nodes[node].queue.push_back((id, changes));
                 if !self.nodes[node].held {
                     return self.flush(node);
                 }
             }
-            Effect::Send { to, partition, message, .. } => {
+            WorkerEffect::Send { to, partition, message, .. } => {
                 self.sent.push((node, to, message.clone()));
                 self.messages.push_back((node, to, partition, message));
             }
-            Effect::Reply(ticket, outcome) => {
+            WorkerEffect::Reply(ticket, outcome) => {
                 assert!(
                     self.replies.insert(ticket, outcome).is_none(),
                     "{ticket:?} answered twice"
                 );
             }
-            Effect::Event(event) => self.events.push((node, event)),
-            Effect::ScanReply(_, page) => self.pages.push(page),
-            Effect::ProbeReply(_, empty) => self.probes.push(empty),
-            Effect::Progress(progress) => self.progress[node] = progress,
-            Effect::Reachable(peer, answers) => self.found.push((node, peer, answers)),
+            WorkerEffect::UncheckedReply(ticket, receipt) => {
+                self.unchecked.push(node);
+                return self
+                    .carry_out(node, WorkerEffect::Reply(ticket, Outcome::Written(receipt)));
+            }
+            WorkerEffect::IncompletePage(_, page) => {
+                self.incomplete_pages += 1;
+                self.pages.push(Ok(page));
+            }
+            WorkerEffect::RegisterReply(..) => unreachable!("the simulator tests registers"),
+            WorkerEffect::Event(event) => self.events.push((node, event)),
+            WorkerEffect::ScanReply(_, page) => self.pages.push(page),
+            WorkerEffect::ProbeReply(_, empty) => self.probes.push(empty),
+            WorkerEffect::Progress(progress) => self.progress[node] = progress,
+            WorkerEffect::Reachable(peer, answers) => self.found.push((node, peer, answers)),
         }
         vec![]
     }
 
-    fn answer_scan(&mut self, node: usize, token: Token, page: Page) -> Vec<Input> {
-        let answer = Input::Scanned(token, Ok(page));
+    fn answer_scan(&mut self, node: usize, token: Token, page: Page) -> Vec<WorkerInput> {
+        let answer = WorkerInput::Scanned(token, Ok(page));
         let Some(late) = &mut self.nodes[node].late_scans else { return vec![answer] };
         late.push(answer);
         vec![]
     }
 
-    fn flush(&mut self, node: usize) -> Vec<Input> {
+    fn flush(&mut self, node: usize) -> Vec<WorkerInput> {
         let mut inputs = vec![];
         while let Some((id, changes)) = self.nodes[node].queue.pop_front() {
             if self.nodes[node].refuses {
-                inputs.push(Input::Refused(id));
+                inputs.push(WorkerInput::Refused(id));
                 continue;
             }
             apply(&mut self.nodes[node].disk, changes);
-            inputs.push(Input::Committed(id));
+            inputs.push(WorkerInput::Committed(id));
         }
         inputs
     }
@@ -336,7 +355,7 @@ impl Cluster {
             self.now.wall.0 += 5;
             for node in 0..self.nodes.len() {
                 if !self.nodes[node].down {
-                    self.input(node, Input::Tick);
+                    self.input(node, WorkerInput::Tick);
                 }
             }
             self.deliver();
@@ -358,7 +377,7 @@ impl Cluster {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let deadline = self.now.mono.after_micros(micros);
-        self.input(node, Input::Client { ticket, op, deadline, trace: None });
+        self.input(node, WorkerInput::Client { ticket, op, deadline, trace: None });
         ticket
     }
 
@@ -392,7 +411,9 @@ impl Cluster {
     fn submit_scan(&mut self, node: usize, partition: Partition, r: Consistency, micros: u64) {
         let (ticket, after, bytes_max) = (Ticket(0), Bytes::new(), 1 << 20);
         let (consistency, deadline) = (r, self.now.mono.after_micros(micros));
-        let scan = Input::ScanPage { ticket, partition, after, bytes_max, consistency, deadline };
+        let (partial, filter) = (false, ScanFilter::default());
+        let query = ScanQuery { partition, after, bytes_max, consistency, partial, filter };
+        let scan = WorkerInput::ScanPage { ticket, query, deadline };
         self.input(node, scan);
     }
 
@@ -415,7 +436,7 @@ impl Cluster {
         self.nodes[node].queue.clear();
         for other in (0..self.nodes.len()).filter(|&other| other != node) {
             if !self.nodes[other].down {
-                self.input(other, Input::Reachability(id(node), Reach::Away));
+                self.input(other, WorkerInput::Reachability(id(node), Reach::Away));
             }
         }
         self.deliver();
@@ -433,7 +454,7 @@ impl Cluster {
     fn meet(&mut self, node: usize) {
         for other in (0..self.nodes.len()).filter(|&other| other != node) {
             if !self.nodes[other].down {
-                self.input(other, Input::Reachability(id(node), Reach::Answers));
+                self.input(other, WorkerInput::Reachability(id(node), Reach::Answers));
             }
         }
         self.deliver();
@@ -528,7 +549,7 @@ impl Cluster {
 
     fn sends_write(&mut self, from: usize, to: usize, write: WriteRequest) {
         let partition = write.key.partition(64);
-        self.says(to, id(from), self.placement.tag, partition, DataMessage::Write(write));
+        self.says(to, id(from), self.placement.tag, partition, PeerMessage::Write(write));
     }
 
     /// Stops delaying a node's scans, answers the delayed ones, and returns their number.
@@ -545,11 +566,11 @@ impl Cluster {
         self.start(0, put(key, "v", None, None));
         self.sent
             .iter()
-            .any(|sent| matches!(sent, (0, _, DataMessage::OpenSession(_) | DataMessage::Pass(_))))
+            .any(|sent| matches!(sent, (0, _, PeerMessage::OpenSession(_) | PeerMessage::Pass(_))))
     }
 
     fn pages_asked(&self) -> usize {
-        self.sent.iter().filter(|it| matches!(it.2, DataMessage::Sync(_, SyncAsk::Page(_)))).count()
+        self.sent.iter().filter(|it| matches!(it.2, PeerMessage::Sync(_, SyncAsk::Page(_)))).count()
     }
 
     #[track_caller]

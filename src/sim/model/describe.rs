@@ -5,12 +5,12 @@ use std::fmt::Write as _;
 use super::node::SimNode;
 use super::place::Place;
 use crate::protocol::message::{
-    Body, DataMessage, Message, PassAnswer, ReadAnswer, ScanAnswer, SyncAnswer, SyncAsk,
-    WriteAnswer,
+    Body, PassAnswer, PeerMessage, ReadAnswer, ScanAnswer, SyncAnswer, SyncAsk, WriteAnswer,
 };
 use crate::protocol::op::{Action, Failure, Op, Outcome, Put};
 use crate::protocol::record::{Content, Record, Sealed, VersionVector};
-use crate::protocol::step::{Change, CommitId, Event};
+use crate::protocol::step::{Change, CommitId};
+use crate::protocol::worker::WorkerEvent;
 use crate::types::{Dot, Key, Partition};
 
 /// A key as text.
@@ -111,9 +111,8 @@ pub(crate) fn failure(failed: &Failure) -> String {
 /// A message between nodes.
 pub(crate) fn body(body: &Body) -> String {
     match body {
-        Body::Released(Message::Control(bytes)) => format!("control, {} bytes", bytes.len()),
-        Body::Released(Message::Data(partition, data)) => data_message(*partition, data),
-        Body::Register(partition, message) => format!("{message:?} in {partition}"),
+        Body::Control(bytes) => format!("control, {} bytes", bytes.len()),
+        Body::Data(partition, data) => data_message(*partition, data),
     }
 }
 
@@ -121,18 +120,18 @@ fn hint_for(name: Option<&crate::types::NodeName>) -> String {
     name.map(|name| format!(" as hint for {name}")).unwrap_or_default()
 }
 
-fn data_message(partition: Partition, message: &DataMessage) -> String {
+fn data_message(partition: Partition, message: &PeerMessage) -> String {
     match message {
-        DataMessage::Read(read) => {
+        PeerMessage::Read(read) => {
             let (name, hint) = (key(&read.key), hint_for(read.hint_for.as_ref()));
             let known = if read.known.is_some() { ", unless equal" } else { "" };
             format!("Read {name}{hint}{known}, call {}", read.call.0)
         }
-        DataMessage::ReadDigest(read) => {
+        PeerMessage::ReadDigest(read) => {
             let (name, hint) = (key(&read.key), hint_for(read.hint_for.as_ref()));
             format!("ReadDigest {name}{hint}, call {}", read.call.0)
         }
-        DataMessage::ReadReply(call, round, answer) => {
+        PeerMessage::ReadReply(call, round, answer) => {
             let said = match answer {
                 ReadAnswer::Record(sealed) => {
                     format!("a record of {} bytes", sealed_len(sealed))
@@ -147,20 +146,20 @@ fn data_message(partition: Partition, message: &DataMessage) -> String {
             };
             format!("ReadReply {said}, round {}, call {}", round.0, call.0)
         }
-        DataMessage::Write(write) => {
+        PeerMessage::Write(write) => {
             let (name, hint) = (key(&write.key), hint_for(write.hint_for.as_ref()));
             let what = sealed(&write.record, partition, &write.key);
             format!("Write {name} {what}{hint}, round {}, call {}", write.round.0, write.call.0)
         }
-        DataMessage::WriteReply(call, WriteAnswer::Stored(_)) => {
+        PeerMessage::WriteReply(call, WriteAnswer::Stored(_)) => {
             format!("WriteReply stored, call {}", call.0)
         }
-        DataMessage::WriteReply(call, WriteAnswer::Refused(why)) => {
+        PeerMessage::WriteReply(call, WriteAnswer::Refused(why)) => {
             format!("WriteReply refused: {why:?}, call {}", call.0)
         }
-        DataMessage::OpenSession(_) => "OpenSession".into(),
-        DataMessage::Session(session) => format!("Session {:04x}", session.nonce & 0xffff),
-        DataMessage::Pass(pass) => format!(
+        PeerMessage::OpenSession(_) => "OpenSession".into(),
+        PeerMessage::Session(session) => format!("Session {:04x}", session.nonce & 0xffff),
+        PeerMessage::Pass(pass) => format!(
             "Pass {} {} {:?}, session {:04x} sequence {}, call {}",
             key(&pass.key),
             put(&pass.put),
@@ -169,7 +168,7 @@ fn data_message(partition: Partition, message: &DataMessage) -> String {
             pass.sequence,
             pass.call.0
         ),
-        DataMessage::PassReply(call, answer) => {
+        PeerMessage::PassReply(call, answer) => {
             let said = match answer {
                 PassAnswer::Ended(end) => outcome(end),
                 PassAnswer::Unchecked(receipt) => format!("unchecked {}", dot(receipt.dot)),
@@ -178,25 +177,26 @@ fn data_message(partition: Partition, message: &DataMessage) -> String {
             };
             format!("PassReply {said}, call {}", call.0)
         }
-        DataMessage::Scan(scan) => format!("Scan {partition}, call {}", scan.call.0),
-        DataMessage::FilteredScan(scan, filter) => {
+        PeerMessage::Scan(scan) => format!("Scan {partition}, call {}", scan.call.0),
+        PeerMessage::FilteredScan(scan, filter) => {
             format!("Scan {partition} {filter:?}, call {}", scan.call.0)
         }
-        DataMessage::Probe(call, request) => format!("{request:?}, call {}", call.0),
-        DataMessage::ProbeReply(call, answer) => format!("{answer:?}, call {}", call.0),
-        DataMessage::ScanReply(call, ScanAnswer::Page { entries, .. }) => {
+        PeerMessage::Probe(call, request) => format!("{request:?}, call {}", call.0),
+        PeerMessage::ProbeReply(call, answer) => format!("{answer:?}, call {}", call.0),
+        PeerMessage::ScanReply(call, ScanAnswer::Page { entries, .. }) => {
             format!("ScanReply {} entries, call {}", entries.len(), call.0)
         }
-        DataMessage::ScanReply(call, ScanAnswer::NotMine) => {
+        PeerMessage::ScanReply(call, ScanAnswer::NotMine) => {
             format!("ScanReply not mine, call {}", call.0)
         }
-        DataMessage::Sync(call, asked) => {
+        PeerMessage::Sync(call, asked) => {
             format!("Sync {partition} {}, call {}", ask(asked), call.0)
         }
-        DataMessage::SyncReply(call, answer) => {
+        PeerMessage::SyncReply(call, answer) => {
             format!("SyncReply {partition} {}, call {}", sync_answer(answer), call.0)
         }
-        DataMessage::Round(round) => format!("{round:?} of {partition}"),
+        PeerMessage::Register(message) => format!("{message:?} in {partition}"),
+        PeerMessage::Round(round) => format!("{round:?} of {partition}"),
     }
 }
 
@@ -257,49 +257,51 @@ fn change(change: &Change) -> String {
 }
 
 /// Something that a worker found worth telling.
-pub(crate) fn event(event: &Event, nodes: &[SimNode]) -> String {
+pub(crate) fn event(event: &WorkerEvent, nodes: &[SimNode]) -> String {
     let name = |id| {
         let node = nodes.iter().find(|node| node.id == id);
         node.map_or_else(|| format!("{id}"), |node| node.name.to_string())
     };
     match event {
-        Event::RecordLost(_, k) => format!("finds its copy of {} corrupt", key(k)),
-        Event::RecordRebuilt(_, k) => format!("has rebuilt {}", key(k)),
-        Event::PassedAgain(_) => {
+        WorkerEvent::RecordLost(_, k) => format!("finds its copy of {} corrupt", key(k)),
+        WorkerEvent::RecordRebuilt(_, k) => format!("has rebuilt {}", key(k)),
+        WorkerEvent::PassedAgain(_) => {
             "forwards a write to another replica: the first one is gone".into()
         }
-        Event::TenureEnded(partition, why) => {
+        WorkerEvent::TenureEnded(partition, why) => {
             format!("ends its actor epoch for {partition}: {why}")
         }
-        Event::HintUnknown { from, target, .. } => {
+        WorkerEvent::HintUnknown { from, target, .. } => {
             format!("receives a hint from {} for {target}, which is not a member", name(*from))
         }
-        Event::ScanIncomplete(_) => "answers a scan from too few replicas".to_owned(),
-        Event::WriteUnchecked(_) => "acknowledges a write without a majority check".to_owned(),
-        Event::HintsFull => "has full hint storage".to_owned(),
-        Event::ReplayStarted(target) => format!("begins to replay hints to {}", name(*target)),
-        Event::ReplayDone(target, count) => {
+        WorkerEvent::HintsFull => "has full hint storage".to_owned(),
+        WorkerEvent::ReplayStarted(target) => {
+            format!("begins to replay hints to {}", name(*target))
+        }
+        WorkerEvent::ReplayDone(target, count) => {
             format!("completes hinted handoff to {} ({count} delivered)", name(*target))
         }
-        Event::Mended(peer, count) => format!("has exchanged {count} records with {}", name(*peer)),
-        Event::PartitionRebuilt(partition, _) => format!("has rebuilt {partition}"),
-        Event::RecordRefused(peer, what) => format!("rejects {what} from {}", name(*peer)),
-        Event::SyncRefused(peer, why) | Event::SyncStopped(peer, why) => {
+        WorkerEvent::Mended(peer, count) => {
+            format!("has exchanged {count} records with {}", name(*peer))
+        }
+        WorkerEvent::PartitionRebuilt(partition, _) => format!("has rebuilt {partition}"),
+        WorkerEvent::RecordRefused(peer, what) => format!("rejects {what} from {}", name(*peer)),
+        WorkerEvent::SyncRefused(peer, why) | WorkerEvent::SyncStopped(peer, why) => {
             format!("aborts anti-entropy with {}: {why}", name(*peer))
         }
-        Event::TreeRebuilt(partition) => format!("rebuilds its Merkle tree of {partition}"),
-        Event::RoundOver(partition, count) => {
+        WorkerEvent::TreeRebuilt(partition) => format!("rebuilds its Merkle tree of {partition}"),
+        WorkerEvent::RoundOver(partition, count) => {
             format!("finishes a GC round of {partition}: {count} records removed")
         }
-        Event::RoundWaits(partition, members) => {
+        WorkerEvent::RoundWaits(partition, members) => {
             format!("is still waiting for {members:?} in a GC round of {partition}")
         }
-        Event::CaughtUp(partition) => {
+        WorkerEvent::CaughtUp(partition) => {
             format!("has caught up with the GC rounds of {partition} that it missed")
         }
-        Event::KeptAll(partition) => {
+        WorkerEvent::KeptAll(partition) => {
             format!("keeps its whole copy of {partition} after missing a GC round")
         }
-        Event::SetAside(partition) => format!("quarantines its copy of {partition}"),
+        WorkerEvent::SetAside(partition) => format!("quarantines its copy of {partition}"),
     }
 }

@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::clock::Time;
 use crate::protocol::control::ControlEffect;
-use crate::protocol::step::{Change, Effect};
+use crate::protocol::step::Change;
 use crate::protocol::worker::WorkerEffect;
 
 /// Lines kept at most: a trace of a whole run stays below some hundred megabytes.
@@ -92,14 +92,13 @@ impl Trace {
     pub(crate) fn effect(&mut self, time: Time, node: usize, effect: &WorkerEffect) {
         self.event(time, node, b'E', &[]);
         match effect {
-            WorkerEffect::Released(Effect::Send { to, .. })
-            | WorkerEffect::SendRegister { to, .. } => {
-                self.hasher.update(&to.0.to_le_bytes());
-            }
-            WorkerEffect::Released(Effect::Commit { id, changes, clock }) => {
-                self.changes((id, clock), changes);
-            }
-            other => self.debug(other),
+            WorkerEffect::Send { to, .. } => self.hasher.update(&to.0.to_le_bytes()),
+            WorkerEffect::Commit { id, changes, clock } => self.changes((id, clock), changes),
+            WorkerEffect::UncheckedReply(..)
+            | WorkerEffect::IncompletePage(..)
+            | WorkerEffect::RegisterReply(..) => self.debug(effect),
+            // The recorded hashes include this label.
+            other => self.debug(format_args!("Released({other:?})")),
         }
     }
 

@@ -3,7 +3,7 @@
 use super::script::{A, B, C, D, Kind, Script, add, delete, get, set};
 use crate::protocol::control::Consent;
 use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterResult, Status};
-use crate::protocol::step::{Conditions, Input, Tuning};
+use crate::protocol::step::{Conditions, Tuning};
 use crate::protocol::worker::WorkerInput;
 use crate::sim::faults::inject::Fault;
 use crate::sim::model::clock::{SECOND, Time};
@@ -106,7 +106,7 @@ fn one_full_disk_refuses_nothing_and_more_refuse_only_new_values() {
     assert_eq!(s.value(B, get()), "3");
     assert_eq!(s.ask(B, add()), refused(Refusal::DiskFull));
     // The only disk with room cannot be the proposer's.
-    s.feed(B, &Input::Conditions(DRAINING));
+    s.feed(B, &WorkerInput::Conditions(DRAINING));
     assert_eq!(s.value(A, get()), "3");
     s.restart(B);
     fill(&mut s, B);
@@ -192,7 +192,7 @@ fn a_proposer_that_shuts_down_leaves_no_outcome_unknown() {
     let mut s = cluster(false);
     s.hold(|_, _, kind| kind == Kind::Vote);
     let mut calls = vec![s.begin(B, add()), s.begin(C, add())];
-    s.feed(A, &Input::Conditions(DRAINING));
+    s.feed(A, &WorkerInput::Conditions(DRAINING));
     calls.push(s.send(C, add()));
     s.release();
     assert!(s.wait(|s| s.world.nodes[A].stats().in_flight == 0));

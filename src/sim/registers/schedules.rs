@@ -3,7 +3,8 @@
 use super::script::{A, B, C, D, E, F, Kind, Script, add, delete, get, replicas, set};
 use crate::protocol::lost::Mark;
 use crate::protocol::register::{RegisterDefect, RegisterError, RegisterKey, Status};
-use crate::protocol::step::{Input, Reach, Tuning};
+use crate::protocol::step::{Reach, Tuning};
+use crate::protocol::worker::WorkerInput;
 use crate::sim::model::clock::SECOND;
 
 macro_rules! schedules {
@@ -191,7 +192,7 @@ fn a_read_waits_for_a_check_that_begins_after_it(s: &mut Script) {
     s.begin(A, get());
     // The votes for that check are on their way, while B takes over without A's knowledge.
     s.hold(|from, to, _| (from == A) != (to == A));
-    let away = Input::Reachability(s.world.nodes[A].id, Reach::Away);
+    let away = WorkerInput::Reachability(s.world.nodes[A].id, Reach::Away);
     [B, C].into_iter().for_each(|node| s.feed(node, &away));
     assert_eq!(s.value(B, add()), "2");
     s.run(1);

@@ -3,13 +3,14 @@
 use bytes::Bytes;
 
 use crate::protocol::message::{
-    Body, CallId, DataMessage, Message, Packet, Question, RegisterMessage, SyncAsk,
+    Body, CallId, Packet, PeerMessage, Question, RegisterMessage, SyncAsk,
 };
 use crate::protocol::placement::{Change, Member, Placement};
 use crate::protocol::register::{
     Answer, Operation, RegisterDefect, RegisterKey, RegisterResult, Request, State, Write,
 };
-use crate::protocol::step::{Input, Reach, Space, Tuning};
+use crate::protocol::step::{Reach, Space, Tuning};
+use crate::protocol::worker::{Sender, WorkerInput};
 use crate::sim::checks::registers::Guarantees;
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::event::{Event, News};
@@ -201,7 +202,7 @@ impl Script {
             let is_up = !is_cut && self.world.nodes[to].process.is_some();
             let reach = if is_up { Reach::Answers } else { Reach::Away };
             if from != to {
-                self.feed(from, &Input::Reachability(self.world.nodes[to].id, reach));
+                self.feed(from, &WorkerInput::Reachability(self.world.nodes[to].id, reach));
             }
         }
     }
@@ -295,7 +296,7 @@ impl Script {
         Place { hint_for: None, partition, key: self.key.stored().clone() }
     }
 
-    pub(super) fn feed(&mut self, node: usize, input: &Input) {
+    pub(super) fn feed(&mut self, node: usize, input: &WorkerInput) {
         self.world.feed_all(node, input);
         self.world.settle(node);
     }
@@ -309,15 +310,14 @@ impl Script {
     }
 
     fn sync(&mut self, from: usize, to: usize, ask: SyncAsk) {
-        let input = Input::Message {
+        let sender = Sender {
             from: self.world.nodes[from].id,
             placement: self.world.observer.placement().tag,
             confirmed: true,
             trace: None,
-            partition: self.place().partition,
-            message: DataMessage::Sync(CallId(0), ask),
         };
-        self.feed(to, &input);
+        let message = PeerMessage::Sync(CallId(0), ask);
+        self.feed(to, &WorkerInput::Message(sender, self.place().partition, message));
     }
 
     fn step(&mut self, until: Time) -> bool {
@@ -363,16 +363,14 @@ pub(super) fn replicas(placement: &Placement, key: &RegisterKey) -> Vec<usize> {
 
 /// `None` for a message of the control core.
 fn message_kind(bytes: &Bytes) -> Option<Kind> {
-    Some(match Packet::decode(bytes.clone()).unwrap().body {
-        Body::Released(Message::Control(_)) => return None,
-        Body::Released(Message::Data(_, DataMessage::Sync(_, ask))) if !ask.is_loss_notice() => {
-            Kind::Sync
-        }
-        Body::Register(_, RegisterMessage::Ask(_, _, Question::Prepare)) => Kind::Prepare,
-        Body::Register(_, RegisterMessage::Ask(_, _, Question::Accept { .. })) => Kind::Accept,
-        Body::Register(_, RegisterMessage::Ask(_, _, Question::Confirm)) => Kind::Confirm,
-        Body::Register(_, RegisterMessage::Ask(_, _, Question::Read { .. })) => Kind::Read,
-        Body::Register(_, RegisterMessage::Vote(..)) => Kind::Vote,
-        Body::Released(_) | Body::Register(..) => Kind::Data,
+    let Body::Data(_, message) = Packet::decode(bytes.clone()).unwrap().body else { return None };
+    Some(match message {
+        PeerMessage::Sync(_, ask) if !ask.is_loss_notice() => Kind::Sync,
+        PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Prepare)) => Kind::Prepare,
+        PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Accept { .. })) => Kind::Accept,
+        PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Confirm)) => Kind::Confirm,
+        PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Read { .. })) => Kind::Read,
+        PeerMessage::Register(RegisterMessage::Vote(..)) => Kind::Vote,
+        _ => Kind::Data,
     })
 }

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use super::support::{values, write};
-use crate::protocol::message::{DataMessage, SyncAsk};
+use crate::protocol::message::{PeerMessage, SyncAsk};
 use crate::protocol::op::{Outcome, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::step::Tuning;
@@ -82,8 +82,8 @@ fn a_value_that_has_expired_by_one_clock_is_the_same_record_to_all() {
     s.wall_clock(1, 700_000);
     let (folds, differences) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(0)));
     let counts = (folds.clone(), differences.clone());
-    s.tap(move |_, _, message| {
-        if let DataMessage::Sync(_, ask) = message {
+    s.intercept(move |_, _, message| {
+        if let PeerMessage::Sync(_, ask) = message {
             let count = if matches!(ask, SyncAsk::Fold(_)) { &counts.0 } else { &counts.1 };
             count.set(count.get() + 1);
         }

@@ -1,7 +1,7 @@
 //! Rules about disks that are lost, as stories. A test's name is its rule.
 
 use super::support::values;
-use crate::protocol::message::{DataMessage, WriteAnswer};
+use crate::protocol::message::{PeerMessage, WriteAnswer};
 use crate::protocol::op::{Op, Outcome};
 use crate::protocol::quorum::Consistency;
 use crate::sim::{Scenario, Tap};
@@ -41,8 +41,8 @@ fn no_answer_of_a_disk_that_is_rebuilt_counts_as_a_read() {
     s.wipe(1);
     s.start(1);
     // The rebuilding gets nowhere: what it asks for is lost.
-    s.tap(|from, _, message| match message {
-        DataMessage::Sync(..) if from == 1 => Tap::Drop,
+    s.intercept(|from, _, message| match message {
+        PeerMessage::Sync(..) if from == 1 => Tap::Drop,
         _ => Tap::Pass,
     });
     assert!(s.wait(REBUILT_MS, |s| is_in_place(s, 1)), "it was not admitted");
@@ -65,13 +65,13 @@ fn no_answer_of_a_disk_that_is_rebuilt_counts_as_a_read() {
 #[test]
 fn late_messages_of_a_fenced_disk_are_refused_and_its_acknowledgements_do_not_count() {
     let mut s = Scenario::governed(3);
-    let stored = |message: &DataMessage| {
-        matches!(message, DataMessage::WriteReply(_, WriteAnswer::Stored(_)))
+    let stored = |message: &PeerMessage| {
+        matches!(message, PeerMessage::WriteReply(_, WriteAnswer::Stored(_)))
     };
     // Node 1 has stored a write, and its word of it is on its way for a long time; node 2 is away.
     s.kill(2);
     s.run(500);
-    s.tap(
+    s.intercept(
         move |from, to, message| {
             if from == 1 && to == 0 && stored(message) { Tap::Park } else { Tap::Pass }
         },

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use super::support::write;
 use crate::protocol::defect::Defect;
-use crate::protocol::message::{DataMessage, RoundMessage, WriteRequest};
+use crate::protocol::message::{PeerMessage, RoundMessage, WriteRequest};
 use crate::protocol::op::{Op, Outcome, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Sibling;
@@ -40,8 +40,8 @@ fn hit(s: &Scenario, check: Check) -> bool {
     s.violations().iter().any(|violation| violation.check == check)
 }
 
-fn is_close(message: &DataMessage) -> bool {
-    matches!(message, DataMessage::Round(RoundMessage::Close(..)))
+fn is_close(message: &PeerMessage) -> bool {
+    matches!(message, PeerMessage::Round(RoundMessage::Close(..)))
 }
 
 /// Every home's copy is gone within so many seconds.
@@ -144,8 +144,8 @@ fn old_hint(defect: Option<Defect>) -> (Scenario, String) {
     let (mut s, k) = scenario(defect);
     s.kill(2);
     s.run(500);
-    s.tap(|_, to, message| match message {
-        DataMessage::Write(WriteRequest { hint_for: Some(_), .. }) if to == 3 => {
+    s.intercept(|_, to, message| match message {
+        PeerMessage::Write(WriteRequest { hint_for: Some(_), .. }) if to == 3 => {
             Tap::Again(40_000_000)
         }
         _ => Tap::Pass,
@@ -177,8 +177,8 @@ fn an_old_hint_that_arrives_after_a_collection_is_refused() {
 /// A write to a home is sent twice, and arrives again after the collection and a restart of everyone.
 fn old_write(defect: Option<Defect>) -> (Scenario, String) {
     let (mut s, k) = scenario(defect);
-    s.tap(|_, to, message| match message {
-        DataMessage::Write(_) if to == 1 => Tap::Again(40_000_000),
+    s.intercept(|_, to, message| match message {
+        PeerMessage::Write(_) if to == 1 => Tap::Again(40_000_000),
         _ => Tap::Pass,
     });
     s.put(0, &k, "old").unwrap();
@@ -225,7 +225,7 @@ fn late_home(defect: Option<Defect>) -> (Scenario, String) {
     let (mut s, k) = scenario(defect);
     s.put(0, &k, "old").unwrap();
     s.delete(0, &k).unwrap();
-    s.tap(|_, to, message| if to == 2 && is_close(message) { Tap::Drop } else { Tap::Pass });
+    s.intercept(|_, to, message| if to == 2 && is_close(message) { Tap::Drop } else { Tap::Pass });
     let gone = |s: &Scenario| s.stored(0, &k).is_none() && s.stored(1, &k).is_none();
     assert!(s.wait(20_000, gone), "the others did not close the round");
     assert!(s.stored(2, &k).is_some(), "it has heard of the close");
@@ -251,7 +251,7 @@ fn a_home_that_was_away_when_a_round_closed_applies_it_when_it_is_back() {
     let (mut s, k) = scenario(None);
     s.put(0, &k, "old").unwrap();
     s.delete(0, &k).unwrap();
-    s.tap(|_, to, message| if to == 2 && is_close(message) { Tap::Drop } else { Tap::Pass });
+    s.intercept(|_, to, message| if to == 2 && is_close(message) { Tap::Drop } else { Tap::Pass });
     let gone = |s: &Scenario| s.stored(0, &k).is_none() && s.stored(1, &k).is_none();
     assert!(s.wait(20_000, gone), "the others did not close the round");
     s.kill(2);
@@ -270,8 +270,8 @@ fn a_read_that_still_holds_an_old_copy_pins_collection() {
     // The answer of one home, with the old value, is on its way for a long time.
     let parked = Rc::new(Cell::new(false));
     let seen = Rc::clone(&parked);
-    s.tap(move |from, to, message| match message {
-        DataMessage::ReadReply(..) if from == 1 && to == 3 && !seen.get() => {
+    s.intercept(move |from, to, message| match message {
+        PeerMessage::ReadReply(..) if from == 1 && to == 3 && !seen.get() => {
             seen.set(true);
             Tap::Park
         }
@@ -298,12 +298,12 @@ fn a_home_that_refuses_to_open_spends_the_number_and_no_more() {
     // Between the survey and the opening one home's copy grows.
     let opens = Rc::new(RefCell::new(0));
     let counted = Rc::clone(&opens);
-    s.tap(move |_, to, message| match message {
-        DataMessage::Round(RoundMessage::Open { .. }) if to == 2 => {
+    s.intercept(move |_, to, message| match message {
+        PeerMessage::Round(RoundMessage::Open { .. }) if to == 2 => {
             *counted.borrow_mut() += 1;
             if *counted.borrow() == 1 { Tap::Park } else { Tap::Pass }
         }
-        DataMessage::Round(RoundMessage::Open { .. }) => Tap::Drop,
+        PeerMessage::Round(RoundMessage::Open { .. }) => Tap::Drop,
         _ => Tap::Pass,
     });
     assert!(s.wait(20_000, |s| s.parked() > 0), "no round was begun");

@@ -1,7 +1,7 @@
 //! More rules that were each found by a loss, as stories: see `docs/losses.md` for the whole list.
 
 use super::support::{cluster_with_key, set, write};
-use crate::protocol::message::DataMessage;
+use crate::protocol::message::PeerMessage;
 use crate::protocol::op::{Outcome, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::step::Tuning;
@@ -53,8 +53,8 @@ fn a_hint_that_its_target_refuses_is_kept_and_tried_again() {
 #[test]
 fn a_hint_whose_replays_are_lost_for_a_minute_is_tried_again() {
     let (mut s, k) = with_hint();
-    s.tap(|_, to, message| {
-        let replay = to == 2 && matches!(message, DataMessage::Write(_));
+    s.intercept(|_, to, message| {
+        let replay = to == 2 && matches!(message, PeerMessage::Write(_));
         if replay { Tap::Drop } else { Tap::Pass }
     });
     s.start(2);

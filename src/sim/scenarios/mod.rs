@@ -4,6 +4,7 @@
 mod anti_entropy;
 #[cfg(test)]
 mod clocks;
+mod compat;
 #[cfg(test)]
 mod disks;
 #[cfg(test)]

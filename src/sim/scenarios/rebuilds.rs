@@ -1,7 +1,7 @@
 //! A replica loses a record while a request still counts its acknowledgement.
 
 use super::support::{key, set, values};
-use crate::protocol::message::DataMessage;
+use crate::protocol::message::PeerMessage;
 use crate::protocol::op::{Op, Outcome};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::step::Tuning;
@@ -41,8 +41,8 @@ fn assert_new(read: &Outcome) {
 
 /// Reads through node 1 without an answer from `other`.
 fn strict_read_without(s: &mut Scenario, k: &str, other: usize) -> Outcome {
-    s.tap(move |from, _, message| match message {
-        DataMessage::ReadReply(..) if from == other => Tap::Drop,
+    s.intercept(move |from, _, message| match message {
+        PeerMessage::ReadReply(..) if from == other => Tap::Drop,
         _ => Tap::Pass,
     });
     s.ask(1, strict(Op::get(key(k), Consistency::Quorum)))
@@ -51,8 +51,8 @@ fn strict_read_without(s: &mut Scenario, k: &str, other: usize) -> Outcome {
 #[test]
 fn a_strict_write_survives_a_rebuild_while_its_coordinators_commit_is_queued() {
     let (mut s, k) = with_old_value(3);
-    s.tap(|_, to, message| match message {
-        DataMessage::Write(_) if to == 2 => Tap::Drop,
+    s.intercept(|_, to, message| match message {
+        PeerMessage::Write(_) if to == 2 => Tap::Drop,
         _ => Tap::Pass,
     });
     s.stall_disk(0);
@@ -67,8 +67,8 @@ fn a_strict_write_survives_a_rebuild_while_its_coordinators_commit_is_queued() {
 #[test]
 fn a_strict_write_survives_a_rebuild_after_its_coordinators_commit_was_refused() {
     let (mut s, k) = with_old_value(3);
-    s.tap(|_, to, message| match message {
-        DataMessage::Write(_) if to == 2 => Tap::Park,
+    s.intercept(|_, to, message| match message {
+        PeerMessage::Write(_) if to == 2 => Tap::Park,
         _ => Tap::Pass,
     });
     s.fill_disk(0, true);
@@ -83,9 +83,9 @@ fn a_strict_write_survives_a_rebuild_after_its_coordinators_commit_was_refused()
 #[test]
 fn a_strict_write_survives_a_rebuild_of_its_coordinators_own_copy() {
     let (mut s, k) = with_old_value(3);
-    s.tap(|_, to, message| match message {
-        DataMessage::Write(_) if to == 2 => Tap::Park,
-        DataMessage::Write(_) => Tap::Drop,
+    s.intercept(|_, to, message| match message {
+        PeerMessage::Write(_) if to == 2 => Tap::Park,
+        PeerMessage::Write(_) => Tap::Drop,
         _ => Tap::Pass,
     });
     let write = s.begin(1, strict(set(&k, "new", Consistency::Quorum)));
@@ -99,10 +99,10 @@ fn a_strict_write_survives_a_rebuild_of_its_coordinators_own_copy() {
 #[test]
 fn a_strict_read_through_a_non_replica_stays_visible_after_a_rebuild() {
     let (mut s, k) = with_old_value(4);
-    s.tap(|from, to, message| match message {
-        DataMessage::Write(_) if from == 1 || to == 0 => Tap::Drop,
-        DataMessage::Write(_) if to == 2 => Tap::Park,
-        DataMessage::ReadReply(..) if from == 0 => Tap::Drop,
+    s.intercept(|from, to, message| match message {
+        PeerMessage::Write(_) if from == 1 || to == 0 => Tap::Drop,
+        PeerMessage::Write(_) if to == 2 => Tap::Park,
+        PeerMessage::ReadReply(..) if from == 0 => Tap::Drop,
         _ => Tap::Pass,
     });
     assert!(matches!(s.ask(1, set(&k, "new", Consistency::One)), Outcome::Written(_)));

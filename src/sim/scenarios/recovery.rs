@@ -1,7 +1,7 @@
 //! What happens to the data when several disks are emptied or rolled back.
 
 use crate::protocol::control::Consent;
-use crate::protocol::message::DataMessage;
+use crate::protocol::message::PeerMessage;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::step::Tuning;
 use crate::sim::{Scenario, Tap};
@@ -72,7 +72,7 @@ fn a_second_empty_replica_waits_until_the_first_is_rebuilt_and_reads_fail() {
     let key = (0..999).map(|n| format!("k{n}")).find(|key| s.homes(key).contains(&0)).unwrap();
     let [first, second] = s.homes(&key).try_into().unwrap();
     s.put(0, &key, "v").unwrap();
-    s.tap(|_, _, it| if matches!(it, DataMessage::Sync(..)) { Tap::Drop } else { Tap::Pass });
+    s.intercept(|_, _, it| if matches!(it, PeerMessage::Sync(..)) { Tap::Drop } else { Tap::Pass });
     s.wipe(first);
     s.start(first);
     assert!(s.wait(RECOVERS_MS, |s| s.not_ready(first).is_none()));

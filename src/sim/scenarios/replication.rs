@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use super::support::{cluster_with_key, key, set, values, write};
-use crate::protocol::message::{DataMessage, WriteAnswer};
+use crate::protocol::message::{PeerMessage, WriteAnswer};
 use crate::protocol::op::{Op, Outcome, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::VersionVector;
@@ -17,8 +17,8 @@ fn strict(mut op: Op) -> Op {
     op
 }
 
-fn is_stored_reply(message: &DataMessage) -> bool {
-    matches!(message, DataMessage::WriteReply(_, WriteAnswer::Stored(_)))
+fn is_stored_reply(message: &PeerMessage) -> bool {
+    matches!(message, PeerMessage::WriteReply(_, WriteAnswer::Stored(_)))
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn a_hint_is_deleted_only_if_it_has_not_changed_since_it_was_sent() {
     assert!(s.wait(2_000, |s| !s.hint_holders(2, &k).is_empty()), "no hint was kept");
     let holder = s.hint_holders(2, &k)[0];
     // The target's acknowledgement of the first state is on its way for a long time.
-    s.tap(move |from, to, message| {
+    s.intercept(move |from, to, message| {
         if from == 2 && to == holder && is_stored_reply(message) { Tap::Park } else { Tap::Pass }
     });
     s.start(2);
@@ -142,8 +142,8 @@ fn a_merge_that_equals_what_is_queued_is_acknowledged_only_once_that_is_durable(
     s.stall_disk(1);
     let replies = Rc::new(RefCell::new(0));
     let counted = Rc::clone(&replies);
-    s.tap(move |from, _, message| match message {
-        DataMessage::Write(_) => Tap::Again(2_000),
+    s.intercept(move |from, _, message| match message {
+        PeerMessage::Write(_) => Tap::Again(2_000),
         _ => {
             *counted.borrow_mut() += u32::from(from == 1 && is_stored_reply(message));
             Tap::Pass
@@ -165,8 +165,8 @@ fn a_passed_request_that_the_network_duplicates_runs_once() {
     let (mut s, k) = cluster_with_key(4);
     let passes = Rc::new(RefCell::new(0));
     let counted = Rc::clone(&passes);
-    s.tap(move |_, _, message| match message {
-        DataMessage::Pass(_) => {
+    s.intercept(move |_, _, message| match message {
+        PeerMessage::Pass(_) => {
             *counted.borrow_mut() += 1;
             Tap::Again(3_000_000)
         }

@@ -13,7 +13,7 @@
 
 use rand::seq::SliceRandom;
 
-use crate::protocol::message::DataMessage;
+use crate::protocol::message::PeerMessage;
 use crate::protocol::op::{Action, Op, Outcome, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;
@@ -311,7 +311,10 @@ impl Scenario {
     }
 
     /// Decides about every message between nodes from now on: from, to, what.
-    pub fn tap(&mut self, tap: impl FnMut(usize, usize, &DataMessage) -> Tap + 'static) {
+    pub(crate) fn intercept(
+        &mut self,
+        tap: impl FnMut(usize, usize, &PeerMessage) -> Tap + 'static,
+    ) {
         self.world.tap = Some(Box::new(tap));
     }
 

@@ -1,7 +1,7 @@
 //! Schedules that could undo an acknowledged write: missed writes, orphans and late attempts.
 
 use super::support::{cluster_with_key, write};
-use crate::protocol::message::{DataMessage, RoundMessage};
+use crate::protocol::message::{PeerMessage, RoundMessage};
 use crate::protocol::op::{Action, Op, Outcome, Put, Receipt};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::step::Tuning;
@@ -31,8 +31,8 @@ fn finally(s: &mut Scenario, key: &str) -> Vec<String> {
     s.get(1, key, Consistency::All).unwrap()
 }
 
-fn is_write(message: &DataMessage) -> bool {
-    matches!(message, DataMessage::Write(_))
+fn is_write(message: &PeerMessage) -> bool {
+    matches!(message, PeerMessage::Write(_))
 }
 
 /// Node 0 runs again, but has missed the write `old`, which a fast clock stamped.
@@ -43,7 +43,7 @@ fn with_stale_node(nodes: usize) -> (Scenario, String) {
     s.run(100);
     s.wall_clock(1, 30_000);
     written(&mut s, 1, request(&key, 1, Some("old"), None));
-    s.tap(|_, to, message| if to == 0 && is_write(message) { Tap::Drop } else { Tap::Pass });
+    s.intercept(|_, to, message| if to == 0 && is_write(message) { Tap::Drop } else { Tap::Pass });
     s.start(0);
     s.run(3_000);
     assert_eq!(s.stored(0, &key), None);
@@ -54,7 +54,9 @@ fn with_stale_node(nodes: usize) -> (Scenario, String) {
 fn with_orphan(first: impl Fn(&str) -> Op) -> (Scenario, String) {
     let (mut s, key) = cluster_with_key(3);
     s.wall_clock(0, 30_000);
-    s.tap(|from, _, message| if from == 0 && is_write(message) { Tap::Drop } else { Tap::Pass });
+    s.intercept(
+        |from, _, message| if from == 0 && is_write(message) { Tap::Drop } else { Tap::Pass },
+    );
     s.begin(0, first(&key));
     assert!(s.wait(100, |s| s.stored(0, &key).is_some()));
     s.kill(0);
@@ -77,9 +79,9 @@ fn a_write_through_a_stale_replica_replaces_the_write_that_it_missed() {
 #[test]
 fn the_check_waits_for_a_link_that_is_slower_than_the_hedge_time() {
     let (mut s, key) = with_stale_node(3);
-    s.tap(|_, to, message| match message {
-        DataMessage::ReadReply(..) if to == 0 => Tap::Park,
-        DataMessage::Write(_) if to == 0 => Tap::Drop,
+    s.intercept(|_, to, message| match message {
+        PeerMessage::ReadReply(..) if to == 0 => Tap::Park,
+        PeerMessage::Write(_) if to == 0 => Tap::Drop,
         _ => Tap::Pass,
     });
     let delete = s.begin(0, request(&key, 2, DELETE, None));
@@ -95,8 +97,8 @@ fn the_check_waits_for_a_link_that_is_slower_than_the_hedge_time() {
 fn a_check_that_runs_out_is_reported_also_through_a_forwarding_node() {
     for via in [0, 3] {
         let (mut s, key) = cluster_with_key(4);
-        s.tap(|_, _, message| match message {
-            DataMessage::Read(_) | DataMessage::ReadDigest(_) => Tap::Drop,
+        s.intercept(|_, _, message| match message {
+            PeerMessage::Read(_) | PeerMessage::ReadDigest(_) => Tap::Drop,
             _ => Tap::Pass,
         });
         let receipt = written(&mut s, via, request(&key, 1, Some("v"), None));
@@ -218,7 +220,7 @@ fn two_retried_writes_that_cross_leave_the_later_one() {
 fn a_retried_delete_beside_its_unchecked_first_attempt_hides_the_value_and_says_so() {
     let (mut s, key) = with_stale_node(3);
     s.wall_clock(0, 40_000);
-    s.tap(|from, to, _| if from == 0 || to == 0 { Tap::Drop } else { Tap::Pass });
+    s.intercept(|from, to, _| if from == 0 || to == 0 { Tap::Drop } else { Tap::Pass });
     assert!(matches!(s.ask(0, request(&key, 2, DELETE, None)), Outcome::Failed(_)));
     s.settle();
     assert_eq!(s.stored(1, &key).unwrap().siblings().len(), 2);
@@ -247,10 +249,10 @@ fn a_tombstone_from_the_future_is_collected_only_once_the_clocks_have_passed_it(
 #[test]
 fn a_half_collected_tombstone_does_not_hide_a_set_whose_clock_was_set_back() {
     let mut s = collecting();
-    s.tap(|_, to, message| match message {
-        DataMessage::Round(RoundMessage::Close(..) | RoundMessage::Behind(..))
-        | DataMessage::Read(_)
-        | DataMessage::ReadDigest(_)
+    s.intercept(|_, to, message| match message {
+        PeerMessage::Round(RoundMessage::Close(..) | RoundMessage::Behind(..))
+        | PeerMessage::Read(_)
+        | PeerMessage::ReadDigest(_)
             if to == 2 =>
         {
             Tap::Drop

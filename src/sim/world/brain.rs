@@ -14,7 +14,8 @@ use rand::RngExt;
 use super::state::World;
 use crate::protocol::control::{Control, ControlConfig, ControlEffect, ControlInput, Identity};
 use crate::protocol::placement::View;
-use crate::protocol::step::{Conditions, Input, Reach, Space};
+use crate::protocol::step::{Conditions, Reach, Space};
+use crate::protocol::worker::WorkerInput;
 use crate::sim::model::brain::{Brain, Mind, Oracle};
 use crate::sim::model::clock::Time;
 use crate::sim::model::disk::Source;
@@ -161,16 +162,16 @@ impl World {
                 if let Some(process) = &mut self.nodes[at].process {
                     process.view = Some(view.clone());
                 }
-                self.feed_all(at, &Input::View(view));
+                self.feed_all(at, &WorkerInput::View(view));
             }
             ControlEffect::Reachability(peer, reach) => {
                 let other = self.ids.get(&peer).copied();
                 self.trace.say(self.time, Some(at), || format!("sees that {other:?} {reach}"));
-                self.feed_all(at, &Input::Reachability(peer, reach));
+                self.feed_all(at, &WorkerInput::Reachability(peer, reach));
             }
             ControlEffect::Conditions(conditions) => {
                 self.trace.say(self.time, Some(at), || format!("{conditions:?}"));
-                self.feed_all(at, &Input::Conditions(conditions));
+                self.feed_all(at, &WorkerInput::Conditions(conditions));
             }
             ControlEffect::Log(_, line) => self.trace.say(self.time, Some(at), || line),
             ControlEffect::ComeBack(_) | ControlEffect::Stop(_) if self.is_twin(at) => {
@@ -225,14 +226,14 @@ impl World {
                 if let Some(process) = &mut self.nodes[at].process {
                     process.view = Some(view.clone());
                 }
-                self.feed_all(at, &Input::View(view));
+                self.feed_all(at, &WorkerInput::View(view));
             }
             News::Conditions(conditions) => {
                 if let Some(oracle) = process.brain.oracle_mut() {
                     oracle.conditions = conditions;
                 }
                 self.trace.say(self.time, Some(at), || format!("{conditions:?}"));
-                self.feed_all(at, &Input::Conditions(conditions));
+                self.feed_all(at, &WorkerInput::Conditions(conditions));
             }
             News::Reachability(peer, reach) => self.tell_reachability(at, peer, reach),
             News::Look => self.look(at, boot),
@@ -251,7 +252,7 @@ impl World {
         oracle.reach[other] = reach;
         oracle.missed[other] = 0;
         self.trace.say(self.time, Some(at), || format!("hears that node-{other} {reach}"));
-        self.feed_all(at, &Input::Reachability(peer, reach));
+        self.feed_all(at, &WorkerInput::Reachability(peer, reach));
     }
 
     /// A worker has found a peer silent, or answering again.

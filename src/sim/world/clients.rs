@@ -6,7 +6,8 @@
 
 use super::state::{Notice, World};
 use crate::protocol::op::{Action, Failure, Op, Outcome, Put, Reason};
-use crate::protocol::step::{Input, Ticket};
+use crate::protocol::step::Ticket;
+use crate::protocol::worker::WorkerInput;
 use crate::sim::model::clock::Time;
 use crate::sim::model::describe;
 use crate::sim::model::event::Event;
@@ -81,7 +82,7 @@ impl World {
         self.history.attempts[attempt].boot = Some(process.number);
         let record = &self.history.ops[op];
         let now = self.nodes[node].clock.now(self.time);
-        let input = Input::Client {
+        let input = WorkerInput::Client {
             ticket: Ticket(attempt as u64),
             op: record.op.clone(),
             deadline: now.mono.after_micros(record.timeout * self.config.pace),

@@ -10,13 +10,14 @@ use bytes::Bytes;
 use rand::RngExt;
 
 use super::state::World;
-use crate::protocol;
 use crate::protocol::control::ControlInput;
-use crate::protocol::message::{Body, Header, Message, Packet};
+use crate::protocol::message::{Body, Header, Packet};
 use crate::protocol::op::Outcome;
 use crate::protocol::progress::Progresses;
-use crate::protocol::step::{Change, CommitId, Effect, Input, Page, ReadFailed, Space, Token};
-use crate::protocol::worker::{Sender, Worker, WorkerConfig, WorkerEffect, WorkerInput};
+use crate::protocol::step::{Change, CommitId, Page, ReadFailed, Space, Token};
+use crate::protocol::worker::{
+    Sender, Worker, WorkerConfig, WorkerEffect, WorkerEvent, WorkerInput,
+};
 use crate::sim::model::brain::Brain;
 use crate::sim::model::clock::Time;
 use crate::sim::model::describe;
@@ -184,9 +185,9 @@ impl World {
     }
 
     /// Hands an input to a worker; it is handled by [`World::settle`].
-    pub(crate) fn feed(&mut self, at: usize, worker: usize, input: impl Into<WorkerInput>) {
+    pub(crate) fn feed(&mut self, at: usize, worker: usize, input: WorkerInput) {
         if let Some(process) = &mut self.nodes[at].process {
-            process.todo.push_back(Todo::Worker(worker, input.into()));
+            process.todo.push_back(Todo::Worker(worker, input));
         }
     }
 
@@ -198,7 +199,7 @@ impl World {
     }
 
     /// Hands an input to all workers of a node.
-    pub(crate) fn feed_all(&mut self, at: usize, input: &Input) {
+    pub(crate) fn feed_all(&mut self, at: usize, input: &WorkerInput) {
         for worker in 0..self.config.workers {
             self.feed(at, worker, input.clone());
         }
@@ -260,7 +261,7 @@ impl World {
         for worker in 0..self.config.workers {
             let Some(process) = &self.nodes[at].process else { return };
             if process.workers[worker].next_timer().is_some_and(|due| due <= now.mono) {
-                self.feed(at, worker, Input::Tick);
+                self.feed(at, worker, WorkerInput::Tick);
             }
         }
         let Some(process) = &self.nodes[at].process else { return };
@@ -276,50 +277,43 @@ impl World {
     fn carry(&mut self, at: usize, worker: usize, effect: WorkerEffect) {
         self.trace.effect(self.time, at, &effect);
         match effect {
-            WorkerEffect::Released(effect) => self.carry_released(at, worker, effect),
             WorkerEffect::UncheckedReply(ticket, receipt) => {
                 self.trace.say(self.time, Some(at), || "skips a majority check".into());
                 self.unchecked(ticket);
                 self.reply(at, ticket, Outcome::Written(receipt));
             }
             WorkerEffect::RegisterReply(ticket, result) => self.register_reply(at, ticket, result),
-            WorkerEffect::SendRegister { to, trace, partition, message } => {
-                self.send_data(at, to, trace, Body::Register(partition, message));
-            }
             WorkerEffect::IncompletePage(ticket, page) => self.page_leaves(at, ticket, Ok(page)),
-        }
-    }
-
-    fn carry_released(&mut self, at: usize, worker: usize, effect: Effect) {
-        match effect {
-            Effect::Read { token, space, key } => self.begin_read(at, worker, token, space, key),
-            Effect::Scan { token, space, prefix, after, bytes_max } => {
+            WorkerEffect::Read { token, space, key } => {
+                self.begin_read(at, worker, token, space, key)
+            }
+            WorkerEffect::Scan { token, space, prefix, after, bytes_max } => {
                 let page = self.nodes[at].disk.serve_page(space, &prefix, &after, bytes_max);
                 self.answer_scan(at, worker, token, page);
             }
-            Effect::Seek { token, mut prefixes } => {
+            WorkerEffect::Seek { token, mut prefixes } => {
                 let disk = &self.nodes[at].disk;
                 prefixes.retain(|it| !disk.scan(Space::Records, it, b"", 0).entries.is_empty());
                 self.answer_scan(at, worker, token, Page::of_prefixes(prefixes));
             }
-            Effect::Commit { id, changes, clock } => {
+            WorkerEffect::Commit { id, changes, clock } => {
                 let recovered = self.nodes[at].process.as_ref().map_or(clock, |p| p.recovered);
                 self.observer.formed(self.time, at, &changes, clock, recovered);
                 self.trace.say(self.time, Some(at), || describe::commit(id, &changes));
                 self.commit(at, Source::Worker(worker, id), changes, clock);
             }
-            Effect::Send { to, trace, partition, message } => {
-                self.send_data(at, to, trace, Body::Released(Message::Data(partition, message)));
+            WorkerEffect::Send { to, trace, partition, message } => {
+                self.send_data(at, to, trace, Body::Data(partition, message));
             }
-            Effect::Reply(ticket, outcome) => self.reply(at, ticket, outcome),
-            Effect::ScanReply(ticket, page) => self.page_leaves(at, ticket, page),
-            Effect::ProbeReply(ticket, empty) => self.probe_leaves(at, ticket, &empty),
-            Effect::Reachable(peer, up) => {
+            WorkerEffect::Reply(ticket, outcome) => self.reply(at, ticket, outcome),
+            WorkerEffect::ScanReply(ticket, page) => self.page_leaves(at, ticket, page),
+            WorkerEffect::ProbeReply(ticket, empty) => self.probe_leaves(at, ticket, &empty),
+            WorkerEffect::Reachable(peer, up) => {
                 if let Some(process) = &mut self.nodes[at].process {
                     process.todo.push_back(Todo::Reachable(peer, up));
                 }
             }
-            Effect::Progress(progress) => {
+            WorkerEffect::Progress(progress) => {
                 if let Some(process) = &mut self.nodes[at].process
                     && let Some(progress) = process.progress.told(worker, progress)
                 {
@@ -327,10 +321,10 @@ impl World {
                     self.control(at, ControlInput::Progress(progress));
                 }
             }
-            Effect::Event(event) => {
+            WorkerEffect::Event(event) => {
                 match event {
-                    protocol::step::Event::RoundOver(..) => self.counts.rounds += 1,
-                    protocol::step::Event::PassedAgain(request) => {
+                    WorkerEvent::RoundOver(..) => self.counts.rounds += 1,
+                    WorkerEvent::PassedAgain(request) => {
                         self.observer.passed_again(request);
                     }
                     _ => {}
@@ -390,18 +384,9 @@ impl World {
             return;
         }
         let Header { from, placement, confirmed, trace, synced } = header;
-        let (partition, input) = match body {
-            Body::Released(Message::Control(_)) => return,
-            Body::Register(partition, message) => {
-                let sender = Sender { from, placement, confirmed, trace };
-                (partition, WorkerInput::RegisterMessage(sender, partition, message))
-            }
-            Body::Released(Message::Data(partition, message)) => {
-                let input =
-                    Input::Message { from, placement, confirmed, trace, partition, message };
-                (partition, WorkerInput::from(input))
-            }
-        };
+        let Body::Data(partition, message) = body else { return };
+        let input =
+            WorkerInput::Message(Sender { from, placement, confirmed, trace }, partition, message);
         if self.is_accepted(to, from, sender) {
             self.hear_synced(to, from, synced);
         }
@@ -450,16 +435,16 @@ impl World {
                 continue;
             }
             if let Some(id) = through[worker].take() {
-                self.feed(at, worker, Input::Committed(id));
+                self.feed(at, worker, WorkerInput::Committed(id));
             }
             self.trace.say(self.time, Some(at), || format!("commit {} is rejected", id.0));
-            self.feed(at, worker, Input::Refused(id));
+            self.feed(at, worker, WorkerInput::Refused(id));
         }
         for (worker, id) in through.into_iter().enumerate() {
             if let Some(id) = id {
                 self.trace
                     .say(self.time, Some(at), || format!("commits up to {} are synced", id.0));
-                self.feed(at, worker, Input::Committed(id));
+                self.feed(at, worker, WorkerInput::Committed(id));
             }
         }
     }
@@ -545,7 +530,7 @@ impl World {
         {
             process.reports.shown(key, stored);
         }
-        self.feed(at.node, at.worker, Input::ReadDone(at.token, answer));
+        self.feed(at.node, at.worker, WorkerInput::ReadDone(at.token, answer));
         self.settle(at.node);
         if space == Space::Records {
             self.check_copy(at.node, key);
@@ -555,7 +540,7 @@ impl World {
     pub(crate) fn scanned(&mut self, at: Asked, page: Result<Page, ReadFailed>) {
         let node = &self.nodes[at.node];
         if node.process.as_ref().is_some_and(|process| process.number == at.boot) {
-            self.feed(at.node, at.worker, Input::Scanned(at.token, page));
+            self.feed(at.node, at.worker, WorkerInput::Scanned(at.token, page));
             self.settle(at.node);
         }
     }

@@ -20,7 +20,8 @@ use crate::protocol::op::{Action, Failure, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
 use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
-use crate::protocol::step::{Input, MergedPage, Ticket};
+use crate::protocol::step::{MergedPage, Ticket};
+use crate::protocol::worker::WorkerInput;
 use crate::sim::model::clock::Time;
 use crate::sim::model::describe;
 use crate::sim::model::event::Event;
@@ -83,12 +84,12 @@ impl World {
             let (partitions, prefix) = (0..self.config.partitions, filter.prefix);
             let query = ProbeQuery { partitions, prefix, consistency };
             self.trace.say(self.time, Some(node), || format!("← scanner: {query:?}"));
-            Input::PrefixProbe { ticket, query, deadline }
+            WorkerInput::PrefixProbe { ticket, query, deadline }
         } else {
             let query =
                 ScanQuery { partition, after, bytes_max, consistency, partial: false, filter };
             self.trace.say(self.time, Some(node), || format!("← scanner: {query:?}"));
-            Input::FilteredScanPage { ticket, query, deadline }
+            WorkerInput::ScanPage { ticket, query, deadline }
         };
         self.feed(node, partition.worker(self.config.workers), input);
         self.settle(node);

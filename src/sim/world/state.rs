@@ -23,7 +23,7 @@ use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
 use crate::protocol::control::{Consent, ControlEffect};
-use crate::protocol::message::{Body, DataMessage, Message, Packet, PlacementTag};
+use crate::protocol::message::{Body, Packet, PeerMessage, PlacementTag};
 use crate::protocol::placement::{Member as Named, Placement};
 use crate::protocol::register::RegisterDefect;
 use crate::protocol::step::Tuning;
@@ -67,7 +67,7 @@ pub enum Tap {
 }
 
 /// Decides about messages: from, to, what.
-pub(crate) type Tapper = Box<dyn FnMut(usize, usize, &DataMessage) -> Tap>;
+pub(crate) type Tapper = Box<dyn FnMut(usize, usize, &PeerMessage) -> Tap>;
 
 /// What a world is made of.
 #[derive(Clone, Debug)]
@@ -275,7 +275,7 @@ impl World {
         self.trace.event(self.time, from, b'S', &bytes);
         let bytes = Bytes::from(bytes);
         let tap = match (&mut self.tap, &packet.body) {
-            (Some(tap), Body::Released(Message::Data(_, message))) => tap(from, to, message),
+            (Some(tap), Body::Data(_, message)) => tap(from, to, message),
             _ => Tap::Pass,
         };
         match tap {

@@ -18,7 +18,7 @@ use rand::RngExt;
 
 use super::state::{End, Stream, World};
 use crate::protocol::control::{ConnId, ControlInput};
-use crate::protocol::message::{Envelope, Message};
+use crate::protocol::message::{Body, Header, Packet};
 use crate::protocol::worker::WorkerInput;
 use crate::sim::model::clock::Time;
 use crate::sim::model::event::{Event, Frame};
@@ -142,11 +142,11 @@ impl World {
                 let (id, end) = end_of(to);
                 let accepted = self.streams.open.get(&id).and_then(|s| s.ends[end].accepted);
                 self.trace.event(self.time, node, b'C', &bytes);
-                let (Some(from), Ok(envelope)) = (accepted, Envelope::decode(bytes)) else {
+                let (Some(from), Ok(packet)) = (accepted, Packet::decode(bytes)) else {
                     return;
                 };
-                self.hear_synced(node, from, envelope.synced);
-                if let Message::Control(said) = envelope.message {
+                self.hear_synced(node, from, packet.header.synced);
+                if let Body::Control(said) = packet.body {
                     self.control(node, ControlInput::Message(from, said));
                 }
             }
@@ -179,16 +179,15 @@ impl World {
         let Some(mind) = process.brain.mind() else { return };
         let Some(&mine) = mind.streams.get(&to) else { return };
         let placement = process.view.as_ref().map(|view| view.newest().tag()).unwrap_or_default();
-        let envelope = Envelope {
+        let header = Header {
             from: node.id,
             placement,
             synced: node.disk.announced(),
             confirmed: false,
             trace: None,
-            message: Message::Control(bytes),
         };
         let mut encoded = Vec::with_capacity(128);
-        envelope.encode(&mut encoded);
+        Packet { header, body: Body::Control(bytes) }.encode(&mut encoded);
         let (id, end) = end_of(mine);
         self.send_frame(conn(id, 1 - end), Frame::Said(encoded.into()));
     }
@@ -202,9 +201,7 @@ impl World {
         if let Some(mind) = process.and_then(|process| process.brain.mind_mut()) {
             mind.streams.insert(peer, mine);
         }
-        for worker in 0..self.config.workers {
-            self.feed(at, worker, WorkerInput::Connected(peer));
-        }
+        self.feed_all(at, &WorkerInput::Connected(peer));
     }
 
     /// Whether a node's newest stream of a peer comes from this very process.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::page::Received;
-use crate::protocol::message::{CallId, DataMessage, SyncAnswer};
+use crate::protocol::message::{CallId, PeerMessage, SyncAnswer};
 use crate::protocol::worker::continuation::{BatchId, Incoming, RecordId, SessionId, Task, Waiter};
 use crate::protocol::worker::services::Context;
 use crate::types::{NodeId, Partition, RoundNumber};
@@ -91,7 +91,7 @@ impl Owner {
             Self::Session(session) => Some((session, durable)),
             Self::Peer { to, call, partition } => {
                 let answer = if durable { SyncAnswer::Stored } else { SyncAnswer::NotNow };
-                cx.env.send(to, partition, None, DataMessage::SyncReply(call, answer));
+                cx.env.send(to, partition, None, PeerMessage::SyncReply(call, answer));
                 None
             }
         }

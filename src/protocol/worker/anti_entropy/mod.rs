@@ -47,8 +47,9 @@ use super::continuation::{
     BatchId, Goal, Purpose, Reading, Sender, ServedKey, ServedPage, SessionId, Signal, Timer,
 };
 use super::services::Context;
-use crate::protocol::message::{CallId, DataMessage, SyncAnswer, SyncAsk};
-use crate::protocol::step::{Event, Page, ReadFailed};
+use crate::protocol::message::{CallId, PeerMessage, SyncAnswer, SyncAsk};
+use crate::protocol::step::{Page, ReadFailed};
+use crate::protocol::worker::interface::WorkerEvent;
 use crate::types::{NodeId, Partition};
 
 /// Sessions that one worker leads at a time. Each may hold a page from each side in memory.
@@ -268,7 +269,7 @@ impl AntiEntropy {
 
     fn ask(&self, id: SessionId, partition: Partition, ask: SyncAsk, cx: &mut Context) {
         let (peer, purpose) = (self.sessions[&id].peer(), Purpose::Sync { session: id });
-        let message = |call| DataMessage::Sync(call, ask);
+        let message = |call| PeerMessage::Sync(call, ask);
         cx.rpc.call_within(peer, CALL_TIMEOUT, purpose, partition, None, message, &mut cx.env);
     }
 
@@ -291,7 +292,7 @@ impl AntiEntropy {
             End::NotReady | End::Stopped(_) => {
                 cx.env.stats.syncs_failed += 1;
                 if let End::Stopped(why) = end {
-                    cx.rpc.peers.warn_once(peer, why, Event::SyncStopped, &mut cx.env);
+                    cx.rpc.peers.warn_once(peer, why, WorkerEvent::SyncStopped, &mut cx.env);
                 }
                 // Transfers and rebuilds have their own, faster retries.
                 if matches!(goal, Goal::Compare(_)) {
@@ -301,7 +302,7 @@ impl AntiEntropy {
             End::Rejected(why) => page::reject(peer, why, cx),
         }
         if session.exchanged() > 0 {
-            cx.env.event(Event::Mended(peer, session.exchanged()));
+            cx.env.event(WorkerEvent::Mended(peer, session.exchanged()));
         }
         if end == End::Repaired {
             cx.env.signal(Signal::Synced(goal, peer));

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use crate::protocol::message::{SyncDifference, SyncRange};
 use crate::protocol::record::{Record, Sealed};
-use crate::protocol::step::{Event, Page};
+use crate::protocol::step::Page;
 use crate::protocol::tree::leaf_of;
+use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, RecordId, stored_name};
 use crate::types::{Key, NodeId, Partition, RecordHash, RoundNumber};
 
@@ -97,7 +98,7 @@ pub fn open_records(
 /// Reports a peer that violated the protocol.
 pub fn reject(node: NodeId, why: &'static str, cx: &mut Context) {
     cx.env.stats.syncs_refused += 1;
-    cx.rpc.peers.warn_once(node, why, Event::SyncRefused, &mut cx.env);
+    cx.rpc.peers.warn_once(node, why, WorkerEvent::SyncRefused, &mut cx.env);
 }
 
 #[cfg(test)]

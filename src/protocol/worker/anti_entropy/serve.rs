@@ -6,7 +6,7 @@ use super::batch::{Batch, Batches, Owner};
 use super::overlap::Overlap;
 use super::page::{LocalPage, PAGE_BYTES, open_records, reject};
 use super::trees::MerkleTrees;
-use crate::protocol::message::{CallId, DataMessage, SyncAnswer, SyncAsk};
+use crate::protocol::message::{CallId, PeerMessage, SyncAnswer, SyncAsk};
 use crate::protocol::record::Sealed;
 use crate::protocol::register::RegisterDefect;
 use crate::protocol::step::{Page, ReadFailed};
@@ -117,7 +117,7 @@ impl Responder {
 
 impl Request {
     fn reply(self, answer: SyncAnswer, cx: &mut Context) {
-        let message = DataMessage::SyncReply(self.call, answer);
+        let message = PeerMessage::SyncReply(self.call, answer);
         cx.env.send(self.sender.from, self.partition, self.sender.trace, message);
     }
 }

@@ -25,9 +25,10 @@ use super::rescan::{Completed, RescanReason, Rescans};
 use crate::protocol::codec::{Checked, DecodeError, Reader, checked};
 use crate::protocol::defect::Defect;
 use crate::protocol::meta::partition_key;
-use crate::protocol::step::{Change, Event, Page, ReadFailed, Space};
+use crate::protocol::step::{Change, Page, ReadFailed, Space};
 use crate::protocol::tree::Tree;
 use crate::protocol::worker::continuation::{Reading, RecordId, Signal, Timer, TreeChange, Waiter};
+use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::Context;
 use crate::types::{NodeId, Partition, RecordHash, Wall};
 
@@ -325,7 +326,7 @@ impl MerkleTrees {
         let is_current = !self.rescans.is_due(partition) && !cx.gc.is_late(partition);
         if is_current && self.install(partition, tree, scrubbed, cx) {
             cx.env.stats.trees_rebuilt += 1;
-            cx.env.event(Event::TreeRebuilt(partition));
+            cx.env.event(WorkerEvent::TreeRebuilt(partition));
         }
         if pause > 0 {
             self.rescans.start_next_at(cx.env.now.mono.after_micros(pause), cx);

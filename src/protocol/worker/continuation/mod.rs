@@ -16,10 +16,10 @@ pub use self::gc::*;
 pub use self::ids::*;
 pub use self::registers::*;
 pub use self::replica::*;
-use crate::protocol::message::{CallId, DataMessage, RegisterMessage, RoundMessage, WriteAnswer};
+use crate::protocol::message::{CallId, PeerMessage, RegisterMessage, RoundMessage, WriteAnswer};
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::rounds::Ghosts;
-use crate::protocol::step::Effect;
+use crate::protocol::worker::interface::WorkerEffect;
 use crate::types::{Key, NodeId, NodeName, Partition, RecordHash, RoundNumber, TraceContext};
 
 /// What a timer is for. Timers of requests and calls are cancelled when these end, which bounds
@@ -249,9 +249,9 @@ pub struct PeerWaiter {
 }
 
 impl PeerWaiter {
-    pub fn answer(self, partition: Partition, answer: WriteAnswer) -> Effect {
-        let message = DataMessage::WriteReply(self.call, answer);
-        Effect::Send { to: self.to, trace: self.trace, partition, message }
+    pub fn answer(self, partition: Partition, answer: WriteAnswer) -> WorkerEffect {
+        let message = PeerMessage::WriteReply(self.call, answer);
+        WorkerEffect::Send { to: self.to, trace: self.trace, partition, message }
     }
 }
 

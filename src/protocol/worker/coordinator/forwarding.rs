@@ -20,13 +20,14 @@ use super::requests::Coordinator;
 use super::timing::{SILENCE_MAX, forwarded_deadline, silence_ends};
 use super::write::ClientWrite;
 use crate::protocol::defect::Defect;
-use crate::protocol::message::{CallId, DataMessage, OpenSession, Pass, PassAnswer, Session};
+use crate::protocol::message::{CallId, OpenSession, Pass, PassAnswer, PeerMessage, Session};
 use crate::protocol::op::{Action, Failure, Op, Outcome, Reason};
 use crate::protocol::placement::Version;
 use crate::protocol::quorum::{Consistency, majority};
-use crate::protocol::step::{Event, Ticket};
+use crate::protocol::step::Ticket;
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, Purpose, Sender, Timer};
+use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{
     Context, Delivery, Env, InboundSessions, OutboundSessions, Permit,
 };
@@ -112,7 +113,7 @@ impl Forwarder {
         for (origin, write) in coordinator.take_declined() {
             let partition = write.key.partition(partitions);
             if let Origin::Peer { from, call, .. } = origin {
-                let answer = DataMessage::PassReply(call, PassAnswer::NotBegun);
+                let answer = PeerMessage::PassReply(call, PassAnswer::NotBegun);
                 cx.env.send(from, partition, write.trace, answer);
             } else {
                 let candidates = other_replicas(partition, cx);
@@ -160,7 +161,7 @@ impl Forwarder {
     ) {
         let nonce = self.inbound.issue((from, partition.lane()), open.boot, || cx.env.random());
         let session = Session { boot: open.boot, nonce, now: cx.env.now.mono };
-        cx.env.send(from, partition, None, DataMessage::Session(session));
+        cx.env.send(from, partition, None, PeerMessage::Session(session));
     }
 
     /// A peer forwards a write to this node.
@@ -196,7 +197,7 @@ impl Forwarder {
                 PassAnswer::NotBegun
             }
         };
-        cx.env.send(from, partition, trace, DataMessage::PassReply(call, answer));
+        cx.env.send(from, partition, trace, PeerMessage::PassReply(call, answer));
     }
 
     /// A peer has issued a session.
@@ -318,7 +319,7 @@ impl Forwarder {
             && cx.env.now.mono < forwarded.write.deadline;
         if may_retry && let Some(request) = forwarded.write.put.request {
             forwarded.write.again = true;
-            cx.env.event(Event::PassedAgain(request));
+            cx.env.event(WorkerEvent::PassedAgain(request));
             self.forward(op, coordinator, cx);
         } else if let Some(forwarded) = self.remove(op, &mut cx.env) {
             forwarded.fail(&mut cx.env);
@@ -353,7 +354,7 @@ impl Forwarder {
                 let ClientWrite { key, put, consistency, strict, again, trace, .. } =
                     forwarded.write.clone();
                 let message = |call| {
-                    DataMessage::Pass(Pass {
+                    PeerMessage::Pass(Pass {
                         call,
                         session,
                         sequence,
@@ -373,7 +374,7 @@ impl Forwarder {
             Permit::Queued => {}
             Permit::SessionNeeded => {
                 let open = OpenSession { boot: cx.env.config.boot };
-                cx.env.send(to, partition, None, DataMessage::OpenSession(open));
+                cx.env.send(to, partition, None, PeerMessage::OpenSession(open));
                 let due = now.after_micros(cx.env.config.tuning.replica_timeout);
                 cx.env.arm(due, Timer::ForwardSession(to, partition.lane()));
             }

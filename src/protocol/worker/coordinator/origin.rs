@@ -1,9 +1,9 @@
 //! Replying to whoever sent a request.
 
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::{CallId, DataMessage, PassAnswer};
+use crate::protocol::message::{CallId, PassAnswer, PeerMessage};
 use crate::protocol::op::{Failure, Outcome, Reason, Receipt};
-use crate::protocol::step::{Effect, Ticket};
+use crate::protocol::step::Ticket;
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::Env;
 use crate::types::{NodeId, Partition};
@@ -28,9 +28,9 @@ impl Origin {
             Outcome::Failed(_) => env.stats.failures += 1,
         }
         match self {
-            Self::Client(ticket) => env.emit(Effect::Reply(ticket, outcome)),
+            Self::Client(ticket) => env.emit(WorkerEffect::Reply(ticket, outcome)),
             Self::Peer { from, call, partition } => {
-                let message = DataMessage::PassReply(call, PassAnswer::Ended(outcome));
+                let message = PeerMessage::PassReply(call, PassAnswer::Ended(outcome));
                 env.send(from, partition, None, message);
             }
         }
@@ -47,8 +47,8 @@ impl Origin {
         let effect = match self {
             Self::Client(ticket) => WorkerEffect::UncheckedReply(ticket, receipt),
             Self::Peer { from, call, partition } if has_write_history(env) => {
-                let message = DataMessage::PassReply(call, PassAnswer::Unchecked(receipt));
-                Effect::Send { to: from, trace: None, partition, message }.into()
+                let message = PeerMessage::PassReply(call, PassAnswer::Unchecked(receipt));
+                WorkerEffect::Send { to: from, trace: None, partition, message }
             }
             Self::Peer { .. } => return self.reply(Outcome::Written(receipt), env),
         };

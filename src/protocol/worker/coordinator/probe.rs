@@ -12,13 +12,14 @@ use bytes::Bytes;
 
 use crate::protocol::defect::Defect;
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::{DataMessage, PlacementTag, ProbeAnswer, ProbeRequest};
+use crate::protocol::message::{PeerMessage, PlacementTag, ProbeAnswer, ProbeRequest};
 use crate::protocol::placement::View;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::scan::ProbeQuery;
-use crate::protocol::step::{Effect, Page, ReadFailed, Ticket};
+use crate::protocol::step::{Page, ReadFailed, Ticket};
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, Purpose, Reading, Timer};
+use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::{Context, Env, probe_answer};
 use crate::types::{Mono, NodeId, Partition};
 
@@ -69,7 +70,7 @@ impl Probes {
     pub fn start(&mut self, ticket: Ticket, query: ProbeQuery, deadline: Mono, cx: &mut Context) {
         let view = cx.env.view().filter(|view| view.feature_level() >= FeatureLevel::LARGE_DATA);
         let Some(view) = view.cloned() else {
-            return cx.env.emit(Effect::ProbeReply(ticket, vec![]));
+            return cx.env.emit(WorkerEffect::ProbeReply(ticket, vec![]));
         };
         let ProbeQuery { partitions, prefix, consistency } = query;
         let partitions = partitions.map(Partition).take_while(|&it| view.has_partition(it));
@@ -120,7 +121,7 @@ impl Probes {
     pub fn finish(&mut self, op: OpId, env: &mut Env) {
         if let Some(probe) = self.running.remove(&op) {
             env.timers.cancel(probe.timer);
-            env.emit(Effect::ProbeReply(probe.ticket, probe.empty));
+            env.emit(WorkerEffect::ProbeReply(probe.ticket, probe.empty));
         }
     }
 
@@ -178,7 +179,7 @@ impl Probe {
         } else {
             let request =
                 ProbeRequest { prefix: self.prefix.clone(), partitions: partitions.clone() };
-            let message = |call| DataMessage::Probe(call, request);
+            let message = |call| PeerMessage::Probe(call, request);
             let purpose = Purpose::PrefixProbe { op, ask };
             cx.rpc.call(node, purpose, partitions[0], None, message, &mut cx.env);
         }

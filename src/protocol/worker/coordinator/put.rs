@@ -32,7 +32,7 @@ use super::replication::{Replication, ReplicationPlan};
 use super::timing::{RequestTimer, SILENCE_MAX, Status, silence_ends};
 use super::write::{Applied, ClientWrite};
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::{DataMessage, SyncAsk};
+use crate::protocol::message::{PeerMessage, SyncAsk};
 use crate::protocol::op::{Failure, Outcome, Reason, Receipt};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::digest::Digest;
@@ -374,7 +374,7 @@ impl PutRequest {
         let replicas: Vec<NodeId> = cx.rpc.peers.live_replicas(&self.route).collect();
         for node in replicas {
             let purpose = Purpose::DiskProbe { op: self.op };
-            let message = |call| DataMessage::Sync(call, SyncAsk::Key(self.key().clone()));
+            let message = |call| PeerMessage::Sync(call, SyncAsk::Key(self.key().clone()));
             cx.rpc.call_within(node, micros, purpose, partition, None, message, &mut cx.env);
         }
         Status::Running

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use crate::protocol::message::{DataMessage, Known, ReadAnswer, ReadRequest};
+use crate::protocol::message::{Known, PeerMessage, ReadAnswer, ReadRequest};
 use crate::protocol::op::{Failure, Reason};
 use crate::protocol::quorum::{Tally, majority};
 use crate::protocol::record::digest::Digest;
@@ -277,7 +277,7 @@ impl QuorumRead {
             let reusable = if self.as_digest { &[] } else { local.siblings() };
             Known { hash: *hash, dots: reusable.iter().map(|sibling| sibling.dot).collect() }
         });
-        let kind = if self.as_digest { DataMessage::ReadDigest } else { DataMessage::Read };
+        let kind = if self.as_digest { PeerMessage::ReadDigest } else { PeerMessage::Read };
         let message = |call| kind(ReadRequest { call, key, hint_for, known });
         let purpose = Purpose::Read { op, ask };
         cx.rpc.call(who.node, purpose, partition, self.trace, message, &mut cx.env);

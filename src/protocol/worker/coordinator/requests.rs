@@ -20,8 +20,9 @@ use crate::protocol::message::{PlacementTag, ReadAnswer, ScanAnswer, SyncAnswer,
 use crate::protocol::op::{Failure, Op, Reason};
 use crate::protocol::record::Record;
 use crate::protocol::scan::ScanQuery;
-use crate::protocol::step::{Effect, Page, ReadFailed, Ticket};
+use crate::protocol::step::{Page, ReadFailed, Ticket};
 use crate::protocol::worker::continuation::{Incoming, OpId, RecordId, Sender, Signal, Waiter};
+use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::{Context, Env, Route, Seeded};
 use crate::types::{Key, Mono, NodeId, Partition, RoundNumber, TraceContext};
 
@@ -135,7 +136,7 @@ impl Coordinator {
             (Some(_), Some(reason)) | (None, Some(reason @ Reason::ShuttingDown)) => reason,
             (None, _) => Reason::NotFounded,
         };
-        cx.env.emit(Effect::ScanReply(ticket, Err(Failure::before(reason))));
+        cx.env.emit(WorkerEffect::ScanReply(ticket, Err(Failure::before(reason))));
     }
 
     pub fn on_timer(&mut self, op: OpId, cx: &mut Context) {

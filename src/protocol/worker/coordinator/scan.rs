@@ -12,11 +12,11 @@ use std::sync::Arc;
 use super::timing::{RequestTimer, Status};
 use crate::protocol::defect::Defect;
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::{DataMessage, ScanAnswer, ScanRequest};
+use crate::protocol::message::{PeerMessage, ScanAnswer, ScanRequest};
 use crate::protocol::op::{Failure, Reason};
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::scan::{ScanFilter, ScanQuery};
-use crate::protocol::step::{Effect, MergedPage, Page, ReadFailed, Ticket};
+use crate::protocol::step::{MergedPage, Page, ReadFailed, Ticket};
 use crate::protocol::worker::continuation::{OpId, Purpose, Reading, RecordId};
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::{Context, Env, Route, page_as_stored};
@@ -270,9 +270,9 @@ impl PageScan {
             let message = |call| {
                 let request = ScanRequest { call, after, bytes_max };
                 if filter == ScanFilter::default() {
-                    DataMessage::Scan(request)
+                    PeerMessage::Scan(request)
                 } else {
-                    DataMessage::FilteredScan(request, filter)
+                    PeerMessage::FilteredScan(request, filter)
                 }
             };
             cx.rpc.call(node, Purpose::Scan { op }, partition, None, message, &mut cx.env);
@@ -295,7 +295,7 @@ impl PageScan {
 
     fn reply(&self, result: Result<MergedPage, Failure>, env: &mut Env) -> Status {
         self.timer.cancel(env);
-        env.emit(Effect::ScanReply(self.ticket, result));
+        env.emit(WorkerEffect::ScanReply(self.ticket, result));
         Status::Done
     }
 }

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use super::{Coordinator, Forwarder};
-use crate::protocol::message::{DataMessage, PlacementTag, ReadAnswer, WriteAnswer};
+use crate::protocol::message::{PeerMessage, PlacementTag, ReadAnswer, WriteAnswer};
 use crate::protocol::op::{Action, Op, Outcome, Put, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;
-use crate::protocol::step::{Effect, Reach, Ticket};
+use crate::protocol::step::{Reach, Ticket};
 use crate::protocol::worker::continuation::{OpId, Purpose, RecordId, Sender};
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::Context;
@@ -36,12 +36,12 @@ impl Node {
     }
 
     /// Takes the effects so far: the messages sent, and the reply to the client.
-    fn output(&mut self) -> (Vec<(NodeId, DataMessage)>, Option<Outcome>) {
+    fn output(&mut self) -> (Vec<(NodeId, PeerMessage)>, Option<Outcome>) {
         let (mut sent, mut reply) = (vec![], None);
         for effect in self.cx.env.take_effects() {
             match effect {
-                Effect::Send { to, message, .. } => sent.push((to, message)),
-                Effect::Reply(_, outcome) => reply = Some(outcome),
+                WorkerEffect::Send { to, message, .. } => sent.push((to, message)),
+                WorkerEffect::Reply(_, outcome) => reply = Some(outcome),
                 _ => {}
             }
         }
@@ -151,7 +151,7 @@ fn a_forwarded_write_counts_toward_the_in_flight_limit() {
     node.cx.env.config.tuning.in_flight_max = 1;
     node.cx.env.conditions.clock_suspect = true;
     node.request(Consistency::One, put());
-    assert!(matches!(node.output().0[..], [(_, DataMessage::OpenSession(_))]));
+    assert!(matches!(node.output().0[..], [(_, PeerMessage::OpenSession(_))]));
     node.request(Consistency::One, Action::Get);
     assert!(
         matches!(node.output().1, Some(Outcome::Failed(it)) if it.reason == Reason::Overloaded)

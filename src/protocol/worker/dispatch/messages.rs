@@ -1,7 +1,7 @@
 //! Routes messages from peers, and the failures of calls to them.
 
 use super::Worker;
-use crate::protocol::message::{CallId, DataMessage, ProbeAnswer, RegisterMessage, SyncAnswer};
+use crate::protocol::message::{CallId, PeerMessage, ProbeAnswer, SyncAnswer};
 use crate::protocol::scan::ScanFilter;
 use crate::protocol::step::Reach;
 use crate::protocol::worker::continuation::{Purpose, Sender};
@@ -14,21 +14,10 @@ impl Worker {
         &mut self,
         sender: Sender,
         partition: Partition,
-        message: DataMessage,
+        message: PeerMessage,
     ) {
         if self.hears(sender.from) && self.cx.trusts_gc_state(sender, partition, &message) {
             self.route_message(sender, partition, message);
-        }
-    }
-
-    pub(super) fn on_register_message(
-        &mut self,
-        sender: Sender,
-        partition: Partition,
-        message: RegisterMessage,
-    ) {
-        if self.hears(sender.from) && partition.holds_registers() {
-            self.registers.on_message(sender, partition, message, &mut self.cx);
         }
     }
 
@@ -45,56 +34,61 @@ impl Worker {
         true
     }
 
-    fn route_message(&mut self, sender: Sender, partition: Partition, message: DataMessage) {
+    fn route_message(&mut self, sender: Sender, partition: Partition, message: PeerMessage) {
         let Self { cx, coordinator, forwarder, anti_entropy, trees, .. } = self;
         let from = sender.from;
         let mut answered = |call| cx.rpc.on_answer(from, call, &mut cx.env);
         match message {
-            DataMessage::Read(read) => Replica::on_read(sender, partition, read, false, cx),
-            DataMessage::ReadDigest(read) => Replica::on_read(sender, partition, read, true, cx),
-            DataMessage::Write(write) => {
+            PeerMessage::Read(read) => Replica::on_read(sender, partition, read, false, cx),
+            PeerMessage::ReadDigest(read) => Replica::on_read(sender, partition, read, true, cx),
+            PeerMessage::Write(write) => {
                 self.replica.on_write(sender, partition, write, self.rebalance.acked(), cx);
             }
-            DataMessage::Scan(scan) => {
+            PeerMessage::Scan(scan) => {
                 replica::scan::on_scan(sender, partition, scan, ScanFilter::default(), cx);
             }
-            DataMessage::FilteredScan(scan, filter) => {
+            PeerMessage::FilteredScan(scan, filter) => {
                 replica::scan::on_scan(sender, partition, scan, filter, cx);
             }
-            DataMessage::Probe(call, request) => {
+            PeerMessage::Probe(call, request) => {
                 replica::scan::on_probe(sender, partition, call, request, cx);
             }
-            DataMessage::OpenSession(open) if partition.holds_registers() => {
+            PeerMessage::OpenSession(open) if partition.holds_registers() => {
                 self.registers.on_open_session(from, partition, open, cx);
             }
-            DataMessage::Session(session) if partition.holds_registers() => {
+            PeerMessage::Session(session) if partition.holds_registers() => {
                 self.registers.on_session(from, partition, session, cx);
             }
-            DataMessage::OpenSession(open) => forwarder.on_open_session(from, partition, open, cx),
-            DataMessage::Session(session) => {
+            PeerMessage::OpenSession(open) => forwarder.on_open_session(from, partition, open, cx),
+            PeerMessage::Session(session) => {
                 forwarder.on_session(from, partition, session, coordinator, cx);
             }
-            DataMessage::Pass(write) => {
+            PeerMessage::Pass(write) => {
                 forwarder.on_forwarded_write(sender, partition, write, coordinator, cx);
             }
-            DataMessage::Sync(call, ask) => {
+            PeerMessage::Sync(call, ask) => {
                 if ask.is_loss_notice() {
                     coordinator.on_replica_loss(from, partition, cx);
                     self.registers.on_replica_loss(partition, cx);
                 }
                 anti_entropy.on_request(sender, partition, call, ask, trees, cx);
             }
-            DataMessage::Round(message) => {
+            PeerMessage::Register(message) => {
+                if partition.holds_registers() {
+                    self.registers.on_message(sender, partition, message, cx);
+                }
+            }
+            PeerMessage::Round(message) => {
                 self.with_gc(|gc, data, cx| {
                     gc.on_peer_message(sender, partition, message, data, cx);
                 });
             }
-            DataMessage::ReadReply(call, round, answer) => {
+            PeerMessage::ReadReply(call, round, answer) => {
                 if let Some(Purpose::Read { op, ask }) = answered(call) {
                     coordinator.on_read_reply(op, ask, sender, round, answer, cx);
                 }
             }
-            DataMessage::WriteReply(call, answer) => match answered(call) {
+            PeerMessage::WriteReply(call, answer) => match answered(call) {
                 Some(Purpose::Replicate { op, ask }) => {
                     coordinator.on_replicate_reply(op, ask, sender.placement, answer, cx);
                 }
@@ -104,22 +98,22 @@ impl Worker {
                 }
                 _ => {}
             },
-            DataMessage::PassReply(call, answer) => {
+            PeerMessage::PassReply(call, answer) => {
                 if let Some(Purpose::Forward { op }) = answered(call) {
                     forwarder.on_reply(op, answer, coordinator, cx);
                 }
             }
-            DataMessage::ScanReply(call, answer) => {
+            PeerMessage::ScanReply(call, answer) => {
                 if let Some(Purpose::Scan { op }) = answered(call) {
                     coordinator.on_scan_reply(op, from, answer, cx);
                 }
             }
-            DataMessage::ProbeReply(call, answer) => {
+            PeerMessage::ProbeReply(call, answer) => {
                 if let Some(Purpose::PrefixProbe { op, ask }) = answered(call) {
                     coordinator.probes.on_answer(op, ask, &answer, cx);
                 }
             }
-            DataMessage::SyncReply(call, answer) => {
+            PeerMessage::SyncReply(call, answer) => {
                 if let Some(purpose) = answered(call) {
                     self.on_sync_reply(from, purpose, answer);
                 }

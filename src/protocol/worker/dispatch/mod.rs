@@ -23,8 +23,7 @@ use super::services::{Context, WorkerConfig};
 use super::tombstone_gc::{self, TombstoneGc};
 use crate::protocol::placement::View;
 use crate::protocol::register::{Interpreter, RegisterDefect};
-use crate::protocol::scan::{ScanFilter, ScanQuery};
-use crate::protocol::step::{Effect, Input, Page, Reach, ReadFailed, Token};
+use crate::protocol::step::{Page, Reach, ReadFailed, Token};
 use crate::types::{Mono, Now};
 
 /// The data path for some of a node's partitions.
@@ -67,27 +66,10 @@ impl Worker {
     }
 
     /// Handles one input, and appends its effects to `out` in order.
-    pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) {
-        let mut effects = Vec::new();
-        self.handle(now, input.into(), &mut effects);
-        effects.into_iter().for_each(|effect| effect.into_released(out));
-    }
-
-    /// Like [`Self::step`], for all inputs and effects.
     pub(crate) fn handle(&mut self, now: Now, input: WorkerInput, out: &mut Vec<WorkerEffect>) {
         self.cx.env.now = now;
         self.cx.env.swap_effects(out);
-        match input {
-            WorkerInput::Released(input) => self.on_input(input),
-            WorkerInput::Register { ticket, request, deadline, trace } => {
-                self.registers.on_request(ticket, request, deadline, trace, &mut self.cx);
-            }
-            WorkerInput::RegisterMessage(sender, partition, message) => {
-                self.on_register_message(sender, partition, message);
-            }
-            WorkerInput::DiskFull(is_full) => self.registers.on_disk_full(is_full),
-            WorkerInput::Connected(node) => self.registers.on_connected(node),
-        }
+        self.on_input(input);
         self.settle();
         while let Some(timer) = self.cx.env.timers.pop(now.mono) {
             self.on_timer(timer);
@@ -130,49 +112,37 @@ impl Worker {
         }
     }
 
-    fn on_input(&mut self, input: Input) {
+    fn on_input(&mut self, input: WorkerInput) {
         let Self { cx, coordinator, forwarder, .. } = self;
         match input {
-            Input::Client { ticket, op, deadline, trace } => {
+            WorkerInput::Client { ticket, op, deadline, trace } => {
                 forwarder.on_request(ticket, op, deadline, trace, coordinator, cx);
             }
-            Input::ScanPage { ticket, partition, after, bytes_max, consistency, deadline } => {
-                let (partial, filter) = (false, ScanFilter::default());
-                let query = ScanQuery { partition, after, bytes_max, consistency, partial, filter };
+            WorkerInput::Register { ticket, request, deadline, trace } => {
+                self.registers.on_request(ticket, request, deadline, trace, cx);
+            }
+            WorkerInput::ScanPage { ticket, query, deadline } => {
                 coordinator.scan(ticket, query, deadline, forwarder.in_flight(), cx);
             }
-            Input::PartialScanPage {
-                ticket,
-                partition,
-                after,
-                bytes_max,
-                consistency,
-                deadline,
-            } => {
-                let (partial, filter) = (true, ScanFilter::default());
-                let query = ScanQuery { partition, after, bytes_max, consistency, partial, filter };
-                coordinator.scan(ticket, query, deadline, forwarder.in_flight(), cx);
-            }
-            Input::FilteredScanPage { ticket, query, deadline } => {
-                coordinator.scan(ticket, query, deadline, forwarder.in_flight(), cx);
-            }
-            Input::PrefixProbe { ticket, query, deadline } => {
+            WorkerInput::PrefixProbe { ticket, query, deadline } => {
                 coordinator.probes.start(ticket, query, deadline, cx);
             }
-            Input::Message { from, placement, confirmed, trace, partition, message } => {
-                self.on_message(Sender { from, placement, confirmed, trace }, partition, message);
+            WorkerInput::Message(sender, partition, message) => {
+                self.on_message(sender, partition, message);
             }
-            Input::ReadDone(token, result) => self.on_read(token, result),
-            Input::Scanned(token, result) => self.on_page(token, result),
-            Input::Committed(through) => self.on_committed(through),
-            Input::Refused(id) => self.on_refused(id),
-            Input::Reachability(node, reach) => self.on_reachability(node, reach),
-            Input::View(view) => self.on_view(view),
-            Input::Conditions(conditions) => {
+            WorkerInput::Connected(node) => self.registers.on_connected(node),
+            WorkerInput::ReadDone(token, result) => self.on_read(token, result),
+            WorkerInput::Scanned(token, result) => self.on_page(token, result),
+            WorkerInput::Committed(through) => self.on_committed(through),
+            WorkerInput::Refused(id) => self.on_refused(id),
+            WorkerInput::DiskFull(is_full) => self.registers.on_disk_full(is_full),
+            WorkerInput::Reachability(node, reach) => self.on_reachability(node, reach),
+            WorkerInput::View(view) => self.on_view(view),
+            WorkerInput::Conditions(conditions) => {
                 let before = std::mem::replace(&mut cx.env.conditions, conditions);
                 self.registers.on_conditions(conditions.draining && !before.draining, cx);
             }
-            Input::Tick => {}
+            WorkerInput::Tick => {}
         }
     }
 

@@ -9,11 +9,12 @@ use super::Worker;
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{Refusal, WriteAnswer};
 use crate::protocol::record::Record;
-use crate::protocol::step::{Change, CommitId, Event, ReadFailed};
+use crate::protocol::step::{Change, CommitId, ReadFailed};
 use crate::protocol::worker::anti_entropy::AntiEntropy;
 use crate::protocol::worker::continuation::{
     CacheVersion, Durable, HintChange, Incoming, RecordId, Task, Waiter,
 };
+use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::replica::merge::{self, Staged};
 use crate::protocol::worker::services::{Commit, Opened, mark_record_lost};
 use crate::protocol::worker::tombstone_gc;
@@ -99,7 +100,7 @@ impl Worker {
         let mut changes = vec![Change { space: id.space(), key: id.store_key(), value: None }];
         if id.hint_for.is_some() {
             cx.env.stats.records_lost += 1;
-            cx.env.event(Event::RecordLost(id.partition, id.key.clone()));
+            cx.env.event(WorkerEvent::RecordLost(id.partition, id.key.clone()));
             // Its size is unknown, so the target's hints are recounted before the next replay.
             self.hints.on_change_refused(id, HintChange { before: None, after: Some(0) }, cx);
             return cx.store.commit(changes, Waiter::None, &mut cx.env);

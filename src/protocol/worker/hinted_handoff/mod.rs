@@ -28,7 +28,8 @@ use super::continuation::{DeliveryId, HintChange, Incoming, Reading, Task, Timer
 use super::services::{Context, RecordId};
 use crate::protocol::message::WriteAnswer;
 use crate::protocol::record::{Record, Sealed};
-use crate::protocol::step::{Event, Page, ReadFailed, Space};
+use crate::protocol::step::{Page, ReadFailed, Space};
+use crate::protocol::worker::interface::WorkerEvent;
 use crate::types::{NodeId, NodeName, Partition};
 
 /// The hints that this worker stores for other nodes.
@@ -106,7 +107,7 @@ impl HintedHandoff {
         }
         cx.env.stats.hints_refused += 1;
         if !std::mem::replace(&mut self.is_full, true) {
-            cx.env.event(Event::HintsFull);
+            cx.env.event(WorkerEvent::HintsFull);
         }
         false
     }
@@ -153,7 +154,7 @@ impl HintedHandoff {
         let Some(target) = target.filter(|target| self.ledger.has_hints(target)) else { return };
         if self.replays.get(&target).is_none_or(Replay::is_waiting) {
             self.replays.insert(target.clone(), Replay::new(target.clone(), Some(node)));
-            cx.env.event(Event::ReplayStarted(node));
+            cx.env.event(WorkerEvent::ReplayStarted(node));
             self.on_replay_timer(&target, cx);
         }
     }

@@ -11,8 +11,9 @@ use bytes::{Bytes, BytesMut};
 use super::delivery::{Deliveries, Delivery, must_transfer};
 use super::transfer::TransferId;
 use crate::protocol::record::Sealed;
-use crate::protocol::step::{Event, Page, Space};
+use crate::protocol::step::{Page, Space};
 use crate::protocol::worker::continuation::{Reading, Timer};
+use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, Env, RecordId, put_hint_prefix};
 use crate::types::{NodeId, NodeName, Partition};
 
@@ -167,7 +168,7 @@ impl Replay {
 
     pub fn report_done(&self, env: &mut Env) {
         if let Some(node) = self.node {
-            env.event(Event::ReplayDone(node, self.delivered));
+            env.event(WorkerEvent::ReplayDone(node, self.delivered));
         }
     }
 

@@ -6,7 +6,7 @@
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progress;
-use crate::protocol::step::Effect;
+use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::Env;
 
 /// This worker's progress through a ring change.
@@ -60,7 +60,7 @@ impl ProgressTracker {
     /// Reports `progress` to the control core if it has changed.
     pub fn report(&mut self, progress: Progress, env: &mut Env) {
         if self.reported.replace(progress) != Some(progress) {
-            env.emit(Effect::Progress(progress));
+            env.emit(WorkerEffect::Progress(progress));
         }
     }
 }
@@ -87,6 +87,6 @@ mod tests {
         let (mut tracker, mut cx) = (ProgressTracker::default(), Context::for_test(1));
         tracker.report(Progress::default(), &mut cx.env);
         tracker.report(Progress::default(), &mut cx.env);
-        assert!(matches!(cx.env.take_effects()[..], [Effect::Progress(_)]));
+        assert!(matches!(cx.env.take_effects()[..], [WorkerEffect::Progress(_)]));
     }
 }

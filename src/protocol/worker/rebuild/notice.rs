@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::protocol::message::{DataMessage, SyncAsk};
+use crate::protocol::message::{PeerMessage, SyncAsk};
 use crate::protocol::worker::continuation::Purpose;
 use crate::protocol::worker::services::{Context, Route};
 use crate::types::NodeId;
@@ -41,7 +41,7 @@ impl LossNotice {
         cx: &mut Context,
     ) -> bool {
         for node in self.recipients(route, cx) {
-            let message = |call| DataMessage::Sync(call, SyncAsk::loss_notice());
+            let message = |call| PeerMessage::Sync(call, SyncAsk::loss_notice());
             cx.rpc.call_within(
                 node,
                 micros,

@@ -16,9 +16,10 @@ use std::mem;
 use super::notice::LossNotice;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::lost::{Mark, unmark};
-use crate::protocol::step::{Change, Event, Page};
+use crate::protocol::step::{Change, Page};
 use crate::protocol::worker::anti_entropy::{AntiEntropy, CALL_TIMEOUT, MerkleTrees};
 use crate::protocol::worker::continuation::{Goal, Purpose, RebuildId, Timer, Waiter};
+use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::Context;
 use crate::types::{NodeId, Partition};
 
@@ -190,7 +191,7 @@ impl PartitionRebuild {
                 let unmarking = self.unmarking.iter().map(|it| it.ordinary());
                 let unmarking: BTreeSet<_> = unmarking.filter(|arc| !is_lost(arc)).collect();
                 let remaining = lost_arc_count(cx) + unmarking.len();
-                cx.env.event(Event::PartitionRebuilt(arc, remaining));
+                cx.env.event(WorkerEvent::PartitionRebuilt(arc, remaining));
             }
         } else {
             cx.losses.note_lost(partition);

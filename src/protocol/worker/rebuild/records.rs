@@ -9,12 +9,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::notice::LossNotice;
-use crate::protocol::message::{DataMessage, SyncAnswer, SyncAsk};
+use crate::protocol::message::{PeerMessage, SyncAnswer, SyncAsk};
 use crate::protocol::record::Record;
-use crate::protocol::step::{Event, Page};
+use crate::protocol::step::Page;
 use crate::protocol::worker::continuation::{
     Incoming, Purpose, RebuildId, RecordId, Task, Timer, Waiter,
 };
+use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, lost_record_marker, parse_lost_record_marker};
 use crate::types::{Key, NodeId, Partition, RoundNumber};
 
@@ -140,7 +141,7 @@ impl RecordRebuild {
         if !durable {
             self.retry_later(id, record, cx);
         } else if self.end_attempt(id, record) && unmark(record, cx) {
-            cx.env.event(Event::RecordRebuilt(record.partition, record.key.clone()));
+            cx.env.event(WorkerEvent::RecordRebuilt(record.partition, record.key.clone()));
         }
     }
 
@@ -198,7 +199,7 @@ impl RecordRebuild {
         self.fetches.insert(id, fetch);
         for node in route.others() {
             if let Some(node) = node {
-                let message = |call| DataMessage::Sync(call, SyncAsk::Key(key.clone()));
+                let message = |call| PeerMessage::Sync(call, SyncAsk::Key(key.clone()));
                 cx.rpc.call(node, Purpose::Rebuild(id), partition, None, message, &mut cx.env);
             } else {
                 self.on_call_failed(id, cx);

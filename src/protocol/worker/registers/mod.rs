@@ -29,7 +29,7 @@ use self::router::Router;
 use super::continuation::{Asked, Incoming, RegisterTimer, Waiter};
 use super::services::{Context, RecordId, Sender};
 use crate::protocol::message::{
-    DataMessage, Grant, OpenSession, Question, RegisterMessage, Session, Vote,
+    Grant, OpenSession, PeerMessage, Question, RegisterMessage, Session, Vote,
 };
 use crate::protocol::record::Record;
 use crate::protocol::register::{Ballot, Interpreter, RegisterDefect, Request};
@@ -125,7 +125,7 @@ impl Registers {
         cx: &mut Context,
     ) {
         match self.router.issue_session(from, partition, open, cx) {
-            Some(session) => cx.env.send(from, partition, None, DataMessage::Session(session)),
+            Some(session) => cx.env.send(from, partition, None, PeerMessage::Session(session)),
             None => cx.env.send_register(from, partition, None, RegisterMessage::SessionClosed),
         }
     }

@@ -17,7 +17,7 @@ use super::proposer::Proposer;
 use super::takeover::rank;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{
-    CallId, DataMessage, Disk, Forward, OpenSession, RegisterMessage, Session,
+    CallId, Disk, Forward, OpenSession, PeerMessage, RegisterMessage, Session,
 };
 use crate::protocol::register::{
     Operation, Refusal, RegisterDefect, RegisterError, RegisterResult, Request,
@@ -506,7 +506,7 @@ impl Router {
             Permit::Queued => {}
             Permit::SessionNeeded => {
                 let open = OpenSession { boot: cx.env.config.boot };
-                cx.env.send(to, partition, None, DataMessage::OpenSession(open));
+                cx.env.send(to, partition, None, PeerMessage::OpenSession(open));
             }
         }
     }

@@ -15,12 +15,13 @@ use super::continuation::{Incoming, PeerWaiter, Reading, ReplicaRead, Task, Wait
 use super::services::{Context, Env, RecordId, Sender};
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{
-    DataMessage, Known, PartialRecord, PlacementTag, ReadAnswer, ReadRequest, Refusal, WriteAnswer,
+    Known, PartialRecord, PeerMessage, PlacementTag, ReadAnswer, ReadRequest, Refusal, WriteAnswer,
     WriteRequest,
 };
 use crate::protocol::record::digest::Digest;
 use crate::protocol::record::{Record, Sealed};
-use crate::protocol::step::{Event, ReadFailed};
+use crate::protocol::step::ReadFailed;
+use crate::protocol::worker::interface::WorkerEvent;
 use crate::types::{NodeId, NodeName, Partition};
 
 /// The most peers that are reported for sending hints for a non-member. No cluster has as many.
@@ -55,13 +56,13 @@ impl Replica {
         };
         let round = cx.gc.read_round(partition, is_hint);
         if let Some(answer) = refusal {
-            return reply(sender, partition, DataMessage::ReadReply(call, round, answer), cx);
+            return reply(sender, partition, PeerMessage::ReadReply(call, round, answer), cx);
         }
         let version = cx.store.cache.version();
         let id = RecordId { hint_for, partition, key };
         // A copy with the hash of the coordinator's verified one is intact too.
         if !is_hint && known.as_ref().is_some_and(|it| cx.store.cache.hash(&id) == Some(it.hash)) {
-            let answer = DataMessage::ReadReply(call, round, ReadAnswer::Equal);
+            let answer = PeerMessage::ReadReply(call, round, ReadAnswer::Equal);
             return reply(sender, partition, answer, cx);
         }
         let cached = if is_hint { None } else { cx.store.cache.get(&id) };
@@ -95,7 +96,7 @@ impl Replica {
     ) {
         let call = write.call;
         let refuse = |refusal, cx: &mut Context| {
-            let answer = DataMessage::WriteReply(call, WriteAnswer::Refused(refusal));
+            let answer = PeerMessage::WriteReply(call, WriteAnswer::Refused(refusal));
             reply(sender, partition, answer, cx);
         };
         if cx.env.view().is_none() {
@@ -177,7 +178,7 @@ impl Replica {
     ) {
         env.stats.hints_unknown += 1;
         if self.misled_by.len() < MISLED_BY_MAX && self.misled_by.insert(from) {
-            env.event(Event::HintUnknown { from, name: Some(name), target: target.clone() });
+            env.event(WorkerEvent::HintUnknown { from, name: Some(name), target: target.clone() });
         }
     }
 }
@@ -187,7 +188,7 @@ fn is_retired(theirs: PlacementTag, env: &Env) -> bool {
     env.view().is_none_or(|view| theirs.number < view.oldest().tag().number)
 }
 
-pub(super) fn reply(sender: Sender, partition: Partition, message: DataMessage, cx: &mut Context) {
+pub(super) fn reply(sender: Sender, partition: Partition, message: PeerMessage, cx: &mut Context) {
     cx.env.send(sender.from, partition, sender.trace, message);
 }
 
@@ -204,7 +205,7 @@ fn answer_read(read: ReplicaRead, result: Result<Option<Bytes>, ReadFailed>, cx:
                 ReadAnswer::Rebuilding
             }),
     };
-    reply(sender, id.partition, DataMessage::ReadReply(call, round, answer), cx);
+    reply(sender, id.partition, PeerMessage::ReadReply(call, round, answer), cx);
 }
 
 /// `Equal`, a digest, or every sibling without the values that the peer has. `None` if the record
@@ -245,7 +246,8 @@ fn only_missing(id: &RecordId, record: &Record, known: &Known) -> PartialRecord 
 mod tests {
     use super::*;
     use crate::protocol::message::CallId;
-    use crate::protocol::step::{CommitId, Effect};
+    use crate::protocol::step::CommitId;
+    use crate::protocol::worker::WorkerEffect;
     use crate::protocol::worker::services::Commit;
     use crate::protocol::worker::services::testing::node_id;
     use crate::types::{Key, RoundNumber};
@@ -303,9 +305,11 @@ mod tests {
         let mut cx = Context::for_test(3);
         write(1, &mut cx);
         let refusal =
-            DataMessage::WriteReply(CallId(1), WriteAnswer::Refused(Refusal::PlacementOld));
+            PeerMessage::WriteReply(CallId(1), WriteAnswer::Refused(Refusal::PlacementOld));
         let effects = cx.env.take_effects();
-        assert!(matches!(&effects[..], [Effect::Send { message, .. }] if *message == refusal));
+        assert!(
+            matches!(&effects[..], [WorkerEffect::Send { message, .. }] if *message == refusal)
+        );
         assert!(cx.store.next_task().is_none());
     }
 }

@@ -1,7 +1,7 @@
 //! The replica's side of scans: serves pages and prefix probes to coordinators on other nodes.
 
 use super::{is_retired, reply};
-use crate::protocol::message::{CallId, DataMessage, ProbeRequest, ScanAnswer, ScanRequest};
+use crate::protocol::message::{CallId, PeerMessage, ProbeRequest, ScanAnswer, ScanRequest};
 use crate::protocol::record::Sealed;
 use crate::protocol::scan::ScanFilter;
 use crate::protocol::step::{Page, ReadFailed};
@@ -19,7 +19,7 @@ pub fn on_scan(
 ) {
     let ScanRequest { call, after, bytes_max } = scan;
     if !can_answer(sender, partition, cx) {
-        return reply(sender, partition, DataMessage::ScanReply(call, ScanAnswer::NotMine), cx);
+        return reply(sender, partition, PeerMessage::ScanReply(call, ScanAnswer::NotMine), cx);
     }
     let ScanFilter { prefix, omit_values_above } = filter;
     let round = cx.gc.read_round(partition, false);
@@ -44,7 +44,7 @@ pub fn on_page_read(scan: &ReplicaScan, result: Result<Page, ReadFailed>, cx: &m
         }
         ScanAnswer::Page { entries, done, round }
     });
-    reply(sender, partition, DataMessage::ScanReply(call, answer), cx);
+    reply(sender, partition, PeerMessage::ScanReply(call, answer), cx);
 }
 
 /// Starts looking for a prefix in some partitions of the lane of `partition`.
@@ -66,7 +66,7 @@ pub fn on_probe_read(probe: ReplicaProbe, result: Result<Page, ReadFailed>, cx: 
     let ReplicaProbe { sender, call, partition, partitions } = probe;
     let valid = partitions.into_iter().filter(|&it| can_answer(sender, it, cx));
     let answer = probe_answer(valid, result);
-    reply(sender, partition, DataMessage::ProbeReply(call, answer), cx);
+    reply(sender, partition, PeerMessage::ProbeReply(call, answer), cx);
 }
 
 /// Whether the local copy of a whole partition counts toward the sender's R.

@@ -14,14 +14,14 @@ use crate::protocol::clock::Clock;
 use crate::protocol::defect::Defect;
 use crate::protocol::expiry::ExpiryClock;
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::message::{DataMessage, RegisterMessage};
+use crate::protocol::message::{PeerMessage, RegisterMessage};
 use crate::protocol::meta::partition_of;
 use crate::protocol::placement::View;
 use crate::protocol::register::{RegisterDefect, RegisterKey};
-use crate::protocol::step::{Conditions, Effect, Event, Page, Stats, Tuning};
+use crate::protocol::step::{Conditions, Page, Stats, Tuning};
 use crate::protocol::timers::Timers;
 use crate::protocol::worker::continuation::{Signal, Timer};
-use crate::protocol::worker::interface::WorkerEffect;
+use crate::protocol::worker::interface::{WorkerEffect, WorkerEvent};
 use crate::types::{Boot, Key, Mono, NodeId, Now, Partition, Stamp, TraceContext, Wall};
 
 /// The delay before retrying work that was refused, unanswered or unreadable, in milliseconds.
@@ -191,12 +191,12 @@ impl Env {
         self.arm(self.now.mono.after_millis(RETRY_MS), timer);
     }
 
-    pub fn emit(&mut self, effect: impl Into<WorkerEffect>) {
-        self.effects.push(effect.into());
+    pub fn emit(&mut self, effect: WorkerEffect) {
+        self.effects.push(effect);
     }
 
-    pub fn event(&mut self, event: Event) {
-        self.emit(Effect::Event(event));
+    pub fn event(&mut self, event: WorkerEvent) {
+        self.emit(WorkerEffect::Event(event));
     }
 
     pub fn send(
@@ -204,9 +204,9 @@ impl Env {
         to: NodeId,
         partition: Partition,
         trace: Option<TraceContext>,
-        message: DataMessage,
+        message: PeerMessage,
     ) {
-        self.emit(Effect::Send { to, trace, partition, message });
+        self.emit(WorkerEffect::Send { to, trace, partition, message });
     }
 
     /// Sends a register message. One to this node is delivered within the step.
@@ -220,7 +220,7 @@ impl Env {
         if self.view().is_some_and(|view| view.me == to) {
             self.signal(Signal::Register(partition, trace, message));
         } else {
-            self.emit(WorkerEffect::SendRegister { to, trace, partition, message });
+            self.send(to, partition, trace, PeerMessage::Register(message));
         }
     }
 
@@ -230,10 +230,8 @@ impl Env {
     }
 
     #[cfg(test)]
-    pub fn take_effects(&mut self) -> Vec<Effect> {
-        let mut released = Vec::new();
-        self.effects.drain(..).for_each(|effect| effect.into_released(&mut released));
-        released
+    pub fn take_effects(&mut self) -> Vec<WorkerEffect> {
+        std::mem::take(&mut self.effects)
     }
 
     pub fn signal(&mut self, signal: Signal) {

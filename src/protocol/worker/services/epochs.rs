@@ -15,7 +15,7 @@ use rustc_hash::FxHashMap;
 use super::env::Env;
 use crate::protocol::defect::Defect;
 use crate::protocol::record::VersionVector;
-use crate::protocol::step::Event;
+use crate::protocol::worker::interface::WorkerEvent;
 use crate::types::{Actor, Dot, Key, Partition};
 
 /// Keys whose last fallback write is remembered. At the limit, all are forgotten.
@@ -64,7 +64,7 @@ impl ActorEpochs {
     /// Ends the partition's epoch, so that the next write uses a new actor.
     pub fn end(&mut self, partition: Partition, why: &'static str, env: &mut Env) {
         if self.actors.remove(&partition).is_some() {
-            env.event(Event::TenureEnded(partition, why));
+            env.event(WorkerEvent::TenureEnded(partition, why));
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::context::Context;
 use crate::protocol::defect::Defect;
-use crate::protocol::message::{DataMessage, RoundMessage};
+use crate::protocol::message::{PeerMessage, RoundMessage};
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::rounds::{Rounds, Stay};
 use crate::protocol::worker::continuation::{Incoming, RecordId, Sender, Signal};
@@ -113,12 +113,12 @@ impl Context {
         &self,
         sender: Sender,
         partition: Partition,
-        message: &DataMessage,
+        message: &PeerMessage,
     ) -> bool {
         let teaches = match message {
             // This node asked about every partition that the reply names.
-            DataMessage::Round(RoundMessage::There(_)) => true,
-            DataMessage::Round(_) => self.lacks_gc_state(partition),
+            PeerMessage::Round(RoundMessage::There(_)) => true,
+            PeerMessage::Round(_) => self.lacks_gc_state(partition),
             _ => false,
         };
         sender.confirmed || !teaches
@@ -136,7 +136,7 @@ impl Context {
         if self.env.view().is_some_and(|view| view.me == to) {
             self.env.signal(Signal::GcMessage(partition, message));
         } else {
-            self.env.send(to, partition, None, DataMessage::Round(message));
+            self.env.send(to, partition, None, PeerMessage::Round(message));
         }
     }
 
@@ -144,7 +144,7 @@ impl Context {
     pub fn notify_if_behind(&mut self, to: NodeId, partition: Partition, round: RoundNumber) {
         if round < self.gc.closed(partition) && self.can_report_gc_state(partition) {
             let behind = RoundMessage::Behind(self.gc.reached(partition));
-            self.env.send(to, partition, None, DataMessage::Round(behind));
+            self.env.send(to, partition, None, PeerMessage::Round(behind));
         }
     }
 
@@ -173,7 +173,7 @@ impl Context {
     pub fn ask_for_gc_state(&mut self, to: NodeId, partitions: Vec<Partition>) {
         let Some(&partition) = partitions.first() else { return };
         if self.rpc.peers.is_reachable(to) && self.env.view().is_some_and(|view| view.me != to) {
-            self.env.send(to, partition, None, DataMessage::Round(RoundMessage::Where(partitions)));
+            self.env.send(to, partition, None, PeerMessage::Round(RoundMessage::Where(partitions)));
         }
     }
 

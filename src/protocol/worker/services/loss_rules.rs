@@ -4,8 +4,9 @@ use super::context::Context;
 use super::losses::mark_record_lost;
 use crate::protocol::defect::Defect;
 use crate::protocol::record::Record;
-use crate::protocol::step::{Event, ReadFailed};
+use crate::protocol::step::ReadFailed;
 use crate::protocol::worker::continuation::{RecordId, Signal, Task, Waiter};
+use crate::protocol::worker::interface::WorkerEvent;
 use crate::types::{Key, Partition};
 
 impl Context {
@@ -57,7 +58,7 @@ impl Context {
         }
         self.env.stats.records_lost += 1;
         self.env.signal(Signal::RecordLost(partition, key.clone()));
-        self.env.event(Event::RecordLost(partition, key.clone()));
+        self.env.event(WorkerEvent::RecordLost(partition, key.clone()));
         if !self.env.has(Defect::KeepActorAfterLoss) {
             self.epochs.end(partition, "a record is damaged", &mut self.env);
         }

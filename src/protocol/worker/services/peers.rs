@@ -10,9 +10,10 @@ use rustc_hash::FxHashMap;
 
 use super::env::Env;
 use super::route::Route;
-use crate::protocol::message::{DataMessage, OpenSession};
-use crate::protocol::step::{Effect, Event, Reach};
+use crate::protocol::message::{OpenSession, PeerMessage};
+use crate::protocol::step::Reach;
 use crate::protocol::worker::continuation::Timer;
+use crate::protocol::worker::interface::{WorkerEffect, WorkerEvent};
 use crate::types::{Mono, NodeId, Partition};
 
 /// Consecutive timeouts after which a peer is silent.
@@ -126,7 +127,7 @@ impl Peers {
         (peer.timeouts, peer.last_heard) = (0, env.now.mono);
         let was_silent = std::mem::take(&mut peer.silent);
         if was_silent {
-            env.emit(Effect::Reachable(node, true));
+            env.emit(WorkerEffect::Reachable(node, true));
         }
         was_silent
     }
@@ -143,7 +144,7 @@ impl Peers {
         if std::mem::replace(&mut self.by_id.entry(node).or_default().silent, true) {
             return false;
         }
-        env.emit(Effect::Reachable(node, false));
+        env.emit(WorkerEffect::Reachable(node, false));
         self.schedule_probe(node, env);
         true
     }
@@ -174,7 +175,7 @@ impl Peers {
     /// Counts and logs a record from a peer that is damaged or is not the one requested.
     pub fn reject_record(&mut self, node: NodeId, what: &'static str, env: &mut Env) {
         env.stats.records_refused += 1;
-        self.warn_once(node, what, Event::RecordRefused, env);
+        self.warn_once(node, what, WorkerEvent::RecordRefused, env);
     }
 
     /// Logs a problem with a peer the first time that it occurs.
@@ -182,7 +183,7 @@ impl Peers {
         &mut self,
         node: NodeId,
         what: &'static str,
-        event: fn(NodeId, &'static str) -> Event,
+        event: fn(NodeId, &'static str) -> WorkerEvent,
         env: &mut Env,
     ) {
         if self.warned.len() < WARNINGS_MAX && self.warned.insert((node, what)) {
@@ -193,7 +194,7 @@ impl Peers {
 
 /// Sends a peer a request that it answers at once.
 pub fn ping(node: NodeId, env: &mut Env) {
-    let message = DataMessage::OpenSession(OpenSession { boot: env.config.boot });
+    let message = PeerMessage::OpenSession(OpenSession { boot: env.config.boot });
     #[expect(clippy::cast_possible_truncation, reason = "a worker's index is below LANES")]
     let partition = Partition(env.config.index as u16);
     env.send(node, partition, None, message);

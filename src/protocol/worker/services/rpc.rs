@@ -7,7 +7,7 @@ use rustc_hash::FxHashMap;
 
 use super::env::Env;
 use super::peers::Peers;
-use crate::protocol::message::{CallId, DataMessage};
+use crate::protocol::message::{CallId, PeerMessage};
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{Purpose, Timer};
 use crate::types::{Mono, NodeId, Partition, TraceContext};
@@ -43,7 +43,7 @@ impl Rpc {
         purpose: Purpose,
         partition: Partition,
         trace: Option<TraceContext>,
-        message: impl FnOnce(CallId) -> DataMessage,
+        message: impl FnOnce(CallId) -> PeerMessage,
         env: &mut Env,
     ) -> CallId {
         let micros = env.config.tuning.replica_timeout;
@@ -58,7 +58,7 @@ impl Rpc {
         purpose: Purpose,
         partition: Partition,
         trace: Option<TraceContext>,
-        message: impl FnOnce(CallId) -> DataMessage,
+        message: impl FnOnce(CallId) -> PeerMessage,
         env: &mut Env,
     ) -> CallId {
         let call = self.next_call(env);

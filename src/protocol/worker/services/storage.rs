@@ -30,11 +30,12 @@ use crate::protocol::defect::Defect;
 use crate::protocol::message::Question;
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::register::Ballot;
-use crate::protocol::step::{Change, CommitId, Effect, Page, ReadFailed, Space, Token};
+use crate::protocol::step::{Change, CommitId, Page, ReadFailed, Space, Token};
 use crate::protocol::worker::continuation::{
     CacheVersion, Decoded, HintChange, Incoming, Reading, RecordId, Task, TreeChange, Waiter,
     stored_hash,
 };
+use crate::protocol::worker::interface::WorkerEffect;
 use crate::types::{Key, Partition, RecordHash};
 
 /// The largest page of records, whatever size a peer asks for.
@@ -170,7 +171,7 @@ impl Storage {
     }
 
     pub fn read(&mut self, space: Space, key: Bytes, reading: Reading, env: &mut Env) {
-        self.issue(reading, |token| Effect::Read { token, space, key }, env);
+        self.issue(reading, |token| WorkerEffect::Read { token, space, key }, env);
     }
 
     /// Reads what is stored of a record. Pending changes may be missing from the result.
@@ -184,7 +185,7 @@ impl Storage {
         let (space, key) = (id.space(), id.store_key());
         let prefetches = write_follows && space == Space::Records && !self.may_be_changing(id);
         let prefetched = prefetches.then(|| key.clone());
-        let token = self.issue(reading, |token| Effect::Read { token, space, key }, env);
+        let token = self.issue(reading, |token| WorkerEffect::Read { token, space, key }, env);
         if let Some(key) = prefetched {
             self.prefetch.start(key, token);
         }
@@ -211,7 +212,11 @@ impl Storage {
         reading: Reading,
         env: &mut Env,
     ) {
-        self.issue(reading, |token| Effect::Scan { token, space, prefix, after, bytes_max }, env);
+        self.issue(
+            reading,
+            |token| WorkerEffect::Scan { token, space, prefix, after, bytes_max },
+            env,
+        );
     }
 
     /// Reads a page of a partition's records, after a client's key or from the start.
@@ -250,7 +255,7 @@ impl Storage {
         env: &mut Env,
     ) {
         let prefixes = partitions.iter().map(|&partition| position(partition, prefix)).collect();
-        self.issue(reading, |token| Effect::Seek { token, prefixes }, env);
+        self.issue(reading, |token| WorkerEffect::Seek { token, prefixes }, env);
     }
 
     /// Reads a page of the metadata under `prefix`.
@@ -335,7 +340,7 @@ impl Storage {
     fn issue(
         &mut self,
         reading: Reading,
-        effect: impl FnOnce(Token) -> Effect,
+        effect: impl FnOnce(Token) -> WorkerEffect,
         env: &mut Env,
     ) -> Token {
         self.last_token.0 += 1;
@@ -519,7 +524,7 @@ impl Storage {
         self.commit_bytes += commit.bytes();
         self.hint_bytes_freeing += commit.hint.bytes_freed();
         self.commits.push_back((id, commit));
-        env.emit(Effect::Commit { id, changes, clock: env.clock.last() });
+        env.emit(WorkerEffect::Commit { id, changes, clock: env.clock.last() });
     }
 
     /// Whether the disk is so far behind that no more writes may be accepted.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::protocol::message::{CallId, DataMessage, ProbeAnswer, WriteRequest};
+use crate::protocol::message::{CallId, PeerMessage, ProbeAnswer, WriteRequest};
 use crate::protocol::record::Sealed;
 use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::continuation::stored_name;
@@ -36,6 +36,6 @@ pub fn write_message(
     hint_for: Option<NodeName>,
     round: RoundNumber,
     from_hint: bool,
-) -> impl FnOnce(CallId) -> DataMessage {
-    move |call| DataMessage::Write(WriteRequest { call, key, record, hint_for, round, from_hint })
+) -> impl FnOnce(CallId) -> PeerMessage {
+    move |call| PeerMessage::Write(WriteRequest { call, key, record, hint_for, round, from_hint })
 }

@@ -15,11 +15,11 @@ impl Cluster {
     }
 
     /// Stops delaying a node's reads. Returns the answers as of now, without delivering them.
-    fn take_late_reads(&mut self, node: usize) -> Vec<Input> {
+    fn take_late_reads(&mut self, node: usize) -> Vec<WorkerInput> {
         let node = &mut self.nodes[node];
         let late = node.late_reads.take().unwrap().into_iter();
         late.map(|(token, space, key)| {
-            Input::ReadDone(token, Ok(node.disk.get(&(space, key)).cloned()))
+            WorkerInput::ReadDone(token, Ok(node.disk.get(&(space, key)).cloned()))
         })
         .collect()
     }
@@ -28,12 +28,12 @@ impl Cluster {
     fn asks_for_digest(&mut self, key: &Key) {
         let (call, partition) = (CallId(1), key.partition(64));
         let read = ReadRequest { call, key: key.clone(), hint_for: None, known: None };
-        self.says(0, id(1), self.placement.tag, partition, DataMessage::ReadDigest(read));
+        self.says(0, id(1), self.placement.tag, partition, PeerMessage::ReadDigest(read));
     }
 
     fn sent_a_value_in_an_answer(&self) -> bool {
         self.sent.iter().any(|(_, _, message)| {
-            let DataMessage::ReadReply(_, _, answer) = message else { return false };
+            let PeerMessage::ReadReply(_, _, answer) = message else { return false };
             matches!(answer, ReadAnswer::Record(_) | ReadAnswer::Partial(_))
         })
     }
@@ -63,7 +63,7 @@ fn a_set_supersedes_and_lists_a_value_that_its_coordinator_never_receives() {
     for level in [FeatureLevel::WRITE_HISTORY, FeatureLevel::LARGE_DATA] {
         let (mut cluster, key) = (Cluster::new(3, 3), key("k"));
         let view = View::clone(cluster.workers[0].cx.env.view().unwrap());
-        cluster.input(0, Input::View(Arc::new(view.at_feature_level(level))));
+        cluster.input(0, WorkerInput::View(Arc::new(view.at_feature_level(level))));
         cluster.run(1, put(&key, "old", None, Some(1)));
         cluster.erase(0, &key);
         cluster.cost(put(&key, "new", None, Some(2)));
@@ -157,7 +157,7 @@ fn a_set_hedges_only_once_its_replica_is_slower_than_usual() {
         cluster.nodes[peer].down = true;
     }
     let asked = |cluster: &Cluster| {
-        cluster.sent.iter().filter(|it| matches!(it.2, DataMessage::ReadDigest(_))).count()
+        cluster.sent.iter().filter(|it| matches!(it.2, PeerMessage::ReadDigest(_))).count()
     };
     cluster.start(0, put(&key("k"), "v", None, None));
     cluster.pass(40_000);

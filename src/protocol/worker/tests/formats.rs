@@ -9,7 +9,7 @@ const FORMAT_AT: usize = 4;
 
 fn set_level(cluster: &mut Cluster, node: usize, level: FeatureLevel) {
     let view = View::clone(cluster.workers[node].cx.env.view().unwrap());
-    cluster.input(node, Input::View(Arc::new(view.at_feature_level(level))));
+    cluster.input(node, WorkerInput::View(Arc::new(view.at_feature_level(level))));
 }
 
 /// An intact record of `key` in a format of the future.
@@ -41,11 +41,9 @@ fn at_the_base_level_a_forwarded_sloppy_write_is_reported_without_a_new_message(
     (0..5).for_each(|node| set_level(&mut cluster, node, FeatureLevel::BASE));
     replicas[1..].iter().for_each(|&node| cluster.kill(node));
     cluster.set(via, &key, "v");
-    assert!(
-        cluster.events.iter().any(|it| matches!(it, (at, Event::WriteUnchecked(_)) if *at == via))
-    );
-    let is_new = |message: &DataMessage| {
-        matches!(message, DataMessage::PassReply(_, PassAnswer::Unchecked(_)))
+    assert!(cluster.unchecked.contains(&via));
+    let is_new = |message: &PeerMessage| {
+        matches!(message, PeerMessage::PassReply(_, PassAnswer::Unchecked(_)))
     };
     assert!(!cluster.sent.iter().any(|(_, _, message)| is_new(message)));
 }

@@ -64,7 +64,7 @@ impl Lone {
             defect: None,
         });
         let mut lone = Self { worker, disk, sent: vec![] };
-        lone.input(Input::View(Arc::new(view)));
+        lone.input(WorkerInput::View(Arc::new(view)));
         assert!(lone.worker.serves());
         lone
     }
@@ -72,43 +72,38 @@ impl Lone {
     fn hears(&mut self, from: u128, message: RoundMessage) {
         let placement = self.worker.cx.env.view().unwrap().newest().tag();
         let (from, partition) = (NodeId(from), Partition(1));
-        let message = DataMessage::Round(message);
-        self.input(Input::Message {
-            from,
-            placement,
-            confirmed: true,
-            trace: None,
-            partition,
-            message,
-        });
+        let message = PeerMessage::Round(message);
+        let sender = Sender { from, placement, confirmed: true, trace: None };
+        self.input(WorkerInput::Message(sender, partition, message));
     }
 
     fn hears_from_both(&mut self, message: &RoundMessage) {
         (1..3).for_each(|from| self.hears(from, message.clone()));
     }
 
-    fn input(&mut self, input: Input) {
+    fn input(&mut self, input: WorkerInput) {
         let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {
             let mut out = vec![];
-            self.worker.step(NOW, input, &mut out);
+            self.worker.handle(NOW, input, &mut out);
             inputs.extend(out.into_iter().filter_map(|it| self.carry_out(it)));
         }
     }
 
-    fn carry_out(&mut self, effect: Effect) -> Option<Input> {
+    fn carry_out(&mut self, effect: WorkerEffect) -> Option<WorkerInput> {
         match effect {
-            Effect::Read { token, space, key } => {
-                Some(Input::ReadDone(token, Ok(self.disk.get(&(space, key)).cloned())))
+            WorkerEffect::Read { token, space, key } => {
+                Some(WorkerInput::ReadDone(token, Ok(self.disk.get(&(space, key)).cloned())))
             }
-            Effect::Scan { token, space, prefix, after, .. } => {
-                Some(Input::Scanned(token, Ok(page(&self.disk, space, &prefix, after, usize::MAX))))
-            }
-            Effect::Commit { id, changes, .. } => {
+            WorkerEffect::Scan { token, space, prefix, after, .. } => Some(WorkerInput::Scanned(
+                token,
+                Ok(page(&self.disk, space, &prefix, after, usize::MAX)),
+            )),
+            WorkerEffect::Commit { id, changes, .. } => {
                 apply(&mut self.disk, changes);
-                Some(Input::Committed(id))
+                Some(WorkerInput::Committed(id))
             }
-            Effect::Send { message: DataMessage::Round(round), .. } => {
+            WorkerEffect::Send { message: PeerMessage::Round(round), .. } => {
                 self.sent.push(round);
                 None
             }
@@ -126,7 +121,7 @@ impl Lone {
     fn opens_a_round(&mut self) -> (RoundNumber, CutId) {
         let number = RoundNumber(1);
         for node in [1, 2] {
-            self.input(Input::Reachability(NodeId(node), Reach::Answers));
+            self.input(WorkerInput::Reachability(NodeId(node), Reach::Answers));
         }
         self.hears(1, RoundMessage::Wanted(number));
         self.hears_from_both(&RoundMessage::Surveyed(number, vec![]));
@@ -266,7 +261,7 @@ fn a_round_is_opened_anew_when_a_members_disk_is_replaced() {
     let before = view([0, 1, 2]);
     let mut ids = before.ids.clone();
     ids.insert(name(2), NodeId(9));
-    lone.input(Input::View(Arc::new(before.with_ids(ids).fencing([NodeId(2)]))));
+    lone.input(WorkerInput::View(Arc::new(before.with_ids(ids).fencing([NodeId(2)]))));
     let open = |message: &RoundMessage| matches!(message, RoundMessage::Open { .. });
     assert!(!lone.sent.is_empty() && lone.sent.iter().all(open), "{:?}", lone.sent);
 }

@@ -34,7 +34,7 @@ fn a_hint_beyond_the_bound_does_not_count_and_the_write_fails_for_that_reason() 
     assert_eq!(reason(outcome), Reason::HintsFull);
     assert_eq!(cluster.hints(fallback), 0);
     assert_eq!(cluster.stats(fallback).hints_refused, 1);
-    let told = |event: &(usize, Event)| *event == (fallback, Event::HintsFull);
+    let told = |event: &(usize, WorkerEvent)| *event == (fallback, WorkerEvent::HintsFull);
     assert_eq!(cluster.events.iter().filter(|event| told(event)).count(), 1);
 }
 
@@ -185,12 +185,12 @@ fn a_hint_for_a_node_that_is_no_member_is_refused_and_counted_and_told_once_a_pe
         let write = write_request(1, &key, &Record::default());
         cluster.sends_write(from, 0, WriteRequest { hint_for: Some(target.clone()), ..write });
     }
-    let refused = DataMessage::WriteReply(CallId(1), WriteAnswer::Refused(Refusal::NotMine));
+    let refused = PeerMessage::WriteReply(CallId(1), WriteAnswer::Refused(Refusal::NotMine));
     assert_eq!(cluster.messages.iter().filter(|sent| sent.3 == refused).count(), 4);
     assert_eq!((cluster.stats(0).hints_unknown, cluster.nodes[0].disk.len()), (4, 0));
     let told = |node| {
         let (from, name) = (id(node), Some(name(node)));
-        (0, Event::HintUnknown { from, name, target: target.clone() })
+        (0, WorkerEvent::HintUnknown { from, name, target: target.clone() })
     };
     assert_eq!(cluster.events, [told(1), told(2)]);
     // The rest goes on.
@@ -353,7 +353,7 @@ fn a_page_that_comes_late_is_not_taken_for_one_of_the_next_replay() {
     cluster.pass(2 * SECOND);
     let hint = RecordId::hint(&name(2), key("k").partition(64), &key("k")).store_key();
     let token = cluster.nodes[0].late_scans.iter().flatten().find_map(|answer| match answer {
-        Input::Scanned(token, Ok(page)) if page.entries.first()?.0 == hint => Some(*token),
+        WorkerInput::Scanned(token, Ok(page)) if page.entries.first()?.0 == hint => Some(*token),
         _ => None,
     });
     let token = token.expect("a replay has begun");
@@ -362,7 +362,7 @@ fn a_page_that_comes_late_is_not_taken_for_one_of_the_next_replay() {
     worker.hints.on_target_replaced(&name(2), &mut worker.cx);
     cluster.pass(2 * SECOND);
     let foreign = Page { entries: vec![], done: true };
-    cluster.input(0, Input::Scanned(token, Ok(foreign)));
+    cluster.input(0, WorkerInput::Scanned(token, Ok(foreign)));
     assert_eq!(cluster.stats(0).hints_held, 1, "a hint that is on disk was forgotten");
     cluster.answer_scans(0);
     cluster.deliver();

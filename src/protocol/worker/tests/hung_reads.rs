@@ -12,7 +12,7 @@ impl Cluster {
     fn answer_reads(&mut self, node: usize) {
         for (token, space, key) in self.nodes[node].late_reads.take().unwrap() {
             let stored = self.nodes[node].disk.get(&(space, key)).cloned();
-            self.input(node, Input::ReadDone(token, Ok(stored)));
+            self.input(node, WorkerInput::ReadDone(token, Ok(stored)));
         }
         self.deliver();
     }
@@ -25,7 +25,7 @@ fn a_scan_and_a_probe_use_other_replicas_while_local_reads_hang() {
     let (prefix, consistency) = (Bytes::from_static(b"none"), Consistency::Quorum);
     let query = ProbeQuery { partitions: 0..64, prefix, consistency };
     let deadline = cluster.now.mono.after_micros(SECOND);
-    cluster.input(0, Input::PrefixProbe { ticket: Ticket(0), query, deadline });
+    cluster.input(0, WorkerInput::PrefixProbe { ticket: Ticket(0), query, deadline });
     assert_eq!(cluster.scan(0, key.partition(64), consistency), Some(vec![key.clone()]));
     assert_eq!(cluster.probes.pop().unwrap().len(), 64);
 
@@ -131,7 +131,7 @@ fn a_write_is_not_forwarded_between_equally_slow_disks() {
         for (node, due) in reads.pop_front().unwrap() {
             for (token, space, key) in due {
                 let stored = cluster.nodes[node].disk.get(&(space, key)).cloned();
-                cluster.input(node, Input::ReadDone(token, Ok(stored)));
+                cluster.input(node, WorkerInput::ReadDone(token, Ok(stored)));
             }
         }
         cluster.deliver();
@@ -167,7 +167,7 @@ fn a_cached_copy_that_is_asked_last_completes_the_quorum() {
         let ticket = cluster.start(0, ClientOp::get(cached, Consistency::Quorum));
         assert_eq!(cluster.replies.get(&ticket), None);
         if is_link_closed {
-            cluster.input(0, Input::Reachability(id(2), Reach::Away));
+            cluster.input(0, WorkerInput::Reachability(id(2), Reach::Away));
         } else {
             // Long enough for a hedge, but not for the peer to time out.
             cluster.pass(Tuning::default().replica_timeout / 2);

@@ -225,14 +225,14 @@ fn a_write_that_began_before_its_copy_was_late_is_not_formed() {
     (1..3).for_each(|node| cluster.nodes[node].down = true);
     let ticket = cluster.start(0, strict(put(&key, "v", None, None)));
     let asked = cluster.sent.iter().rev().find_map(|(_, to, message)| match message {
-        DataMessage::ReadDigest(read) => Some((*to, read.call)),
+        PeerMessage::ReadDigest(read) => Some((*to, read.call)),
         _ => None,
     });
     let (from, call) = asked.expect("nobody was asked");
     let closed = RoundNumber(4);
     let news =
-        DataMessage::Round(RoundMessage::Behind(Reached { number: closed, closed, id: CutId(9) }));
-    let answer = DataMessage::ReadReply(call, closed, ReadAnswer::Absent);
+        PeerMessage::Round(RoundMessage::Behind(Reached { number: closed, closed, id: CutId(9) }));
+    let answer = PeerMessage::ReadReply(call, closed, ReadAnswer::Absent);
     for message in [news, answer] {
         cluster.says(0, from, cluster.placement.tag, partition, message);
         cluster.pass(SECOND / 2);
@@ -290,7 +290,7 @@ fn rebuilt_from_homes_that_lack(lacking: usize, trees_are_known: bool) -> (u64, 
         cluster.workers.iter_mut().for_each(|worker| worker.trees.forget(partition));
     }
     cluster.lose_while_running(0, partition);
-    cluster.input(0, Input::Tick);
+    cluster.input(0, WorkerInput::Tick);
     cluster.deliver();
     cluster.pass(SECOND);
     assert!(!cluster.is_marked(0));
@@ -336,9 +336,9 @@ fn who_asks_for_leaves_is_told_of_closed_rounds_first() {
     let partition = Partition(7);
     cluster.has_rounds(&[1], partition, &Rounds::caught_up(RoundNumber(4)));
     cluster.sent.clear();
-    let ask = DataMessage::Sync(CallId(1), SyncAsk::Leaves);
+    let ask = PeerMessage::Sync(CallId(1), SyncAsk::Leaves);
     cluster.says(1, id(0), cluster.placement.tag, partition, ask);
-    let DataMessage::Round(RoundMessage::Behind(reached)) = &cluster.sent[0].2 else {
+    let PeerMessage::Round(RoundMessage::Behind(reached)) = &cluster.sent[0].2 else {
         panic!("{:?}", cluster.sent);
     };
     assert_eq!(reached.closed, RoundNumber(4));
@@ -359,7 +359,7 @@ fn a_home_that_dies_in_a_rebuilding_keeps_nothing_from_being_fetched_from_the_ot
 
 impl Cluster {
     /// Delivers all messages except those that match, which stay queued.
-    fn deliver_except(&mut self, is_delayed: impl Fn(usize, usize, &DataMessage) -> bool) {
+    fn deliver_except(&mut self, is_delayed: impl Fn(usize, usize, &PeerMessage) -> bool) {
         let mut delayed = VecDeque::new();
         while let Some((from, to, partition, message)) = self.messages.pop_front() {
             if is_delayed(from, index(to), &message) {
@@ -372,8 +372,8 @@ impl Cluster {
     }
 }
 
-fn is_write_to_2(_: usize, to: usize, message: &DataMessage) -> bool {
-    to == 2 && matches!(message, DataMessage::Write(_))
+fn is_write_to_2(_: usize, to: usize, message: &PeerMessage) -> bool {
+    to == 2 && matches!(message, PeerMessage::Write(_))
 }
 
 #[test]
@@ -418,7 +418,7 @@ fn a_strict_read_writes_back_to_a_replica_that_lost_its_answer() {
     cluster.store(1, &k, &new);
     cluster.submit(1, strict(ClientOp::get(k.clone(), Consistency::Quorum)), SECOND);
     cluster.lose_while_running(1, k.partition(64));
-    cluster.deliver_except(|_, _, message| matches!(message, DataMessage::Read(_)));
+    cluster.deliver_except(|_, _, message| matches!(message, PeerMessage::Read(_)));
     assert!(!cluster.is_marked(1));
     cluster.store(index(cluster.messages[0].1), &k, &new);
     cluster.deliver();
@@ -436,7 +436,7 @@ fn a_rebuild_starts_over_when_the_live_versions_change() {
     cluster.lose_while_running(0, k.partition(64));
     cluster.pass(10 * SECOND);
     assert_eq!(cluster.workers[0].repair_report().waits_for, BTreeMap::from([(name(2), 1)]));
-    let write = DataMessage::Write(write_request(1, &k, &record("moved")));
+    let write = PeerMessage::Write(write_request(1, &k, &record("moved")));
     cluster.says(3, id(2), new.tag, k.partition(64), write);
     assert!(cluster.stored(3, &k).is_some());
     cluster.live(&[&new], 0, 0);
@@ -476,13 +476,13 @@ fn a_rebuild_finishes_if_a_member_seems_reachable_and_never_answers() {
 #[test]
 fn a_record_that_is_lost_again_during_its_rebuild_gets_a_new_notice() {
     let is_delayed =
-        |from, to, message: &DataMessage| is_write_to_2(from, to, message) || (from, to) == (2, 1);
+        |from, to, message: &PeerMessage| is_write_to_2(from, to, message) || (from, to) == (2, 1);
     let (mut cluster, k) = Cluster::new(3, 3).with_value("old");
     cluster.damage(1, &k);
     cluster.submit(1, ClientOp::get(k.clone(), Consistency::One), SECOND);
     // The notice is delivered, and node 2's old copy is on its way.
     cluster.deliver_except(|from, _, message| {
-        from == 2 && matches!(message, DataMessage::SyncReply(_, SyncAnswer::Key(..)))
+        from == 2 && matches!(message, PeerMessage::SyncReply(_, SyncAnswer::Key(..)))
     });
     cluster.nodes[0].held = true;
     let ticket = cluster.submit(0, strict(put(&k, "new", None, None)), SECOND);
@@ -510,7 +510,7 @@ fn records_that_are_lost_together_share_a_notice() {
     }
     cluster.deliver();
     let is_notice =
-        |it: &DataMessage| matches!(it, DataMessage::Sync(_, ask) if ask.is_loss_notice());
+        |it: &PeerMessage| matches!(it, PeerMessage::Sync(_, ask) if ask.is_loss_notice());
     assert_eq!(cluster.sent.iter().filter(|it| it.1 == id(1) && is_notice(&it.2)).count(), 2);
     assert!(!cluster.is_rebuilding(0));
     assert_eq!(cluster.held(0, &keys), 20);

@@ -16,7 +16,7 @@ impl Cluster {
     /// Node 0 sends node 3 a record of a round of a partition.
     fn bring(&mut self, key: &Key, round: u64) {
         let write = WriteRequest { round: RoundNumber(round), ..write_request(7, key, &brought()) };
-        self.hears(3, key.partition(64), DataMessage::Write(write));
+        self.hears(3, key.partition(64), PeerMessage::Write(write));
     }
 
     /// These nodes hold a record that a round of a partition has cut since: the deletion of what [`Cluster::bring`] brings.
@@ -40,10 +40,10 @@ impl Cluster {
     pub(super) fn tell(&mut self, node: usize, partition: Partition, opened: u64, closed: u64) {
         let (number, closed) = (RoundNumber(opened), RoundNumber(closed));
         let behind = RoundMessage::Behind(Reached { number, closed, id: CutId(9) });
-        self.hears(node, partition, DataMessage::Round(behind));
+        self.hears(node, partition, PeerMessage::Round(behind));
     }
 
-    fn hears(&mut self, node: usize, partition: Partition, message: DataMessage) {
+    fn hears(&mut self, node: usize, partition: Partition, message: PeerMessage) {
         let known = self.workers[node].cx.env.view().expect("it has a view");
         let (from, placement) = (id((node + 1) % 4), known.newest().tag());
         self.says(node, from, placement, partition, message);
@@ -77,11 +77,11 @@ impl Cluster {
     }
 
     fn was_set_aside(&self, node: usize, partition: Partition) -> bool {
-        self.events.contains(&(node, Event::SetAside(partition)))
+        self.events.contains(&(node, WorkerEvent::SetAside(partition)))
     }
 
     fn has_caught_up(&self, node: usize, partition: Partition) -> bool {
-        self.events.contains(&(node, Event::CaughtUp(partition)))
+        self.events.contains(&(node, WorkerEvent::CaughtUp(partition)))
     }
 
     fn was_written(&mut self, node: usize, key: &Key) -> Result<(), Reason> {
@@ -208,7 +208,7 @@ fn a_partition_whose_homes_have_all_joined_in_a_round_outlives_their_restart() {
         // They have forgotten that the number is taken, and open a round of their own under it.
         let open =
             RoundMessage::Open { number: ROUND, closed: RoundNumber(0), cut: Cut::default() };
-        (3..6).for_each(|node| cluster.hears(node, partition, DataMessage::Round(open.clone())));
+        (3..6).for_each(|node| cluster.hears(node, partition, PeerMessage::Round(open.clone())));
         (3..6).for_each(|node| cluster.tell(node, partition, 4, 4));
         cluster.pass(10 * SECOND);
         assert_eq!(cluster.get(0, &kept, Consistency::All), ["acknowledged"]);
@@ -357,12 +357,12 @@ fn what_a_newcomer_answers_is_of_the_lowest_round_that_it_was_brought_by_then() 
         end: None,
         held: vec![],
     };
-    cluster.hears(3, partition, DataMessage::Sync(CallId(9), SyncAsk::Page(range)));
+    cluster.hears(3, partition, PeerMessage::Sync(CallId(9), SyncAsk::Page(range)));
     cluster.bring(&key, 3);
     let late = cluster.nodes[3].late_scans.take().expect("scans are late");
     late.into_iter().for_each(|answer| cluster.input(3, answer));
     let page = cluster.sent.iter().find_map(|(_, _, message)| match message {
-        DataMessage::SyncReply(CallId(9), SyncAnswer::Page(page)) => Some(page),
+        PeerMessage::SyncReply(CallId(9), SyncAnswer::Page(page)) => Some(page),
         _ => None,
     });
     assert_eq!(page.map(|page| page.round), Some(RoundNumber(3)));
@@ -391,7 +391,7 @@ fn who_is_no_member_heeds_no_round() {
     let (mut cluster, old, new, key) = moving(None);
     let partition = key.partition(64);
     cluster.live(&[&old], 0, 0);
-    cluster.hears(3, partition, DataMessage::Round(RoundMessage::Over(RoundNumber(2))));
+    cluster.hears(3, partition, PeerMessage::Round(RoundMessage::Over(RoundNumber(2))));
     cluster.tell(3, partition, 2, 2);
     assert_eq!(cluster.workers[3].cx.gc.closed(partition), RoundNumber(0));
     cluster.took_part(&[0, 1, 2], partition, true);
@@ -414,8 +414,8 @@ fn a_disk_that_was_set_back_cannot_tell_of_rounds_of_what_it_was_no_home_of() {
         assert!(!cluster.workers[2].cx.losses.is_lost(partition), "it is no home of it");
         cluster.sent.clear();
         let question = RoundMessage::Where(vec![partition]);
-        cluster.hears(2, partition, DataMessage::Round(question));
-        let answer = DataMessage::Round(RoundMessage::There(vec![(partition, None)]));
+        cluster.hears(2, partition, PeerMessage::Round(question));
+        let answer = PeerMessage::Round(RoundMessage::There(vec![(partition, None)]));
         assert!(cluster.sent.contains(&(2, id(3), answer)), "start {start}: {:?}", cluster.sent);
         cluster.reboot(2);
     }

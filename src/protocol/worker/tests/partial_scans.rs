@@ -4,20 +4,21 @@ use super::*;
 
 /// The keys of a partial scan at QUORUM, and whether it was complete. No time passes.
 fn scan_partially(cluster: &mut Cluster, node: usize, key: &Key) -> Option<(Vec<Key>, bool)> {
-    cluster.events.clear();
-    let scan = Input::PartialScanPage {
-        ticket: Ticket(0),
+    cluster.incomplete_pages = 0;
+    let query = ScanQuery {
         partition: key.partition(cluster.placement.partitions),
         after: Bytes::new(),
         bytes_max: 1 << 20,
         consistency: Consistency::Quorum,
-        deadline: cluster.now.mono.after_micros(SECOND),
+        partial: true,
+        filter: ScanFilter::default(),
     };
-    cluster.input(node, scan);
+    let deadline = cluster.now.mono.after_micros(SECOND);
+    cluster.input(node, WorkerInput::ScanPage { ticket: Ticket(0), query, deadline });
     cluster.deliver();
     let page = cluster.pages.pop().expect("it waits for no unreachable replica").ok()?;
     let live = page.entries.into_iter().filter(|(_, record)| !record.is_empty());
-    let is_complete = !cluster.events.contains(&(node, Event::ScanIncomplete(Ticket(0))));
+    let is_complete = cluster.incomplete_pages == 0;
     Some((live.map(|(key, _)| key).collect(), is_complete))
 }
 

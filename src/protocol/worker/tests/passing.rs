@@ -5,7 +5,7 @@ use super::*;
 /// The first forwarded write, with its sender and its receiver.
 fn first_pass(cluster: &Cluster) -> (usize, NodeId, Pass) {
     let passed = cluster.sent.iter().find_map(|(from, to, message)| match message {
-        DataMessage::Pass(pass) => Some((*from, *to, pass.clone())),
+        PeerMessage::Pass(pass) => Some((*from, *to, pass.clone())),
         _ => None,
     });
     passed.expect("a write was forwarded")
@@ -17,7 +17,7 @@ fn a_passed_write_that_the_network_duplicates_runs_once() {
     cluster.set(other, &key, "first");
     let (from, to, pass) = first_pass(&cluster);
     cluster.set(homes[0], &key, "second");
-    cluster.messages.push_back((from, to, key.partition(64), DataMessage::Pass(pass)));
+    cluster.messages.push_back((from, to, key.partition(64), PeerMessage::Pass(pass)));
     cluster.deliver();
     assert_eq!(cluster.get(homes[0], &key, Consistency::All), ["second"]);
 }
@@ -30,7 +30,7 @@ fn a_passed_write_of_a_dead_session_or_past_its_deadline_does_not_run() {
     let stale = Pass { session: pass.session ^ 1, sequence: pass.sequence + 1, ..pass.clone() };
     let late = Pass { sequence: pass.sequence + 2, deadline: Mono(0), ..pass };
     for pass in [stale, late] {
-        cluster.messages.push_back((from, to, key.partition(64), DataMessage::Pass(pass)));
+        cluster.messages.push_back((from, to, key.partition(64), PeerMessage::Pass(pass)));
     }
     cluster.set(homes[0], &key, "second");
     assert_eq!(cluster.get(homes[0], &key, Consistency::All), ["second"]);
@@ -40,9 +40,9 @@ fn a_passed_write_of_a_dead_session_or_past_its_deadline_does_not_run() {
 fn a_session_for_an_earlier_process_is_ignored() {
     let mut cluster = Cluster::new(5, 3);
     let session = Session { boot: Boot(77), nonce: 1, now: Mono(0) };
-    cluster.messages.push_back((0, id(1), Partition(0), DataMessage::Session(session)));
+    cluster.messages.push_back((0, id(1), Partition(0), PeerMessage::Session(session)));
     cluster.deliver();
-    assert!(cluster.sent.iter().all(|sent| !matches!(sent.2, DataMessage::Pass(_))));
+    assert!(cluster.sent.iter().all(|sent| !matches!(sent.2, PeerMessage::Pass(_))));
 }
 
 /// A write that a node which is no home has passed to one. No disk carries out what it is told.
@@ -166,7 +166,7 @@ fn a_write_with_a_request_id_is_forwarded_again_when_its_coordinator_stays_silen
     let home = index(first_pass(&cluster).1);
     cluster.nodes[home].down = true;
     let ticket = cluster.start(gateway, put(&key, "v", None, Some(7)));
-    cluster.input(gateway, Input::Reachability(id(home), Reach::Silent));
+    cluster.input(gateway, WorkerInput::Reachability(id(home), Reach::Silent));
     cluster.pass(700_000);
     assert!(!cluster.replies.contains_key(&ticket));
     cluster.pass(SECOND);
@@ -211,11 +211,11 @@ fn nothing_is_passed_to_a_home_that_went_away_while_another_was_asked_for_a_sess
     cluster.nodes[first].down = true;
     let ticket = cluster.start(gateway, put(&key, "v", None, None));
     let asked =
-        |sent: &&(usize, NodeId, DataMessage)| matches!(sent.2, DataMessage::OpenSession(_));
+        |sent: &&(usize, NodeId, PeerMessage)| matches!(sent.2, PeerMessage::OpenSession(_));
     assert_eq!(cluster.sent.iter().find(asked).map(|sent| sent.1), Some(id(first)));
     cluster.kill(known);
     cluster.pass(300_000);
-    let passed = cluster.sent.iter().filter(|sent| matches!(sent.2, DataMessage::Pass(_)));
+    let passed = cluster.sent.iter().filter(|sent| matches!(sent.2, PeerMessage::Pass(_)));
     assert_eq!(passed.map(|sent| sent.1).collect::<Vec<_>>(), [id(last)]);
     // The silent replica is awaited, for the majority check and then for the write.
     cluster.pass(1_500_000);
@@ -227,7 +227,7 @@ fn who_has_a_suspect_clock_leaves_the_coordination_of_writes_to_another_home() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     let conditions = Conditions { confirmed: true, clock_suspect: true, ..Conditions::default() };
-    cluster.input(0, Input::Conditions(conditions));
+    cluster.input(0, WorkerInput::Conditions(conditions));
     for others in [2, 0] {
         assert_eq!(cluster.forwards_write(&key), others > 0);
         cluster.kill_all([1, 2]);
@@ -241,7 +241,7 @@ fn a_session_is_asked_for_again_before_what_it_tells_of_the_other_clock_is_old()
     let asks = |cluster: &mut Cluster| {
         cluster.sent.clear();
         cluster.set(gateway, &key, "v");
-        cluster.sent.iter().any(|sent| matches!(sent.2, DataMessage::OpenSession(_)))
+        cluster.sent.iter().any(|sent| matches!(sent.2, PeerMessage::OpenSession(_)))
     };
     assert_eq!([asks(&mut cluster), asks(&mut cluster)], [true, false]);
     cluster.pass(61 * SECOND);
@@ -251,7 +251,7 @@ fn a_session_is_asked_for_again_before_what_it_tells_of_the_other_clock_is_old()
 #[test]
 fn a_peer_that_only_the_control_core_takes_for_silent_is_found_to_answer() {
     let mut cluster = Cluster::new(3, 3);
-    cluster.input(0, Input::Reachability(id(1), Reach::Silent));
+    cluster.input(0, WorkerInput::Reachability(id(1), Reach::Silent));
     assert!(!cluster.workers[0].cx.rpc.peers.is_reachable(id(1)));
     cluster.found.clear();
     cluster.pass(600_000);

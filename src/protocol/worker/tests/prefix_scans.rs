@@ -3,13 +3,13 @@
 use super::*;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::ScanAnswer;
-use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
+use crate::protocol::scan::ProbeQuery;
 
 fn start_probe(cluster: &mut Cluster, node: usize, prefix: &'static str, r: Consistency) {
     let partitions = 0..cluster.placement.partitions;
     let query = ProbeQuery { partitions, prefix: prefix.into(), consistency: r };
     let deadline = cluster.now.mono.after_micros(SECOND);
-    cluster.input(node, Input::PrefixProbe { ticket: Ticket(0), query, deadline });
+    cluster.input(node, WorkerInput::PrefixProbe { ticket: Ticket(0), query, deadline });
     cluster.deliver();
 }
 
@@ -35,7 +35,7 @@ fn page_of_keys(cluster: &mut Cluster, key: &Key, prefix: &'static str) -> Merge
         filter: ScanFilter { prefix: prefix.into(), omit_values_above: Some(512) },
     };
     let deadline = cluster.now.mono.after_micros(SECOND);
-    cluster.input(0, Input::FilteredScanPage { ticket: Ticket(0), query, deadline });
+    cluster.input(0, WorkerInput::ScanPage { ticket: Ticket(0), query, deadline });
     cluster.deliver();
     cluster.pages.pop().unwrap().unwrap()
 }
@@ -52,7 +52,7 @@ fn a_probe_sends_one_message_for_each_lane_and_peer() {
     }
     cluster.sent.clear();
     assert_eq!(probe(&mut cluster, "user/", Consistency::All), [key("user/1").partition(512)]);
-    let probes = cluster.sent.iter().filter(|it| matches!(it.2, DataMessage::Probe(..)));
+    let probes = cluster.sent.iter().filter(|it| matches!(it.2, PeerMessage::Probe(..)));
     assert_eq!(probes.count(), 64 * 2);
 }
 
@@ -119,7 +119,7 @@ fn replicas_send_neither_other_keys_nor_large_values() {
     assert_eq!(shown.collect::<Vec<_>>(), [(&deleted, 0), (&large, 1)]);
     assert_eq!(page.next, None);
     let sent = cluster.sent.iter().flat_map(|sent| match &sent.2 {
-        DataMessage::ScanReply(_, ScanAnswer::Page { entries, .. }) => &entries[..],
+        PeerMessage::ScanReply(_, ScanAnswer::Page { entries, .. }) => &entries[..],
         _ => &[][..],
     });
     let small: Vec<bool> = sent.map(|(_, sealed)| sealed.stored().len() < 100).collect();
@@ -130,11 +130,12 @@ fn replicas_send_neither_other_keys_nor_large_values() {
 fn below_feature_level_2_scans_use_only_the_released_messages() {
     let (mut cluster, key) = Cluster::new(3, 3).with_value("value");
     let view = View::clone(cluster.workers[0].cx.env.view().unwrap());
-    cluster.input(0, Input::View(Arc::new(view.at_feature_level(FeatureLevel::WRITE_HISTORY))));
+    cluster
+        .input(0, WorkerInput::View(Arc::new(view.at_feature_level(FeatureLevel::WRITE_HISTORY))));
     cluster.sent.clear();
     assert_eq!(probe(&mut cluster, "k", Consistency::Quorum).len(), 64);
     assert_eq!(page_of_keys(&mut cluster, &key, "k").entries.len(), 1);
     let is_new =
-        |it: &DataMessage| matches!(it, DataMessage::Probe(..) | DataMessage::FilteredScan(..));
+        |it: &PeerMessage| matches!(it, PeerMessage::Probe(..) | PeerMessage::FilteredScan(..));
     assert!(!cluster.sent.iter().any(|sent| is_new(&sent.2)));
 }

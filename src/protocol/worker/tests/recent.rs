@@ -51,7 +51,7 @@ fn a_late_read_that_nobody_waits_for_shows_that_a_copy_is_old() {
     let reports = cluster.flush(0);
     for (token, space, key) in late {
         let shown = cluster.nodes[0].disk.get(&(space, key)).cloned();
-        cluster.input(0, Input::ReadDone(token, Ok(shown)));
+        cluster.input(0, WorkerInput::ReadDone(token, Ok(shown)));
     }
     assert_ne!(cluster.workers[0].remembered(&key), copy, "back in time");
     reports.into_iter().for_each(|report| cluster.input(0, report));
@@ -66,7 +66,7 @@ fn what_an_exchange_brings_is_not_kept_in_memory_nor_is_what_it_has_changed() {
     assert!(cluster.workers[0].remembered(&key).is_some());
     let partition = key.partition(64);
     let records = vec![(key.clone(), sync::record("brought").seal(partition, &key))];
-    let push = DataMessage::Sync(CallId(1), SyncAsk::Push(RoundNumber::default(), records));
+    let push = PeerMessage::Sync(CallId(1), SyncAsk::Push(RoundNumber::default(), records));
     cluster.says(0, id(1), cluster.placement.tag, partition, push);
     assert_eq!(cluster.workers[0].remembered(&key), None);
     assert_eq!(cluster.get(0, &key, Consistency::One).len(), 2);

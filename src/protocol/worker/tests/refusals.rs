@@ -11,13 +11,13 @@ fn damaged(sealed: &Sealed) -> Sealed {
 }
 
 /// The same message with whatever record is in it damaged.
-fn with_damage(mut message: DataMessage) -> DataMessage {
+fn with_damage(mut message: PeerMessage) -> PeerMessage {
     match &mut message {
-        DataMessage::Write(write) => write.record = damaged(&write.record),
-        DataMessage::ReadReply(_, _, ReadAnswer::Record(record))
-        | DataMessage::SyncReply(_, SyncAnswer::Key(_, Some(record))) => *record = damaged(record),
-        DataMessage::ReadReply(_, _, ReadAnswer::Partial(partial)) => partial.crc ^= 1,
-        DataMessage::ScanReply(_, ScanAnswer::Page { entries, .. }) => {
+        PeerMessage::Write(write) => write.record = damaged(&write.record),
+        PeerMessage::ReadReply(_, _, ReadAnswer::Record(record))
+        | PeerMessage::SyncReply(_, SyncAnswer::Key(_, Some(record))) => *record = damaged(record),
+        PeerMessage::ReadReply(_, _, ReadAnswer::Partial(partial)) => partial.crc ^= 1,
+        PeerMessage::ScanReply(_, ScanAnswer::Page { entries, .. }) => {
             entries.iter_mut().for_each(|(_, record)| *record = damaged(record));
         }
         _ => {}
@@ -77,8 +77,9 @@ fn a_damaged_record_of_a_peer_is_refused_counted_and_told_once_and_the_rest_goes
             cluster.pass(5 * SECOND);
             assert_eq!(cluster.get(0, &key, Consistency::All).last().unwrap(), "v", "{what}");
         }
-        let told = (0, Event::RecordRefused(id(1), what));
-        let refused = |event: &&(usize, Event)| matches!(event, (0, Event::RecordRefused(..)));
+        let told = (0, WorkerEvent::RecordRefused(id(1), what));
+        let refused =
+            |event: &&(usize, WorkerEvent)| matches!(event, (0, WorkerEvent::RecordRefused(..)));
         let events: Vec<_> = cluster.events.iter().filter(refused).collect();
         assert_eq!(events, [&told]);
     }
@@ -92,8 +93,8 @@ fn an_answer_that_is_equal_to_nothing_does_not_count() {
     cluster.erase(0, &key);
     let ticket = cluster.submit(0, ClientOp::get(key.clone(), Consistency::All), 59 * SECOND);
     for (_, to, partition, message) in std::mem::take(&mut cluster.messages) {
-        let DataMessage::Read(read) = message else { continue };
-        let message = DataMessage::ReadReply(read.call, RoundNumber::MAX, ReadAnswer::Equal);
+        let PeerMessage::Read(read) = message else { continue };
+        let message = PeerMessage::ReadReply(read.call, RoundNumber::MAX, ReadAnswer::Equal);
         cluster.says(0, to, cluster.placement.tag, partition, message);
     }
     cluster.assert_failed(ticket);
@@ -126,9 +127,9 @@ fn a_digest_does_not_count_as_the_answer_to_a_get() {
     let digest = Digest::of(&cluster.stored(1, &key).unwrap()).seal(key.partition(64), &key);
     let ticket = cluster.submit(0, ClientOp::get(key.clone(), Consistency::All), SECOND);
     for (_, to, partition, message) in std::mem::take(&mut cluster.messages) {
-        let DataMessage::Read(read) = message else { continue };
+        let PeerMessage::Read(read) = message else { continue };
         let answer = ReadAnswer::Digest(digest.clone());
-        let message = DataMessage::ReadReply(read.call, RoundNumber::MAX, answer);
+        let message = PeerMessage::ReadReply(read.call, RoundNumber::MAX, answer);
         cluster.says(0, to, cluster.placement.tag, partition, message);
     }
     cluster.assert_failed(ticket);
@@ -143,7 +144,7 @@ fn a_scan_fails_if_only_an_unverified_clock_says_that_a_value_has_expired() {
     cluster.run(0, ClientOp { action, ..ClientOp::get(key.clone(), Consistency::All) });
     let view = View::clone(cluster.workers[0].cx.env.view().unwrap());
     let view = view.with_expiry_clock(crate::protocol::expiry::ExpiryClock::Unverified);
-    cluster.input(0, Input::View(Arc::new(view)));
+    cluster.input(0, WorkerInput::View(Arc::new(view)));
     assert_eq!(cluster.scan(0, key.partition(64), Consistency::One), Some(vec![key.clone()]));
     cluster.pass(2 * SECOND);
     assert_eq!(cluster.scan(0, key.partition(64), Consistency::One), None);

@@ -151,7 +151,7 @@ fn a_hint_whose_commit_is_reported_while_a_replay_reads_is_not_forgotten() {
     cluster.start(0, put(&key, "v", None, None));
     cluster.nodes[0].late_scans = Some(vec![]);
     cluster.restart(2);
-    cluster.input(0, Input::Reachability(id(2), Reach::Answers));
+    cluster.input(0, WorkerInput::Reachability(id(2), Reach::Answers));
     cluster.release(0);
     assert!(cluster.answer_scans(0) > 0, "no replay has begun");
     cluster.pass(5 * SECOND);
@@ -184,7 +184,8 @@ fn a_damaged_record_is_never_served_and_is_rebuilt_from_the_others() {
     assert_eq!(cluster.get(0, &key, Consistency::One), ["value"]);
     cluster.pass(2 * SECOND);
     assert_eq!(cluster.stored(0, &key), cluster.stored(1, &key));
-    let rebuilt = |(_, event): &(usize, Event)| matches!(event, Event::RecordRebuilt(..));
+    let rebuilt =
+        |(_, event): &(usize, WorkerEvent)| matches!(event, WorkerEvent::RecordRebuilt(..));
     assert!(cluster.events.iter().any(rebuilt), "{:?}", cluster.events);
     assert!(!cluster.is_rebuilding(0));
 }
@@ -198,7 +199,7 @@ fn a_damaged_copy_does_not_count_in_a_scan_and_is_rebuilt() {
         cluster.set(0, &key, "value");
         cluster.damage(damaged, &key);
         assert_eq!(cluster.scan(damaged, partition, Consistency::Quorum), shown);
-        let lost = |event: &&(usize, Event)| matches!(event.1, Event::RecordLost(..));
+        let lost = |event: &&(usize, WorkerEvent)| matches!(event.1, WorkerEvent::RecordLost(..));
         let found: Vec<_> = cluster.events.iter().filter(lost).map(|event| event.0).collect();
         assert_eq!(found, [damaged]);
         assert_eq!(cluster.scan(other, partition, Consistency::All), shown, "it is rebuilt");
@@ -215,8 +216,9 @@ fn a_refused_commit_is_no_acknowledgement_and_ends_the_tenure() {
     cluster.nodes[0].refuses = true;
     let receipt = cluster.set(0, &key, "b");
     assert_eq!(receipt.homes, [name(1), name(2)]);
-    let ended =
-        |(node, event): &(usize, Event)| *node == 0 && matches!(event, Event::TenureEnded(..));
+    let ended = |(node, event): &(usize, WorkerEvent)| {
+        *node == 0 && matches!(event, WorkerEvent::TenureEnded(..))
+    };
     assert!(cluster.events.iter().any(ended));
     cluster.nodes[0].refuses = false;
     let next = cluster.set(0, &key, "c");
@@ -311,12 +313,12 @@ fn a_strict_read_does_not_count_a_disk_that_was_replaced_since_it_answered() {
     let boot = cluster.workers[reader].cx.env.config.boot;
     let placement = cluster.placement.clone();
     let view = View::new(id(reader), name(reader), boot, ClusterId(1), placement, ids);
-    cluster.input(reader, Input::View(Arc::new(view)));
+    cluster.input(reader, WorkerInput::View(Arc::new(view)));
     cluster.deliver();
     for (home, is_enough) in [(homes[1], false), (homes[2], true)] {
         for (token, space, key) in cluster.nodes[home].late_reads.take().unwrap() {
             let held = cluster.nodes[home].disk.get(&(space, key)).cloned();
-            cluster.input(home, Input::ReadDone(token, Ok(held)));
+            cluster.input(home, WorkerInput::ReadDone(token, Ok(held)));
         }
         cluster.deliver();
         assert_eq!(cluster.replies.contains_key(&ticket), is_enough);
@@ -335,7 +337,7 @@ fn messages_about_another_placement_or_a_foreign_partition_are_refused() {
         (1, Partition(9999)),
     ] {
         let placement = PlacementTag { number, hash: 0 };
-        let message = DataMessage::Write(write.clone());
+        let message = PeerMessage::Write(write.clone());
         cluster.says(0, id(1), placement, partition, message);
     }
     let known: BTreeSet<_> = cluster.nodes[0].disk.keys().collect();
@@ -355,7 +357,7 @@ fn a_disk_that_falls_behind_is_given_no_more_before_it_has_caught_up() {
     assert!(has_pending_bytes(&mut cluster, 1_000) && !has_pending_bytes(&mut cluster, 1_200));
     [1, 2]
         .into_iter()
-        .for_each(|peer| cluster.input(0, Input::Reachability(id(peer), Reach::Away)));
+        .for_each(|peer| cluster.input(0, WorkerInput::Reachability(id(peer), Reach::Away)));
     let failure = failed(cluster.run(0, put(&keys[0], "more", None, None)));
     assert_eq!(failure.reason, Reason::Overloaded);
     cluster.introduce(0);

@@ -134,7 +134,7 @@ fn a_transfer_goes_on_after_a_restart_of_all_and_brings_nothing_again() {
     cluster.pass(10 * SECOND);
     assert!(!left.is_empty() && cluster.held(3, &left) == left.len());
     for (_, _, message) in &cluster.sent {
-        if let DataMessage::Sync(_, SyncAsk::Push(_, records)) = message {
+        if let PeerMessage::Sync(_, SyncAsk::Push(_, records)) = message {
             assert!(records.iter().all(|(key, _)| !came.contains(key)));
         }
     }
@@ -313,7 +313,7 @@ fn disks_that_are_replaced_at_once_count_no_more_at_once() {
     ids.extend([(name(home), NodeId(100)), (name(fallback), NodeId(101))]);
     let view = View::new(id(0), name(0), view.boot, ClusterId(1), new.clone(), ids);
     let view = view.fencing([id(home), id(fallback)]);
-    cluster.input(0, Input::View(Arc::new(view)));
+    cluster.input(0, WorkerInput::View(Arc::new(view)));
     assert!(cluster.replies.is_empty(), "this node alone holds it");
     cluster.live = (vec![new], 0, 0);
     (1..8).filter(|&node| ![home, fallback].contains(&node)).for_each(|node| cluster.show(node));
@@ -451,8 +451,8 @@ fn a_disk_that_is_replaced_in_mid_change_is_brought_everything_anew() {
     let view = cluster.workers[0].cx.env.view().cloned().unwrap();
     let mut ids = view.ids.clone();
     ids.insert(name(3), NodeId(99));
-    cluster.input(0, Input::View(Arc::new(view.with_ids(ids).fencing([id(3)]))));
-    cluster.input(0, Input::Tick);
+    cluster.input(0, WorkerInput::View(Arc::new(view.with_ids(ids).fencing([id(3)]))));
+    cluster.input(0, WorkerInput::Tick);
     cluster.restart(1);
     cluster.pass(10 * SECOND);
     assert!(before > 0 && cluster.progress[0].synced.number == 1, "the new disk has nothing");
@@ -518,10 +518,10 @@ fn a_sender_that_ignores_an_acknowledged_version_is_refused() {
     assert_eq!(cluster.come([1]).0, 2);
     let rival = PlacementTag { hash: new.tag.hash + 1, ..new.tag };
     for (tag, refused) in [(old.tag, true), (rival, true), (new.tag, false)] {
-        let write = DataMessage::Write(write_request(7, &key, &Record::default()));
+        let write = PeerMessage::Write(write_request(7, &key, &Record::default()));
         cluster.sent.clear();
         cluster.says(1, id(0), tag, key.partition(64), write);
-        let old = DataMessage::WriteReply(CallId(7), WriteAnswer::Refused(Refusal::PlacementOld));
+        let old = PeerMessage::WriteReply(CallId(7), WriteAnswer::Refused(Refusal::PlacementOld));
         assert_eq!(cluster.sent.iter().any(|sent| sent.2 == old), refused, "{tag:?}");
     }
 }

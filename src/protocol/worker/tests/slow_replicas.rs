@@ -8,7 +8,7 @@ fn a_write_waits_for_replicas_that_were_silent_when_it_began() {
         let mut cluster = Cluster::new(3, 3);
         for peer in [1, 2] {
             cluster.nodes[peer].down = true;
-            cluster.input(0, Input::Reachability(id(peer), Reach::Silent));
+            cluster.input(0, WorkerInput::Reachability(id(peer), Reach::Silent));
         }
         let ticket = cluster.start(0, ClientOp::set(key("k"), "v".into(), consistency));
         cluster.pass(3 * SECOND);

@@ -1,7 +1,7 @@
 //! Homes compare what they hold: what it costs, what it mends, what it refuses.
 
 use super::*;
-use crate::protocol::message::{Envelope, Message, SyncAnswer, SyncDifference};
+use crate::protocol::message::{Body, Header, Packet, SyncAnswer, SyncDifference};
 use crate::types::{Actor, CommitNumber};
 
 /// From one round to the next.
@@ -51,17 +51,16 @@ impl Cluster {
         let mut out = Vec::new();
         let mut count = 0;
         for (from, _, message) in &self.sent {
-            if matches!(message, DataMessage::Sync(..) | DataMessage::SyncReply(..)) {
+            if matches!(message, PeerMessage::Sync(..) | PeerMessage::SyncReply(..)) {
                 count += 1;
-                let envelope = Envelope {
+                let header = Header {
                     from: id(*from),
                     placement: self.placement.tag,
                     synced: CommitNumber(u64::MAX),
                     confirmed: true,
                     trace: None,
-                    message: Message::Data(Partition(9), message.clone()),
                 };
-                envelope.encode(&mut out);
+                Packet { header, body: Body::Data(Partition(9), message.clone()) }.encode(&mut out);
             }
         }
         (count, out.len())
@@ -141,8 +140,8 @@ fn what_either_home_lacks_it_gets_in_pages() {
     }
     assert_eq!(cluster.records_exchanged(), keys.len() as u64);
     let pages = cluster.sent.iter().filter_map(|(_, _, message)| match message {
-        DataMessage::SyncReply(_, SyncAnswer::Page(page)) => Some(page.records.len()),
-        DataMessage::Sync(_, SyncAsk::Push(_, records)) => Some(records.len()),
+        PeerMessage::SyncReply(_, SyncAnswer::Page(page)) => Some(page.records.len()),
+        PeerMessage::Sync(_, SyncAsk::Push(_, records)) => Some(records.len()),
         _ => None,
     });
     let pages: Vec<usize> = pages.collect();
@@ -180,7 +179,7 @@ fn an_exchange_keeps_to_its_rate() {
 fn so_many_sessions_are_led_at_a_time_and_no_more() {
     let mut cluster = Cluster::new(2, 2).comparing();
     cluster.now.mono = cluster.now.mono.after_micros(ROUND / 10);
-    cluster.input(0, Input::Tick);
+    cluster.input(0, WorkerInput::Tick);
     assert_eq!(cluster.exchanged().0, 16, "of 64 lanes");
     cluster.deliver();
     assert!(cluster.exchanged().0 >= 128, "the others did not follow");
@@ -193,9 +192,9 @@ fn a_session_that_stops_half_way_ends_and_a_later_one_mends_the_rest() {
     cluster.nodes[1].down = true;
     cluster.pass(3 * ROUND);
     assert!(cluster.stats(0).syncs_failed > 1);
-    let stopped = |event: &&(usize, Event)| matches!(event.1, Event::SyncStopped(..));
+    let stopped = |event: &&(usize, WorkerEvent)| matches!(event.1, WorkerEvent::SyncStopped(..));
     let told: Vec<_> = cluster.events.iter().filter(stopped).collect();
-    assert_eq!(told, [&(0, Event::SyncStopped(id(1), "it did not answer"))]);
+    assert_eq!(told, [&(0, WorkerEvent::SyncStopped(id(1), "it did not answer"))]);
     assert!(cluster.held(0, &keys) < keys.len());
     cluster.nodes[1].down = false;
     cluster.pass(3 * ROUND);
@@ -210,13 +209,13 @@ fn answered_with(answer: impl Fn(&SyncAsk) -> Option<SyncAnswer>) -> Cluster {
     let until = cluster.now.mono.after_micros(3 * ROUND);
     while cluster.now.mono < until && cluster.stats(0).syncs_refused == 0 {
         cluster.now.mono = cluster.now.mono.after_millis(5);
-        (0..2).for_each(|node| cluster.input(node, Input::Tick));
+        (0..2).for_each(|node| cluster.input(node, WorkerInput::Tick));
         while let Some((from, to, partition, mut message)) = cluster.messages.pop_front() {
             let (mut from, mut to) = (id(from), index(to));
-            if let DataMessage::Sync(call, ask) = &message
+            if let PeerMessage::Sync(call, ask) = &message
                 && let Some(answer) = answer(ask)
             {
-                message = DataMessage::SyncReply(*call, answer);
+                message = PeerMessage::SyncReply(*call, answer);
                 (from, to) = (id(to), index(from));
             }
             cluster.says(to, from, cluster.placement.tag, partition, message);
@@ -242,7 +241,7 @@ fn an_answer_that_makes_no_sense_ends_the_session_and_is_counted() {
             SyncAsk::Page(_) => Some(answer.clone()),
             _ => None,
         });
-        let told = Event::SyncRefused(id(1), why);
+        let told = WorkerEvent::SyncRefused(id(1), why);
         assert!(cluster.events.contains(&(0, told)), "{why}: {:?}", cluster.events);
         assert_eq!(cluster.stats(0).syncs_refused, 1);
     }
@@ -258,7 +257,7 @@ fn pages_that_get_ahead_and_do_not_end_are_refused_after_some_hundred() {
         }
         _ => None,
     });
-    let told = Event::SyncRefused(id(1), "its pages do not end");
+    let told = WorkerEvent::SyncRefused(id(1), "its pages do not end");
     assert!(cluster.events.contains(&(0, told)), "{:?}", cluster.events);
     let pages = cluster.pages_asked();
     assert!((200..300).contains(&pages), "{pages} pages");
@@ -288,9 +287,9 @@ fn a_push_of_damaged_records_is_refused_and_names_its_sender() {
     let sealed = record("value").seal(partition, &key("other"));
     let (call, placement) = (CallId(1), cluster.placement.tag);
     let message =
-        DataMessage::Sync(call, SyncAsk::Push(RoundNumber::default(), vec![(k.clone(), sealed)]));
+        PeerMessage::Sync(call, SyncAsk::Push(RoundNumber::default(), vec![(k.clone(), sealed)]));
     cluster.says(0, id(1), placement, partition, message);
-    let refused = Event::SyncRefused(id(1), "a record is damaged, or of another partition");
+    let refused = WorkerEvent::SyncRefused(id(1), "a record is damaged, or of another partition");
     assert!(cluster.events.contains(&(0, refused)));
     assert_eq!(cluster.stored(0, &k), None);
 }

@@ -164,7 +164,7 @@ fn a_scrub_finds_what_is_damaged_and_what_a_tree_does_not_know() {
     }
     cluster.pass(4 * ROUND);
     assert_eq!(cluster.stored(0, &k), cluster.stored(1, &k));
-    assert!(cluster.events.contains(&(0, Event::RecordLost(k.partition(64), k))));
+    assert!(cluster.events.contains(&(0, WorkerEvent::RecordLost(k.partition(64), k))));
     assert!(cluster.stats(0).trees_rebuilt > 0);
     assert!(cluster.stored(1, &name_of(3)).is_some(), "what was found was not exchanged");
     cluster.assert_trees_are_true(0);

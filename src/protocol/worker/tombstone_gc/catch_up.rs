@@ -35,8 +35,9 @@ use super::stored::{commit, state_changes};
 use crate::protocol::lost::Mark;
 use crate::protocol::message::RoundMessage;
 use crate::protocol::rounds::{Missed, PastCut, Rounds};
-use crate::protocol::step::{Event, Page, ReadFailed};
+use crate::protocol::step::{Page, ReadFailed};
 use crate::protocol::worker::continuation::{Durable, RecordId, Signal, Task, Timer};
+use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::{Context, RETRY_MS, Route};
 use crate::types::{Mono, NodeId, Partition, RoundNumber};
 
@@ -150,7 +151,7 @@ impl CatchUp {
             Missed::Cut(round, cut) if round > after => self.bury(round, cut, data, cx),
             Missed::Nothing(closed) if closed >= self.closed => {
                 self.closed = closed;
-                cx.env.event(Event::CaughtUp(self.partition));
+                cx.env.event(WorkerEvent::CaughtUp(self.partition));
                 self.commit_end(cx);
             }
             // The member has not yet heard that the missed round closed.
@@ -254,7 +255,7 @@ impl CatchUp {
         } else if !has_learned && !self.may_be_newest(&route) {
             self.stage =
                 Stage::Quarantining(Quarantine::new(self.partition, self.closed, data, cx));
-            cx.env.event(Event::SetAside(self.partition));
+            cx.env.event(WorkerEvent::SetAside(self.partition));
             cx.env.signal(Signal::Quarantined(self.partition));
             self.step_quarantine(Quarantine::advance, cx);
         } else if cx.env.conditions.confirmed && (has_learned || self.have_all_reported(&route)) {
@@ -278,7 +279,7 @@ impl CatchUp {
     /// No member knows the cuts, and this may be the last copy. Resurrecting deleted data is better
     /// than losing the rest.
     fn keep_all(&mut self, cx: &mut Context) {
-        cx.env.event(Event::KeptAll(self.partition));
+        cx.env.event(WorkerEvent::KeptAll(self.partition));
         self.commit_end(cx);
     }
 

@@ -426,7 +426,7 @@ impl Participant {
 mod tests {
     use super::super::local_data::Idle;
     use super::*;
-    use crate::protocol::step::Effect;
+    use crate::protocol::worker::WorkerEffect;
     use crate::protocol::worker::services::testing::node_id;
 
     #[test]
@@ -437,7 +437,7 @@ mod tests {
         for _ in 0..2 {
             participant.on_open(request, RoundNumber(1), RoundNumber(0), &cut, &Idle, cx);
         }
-        assert!(matches!(cx.env.take_effects()[..], [Effect::Commit { .. }]));
+        assert!(matches!(cx.env.take_effects()[..], [WorkerEffect::Commit { .. }]));
         assert_eq!(cx.gc.own_round(request.partition), RoundNumber(0));
     }
 

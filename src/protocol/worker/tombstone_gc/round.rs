@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use super::members::round_members;
 use crate::protocol::message::{Reached, RoundMessage};
 use crate::protocol::rounds::{Cut, CutId};
-use crate::protocol::step::Event;
 use crate::protocol::worker::continuation::Timer;
+use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::Context;
 use crate::types::{Mono, NodeId, NodeName, Partition, RoundNumber};
 
@@ -116,7 +116,10 @@ impl Round {
             return false;
         }
         if self.resends.is_multiple_of(RESENDS_PER_WARNING) {
-            cx.env.event(Event::RoundWaits(self.partition, self.waiting.iter().cloned().collect()));
+            cx.env.event(WorkerEvent::RoundWaits(
+                self.partition,
+                self.waiting.iter().cloned().collect(),
+            ));
         }
         self.send_and_arm(cx);
         true
@@ -191,7 +194,7 @@ impl Round {
     /// Announces that every member has applied the round, so that its cut can be forgotten.
     pub fn finish(self, cx: &mut Context) {
         cx.env.stats.rounds_over += 1;
-        cx.env.event(Event::RoundOver(self.partition, self.cut.entries().len() as u64));
+        cx.env.event(WorkerEvent::RoundOver(self.partition, self.cut.entries().len() as u64));
         let Some(view) = cx.env.view().cloned() else { return };
         for &to in view.ids.values() {
             cx.send_gc(to, self.partition, RoundMessage::Over(self.number));
