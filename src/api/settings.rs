@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::batch;
-use crate::config;
+use crate::config::Config;
 use crate::config::budget::Budget;
 
 /// A walk whose client takes nothing for so long is given up: it holds one of few places, and pages in memory. A client that
@@ -36,7 +36,7 @@ pub struct Settings {
 impl Settings {
     /// What the configuration says; limits that it does not have are fixed here.
     #[must_use]
-    pub fn of(settings: &config::Settings) -> Self {
+    pub(crate) fn from_config(settings: &Config) -> Self {
         let telemetry = &settings.telemetry;
         Self {
             value_bytes_max: settings.limits.value_bytes,

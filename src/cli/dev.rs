@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::exit::{Coded, Exit};
 use super::settings::Layers;
-use crate::config::{SecurityMode, Settings};
+use crate::config::{Config, SecurityMode};
 
 /// What `--dev` changes from the built-in defaults.
 const SETTINGS: [(&str, &str); 6] = [
@@ -59,7 +59,7 @@ pub(super) fn reachable(mut address: SocketAddr) -> SocketAddr {
 }
 
 /// A warning if other machines may be able to use the node without credentials.
-pub(super) fn exposure(settings: &Settings) -> Option<String> {
+pub(super) fn exposure(settings: &Config) -> Option<String> {
     let ports = [settings.listen.client, settings.listen.admin];
     let open = ports.into_iter().find(|address| !address.ip().to_canonical().is_loopback())?;
     (settings.security.mode != SecurityMode::Enforced)
@@ -72,13 +72,13 @@ mod tests {
 
     use super::*;
 
-    fn settings(host: Option<&str>, flags: &[&str]) -> Settings {
+    fn settings(host: Option<&str>, flags: &[&str]) -> Config {
         let command = Layers::augment_args(clap::Command::new("serve").no_binary_name(true));
         let given = Layers::from_arg_matches(&command.get_matches_from(flags)).unwrap();
         layers(&given, host.map(|host| host.parse().unwrap())).settings().unwrap()
     }
 
-    fn listening(settings: &Settings) -> String {
+    fn listening(settings: &Config) -> String {
         let listen = &settings.listen;
         format!("{} {} {}", listen.client, listen.internal, listen.admin)
     }

@@ -12,7 +12,7 @@ use super::exit::{self, Coded, Exit};
 use super::settings::Layers;
 use super::{dev, failure, local, shutdown};
 use crate::config::budget::{Budget, huge_pages};
-use crate::config::{LogFormat, Redis, SecurityMode, Settings};
+use crate::config::{Config, LogFormat, Redis, SecurityMode};
 use crate::node::{self, Reserved};
 use crate::security::{self, Security};
 use crate::store::DataFolder;
@@ -73,16 +73,16 @@ pub struct ServeArgs {
 /// If the settings are wrong or the node cannot run on.
 pub fn serve(args: &ServeArgs) -> anyhow::Result<Exit> {
     let mut settings = args.settings()?;
-    if settings.redis().is_auto {
+    if settings.redis.is_auto {
         match free_redis_address(&settings) {
-            Ok(address) => settings.open_redis_port(address),
+            Ok(address) => settings.redis.listen = Some(address),
             Err(why) => announce(&settings, &format!("Running without a Redis port: {why}.")),
         }
     }
     if args.check {
         return check(&settings, args.output);
     }
-    if let Some(address) = settings.redis().listen.filter(|_| args.dev) {
+    if let Some(address) = settings.redis.listen.filter(|_| args.dev) {
         let secure = settings.security.mode == SecurityMode::Enforced;
         let command = local::redis_cli(dev::reachable(address), secure);
         announce(&settings, &format!("Redis clients: {command}"));
@@ -94,7 +94,8 @@ pub fn serve(args: &ServeArgs) -> anyhow::Result<Exit> {
     // From here on SIGTERM is handled, so no thread may block on standard error.
     log_queue::capture_panics();
     let _flush = log_queue::FlushOnDrop;
-    match node::serve(&settings, asked_to_stop(args.exit_with_parent)).map_err(as_usage_error) {
+    match node::run_server(&settings, asked_to_stop(args.exit_with_parent)).map_err(as_usage_error)
+    {
         Ok(()) => Ok(Exit::Ok),
         Err(error) if error.is::<node::ComesBack>() => Ok(report(&start_again())),
         // Its log has said so.
@@ -108,7 +109,7 @@ pub fn serve(args: &ServeArgs) -> anyhow::Result<Exit> {
 }
 
 /// The address for `listen.redis = "auto"`, or why there is none.
-fn free_redis_address(settings: &Settings) -> Result<SocketAddr, String> {
+fn free_redis_address(settings: &Config) -> Result<SocketAddr, String> {
     let listen = &settings.listen;
     let address = Redis::auto_address(listen.client).ok_or("it would be above 65535")?;
     let is_own = [listen.internal, listen.admin].iter().any(|own| own.port() == address.port());
@@ -119,7 +120,7 @@ fn free_redis_address(settings: &Settings) -> Result<SocketAddr, String> {
 }
 
 /// Prints a line before the log starts. A JSON log stays JSON.
-fn announce(settings: &Settings, text: &str) {
+fn announce(settings: &Config, text: &str) {
     if settings.log.format == LogFormat::Json {
         telemetry::apart(&settings.log, || tracing::info!("{text}"));
     } else {
@@ -141,7 +142,7 @@ fn report(error: &anyhow::Error) -> Exit {
 }
 
 impl ServeArgs {
-    fn settings(&self) -> anyhow::Result<Settings> {
+    fn settings(&self) -> anyhow::Result<Config> {
         let load = if self.check { Layers::settings } else { Layers::await_settings };
         if self.dev {
             return load(&dev::layers(&self.layers, dev::host()?));
@@ -199,7 +200,7 @@ struct CheckDocument<'a> {
 }
 
 /// Looks at everything that would keep the node from running, and says what would run.
-fn check(settings: &Settings, output: Output) -> anyhow::Result<Exit> {
+fn check(settings: &Config, output: Output) -> anyhow::Result<Exit> {
     let cannot = |error: Box<dyn std::error::Error + Send + Sync>| Coded {
         exit: Exit::Usage,
         message: format!("{} cannot start", settings.node.name),
@@ -210,7 +211,7 @@ fn check(settings: &Settings, output: Output) -> anyhow::Result<Exit> {
     let expires = security.map(|security| security.current().expires());
     Budget::claim(settings).map_err(|error| cannot(error.into()))?;
     let disk = look(settings).map_err(cannot)?;
-    let redis = settings.redis().listen;
+    let redis = settings.redis.listen;
     drop(Reserved::bind(&settings.listen, redis).map_err(|error| cannot(error.into()))?);
     let (node, listen) = (&settings.node, &settings.listen);
     let found = CheckDocument {
@@ -236,7 +237,7 @@ fn check(settings: &Settings, output: Output) -> anyhow::Result<Exit> {
 }
 
 /// The id of the disk in the data folder, if there is one and the node could run on it.
-fn look(settings: &Settings) -> Result<Option<NodeId>, Box<dyn std::error::Error + Send + Sync>> {
+fn look(settings: &Config) -> Result<Option<NodeId>, Box<dyn std::error::Error + Send + Sync>> {
     let (node, cluster) = (&settings.node, &settings.cluster.name);
     let id = DataFolder::look(&node.data, &node.name)?;
     match DataFolder::noted_cluster(&node.data)? {

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::address_book::AddressBook;
 use super::credentials::Credentials;
 use super::exit::{Coded, Exit};
-use crate::config::{ConfigError, Effective, Settings};
+use crate::config::{Config, ConfigError, Effective};
 use crate::security::secrets::redact_setting;
 use crate::term::table;
 use crate::term::{self, Output};
@@ -129,16 +129,15 @@ impl Layers {
     ///
     /// # Errors
     /// Everything that is wrong with them.
-    pub fn settings(&self) -> anyhow::Result<Settings> {
-        Settings::load_here(&self.config, &self.set).map_err(|error| refused(&error))
+    pub fn settings(&self) -> anyhow::Result<Config> {
+        Config::load_here(&self.config, &self.set).map_err(|error| refused(&error))
     }
 
     /// Like [`Layers::settings`], but waits for host names whose DNS records lag behind.
-    pub(super) fn await_settings(&self) -> anyhow::Result<Settings> {
+    pub(super) fn await_settings(&self) -> anyhow::Result<Config> {
         let seconds = DNS_WAIT.as_secs();
         let note = |why: &str| term::note(format_args!("waiting up to {seconds} s for DNS: {why}"));
-        Settings::await_here(&self.config, &self.set, DNS_WAIT, note)
-            .map_err(|error| refused(&error))
+        Config::await_here(&self.config, &self.set, DNS_WAIT, note).map_err(|error| refused(&error))
     }
 
     /// Adds `defaults` for the settings that neither the environment nor a flag sets.
@@ -172,7 +171,7 @@ fn refused(error: &ConfigError) -> anyhow::Error {
 }
 
 fn show(args: &ShowArgs) -> anyhow::Result<Exit> {
-    let effective = Settings::effective_here(&args.layers.config, &args.layers.set);
+    let effective = Config::effective_here(&args.layers.config, &args.layers.set);
     let effective = effective.map_err(|error| refused(&error))?;
     if args.output == Output::Json {
         let told = effective.iter().map(|one| SettingDocument {
@@ -256,7 +255,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("node.toml");
         std::fs::write(&file, text).unwrap();
-        let all = Settings::effective_here(&[file], &[]).unwrap();
+        let all = Config::effective_here(&[file], &[]).unwrap();
         for one in &all {
             let parsed = serde_json::from_str::<serde_json::Value>(&one.value);
             assert!(parsed.is_ok(), "{} = {}", one.key, one.value);

@@ -1,4 +1,4 @@
-//! Configuration: layers of text in, [`Settings`] that cannot be wrong out.
+//! Configuration: layers of text in, settings that cannot be wrong out.
 //!
 //! ```text
 //!  config/coterie.toml (compiled in) ◀ files ◀ environment ◀ flags      later ones win
@@ -6,19 +6,22 @@
 //!                                 ▼
 //!         unknown keys refused, values parsed, settings compared with each other
 //!                                 │
-//!             Settings ───────────┴────────── or every problem that was found
+//!             Config ─────────────┴────────── or every problem that was found
 //! ```
 //!
 //! `config/coterie.toml` is both the default layer and the reference of all settings.
 
 pub(crate) mod budget;
 mod cgroup;
+mod compat;
+mod cores;
 mod error;
 pub(crate) mod file;
 mod layers;
 mod names;
 pub(crate) mod otel;
 mod redis;
+mod sections;
 mod settings;
 pub(crate) mod units;
 mod values;
@@ -29,17 +32,19 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 pub use self::budget::Memory;
+pub use self::compat::{Settings, Upgrade};
 pub use self::error::{ConfigError, Origin, Problem};
 pub use self::layers::DEFAULTS;
 use self::layers::Layers;
 use self::names::{Address, Names};
 pub(crate) use self::redis::Redis;
-use self::settings::derived_founders;
-pub use self::settings::{
+use self::sections::derived_founders;
+pub use self::sections::{
     Advertise, AntiEntropy, Bootstrap, ClockSettings, ClusterSettings, Collection, Effective,
-    Hints, Limits, Listen, Log, Membership, NodeSettings, Replication, Runtime, Scrub, Settings,
-    Storage, Telemetry, Timeouts, Upgrade,
+    Hints, Limits, Listen, Log, Membership, NodeSettings, Replication, Runtime, Scrub, Storage,
+    Telemetry, Timeouts,
 };
+pub(crate) use self::settings::Config;
 use self::values::{
     AUTO, AutoSize, Domain, Filter, Host, Label, LevelLimit, Parse, Ratio, Size, Url,
     duration_text, size_text,
@@ -68,7 +73,7 @@ const FOUNDERS_MAX: u64 = 100;
 /// The pause between two attempts to resolve a name.
 const RETRY_EVERY: Duration = Duration::from_millis(250);
 
-impl Settings {
+impl Config {
     /// Reads all layers: the defaults, `files` in order, the variables of `environment` that are
     /// ours, and `flags` of the form `section.key=value`.
     ///
@@ -82,7 +87,7 @@ impl Settings {
         Self::of(&mut Layers::of(files, environment, flags))
     }
 
-    /// [`Settings::load`] with the environment of this process.
+    /// [`Config::load`] with the environment of this process.
     ///
     /// # Errors
     /// Everything that is wrong, at once.
@@ -90,7 +95,7 @@ impl Settings {
         Self::load(files, environment_here(), flags)
     }
 
-    /// [`Settings::load_here`] that waits up to `limit` for host names to resolve to addresses of
+    /// [`Config::load_here`] that waits up to `limit` for host names to resolve to addresses of
     /// this host. `note` is told once what it waits for.
     pub(crate) fn await_here(
         files: &[PathBuf],
@@ -101,7 +106,7 @@ impl Settings {
         await_settings(|| Layers::of(files, environment_here(), flags), limit, note)
     }
 
-    /// Every setting of [`Settings::load_here`], section by section, with where it came from.
+    /// Every setting of [`Config::load_here`], section by section, with where it came from.
     ///
     /// # Errors
     /// Everything that is wrong, at once.
@@ -199,11 +204,10 @@ impl Settings {
                 slow_request: slow_request(layers),
                 metrics_interval: metrics_interval(layers),
             },
-            upgrade: Upgrade {
-                max_feature_level: layers.get::<LevelLimit>("upgrade.max_feature_level").0,
-                recovery: recovery(layers),
-                redis: redis(layers, redis_listen),
-            },
+
+            max_feature_level: layers.get::<LevelLimit>("upgrade.max_feature_level").0,
+            recovery: recovery(layers),
+            redis: redis(layers, redis_listen),
             security,
         };
         let problems = std::mem::take(&mut layers.problems);
@@ -543,11 +547,11 @@ fn await_settings(
     mut read: impl FnMut() -> Layers,
     limit: Duration,
     note: impl FnOnce(&str),
-) -> Result<Settings, ConfigError> {
+) -> Result<Config, ConfigError> {
     let (start, mut note) = (Instant::now(), Some(note));
     loop {
         let mut layers = read();
-        let settings = Settings::of(&mut layers);
+        let settings = Config::of(&mut layers);
         let Names { pending, unresolved, .. } = layers.names;
         let is_invalid = settings.as_ref().is_err_and(|error| error.problems.len() > unresolved);
         if pending.is_empty() || is_invalid || start.elapsed() >= limit {

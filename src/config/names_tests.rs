@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::config::{Layers, RETRY_EVERY, Settings, await_settings};
+use crate::config::{Config, Layers, RETRY_EVERY, await_settings};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -31,21 +31,21 @@ fn layers(flags: &[&str]) -> Layers {
 
 fn advertised(listen: &str, name: &str) -> Result<String, String> {
     let flags = [format!("listen.internal={listen}:1"), format!("advertise.internal={name}:2")];
-    let settings = Settings::of(&mut layers(&["listen.insecure=true", &flags[0], &flags[1]]));
+    let settings = Config::of(&mut layers(&["listen.insecure=true", &flags[0], &flags[1]]));
     settings.map(|it| it.advertise.internal.to_string()).map_err(|error| error.to_string())
 }
 
 #[test]
 fn a_listen_name_prefers_ipv4_and_needs_insecure_beyond_loopback() {
-    let settings = Settings::of(&mut layers(&["listen.client=localhost:7400"])).unwrap();
+    let settings = Config::of(&mut layers(&["listen.client=localhost:7400"])).unwrap();
     assert_eq!(settings.listen.client.to_string(), "127.0.0.1:7400");
-    let error = Settings::of(&mut layers(&["listen.admin=pod:7402"])).unwrap_err().to_string();
+    let error = Config::of(&mut layers(&["listen.admin=pod:7402"])).unwrap_err().to_string();
     assert!(error.contains("listen.admin") && error.contains("listen.insecure"), "{error}");
 }
 
 #[test]
 fn the_admin_port_answers_to_the_name_on_which_it_listens() {
-    let settings = Settings::of(&mut layers(&["listen.admin=alias:7402"])).unwrap();
+    let settings = Config::of(&mut layers(&["listen.admin=alias:7402"])).unwrap();
     assert_eq!(settings.security.admin_hosts, ["alias"]);
 }
 
@@ -96,7 +96,7 @@ fn another_problem_is_reported_without_waiting() {
 fn effective_settings_show_the_name_instead_of_its_address() {
     let variable = ("COTERIE__ADVERTISE__INTERNAL".to_owned(), "localhost:7401".to_owned());
     let flags = ["node.name=node-0".to_owned(), "listen.client=localhost:7400".to_owned()];
-    let all = Settings::effective(&[], [variable], &flags).unwrap();
+    let all = Config::effective(&[], [variable], &flags).unwrap();
     let value = |key| all.iter().find(|it| it.key == key).unwrap().value.as_str();
     assert_eq!(value("listen.client"), "\"localhost:7400\"");
     assert_eq!(value("advertise.internal"), "\"localhost:7401\"");

@@ -69,7 +69,7 @@ pub(super) fn settings(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Settings;
+    use crate::config::Config;
 
     /// The sample ratio, and the metrics interval in milliseconds.
     fn load(variables: &[(&str, &str)], file: &str) -> (f64, u128) {
@@ -79,7 +79,7 @@ mod tests {
                     [bootstrap]\nexpect = 1\n[replication]\nreplicas = 1\n[telemetry]\n";
         std::fs::write(&path, format!("{base}{file}")).unwrap();
         let variables = variables.iter().map(|&(name, value)| (name.into(), value.into()));
-        let telemetry = Settings::load(&[path], variables, &[]).unwrap().telemetry;
+        let telemetry = Config::load(&[path], variables, &[]).unwrap().telemetry;
         (telemetry.sample_ratio, telemetry.metrics_interval.unwrap().as_millis())
     }
 

@@ -13,7 +13,7 @@ pub(crate) struct Redis {
     pub(crate) listen: Option<SocketAddr>,
     /// `listen.redis = "auto"`. The port is closed until `serve` has found it free.
     pub(crate) is_auto: bool,
-    /// Only if it was set. See [`Settings::redis_address`](super::Settings::redis_address).
+    /// Only if it was set. See [`Config::redis_address`](super::Config::redis_address).
     pub(crate) advertise: Option<HostPort>,
     pub(crate) allow_non_atomic: bool,
     pub(crate) ordered_pipelines: bool,

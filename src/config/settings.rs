@@ -1,289 +1,49 @@
-//! The validated settings, one type for each section.
+//! The validated settings.
 
-use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::time::Duration;
-
-use super::budget::{Budget, Memory};
-use super::error::Origin;
+use super::budget::memory::Memory;
 use super::redis::Redis;
-use super::values::{HostPort, LogFormat, Seed};
-use crate::protocol::control::{Consent, ControlConfig};
-use crate::protocol::step::Tuning;
+use super::sections::{
+    Advertise, AntiEntropy, Bootstrap, ClockSettings, ClusterSettings, Collection, Hints, Limits,
+    Listen, Log, Membership, NodeSettings, Replication, Runtime, Scrub, Storage, Telemetry,
+    Timeouts,
+};
+use crate::protocol::control::Consent;
 use crate::security::SecuritySettings;
-use crate::store::Durability;
-use crate::types::NodeName;
 
-/// The settings of one node.
+/// The settings of one node, by section.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Settings {
-    /// `[node]`
+pub(crate) struct Config {
     pub node: NodeSettings,
-    /// `[cluster]`
     pub cluster: ClusterSettings,
-    /// `[listen]`
     pub listen: Listen,
-    /// `[advertise]`
     pub advertise: Advertise,
-    /// `[bootstrap]`
     pub bootstrap: Bootstrap,
-    /// `[replication]`
     pub replication: Replication,
-    /// `[storage]`
     pub storage: Storage,
-    /// `[memory]`
     pub memory: Memory,
-    /// `[limits]`
     pub limits: Limits,
-    /// `[membership]`
     pub membership: Membership,
-    /// `[clock]`
     pub clock: ClockSettings,
-    /// `[timeouts]`
     pub timeouts: Timeouts,
-    /// `[hints]`
     pub hints: Hints,
-    /// `[anti_entropy]`
     pub anti_entropy: AntiEntropy,
-    /// `[scrub]`
     pub scrub: Scrub,
-    /// `[collection]`
     pub collection: Collection,
-    /// `[runtime]`
     pub runtime: Runtime,
-    /// `[log]`
     pub log: Log,
-    /// `[telemetry]`
     pub telemetry: Telemetry,
-    /// `[upgrade]`
-    pub upgrade: Upgrade,
-    /// `[security]`
     pub security: SecuritySettings,
-}
-
-/// A setting as a node runs with it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Effective {
-    /// `section.key`
-    pub key: &'static str,
-    /// As a file writes it.
-    pub value: String,
-    /// The layer that has set it.
-    pub origin: Origin,
-}
-
-/// Who this node is.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeSettings {
-    /// Its place on the ring.
-    pub name: NodeName,
-    /// Its folder.
-    pub data: PathBuf,
-    /// Its failure domain; may be empty.
-    pub zone: String,
-    /// Its share of the data, relative to the others'.
-    pub weight: u32,
-}
-
-/// Which cluster it belongs to.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterSettings {
-    /// The cluster's name.
-    pub name: String,
-}
-
-/// Where it listens.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listen {
-    /// gRPC for clients.
-    pub client: SocketAddr,
-    /// UDP and TCP for other nodes.
-    pub internal: SocketAddr,
-    /// HTTP for operators.
-    pub admin: SocketAddr,
-    /// Whether the operator has said that the network is trusted.
-    pub insecure: bool,
-}
-
-/// Where others reach it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Advertise {
-    /// gRPC for clients.
-    pub client: HostPort,
-    /// UDP and TCP for other nodes.
-    pub internal: SocketAddr,
-    /// HTTP for operators.
-    pub admin: HostPort,
-}
-
-/// How the cluster comes about.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bootstrap {
-    /// Those who found it; sorted, each once, at least one.
-    pub founders: Vec<NodeName>,
-    /// Where to look for other nodes.
-    pub seeds: Vec<Seed>,
-}
-
-/// How data is spread.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Replication {
-    /// N.
-    pub replicas: u8,
-    /// Q.
-    pub partitions: u16,
-}
-
-/// How data is kept.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Storage {
-    /// What an acknowledgement waits for.
-    pub durability: Durability,
-    /// Free bytes below which writes are refused.
-    pub min_free: u64,
-    /// Bytes of memory for blocks that were read.
-    pub cache: u64,
-    /// Bytes of memory for recently used records.
-    pub record_cache: u64,
-}
-
-/// What is too much.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Limits {
-    /// Bytes of a value.
-    pub value_bytes: usize,
-    /// Concurrent values that a write may leave of one key.
-    pub siblings: usize,
-    /// Bytes of a record after a write.
-    pub record_bytes: usize,
-    /// Requests that the node works on at a time.
-    pub in_flight: usize,
-}
-
-/// How nodes become members.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Membership {
-    /// Whether nodes that appear become members by themselves.
-    pub auto_join: bool,
-    /// They do once no node has come or gone for this long.
-    pub settle: Duration,
-}
-
-/// What is expected of clocks.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClockSettings {
-    /// How far the nodes' clocks may differ.
-    pub max_skew: Duration,
-}
-
-/// How long things may take.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Timeouts {
-    /// A request.
-    pub request: Duration,
-    /// A replica's answer.
-    pub replica: Duration,
-    /// A replica's answer before one more is asked.
-    pub hedge: Duration,
-}
-
-/// What is kept for others.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hints {
-    /// Bytes on this node.
-    pub max_bytes: u64,
-    /// Hints on their way to one node at a time.
-    pub replay_window: usize,
-}
-
-/// How homes compare what they hold.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AntiEntropy {
-    /// From one round to the next.
-    pub interval: Duration,
-    /// Bytes a second that this node exchanges for it.
-    pub bytes_per_second: u64,
-    /// Bytes a second that this node fetches to rebuild what its disk lost.
-    pub rebuild_bytes_per_second: u64,
-}
-
-/// How records are read again and verified.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Scrub {
-    /// All of them once in this time.
-    pub interval: Duration,
-    /// Bytes a second that are read for it.
-    pub bytes_per_second: u64,
-}
-
-/// How dead records go.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Collection {
-    /// How often they are looked for; zero: never.
-    pub interval: Duration,
-    /// The rest between two pages of looking.
-    pub rest: Duration,
-}
-
-/// How the process runs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Runtime {
-    /// Threads that serve requests; 0: one on up to two processors, else as many as there are.
-    pub threads: usize,
-}
-
-/// What is logged.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Log {
-    /// A filter that `tracing_subscriber::EnvFilter` accepts.
-    pub level: String,
-    /// For whom.
-    pub format: LogFormat,
-}
-
-/// What is told to a collector.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Telemetry {
-    /// Where spans and metrics are sent; none: nowhere.
-    pub otlp_endpoint: Option<String>,
-    /// Which part of the requests is traced if the caller has not decided, 0 to 1.
-    pub sample_ratio: f64,
-    /// A request that takes longer is traced all the same.
-    pub slow_request: Duration,
-    /// How often metrics are sent; none: never.
-    pub metrics_interval: Option<Duration>,
-}
-
-/// Rolling upgrades.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Upgrade {
-    /// The highest cluster feature level that this node agrees to; none: the newest.
+    pub redis: Redis,
+    pub recovery: Consent,
+    /// `upgrade.max_feature_level`. `None` means the newest.
     pub max_feature_level: Option<u16>,
-    /// `[recovery]`. It is here because [`Settings`] is exhaustive and cannot gain a field.
-    pub(super) recovery: Consent,
-    /// The Redis port, for the same reason.
-    pub(super) redis: Redis,
 }
 
-impl Settings {
-    /// `[recovery]`
-    pub(crate) fn recovery(&self) -> &Consent {
-        &self.upgrade.recovery
-    }
-
-    pub(crate) fn redis(&self) -> &Redis {
-        &self.upgrade.redis
-    }
-
-    pub(crate) fn open_redis_port(&mut self, address: SocketAddr) {
-        self.upgrade.redis.listen = Some(address);
-    }
-
+impl Config {
     /// The host and port at which Redis clients reach this node, if its Redis port is open.
     pub(crate) fn redis_address(&self) -> Option<(String, u16)> {
-        let listen = self.redis().listen?;
-        Some(match &self.redis().advertise {
+        let listen = self.redis.listen?;
+        Some(match &self.redis.advertise {
             Some(given) => (given.host().to_owned(), given.port()),
             None if listen.ip().is_unspecified() => {
                 (self.advertise.client.host().to_owned(), listen.port())
@@ -291,70 +51,4 @@ impl Settings {
             None => (listen.ip().to_string(), listen.port()),
         })
     }
-
-    /// What a worker is told, one of `workers` that share the node's limits.
-    #[must_use]
-    pub fn tuning(&self, workers: usize) -> Tuning {
-        let workers = workers.max(1);
-        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
-        let memory = Budget::of(self).memory;
-        Tuning {
-            siblings_max: self.limits.siblings,
-            record_bytes_max: self.limits.record_bytes,
-            is_buffered: self.storage.durability == Durability::Buffered,
-            skew_ms_max: micros(self.clock.max_skew) / 1000,
-            replica_timeout: micros(self.timeouts.replica),
-            hedge_min: micros(self.timeouts.hedge),
-            hint_bytes_max: self.hints.max_bytes / workers as u64,
-            replay_window: self.hints.replay_window,
-            recent_bytes_max: size(memory.record_cache) / workers,
-            in_flight_max: self.limits.in_flight.div_ceil(workers),
-            commit_bytes_max: size(memory.commit_queue_each(workers)),
-            sync_interval: micros(self.anti_entropy.interval),
-            sync_bytes_per_second: self.anti_entropy.bytes_per_second.div_ceil(workers as u64),
-            rebuild_bytes_per_second: self
-                .anti_entropy
-                .rebuild_bytes_per_second
-                .div_ceil(workers as u64),
-            scrub_interval: micros(self.scrub.interval),
-            scrub_bytes_per_second: self.scrub.bytes_per_second.div_ceil(workers as u64),
-            collect_interval: micros(self.collection.interval),
-            collect_rest: micros(self.collection.rest),
-            ..Tuning::default()
-        }
-    }
-
-    /// What the control core is told.
-    #[must_use]
-    pub fn control(&self) -> ControlConfig {
-        ControlConfig {
-            cluster_name: self.cluster.name.clone(),
-            zone: self.node.zone.clone(),
-            weight: self.node.weight,
-            internal: self.advertise.internal,
-            client: self.advertise.client.to_string(),
-            admin: self.advertise.admin.to_string(),
-            founders: self.bootstrap.founders.clone(),
-            replicas: self.replication.replicas,
-            partitions: self.replication.partitions,
-            skew_ms_max: u64::try_from(self.clock.max_skew.as_millis()).unwrap_or(u64::MAX),
-            auto_join: self.membership.auto_join,
-            settle_ms: u64::try_from(self.membership.settle.as_millis()).unwrap_or(u64::MAX),
-        }
-    }
-}
-
-/// The names with the prefix of `name` and the numbers 0 to `expect - 1`, sorted; none if `name`
-/// has no number at its end.
-pub(super) fn derived_founders(name: &NodeName, expect: u64) -> Option<Vec<NodeName>> {
-    let (prefix, number) = name.as_str().rsplit_once('-')?;
-    let is_number = !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit());
-    if !is_number {
-        return None;
-    }
-    let names = (0..expect).map(|number| NodeName::new(&format!("{prefix}-{number}")).ok());
-    let mut founders = names.collect::<Option<Vec<_>>>()?;
-    founders.sort();
-    Some(founders)
 }

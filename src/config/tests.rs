@@ -8,11 +8,11 @@ use crate::protocol::step::Tuning;
 use crate::store::Durability;
 
 fn problems(text: &str) -> String {
-    Settings::from_text(text, "test.toml").expect_err("the text is wrong").to_string()
+    Config::from_text(text, "test.toml").expect_err("the text is wrong").to_string()
 }
 
-fn settings(text: &str) -> Settings {
-    Settings::from_text(text, "test.toml").unwrap_or_else(|error| panic!("{error}"))
+fn settings(text: &str) -> Config {
+    Config::from_text(text, "test.toml").unwrap_or_else(|error| panic!("{error}"))
 }
 
 const NAMED: &str = "[node]\nname = \"node-1\"\n";
@@ -113,7 +113,7 @@ fn later_layers_win() {
         ("COTERIE_PORT".to_owned(), "tcp://10.0.0.1:7400".to_owned()),
     ];
     let flags = ["listen.client=127.0.0.1:9001".to_owned()];
-    let settings = Settings::load(&files, environment, &flags).unwrap();
+    let settings = Config::load(&files, environment, &flags).unwrap();
     assert_eq!(settings.node.name.as_str(), "a-0");
     assert_eq!(settings.node.zone, "b");
     assert_eq!(settings.node.data, PathBuf::from("b"));
@@ -133,7 +133,7 @@ fn text_layers_give_lists_numbers_and_flags() {
         "telemetry.sample_ratio=1",
     ];
     let flags = flags.map(str::to_owned);
-    let settings = Settings::load(&[], [], &flags).unwrap();
+    let settings = Config::load(&[], [], &flags).unwrap();
     let seeds: Vec<String> = settings.bootstrap.seeds.iter().map(ToString::to_string).collect();
     assert_eq!(seeds, ["10.0.0.1:7401", "dns:///coterie.default.svc:7401"]);
     assert!(matches!(settings.bootstrap.seeds[1], Seed::Dns(_)));
@@ -148,7 +148,7 @@ fn an_unknown_key_names_the_nearest_and_where_it_came_from() {
     assert!(text.contains("did you mean `storage.durability`?"), "{text}");
 
     let environment = [("COTERIE__NODE__NAEM".to_owned(), "x".to_owned())];
-    let text = Settings::load(&[], environment, &[]).unwrap_err().to_string();
+    let text = Config::load(&[], environment, &[]).unwrap_err().to_string();
     assert!(text.contains("from the environment variable COTERIE__NODE__NAEM"), "{text}");
     assert!(text.contains("did you mean `node.name`?"), "{text}");
 
@@ -163,7 +163,7 @@ fn an_unknown_key_names_the_nearest_and_where_it_came_from() {
 #[test]
 fn a_wrong_value_is_named_with_its_origin_and_what_is_allowed() {
     let flags = ["node.name=node-0".to_owned(), "limits.value_bytes=16Mbit".to_owned()];
-    let text = Settings::load(&[], [], &flags).unwrap_err().to_string();
+    let text = Config::load(&[], [], &flags).unwrap_err().to_string();
     assert!(text.contains("limits.value_bytes = \"16Mbit\""), "{text}");
     assert!(text.contains("from the flag --set limits.value_bytes=16Mbit"), "{text}");
     assert!(text.contains("expected a size such as"), "{text}");
@@ -213,7 +213,7 @@ fn output(file: &str, environment: &[(&str, &str)], flags: &[String]) -> String 
     std::fs::write(&path, format!("{file}\n")).unwrap();
     let environment = environment.iter().map(|&(name, value)| (name.into(), value.into()));
     let flags = [&["node.name=n-0".to_owned()], flags].concat();
-    format!("{:?}", Settings::effective(&[path], environment, &flags))
+    format!("{:?}", Config::effective(&[path], environment, &flags))
 }
 
 #[test]
@@ -269,20 +269,20 @@ fn everything_wrong_is_told_at_once() {
 #[test]
 fn a_file_that_is_missing_or_no_toml_is_named() {
     let missing = PathBuf::from("/nowhere/coterie.toml");
-    let text = Settings::load(&[missing], [], &[]).unwrap_err().to_string();
+    let text = Config::load(&[missing], [], &[]).unwrap_err().to_string();
     assert!(text.contains("cannot read /nowhere/coterie.toml"), "{text}");
     assert!(problems("[node\n").contains("test.toml is not valid TOML"));
     let flags = ["node.name".to_owned()];
-    let text = Settings::load(&[], [], &flags).unwrap_err().to_string();
+    let text = Config::load(&[], [], &flags).unwrap_err().to_string();
     assert!(text.contains("write it as section.key=value"), "{text}");
 }
 
 /// Loads a file with this content.
-fn load(bytes: &[u8]) -> Result<Settings, ConfigError> {
+fn load(bytes: &[u8]) -> Result<Config, ConfigError> {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.toml");
     std::fs::write(&file, bytes).unwrap();
-    Settings::load(&[file], [], &[])
+    Config::load(&[file], [], &[])
 }
 
 #[test]
@@ -439,10 +439,10 @@ fn workers_share_the_limits_of_the_node() {
 proptest! {
     #[test]
     fn arbitrary_text_never_panics(text: String, key in "[a-z_.\\[\\]]{0,40}", value: String) {
-        let _ = Settings::from_text(&text, "t");
-        let _ = Settings::from_text(&format!("{key} = {value}"), "t");
-        let _ = Settings::load(&[], [], &[format!("{key}={value}"), text.clone()]);
-        let _ = Settings::load(&[], [(format!("COTERIE__{key}"), value)], &[]);
+        let _ = Config::from_text(&text, "t");
+        let _ = Config::from_text(&format!("{key} = {value}"), "t");
+        let _ = Config::load(&[], [], &[format!("{key}={value}"), text.clone()]);
+        let _ = Config::load(&[], [(format!("COTERIE__{key}"), value)], &[]);
     }
 
     #[test]
@@ -451,16 +451,16 @@ proptest! {
     ) {
         let keys = settings(NAMED).literals();
         let key = keys[at.index(keys.len())].0;
-        let _ = Settings::load(&[], [], &[format!("{key}={value}")]);
-        let _ = Settings::from_text(&format!("{key} = {number}"), "t");
-        let _ = Settings::from_text(&format!("{key} = {}", quoted(&value)), "t");
-        let _ = Settings::from_text(&format!("{key} = [{number}, {}]", quoted(&value)), "t");
+        let _ = Config::load(&[], [], &[format!("{key}={value}")]);
+        let _ = Config::from_text(&format!("{key} = {number}"), "t");
+        let _ = Config::from_text(&format!("{key} = {}", quoted(&value)), "t");
+        let _ = Config::from_text(&format!("{key} = [{number}, {}]", quoted(&value)), "t");
     }
 
     #[test]
     fn any_text_that_is_written_reads_back(text: String) {
         let line = format!("[node]\nname = \"n-0\"\ndata = {}\n", quoted(&text));
-        if let Ok(first) = Settings::from_text(&line, "t") {
+        if let Ok(first) = Config::from_text(&line, "t") {
             prop_assert_eq!(&first.node.data.to_string_lossy(), &text);
             prop_assert_eq!(settings(&first.to_toml(&text)), first);
         }
@@ -481,7 +481,7 @@ fn every_setting_is_told_with_the_layer_that_has_set_it() {
     std::fs::write(&file, "[node]\nname = \"node-0\"\nweight = 2\n").unwrap();
     let environment = [("COTERIE__LOG__LEVEL".to_owned(), "debug".to_owned())];
     let flags = ["node.weight=3".to_owned()];
-    let all = Settings::effective(std::slice::from_ref(&file), environment, &flags).unwrap();
+    let all = Config::effective(std::slice::from_ref(&file), environment, &flags).unwrap();
     let of = |key: &str| all.iter().find(|one| one.key == key).unwrap();
     assert_eq!(of("node.name").origin, Origin::File(file.display().to_string(), Some(2)));
     assert_eq!(of("node.weight").origin, Origin::Flag("node.weight=3".to_owned()));
@@ -524,7 +524,7 @@ fn the_pods_of_the_manifests_have_settings_that_hold() {
     let traces = variables(include_str!("../../k8s/components/tracing/kustomization.yaml"));
     assert!(pod.len() > 3 && traces.len() == 1, "{pod:?} {traces:?}");
     let file = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/k8s/base/coterie.toml"));
-    let settings = Settings::load(&[file], pod.into_iter().chain(traces), &[]).unwrap();
+    let settings = Config::load(&[file], pod.into_iter().chain(traces), &[]).unwrap();
     assert_eq!(settings.advertise.internal, "10.42.0.7:7401".parse().unwrap());
     let client = settings.advertise.client.to_string();
     assert_eq!(client, "coterie-2.coterie-gossip.coterie.svc:7400");
@@ -540,7 +540,7 @@ fn the_containers_of_the_compose_file_have_settings_that_hold() {
     let shared = variables(shared);
     let mut names = BTreeSet::new();
     for node in nodes.split("ports: ").take(3) {
-        let settings = Settings::load(&[], shared.iter().cloned().chain(variables(node)), &[]);
+        let settings = Config::load(&[], shared.iter().cloned().chain(variables(node)), &[]);
         let settings = settings.unwrap();
         assert_eq!(settings.memory.nodes, 3);
         names.insert(settings.node.name);

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::layers::default_of;
-use super::settings::{Settings, derived_founders};
+use super::sections::derived_founders;
+use super::settings::Config;
 use super::values::{AUTO, LogFormat, duration_text, quoted, size_text};
 
 /// How many founders are expected if nobody says otherwise; `config/coterie.toml` agrees.
 const EXPECT: usize = 3;
 
-impl Settings {
+impl Config {
     /// A file with whatever differs from the defaults, under a comment that says what it is for.
     /// Read over the defaults, it gives these settings again.
     #[must_use]
@@ -51,11 +52,11 @@ impl Settings {
             ("listen.client", quoted(&listen.client.to_string())),
             ("listen.internal", quoted(&listen.internal.to_string())),
             ("listen.admin", quoted(&listen.admin.to_string())),
-            self.redis().listen_literal(),
+            self.redis.listen_literal(),
             ("listen.insecure", listen.insecure.to_string()),
         ];
         all.extend(self.advertise_literals());
-        all.push(self.redis().advertise_literal());
+        all.push(self.redis.advertise_literal());
         all.extend(self.bootstrap_literals());
         all.extend([
             ("membership.auto_join", self.membership.auto_join.to_string()),
@@ -98,12 +99,12 @@ impl Settings {
         all.push(("telemetry.slow_request", quoted(&duration_text(self.telemetry.slow_request))));
         let every = self.telemetry.metrics_interval.unwrap_or_default();
         all.push(("telemetry.metrics_interval", quoted(&duration_text(every))));
-        let limit = self.upgrade.max_feature_level.map(|level| level.to_string());
+        let limit = self.max_feature_level.map(|level| level.to_string());
         all.push(("upgrade.max_feature_level", limit.unwrap_or_else(|| quoted("newest"))));
-        let recovery = self.recovery();
+        let recovery = &self.recovery;
         all.push(("recovery.accept_rollback", recovery.rollback.to_string()));
         all.push(("recovery.accept_loss", list(&recovery.lost)));
-        all.extend(self.redis().literals());
+        all.extend(self.redis.literals());
         all.extend(self.security_literals());
         all
     }

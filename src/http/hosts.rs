@@ -12,7 +12,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
 use super::guard;
-use crate::config::{SecurityMode, Settings};
+use crate::config::{Config, SecurityMode};
 
 const REFUSAL: &str = "the admin port does not answer to this host name: use localhost, or add \
                        the name to security.admin_hosts\n";
@@ -22,8 +22,8 @@ const REFUSAL: &str = "the admin port does not answer to this host name: use loc
 pub(crate) struct Hosts(Option<Arc<[String]>>);
 
 impl Hosts {
-    pub(crate) fn of(settings: &Settings) -> Self {
-        let Settings { listen, advertise, security, .. } = settings;
+    pub(crate) fn of(settings: &Config) -> Self {
+        let Config { listen, advertise, security, .. } = settings;
         if security.mode == SecurityMode::Enforced
             || !listen.admin.ip().to_canonical().is_loopback()
         {
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     async fn status(settings: &str, path: &str, host: &str) -> u16 {
-        let settings = Settings::from_text(&format!("node.name = 'n-0'\n{settings}"), "t").unwrap();
+        let settings = Config::from_text(&format!("node.name = 'n-0'\n{settings}"), "t").unwrap();
         let layer = middleware::from_fn_with_state(Hosts::of(&settings), check);
         let mut router = Router::new().fallback(get(async || "ok")).layer(layer);
         let request = Request::builder().uri(path).header(header::HOST, host);

@@ -17,7 +17,7 @@ use crate::api::backend::Backend;
 use crate::api::cache::Cache;
 use crate::api::cluster;
 use crate::client::{Client, Options};
-use crate::config::Settings;
+use crate::config::Config;
 use crate::config::budget::Files;
 use crate::gossip::Outlet;
 use crate::health::vitals::Vitals;
@@ -66,7 +66,7 @@ enum RingChange {
 }
 
 impl Collector {
-    pub(super) fn new(settings: &Settings, files: &Files, peers: Peers) -> Self {
+    pub(super) fn new(settings: &Config, files: &Files, peers: Peers) -> Self {
         let mode = peers.sessions().map_or(Mode::Off, |sessions| sessions.security().mode());
         let max_skew_ms = settings.control().skew_ms_max;
         Self {

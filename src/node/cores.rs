@@ -7,83 +7,92 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::handle::{NodeHandle, Reports};
-use super::run::{Services, run};
-use super::start::{Cores, Start};
+use super::run::{Servers, run_node};
+use super::start::Startup;
 use crate::api::backend::MemberStatus;
-use crate::config::{Seed, Settings};
+use crate::config::{Config, Seed};
 use crate::gossip::ControlCore;
 use crate::protocol::control::{
-    ChangeReport, Control, ControlEffect, ControlInput, FeatureReport, SeedKind, Site,
+    ChangeReport, Control, ControlEffect, ControlInput, FeatureReport, Identity, SeedKind, Site,
 };
 #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
 use crate::protocol::defect::Defect;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::placement::Placement;
 use crate::protocol::worker::{Worker, WorkerConfig};
-use crate::types::{Mono, NodeId, Now, Wall};
+use crate::types::{Boot, Mono, NodeId, Now, Stamp, Wall};
 use crate::{api, http, redis};
 
-/// Runs one node as the configuration says, until `shutdown` or until it fails: see [`run`].
+/// Runs one node as the configuration says, until `shutdown` or until it fails: see [`run_node`].
 ///
 /// # Errors
 /// Why it could not start, or had to stop; each says what to do.
-pub fn serve(settings: &Settings, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
-    let services: Services<NodeHandle<Worker, Control>> = Services {
-        grpc: |listener, node, settings, close| {
-            let settings = api::Settings::of(settings);
+pub(crate) fn run_server(
+    settings: &Config,
+    shutdown: impl Future<Output = ()>,
+) -> anyhow::Result<()> {
+    let servers: Servers<NodeHandle<Worker, Control>> = Servers {
+        grpc: Box::new(|listener, node, settings, close| {
+            let settings = api::Settings::from_config(settings);
             Box::pin(async move {
                 Ok(api::serve(listener, node, settings, close.cancelled_owned()).await?)
             })
-        },
-        admin: |listener, node, settings, close| {
+        }),
+        admin: Box::new(|listener, node, settings, close| {
             let hosts = http::Hosts::of(settings);
             Box::pin(async move {
                 Ok(http::serve_to(hosts, listener, node, close.cancelled_owned()).await?)
             })
-        },
+        }),
     };
-    run(settings, &RealCores, &services, shutdown)
+    let cores = |start: Startup| {
+        let Startup { identity, workers, clock, meta, now } = start;
+        let make = |index| worker(settings, index, workers, identity.boot, clock);
+        Ok(((0..workers).map(make).collect(), control(settings, identity, meta, now)?))
+    };
+    run_node(settings, cores, servers, shutdown)
 }
 
-/// Makes workers and the control core as the configuration says.
-#[derive(Clone, Copy, Debug)]
-pub struct RealCores;
+pub(super) fn worker(
+    settings: &Config,
+    index: usize,
+    workers: usize,
+    boot: Boot,
+    clock: Stamp,
+) -> Worker {
+    Worker::new(WorkerConfig {
+        index,
+        workers,
+        tuning: settings.tuning(workers),
+        boot,
+        clock,
+        seed: rand::random(),
+        #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
+        defect: seeded_defect(),
+    })
+    .with_interpreter(redis::INTERPRETER)
+}
 
-impl Cores for RealCores {
-    type Worker = Worker;
-    type Control = Control;
-
-    fn worker(&self, start: &Start<'_>, index: usize) -> Worker {
-        Worker::new(WorkerConfig {
-            index,
-            workers: start.workers,
-            tuning: start.settings.tuning(start.workers),
-            boot: start.identity.boot,
-            clock: start.clock,
-            seed: rand::random(),
-            #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-            defect: seeded_defect(),
-        })
-        .with_interpreter(redis::INTERPRETER)
+pub(super) fn control(
+    settings: &Config,
+    identity: Identity,
+    meta: Vec<(Bytes, Bytes)>,
+    now: Now,
+) -> anyhow::Result<Control> {
+    let mut control = Control::new(settings.control(), identity, meta, rand::random(), now)?;
+    if let Some(limit) = settings.max_feature_level {
+        control.limit_feature_level(FeatureLevel(limit));
     }
-
-    fn control(&self, start: Start<'_>) -> anyhow::Result<Control> {
-        let Start { settings, identity, meta, now, .. } = start;
-        let mut control = Control::new(settings.control(), identity, meta, rand::random(), now)?;
-        if let Some(limit) = settings.upgrade.max_feature_level {
-            control.limit_feature_level(FeatureLevel(limit));
-        }
-        control.configure_recovery(settings.recovery().clone());
-        // A volume snapshot keeps inode numbers, so the path and the listener count as well.
-        let path = settings.node.data.canonicalize()?;
-        let inode = std::fs::metadata(&path)?.ino();
-        let place = format!("{inode} {} {}", path.display(), settings.listen.internal);
-        let directory = xxhash_rust::xxh3::xxh3_64(place.as_bytes());
-        let listed: Vec<String> = settings.bootstrap.seeds.iter().map(Seed::to_string).collect();
-        let seeds = xxhash_rust::xxh3::xxh3_64(listed.join(",").as_bytes());
-        control.describe_start(seed_kind(&settings.bootstrap.seeds), Site { seeds, directory });
-        Ok(control)
-    }
+    control.configure_recovery(settings.recovery.clone());
+    // A volume snapshot keeps inode numbers, so the path and the listener count as well.
+    let path = settings.node.data.canonicalize()?;
+    let inode = std::fs::metadata(&path)?.ino();
+    let place = format!("{inode} {} {}", path.display(), settings.listen.internal);
+    let directory = xxhash_rust::xxh3::xxh3_64(place.as_bytes());
+    let listed: Vec<String> = settings.bootstrap.seeds.iter().map(Seed::to_string).collect();
+    let seeds = xxhash_rust::xxh3::xxh3_64(listed.join(",").as_bytes());
+    control.describe_start(seed_kind(&settings.bootstrap.seeds), Site { seeds, directory });
+    Ok(control)
 }
 
 fn seed_kind(seeds: &[Seed]) -> SeedKind {

@@ -23,7 +23,7 @@ use super::{inspect, inspect_register};
 use crate::api::admin;
 use crate::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus, Reply};
 use crate::api::calls::Calls;
-use crate::config::{Seed, Settings};
+use crate::config::{Config, Seed};
 use crate::gossip::{ControlCore, Outlet};
 use crate::health::DISK_FULL;
 use crate::health::vitals::Vitals;
@@ -113,7 +113,7 @@ pub(super) struct Beats {
 }
 
 struct Shared<W, K> {
-    settings: Settings,
+    settings: Config,
     security: Option<Security>,
     node: Arc<Switchboard<W, K>>,
     completions: Arc<Completions>,
@@ -139,7 +139,7 @@ impl<W, K> Clone for NodeHandle<W, K> {
 
 impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
     pub(super) fn new(
-        settings: Settings,
+        settings: Config,
         security: Option<Security>,
         node: Arc<Switchboard<W, K>>,
         completions: Arc<Completions>,

@@ -56,12 +56,13 @@ mod watched_store;
 mod wires;
 mod write_window;
 
+pub use compat::{Cores, RealCores, Serve, Services, Start, run, serve};
+pub(crate) use cores::run_server;
 #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
 pub(crate) use cores::seeded_defect;
-pub use cores::{RealCores, serve};
 pub use ending::{ComesBack, Ending, Failed};
 pub use handle::{NodeHandle, Reports};
 pub(crate) use ports::Reserved;
 pub use ports::{PortError, Ports};
-pub use run::{Serve, Served, Services, run};
-pub use start::{Cores, Node, Prepared, Start};
+pub use run::Served;
+pub use start::{Node, Prepared};

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::handle::{NodeHandle, Reports};
-use super::host::DataCore;
+use super::hosted::HostedWorker;
 use crate::api::backend::MemberStatus;
 use crate::config::Seed;
 use crate::gossip::ControlCore;
@@ -48,7 +48,7 @@ pub(super) fn no_majority(members: Vec<MemberStatus>) -> String {
 }
 
 /// Runs for as long as the node does.
-pub(super) async fn watch<W: DataCore, K: ControlCore + Reports>(handle: NodeHandle<W, K>) {
+pub(super) async fn watch<W: HostedWorker, K: ControlCore + Reports>(handle: NodeHandle<W, K>) {
     // The latch must be set even if no probe arrives while the majority is there.
     let set_latch = async {
         while !handle.has_reached_majority() {
@@ -59,7 +59,7 @@ pub(super) async fn watch<W: DataCore, K: ControlCore + Reports>(handle: NodeHan
 }
 
 /// Runs until the node is ready and has reached every member once.
-async fn log_progress<W: DataCore, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
+async fn log_progress<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
     let start = Instant::now();
     let mut log = WaitLog { at: start, line: None };
     while let Some(why) = handle.not_ready() {
@@ -79,7 +79,7 @@ async fn log_progress<W: DataCore, K: ControlCore + Reports>(handle: &NodeHandle
 }
 
 /// Warns while the node reaches no other node, unless it is a cluster of one.
-async fn log_isolation<W: DataCore, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
+async fn log_isolation<W: HostedWorker, K: ControlCore + Reports>(handle: &NodeHandle<W, K>) {
     let mut isolation = Isolation::default();
     loop {
         // The node lists itself as reachable.

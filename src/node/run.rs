@@ -20,9 +20,9 @@ use super::hosted::HostedWorker;
 use super::ports::{PortError, Reserved, ReservedPort};
 use super::readiness;
 use super::rebuild_reports;
-use super::start::{Cores, Node, Prepared};
+use super::start::{Node, Prepared, Startup};
 use crate::api::backend::Backend;
-use crate::config::Settings;
+use crate::config::Config;
 use crate::config::budget::{Budget, Threads};
 use crate::gossip::ControlCore;
 use crate::redis;
@@ -37,18 +37,18 @@ const STOP_FOR: Duration = Duration::from_secs(10);
 /// Between two looks at requests under way: at the end only.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Serves one port for a node until the token is cancelled, and then ends soon.
-pub type Serve<B> = fn(TcpListener, B, &Settings, CancellationToken) -> Served;
-
 /// A service that runs.
 pub type Served = Pin<Box<dyn Future<Output = anyhow::Result<()>> + Send>>;
 
-/// The services that a node offers.
-pub struct Services<B> {
-    /// gRPC on the client port: runs on the data path's threads.
-    pub grpc: Serve<B>,
-    /// HTTP on the admin port: runs on threads of its own.
-    pub admin: Serve<B>,
+/// Serves one port until the token is cancelled.
+type Server<B> = Box<dyn FnOnce(TcpListener, B, &Config, CancellationToken) -> Served + Send>;
+
+/// The servers of a node's ports.
+pub(super) struct Servers<B> {
+    /// Runs on the data path's threads.
+    pub grpc: Server<B>,
+    /// Runs on the admin threads.
+    pub admin: Server<B>,
 }
 
 /// Runs a node until `shutdown`, or until it fails. Binds every port before anything is written
@@ -56,14 +56,14 @@ pub struct Services<B> {
 ///
 /// # Errors
 /// Why it could not start, or had to stop; each says what to do.
-pub fn run<C: Cores>(
-    settings: &Settings,
-    cores: &C,
-    services: &Services<NodeHandle<C::Worker, C::Control>>,
+pub(super) fn run_node<W: HostedWorker, K: ControlCore + Reports>(
+    settings: &Config,
+    cores: impl FnOnce(Startup) -> anyhow::Result<(Vec<W>, K)>,
+    services: Servers<NodeHandle<W, K>>,
     shutdown: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
     let budget = Budget::claim(settings)?;
-    let ports = Reserved::bind(&settings.listen, settings.redis().listen)?;
+    let ports = Reserved::bind(&settings.listen, settings.redis.listen)?;
     let data = data_runtime(budget.threads).context("starting the data path's threads")?;
     let mut shutdown = pin!(shutdown);
     // Opening may take long. What is asked for meanwhile is heard from here on.
@@ -77,7 +77,7 @@ pub fn run<C: Cores>(
     if is_asked {
         return Ok(());
     }
-    let prepared = Prepared::open(settings)?;
+    let prepared = Prepared::from_config(settings)?;
     // Health must answer even if the data path does not.
     let admin = Builder::new_multi_thread()
         .worker_threads(Threads::ADMIN)
@@ -106,10 +106,10 @@ fn data_runtime(threads: Threads) -> std::io::Result<Runtime> {
     builder.enable_all().max_blocking_threads(threads.scanners).build()
 }
 
-async fn live<C: Cores>(
-    settings: &Settings,
-    cores: &C,
-    services: &Services<NodeHandle<C::Worker, C::Control>>,
+async fn live<W: HostedWorker, K: ControlCore + Reports>(
+    settings: &Config,
+    cores: impl FnOnce(Startup) -> anyhow::Result<(Vec<W>, K)>,
+    services: Servers<NodeHandle<W, K>>,
     ports: Reserved,
     prepared: Prepared,
     admin: &Runtime,
@@ -128,7 +128,7 @@ async fn live<C: Cores>(
     };
     let traces = logs.as_ref().map(telemetry::Guard::traces).unwrap_or_default();
     let node =
-        Node::start(settings, prepared, ports.internal.listen()?, ports.gossip, cores, traces)?;
+        Node::launch(settings, prepared, ports.internal.listen()?, ports.gossip, cores, traces)?;
     node.warm_up().await;
     // Together, so that a node whose probe says "ready" also accepts clients.
     let (client_port, admin_port) = (ports.client.listen(), ports.admin.listen());
@@ -136,13 +136,13 @@ async fn live<C: Cores>(
     let listen = &settings.listen;
     tracing::info!(
         name = %settings.node.name, client = %listen.client, internal = %listen.internal,
-        admin = %listen.admin, redis = settings.redis().listen.map(tracing::field::display),
+        admin = %listen.admin, redis = settings.redis.listen.map(tracing::field::display),
         data = %settings.node.data.display(), "listening"
     );
 
     let close = CancellationToken::new();
     let spawn =
-        |runtime: &Handle, what: &'static str, serve: Serve<_>, port: Result<_, PortError>| {
+        |runtime: &Handle, what: &'static str, serve: Server<_>, port: Result<_, PortError>| {
             let (handle, settings) = (node.handle.clone(), settings.clone());
             let (close, ending) = (close.clone(), node.ending().clone());
             let task = async move {
@@ -203,7 +203,7 @@ async fn live<C: Cores>(
 fn serve_redis<W: HostedWorker, K: ControlCore + Reports>(
     port: ReservedPort,
     node: &Node<W, K>,
-    settings: &Settings,
+    settings: &Config,
 ) -> Option<redis::Server> {
     let listen = || anyhow::Ok(TcpListener::from_std(port.listen()?)?);
     let fail = |error| node.ending().fail(format!("cannot serve the Redis port: {error:#}"));

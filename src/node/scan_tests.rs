@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use super::RealCores;
 use super::cluster_tests::{Handle, all_settings, start_node, until};
-use super::cores::RealCores;
 use crate::api;
 use crate::api::backend::Backend;
 use crate::client::{Client, Options, ScanOptions};

@@ -13,14 +13,14 @@ use super::collector::Collector;
 use super::directory_watch::DirectoryWatch;
 use super::ending::Ending;
 use super::handle::{Beats, NodeHandle, Reports};
-use super::host::{DataCore, Host, Surroundings};
+use super::host::{Host, Surroundings};
 use super::hosted::HostedWorker;
 use super::orders::Orders;
 use super::watched_store::WatchedStore;
 use super::wires::{Completions, News, Switchboard, tell_news};
 use super::write_window::WriteWindow;
 use crate::config::budget::Budget;
-use crate::config::{Seed as ConfiguredSeed, Settings, units};
+use crate::config::{Config, Seed as ConfiguredSeed, units};
 use crate::gossip::{ControlCore, Gossip, Mailbox, Options, Outlet, Seed, SystemClock};
 use crate::peers::{Limits, Peers};
 use crate::protocol::control::{self, ControlInput, Identity};
@@ -40,38 +40,16 @@ const WARM_UP_CHECK_EVERY: Duration = Duration::from_millis(5);
 /// For tests and benchmarks: a duration for [`FjallStore::delay_reads`].
 const READ_DELAY_VARIABLE: &str = "COTERIE_READ_DELAY";
 
-/// Everything that cores start from.
-#[derive(Debug)]
-pub struct Start<'a> {
-    /// The configuration.
-    pub settings: &'a Settings,
-    /// Who this node is.
+/// What the workers and the control core start from.
+pub(super) struct Startup {
     pub identity: Identity,
-    /// How many workers there are.
+    /// How many workers to make.
     pub workers: usize,
-    /// The clock's last value in the newest commit.
+    /// The clock of the newest commit.
     pub clock: Stamp,
-    /// What the control core has made durable: names and values, by name.
+    /// The control core's durable state, sorted by name.
     pub meta: Vec<(bytes::Bytes, bytes::Bytes)>,
-    /// Now.
     pub now: Now,
-}
-
-/// Makes the cores of a node.
-pub trait Cores {
-    /// A worker.
-    type Worker: DataCore;
-    /// The control core.
-    type Control: ControlCore + Reports;
-
-    /// The worker of this index.
-    fn worker(&self, start: &Start<'_>, index: usize) -> Self::Worker;
-
-    /// The control core. To be made last: it takes what was made durable.
-    ///
-    /// # Errors
-    /// A configuration or a data folder that cannot be used.
-    fn control(&self, start: Start<'_>) -> anyhow::Result<Self::Control>;
 }
 
 /// What was opened before anything runs: may take a while, and blocks.
@@ -100,7 +78,7 @@ impl Prepared {
     ///
     /// # Errors
     /// Each says what to do.
-    pub fn open(settings: &Settings) -> anyhow::Result<Self> {
+    pub(super) fn from_config(settings: &Config) -> anyhow::Result<Self> {
         let security = Security::load(&settings.security, &settings.node.name)
             .context("cannot use the security files")?;
         let budget = Budget::of(settings);
@@ -140,7 +118,7 @@ impl Prepared {
 
     /// The disk was removed from its cluster: what it holds counts no more, and is set aside.
     fn begin_empty(
-        settings: &Settings,
+        settings: &Config,
         opened: Opened,
         options: &StoreOptions,
         resources: store::Resources,
@@ -201,12 +179,12 @@ impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
     ///
     /// # Errors
     /// If the system refuses a thread or a socket.
-    pub fn start<C: Cores<Worker = W, Control = K>>(
-        settings: &Settings,
+    pub(super) fn launch(
+        settings: &Config,
         prepared: Prepared,
         internal: std::net::TcpListener,
         gossip: std::net::UdpSocket,
-        cores: &C,
+        cores: impl FnOnce(Startup) -> anyhow::Result<(Vec<W>, K)>,
         traces: Traces,
     ) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Handle::current();
@@ -227,9 +205,8 @@ impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
         let (mailbox, letters) = Mailbox::new();
 
         let (me, workers, now) = (identity.id, budget.threads.workers, clock.now());
-        let start = Start { settings, identity, workers, clock: recovered.clock, meta, now };
-        let made: Vec<W> = (0..workers).map(|index| cores.worker(&start, index)).collect();
-        let core = Arc::new(Mutex::new(cores.control(start)?));
+        let (made, core) = cores(Startup { identity, workers, clock: recovered.clock, meta, now })?;
+        let core = Arc::new(Mutex::new(core));
 
         let (durability, recovered) = (settings.storage.durability, (recovered, folder.secret()));
         let completions = Completions::new(&mailbox, &ending, clock);
@@ -378,7 +355,7 @@ async fn keep_beat(clock: SystemClock, beat: Arc<AtomicU64>) {
 
 /// Once the cluster is founded, leaves its name beside the data, for `serve --check`. Nothing
 /// depends on it but what an operator is told.
-async fn note_cluster<W: HostedWorker>(host: Host<W>, settings: Settings) {
+async fn note_cluster<W: HostedWorker>(host: Host<W>, settings: Config) {
     while host.view().is_none() {
         tokio::time::sleep(BEAT_EVERY).await;
     }
@@ -405,7 +382,7 @@ fn spawn(
     tokio::spawn(task.boxed());
 }
 
-fn seeds(settings: &Settings) -> Vec<Seed> {
+fn seeds(settings: &Config) -> Vec<Seed> {
     let seed = |seed: &ConfiguredSeed| match seed {
         ConfiguredSeed::Host(at) => Seed::one(at.host(), at.port()),
         ConfiguredSeed::Dns(at) => Seed::all(at.host(), at.port()),

@@ -5,10 +5,10 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use super::handle::Reports;
-use super::host::DataCore;
+use super::hosted::HostedWorker;
 use super::wires::Switchboard;
 use crate::api::calls::Calls;
-use crate::config::Settings;
+use crate::config::Config;
 use crate::health::own_commit;
 use crate::health::vitals::{Disk, DiskFault, Hints, ReplicaState, Vitals};
 use crate::store::Store;
@@ -31,11 +31,11 @@ impl ReadFailures {
     }
 }
 
-pub(super) fn read<W: DataCore, K: Reports>(
+pub(super) fn read<W: HostedWorker, K: Reports>(
     node: &Switchboard<W, K>,
     calls: &Calls,
     store: &dyn Store,
-    settings: &Settings,
+    settings: &Config,
 ) -> Vitals {
     let stats = node.host.stats();
     let hears = lock(&node.core).only_heard(node.clock.now());

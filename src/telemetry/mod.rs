@@ -34,7 +34,7 @@ use self::span_export::SpanExport;
 use self::traces::TracedNode;
 pub use self::traces::{Caller, OpenSpan, Origin, Traces};
 use self::variables::{Signal, Variables};
-use crate::config::{Log, LogFormat, Settings, Telemetry};
+use crate::config::{Config, Log, LogFormat, Telemetry};
 use crate::security::audit;
 
 /// How long the exit waits for spans that were not exported yet.
@@ -99,8 +99,8 @@ pub fn init(log: &Log, telemetry: &Telemetry, node_id: &str) -> Result<Guard, Te
 
 /// Like [`init`], and spans also name the node, its cluster and its address. Spans are exported on
 /// the current runtime.
-pub(crate) fn init_node(settings: &Settings, node_id: &str) -> Result<Guard, TelemetryError> {
-    let Settings { log, telemetry, cluster, advertise, .. } = settings;
+pub(crate) fn init_node(settings: &Config, node_id: &str) -> Result<Guard, TelemetryError> {
+    let Config { log, telemetry, cluster, advertise, .. } = settings;
     let mut variables = Variables::of_process();
     let node = TracedNode {
         cluster: cluster.name.clone(),

@@ -10,7 +10,7 @@
 
 mod files;
 pub(crate) mod huge_pages;
-mod memory;
+pub(super) mod memory;
 #[cfg(test)]
 mod tests;
 mod threads;
@@ -22,7 +22,7 @@ pub(super) use self::memory::BUDGET_MIN;
 pub use self::memory::Memory;
 pub(crate) use self::memory::Shares;
 pub(crate) use self::threads::Threads;
-use super::Settings;
+use super::Config;
 use super::cgroup::Available;
 
 /// What each part of a node may use.
@@ -43,21 +43,21 @@ struct Machine {
 
 impl Budget {
     /// The budget of a node with these settings in this process.
-    pub(crate) fn of(settings: &Settings) -> Self {
+    pub(crate) fn of(settings: &Config) -> Self {
         let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
         Self::on(Machine { memory: Available::here(), cpus, open_files: files::limit() }, settings)
     }
 
     /// Like [`Self::of`], for a node that is about to start. It first raises the soft limit on open
     /// files to the hard limit.
-    pub(crate) fn claim(settings: &Settings) -> Result<Self, TooFewFiles> {
+    pub(crate) fn claim(settings: &Config) -> Result<Self, TooFewFiles> {
         files::raise_limit();
         files::check(files::limit(), cluster_size(settings))?;
         Ok(Self::of(settings))
     }
 
     /// Logs the budget, and warns of settings that do not fit the machine.
-    pub(crate) fn log(&self, settings: &Settings) {
+    pub(crate) fn log(&self, settings: &Config) {
         tracing::debug!(budget = ?self, "divided memory, threads and open files");
         if let Some(limit) = Available::here().bytes() {
             let budget = settings.memory.budget.unwrap_or(BUDGET_MIN);
@@ -78,11 +78,11 @@ impl Budget {
         }
     }
 
-    fn on(machine: Machine, settings: &Settings) -> Self {
+    fn on(machine: Machine, settings: &Config) -> Self {
         let shares = Shares::of(settings.memory.bytes_within(machine.memory));
         let threads = Threads::of(settings.runtime.threads, machine, &shares);
         let files = Files::of(machine.open_files, cluster_size(settings), &threads);
-        let has_redis = settings.redis().listen.is_some();
+        let has_redis = settings.redis.listen.is_some();
         Self {
             memory: shares.adjusted(&settings.storage, threads.bytes(), machine.memory.bytes()),
             threads,
@@ -92,6 +92,6 @@ impl Budget {
 }
 
 /// The size of the cluster, as far as the settings show it.
-fn cluster_size(settings: &Settings) -> usize {
+fn cluster_size(settings: &Config) -> usize {
     settings.bootstrap.founders.len().max(settings.bootstrap.seeds.len())
 }

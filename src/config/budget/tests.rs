@@ -10,9 +10,9 @@ fn machine(memory_mib: u64, cpus: usize, open_files: usize) -> Machine {
 }
 
 /// Settings as `machine` would load them: automatic caches follow its memory, not this host's.
-fn settings(machine: Machine, budget: Option<u64>) -> Settings {
-    static DEFAULT: std::sync::LazyLock<Settings> =
-        std::sync::LazyLock::new(|| Settings::from_text("node.name = \"node-0\"", "test").unwrap());
+fn settings(machine: Machine, budget: Option<u64>) -> Config {
+    static DEFAULT: std::sync::LazyLock<Config> =
+        std::sync::LazyLock::new(|| Config::from_text("node.name = \"node-0\"", "test").unwrap());
     let mut settings = DEFAULT.clone();
     settings.memory = Memory { budget, ..Memory::default() };
     let shares = Shares::of(settings.memory.bytes_within(machine.memory));

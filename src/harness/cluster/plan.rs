@@ -213,7 +213,7 @@ pub fn temporary_dir(purpose: &str) -> anyhow::Result<TempDir> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Settings;
+    use crate::config::Config;
 
     fn plan(nodes: u16, port: u16) -> anyhow::Result<Plan> {
         Plan::new(nodes, PathBuf::from("dir"), port, Durability::Fsync)
@@ -238,7 +238,7 @@ mod tests {
     fn the_configuration_that_is_written_is_the_one_that_is_read() {
         let plan = Plan::new(5, PathBuf::from("/tmp/a \"b\""), 7400, Durability::Buffered).unwrap();
         for place in plan.places() {
-            let settings = Settings::from_text(&place.config_text(), "test").unwrap();
+            let settings = Config::from_text(&place.config_text(), "test").unwrap();
             assert_eq!(settings.node.name.as_str(), place.name);
             assert_eq!(settings.node.data, place.data);
             assert_eq!(settings.listen.client, place.client);
@@ -248,7 +248,7 @@ mod tests {
             assert_eq!(settings.bootstrap.founders.len(), 5);
             assert_eq!(settings.bootstrap.seeds.len(), 4);
             assert_eq!(settings.replication.replicas, 3);
-            let fifth = Settings::from_text("node.name = \"node-0\"\nmemory.nodes = 5", "test");
+            let fifth = Config::from_text("node.name = \"node-0\"\nmemory.nodes = 5", "test");
             assert_eq!(settings.memory.bytes(), fifth.unwrap().memory.bytes());
             assert_eq!(settings.storage.durability, crate::store::Durability::Buffered);
         }

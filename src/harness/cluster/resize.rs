@@ -6,7 +6,7 @@
 use anyhow::bail;
 
 use super::plan::{NODES_MAX, Plan};
-use crate::config::Settings;
+use crate::config::Config;
 use crate::store::DataFolder;
 
 impl Plan {
@@ -44,7 +44,7 @@ impl Plan {
             return Some(members);
         }
         // The last nodes may have been wiped, so the previous run's configuration counts too.
-        let previous = Settings::load(&[self.dir.join("node-0.toml")], [], &[]);
+        let previous = Config::load(&[self.dir.join("node-0.toml")], [], &[]);
         let previous = previous.map_or(0, |settings| settings.bootstrap.founders.len());
         Some(members.max(u16::try_from(previous).unwrap_or(0))).filter(|&nodes| nodes > 0)
     }

@@ -35,7 +35,7 @@ use tokio_util::task::TaskTracker;
 use self::node::Node;
 use crate::api::backend::Backend;
 use crate::api::connection::{Incoming, Patience};
-use crate::config::Settings;
+use crate::config::Config;
 use crate::config::budget::Budget;
 use crate::security::Port;
 
@@ -49,7 +49,7 @@ pub(crate) struct Server {
 
 impl Server {
     /// Serves on the current runtime.
-    pub(crate) fn start(listener: TcpListener, backend: impl Backend, settings: &Settings) -> Self {
+    pub(crate) fn start(listener: TcpListener, backend: impl Backend, settings: &Config) -> Self {
         let (stop, connections) = (CancellationToken::new(), TaskTracker::new());
         // Pools keep connections open without a word.
         let mut incoming =

@@ -12,7 +12,7 @@ use crate::api::backend::Backend;
 use crate::api::error::{NOTHING_CHANGED, register_failed_as};
 use crate::api::trace::{Sampling, Traced};
 use crate::api::usage::Usage;
-use crate::config::{Redis, Settings};
+use crate::config::{Config, Redis};
 use crate::metrics::{CommandMeters, Limit, RequestResult, Tally};
 use crate::protocol::register::{Answer, Refusal, RegisterError, RegisterResult, Request};
 use crate::redis::commands::WRONG_TYPE;
@@ -67,8 +67,8 @@ pub(super) enum Cause {
 }
 
 impl<B: Backend> Node<B> {
-    pub(super) fn new(backend: B, settings: &Settings) -> Self {
-        let (redis, telemetry) = (settings.redis().clone(), &settings.telemetry);
+    pub(super) fn new(backend: B, settings: &Config) -> Self {
+        let (redis, telemetry) = (settings.redis.clone(), &settings.telemetry);
         let limits =
             Limits { value_bytes: settings.limits.value_bytes, script_time: redis.script_time };
         let pool_bytes = usize::try_from(settings.memory.redis_pool()).unwrap_or(usize::MAX);

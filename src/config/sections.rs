@@ -1,0 +1,217 @@
+//! The sections that [`Config`](super::Config) shares with the released settings. They cannot gain fields.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::error::Origin;
+use super::values::{HostPort, LogFormat, Seed};
+use crate::store::Durability;
+use crate::types::NodeName;
+
+/// A setting as a node runs with it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Effective {
+    /// `section.key`
+    pub key: &'static str,
+    /// As a file writes it.
+    pub value: String,
+    /// The layer that has set it.
+    pub origin: Origin,
+}
+
+/// Who this node is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeSettings {
+    /// Its place on the ring.
+    pub name: NodeName,
+    /// Its folder.
+    pub data: PathBuf,
+    /// Its failure domain; may be empty.
+    pub zone: String,
+    /// Its share of the data, relative to the others'.
+    pub weight: u32,
+}
+
+/// Which cluster it belongs to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterSettings {
+    /// The cluster's name.
+    pub name: String,
+}
+
+/// Where it listens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listen {
+    /// gRPC for clients.
+    pub client: SocketAddr,
+    /// UDP and TCP for other nodes.
+    pub internal: SocketAddr,
+    /// HTTP for operators.
+    pub admin: SocketAddr,
+    /// Whether the operator has said that the network is trusted.
+    pub insecure: bool,
+}
+
+/// Where others reach it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Advertise {
+    /// gRPC for clients.
+    pub client: HostPort,
+    /// UDP and TCP for other nodes.
+    pub internal: SocketAddr,
+    /// HTTP for operators.
+    pub admin: HostPort,
+}
+
+/// How the cluster comes about.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Bootstrap {
+    /// Those who found it; sorted, each once, at least one.
+    pub founders: Vec<NodeName>,
+    /// Where to look for other nodes.
+    pub seeds: Vec<Seed>,
+}
+
+/// How data is spread.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replication {
+    /// N.
+    pub replicas: u8,
+    /// Q.
+    pub partitions: u16,
+}
+
+/// How data is kept.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Storage {
+    /// What an acknowledgement waits for.
+    pub durability: Durability,
+    /// Free bytes below which writes are refused.
+    pub min_free: u64,
+    /// Bytes of memory for blocks that were read.
+    pub cache: u64,
+    /// Bytes of memory for recently used records.
+    pub record_cache: u64,
+}
+
+/// What is too much.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Bytes of a value.
+    pub value_bytes: usize,
+    /// Concurrent values that a write may leave of one key.
+    pub siblings: usize,
+    /// Bytes of a record after a write.
+    pub record_bytes: usize,
+    /// Requests that the node works on at a time.
+    pub in_flight: usize,
+}
+
+/// How nodes become members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Membership {
+    /// Whether nodes that appear become members by themselves.
+    pub auto_join: bool,
+    /// They do once no node has come or gone for this long.
+    pub settle: Duration,
+}
+
+/// What is expected of clocks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClockSettings {
+    /// How far the nodes' clocks may differ.
+    pub max_skew: Duration,
+}
+
+/// How long things may take.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Timeouts {
+    /// A request.
+    pub request: Duration,
+    /// A replica's answer.
+    pub replica: Duration,
+    /// A replica's answer before one more is asked.
+    pub hedge: Duration,
+}
+
+/// What is kept for others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Hints {
+    /// Bytes on this node.
+    pub max_bytes: u64,
+    /// Hints on their way to one node at a time.
+    pub replay_window: usize,
+}
+
+/// How homes compare what they hold.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AntiEntropy {
+    /// From one round to the next.
+    pub interval: Duration,
+    /// Bytes a second that this node exchanges for it.
+    pub bytes_per_second: u64,
+    /// Bytes a second that this node fetches to rebuild what its disk lost.
+    pub rebuild_bytes_per_second: u64,
+}
+
+/// How records are read again and verified.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Scrub {
+    /// All of them once in this time.
+    pub interval: Duration,
+    /// Bytes a second that are read for it.
+    pub bytes_per_second: u64,
+}
+
+/// How dead records go.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Collection {
+    /// How often they are looked for; zero: never.
+    pub interval: Duration,
+    /// The rest between two pages of looking.
+    pub rest: Duration,
+}
+
+/// How the process runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Runtime {
+    /// Threads that serve requests; 0: one on up to two processors, else as many as there are.
+    pub threads: usize,
+}
+
+/// What is logged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Log {
+    /// A filter that `tracing_subscriber::EnvFilter` accepts.
+    pub level: String,
+    /// For whom.
+    pub format: LogFormat,
+}
+
+/// What is told to a collector.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Telemetry {
+    /// Where spans and metrics are sent; none: nowhere.
+    pub otlp_endpoint: Option<String>,
+    /// Which part of the requests is traced if the caller has not decided, 0 to 1.
+    pub sample_ratio: f64,
+    /// A request that takes longer is traced all the same.
+    pub slow_request: Duration,
+    /// How often metrics are sent; none: never.
+    pub metrics_interval: Option<Duration>,
+}
+
+/// The names with the prefix of `name` and the numbers 0 to `expect - 1`, sorted; none if `name`
+/// has no number at its end.
+pub(super) fn derived_founders(name: &NodeName, expect: u64) -> Option<Vec<NodeName>> {
+    let (prefix, number) = name.as_str().rsplit_once('-')?;
+    let is_number = !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit());
+    if !is_number {
+        return None;
+    }
+    let names = (0..expect).map(|number| NodeName::new(&format!("{prefix}-{number}")).ok());
+    let mut founders = names.collect::<Option<Vec<_>>>()?;
+    founders.sort();
+    Some(founders)
+}
