@@ -37,6 +37,7 @@ pub use self::error::{ConfigError, Origin, Problem};
 pub use self::layers::DEFAULTS;
 use self::layers::Layers;
 use self::names::{Address, Names};
+use self::otel::{METRICS_INTERVAL_MAX, METRICS_INTERVAL_MIN};
 pub(crate) use self::redis::Redis;
 use self::sections::derived_founders;
 pub use self::sections::{
@@ -64,10 +65,6 @@ const RECORD_BYTES_MAX: u64 = 48 << 20;
 const RECORD_BYTES_BESIDE: u64 = 64 << 10;
 /// Bytes a second below which comparing, rebuilding or scrubbing would take for ever.
 const RATE_MIN: u64 = 64 << 10;
-/// The least time between two exports of metrics: nobody looks at them more often.
-const METRICS_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// The most time between two exports of metrics.
-const METRICS_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 /// The most nodes that may found a cluster: all of them must have been seen once.
 const FOUNDERS_MAX: u64 = 100;
 /// The pause between two attempts to resolve a name.

@@ -6,11 +6,15 @@
 use std::time::Duration;
 
 use super::values::Raw;
-use super::{METRICS_INTERVAL_MAX, METRICS_INTERVAL_MIN};
 
 pub(crate) const SAMPLER: &str = "OTEL_TRACES_SAMPLER";
 pub(crate) const SAMPLER_ARG: &str = "OTEL_TRACES_SAMPLER_ARG";
 pub(crate) const EXPORT_INTERVAL: &str = "OTEL_METRIC_EXPORT_INTERVAL";
+
+/// The least time between two exports of metrics: nobody looks at them more often.
+pub(super) const METRICS_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// The most time between two exports of metrics.
+pub(super) const METRICS_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 
 /// The sampler that [`SAMPLER`] names.
 #[derive(Clone, Copy, Debug, PartialEq)]

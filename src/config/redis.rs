@@ -3,8 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::values::{AUTO, HostPort, duration_text, quoted};
-use super::write::list;
+use super::values::{AUTO, HostPort, duration_text, list, quoted};
 
 /// `listen.redis`, `advertise.redis` and `[redis]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -151,6 +151,11 @@ pub(super) fn quoted(text: &str) -> String {
     out
 }
 
+pub(super) fn list(items: &[impl ToString]) -> String {
+    let items: Vec<String> = items.iter().map(|item| quoted(&item.to_string())).collect();
+    format!("[{}]", items.join(", "))
+}
+
 /// A number of bytes in its largest whole unit.
 pub(super) fn size_text(bytes: u64) -> String {
     let unit = SIZES.iter().rev().find(|(_, unit)| bytes > 0 && bytes.is_multiple_of(*unit));

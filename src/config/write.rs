@@ -6,7 +6,7 @@ use std::fmt::Write;
 use super::layers::default_of;
 use super::sections::derived_founders;
 use super::settings::Config;
-use super::values::{AUTO, LogFormat, duration_text, quoted, size_text};
+use super::values::{AUTO, LogFormat, duration_text, list, quoted, size_text};
 
 /// How many founders are expected if nobody says otherwise; `config/coterie.toml` agrees.
 const EXPECT: usize = 3;
@@ -150,11 +150,6 @@ impl Config {
             ("bootstrap.seeds", list(&self.bootstrap.seeds)),
         ])
     }
-}
-
-pub(super) fn list(items: &[impl ToString]) -> String {
-    let items: Vec<String> = items.iter().map(|item| quoted(&item.to_string())).collect();
-    format!("[{}]", items.join(", "))
 }
 
 fn format(format: LogFormat) -> &'static str {

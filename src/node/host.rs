@@ -19,9 +19,9 @@
 //! - streams' writers are woken once for a batch of inputs, after the lock is free;
 //! - once the node has failed no worker is stepped any more: nothing is acknowledged.
 
+mod surroundings;
 mod turn;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::vec::Drain;
@@ -29,16 +29,14 @@ use std::vec::Drain;
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 
-use self::turn::{State, Turn, Waiter, Wakeups};
+pub use self::surroundings::{Commits, Surroundings};
+use self::turn::{NEVER, Shared, Slot, State, Turn, Waiter};
 pub use super::compat::DataCore;
-use super::ending::Ending;
 use super::hosted::HostedWorker;
 use super::readers::Readers;
 use crate::api::backend::Reply;
 use crate::config::budget::Threads;
-use crate::gossip::{Mailbox, SystemClock};
 use crate::peers::quiet::Quiet;
-use crate::peers::{Peers, Wake};
 use crate::protocol::message::Packet;
 use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::View;
@@ -46,52 +44,14 @@ use crate::protocol::progress::Progresses;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Refusal, RegisterError, RegisterResult, Request};
 use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
-use crate::protocol::step::{
-    Change, Conditions, MergedPage, Reach, ReadFailed, RepairReport, Space, Stats, Ticket, Token,
-};
+use crate::protocol::step::{Conditions, MergedPage, Reach, RepairReport, Stats};
 use crate::protocol::worker::{RegisterStats, WorkerInput};
-use crate::store::{Store, StoreError};
 use crate::sync::lock;
 use crate::telemetry::Traces;
-use crate::types::{CommitNumber, Mono, NodeId, NodeName, Partition, Stamp, TraceContext};
-
-/// What the host needs of the committer.
-pub trait Commits: Send + Sync + 'static {
-    /// Queues changes; never waits. `worker` and `id` name them in the report. They may lie until
-    /// [`Commits::begin`].
-    fn queue(&self, worker: usize, id: u64, changes: Vec<Change>, clock: Stamp);
-
-    /// Sees to it that what is queued is committed, on another thread.
-    fn begin(&self);
-
-    /// The commit number that peers are told: at most the highest that a power cut leaves.
-    fn announced(&self) -> CommitNumber;
-}
-
-/// What the host works with.
-pub struct Surroundings {
-    /// This node.
-    pub me: NodeId,
-    /// The node's clock.
-    pub clock: SystemClock,
-    /// Where reads go.
-    pub store: Arc<dyn Store>,
-    /// Where commits go.
-    pub commits: Arc<dyn Commits>,
-    /// Where messages go.
-    pub peers: Peers,
-    /// Where news for the control core goes.
-    pub control: Mailbox,
-    /// Where scans are carried out.
-    pub runtime: tokio::runtime::Handle,
-    /// How a defect stops the node.
-    pub ending: Ending,
-    /// Where spans go.
-    pub traces: Traces,
-}
+use crate::types::{Mono, NodeId, NodeName, Partition, TraceContext};
 
 /// All workers of a node. Cheap to clone.
-pub struct Host<C>(Arc<Inner<C>>);
+pub struct Host<C>(Arc<Shared<C>>);
 
 impl<C> Clone for Host<C> {
     fn clone(&self) -> Self {
@@ -99,34 +59,6 @@ impl<C> Clone for Host<C> {
     }
 }
 
-struct Inner<C> {
-    around: Surroundings,
-    workers: Box<[Slot<C>]>,
-    /// Known before any worker is told.
-    view: RwLock<Option<Arc<View>>>,
-    /// How far the workers have come in a change of the ring.
-    progress: Mutex<Progresses>,
-    /// When the timers' task will wake, in microseconds; zero while it does.
-    armed: AtomicU64,
-    rearm: Notify,
-    /// Something was queued for commit.
-    queued: Notify,
-    readers: Readers,
-    quiet: Quiet,
-    /// Writes that this node's clients were told are unchecked.
-    unchecked: AtomicU64,
-}
-
-/// One worker.
-struct Slot<C> {
-    state: Mutex<State<C>>,
-    /// Its next timer, in microseconds; the maximum if it has none.
-    next: AtomicU64,
-    /// Answers of the readers. While there are any, a task is about to deliver them.
-    read: Mutex<Vec<WorkerInput>>,
-}
-
-const NEVER: u64 = u64::MAX;
 /// Ops of a batch that a worker begins in one turn: few milliseconds, in which others wait.
 const OPS_A_TURN: usize = 128;
 
@@ -149,7 +81,7 @@ impl<C: HostedWorker> Host<C> {
             read: Mutex::default(),
             state: Mutex::new(State::new(core, traces.clone())),
         };
-        Self(Arc::new(Inner {
+        Self(Arc::new(Shared {
             around,
             workers: cores.into_iter().map(slot).collect(),
             view: RwLock::default(),
@@ -183,7 +115,7 @@ impl<C: HostedWorker> Host<C> {
             let partitions = self.partitions();
             let index = partitions.map_or(0, |q| self.index(op.partition(q)));
             let mut again = false;
-            self.turn(index, |turn| {
+            self.0.turn(index, |turn| {
                 // If there is one now, the key is perhaps another worker's. That happens once.
                 again = partitions.is_none() && self.partitions().is_some();
                 let Some((op, answer)) = request.take_if(|_| !again) else { return };
@@ -265,7 +197,7 @@ impl<C: HostedWorker> Host<C> {
         let mut rest = group.into_iter().peekable();
         while rest.peek().is_some() {
             let some: Vec<_> = rest.by_ref().take(OPS_A_TURN).collect();
-            self.turn(index, |turn| {
+            self.0.turn(index, |turn| {
                 let deadline = turn.now.mono.after_micros(timeout_micros);
                 for (op, answer) in some {
                     let ticket = turn.state.expect(Waiter::Op(answer));
@@ -298,7 +230,7 @@ impl<C: HostedWorker> Host<C> {
         }
         while let Some(&(index, ..)) = unstarted.first() {
             let mut own = unstarted.extract_if(.., |it| it.0 == index);
-            self.turn(index, |turn| {
+            self.0.turn(index, |turn| {
                 let deadline = turn.now.mono.after_micros(timeout_micros);
                 for (_, request, trace, answer) in own.by_ref() {
                     let ticket = turn.state.expect(Waiter::Register(answer));
@@ -335,7 +267,7 @@ impl<C: HostedWorker> Host<C> {
         timeout_micros: u64,
     ) -> Result<(MergedPage, bool), Failure> {
         let (answer, answered) = oneshot::channel();
-        self.turn(self.index(query.partition), |turn| {
+        self.0.turn(self.index(query.partition), |turn| {
             let deadline = turn.now.mono.after_micros(timeout_micros);
             let ticket = turn.state.expect(Waiter::Scan(answer));
             turn.input(WorkerInput::ScanPage { ticket, query, deadline });
@@ -347,7 +279,7 @@ impl<C: HostedWorker> Host<C> {
     pub(super) async fn probe(&self, query: ProbeQuery, timeout_micros: u64) -> Vec<Partition> {
         let start = |index| {
             let (answer, answered) = oneshot::channel();
-            self.turn(index, |turn| {
+            self.0.turn(index, |turn| {
                 let deadline = turn.now.mono.after_micros(timeout_micros);
                 let ticket = turn.state.expect(Waiter::Probe(answer));
                 turn.input(WorkerInput::PrefixProbe { ticket, query: query.clone(), deadline });
@@ -376,7 +308,7 @@ impl<C: HostedWorker> Host<C> {
             let count =
                 rest.as_slice().iter().take_while(|it| self.worker_of(it) == worker).count();
             let mut neighbours = rest.by_ref().take(count);
-            self.turn(index, |turn| neighbours.by_ref().for_each(|packet| turn.message(packet)));
+            self.0.turn(index, |turn| neighbours.by_ref().for_each(|packet| turn.message(packet)));
             // A node that has failed takes none.
             neighbours.for_each(drop);
         }
@@ -386,7 +318,7 @@ impl<C: HostedWorker> Host<C> {
 
     /// Gives one worker these inputs in one turn.
     pub(super) fn feed(&self, worker: usize, inputs: impl IntoIterator<Item = WorkerInput>) {
-        self.turn(worker, |turn| inputs.into_iter().for_each(|input| turn.input(input)));
+        self.0.turn(worker, |turn| inputs.into_iter().for_each(|input| turn.input(input)));
     }
 
     /// Tells every worker what the cluster is now.
@@ -515,7 +447,7 @@ impl<C: HostedWorker> Host<C> {
             let now = clock.mono();
             for index in 0..self.0.workers.len() {
                 if self.0.workers[index].next.load(Ordering::SeqCst) <= now.0 {
-                    self.turn(index, |turn| turn.input(WorkerInput::Tick));
+                    self.0.turn(index, |turn| turn.input(WorkerInput::Tick));
                 }
             }
         }
@@ -541,7 +473,7 @@ impl<C: HostedWorker> Host<C> {
 
     /// A turn of every worker.
     fn each_turn(&self, inputs: impl Fn(&mut Turn<'_, C>)) {
-        (0..self.0.workers.len()).for_each(|index| self.turn(index, &inputs));
+        (0..self.0.workers.len()).for_each(|index| self.0.turn(index, &inputs));
     }
 
     fn partitions(&self) -> Option<u16> {
@@ -555,66 +487,9 @@ impl<C: HostedWorker> Host<C> {
     fn worker_of(&self, packet: &Packet) -> Option<usize> {
         packet.partition().map(|partition| self.index(partition))
     }
-
-    /// Locks a worker for some inputs, and looks after its timer and the streams afterwards. Does
-    /// nothing if the node has failed: whatever `inputs` holds is dropped.
-    fn turn(&self, index: usize, inputs: impl FnOnce(&mut Turn<'_, C>)) {
-        let inner = &*self.0;
-        if inner.around.ending.has_failed() {
-            return;
-        }
-        let slot = &inner.workers[index];
-        let Ok(mut state) = slot.state.lock() else {
-            return inner.around.ending.defect("a worker has panicked");
-        };
-        let mut turn = Turn::new(self, index, &mut state);
-        inputs(&mut turn);
-        let Wakeups { streams, committer, readers } = turn.end();
-        let next = state.next_timer().map_or(NEVER, |next| next.0);
-        slot.next.store(next, Ordering::SeqCst);
-        drop(state);
-        if next < inner.armed.load(Ordering::SeqCst) {
-            inner.rearm.notify_one();
-        }
-        streams.into_iter().for_each(Wake::wake);
-        if committer {
-            inner.queued.notify_one();
-        }
-        if readers {
-            inner.readers.wake();
-        }
-    }
-
-    /// Reads on a reader's thread. The worker is stepped on a request thread, so that readers do not
-    /// compete for its lock.
-    fn read_and_wait(&self, index: usize, token: Token, space: Space, key: &[u8]) {
-        let around = &self.0.around;
-        let Ok(found) = catch_unwind(AssertUnwindSafe(|| around.store.get(space, key))) else {
-            return around.ending.defect("a read of the store has panicked");
-        };
-        let answer = WorkerInput::ReadDone(token, found.map_err(|error| self.read_failed(&error)));
-        let mut answers = lock(&self.0.workers[index].read);
-        answers.push(answer);
-        if answers.len() == 1 {
-            drop(answers);
-            let host = self.clone();
-            around.runtime.spawn(async move {
-                let answers = std::mem::take(&mut *lock(&host.0.workers[index].read));
-                host.turn(index, |turn| answers.into_iter().for_each(|answer| turn.input(answer)));
-            });
-        }
-    }
 }
 
 impl<C> Host<C> {
-    fn read_failed(&self, error: &StoreError) -> ReadFailed {
-        if let Some(others) = self.0.quiet.allow() {
-            let source = std::error::Error::source(error).map(ToString::to_string);
-            tracing::error!(%error, source, others, "cannot read from storage");
-        }
-        ReadFailed
-    }
-
     /// Whether the node has failed and is stopping.
     pub(super) fn has_failed(&self) -> bool {
         self.0.around.ending.has_failed()
@@ -622,9 +497,7 @@ impl<C> Host<C> {
 
     /// A node as people know it.
     pub(super) fn name(&self, id: NodeId) -> String {
-        let view = self.0.view.read().ok();
-        let name = view.as_ref().and_then(|view| view.as_ref()?.name_of(id));
-        name.map_or_else(|| id.to_string(), ToString::to_string)
+        self.0.name(id)
     }
 }
 

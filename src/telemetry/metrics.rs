@@ -20,7 +20,8 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::collector::Collector;
-use super::{points, with_variables};
+use super::points;
+use super::variables::with_variables;
 use crate::metrics::Page;
 
 /// Where and how often a node's metrics are sent.

@@ -11,7 +11,6 @@ mod span_export;
 mod traces;
 mod variables;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,7 +32,7 @@ pub use self::metrics::Metrics;
 use self::span_export::SpanExport;
 use self::traces::TracedNode;
 pub use self::traces::{Caller, OpenSpan, Origin, Traces};
-use self::variables::{Signal, Variables};
+use self::variables::{Signal, Variables, with_variables};
 use crate::config::{Config, Log, LogFormat, Telemetry};
 use crate::security::audit;
 
@@ -193,22 +192,6 @@ where
         }
         LogFormat::Json => base.json().flatten_event(true).boxed(),
     }
-}
-
-/// A node's resource attributes, with those from the environment. The environment can replace
-/// `service.name`, but not the attributes that identify the node.
-fn with_variables(
-    own: &[(&'static str, String)],
-    variables: &BTreeMap<String, String>,
-) -> Vec<(String, String)> {
-    let mut others = variables.clone();
-    let own = own.iter().map(|(name, value)| {
-        let replaced = others.remove(*name).filter(|_| *name == "service.name");
-        ((*name).to_owned(), replaced.unwrap_or_else(|| value.clone()))
-    });
-    let mut all: Vec<_> = own.collect();
-    all.extend(others);
-    all
 }
 
 /// A provider whose spans go to `collector`. All are taken: whoever begins one has decided that it

@@ -241,6 +241,22 @@ fn percent_decoded(text: &str) -> Vec<u8> {
     bytes
 }
 
+/// A node's resource attributes, with those from the environment. The environment can replace
+/// `service.name`, but not the attributes that identify the node.
+pub(super) fn with_variables(
+    own: &[(&'static str, String)],
+    variables: &BTreeMap<String, String>,
+) -> Vec<(String, String)> {
+    let mut others = variables.clone();
+    let own = own.iter().map(|(name, value)| {
+        let replaced = others.remove(*name).filter(|_| *name == "service.name");
+        ((*name).to_owned(), replaced.unwrap_or_else(|| value.clone()))
+    });
+    let mut all: Vec<_> = own.collect();
+    all.extend(others);
+    all
+}
+
 #[cfg(test)]
 mod tests {
     use super::Signal::{Metrics, Traces};

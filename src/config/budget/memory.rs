@@ -1,7 +1,7 @@
 //! The memory budget, and how it is divided.
 
-use crate::config::Storage;
 use crate::config::cgroup::Available;
+use crate::config::sections::Storage;
 
 /// The smallest `memory.budget`.
 pub(in crate::config) const BUDGET_MIN: u64 = 128 << 20;

@@ -10,6 +10,7 @@
 
 mod files;
 pub(crate) mod huge_pages;
+mod machine;
 pub(super) mod memory;
 #[cfg(test)]
 mod tests;
@@ -18,12 +19,13 @@ mod threads;
 use std::num::NonZero;
 
 pub(crate) use self::files::{Files, TooFewFiles};
+use self::machine::Machine;
 pub(super) use self::memory::BUDGET_MIN;
 pub use self::memory::Memory;
 pub(crate) use self::memory::Shares;
 pub(crate) use self::threads::Threads;
-use super::Config;
 use super::cgroup::Available;
+use super::settings::Config;
 
 /// What each part of a node may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,14 +33,6 @@ pub(crate) struct Budget {
     pub(crate) memory: Shares,
     pub(crate) threads: Threads,
     pub(crate) files: Files,
-}
-
-/// What the system gives this process.
-#[derive(Clone, Copy, Debug)]
-struct Machine {
-    memory: Available,
-    cpus: usize,
-    open_files: usize,
 }
 
 impl Budget {

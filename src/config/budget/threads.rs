@@ -9,7 +9,7 @@
 //! | `security`, `parent`, 2 for DNS | Only if they are needed |
 //! | [`Threads::ADMIN`], [`Threads::ADMIN_BLOCKING`] | The admin port |
 
-use super::Machine;
+use super::machine::Machine;
 use super::memory::Shares;
 use crate::types::LANES;
 

@@ -96,7 +96,7 @@ impl Plan {
             threads: threads_of(self.nodes),
             more: format!(
                 "{}[storage]\ndurability = \"{}\"\n{security}",
-                self.redis_settings(index),
+                self.redis.settings(self.first, index),
                 self.durability.as_str()
             ),
             ..alone(index)
@@ -182,6 +182,11 @@ impl Plan {
         let made = std::fs::create_dir_all(&self.dir);
         made.with_context(|| format!("cannot create the directory {}", self.dir.display()))?;
         self.places().iter().try_for_each(Place::write)
+    }
+
+    /// The Redis address of a node, if it has one.
+    pub(crate) fn redis_address(&self, node: u16) -> Option<SocketAddr> {
+        self.redis.address(self.first, node)
     }
 }
 

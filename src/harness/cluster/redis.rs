@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 
 use super::place::PORT_STEP;
-use super::plan::Plan;
 use crate::config::Redis;
 
 /// Where the nodes serve Redis clients.
@@ -17,20 +16,20 @@ pub(crate) enum RedisPorts {
     From(SocketAddr),
 }
 
-impl Plan {
+impl RedisPorts {
     /// The Redis address of a node, or `None` if the port is closed or beyond 65535.
-    pub(crate) fn redis_address(&self, node: u16) -> Option<SocketAddr> {
-        let first = match self.redis {
+    pub(super) fn address(self, first_client: SocketAddr, node: u16) -> Option<SocketAddr> {
+        let first = match self {
             RedisPorts::Closed => return None,
-            RedisPorts::Auto => Redis::auto_address(self.first)?,
+            RedisPorts::Auto => Redis::auto_address(first_client)?,
             RedisPorts::From(first) => first,
         };
         Some(SocketAddr::new(first.ip(), first.port().checked_add(PORT_STEP * node)?))
     }
 
     /// The start of a node's [`Place::more`](super::Place::more).
-    pub(super) fn redis_settings(&self, node: u16) -> String {
-        let value = match (self.redis, self.redis_address(node)) {
+    pub(super) fn settings(self, first_client: SocketAddr, node: u16) -> String {
+        let value = match (self, self.address(first_client, node)) {
             (RedisPorts::Auto, _) => "auto".to_owned(),
             (_, Some(address)) => address.to_string(),
             (_, None) => return String::new(),

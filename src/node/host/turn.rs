@@ -1,29 +1,133 @@
 //! A worker while it is locked: steps it, and carries out its effects.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
-use super::Host;
+use super::surroundings::Surroundings;
 use crate::api::backend::Reply;
 use crate::metrics::Limit;
 use crate::node::events;
 use crate::node::hosted::HostedWorker;
+use crate::node::readers::Readers;
 use crate::node::spans::Spans;
 use crate::peers::Wake;
+use crate::peers::quiet::Quiet;
 use crate::protocol::control::ControlInput;
 use crate::protocol::message::{Body, Header, Packet, PlacementTag};
 use crate::protocol::op::{Failure, Outcome, Reason};
+use crate::protocol::placement::View;
+use crate::protocol::progress::Progresses;
 use crate::protocol::register::{Refusal, RegisterError, RegisterResult};
 use crate::protocol::step::{MergedPage, Page, ReadFailed, Space, Ticket, Token};
 use crate::protocol::worker::{Sender, WorkerEffect, WorkerInput};
 use crate::store::{Store, StoreError};
+use crate::sync::lock;
 use crate::telemetry::Traces;
 use crate::types::{CommitNumber, Mono, NodeId, Now, Partition, TraceContext};
+
+pub(super) const NEVER: u64 = u64::MAX;
+
+/// The workers, and what their turns share.
+pub(super) struct Shared<C> {
+    pub around: Surroundings,
+    pub workers: Box<[Slot<C>]>,
+    /// Known before any worker is told.
+    pub view: RwLock<Option<Arc<View>>>,
+    /// How far the workers have come in a change of the ring.
+    pub progress: Mutex<Progresses>,
+    /// When the timers' task will wake, in microseconds; zero while it does.
+    pub armed: AtomicU64,
+    pub rearm: Notify,
+    /// Something was queued for commit.
+    pub queued: Notify,
+    pub readers: Readers,
+    pub quiet: Quiet,
+    /// Writes that this node's clients were told are unchecked.
+    pub unchecked: AtomicU64,
+}
+
+/// One worker.
+pub(super) struct Slot<C> {
+    pub state: Mutex<State<C>>,
+    /// Its next timer, in microseconds; the maximum if it has none.
+    pub next: AtomicU64,
+    /// Answers of the readers. While there are any, a task is about to deliver them.
+    pub read: Mutex<Vec<WorkerInput>>,
+}
+
+impl<C: HostedWorker> Shared<C> {
+    /// Locks a worker for some inputs, and looks after its timer and the streams afterwards. Does
+    /// nothing if the node has failed: whatever `inputs` holds is dropped.
+    pub fn turn(self: &Arc<Self>, index: usize, inputs: impl FnOnce(&mut Turn<'_, C>)) {
+        if self.around.ending.has_failed() {
+            return;
+        }
+        let slot = &self.workers[index];
+        let Ok(mut state) = slot.state.lock() else {
+            return self.around.ending.defect("a worker has panicked");
+        };
+        let mut turn = Turn::new(self, index, &mut state);
+        inputs(&mut turn);
+        let Wakeups { streams, committer, readers } = turn.end();
+        let next = state.next_timer().map_or(NEVER, |next| next.0);
+        slot.next.store(next, Ordering::SeqCst);
+        drop(state);
+        if next < self.armed.load(Ordering::SeqCst) {
+            self.rearm.notify_one();
+        }
+        streams.into_iter().for_each(Wake::wake);
+        if committer {
+            self.queued.notify_one();
+        }
+        if readers {
+            self.readers.wake();
+        }
+    }
+
+    /// Reads on a reader's thread. The worker is stepped on a request thread, so that readers do not
+    /// compete for its lock.
+    fn read_and_wait(self: &Arc<Self>, index: usize, token: Token, space: Space, key: &[u8]) {
+        let around = &self.around;
+        let Ok(found) = catch_unwind(AssertUnwindSafe(|| around.store.get(space, key))) else {
+            return around.ending.defect("a read of the store has panicked");
+        };
+        let answer = WorkerInput::ReadDone(token, found.map_err(|error| self.read_failed(&error)));
+        let mut answers = lock(&self.workers[index].read);
+        answers.push(answer);
+        if answers.len() == 1 {
+            drop(answers);
+            let host = self.clone();
+            around.runtime.spawn(async move {
+                let answers = std::mem::take(&mut *lock(&host.workers[index].read));
+                host.turn(index, |turn| answers.into_iter().for_each(|answer| turn.input(answer)));
+            });
+        }
+    }
+}
+
+impl<C> Shared<C> {
+    fn read_failed(&self, error: &StoreError) -> ReadFailed {
+        if let Some(others) = self.quiet.allow() {
+            let source = std::error::Error::source(error).map(ToString::to_string);
+            tracing::error!(target: "coterie::node::host", %error, source, others, "cannot read from storage");
+        }
+        ReadFailed
+    }
+
+    /// A node as people know it.
+    pub fn name(&self, id: NodeId) -> String {
+        let view = self.view.read().ok();
+        let name = view.as_ref().and_then(|view| view.as_ref()?.name_of(id));
+        name.map_or_else(|| id.to_string(), ToString::to_string)
+    }
+}
 
 /// One worker and whatever its steps touch.
 pub(super) struct State<C> {
@@ -80,7 +184,7 @@ impl<C: HostedWorker> State<C> {
 
 /// A worker while it is locked.
 pub(super) struct Turn<'a, C> {
-    host: &'a Host<C>,
+    host: &'a Arc<Shared<C>>,
     index: usize,
     pub now: Now,
     synced: CommitNumber,
@@ -90,19 +194,19 @@ pub(super) struct Turn<'a, C> {
 
 /// Whom to wake once the worker's lock is free.
 #[derive(Default)]
-pub(super) struct Wakeups {
+struct Wakeups {
     pub streams: SmallVec<[Wake; 4]>,
     pub committer: bool,
     pub readers: bool,
 }
 
 impl<'a, C: HostedWorker> Turn<'a, C> {
-    pub fn new(host: &'a Host<C>, index: usize, state: &'a mut State<C>) -> Self {
-        let (now, synced) = (host.0.around.clock.now(), host.0.around.commits.announced());
+    fn new(host: &'a Arc<Shared<C>>, index: usize, state: &'a mut State<C>) -> Self {
+        let (now, synced) = (host.around.clock.now(), host.around.commits.announced());
         Self { host, index, now, synced, state, wakeups: Wakeups::default() }
     }
 
-    pub fn end(self) -> Wakeups {
+    fn end(self) -> Wakeups {
         self.wakeups
     }
 
@@ -129,10 +233,10 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
     }
 
     fn carry_out(&mut self, effect: WorkerEffect) {
-        let around = &self.host.0.around;
+        let around = &self.host.around;
         match effect {
             WorkerEffect::UncheckedReply(ticket, receipt) => {
-                self.host.0.unchecked.fetch_add(1, Ordering::Relaxed);
+                self.host.unchecked.fetch_add(1, Ordering::Relaxed);
                 self.reply(ticket, Reply { outcome: Outcome::Written(receipt), unchecked: true });
             }
             WorkerEffect::RegisterReply(ticket, result) => {
@@ -184,7 +288,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
                 around.control.input(ControlInput::Answering(peer, reachable));
             }
             WorkerEffect::Progress(progress) => {
-                if let Ok(mut told) = self.host.0.progress.lock()
+                if let Ok(mut told) = self.host.progress.lock()
                     && let Some(progress) = told.told(self.index, progress)
                 {
                     around.control.input(ControlInput::Progress(progress));
@@ -195,7 +299,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
     }
 
     fn send(&mut self, to: NodeId, trace: Option<TraceContext>, body: Body) {
-        let (around, State { placement, confirmed, .. }) = (&self.host.0.around, &*self.state);
+        let (around, State { placement, confirmed, .. }) = (&self.host.around, &*self.state);
         let (from, placement, confirmed) = (around.me, *placement, *confirmed);
         let header = Header { from, placement, synced: self.synced, confirmed, trace };
         if let Some(wake) = around.peers.send_packet(to, &Packet { header, body }) {
@@ -217,13 +321,12 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
     }
 
     fn read(&mut self, token: Token, space: Space, key: Bytes) {
-        let found = match self.host.0.around.store.try_get(space, &key) {
+        let found = match self.host.around.store.try_get(space, &key) {
             Some(found) => found,
             None => {
                 let (host, index) = (self.host.clone(), self.index);
                 self.wakeups.readers = true;
-                if self.host.0.readers.queue(move || host.read_and_wait(index, token, space, &key))
-                {
+                if self.host.readers.queue(move || host.read_and_wait(index, token, space, &key)) {
                     return;
                 }
                 Err(StoreError::Read("too many reads are waiting for the disk".into()))
@@ -240,8 +343,8 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         read: impl FnOnce(&dyn Store) -> Result<Page, StoreError> + Send + 'static,
     ) {
         let (host, index) = (self.host.clone(), self.index);
-        self.host.0.around.runtime.spawn_blocking(move || {
-            let page = read(&*host.0.around.store);
+        self.host.around.runtime.spawn_blocking(move || {
+            let page = read(&*host.around.store);
             let page: Result<Page, ReadFailed> = page.map_err(|error| host.read_failed(&error));
             host.turn(index, |turn| turn.input(WorkerInput::Scanned(token, page)));
         });

@@ -13,36 +13,17 @@ mod scenarios;
 mod schedules;
 #[cfg(test)]
 mod script;
+mod summary;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Mutex;
 
-use serde::Serialize;
-
+use self::summary::RegisterRuns;
 use super::model::trace::TraceMode;
 use super::report::summary::FAILURES_MAX;
 use crate::sync::lock;
-
-/// The result of any number of runs.
-#[derive(Debug, Default, Serialize)]
-pub(crate) struct RegisterRuns {
-    pub(crate) seeds: u64,
-    /// One for each register of each run.
-    pub(crate) histories: u64,
-    pub(crate) undecided: u64,
-    pub(crate) answered: u64,
-    pub(crate) not_started: u64,
-    pub(crate) unknown: u64,
-    /// How often each kind of fault took effect.
-    pub(crate) faults: BTreeMap<&'static str, u64>,
-    /// By seed, the first violation.
-    pub(crate) failures: BTreeMap<u64, String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) trace: Vec<String>,
-}
 
 /// Runs the seeds on several threads. `progress` gets the number of finished runs.
 pub(crate) fn check_registers(
@@ -69,20 +50,4 @@ pub(crate) fn check_registers(
         }
     });
     std::mem::take(&mut lock(&shared).1)
-}
-
-impl RegisterRuns {
-    fn add(&mut self, other: Self) {
-        self.seeds += other.seeds;
-        self.histories += other.histories;
-        self.undecided += other.undecided;
-        self.answered += other.answered;
-        self.not_started += other.not_started;
-        self.unknown += other.unknown;
-        for (kind, count) in other.faults {
-            *self.faults.entry(kind).or_default() += count;
-        }
-        self.failures.extend(other.failures);
-        self.trace.extend(other.trace);
-    }
 }

@@ -5,8 +5,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rand::RngExt;
 
-use super::RegisterRuns;
 use super::clients::Clients;
+use super::summary::RegisterRuns;
 use crate::protocol::register::{Operation, RegisterDefect, RegisterError, RegisterKey, Request};
 use crate::sim::checks::registers::Guarantees;
 use crate::sim::faults::inject::Fault;

@@ -1,3 +1,5 @@
+use std::collections::BTreeMap;
+
 use super::run::run;
 use super::*;
 use crate::protocol::register::RegisterDefect;

@@ -18,6 +18,8 @@ mod proposer;
 mod reads;
 mod round;
 mod router;
+mod shared;
+mod stats;
 mod takeover;
 mod term;
 
@@ -26,6 +28,7 @@ use std::sync::Arc;
 use self::acceptor::Acceptor;
 use self::proposer::Proposer;
 use self::router::Router;
+pub use self::stats::RegisterStats;
 use super::continuation::{Asked, Incoming, RegisterTimer, Waiter};
 use super::services::{Context, RecordId, Sender};
 use crate::protocol::message::{
@@ -42,17 +45,6 @@ pub struct Registers {
     router: Router,
     proposer: Proposer,
     acceptor: Acceptor,
-}
-
-/// Counters since the start, and current gauges.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RegisterStats {
-    pub takeovers: u64,
-    pub batches: u64,
-    pub unknown_outcomes: u64,
-    /// Partitions of which this node is the proposer.
-    pub proposing: u64,
-    pub watches: u64,
 }
 
 impl Registers {
@@ -257,20 +249,6 @@ impl Registers {
     fn settle(&mut self, cx: &mut Context) {
         while let Some(done) = self.proposer.next_done() {
             self.router.on_done(done, &mut self.proposer, cx);
-        }
-    }
-}
-
-impl std::ops::Add for RegisterStats {
-    type Output = Self;
-
-    fn add(self, other: Self) -> Self {
-        Self {
-            takeovers: self.takeovers + other.takeovers,
-            batches: self.batches + other.batches,
-            unknown_outcomes: self.unknown_outcomes + other.unknown_outcomes,
-            proposing: self.proposing + other.proposing,
-            watches: self.watches + other.watches,
         }
     }
 }

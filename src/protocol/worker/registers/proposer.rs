@@ -10,12 +10,13 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
-use super::RegisterStats;
 use super::batch::Queued;
 use super::disks::Disks;
 use super::round::is_quorum;
+use super::shared::{Results, Shared};
+use super::stats::RegisterStats;
 use super::takeover::{Progress, Takeover, rank};
-use super::term::{Lost, Results, Shared, Term};
+use super::term::{Lost, Term};
 use crate::protocol::message::{CallId, Disk, Vote};
 use crate::protocol::placement::Version;
 use crate::protocol::register::{

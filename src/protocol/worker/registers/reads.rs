@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 
 use super::batch::{Queued, has_expired, time};
 use super::round::{Round, Tally};
-use super::term::{Results, Shared};
+use super::shared::{Results, Shared};
 use crate::protocol::message::{CallId, Question};
 use crate::protocol::register::{
     Ballot, Interpreter, Refusal, RegisterDefect, RegisterError, RegisterKey, RegisterResult,

@@ -5,20 +5,19 @@
 //! - A batch is never abandoned within its ballot. The proposer's own record of the current ballot has
 //!   therefore been accepted by a quorum whenever the next batch reads it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
-use super::batch::{Batch, Proposing, Queued, Requests, Stamps};
+use super::batch::{Batch, Queued, Requests, Stamps};
 use super::contact::Contact;
-use super::disks::Disks;
 use super::reads::{Check, read_cached};
 use super::round::{Round, Tally};
+use super::shared::{Results, Shared};
 use crate::protocol::message::{CallId, Question, Vote};
 use crate::protocol::register::{
-    Answer, Ballot, Interpreter, Operation, Refusal, RegisterDefect, RegisterError, RegisterKey,
-    RegisterResult, Status,
+    Answer, Ballot, Operation, Refusal, RegisterDefect, RegisterError, RegisterKey, Status,
 };
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, RegisterTimer, Timer};
@@ -27,9 +26,6 @@ use crate::types::{NodeId, RoundNumber};
 
 /// A term yields after this many stamps. Its running batches cannot use up the rest.
 const STAMPS_MAX: u32 = 1 << 31;
-
-/// The results that the router has yet to take.
-pub type Results = VecDeque<(OpId, RegisterResult)>;
 
 #[derive(Debug)]
 pub struct Term {
@@ -55,22 +51,8 @@ struct KeyQueue {
     parked: BTreeMap<OpId, (Queued, TimerKey)>,
 }
 
-/// What a term borrows from the proposer.
-pub struct Shared<'a> {
-    pub disks: &'a mut Disks,
-    pub results: &'a mut Results,
-    pub batches: &'a mut u64,
-    pub interpreter: Interpreter,
-}
-
 /// A round was lost, so the term must end.
 pub struct Lost;
-
-impl Shared<'_> {
-    fn proposing<'a>(&'a self, stamps: &'a mut Stamps, is_in_doubt: bool) -> Proposing<'a> {
-        Proposing { stamps, disks: self.disks, interpreter: self.interpreter, is_in_doubt }
-    }
-}
 
 impl Term {
     pub fn new(route: Arc<Route>) -> Self {

@@ -1,0 +1,25 @@
+//! The proposer's state that all of its terms use.
+
+use std::collections::VecDeque;
+
+use super::batch::{Proposing, Stamps};
+use super::disks::Disks;
+use crate::protocol::register::{Interpreter, RegisterResult};
+use crate::protocol::worker::continuation::OpId;
+
+/// The results that the router has yet to take.
+pub type Results = VecDeque<(OpId, RegisterResult)>;
+
+/// What a term borrows from the proposer.
+pub struct Shared<'a> {
+    pub disks: &'a mut Disks,
+    pub results: &'a mut Results,
+    pub batches: &'a mut u64,
+    pub interpreter: Interpreter,
+}
+
+impl Shared<'_> {
+    pub fn proposing<'a>(&'a self, stamps: &'a mut Stamps, is_in_doubt: bool) -> Proposing<'a> {
+        Proposing { stamps, disks: self.disks, interpreter: self.interpreter, is_in_doubt }
+    }
+}

@@ -1,0 +1,26 @@
+//! What a worker reports about registers.
+
+/// Counters since the start, and current gauges.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RegisterStats {
+    pub takeovers: u64,
+    pub batches: u64,
+    pub unknown_outcomes: u64,
+    /// Partitions of which this node is the proposer.
+    pub proposing: u64,
+    pub watches: u64,
+}
+
+impl std::ops::Add for RegisterStats {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            takeovers: self.takeovers + other.takeovers,
+            batches: self.batches + other.batches,
+            unknown_outcomes: self.unknown_outcomes + other.unknown_outcomes,
+            proposing: self.proposing + other.proposing,
+            watches: self.watches + other.watches,
+        }
+    }
+}
