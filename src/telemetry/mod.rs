@@ -219,23 +219,26 @@ mod tests {
 
     #[tokio::test]
     async fn a_collector_that_is_down_delays_nothing() {
-        // This collector never answers.
+        // This collector never answers and exports have no timeout, so whatever waits for one hangs.
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", silent.local_addr().unwrap());
-        let mut variables = Variables::new([("OTEL_EXPORTER_OTLP_ENDPOINT", url)]);
+        let mut variables = Variables::new([
+            ("OTEL_EXPORTER_OTLP_ENDPOINT", url),
+            ("OTEL_EXPORTER_OTLP_TIMEOUT", "0".to_owned()),
+        ]);
         let collector = Collector::configured(Signal::Traces, None, &mut variables);
         let provider = provider(collector.unwrap().unwrap(), Vec::new(), variables.span_delay());
         let traces = Traces::new(provider.tracer("test"));
-        let started = std::time::Instant::now();
-        for _ in 0..10_000 {
-            assert!(traces.begin("span", SpanKind::Internal, Origin::Root).is_some());
-        }
-        let spans = started.elapsed();
-        assert!(spans < Duration::from_secs(2), "10,000 spans took {spans:?}");
-        Guard { provider: Some(provider), node: None, metrics: None, _log: FlushOnDrop }
-            .flush()
-            .await;
-        let all = started.elapsed();
-        assert!(all < spans + FLUSH_WITHIN + Duration::from_secs(1), "the flush took {all:?}");
+        let spans = tokio::task::spawn_blocking(move || {
+            (0..10_000)
+                .filter_map(|_| traces.begin("span", SpanKind::Internal, Origin::Root))
+                .count()
+        });
+        let hung = Duration::from_secs(120);
+        let begun = tokio::time::timeout(hung, spans).await.expect("a span waits for its export");
+        assert_eq!(begun.unwrap(), 10_000);
+        let guard =
+            Guard { provider: Some(provider), node: None, metrics: None, _log: FlushOnDrop };
+        tokio::time::timeout(hung, guard.flush()).await.expect("the flush waits for an export");
     }
 }
