@@ -11,7 +11,8 @@ use super::certificate::normal_serial;
 use super::error::{Error, Result};
 use super::files;
 use super::revoked::{Issuer, Revoked};
-use super::token::{Hash, TOKEN_PREFIX, sha256};
+use super::secrets::TOKEN_PREFIX;
+use super::token::{Hash, sha256};
 use crate::text::hex;
 
 const HASH_PREFIX: &str = "sha256:";

@@ -5,33 +5,16 @@
 
 use std::cell::RefCell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::{CertificateError, ExtendedKeyPurpose, OtherError};
+use rustls::{CertificateError, OtherError};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
 use super::certificate::Certificate;
 use super::error::date;
-use super::pem::{Roots, algorithms};
+use super::pem::{Root, Roots, algorithms};
+use super::usage::{Usage, Verified, convert};
 use super::version1;
-
-pub(super) type Verified<T> = Result<T, rustls::Error>;
-
-/// What a certificate is presented as.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Usage {
-    Client,
-    Server,
-}
-
-/// A CA of the bundle.
-#[derive(Debug)]
-pub(super) struct Root {
-    pub(super) der: CertificateDer<'static>,
-    pub(super) certificate: Certificate,
-    is_used: AtomicBool,
-}
 
 /// A verified chain.
 #[derive(Clone, Debug)]
@@ -47,21 +30,6 @@ pub(super) struct Chain {
 struct CaExpired {
     name: String,
     not_after: u64,
-}
-
-impl Root {
-    pub(super) fn new(der: CertificateDer<'static>, certificate: Certificate) -> Arc<Self> {
-        Arc::new(Self { der, certificate, is_used: AtomicBool::new(false) })
-    }
-
-    /// Records that a certificate of this CA was accepted.
-    pub(super) fn mark_used(&self) {
-        self.is_used.store(true, Ordering::Relaxed);
-    }
-
-    pub(super) fn is_used(&self) -> bool {
-        self.is_used.load(Ordering::Relaxed)
-    }
 }
 
 impl Chain {
@@ -167,40 +135,4 @@ fn blame_ca(
 fn ca_expired(ca: &Certificate) -> rustls::Error {
     let error = CaExpired { name: ca.name().to_owned(), not_after: ca.not_after };
     CertificateError::Other(OtherError(Arc::new(error))).into()
-}
-
-/// The error that rustls reports for the same cause. Its own conversion is private.
-pub(super) fn convert(error: webpki::Error, usage: Usage) -> rustls::Error {
-    use webpki::Error as E;
-    match error {
-        E::BadDer | E::BadDerTime | E::TrailingData(_) => CertificateError::BadEncoding,
-        E::CertNotValidYet { time, not_before } => {
-            CertificateError::NotValidYetContext { time, not_before }
-        }
-        E::CertExpired { time, not_after } => CertificateError::ExpiredContext { time, not_after },
-        E::InvalidCertValidity => CertificateError::Expired,
-        E::UnknownIssuer => CertificateError::UnknownIssuer,
-        E::InvalidSignatureForPublicKey => CertificateError::BadSignature,
-        E::UnsupportedSignatureAlgorithmContext(it) => {
-            CertificateError::UnsupportedSignatureAlgorithmContext {
-                signature_algorithm_id: it.signature_algorithm_id,
-                supported_algorithms: it.supported_algorithms,
-            }
-        }
-        E::UnsupportedSignatureAlgorithmForPublicKeyContext(it) => {
-            CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext {
-                signature_algorithm_id: it.signature_algorithm_id,
-                public_key_algorithm_id: it.public_key_algorithm_id,
-            }
-        }
-        E::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurposeContext {
-            required: match usage {
-                Usage::Client => ExtendedKeyPurpose::ClientAuth,
-                Usage::Server => ExtendedKeyPurpose::ServerAuth,
-            },
-            presented: Vec::new(),
-        },
-        other => CertificateError::Other(OtherError(Arc::new(other))),
-    }
-    .into()
 }

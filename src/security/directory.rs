@@ -21,13 +21,14 @@ use serde::Serialize;
 use super::access::{Access, AccessFile, User, hash_text};
 use super::authority::{Authority, CA_NAME_PREFIX, CertificateOptions, Request};
 use super::certificate::{Certificate, normal_serial};
-use super::chain::{Chain, Usage, is_ca_expiry};
+use super::chain::{Chain, is_ca_expiry};
 use super::error::{Error, Result, date};
 use super::files::{self, Batch, failed};
 use super::keyring::{Keyring, generate_key, key_in};
 use super::pem::{Roots, certificates, leaf, leaf_first};
 use super::settings::{ACCESS_FILE, CA_FILE, KEYRING_FILE, SHARED_STEM};
 use super::token::Token;
+use super::usage::Usage;
 use crate::types::NodeName;
 
 /// In place of a node's name: one certificate for all nodes.

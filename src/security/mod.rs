@@ -23,6 +23,7 @@ mod sections;
 mod settings;
 mod stream;
 mod token;
+mod usage;
 mod verify;
 mod version1;
 
@@ -60,11 +61,12 @@ mod trust_tests;
 pub(crate) use self::error::{Error, describe, describe_io, is_not_tls, tls_error};
 #[cfg(feature = "server")]
 pub use self::handle::Security;
-pub(crate) use self::pem::{Identity, Roots, client_config};
+pub(crate) use self::pem::{Identity, Roots};
 pub use self::settings::{Mode, SecuritySettings};
 pub(crate) use self::settings::{NODE_DOMAIN, node_server_name};
 pub(crate) use self::stream::{Stream, connect, is_tls};
 pub(crate) use self::token::Token;
+pub(crate) use self::verify::client_config;
 #[cfg(feature = "server")]
 pub(crate) use self::{
     access::Principal,

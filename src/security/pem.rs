@@ -1,6 +1,7 @@
 //! CA bundles, certificate chains and private keys from PEM text.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
@@ -9,11 +10,9 @@ use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 
 use super::certificate::Certificate;
-use super::chain::Root;
 use super::error::{Error, Result, date};
 use super::files;
 use super::sections::Sections;
-use super::verify::NamedServer;
 
 /// Passed explicitly, so that a program that embeds a node or a client may install another default.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, but builds with gcc alone")]
@@ -26,6 +25,14 @@ pub(crate) struct Roots {
     pub(super) store: Arc<RootCertStore>,
     /// In the order of `store`.
     pub(super) cas: Vec<Arc<Root>>,
+}
+
+/// A CA of the bundle.
+#[derive(Debug)]
+pub(super) struct Root {
+    pub(super) der: CertificateDer<'static>,
+    pub(super) certificate: Certificate,
+    is_used: AtomicBool,
 }
 
 /// A certificate chain, and the private key of its first certificate.
@@ -83,6 +90,21 @@ impl Roots {
     }
 }
 
+impl Root {
+    fn new(der: CertificateDer<'static>, certificate: Certificate) -> Arc<Self> {
+        Arc::new(Self { der, certificate, is_used: AtomicBool::new(false) })
+    }
+
+    /// Records that a certificate of this CA was accepted.
+    pub(super) fn mark_used(&self) {
+        self.is_used.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::Relaxed)
+    }
+}
+
 impl Identity {
     pub(crate) fn from_pem(certificate: &[u8], key: &[u8]) -> Result<Self> {
         Self::new(certificates(certificate)?, private_key(key)?)
@@ -126,23 +148,6 @@ impl Identity {
         }
         Err(Error::new("the private key does not match the certificate"))
     }
-}
-
-/// A configuration that verifies the server's name in the usual way.
-pub(crate) fn client_config(
-    roots: &Roots,
-    identity: Option<&Identity>,
-    alpn: &[&[u8]],
-) -> Arc<ClientConfig> {
-    let builder = client_builder()
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(NamedServer(roots.clone())));
-    let mut config = match identity {
-        Some(identity) => builder.with_client_cert_resolver(identity.resolver()),
-        None => builder.with_no_client_auth(),
-    };
-    config.alpn_protocols = alpn.iter().map(|protocol| protocol.to_vec()).collect();
-    Arc::new(config)
 }
 
 pub(super) fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {

@@ -6,8 +6,8 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use super::token::TOKEN_PREFIX;
-
+/// Lets secret scanners and people recognise a generated token.
+pub(super) const TOKEN_PREFIX: &str = "cot_";
 /// What is shown in place of a secret.
 pub(crate) const REDACTED: &str = "<redacted>";
 /// A generated token has 64 digits. Fewer than this are a name, such as `cot_1`.

@@ -8,10 +8,9 @@ use ring::rand::SystemRandom;
 
 use super::error::{Error, Result};
 use super::files;
+use super::secrets::TOKEN_PREFIX;
 use crate::text::hex;
 
-/// Lets secret scanners and people recognise a generated token.
-pub(super) const TOKEN_PREFIX: &str = "cot_";
 /// A token must fit in the request headers.
 const TOKEN_BYTES_MAX: usize = 4096;
 

@@ -11,15 +11,17 @@ use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, Uni
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, OtherError,
+    SignatureScheme,
 };
 
 use super::certificate::Certificate;
-use super::chain::{Chain, Usage, Verified};
+use super::chain::Chain;
 use super::error::{Error, Result};
-use super::pem::{Roots, algorithms};
+use super::pem::{Identity, Roots, algorithms, client_builder};
 use super::revoked::Revoked;
 use super::settings::node_server_name;
+use super::usage::{Usage, Verified};
 use super::version1;
 
 /// The rules for certificates. As a verifier of handshakes, it accepts only nodes.
@@ -40,6 +42,23 @@ pub(super) struct NamedServer(pub(super) Roots);
 /// and gives the client a readable error where most clients would hide a TLS alert.
 #[derive(Debug)]
 pub(super) struct KeyPossession;
+
+/// A configuration that verifies the server's name in the usual way.
+pub(crate) fn client_config(
+    roots: &Roots,
+    identity: Option<&Identity>,
+    alpn: &[&[u8]],
+) -> Arc<ClientConfig> {
+    let builder = client_builder()
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(NamedServer(roots.clone())));
+    let mut config = match identity {
+        Some(identity) => builder.with_client_cert_resolver(identity.resolver()),
+        None => builder.with_no_client_auth(),
+    };
+    config.alpn_protocols = alpn.iter().map(|protocol| protocol.to_vec()).collect();
+    Arc::new(config)
+}
 
 impl Trust {
     pub(super) fn new(roots: Roots, domain: &str, revoked: Revoked) -> Self {

@@ -9,9 +9,9 @@ use webpki::RawPublicKeyEntity;
 use x509_parser::asn1_rs::{Any, FromDer as _};
 
 use super::certificate::x509;
-use super::chain::{Root, Usage, Verified, convert};
 use super::error::Error;
-use super::pem::{Roots, algorithms};
+use super::pem::{Root, Roots, algorithms};
+use super::usage::{Usage, Verified, convert};
 
 /// The CAs of the bundle that have signed `leaf` directly and have no name constraints.
 pub(super) fn signers(

@@ -38,14 +38,13 @@ use super::engine::{
     scan_each,
 };
 use super::folder::sync_folder_of;
+use super::layout::{KEYSPACES, index};
 use super::lookup::Reach;
 use super::reclaim::Reclaimer;
 use super::trees::{ABSENT, Trees};
 use super::{admission, layout, space};
 
-/// The name of each space's keyspace.
-pub(super) const KEYSPACES: [&str; 3] = ["records", "hints", "meta"];
-/// Where the engine keeps them.
+/// Where the engine keeps its keyspaces.
 const KEYSPACES_FOLDER: &str = "keyspaces";
 /// Bytes of journals before the slowest keyspace is made to let go of the oldest one. This is
 /// what a start has to replay: well under a second.
@@ -438,14 +437,6 @@ fn last_of_each(changes: &[Change]) -> Vec<&Change> {
         backwards.filter(|change| seen.insert((index(change.space), &change.key))).collect();
     last.reverse();
     last
-}
-
-pub(super) fn index(space: Space) -> usize {
-    match space {
-        Space::Records => 0,
-        Space::Hints => 1,
-        Space::Meta => 2,
-    }
 }
 
 pub(super) fn to_bytes(slice: Slice) -> Bytes {

@@ -240,7 +240,7 @@ fn create_old(directory: &Path) -> Model {
             .compaction_strategy(Arc::new(Leveled::default().with_table_target_size(16 << 20)))
             .manual_journal_persist(true)
     };
-    let keyspaces = super::fjall::KEYSPACES.map(|name| database.keyspace(name, options).unwrap());
+    let keyspaces = super::layout::KEYSPACES.map(|name| database.keyspace(name, options).unwrap());
     assert!(!layout::is_current(&keyspaces));
     let records = &keyspaces[0];
     let mut model = Model::new();

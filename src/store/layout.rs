@@ -17,7 +17,6 @@ use lsm_tree::coding::Encode as _;
 use lsm_tree::{AbstractTree as _, Config, Guard as _, SeqNo, SequenceNumberCounter};
 
 use super::engine::Space;
-use super::fjall::{KEYSPACES, index};
 
 /// With these options the engine never merges tables by itself: no level reaches its size, and the
 /// store stops flushing before level 0 has so many tables. At 30 the engine would block commits, so
@@ -32,6 +31,17 @@ const SMALL_TABLE_BYTES: u64 = 8 << 20;
 
 /// In the order of the store's keyspaces.
 pub(super) const SPACES: [Space; 3] = [Space::Records, Space::Hints, Space::Meta];
+/// The name of each space's keyspace.
+pub(super) const KEYSPACES: [&str; 3] = ["records", "hints", "meta"];
+
+/// The position of a space in [`SPACES`] and [`KEYSPACES`].
+pub(super) fn index(space: Space) -> usize {
+    match space {
+        Space::Records => 0,
+        Space::Hints => 1,
+        Space::Meta => 2,
+    }
+}
 
 /// The options of a new keyspace.
 ///

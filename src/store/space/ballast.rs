@@ -6,7 +6,7 @@ use std::path::Path;
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::free_bytes;
+use super::free::free_bytes;
 
 /// In the engine's directory. The file's contents mean nothing, and it may be missing.
 const NAME: &str = "ballast";

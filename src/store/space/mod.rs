@@ -8,6 +8,7 @@
 //! before the write that needs it, because whatever filled the disk may still be writing.
 
 mod ballast;
+mod free;
 mod reserve;
 
 use std::ops::RangeInclusive;
@@ -18,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use self::ballast::Ballast;
 pub(super) use self::ballast::release_for_startup;
+pub(super) use self::free::free_bytes;
 pub(super) use self::reserve::{Reserve, Usage};
 use super::engine::{Change, Space, StoreError};
 use crate::protocol::record::{Record, Sealed};
@@ -303,16 +305,6 @@ impl Drop for Claim<'_> {
 /// About as many bytes as a change takes in a batch.
 pub(super) fn change_bytes(change: &Change) -> usize {
     CHANGE_BYTES + change.key.len() + change.value.as_ref().map_or(0, bytes::Bytes::len)
-}
-
-/// Free bytes on the file system of a directory, if it reports them.
-pub(super) fn free_bytes(directory: &Path) -> Option<u64> {
-    #[cfg(test)]
-    if let Some(free) = super::testing::free_bytes(directory) {
-        return Some(free);
-    }
-    let found = rustix::fs::statvfs(directory).ok().filter(|found| found.f_blocks > 0)?;
-    Some(found.f_bavail.saturating_mul(found.f_frsize))
 }
 
 /// Enough to flush the memtables, accept some deletes and reclaim their garbage.
