@@ -114,6 +114,17 @@ pub(super) fn decode_output(output: Bytes) -> Option<Vec<Result<Replies, Error>>
     Some(all)
 }
 
+/// Whether a script in the block with this result has run out of time.
+pub(super) fn has_timed_out(result: &Result<Replies, Error>) -> bool {
+    match result {
+        Ok(replies) => {
+            let mut errors = replies.iter().flatten().filter_map(|reply| reply.strip_prefix(b"-"));
+            errors.any(|line| script::is_stopped(line.trim_ascii_end()))
+        }
+        Err(error) => script::is_stopped(error.0.as_bytes()),
+    }
+}
+
 fn interpret(code: Bytes, state: &State, time: Time) -> Result<(Step, Bytes), DecodeError> {
     let mut code = Reader::new(code);
     let value_bytes =

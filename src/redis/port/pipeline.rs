@@ -15,7 +15,6 @@ use crate::protocol::register::{Operation, Program, RegisterKey, Value, Write};
 use crate::redis::commands::strings::as_blind_write;
 use crate::redis::program::{self, Block, Limits};
 use crate::redis::reply::{Error, OK, Reply, is};
-use crate::redis::script::STOPPED;
 use crate::redis::table::{Command, Run};
 
 /// Further commands stay in the socket while so many, or so many bytes of them, wait.
@@ -201,14 +200,9 @@ impl Pipeline {
                 for (&(plan, task), result) in request.tasks.iter().zip(all) {
                     let (queued, replies) =
                         (&mut self.queue[plan], result.iter().flatten().flatten());
-                    queued.reply_bytes += replies.clone().map(Bytes::len).sum::<usize>();
+                    queued.reply_bytes += replies.map(Bytes::len).sum::<usize>();
                     // Each such script blocks a worker for all its time.
-                    let is_stopped = |text: &[u8]| text.starts_with(STOPPED.as_bytes());
-                    if replies
-                        .into_iter()
-                        .any(|reply| is_stopped(reply.strip_prefix(b"-").unwrap_or_default()))
-                        || result.as_ref().is_err_and(|error| is_stopped(error.0.as_bytes()))
-                    {
+                    if program::has_timed_out(&result) {
                         self.width = 1;
                     }
                     queued.plan.tasks[task].result = Some(result.map_err(Failure::from));

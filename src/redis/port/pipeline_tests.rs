@@ -95,7 +95,8 @@ fn a_node_that_is_cut_off_fails_a_long_pipeline_after_one_round() {
 fn scripts_run_one_at_a_time_after_one_was_stopped() {
     let commands: Vec<String> = (0..9).map(|key| format!("EVAL loop 1 {key}")).collect();
     let mut it = pipeline(false, &commands.iter().map(String::as_str).collect::<Vec<_>>());
-    let stopped = |count| (0..count).map(|_| output(&[&format!("-{STOPPED}")])).collect();
+    let reply = format!("-{}", crate::redis::script::stopped(LIMITS.script_time).0);
+    let stopped = |count| (0..count).map(|_| output(&[&reply])).collect();
     round(&mut it, &[1; WIDTH_FIRST], stopped(WIDTH_FIRST));
     round(&mut it, &[1], stopped(1));
     round(&mut it, &[1], vec![output(&[":1"])]);

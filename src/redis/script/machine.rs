@@ -9,6 +9,7 @@ use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Valu
 use rustix::time::{ClockId, clock_gettime};
 
 use super::convert::{error_text, to_argument, to_lua, to_reply};
+use super::timeout::stopped;
 use crate::redis::commands::Entry;
 use crate::redis::reply::{Error, Outcome, Reply};
 use crate::redis::table::{Command, Run, script_keys};
@@ -22,9 +23,8 @@ const MEMORY_BYTES_MAX: usize = 64 << 20;
 const KEPT_BYTES_MAX: usize = 8 << 20;
 /// Makes the arguments local variables. It is on the first line, so line numbers stay right.
 const PROLOGUE: &[u8] = b"local KEYS, ARGV = ...; ";
-
-/// The start of the error for a script that has run out of time.
-pub(in crate::redis) const STOPPED: &str = "ERR the script was stopped";
+/// The value that Luau raises when an allocation fails. `xpcall` returns no status code.
+const OUT_OF_MEMORY: &str = "not enough memory";
 
 pub(super) struct Call {
     pub(super) entry: Entry,
@@ -37,7 +37,9 @@ pub(super) struct Call {
 pub(super) struct Machine {
     lua: Lua,
     globals: Table,
-    pcall: Function,
+    xpcall: Function,
+    on_error: Function,
+    run_state: Table,
     compiled: HashMap<Vec<u8>, Function>,
     source_bytes: usize,
 }
@@ -66,13 +68,11 @@ pub(in crate::redis) fn sha1_hex(source: &[u8]) -> String {
     hex(ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, source).as_ref())
 }
 
-pub(in crate::redis) fn stopped(after: Duration) -> Error {
-    format!("{STOPPED} after {after:?} (see redis.script_time); nothing was changed").into()
-}
-
 impl Machine {
     pub(super) fn new() -> mlua::Result<Self> {
-        let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
+        // Scripts see only the globals that the sandbox returns, and `debug` is not among them.
+        let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::DEBUG;
+        let lua = Lua::new_with(libraries, LuaOptions::new())?;
         // The optimizer would evaluate built-in functions, outside the limits and the sandbox.
         lua.set_compiler(Compiler::new().set_optimization_level(0));
         let command = lua.create_function(|lua, args: MultiValue| {
@@ -83,8 +83,10 @@ impl Machine {
             to_lua(lua, reply)
         })?;
         let sha1hex = lua.create_function(|_, text: LuaString| Ok(sha1_hex(&text.as_bytes())))?;
-        let globals =
-            lua.load(include_str!("sandbox.lua")).set_name("@redis").call((command, sha1hex))?;
+        let (globals, on_error, run_state) = lua
+            .load(include_str!("sandbox.lua"))
+            .set_name("@redis")
+            .call((command, sha1hex, OUT_OF_MEMORY))?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
         lua.set_interrupt(|lua| {
             let has_run_out = lua.app_data_mut::<Running>().is_some_and(|mut it| it.timer.check());
@@ -94,8 +96,16 @@ impl Machine {
                 Ok(VmState::Continue)
             }
         });
-        let pcall = lua.globals().get("pcall")?;
-        Ok(Self { lua, globals, pcall, compiled: HashMap::new(), source_bytes: 0 })
+        let xpcall = lua.globals().get("xpcall")?;
+        Ok(Self {
+            lua,
+            globals,
+            xpcall,
+            on_error,
+            run_state,
+            compiled: HashMap::new(),
+            source_bytes: 0,
+        })
     }
 
     /// Whether it is worth keeping for the next script.
@@ -138,8 +148,10 @@ impl Machine {
             room: call.room,
             timer: Timer::start(call.time),
         });
-        let result =
-            lists.and_then(|(keys, arguments)| self.pcall.call((function, keys, arguments)));
+        let result = lists.and_then(|(keys, arguments)| {
+            self.run_state.raw_set("has_caught", false)?;
+            self.xpcall.call((function, &self.on_error, keys, arguments))
+        });
         let running: Running = self.lua.remove_app_data().expect("it was set above");
         if running.timer.has_run_out {
             return Err(stopped(call.time));
@@ -215,8 +227,10 @@ fn declares_no_writes(source: &[u8]) -> bool {
 
 fn is_out_of_memory(raised: &Value) -> bool {
     match raised {
-        Value::String(text) => *text == "not enough memory",
-        Value::Error(error) => error.chain().any(|it| it.to_string().contains("not enough memory")),
+        Value::String(text) => *text == OUT_OF_MEMORY,
+        Value::Error(error) => {
+            error.chain().any(|it| matches!(it.downcast_ref(), Some(mlua::Error::MemoryError(_))))
+        }
         _ => false,
     }
 }

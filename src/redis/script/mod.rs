@@ -6,14 +6,18 @@
 mod convert;
 mod machine;
 mod runner;
+#[cfg(test)]
+mod tests;
+mod timeout;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use self::machine::Call;
-pub(super) use self::machine::{STOPPED, sha1_hex, stopped};
+pub(super) use self::machine::sha1_hex;
 use self::runner::{WAIT_MAX, with_machine};
+pub(super) use self::timeout::{is_stopped, stopped};
 use super::commands::Entry;
 use super::reply::{Error, Outcome};
 

@@ -1,6 +1,6 @@
 -- Builds the globals that scripts see: those of Lua 5.1 that Redis offers, and `redis`.
 -- Nothing in them can be changed, so one script leaves nothing behind for the next.
-local command, sha1hex = ...
+local command, sha1hex, OUT_OF_MEMORY = ...
 
 -- An interrupt cannot stop a search or a sort that runs in C. A search takes at most the product of
 -- the two lengths between interrupts, and a sort is interrupted in its comparison function.
@@ -34,6 +34,16 @@ end
 local function unwrap(succeeded, ...)
     if not succeeded and is_error(...) then
         return false, (...).err
+    end
+    return succeeded, ...
+end
+
+-- Whether the running script has caught a failed allocation. The machine resets it for each script.
+local run = { has_caught = false }
+
+local function note_caught(succeeded, ...)
+    if not succeeded and (...) == OUT_OF_MEMORY then
+        run.has_caught = true
     end
     return succeeded, ...
 end
@@ -85,7 +95,10 @@ local globals = {
         sort = sort,
     }),
     pcall = function(...)
-        return unwrap(pcall(...))
+        return unwrap(note_caught(pcall(...)))
+    end,
+    xpcall = function(...)
+        return note_caught(xpcall(...))
     end,
     tostring = function(value)
         return if type(value) == "number" then string.format("%.14g", value) else tostring(value)
@@ -104,12 +117,20 @@ local globals = {
     tonumber = tonumber,
     type = type,
     unpack = unpack,
-    xpcall = xpcall,
 }
 globals._G = globals
+
+-- Handles an uncaught error. If the script itself has raised Luau's value for a failed allocation, that
+-- becomes an ordinary error reply, unless the script passes on a failure that it has caught.
+local function on_error(raised)
+    if raised == OUT_OF_MEMORY and not run.has_caught and debug.info(2, "f") == error then
+        return { err = "ERR " .. raised }
+    end
+    return raised
+end
 
 return table.freeze(setmetatable(globals, table.freeze({
     __index = function(_, name)
         error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
     end,
-})))
+}))), on_error, run
