@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
+use super::causes::Causes;
 use super::replicas::{Coordinates, Evidence, Layout, Node, Nodes, Serves, Version};
 use super::vitals::Vitals;
 use crate::proto::{ClusterView, RingResponse};
@@ -50,6 +51,7 @@ pub(crate) struct Availability {
     versions: Vec<Version>,
     states: Vec<PartitionState>,
     spare: isize,
+    causes: Causes,
 }
 
 /// Which replicas count toward a quorum.
@@ -97,8 +99,9 @@ impl Availability {
         layouts: &[Layout],
         vitals: &BTreeMap<String, Vitals>,
     ) -> Self {
-        let Nodes { nodes, versions } = Nodes::new(view, layouts, vitals);
-        let mut this = Self { nodes, versions, ..Self::default() };
+        let causes = Causes::new(view, vitals);
+        let Nodes { nodes, versions } = Nodes::new(view, layouts, vitals, &causes);
+        let mut this = Self { nodes, versions, causes, ..Self::default() };
         let spares: Vec<isize> =
             this.quorums(Standard::Serving, None).map(Quorums::spare).collect();
         let state = |(partition, &spare): (usize, &isize)| {
@@ -202,6 +205,10 @@ impl Availability {
 
     pub(super) fn node(&self, name: &str) -> Option<&Node> {
         self.position(name).map(|at| &self.nodes[at])
+    }
+
+    pub(super) fn causes(&self) -> &Causes {
+        &self.causes
     }
 
     fn position(&self, name: &str) -> Option<usize> {

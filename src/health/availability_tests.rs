@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use super::replicas::Layout;
 use super::vitals::{DiskFault, Hints, ReplicaState, Vitals};
-use super::{Availability, DISK_FULL, Health, PartitionState, can_restart, judge};
+use super::{Availability, Health, PartitionState, can_restart, judge};
 use crate::proto::{
     CanRestartResponse, Change, ClusterView, Counters, HintsResponse, MemberStatus, NodeReport,
     RingMember, RingResponse, StatusResponse, TargetHints,
 };
+use crate::protocol::control::NotReady;
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 const A: usize = 0;
@@ -206,7 +207,7 @@ fn only_the_copies_that_are_being_rebuilt_do_not_count() {
 #[test]
 fn full_and_unreadable_disks_do_not_count() {
     let refusing = Cluster::new().with(B, |status| {
-        (status.ready, status.not_ready_because) = (false, DISK_FULL.to_owned());
+        (status.ready, status.not_ready_because) = (false, NotReady::disk_full().text);
     });
     let idle = Cluster::new().state(B, |state| state.disk = Some(DiskFault::Full));
     let unreadable = Cluster::new().state(B, |state| state.disk = Some(DiskFault::Unreadable));
@@ -288,5 +289,40 @@ fn small_replication_factors_and_invalid_rings_allow_no_restart() {
     assert_eq!(health.tolerance, "No: each key has only one replica (N = 1).");
     for invalid in [ring(1, 2, &[0, 1, 2]), ring(1, 1, &[0, 9]), ring(1, 0, &[])] {
         assert_eq!(with(invalid).spared(), "");
+    }
+}
+
+/// The decisions about node b, which is in a ring change and not ready because of `text`.
+fn decisions(text: &str, vitals: serde_json::Value) -> ((u32, u32), bool, bool) {
+    let mut cluster = Cluster::new().kill(D).with(B, |status| {
+        (status.ready, status.not_ready_because) = (false, text.to_owned());
+        status.members[B].relay = true;
+    });
+    cluster.vitals.insert("b".to_owned(), serde_json::from_value(vitals).unwrap());
+    let coordinates = cluster.availability().coordinators().any(|name| name == "b");
+    (cluster.counts(), coordinates, cluster.health().summary.ends_with(text))
+}
+
+#[test]
+fn a_stated_cause_decides_whatever_the_text_says() {
+    let stated = |cause, text| serde_json::json!({ "not_ready": { "cause": cause, "text": text } });
+    let cases = [
+        ("disk_full", "storage is rejecting writes: the disk is too full", ((1, 1), true, false)),
+        ("ring_change", "b is joining", ((1, 0), false, false)),
+        (
+            "needs_loss_consent",
+            "waiting to replace b: --set recovery.accept_loss",
+            ((1, 1), false, true),
+        ),
+        ("other", "the node is shutting down", ((1, 1), false, false)),
+    ];
+    for (cause, released, expected) in cases {
+        for text in cases.map(|(_, text, _)| text).into_iter().chain(["reworded"]) {
+            assert_eq!(decisions(text, stated(cause, text)), expected, "{cause}: {text}");
+        }
+        let (older, newer) = (serde_json::json!({}), stated("new_cause", released));
+        for vitals in [older, newer, stated("ring_change", "an earlier state")] {
+            assert_eq!(decisions(released, vitals), expected, "{released}");
+        }
     }
 }

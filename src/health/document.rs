@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::availability::Counts;
 use super::builds::{Build, ClusterLevel};
 use super::commits::Commits;
-use super::security::{self, SecurityWarning};
+use super::security::{Note, SecurityWarning};
 use super::under_way::UnderWay;
 use crate::proto::{ClusterHealth, NodeHealth, NodeView, StatusResponse, node_health};
 
@@ -81,6 +81,8 @@ pub struct Row {
     /// A normal effect of joining, leaving or a ring change.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub note: String,
+    #[serde(skip)]
+    pub(crate) parsed_note: Note,
 }
 
 /// What programs are shown of a node's own words.
@@ -152,7 +154,7 @@ impl Health {
             .collect();
         members.sort_by(|a, b| (a.grade, &a.name).cmp(&(b.grade, &b.name)));
         let asked = view.asked();
-        let flagged = members.iter().filter(|row| security::is_permissive(&row.note));
+        let flagged = members.iter().filter(|row| row.parsed_note.is_permissive());
         Self {
             cluster_id: asked.cluster_id.clone(),
             cluster_name: asked.cluster_name.clone(),
@@ -172,7 +174,7 @@ impl Health {
             change: UnderWay::in_view(&view),
             permissive: flagged.map(|row| row.name.clone()).collect(),
             security_warnings: SecurityWarning::collect(
-                members.iter().map(|row| (row.name.as_str(), row.note.as_str())),
+                members.iter().map(|row| (row.name.as_str(), row.parsed_note.clone())),
             ),
             members,
         }
@@ -204,6 +206,7 @@ impl From<node_health::Grade> for Grade {
 fn row(verdict: NodeHealth, node: &NodeView, commits: &Commits) -> Row {
     let features = node.report.as_ref().and_then(|report| report.features.clone());
     Row {
+        parsed_note: Note::parse(&verdict, node),
         grade: verdict.grade().into(),
         name: verdict.name,
         home: node.member().home,

@@ -1,15 +1,15 @@
 //! Judges a collected view: the warnings of each node, and the summary of the cluster.
 
 use super::availability::{Availability, Counts};
-use super::replicas::{
-    Node, is_replacement, pending_hints, shares_placement, waits_for_ring_change,
-};
+use super::causes::Causes;
+use super::replicas::{Node, pending_hints, shares_placement};
 use super::skew;
 use super::tolerance::tolerance;
 use super::under_way::UnderWay;
 use super::vitals::DiskFault;
 use crate::proto::node_health::Grade;
 use crate::proto::{ClusterHealth, ClusterView, NodeHealth, NodeView, Repair, StatusResponse};
+use crate::protocol::control::Cause;
 use crate::text::{count, grouped};
 
 /// A write can reach a new replica before the placement version does, and then leaves a hint. Such
@@ -19,15 +19,16 @@ const HANDOFF_AFTER_CHANGE_MS: u64 = 10_000;
 /// Judges a cluster by the reports of its nodes, and by the availability that follows from them.
 pub(crate) fn judge(view: ClusterView, availability: &Availability) -> ClusterHealth {
     let (asked, change, median) = (view.asked(), UnderWay::in_view(&view), skew::median(&view));
+    let causes = availability.causes();
     let judge_node = |node: &NodeView| {
         let replica = availability.node(&node.member().name);
         let is_outside_ring = !availability.nodes().is_empty()
             && replica.is_none()
-            && !node.status().is_some_and(is_replacement);
+            && !node.status().is_some_and(|it| causes.is_replacement(it));
         let mut health = if is_outside_ring {
             outsider(node)
         } else {
-            member(&view, node, replica, change.is_some())
+            member(&view, causes, node, replica, change.is_some())
         };
         health.clock_skew_ms = node.clock_offset_ms.map(|offset| offset.saturating_sub(median));
         let warning = health.clock_skew_ms.and_then(|ms| skew::warning(ms, view.max_skew_ms));
@@ -39,10 +40,11 @@ pub(crate) fn judge(view: ClusterView, availability: &Availability) -> ClusterHe
     };
     let nodes: Vec<NodeHealth> = view.nodes.iter().map(judge_node).collect();
     let ((summary, healthy), (tolerance, can_lose_another)) = match availability.counts() {
-        Some(counts) => {
-            (summary(&view, &nodes, change.as_ref(), counts), tolerance(&view, availability))
-        }
-        None if is_replacement(asked) => {
+        Some(counts) => (
+            summary(&view, causes, &nodes, change.as_ref(), counts),
+            tolerance(&view, availability),
+        ),
+        None if causes.is_replacement(asked) => {
             let unknown = format!("Unknown: {} is not a member yet; ask another node.", asked.name);
             let summary = format!("DEGRADED: a node is {}", asked.not_ready_because);
             ((summary, false), (unknown, false))
@@ -64,9 +66,8 @@ pub fn has_no_room(bytes: u64, bytes_max: u64) -> bool {
 }
 
 /// The reason of a replacement that names a `[recovery]` setting as its way out.
-fn needs_operator(view: &ClusterView) -> Option<String> {
-    let names_setting = |status: &&StatusResponse| status.not_ready_because.contains("recovery.");
-    let waiting = view.statuses().filter(|status| is_replacement(status)).find(names_setting);
+fn needs_operator(view: &ClusterView, causes: &Causes) -> Option<String> {
+    let waiting = view.statuses().find(|it| causes.of(it).is_some_and(Cause::needs_consent));
     waiting.map(|status| format!("a node is {}", status.not_ready_because))
 }
 
@@ -86,6 +87,7 @@ fn outsider(node: &NodeView) -> NodeHealth {
 /// `replica` is the ring member with the node's name, which the node may only be waiting to replace.
 fn member(
     view: &ClusterView,
+    causes: &Causes,
     node: &NodeView,
     replica: Option<&Node>,
     is_changing: bool,
@@ -111,12 +113,12 @@ fn member(
             Grade::Down
         }
         Some(status) => {
-            if is_changing && member.home && waits_for_ring_change(status) {
+            if is_changing && member.home && causes.waits_for_ring_change(status) {
                 notes.push(status.not_ready_because.clone());
             } else if !status.ready {
                 warnings.push(format!("not ready: {}", status.not_ready_because));
             }
-            warnings.extend(own_troubles(view.asked(), status));
+            warnings.extend(own_troubles(view.asked(), status, causes));
             Grade::Fine
         }
     };
@@ -128,7 +130,7 @@ fn member(
             let list = if expects_hints(view, is_changing) { &mut notes } else { &mut warnings };
             list.extend((replica.pending_hints > 0).then(|| pending_hints(replica.pending_hints)));
         }
-        Some(_) if !node.status().is_some_and(is_replacement) => {
+        Some(_) if !node.status().is_some_and(|it| causes.is_replacement(it)) => {
             warnings.push("has the name of a member, but another node ID".to_owned());
         }
         Some(_) | None => {}
@@ -146,9 +148,9 @@ fn replica_troubles(replica: &Node) -> impl Iterator<Item = String> {
     troubles.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned())
 }
 
-fn own_troubles(asked: &StatusResponse, status: &StatusResponse) -> Vec<String> {
+fn own_troubles(asked: &StatusResponse, status: &StatusResponse, causes: &Causes) -> Vec<String> {
     let mut troubles = Vec::new();
-    if !shares_placement(asked, status) && !is_replacement(status) {
+    if !shares_placement(asked, status) && !causes.is_replacement(status) {
         troubles.push(format!("has a different placement (version {})", status.placement_number));
     }
     if !status.rebuilding.is_empty() {
@@ -185,6 +187,7 @@ fn own_troubles(asked: &StatusResponse, status: &StatusResponse) -> Vec<String> 
 /// The summary, and whether the cluster is healthy.
 fn summary(
     view: &ClusterView,
+    causes: &Causes,
     nodes: &[NodeHealth],
     change: Option<&UnderWay>,
     counts: Counts,
@@ -196,11 +199,11 @@ fn summary(
     let down = names(&|node| node.grade() == Grade::Down);
     let impaired = names(&|node| node.grade() == Grade::Impaired);
     let moving = names(&|node| view.ring_member(&node.name).is_none());
-    let causes = [("down: ", down), ("warnings on ", impaired)].into_iter();
-    let causes = causes.filter(|(_, names)| !names.is_empty());
-    let causes: Vec<String> = causes.map(|(label, names)| format!("{label}{names}")).collect();
-    let cause = needs_operator(view)
-        .or_else(|| (!causes.is_empty()).then(|| causes.join("; ")))
+    let groups = [("down: ", down), ("warnings on ", impaired)].into_iter();
+    let groups = groups.filter(|(_, names)| !names.is_empty());
+    let groups: Vec<String> = groups.map(|(label, names)| format!("{label}{names}")).collect();
+    let cause = needs_operator(view, causes)
+        .or_else(|| (!groups.is_empty()).then(|| groups.join("; ")))
         .or_else(|| (counts.unavailable > 0).then(|| "too few replicas are in sync".to_owned()));
     // The target of a hint is unknown if its holder was queried at its client address.
     let has_hints = view.statuses().any(|it| it.counters.unwrap_or_default().hints_held > 0)

@@ -335,3 +335,12 @@ fn permissive_nodes_are_flagged_and_the_cluster_stays_healthy() {
     assert_eq!((health.fine, health.summary.as_str()), (true, summary));
     assert_eq!(health.permissive, ids);
 }
+
+#[test]
+fn a_name_or_a_zone_is_not_mistaken_for_a_security_warning() {
+    for text in ["security is not a member yet", "its zone \"a; security is off; b\""] {
+        let health = judge(&with_newcomer(false, text));
+        assert_eq!(health.members[3].note, text);
+        assert_eq!(health.security_warnings, []);
+    }
+}

@@ -13,6 +13,7 @@ mod availability;
 #[cfg(test)]
 mod availability_tests;
 mod builds;
+mod causes;
 mod collect;
 mod commits;
 pub(crate) mod console;
@@ -39,9 +40,8 @@ pub(crate) use commits::{Commits, own_commit};
 pub(crate) use document::{Grade, Health, Row};
 pub(crate) use judge::{has_no_room, judge};
 pub(crate) use only_copy::{in_sync_without, removal_risks};
-pub(crate) use replicas::DISK_FULL;
 pub(crate) use restart::{can_restart, not_in_sync};
-pub(crate) use security::{SecurityNotes, short_note};
+pub(crate) use security::SecurityNotes;
 pub(crate) use skew::label as skew_label;
 pub(crate) use under_way::UnderWay;
 pub(crate) use view::{Answer, is_present};

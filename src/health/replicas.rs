@@ -3,15 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::causes::Causes;
 use super::vitals::{DiskFault, ReplicaState, Vitals};
 use crate::proto::{ClusterView, MemberStatus, NodeView, RingResponse, StatusResponse};
-use crate::protocol::control::WAITING_TO_REPLACE;
+use crate::protocol::control::Cause;
 use crate::protocol::placement::Placement;
 use crate::text::count;
 use crate::types::Partition;
-
-/// Why a node is not ready after it has refused a write. Other builds recognize this text.
-pub(crate) const DISK_FULL: &str = "storage is rejecting writes: the disk is too full";
 
 /// One placement version.
 #[derive(Clone, Debug)]
@@ -177,6 +175,7 @@ impl Nodes {
         view: &ClusterView,
         layouts: &[Layout],
         vitals: &BTreeMap<String, Vitals>,
+        causes: &Causes,
     ) -> Self {
         let names: BTreeSet<&str> =
             layouts.iter().flat_map(|layout| &layout.members).map(String::as_str).collect();
@@ -188,7 +187,7 @@ impl Nodes {
             Version { factor: layout.factor, table }
         };
         let members: Vec<_> = names.iter().map(|name| view.ring_member(name)).collect();
-        let reports = Reports { view, layouts, vitals, members: &members };
+        let reports = Reports { view, layouts, vitals, causes, members: &members };
         let node = |(name, member): (&&str, Option<&NodeView>)| reports.node(name, member);
         Self {
             nodes: names.iter().zip(members.iter().copied()).map(node).collect(),
@@ -207,6 +206,7 @@ struct Reports<'a> {
     view: &'a ClusterView,
     layouts: &'a [Layout],
     vitals: &'a BTreeMap<String, Vitals>,
+    causes: &'a Causes,
     /// In the order of [`Nodes::nodes`]. `None` if the view has no node with the member's node ID.
     members: &'a [Option<&'a NodeView>],
 }
@@ -249,9 +249,9 @@ impl Reports<'_> {
 
     fn add_report(&self, node: &mut Node, member: &NodeView, status: &StatusResponse) {
         let state = self.vitals_of(member).and_then(|vitals| vitals.replica.as_ref());
-        let has_refused = status.not_ready_because == DISK_FULL;
+        let has_refused = self.causes.of(status) == Some(Cause::DiskFull);
         let is_up = status.ready || has_refused;
-        let is_replica = is_up || waits_for_ring_change(status);
+        let is_replica = is_up || self.causes.waits_for_ring_change(status);
         node.disk_fault = state.and_then(|it| it.disk).or(has_refused.then_some(DiskFault::Full));
         node.is_confirmed = state.is_none_or(|state| state.is_confirmed);
         node.rebuilding = Rebuilding::new(status, state);
@@ -345,21 +345,6 @@ fn reaches((from, to): (&NodeView, &NodeView)) -> bool {
 /// What is said about the target of hints.
 pub(super) fn pending_hints(hints: u64) -> String {
     format!("has {} pending on other nodes", count(hints, "hint"))
-}
-
-/// Whether a node waits to be admitted in place of a member's disk.
-pub(super) fn is_replacement(status: &StatusResponse) -> bool {
-    status.not_ready_because.starts_with(WAITING_TO_REPLACE)
-}
-
-/// Whether a node is not ready only because it is joining or leaving. Those reasons start with its
-/// name in every build; failures such as a full disk do not.
-pub(super) fn waits_for_ring_change(status: &StatusResponse) -> bool {
-    let own = status.members.iter().find(|member| member.node_id == status.node_id);
-    let is_moving = |own: &MemberStatus| {
-        !own.home || (own.relay && status.not_ready_because.starts_with(&status.name))
-    };
-    !status.ready && !is_replacement(status) && own.is_some_and(is_moving)
 }
 
 /// Whether two nodes use a common placement version. A new version reaches them at different times.

@@ -1,7 +1,6 @@
 //! The second line of `coterie status`: can the cluster tolerate a node failure?
 
 use super::availability::Availability;
-use super::replicas::is_replacement;
 use crate::proto::ClusterView;
 use crate::protocol::quorum::majority;
 use crate::text::count;
@@ -51,7 +50,8 @@ fn outage(view: &ClusterView, availability: &Availability, unavailable: u32) -> 
     if others.clone().next().is_some() && !others.any(|member| member.reachable) {
         sentences.push(format!("{} answered, and it reaches no other member.", asked.name));
     }
-    if !view.statuses().any(|status| is_replacement(status) || !status.rebuilding.is_empty()) {
+    let causes = availability.causes();
+    if !view.statuses().any(|it| causes.is_replacement(it) || !it.rebuilding.is_empty()) {
         sentences.push("No acknowledged write is lost while the disks are intact.".to_owned());
     }
     sentences.join(" ")

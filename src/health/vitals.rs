@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::protocol::control::NotReady;
+
 /// One node's counters since it started, and its recent membership events.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -31,6 +33,9 @@ pub struct Vitals {
     /// `None` from a build that does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) replica: Option<ReplicaState>,
+    /// `None` if the node is ready, or from a build that does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) not_ready: Option<NotReady>,
     /// The host and port for Redis clients, if that port is open.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) redis: Option<(String, u16)>,

@@ -4,15 +4,14 @@
 //! links have changed since then, a scrape judges by those links alone.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
 use super::collector::{self, LocalNode};
+use super::gauges::Gauges;
 use crate::health::{Availability, Counts};
 use crate::proto::{ClusterView, NodeReport, StatusResponse};
-use crate::sync::lock;
 
 /// The time between two collections while a partition is not fully replicated.
 const REST_MIN: Duration = Duration::from_secs(1);
@@ -20,26 +19,6 @@ const REST_MIN: Duration = Duration::from_secs(1);
 const REST_PER_NODE: Duration = Duration::from_millis(100);
 /// While every partition is fully replicated, the rest is this many times longer.
 const HEALTHY_FACTOR: u32 = 5;
-
-/// What a scrape exports.
-#[derive(Clone, Copy)]
-pub(super) struct Gauges {
-    pub(super) cluster: Counts,
-    /// The partitions that are unavailable through this node.
-    pub(super) without_quorum: usize,
-}
-
-/// The result of the last collection.
-#[derive(Default)]
-pub(super) struct LastGauges(Mutex<Option<(OwnState, Gauges)>>);
-
-/// The part of this node's status that outdates a collection when it changes.
-#[derive(PartialEq, Eq)]
-struct OwnState {
-    is_ready: bool,
-    versions: Vec<String>,
-    reachable: Vec<String>,
-}
 
 /// Collects until `end`.
 pub(super) async fn watch(node: impl LocalNode, end: CancellationToken) {
@@ -49,7 +28,7 @@ pub(super) async fn watch(node: impl LocalNode, end: CancellationToken) {
             let availability =
                 Availability::with_placements(&view, &node.placements(), &node.vitals());
             let gauges = Gauges::new(&view, &availability);
-            *lock(&node.collector().gauges.0) = gauges.map(|it| (OwnState::new(view.asked()), it));
+            node.collector().gauges.set(view.asked(), gauges);
             let nodes = u32::try_from(view.nodes.len()).unwrap_or(u32::MAX);
             let is_healthy = gauges.is_some_and(|it| it.cluster == Counts::default());
             let factor = if is_healthy { HEALTHY_FACTOR } else { 1 };
@@ -61,10 +40,8 @@ pub(super) async fn watch(node: impl LocalNode, end: CancellationToken) {
 
 /// The gauges of the node with this status. `None` before it knows the placement.
 pub(super) fn gauges(node: &impl LocalNode, status: StatusResponse) -> Option<Gauges> {
-    if let Some((state, gauges)) = &*lock(&node.collector().gauges.0)
-        && *state == OwnState::new(&status)
-    {
-        return Some(*gauges);
+    if let Some(gauges) = node.collector().gauges.get(&status) {
+        return Some(gauges);
     }
     let mut view = ClusterView::pending(status.clone());
     let vitals = BTreeMap::from([(status.node_id.clone(), node.own_vitals())]);
@@ -78,22 +55,4 @@ pub(super) fn gauges(node: &impl LocalNode, status: StatusResponse) -> Option<Ga
         }
     }
     Gauges::new(&view, &Availability::with_placements(&view, &node.placements(), &vitals))
-}
-
-impl Gauges {
-    fn new(view: &ClusterView, availability: &Availability) -> Option<Self> {
-        let without_quorum = availability.unavailable_through(&view.asked().name).len();
-        Some(Self { cluster: availability.counts()?, without_quorum })
-    }
-}
-
-impl OwnState {
-    fn new(status: &StatusResponse) -> Self {
-        let reachable = status.members.iter().filter(|member| member.reachable);
-        Self {
-            is_ready: status.ready,
-            versions: status.change.iter().flat_map(|change| change.live.clone()).collect(),
-            reachable: reachable.map(|member| member.node_id.clone()).collect(),
-        }
-    }
 }

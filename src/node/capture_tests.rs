@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
 use super::cluster_tests::{Handle, get, set, start_node, until};
-use super::{RealCores, collector};
+use super::{RealCores, peer_answers};
 use crate::api::backend::Backend;
 use crate::config::{SecuritySettings, Settings};
 use crate::peers::free_ports::free_address;
@@ -94,7 +94,7 @@ async fn observe(modes: [Mode; 2]) -> (Arc<Capture>, usize) {
         }
         tokio::spawn(capture.clone().relay(relays[i], internal));
         let node = start_node(&settings, &RealCores);
-        tokio::spawn(collector::answer_peers(node.handle.clone(), stop.clone()));
+        tokio::spawn(peer_answers::answer_peers(node.handle.clone(), stop.clone()));
         node
     });
     let handles = [&nodes[0].handle, &nodes[1].handle];

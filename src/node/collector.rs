@@ -1,18 +1,15 @@
-//! Collects the cluster view on a running node, and answers the peers that do the same.
+//! Collects the cluster view on a running node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::FutureExt as _;
 use tokio::sync::Semaphore;
-use tokio_util::sync::CancellationToken;
 
-use super::availability::LastGauges;
-use super::inspect_register;
+use super::gauges::LastGauges;
 use super::membership_log::Timeline;
-use super::peer_calls::{Answer, PeerCalls};
-use super::vitals::ReadFailures;
+use super::peer_calls::PeerCalls;
+use super::read_failures::ReadFailures;
 use crate::api::backend::Backend;
 use crate::api::cache::Cache;
 use crate::api::cluster;
@@ -29,9 +26,6 @@ use crate::security::Mode;
 use crate::store::Store;
 use crate::sync::lock;
 use crate::types::NodeId;
-
-/// Calls from peers that are answered at a time. Those that count hints wait for each other.
-const ANSWERING_MAX: usize = 64;
 
 /// The node that a collector runs on.
 pub(super) trait LocalNode: Backend {
@@ -159,37 +153,6 @@ pub(super) fn vitals(node: &impl LocalNode) -> BTreeMap<String, Vitals> {
     }
     let all = all.into_iter().chain([(node.id(), node.own_vitals())]);
     all.map(|(id, vitals)| (id.to_string(), vitals)).collect()
-}
-
-/// Answers calls from peers until `stop` is cancelled.
-pub(super) async fn answer_peers(node: impl LocalNode, stop: CancellationToken) {
-    let permits = Arc::new(Semaphore::new(ANSWERING_MAX));
-    let answer = async {
-        while let Ok(permit) = permits.clone().acquire_owned().await
-            && let Some(call) = node.collector().calls.next().await
-        {
-            let node = node.clone();
-            let task = async move {
-                let report = async {
-                    match &call.register {
-                        Some(name) => {
-                            inspect_register::own(&node, name).await.map(Answer::Register)
-                        }
-                        None => cluster::report(&node, call.request.clone())
-                            .await
-                            .map(|it| Answer::Report(it.into())),
-                    }
-                };
-                // After that, the caller has given up.
-                if let Ok(report) = tokio::time::timeout(ANSWER_WITHIN, report).await {
-                    node.collector().calls.answer(node.outlet(), &call, report, &node.own_vitals());
-                }
-                drop(permit);
-            };
-            tokio::spawn(task.boxed());
-        }
-    };
-    stop.run_until_cancelled(answer).await;
 }
 
 async fn collect(node: &impl LocalNode, request: CollectRequest) -> ClusterView {

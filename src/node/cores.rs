@@ -6,14 +6,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::handle::{NodeHandle, Reports};
+use super::handle::NodeHandle;
+use super::reports::Reports;
 use super::run::{Servers, run_node};
 use super::start::Startup;
 use crate::api::backend::MemberStatus;
 use crate::config::{Config, Seed};
 use crate::gossip::ControlCore;
 use crate::protocol::control::{
-    ChangeReport, Control, ControlEffect, ControlInput, FeatureReport, Identity, SeedKind, Site,
+    ChangeReport, Control, ControlEffect, ControlInput, FeatureReport, Identity, NotReady,
+    SeedKind, Site,
 };
 #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
 use crate::protocol::defect::Defect;
@@ -140,6 +142,10 @@ impl Reports for Control {
 
     fn not_ready(&self, _: Now) -> Option<String> {
         Control::not_ready(self)
+    }
+
+    fn why_not_ready(&self, _: Now) -> Option<NotReady> {
+        Control::why_not_ready(self)
     }
 
     fn has_placement(&self) -> bool {

@@ -1,6 +1,6 @@
 //! A running node, as its services see it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -13,8 +13,9 @@ use super::availability;
 use super::collector::{self, Collector, LocalNode};
 use super::disk_watch::{self, DiskWatch, STUCK_AFTER};
 use super::hosted::HostedWorker;
+use super::majority::{MajorityLatch, no_majority};
 use super::metrics::{self, Meters, OldestHint};
-use super::readiness::{self, MajorityLatch};
+use super::reports::Reports;
 use super::vitals;
 use super::watched_store::WatchedStore;
 use super::wires::{Completions, Switchboard};
@@ -25,11 +26,10 @@ use crate::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus, Reply};
 use crate::api::calls::Calls;
 use crate::config::{Config, Seed};
 use crate::gossip::{ControlCore, Outlet};
-use crate::health::DISK_FULL;
 use crate::health::vitals::Vitals;
 use crate::metrics::{Limit, Page, process};
 use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
-use crate::protocol::control::{Agreed, ChangeReport, FeatureReport, Order, Refusal};
+use crate::protocol::control::{Agreed, FeatureReport, NotReady, Order, Refusal};
 use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::{Placement, View};
 use crate::protocol::quorum::Consistency;
@@ -47,64 +47,6 @@ use crate::types::{ClusterId, Key, Mono, NodeId, Now, Partition, TraceContext, W
 const REFUSED_FOR: Duration = Duration::from_secs(10);
 /// Tables of less than this say nothing of what a partition holds: as much may be in the journal only.
 const TABLE_BYTES_TELLING: u64 = 128 << 20;
-
-/// What the control core tells people.
-pub trait Reports {
-    /// Every member, sorted by name.
-    fn members(&self, now: Now) -> Vec<MemberStatus>;
-
-    /// Why the node cannot serve yet, or any more.
-    fn not_ready(&self, now: Now) -> Option<String>;
-
-    /// Whether workers are to be told of a placement before they can serve.
-    fn has_placement(&self) -> bool;
-
-    /// The live placement versions, oldest first.
-    fn placements(&self) -> Vec<Arc<Placement>> {
-        Vec::new()
-    }
-
-    /// Whether a majority has confirmed that this node's disk was not rolled back.
-    fn is_confirmed(&self) -> bool {
-        true
-    }
-
-    /// Since when this disk has been rebuilt, and the id of the one that it replaces.
-    fn began_anew(&self) -> Option<(Wall, NodeId)> {
-        None
-    }
-
-    /// How far a change of the ring is.
-    fn change(&self, _: Now) -> ChangeReport {
-        ChangeReport::default()
-    }
-
-    /// The cluster feature level, and why it has not risen.
-    fn features(&self) -> FeatureReport {
-        FeatureReport::default()
-    }
-
-    /// How far this node's clock is from the nearest majority of members, in milliseconds.
-    fn clock_skew_ms(&self, _: Now) -> u64 {
-        0
-    }
-
-    /// The names of the peers whose gossip arrives although they are not connected.
-    fn only_heard(&self, _: Now) -> Vec<String> {
-        Vec::new()
-    }
-
-    /// Whether this node waits to replace a disk, and must know how far its peers are rebuilt.
-    fn needs_rebuild_reports(&self) -> bool {
-        false
-    }
-
-    /// Takes the peers that need no data from the disk that this node waits to replace.
-    fn on_rebuild_reports(&mut self, _: BTreeSet<NodeId>) {}
-
-    /// Everything that the gossip shows.
-    fn gossip_report(&self, now: Now) -> serde_json::Value;
-}
 
 /// When each loop turned last, in microseconds of the node's clock.
 pub(super) struct Beats {
@@ -196,10 +138,14 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
     /// Why the node cannot serve every kind of request now.
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
+        self.why_not_ready().map(|why| why.text)
+    }
+
+    fn why_not_ready(&self) -> Option<NotReady> {
         let shared = &*self.0;
         let refused = shared.completions.refused();
         let is_full = refused.is_some_and(|at| age(shared.node.clock.mono(), at) < REFUSED_FOR);
-        let full = || is_full.then(|| DISK_FULL.into());
+        let full = || is_full.then(NotReady::disk_full);
         self.obstacle().or_else(full)
     }
 
@@ -216,21 +162,22 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
     }
 
     /// Why the node cannot even serve reads and deletes.
-    fn obstacle(&self) -> Option<String> {
+    fn obstacle(&self) -> Option<NotReady> {
         let shared = &*self.0;
         if let Some(reason) = shared.node.ending.reason() {
-            return Some(format!("the node has failed: {reason}"));
+            return Some(NotReady::other(format!("the node has failed: {reason}")));
         }
         if let Some(hang) = lock(&shared.disk).hang() {
-            return Some(hang);
+            return Some(NotReady::other(hang));
         }
         // Before the core is locked: workers are locked for it.
         let serves = shared.node.host.is_serving();
         let core = self.core();
-        let not_ready = core.not_ready(shared.node.clock.now());
+        let not_ready = core.why_not_ready(shared.node.clock.now());
         let waits = core.has_placement() && !serves;
-        not_ready
-            .or_else(|| waits.then(|| "the node is loading its partition state from disk".into()))
+        not_ready.or_else(|| {
+            waits.then(|| NotReady::other("the node is loading its partition state from disk"))
+        })
     }
 
     pub(super) fn core(&self) -> MutexGuard<'_, K> {
@@ -260,6 +207,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> LocalNode for NodeHandle<W, K> {
         let Shared { node, meters, store, settings, security, .. } = &*self.0;
         Vitals {
             security: security.as_ref().map(Security::posture),
+            not_ready: self.why_not_ready(),
             ..vitals::read(node, &meters.calls, &**store, settings)
         }
     }
@@ -420,9 +368,8 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
     }
 
     fn not_serving(&self) -> Option<String> {
-        let no_majority =
-            || (!self.has_reached_majority()).then(|| readiness::no_majority(self.members()));
-        self.obstacle().or_else(no_majority)
+        let alone = || (!self.has_reached_majority()).then(|| no_majority(self.members()));
+        self.obstacle().map(|why| why.text).or_else(alone)
     }
 
     fn status(&self) -> NodeStatus {

@@ -12,8 +12,9 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
-use super::handle::{NodeHandle, Reports};
+use super::handle::NodeHandle;
 use super::hosted::HostedWorker;
+use super::reports::Reports;
 use crate::api::backend::Backend;
 use crate::gossip::ControlCore;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::availability::Gauges;
+use super::gauges::Gauges;
 use crate::api::backend::{MemberStatus, NodeStatus};
 use crate::api::calls::Calls;
 use crate::gossip;

@@ -1,11 +1,11 @@
 //! Whether a node has found its cluster since it started, and the log lines about that.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::handle::{NodeHandle, Reports};
+use super::handle::NodeHandle;
 use super::hosted::HostedWorker;
-use crate::api::backend::MemberStatus;
+use super::majority::unreachable;
+use super::reports::Reports;
 use crate::config::Seed;
 use crate::gossip::ControlCore;
 
@@ -21,31 +21,6 @@ const REPEAT_AFTER: Duration = Duration::from_secs(30);
 const ALONE_WARNING_AFTER: Duration = Duration::from_secs(8);
 /// The warning that a node is alone is repeated this often.
 const ALONE_WARNING_EVERY: Duration = Duration::from_secs(60);
-
-/// Whether this process has ever reached a majority of the members while it was ready.
-///
-/// It is never reset. Otherwise a load balancer would drop the survivors of an outage, which can
-/// still serve some requests.
-#[derive(Default)]
-pub(super) struct MajorityLatch(AtomicBool);
-
-impl MajorityLatch {
-    /// Sets the latch if the core reaches a majority now, and returns whether it is set.
-    pub(super) fn update(&self, core: &impl ControlCore) -> bool {
-        if !self.0.load(Ordering::Relaxed) && core.settled() {
-            self.0.store(true, Ordering::Relaxed);
-        }
-        self.0.load(Ordering::Relaxed)
-    }
-}
-
-/// Why a ready node does not pass `/servingz` yet.
-pub(super) fn no_majority(members: Vec<MemberStatus>) -> String {
-    format!(
-        "the node has not reached a majority of the members since it started; it cannot reach {}",
-        unreachable(members).join(", ")
-    )
-}
 
 /// Runs for as long as the node does.
 pub(super) async fn watch<W: HostedWorker, K: ControlCore + Reports>(handle: NodeHandle<W, K>) {
@@ -107,11 +82,6 @@ fn alone(alone_for: Duration, seeds: &[Seed]) -> String {
         )
     };
     format!("this node has reached no other node for {} s: {advice}", alone_for.as_secs())
-}
-
-fn unreachable(members: Vec<MemberStatus>) -> Vec<String> {
-    let members = members.into_iter().filter(|member| member.home && !member.reachable);
-    members.map(|member| member.name).collect()
 }
 
 /// Since when the node has been alone, and when the next warning is due.

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use super::collector;
-use super::handle::{NodeHandle, Reports};
+use super::handle::NodeHandle;
 use super::hosted::HostedWorker;
+use super::reports::Reports;
 use crate::gossip::ControlCore;
 use crate::health::in_sync_without;
 use crate::proto::CollectRequest;

@@ -11,15 +11,16 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::availability;
-use super::collector;
 use super::disk_watch;
 use super::ending::{ComesBack, Ending, Failed};
-use super::handle::{NodeHandle, Reports};
+use super::handle::NodeHandle;
 use super::hint_age;
 use super::hosted::HostedWorker;
+use super::peer_answers;
 use super::ports::{PortError, Reserved, ReservedPort};
 use super::readiness;
 use super::rebuild_reports;
+use super::reports::Reports;
 use super::start::{Node, Prepared, Startup};
 use crate::api::backend::Backend;
 use crate::config::Config;
@@ -160,7 +161,7 @@ async fn live<W: HostedWorker, K: ControlCore + Reports>(
             };
             runtime.spawn(task.boxed())
         };
-    admin.spawn(collector::answer_peers(node.handle.clone(), close.clone()).boxed());
+    admin.spawn(peer_answers::answer_peers(node.handle.clone(), close.clone()).boxed());
     admin.spawn(availability::watch(node.handle.clone(), close.clone()).boxed());
     admin.spawn(hint_age::watch(node.handle.clone(), close.clone()).boxed());
     let metrics = logs.as_ref().and_then(telemetry::Guard::metrics).map(|metrics| {

@@ -1,11 +1,10 @@
 //! Reads this node's [`Vitals`]. Nothing here reads the store, so a peer may ask every second.
 
 use std::path::Path;
-use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use super::handle::Reports;
 use super::hosted::HostedWorker;
+use super::reports::Reports;
 use super::wires::Switchboard;
 use crate::api::calls::Calls;
 use crate::config::Config;
@@ -13,23 +12,6 @@ use crate::health::own_commit;
 use crate::health::vitals::{Disk, DiskFault, Hints, ReplicaState, Vitals};
 use crate::store::Store;
 use crate::sync::lock;
-
-/// A disk counts as unreadable for this long after a read has failed.
-const UNREADABLE_FOR: Duration = Duration::from_secs(60);
-
-/// How many storage reads have failed, and when that number was last seen to rise.
-#[derive(Default)]
-pub(super) struct ReadFailures(Mutex<Option<(u64, Instant)>>);
-
-impl ReadFailures {
-    fn is_recent(&self, total: u64, now: Instant) -> bool {
-        let mut last = lock(&self.0);
-        if total > last.map_or(0, |(seen, _)| seen) {
-            *last = Some((total, now));
-        }
-        last.is_some_and(|(_, at)| now.duration_since(at) < UNREADABLE_FOR)
-    }
-}
 
 pub(super) fn read<W: HostedWorker, K: Reports>(
     node: &Switchboard<W, K>,
@@ -83,19 +65,4 @@ fn disk(store: &dyn Store, directory: &Path) -> Option<Disk> {
         free: bytes(found.f_bavail),
         tables: store.space()?.tables,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_failed_read_is_recent_for_a_minute() {
-        let (failures, start) = (ReadFailures::default(), Instant::now());
-        let at = |total, seconds| failures.is_recent(total, start + Duration::from_secs(seconds));
-        assert_eq!(
-            [at(0, 0), at(1, 1), at(1, 60), at(1, 61), at(2, 99)],
-            [false, true, true, false, true]
-        );
-    }
 }

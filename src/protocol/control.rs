@@ -30,6 +30,7 @@ mod env;
 mod failure_detection;
 mod interface;
 mod membership;
+mod not_ready;
 mod persistence;
 mod recovery;
 mod rejection;
@@ -49,7 +50,6 @@ use self::wire::messages::ControlMessage;
 use super::codec::DecodeError;
 use crate::types::{Boot, NodeName, Wall};
 
-pub(crate) use self::admission::proposer::WAITING_TO_REPLACE;
 pub use self::command::{Agreed, Order, Refusal};
 pub(crate) use self::connections::discovery::{SeedKind, Site};
 pub use self::dispatch::Control;
@@ -58,6 +58,7 @@ pub use self::failure_detection::views::{Difference, Says};
 pub use self::interface::{
     ConnId, ControlConfig, ControlEffect, ControlError, ControlInput, Identity, Level, OrderId,
 };
+pub(crate) use self::not_ready::{Cause, NotReady};
 pub use self::persistence::META_PREFIX;
 pub(crate) use self::recovery::consent::Consent;
 pub use self::recovery::fencing::{forget, goes_on_as, was_removed};

@@ -231,7 +231,7 @@ fn cells(row: &Row) -> Vec<String> {
     let counted = |of: &dyn Fn(crate::proto::Counters) -> u64| {
         told(&|status| term::grouped(of(status.counters.unwrap_or_default())))
     };
-    let note = crate::health::short_note(&row.note);
+    let note = row.parsed_note.short();
     let remarks = [&note].into_iter().chain(&row.troubles).filter(|text| !text.is_empty());
     let remarks: Vec<&str> = remarks.map(String::as_str).collect();
     vec![

@@ -17,7 +17,7 @@ use super::Availability;
 use super::builds::Build;
 use super::commits::Commits;
 use super::document::Grade;
-use super::security::SecurityWarning;
+use super::security::{Note, SecurityWarning};
 use super::vitals::Vitals;
 use crate::proto::{ClusterHealth, NodeHealth, NodeView, Repair};
 use crate::protocol::control::Difference;
@@ -85,7 +85,8 @@ impl State {
         latency_bounds_micros: &'static [u64],
     ) -> Self {
         let view = verdict.view.unwrap_or_default();
-        let notes = verdict.nodes.iter().map(|node| (node.name.as_str(), node.note.as_str()));
+        let notes = verdict.nodes.iter().zip(&view.nodes);
+        let notes = notes.map(|(it, node)| (it.name.as_str(), Note::parse(it, node)));
         let security_warnings = SecurityWarning::collect(notes);
         let commits = Commits::of(&vitals);
         let events = gossip::timeline(&view, &mut vitals);

@@ -1,11 +1,19 @@
 //! Why a hello was rejected, and who it was: strangers are refused, counted and named.
+//!
+//! The wire format has no field for a [`Detail`], so every release reads it from the sentence. Those
+//! sentences are part of the protocol, and only this file writes and parses them.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::Mono;
+use super::wire::features::Requirement;
+use crate::protocol::feature::FeatureLevel;
+use crate::types::{Mono, NodeId, NodeName};
+
+pub(crate) const STOP_ONE: &str =
+    "two nodes have the same name; stop the one that should not run, or give it another node.name";
 
 /// Strangers told apart: bounds what they can make us keep.
 const STRANGERS_MAX: usize = 64;
@@ -18,7 +26,17 @@ pub(crate) struct Rejection {
     pub(crate) code: RejectionCode,
     /// How many members the cluster has, as the one who rejects knows: the rejected disk may remember more.
     pub(crate) members: Option<usize>,
+    pub(crate) detail: Option<Detail>,
     pub(crate) sentence: String,
+}
+
+/// What the rejected node needs to know besides the code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Detail {
+    /// The node that has the claimed name, and is or may be running.
+    Predecessor(NodeId),
+    /// The rejecting node has committed to a feature level.
+    Level { by: NodeId, requirement: Requirement },
 }
 
 /// What the rejected node is to make of it.
@@ -55,7 +73,7 @@ impl RejectionCode {
     ];
 
     pub(crate) fn with(self, sentence: impl Into<String>) -> Rejection {
-        Rejection { code: self, members: None, sentence: sentence.into() }
+        Rejection { code: self, members: None, detail: None, sentence: sentence.into() }
     }
 }
 
@@ -71,6 +89,37 @@ impl fmt::Display for Rejection {
 }
 
 impl Rejection {
+    /// The node `claimant` wants the name of the running node `present`.
+    pub(crate) fn predecessor_runs(name: &NodeName, present: NodeId, claimant: NodeId) -> Self {
+        let sentence = format!(
+            "{name} is running in this cluster with node ID {present}, but this node has ID \
+             {claimant}: {STOP_ONE}"
+        );
+        Self {
+            detail: Some(Detail::Predecessor(present)),
+            ..RejectionCode::NameLives.with(sentence)
+        }
+    }
+
+    pub(crate) fn predecessor_may_run(name: &NodeName, present: NodeId) -> Self {
+        let sentence = format!(
+            "node ID {present} of {name} may still be running; checking whether it is alive"
+        );
+        Self { detail: Some(Detail::Predecessor(present)), ..RejectionCode::Later.with(sentence) }
+    }
+
+    pub(crate) fn level_required(by: NodeId, requirement: Requirement) -> Self {
+        let Requirement { level, envelope } = requirement;
+        let sentence = format!(
+            "node {by} requires feature level {level} and message format {envelope}: upgrade the \
+             rejected node to the build that the cluster runs"
+        );
+        Self {
+            detail: Some(Detail::Level { by, requirement }),
+            ..RejectionCode::Stranger.with(sentence)
+        }
+    }
+
     /// Reads what a peer gave as its reason; none if it is not one of ours.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (code, sentence) = text.split_once(": ")?;
@@ -79,8 +128,26 @@ impl Rejection {
             None => (code, None),
         };
         let &(code, _) = RejectionCode::ALL.iter().find(|(_, text)| *text == code)?;
-        let sentence = sentence.chars().take(500).collect();
-        Some(Self { code, members, sentence })
+        let sentence: String = sentence.chars().take(500).collect();
+        Some(Self { code, members, detail: Detail::parse(code, &sentence), sentence })
+    }
+}
+
+impl Detail {
+    fn parse(code: RejectionCode, sentence: &str) -> Option<Self> {
+        if code == RejectionCode::NameLives
+            || (code == RejectionCode::Later && sentence.contains("may still be running"))
+        {
+            // The first release calls a node ID a disk.
+            let (_, rest) =
+                sentence.split_once("node ID ").or_else(|| sentence.split_once("the disk "))?;
+            return rest.split([' ', ',']).next()?.parse().ok().map(Self::Predecessor);
+        }
+        let (head, _) = sentence.strip_prefix("node ")?.split_once(':')?;
+        let (by, rest) = head.split_once(" requires feature level ")?;
+        let (level, envelope) = rest.split_once(" and message format ")?;
+        let (level, envelope) = (FeatureLevel(level.parse().ok()?), envelope.parse().ok()?);
+        Some(Self::Level { by: by.parse().ok()?, requirement: Requirement { level, envelope } })
     }
 }
 
@@ -180,5 +247,43 @@ mod tests {
         assert!(!strangers.refused("s9999", "no", Mono(10_001)));
         let later = Mono(10_000).after_millis(LOG_EVERY_MS);
         assert!(strangers.refused("s9999", "no", later));
+    }
+
+    #[test]
+    fn details_travel_in_the_released_sentences() {
+        let (name, old, new) = (NodeName::new("a").unwrap(), NodeId(1), NodeId(2));
+        let requirement = Requirement { level: FeatureLevel(3), envelope: 4 };
+        let runs = format!(
+            "name-lives: a is running in this cluster with node ID {old}, but this node has ID \
+             {new}: two nodes have the same name; stop the one that should not run, or give it \
+             another node.name"
+        );
+        let may_run =
+            format!("later: node ID {old} of a may still be running; checking whether it is alive");
+        let level = format!(
+            "stranger: node {old} requires feature level 3 and message format 4: upgrade the \
+             rejected node to the build that the cluster runs"
+        );
+        for (rejection, text) in [
+            (Rejection::predecessor_runs(&name, old, new), runs),
+            (Rejection::predecessor_may_run(&name, old), may_run),
+            (Rejection::level_required(old, requirement), level),
+        ] {
+            assert_eq!(rejection.to_string(), text);
+            assert_eq!(Rejection::parse(&text), Some(rejection));
+        }
+        for first_release in [
+            format!(
+                "name-lives: a is the disk {old} in this cluster, which lives, and this is {new}"
+            ),
+            format!("later: the disk {old} of a may still be running: asking it"),
+        ] {
+            assert_eq!(
+                Rejection::parse(&first_release).unwrap().detail,
+                Some(Detail::Predecessor(old))
+            );
+        }
+        let duplicate = format!("later: another running process has the node ID {old} of a");
+        assert_eq!(Rejection::parse(&duplicate).unwrap().detail, None);
     }
 }

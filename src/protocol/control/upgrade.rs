@@ -34,9 +34,9 @@ use super::connections::peers::{PEERS_MAX, Peer, PeerFeatures, Peers};
 use super::env::Env;
 use super::interface::{ControlError, Level};
 use super::persistence::Pending;
-use super::rejection::{Rejection, RejectionCode};
+use super::rejection::{Detail, Rejection, RejectionCode};
 use super::wire::encoding::{put, whole};
-use super::wire::features::{Announcement, LevelRejection, Requirement, Steps};
+use super::wire::features::{Announcement, Requirement, Steps};
 use super::wire::messages::{ControlMessage, Hello};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message;
@@ -293,13 +293,12 @@ impl Upgrade {
         let Some(requirement) = mine else {
             return Err(RejectionCode::Later.with("this node is not at that feature level"));
         };
-        Err(RejectionCode::Stranger
-            .with(LevelRejection { by: env.identity.id, requirement }.to_string()))
+        Err(Rejection::level_required(env.identity.id, requirement))
     }
 
     /// Whether a rejection only tells a newly seen process which level to commit to.
     pub(crate) fn is_first_notice(&mut self, env: &Env, hello: &Hello, why: &Rejection) -> bool {
-        if LevelRejection::parse(&why.sentence).is_none() {
+        if !matches!(why.detail, Some(Detail::Level { .. })) {
             return false;
         }
         let (now, rejected) = (env.now.mono, &mut self.rejected);
@@ -315,10 +314,10 @@ impl Upgrade {
         &mut self,
         env: &mut Env,
         cluster: Option<&Cluster>,
-        text: &str,
+        detail: Option<Detail>,
         was_dialled: bool,
     ) -> bool {
-        let Some(LevelRejection { by, requirement }) = LevelRejection::parse(text) else {
+        let Some(Detail::Level { by, requirement }) = detail else {
             return false;
         };
         if was_dialled && speaks_for(cluster, by) {
@@ -456,8 +455,8 @@ mod tests {
         let (env, cluster) = (&mut fixtures::env(), fixtures::cluster());
         let requirement = Requirement { level: FeatureLevel::NEWEST, envelope: message::FORMAT };
         for (by, commits) in [(NodeId(9), false), (NodeId(2), true)] {
-            let text = LevelRejection { by, requirement }.to_string();
-            Upgrade::default().on_rejection(env, Some(&cluster), &text, true);
+            let detail = Some(Detail::Level { by, requirement });
+            Upgrade::default().on_rejection(env, Some(&cluster), detail, true);
             assert_eq!(env.persistence.complete(1).is_some(), commits);
         }
     }

@@ -11,6 +11,7 @@ use crate::api::backend::{MemberStatus, NodeStatus};
 use crate::health::Availability;
 use crate::health::vitals::{DiskFault, ReplicaState, Vitals};
 use crate::proto::{ClusterView, NodeReport, StatusResponse};
+use crate::protocol::control::NotReady;
 use crate::protocol::placement::Placement;
 use crate::protocol::worker::Worker;
 use crate::sim::world::state::World;
@@ -54,12 +55,14 @@ impl Report {
         let (control, now) = (&process.brain.mind()?.control, node.clock.now(world.time));
         let newest = process.view.as_ref().map(|view| &view.newest().placement);
         let is_loading = || !process.workers.iter().all(Worker::serves);
+        let not_ready =
+            control.why_not_ready().or_else(|| is_loading().then(|| NotReady::other("loading")));
         let status = admin::status(NodeStatus {
             node_id: node.id.to_string(),
             name: node.name.to_string(),
             placement_number: newest.map_or(0, |it| it.tag.number),
             placement_hash: newest.map(|it| format!("{:016x}", it.tag.hash)).unwrap_or_default(),
-            not_ready: control.not_ready().or_else(|| is_loading().then(|| "loading".to_owned())),
+            not_ready: not_ready.as_ref().map(|why| why.text.clone()),
             members: control.members(now).into_iter().map(MemberStatus::new).collect(),
             stats: node.stats(),
             change: control.change_report(now),
@@ -71,7 +74,7 @@ impl Report {
             is_confirmed: control.conditions().confirmed,
             disk: node.disk.full.then_some(DiskFault::Full),
         };
-        let mut vitals = Vitals { replica: Some(replica), ..Vitals::default() };
+        let mut vitals = Vitals { replica: Some(replica), not_ready, ..Vitals::default() };
         for (target, count, _) in process.workers.iter().flat_map(Worker::hint_usage) {
             vitals.hints.entry(target.to_string()).or_default().count += count;
         }

@@ -4,7 +4,6 @@ use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 
 use super::reports::Reports;
-use crate::protocol::control::WAITING_TO_REPLACE;
 use crate::protocol::step::Tuning;
 use crate::sim::faults::inject::Fault;
 use crate::sim::model::clock::{PACE, SECOND, Time};
@@ -124,7 +123,7 @@ pub(super) fn cases(world: &World, reports: &Reports) -> impl Iterator<Item = &'
     let pairs = || live().flat_map(|a| live().map(|b| (a.node, b.node)));
     let is_cut = |(a, b)| (world.network.is_cut(a, b), world.network.is_cut(b, a));
     let states = || live().filter_map(|it| it.vitals.replica.as_ref());
-    let is_waiting = live().any(|it| it.status.not_ready_because.starts_with(WAITING_TO_REPLACE));
+    let is_waiting = live().flat_map(|it| &it.vitals.not_ready).any(|it| it.cause.is_replacement());
     let cases = [
         ("a dead node", world.nodes[..world.config.founders].iter().any(|it| !it.is_live())),
         ("a cut link", pairs().any(|pair| is_cut(pair) == (true, true))),

@@ -21,9 +21,6 @@ use crate::types::{NodeId, NodeName};
 /// A challenged process that is silent for this long is dead.
 const CHALLENGE_MICROS: u64 = 2_000_000;
 
-pub(crate) const STOP_ONE: &str =
-    "two nodes have the same name; stop the one that should not run, or give it another node.name";
-
 /// Decodes a hello, or rejects the stream.
 pub(crate) fn read_hello(
     env: &mut Env,
@@ -138,12 +135,8 @@ fn check_replacement(
     present: NodeId,
 ) -> Result<(), Rejection> {
     let (name, id) = (&record.descriptor.name, record.descriptor.id);
-    let taken = format!(
-        "{name} is running in this cluster with node ID {present}, but this node has ID \
-             {id}: {STOP_ONE}"
-    );
     if present == env.identity.id {
-        return Err(RejectionCode::NameLives.with(taken));
+        return Err(Rejection::predecessor_runs(name, present, id));
     }
     if !peers.may_be_running(env, present) {
         return Ok(());
@@ -152,11 +145,9 @@ fn check_replacement(
     {
         // The next attempt needs a new answer.
         peers.set_challenge(present, None);
-        return Err(RejectionCode::NameLives.with(taken));
+        return Err(Rejection::predecessor_runs(name, present, id));
     }
-    let sentence =
-        format!("node ID {present} of {name} may still be running; checking whether it is alive");
-    Err(RejectionCode::Later.with(sentence))
+    Err(Rejection::predecessor_may_run(name, present))
 }
 
 /// Evicts the peers whose node IDs are fenced.

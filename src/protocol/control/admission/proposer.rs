@@ -6,15 +6,16 @@
 use std::collections::BTreeMap;
 
 use super::acceptor::Acceptor;
-use super::handshake::STOP_ONE;
 use super::paxos::{ADMISSION_PREFIX, Bid, Progress};
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::{Env, Timer};
 use crate::protocol::control::interface::{ControlEffect, Level};
+use crate::protocol::control::not_ready::{Cause, NotReady};
 use crate::protocol::control::persistence::Pending;
 use crate::protocol::control::recovery::fencing::Origin;
-use crate::protocol::control::recovery::lost_majority::IF_A_DISK_IS_LOST;
+use crate::protocol::control::recovery::lost_majority::advice_without_majority;
+use crate::protocol::control::rejection::STOP_ONE;
 use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::admission::{
     Admission, Ballot, Claim, NOBODY, Ruling, Verdict,
@@ -38,9 +39,6 @@ const OBJECTION_MICROS: u64 = 10_000_000;
 /// A rolled-back disk that votes for its predecessor starts its ballots here. No other proposer
 /// counts this far, so peers can tell it from an empty disk. To older builds it is a normal ballot.
 const STAND_IN_ROUND: u64 = 1 << 32;
-
-/// How a replacement's reason for not being ready begins, in every release.
-pub(crate) const WAITING_TO_REPLACE: &str = "waiting to replace ";
 
 #[derive(Default)]
 pub(crate) struct Admissions {
@@ -473,16 +471,14 @@ impl Admissions {
         peers: &Peers,
         topology: &Topology,
         origin: Origin,
-    ) -> Option<String> {
+    ) -> Option<NotReady> {
         let said = self.objection(env);
-        let Some(cluster) = topology.cluster() else { return said.cloned() };
+        let Some(cluster) = topology.cluster() else { return said.map(NotReady::other) };
         let Standing::Claimant(present) = topology.standing()? else { return None };
         let agreed = self.round.as_ref().map_or(0, Bid::agreed);
         let majority = cluster.majority();
-        let mut sentence = format!(
-            "{}: {agreed} of {majority} required members have agreed",
-            waiting_to_replace(&env.identity.name, present)
-        );
+        let mut cause = Cause::Replacing;
+        let mut sentence = format!("{agreed} of {majority} required members have agreed");
         if let Some(said) = said {
             sentence = format!("{sentence}; {said}");
         }
@@ -493,7 +489,8 @@ impl Admissions {
             .collect();
         if cluster.ids.len() - 1 - absent.len() < majority {
             let names = absent.join(", ");
-            let advice = if origin == Origin::Empty { "" } else { IF_A_DISK_IS_LOST };
+            let advice;
+            (cause, advice) = advice_without_majority(origin);
             sentence = format!(
                 "{sentence}; too few members are reachable: start {names} with their existing \
                  data directories. {advice}If a majority of the disks is permanently lost, save \
@@ -501,12 +498,8 @@ impl Admissions {
                  still serves) and import it into a new cluster"
             );
         }
-        Some(sentence)
+        Some(cause.with(sentence).while_replacing(&env.identity.name, present))
     }
-}
-
-pub(crate) fn waiting_to_replace(name: &NodeName, old: NodeId) -> String {
-    format!("{WAITING_TO_REPLACE}{name} (node ID {old})")
 }
 
 fn recent<'a, T>(env: &Env, entry: Option<&'a (T, Mono)>) -> Option<&'a T> {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::Control;
 use crate::protocol::control::clocks::clock_skew_ms;
+use crate::protocol::control::not_ready::{Cause, NotReady};
 use crate::protocol::control::report::{GossipReport, MemberReport, Queued, Roster};
 use crate::protocol::control::topology::report::{ChangeReport, change_report, why_not_in_ring};
 use crate::protocol::control::upgrade::FeatureReport;
@@ -61,8 +62,13 @@ impl Control {
     /// Why this node cannot serve yet, or any more; none if it holds a placement and goes on.
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
+        self.why_not_ready().map(|why| why.text)
+    }
+
+    /// Like [`Self::not_ready`], with the cause.
+    pub(crate) fn why_not_ready(&self) -> Option<NotReady> {
         if self.env.conditions().draining {
-            return Some("the node is shutting down".to_owned());
+            return Some(NotReady::other("the node is shutting down"));
         }
         let Self { env, peers, topology, .. } = self;
         let restarting = "the node has lost data and is restarting with a new node ID";
@@ -71,9 +77,10 @@ impl Control {
             // A node that reaches a majority is not the one with the wrong build.
             .or_else(|| self.upgrade.conflict(env).filter(|_| !topology.reaches_majority(peers)))
             .or_else(|| self.recovery.fencing.is_restarting().then(|| restarting.to_owned()))
+            .map(NotReady::other)
             .or_else(|| self.why_not_admitted())
-            .or_else(|| self.bootstrap.not_ready(env))
-            .or_else(|| why_not_in_ring(env, peers, topology))
+            .or_else(|| self.bootstrap.not_ready(env).map(NotReady::other))
+            .or_else(|| why_not_in_ring(env, peers, topology).map(|it| Cause::RingChange.with(it)))
     }
 
     /// Whether this node is ready and reaches a majority of members. It is ready much earlier if all

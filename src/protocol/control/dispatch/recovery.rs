@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::Control;
-use crate::protocol::control::admission::proposer::waiting_to_replace;
 use crate::protocol::control::cluster::Standing;
+use crate::protocol::control::not_ready::{Cause, NotReady};
 use crate::protocol::control::recovery::Recovery;
 use crate::protocol::control::recovery::consent::Consent;
 use crate::protocol::control::recovery::fencing::Origin;
@@ -66,14 +66,14 @@ impl Control {
     }
 
     /// What this node's admission is waiting for.
-    pub(super) fn why_not_admitted(&self) -> Option<String> {
+    pub(super) fn why_not_admitted(&self) -> Option<NotReady> {
         let Self { env, peers, topology, .. } = self;
         let origin = self.recovery.fencing.origin(topology);
         let mut why = self
             .why_recovery_waits()
             .or_else(|| self.admissions.not_ready(env, peers, topology, origin))?;
-        if self.recovery.expiry.has_expired() && why.contains("recovery.accept_rollback") {
-            why.push_str(
+        if self.recovery.expiry.has_expired() && why.cause == Cause::NeedsRollbackConsent {
+            why.text.push_str(
                 ". The setting was left on and has expired: first start the nodes once without it",
             );
         }
@@ -81,13 +81,13 @@ impl Control {
     }
 
     /// Why this node cannot replace its predecessor without an operator.
-    fn why_recovery_waits(&self) -> Option<String> {
+    fn why_recovery_waits(&self) -> Option<NotReady> {
         let Standing::Claimant(old) = self.topology.standing()? else { return None };
         let can_resume = !self.recovery.consent.rollback
             && self.recovery.fencing.origin(&self.topology) != Origin::Empty;
         let lost = can_resume.then(|| self.lost_majority()).flatten().map(|it| it.explain());
-        let reason = lost.as_deref().or(self.recovery.last_copy.reason())?;
-        Some(format!("{}: {reason}", waiting_to_replace(&self.env.identity.name, old)))
+        let reason = lost.as_ref().or(self.recovery.last_copy.reason())?;
+        Some(reason.while_replacing(&self.env.identity.name, old))
     }
 
     fn lost_majority(&self) -> Option<LostMajority> {

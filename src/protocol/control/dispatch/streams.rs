@@ -79,12 +79,7 @@ impl Control {
         let Some(rejection) = Rejection::parse(reason) else {
             return env.refuse(&by, "it rejected this node for an unknown reason");
         };
-        if self.upgrade.on_rejection(
-            env,
-            topology.cluster(),
-            &rejection.sentence,
-            address.is_some(),
-        ) {
+        if self.upgrade.on_rejection(env, topology.cluster(), rejection.detail, address.is_some()) {
             return;
         }
         match (rejection.code, address) {

@@ -21,7 +21,7 @@ use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::{ControlEffect, Identity, Level};
 use crate::protocol::control::persistence::Pending;
-use crate::protocol::control::rejection::{Rejection, RejectionCode};
+use crate::protocol::control::rejection::{Detail, Rejection, RejectionCode};
 use crate::protocol::control::stored::StoredCluster;
 use crate::protocol::control::topology::state::Topology;
 use crate::protocol::control::wire::encoding::{put, put_u64, whole};
@@ -283,7 +283,8 @@ impl Fencing {
             }
             _ => false,
         };
-        let (Rejection { code, members, sentence }, source) = (rejection, by.address.to_string());
+        let (Rejection { code, members, sentence, .. }, source) =
+            (rejection, by.address.to_string());
         if is_doubtful {
             let why = format!(
                 "it rejected this node, but may belong to another cluster or to a copy of this \
@@ -342,9 +343,10 @@ impl Fencing {
 /// replace. A twin cluster has its own node of this name.
 pub(crate) fn concerns_other_predecessor(topology: &Topology, rejection: &Rejection) -> bool {
     let Some(Standing::Claimant(present)) = topology.standing() else { return false };
-    let is_about_predecessor = rejection.code == RejectionCode::NameLives
-        || rejection.sentence.contains("may still be running");
-    is_about_predecessor && !rejection.sentence.contains(&present.to_string())
+    match rejection.detail {
+        Some(Detail::Predecessor(running)) => running != present,
+        Some(Detail::Level { .. }) | None => rejection.code == RejectionCode::NameLives,
+    }
 }
 
 #[cfg(test)]

@@ -13,11 +13,12 @@ use std::fmt;
 
 use super::consent::Consent;
 use super::fencing::Origin;
-use super::lost_majority::IF_A_DISK_IS_LOST;
+use super::lost_majority::advice_without_majority;
 use crate::protocol::control::cluster::{Cluster, Standing};
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::Level;
+use crate::protocol::control::not_ready::{Cause, NotReady};
 use crate::protocol::control::topology::state::Topology;
 use crate::protocol::placement::Placement;
 use crate::text::count;
@@ -32,7 +33,7 @@ pub(crate) struct LastCopy {
     /// driver collects no reports.
     in_sync: Option<BTreeSet<NodeId>>,
     waiting_since: Option<Mono>,
-    reason: Option<String>,
+    reason: Option<NotReady>,
 }
 
 /// The partitions of one placement version that may have no other copy.
@@ -51,8 +52,8 @@ impl LastCopy {
     }
 
     /// Why this node does not ask for its name, and what an operator can do.
-    pub(crate) fn reason(&self) -> Option<&str> {
-        self.reason.as_deref()
+    pub(crate) fn reason(&self) -> Option<&NotReady> {
+        self.reason.as_ref()
     }
 
     /// Returns whether this node must not ask for its name now.
@@ -70,7 +71,7 @@ impl LastCopy {
         };
         let since = *self.waiting_since.get_or_insert(env.now.mono);
         if !env.is_within(since, REPORT_AFTER_MICROS) && self.reason.as_ref() != Some(&reason) {
-            env.log(Level::Warn, format!("not replacing {}: {reason}", env.identity.name));
+            env.log(Level::Warn, format!("not replacing {}: {}", env.identity.name, reason.text));
             self.reason = Some(reason);
         }
         true
@@ -83,7 +84,7 @@ impl LastCopy {
         topology: &Topology,
         origin: Origin,
         consent: &Consent,
-    ) -> Option<String> {
+    ) -> Option<NotReady> {
         let (cluster, me) = (topology.cluster()?, &env.identity.name);
         let Standing::Claimant(old) = topology.standing()? else { return None };
         let is_accepted = origin == Origin::RolledBack && consent.rollback;
@@ -102,11 +103,11 @@ impl LastCopy {
             Origin::Empty => "is empty or its engine was quarantined",
             Origin::RolledBack => "was rolled back or has lost writes",
         };
-        Some(format!(
+        let NotReady { cause, text: advice } = way_out(me, old, origin, peers, topology)?;
+        Some(cause.with(format!(
             "its data directory {state}, and the old one may hold the only current copy of \
-             {exposure}. Mount the original volume and restart {me}. {}",
-            way_out(me, old, origin, peers, topology)?
-        ))
+             {exposure}. Mount the original volume and restart {me}. {advice}"
+        )))
     }
 }
 
@@ -123,21 +124,21 @@ fn way_out(
     origin: Origin,
     peers: &Peers,
     topology: &Topology,
-) -> Option<String> {
+) -> Option<NotReady> {
     let (cluster, newest) = (topology.cluster()?, topology.newest()?);
     if cluster.ids.values().filter(|id| peers.is_reachable(**id)).count() < cluster.majority() {
-        let advice = if origin == Origin::Empty { "" } else { IF_A_DISK_IS_LOST };
-        return Some(format!(
+        let (cause, advice) = advice_without_majority(origin);
+        return Some(cause.with(format!(
             "Too few members are reachable to admit a replacement: start the others with their \
              existing data directories. {advice}If a majority of the disks is permanently lost, \
              save the remaining data with `coterie salvage`"
-        ));
+        )));
     }
     if origin != Origin::Empty {
-        return Some(format!(
+        return Some(Cause::NeedsRollbackConsent.with(format!(
             "If there is none, restart {me} with `--set recovery.accept_rollback=true` to keep \
              this directory's data and lose the later writes"
-        ));
+        )));
     }
     let accept = format!(
         "If the engine was quarantined, first save its data with `coterie salvage`. If the disk \
@@ -145,9 +146,10 @@ fn way_out(
     );
     // A removal must leave a member for each replica.
     if newest.members.len() <= usize::from(newest.replicas) {
-        return Some(accept);
+        return Some(Cause::NeedsLossConsent.with(accept));
     }
-    Some(format!("{accept}, or run `coterie remove {me} --force --accept-loss`"))
+    let text = format!("{accept}, or run `coterie remove {me} --force --accept-loss`");
+    Some(Cause::NeedsLossConsent.with(text))
 }
 
 fn is_replacement(cluster: &Cluster, id: NodeId) -> bool {

@@ -17,17 +17,19 @@
 //! Caveat: a rolled-back disk may have forgotten a vote. If only members that are down know of an
 //! admission, the others can decide its number again.
 
+use super::fencing::Origin;
 use super::marks::Marks;
 use crate::protocol::control::cluster::Cluster;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
 use crate::protocol::control::interface::Level;
+use crate::protocol::control::not_ready::{Cause, NotReady};
 use crate::protocol::control::wire::admission::Admission;
 use crate::protocol::quorum::majority;
 use crate::types::{NodeId, NodeName};
 
 /// What a rolled-back node advises while it reaches too few members to tell whether a majority is lost.
-pub(crate) const IF_A_DISK_IS_LOST: &str = "If a member's disk is lost, start that member with an \
+const IF_A_DISK_IS_LOST: &str = "If a member's disk is lost, start that member with an \
     empty data directory, and then restart every node with `--set recovery.accept_rollback=true`. ";
 
 /// The members that run with another node ID than the membership log gives them, when the rest are
@@ -66,15 +68,15 @@ impl LostMajority {
     }
 
     /// What a rolled-back node tells an operator who has not accepted the rollback.
-    pub(crate) fn explain(&self) -> String {
-        format!(
+    pub(crate) fn explain(&self) -> NotReady {
+        Cause::NeedsRollbackConsent.with(format!(
             "its data directory was rolled back or has lost writes, and too few members \
              have a current one to admit it (rolled back or empty: {}). If the current volumes \
              exist, start the nodes on them. Otherwise restart every node with `--set \
              recovery.accept_rollback=true`: the cluster resumes from the merged data of all disks, \
              and writes that none of them holds are lost",
             self.names()
-        )
+        ))
     }
 
     pub(crate) fn log_resumption(&self, env: &mut Env) {
@@ -88,5 +90,13 @@ impl LostMajority {
 
     fn names(&self) -> String {
         self.names.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// The cause and the advice of a replacement that reaches too few members.
+pub(crate) fn advice_without_majority(origin: Origin) -> (Cause, &'static str) {
+    match origin {
+        Origin::Empty => (Cause::Replacing, ""),
+        Origin::RolledBack => (Cause::NeedsRollbackConsent, IF_A_DISK_IS_LOST),
     }
 }

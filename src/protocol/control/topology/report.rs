@@ -8,6 +8,7 @@ use super::ring::Stage;
 use super::state::Topology;
 use crate::protocol::control::connections::peers::Peers;
 use crate::protocol::control::env::Env;
+use crate::protocol::control::not_ready::{HAS_LEFT, JOINING, NOT_A_MEMBER, WAS_REMOVED};
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::Member;
 use crate::protocol::progress::Waiting;
@@ -125,7 +126,7 @@ pub(crate) fn why_not_in_ring(env: &Env, peers: &Peers, topology: &Topology) -> 
     let named = live.iter().position(|version| version.member(me).is_some());
     let Some(place) = named else {
         if ring.own.left {
-            return Some(format!("{me} has left the ring and is handing off its remaining data"));
+            return Some(format!("{me} {HAS_LEFT} and is handing off its remaining data"));
         }
         let how = check_zone(topology, me, &env.config.zone);
         let how = how.unwrap_or_else(|| {
@@ -136,12 +137,12 @@ pub(crate) fn why_not_in_ring(env: &Env, peers: &Peers, topology: &Topology) -> 
             }
             .to_owned()
         });
-        return Some(format!("{me} is not a member yet: {how}"));
+        return Some(format!("{me} {NOT_A_MEMBER}: {how}"));
     };
     let disk = topology.cluster().and_then(|cluster| cluster.ids.get(me));
     if disk != Some(&env.identity.id) {
         return Some(format!(
-            "{me} was removed under another node ID: it joins as a new member after the ring \
+            "{me} {WAS_REMOVED} under another node ID: it joins as a new member after the ring \
                  change"
         ));
     }
@@ -152,7 +153,7 @@ pub(crate) fn why_not_in_ring(env: &Env, peers: &Peers, topology: &Topology) -> 
     let number = live[place].tag.number;
     let waits = describe_stragglers(peers, topology);
     Some(format!(
-        "{me} is joining with placement version {number}, which not all members have \
+        "{me} {JOINING} with placement version {number}, which not all members have \
              acknowledged yet{waits}"
     ))
 }

@@ -1,10 +1,7 @@
 //! What nodes store and send about feature levels.
 
-use std::fmt;
-
 use crate::protocol::codec::{DecodeError, Reader};
 use crate::protocol::feature::FeatureLevel;
-use crate::types::NodeId;
 
 /// The highest level for which a node has taken each step: `prepared ≥ committed ≥ active`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,14 +27,6 @@ pub(crate) struct Requirement {
     pub(crate) level: FeatureLevel,
     /// The format version of message envelopes.
     pub(crate) envelope: u8,
-}
-
-/// A [`Requirement`] as the text of a rejection. The first release logs it; newer builds parse it.
-/// The text up to the first colon is therefore part of the protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LevelRejection {
-    pub(crate) by: NodeId,
-    pub(crate) requirement: Requirement,
 }
 
 impl Steps {
@@ -101,27 +90,6 @@ impl Requirement {
 
     pub(crate) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         Ok(Self { level: decode_level(r)?, envelope: r.u8()? })
-    }
-}
-
-impl LevelRejection {
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (head, _) = text.strip_prefix("node ")?.split_once(':')?;
-        let (by, rest) = head.split_once(" requires feature level ")?;
-        let (level, envelope) = rest.split_once(" and message format ")?;
-        let (level, envelope) = (FeatureLevel(level.parse().ok()?), envelope.parse().ok()?);
-        Some(Self { by: by.parse().ok()?, requirement: Requirement { level, envelope } })
-    }
-}
-
-impl fmt::Display for LevelRejection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { by, requirement: Requirement { level, envelope } } = self;
-        write!(
-            f,
-            "node {by} requires feature level {level} and message format {envelope}: upgrade the \
-             rejected node to the build that the cluster runs"
-        )
     }
 }
 

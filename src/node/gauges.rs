@@ -1,0 +1,59 @@
+//! The partition counts of the last collection, and whether they still apply.
+
+use std::sync::Mutex;
+
+use crate::health::{Availability, Counts};
+use crate::proto::{ClusterView, StatusResponse};
+use crate::sync::lock;
+
+/// What a scrape exports.
+#[derive(Clone, Copy)]
+pub(super) struct Gauges {
+    pub(super) cluster: Counts,
+    /// The partitions that are unavailable through this node.
+    pub(super) without_quorum: usize,
+}
+
+/// The result of the last collection.
+#[derive(Default)]
+pub(super) struct LastGauges(Mutex<Option<(OwnState, Gauges)>>);
+
+/// The part of this node's status that outdates a collection when it changes.
+#[derive(PartialEq, Eq)]
+struct OwnState {
+    is_ready: bool,
+    versions: Vec<String>,
+    reachable: Vec<String>,
+}
+
+impl LastGauges {
+    /// `status` is this node's at the time of the collection.
+    pub(super) fn set(&self, status: &StatusResponse, gauges: Option<Gauges>) {
+        *lock(&self.0) = gauges.map(|it| (OwnState::new(status), it));
+    }
+
+    /// `None` if this node's current `status` outdates them.
+    pub(super) fn get(&self, status: &StatusResponse) -> Option<Gauges> {
+        let last = lock(&self.0);
+        let (state, gauges) = last.as_ref()?;
+        (*state == OwnState::new(status)).then_some(*gauges)
+    }
+}
+
+impl Gauges {
+    pub(super) fn new(view: &ClusterView, availability: &Availability) -> Option<Self> {
+        let without_quorum = availability.unavailable_through(&view.asked().name).len();
+        Some(Self { cluster: availability.counts()?, without_quorum })
+    }
+}
+
+impl OwnState {
+    fn new(status: &StatusResponse) -> Self {
+        let reachable = status.members.iter().filter(|member| member.reachable);
+        Self {
+            is_ready: status.ready,
+            versions: status.change.iter().flat_map(|change| change.live.clone()).collect(),
+            reachable: reachable.map(|member| member.node_id.clone()).collect(),
+        }
+    }
+}
