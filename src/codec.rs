@@ -12,7 +12,8 @@ use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use crate::proto::ERROR_DOMAIN;
+/// The domain of every error. The generated code imports this module, so it is defined here.
+pub(crate) const ERROR_DOMAIN: &str = "coterie.v1";
 
 /// Fits a small request or answer; larger ones grow it once, to their size.
 const BUFFER_BYTES: usize = 512;

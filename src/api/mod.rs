@@ -39,6 +39,7 @@ mod inspection;
 mod kv;
 mod orders;
 pub(crate) mod register_admin;
+pub(crate) mod register_error;
 mod registers;
 pub(crate) mod remote;
 mod request;

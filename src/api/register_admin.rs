@@ -4,8 +4,8 @@ use tonic::{Request, Response, Status};
 
 use super::access::Grant;
 use super::backend::Backend;
+use super::register_error::register_failed;
 use super::request::Fields;
-use super::{error, registers};
 use crate::proto::register_admin_server::RegisterAdmin;
 use crate::proto::{InspectRegisterRequest, InspectRegisterResponse};
 
@@ -30,8 +30,8 @@ pub(crate) async fn inspect(
     name: &[u8],
 ) -> Result<InspectRegisterResponse, Status> {
     let mut fields = Fields::default();
-    let Some(key) = registers::key(&mut fields, database, name) else {
+    let Some(key) = fields.register_key(database, name) else {
         return Err(fields.into_status());
     };
-    backend.inspect_register(key).await.map_err(|failure| error::register_failed(failure, backend))
+    backend.inspect_register(key).await.map_err(|failure| register_failed(failure, backend))
 }

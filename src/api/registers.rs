@@ -13,6 +13,7 @@ use super::backend::Backend;
 use super::error;
 use super::gate::Gate;
 use super::kv::{Call, KvService, Leveled, places, unless_given_up};
+use super::register_error::register_failed;
 use super::request::{self, Fields};
 use super::scan::{Scope, register_entry};
 use crate::metrics::Limit;
@@ -68,7 +69,7 @@ impl<B: Backend> RegisterService<B> {
         call.grant.read(name)?;
         let _place = Gate::enter(&self.keys.requests, 1)?;
         let mut fields = Fields::default();
-        let Some(key) = key(&mut fields, 0, name) else { return Err(fields.into_status()) };
+        let Some(key) = fields.register_key(0, name) else { return Err(fields.into_status()) };
         self.run(call, key, Operation::Get, call.timeout).await.map(state)
     }
 
@@ -83,7 +84,7 @@ impl<B: Backend> RegisterService<B> {
     ) -> Result<RegisterWriteResponse, Status> {
         call.grant.write(name)?;
         let mut fields = Fields::default();
-        let (key, write) = (key(&mut fields, database, name), parse(&mut fields));
+        let (key, write) = (fields.register_key(database, name), parse(&mut fields));
         let condition = condition.and_then(|it| self.condition(&mut fields, it));
         let (Some(key), Some(write), false) = (key, write, fields.any_refused()) else {
             return Err(fields.into_status());
@@ -119,7 +120,7 @@ impl<B: Backend> RegisterService<B> {
             _ => fields
                 .refuse("timeout_ms", format!("the maximum is {} (1 hour)", WATCH_MAX.as_millis())),
         };
-        let (Some(key), Some(wait)) = (key(&mut fields, 0, &name), wait) else {
+        let (Some(key), Some(wait)) = (fields.register_key(0, &name), wait) else {
             return Err(fields.into_status());
         };
         let _place = Gate::enter(&self.watches, 1)?;
@@ -148,7 +149,7 @@ impl<B: Backend> RegisterService<B> {
         let backend = &self.keys.backend;
         if backend.view().is_some_and(|view| view.feature_level() < FeatureLevel::REGISTERS) {
             let refusal = RegisterError::NotStarted(Refusal::UpgradeRequired);
-            return Err(error::register_failed(refusal, backend));
+            return Err(register_failed(refusal, backend));
         }
         Ok(())
     }
@@ -182,7 +183,7 @@ impl<B: Backend> RegisterService<B> {
         let (backend, request) = (&self.keys.backend, register::Request { key, operation });
         let result = backend.registers(vec![(request, call.traced.context())], timeout).await.pop();
         let result = result.ok_or_else(|| error::defect("a request has no result"))?;
-        result.map_err(|failure| error::register_failed(failure, backend))
+        result.map_err(|failure| register_failed(failure, backend))
     }
 }
 
@@ -311,20 +312,6 @@ impl<B: Backend> Registers for RegisterService<B> {
         let value_bytes = self.keys.settings.value_bytes_max as u64;
         Ok(Response::new(proto::RegisterLimits { value_bytes }))
     }
-}
-
-pub(super) fn key(fields: &mut Fields, database: u32, name: &[u8]) -> Option<RegisterKey> {
-    let Some(database) = u8::try_from(database).ok().filter(|it| *it < RegisterKey::DATABASES)
-    else {
-        return fields.refuse("database", format!("the maximum is {}", RegisterKey::DATABASES - 1));
-    };
-    RegisterKey::in_database(database, name).or_else(|| {
-        let (most, bytes) = (RegisterKey::NAME_BYTES_MAX, name.len());
-        fields.refuse(
-            "key",
-            format!("a register's key is limited to {most} bytes, but this one has {bytes}"),
-        )
-    })
 }
 
 /// The type with this number, if `value` is a valid stored value of it.

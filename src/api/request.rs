@@ -12,6 +12,7 @@ use tonic_types::FieldViolation;
 use super::error;
 use crate::proto;
 use crate::protocol::quorum::Consistency;
+use crate::protocol::register::RegisterKey;
 use crate::telemetry::Caller;
 use crate::types::{KEY_BYTES_MAX, Key, RequestId, TraceContext};
 
@@ -43,6 +44,21 @@ impl Fields {
             Ok(key) => Some(key),
             Err(invalid) => self.refuse("key", invalid.to_string()),
         }
+    }
+
+    pub(super) fn register_key(&mut self, database: u32, name: &[u8]) -> Option<RegisterKey> {
+        let Some(database) = u8::try_from(database).ok().filter(|it| *it < RegisterKey::DATABASES)
+        else {
+            return self
+                .refuse("database", format!("the maximum is {}", RegisterKey::DATABASES - 1));
+        };
+        RegisterKey::in_database(database, name).or_else(|| {
+            let (most, bytes) = (RegisterKey::NAME_BYTES_MAX, name.len());
+            self.refuse(
+                "key",
+                format!("a register's key is limited to {most} bytes, but this one has {bytes}"),
+            )
+        })
     }
 
     pub(super) fn prefix(&mut self, prefix: Bytes) -> Option<Bytes> {

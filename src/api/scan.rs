@@ -29,7 +29,6 @@ use tonic::metadata::MetadataMap;
 use super::backend::Backend;
 use super::error;
 use super::gate::{Gate, Place};
-use super::registers;
 use super::request::{self, Fields};
 use super::scan_plan::{PAGE_BYTES, Plan, SMALL_RECORD_BYTES, next_page};
 use super::settings::Settings;
@@ -125,7 +124,7 @@ impl Walk {
         let prefix = match scope {
             Scope::Keys => fields.prefix(message.prefix),
             Scope::Registers(Some(database)) => {
-                let key = registers::key(&mut fields, database, &message.prefix);
+                let key = fields.register_key(database, &message.prefix);
                 key.map(|key| key.stored().bytes().clone())
             }
             Scope::Registers(None) => Some(Bytes::new()),

@@ -7,6 +7,7 @@
 //! Backup and restore use only the client API. `docs/backup.md` specifies the format.
 
 pub(crate) mod block;
+pub(crate) mod catalog;
 pub(crate) mod compare;
 pub(crate) mod entry;
 pub(crate) mod hints;
@@ -16,6 +17,7 @@ pub(crate) mod online;
 pub(crate) mod reader;
 pub(crate) mod restore;
 pub(crate) mod restore_registers;
+pub(crate) mod restore_target;
 pub(crate) mod retention;
 pub(crate) mod salvage;
 pub(crate) mod series;

@@ -19,8 +19,8 @@ use super::entry::{Entry, KeySpace, Value};
 use super::online::{RETRY_PAUSE, is_transient, unfinished};
 use super::reader::Backup;
 use super::restore_registers;
-use crate::client::{BatchOptions, Client, Error, ErrorKind, SetEntry};
-use crate::health::now_ms;
+use super::restore_target::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
+use crate::client::{BatchOptions, Error, SetEntry};
 use crate::protocol::context::Context;
 use crate::protocol::record::VersionVector;
 use crate::text::{count, grouped};
@@ -28,39 +28,8 @@ use crate::types::ClusterId;
 
 /// Batches in flight, as in an import.
 const BATCHES_IN_FLIGHT: usize = 8;
-/// The API takes a TTL, so a slow write moves the expiry. A write slower than this is repeated once.
-pub(super) const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Oversized keys that are named. All are counted.
 const NAMED_MAX: usize = 10;
-
-/// The cluster to restore into, and how.
-#[derive(Debug)]
-pub struct Restore {
-    pub client: Client,
-    pub cluster: ClusterId,
-    /// How far the cluster's clock is ahead of the local one.
-    pub clock_offset_ms: i64,
-    /// How long to retry without progress.
-    pub patience: Duration,
-    /// Whether to continue after a key that exceeds the cluster's limits.
-    pub skip_oversized: bool,
-}
-
-/// What a restore has done.
-#[derive(Debug, Default)]
-pub struct Restored {
-    /// Entries that were handled in any way.
-    pub processed: u64,
-    pub keys: u64,
-    pub values: u64,
-    pub expired_values: u64,
-    pub registers: u64,
-    pub expired_registers: u64,
-    /// Includes registers.
-    pub oversized_keys: u64,
-    /// The labels of the first oversized keys, and why each was refused.
-    pub oversized: Vec<(String, Error)>,
-}
 
 /// The entries that come closest to each of a cluster's limits.
 #[derive(Debug, Default)]
@@ -214,10 +183,6 @@ impl Restore {
             job.in_doubt |= !is_equal;
         }
     }
-
-    pub(super) fn now_ms(&self) -> u64 {
-        now_ms().saturating_add_signed(self.clock_offset_ms)
-    }
 }
 
 impl Job {
@@ -294,10 +259,4 @@ impl Extremes {
             grouped(record),
         ))
     }
-}
-
-/// Whether a node refused a write for its size. Everything else about a restored write is valid.
-pub(super) fn is_oversized(error: &Error) -> bool {
-    (error.kind() == ErrorKind::Invalid && !error.node().is_empty())
-        || ["TOO_MANY_SIBLINGS", "RECORD_TOO_LARGE"].contains(&error.reason())
 }

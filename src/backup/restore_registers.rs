@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::entry::Entry;
-use super::restore::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
+use super::restore_target::{EXPIRY_DELAY_MAX, Restore, Restored, is_oversized};
 use crate::client::registers::Load;
 use crate::client::{Client, Error};
 

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 
+use super::catalog::{self, State, Stored};
 use super::lineage::{Lineage, Relation};
 use super::manifest::{CHECKPOINT, DataFile, MANIFEST, Source, TEMPORARY};
 use super::reader::Backup;
-use super::series::{self, State, Stored};
 use super::writer::is_locked;
 
 /// What [`prune`] deleted, and what it left for an operator.
@@ -32,7 +32,7 @@ pub struct Pruned {
 /// Backups that may be from another cluster stay: a new, empty cluster must not displace those of a
 /// lost one. A damaged backup stays until it is that old, because a read error may be temporary.
 pub fn prune(root: &Path, source: &Source, keep: u32) -> anyhow::Result<Pruned> {
-    let backups = series::members(root)?;
+    let backups = catalog::members(root)?;
     let is_ours = ownership(source, &backups);
     let (mut pruned, mut intact) = (Pruned::default(), 0);
     for stored in backups.into_iter().rev() {
@@ -55,7 +55,7 @@ pub fn prune(root: &Path, source: &Source, keep: u32) -> anyhow::Result<Pruned> 
 
 /// Deletes the cluster's unfinished backups that no process is writing.
 pub(super) fn delete_abandoned(root: &Path, source: &Source) -> anyhow::Result<()> {
-    let backups = series::members(root)?;
+    let backups = catalog::members(root)?;
     let is_ours = ownership(source, &backups);
     let unfinished = backups.iter().filter(|it| matches!(it.state, State::Unfinished(_)));
     unfinished.filter(|it| is_ours(it)).try_for_each(|it| delete_unless_running(it).map(drop))
@@ -63,7 +63,7 @@ pub(super) fn delete_abandoned(root: &Path, source: &Source) -> anyhow::Result<(
 
 /// The backups in `root` that have these names. Fails if one of the names is not a backup.
 pub fn named(root: &Path, names: &[String]) -> anyhow::Result<Vec<Stored>> {
-    let mut backups = series::list(root)?;
+    let mut backups = catalog::list(root)?;
     names.iter().try_for_each(|name| position(root, &backups, name).map(drop))?;
     backups.retain(|stored| names.contains(&stored.name));
     Ok(backups)
@@ -71,7 +71,7 @@ pub fn named(root: &Path, names: &[String]) -> anyhow::Result<Vec<Stored>> {
 
 /// The backups of the series that are older than the one called `name`. Fails unless that is intact.
 pub fn older_than(root: &Path, name: &str) -> anyhow::Result<Vec<Stored>> {
-    let mut backups = series::members(root)?;
+    let mut backups = catalog::members(root)?;
     let at = position(root, &backups, name)?;
     verify(&backups[at].dir).context("the backup to keep is not intact, so nothing was deleted")?;
     backups.truncate(at);
@@ -180,7 +180,7 @@ mod tests {
         let pruned = prune(root, &source("a"), 2).unwrap();
         assert_eq!((pruned.deleted, pruned.foreign), (1, 1));
         let kept = [[foreign, running.dir().to_owned()], newest].concat();
-        assert_eq!(dirs(series::list(root).unwrap()), kept);
+        assert_eq!(dirs(catalog::list(root).unwrap()), kept);
         assert!(unrelated.exists());
     }
 
@@ -216,7 +216,7 @@ mod tests {
             damage(&kept[1]);
             let pruned = prune(root.path(), &source("a"), 2).unwrap();
             assert!(matches!(&pruned.damaged[..], [(dir, _)] if *dir == kept[1]), "{pruned:?}");
-            assert_eq!(dirs(series::list(root.path()).unwrap()), kept);
+            assert_eq!(dirs(catalog::list(root.path()).unwrap()), kept);
             assert!(!oldest.exists());
         }
     }
@@ -227,14 +227,14 @@ mod tests {
         let [damaged, intact] = [(); 2].map(|()| finish(root.path(), source("a")));
         flip_last_bit(&damaged.join(DATA));
         prune(root.path(), &source("a"), 1).unwrap();
-        assert_eq!(dirs(series::list(root.path()).unwrap()), [intact]);
+        assert_eq!(dirs(catalog::list(root.path()).unwrap()), [intact]);
     }
 
     #[test]
     fn a_backup_that_finished_after_it_was_listed_is_not_abandoned() {
         let root = tempfile::tempdir().unwrap();
         let dir = interrupt(root.path());
-        let listed = series::list(root.path()).unwrap();
+        let listed = catalog::list(root.path()).unwrap();
         fs::write(dir.join(MANIFEST), "{}").unwrap();
         assert!(!delete_unless_running(&listed[0]).unwrap() && dir.exists());
     }

@@ -5,10 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use anyhow::Context as _;
-
+use super::catalog::{State, Stored, members};
 use super::lineage::{Lineage, Relation};
-use super::manifest::{self, CHECKPOINT, DataFile, MANIFEST, Manifest, Source};
+use super::manifest::{CHECKPOINT, MANIFEST, Source};
 use super::retention;
 use super::writer::Writer;
 use crate::store::Visibility;
@@ -16,57 +15,6 @@ use crate::store::Visibility;
 /// An unfinished backup is resumed if its last checkpoint is this recent. That covers a restarted
 /// job. After that, its data would be older than the name of a new backup suggests.
 const RESUME_WITHIN: Duration = Duration::from_secs(15 * 60);
-
-/// A backup in a subdirectory. Its data files have not been checked.
-pub struct Stored {
-    pub dir: PathBuf,
-    pub name: String,
-    /// The time that its name stands for. `None` if it is not part of the series.
-    pub time: Option<SystemTime>,
-    pub state: State,
-}
-
-/// What the documents of a backup say.
-pub enum State {
-    Finished(Manifest),
-    Unfinished(Manifest),
-    /// The manifest or checkpoint is missing, damaged or of a newer format.
-    Unreadable(anyhow::Error),
-}
-
-impl Stored {
-    pub fn manifest(&self) -> Option<&Manifest> {
-        match &self.state {
-            State::Finished(manifest) | State::Unfinished(manifest) => Some(manifest),
-            State::Unreadable(_) => None,
-        }
-    }
-
-    pub fn source(&self) -> Option<&Source> {
-        self.manifest().map(|manifest| &manifest.source)
-    }
-
-    /// Whether it was finished, even if its manifest has been damaged since.
-    pub fn may_be_finished(&self) -> bool {
-        self.dir.join(MANIFEST).exists() || !self.dir.join(CHECKPOINT).exists()
-    }
-
-    /// Returns `None` if `dir` is not a backup.
-    fn read(dir: PathBuf, name: String) -> Option<Self> {
-        let state = match manifest::load(&dir, MANIFEST).transpose() {
-            Some(loaded) => loaded.map(State::Finished),
-            None => match manifest::load(&dir, CHECKPOINT).transpose() {
-                Some(loaded) => loaded.map(State::Unfinished),
-                None if has_data(&dir) => Err(anyhow::anyhow!("{MANIFEST} is missing")),
-                None => return None,
-            },
-        };
-        let time = time_of(&name);
-        // Other programs have files named manifest.json too.
-        let is_backup = state.is_ok() || time.is_some();
-        is_backup.then(|| Self { dir, name, time, state: state.unwrap_or_else(State::Unreadable) })
-    }
-}
 
 /// Resumes the newest backup in `root` if it was just interrupted, and otherwise starts a new one.
 pub fn next(root: &Path, source: Source, visibility: Visibility) -> anyhow::Result<Writer> {
@@ -92,29 +40,6 @@ pub fn next(root: &Path, source: Source, visibility: Visibility) -> anyhow::Resu
         root.join(humantime::format_rfc3339_seconds(time).to_string().replace(['-', ':'], ""));
     // On a full disk, each attempt would leave an empty directory.
     Writer::create(&dir, source, visibility).inspect_err(|_| _ = fs::remove_dir(&dir))
-}
-
-/// The backups of the series in `root`, oldest first.
-pub fn members(root: &Path) -> anyhow::Result<Vec<Stored>> {
-    Ok(list(root)?.into_iter().filter(|stored| stored.time.is_some()).collect())
-}
-
-/// Every backup in a subdirectory of `root`: first those with other names, then the series.
-pub fn list(root: &Path) -> anyhow::Result<Vec<Stored>> {
-    let unreadable = || format!("cannot read {}", root.display());
-    let mut found = Vec::new();
-    if root.is_dir() {
-        for entry in fs::read_dir(root).with_context(unreadable)? {
-            let entry = entry.with_context(unreadable)?;
-            if let Ok(name) = entry.file_name().into_string()
-                && entry.file_type().with_context(unreadable)?.is_dir()
-            {
-                found.extend(Stored::read(entry.path(), name));
-            }
-        }
-    }
-    found.sort_by(|a, b| (a.time, &a.name).cmp(&(b.time, &b.name)));
-    Ok(found)
 }
 
 /// The cluster of the last backup in `backups` that is finished and has a readable manifest.
@@ -151,19 +76,6 @@ pub fn check_one_cluster(finished: &[Stored]) -> anyhow::Result<Option<String>> 
     }
     let warning = |both| format!("the series may have backups of more than one cluster: {both}");
     Ok(describe(Relation::Unknown).map(warning))
-}
-
-fn has_data(dir: &Path) -> bool {
-    let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.any(|entry| entry.file_name().to_str().is_some_and(DataFile::is_name))
-}
-
-fn time_of(name: &str) -> Option<SystemTime> {
-    let mut text = (name.len() == 16 && name.is_ascii()).then(|| name.to_owned())?;
-    for (at, separator) in [(13, ':'), (11, ':'), (6, '-'), (4, '-')] {
-        text.insert(at, separator);
-    }
-    humantime::parse_rfc3339(&text).ok()
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use clap::Args;
 use serde::Serialize;
 
 use super::args::{self, Target};
+use super::backup_summary::Summary;
 use super::cluster_view;
 use super::exit::{self, Coded, Exit};
 use super::nodes::ask_any;
@@ -94,28 +95,6 @@ pub struct BackupArgs {
     target: Target,
 }
 
-/// A backup, as `-o json` describes it.
-#[derive(Serialize)]
-pub(super) struct Summary<'a> {
-    id: &'a str,
-    format: u32,
-    method: Method,
-    cluster_name: &'a str,
-    cluster_id: &'a str,
-    began_ms: u64,
-    finished_ms: u64,
-    #[serde(flatten)]
-    totals: Totals,
-    stored_bytes: u64,
-    files: usize,
-    partitions: u16,
-    /// Whether every partition was read from a majority of its replicas.
-    complete: bool,
-    minority_partitions: &'a [u16],
-    missing_partitions: &'a [u16],
-    warnings: Vec<String>,
-}
-
 #[derive(Serialize)]
 struct Document<'a> {
     directory: String,
@@ -124,29 +103,6 @@ struct Document<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     resumed: Option<bool>,
     seconds: f64,
-}
-
-impl<'a> Summary<'a> {
-    pub(super) fn of(manifest: &'a Manifest) -> Self {
-        let Manifest { source, incomplete, .. } = manifest;
-        Self {
-            id: &manifest.id,
-            format: manifest.format,
-            method: source.method,
-            cluster_name: &source.cluster_name,
-            cluster_id: &source.cluster_id,
-            began_ms: manifest.began_ms,
-            finished_ms: manifest.finished_ms,
-            totals: manifest.totals,
-            stored_bytes: manifest.stored_bytes(),
-            files: manifest.files.len(),
-            partitions: source.partitions,
-            complete: incomplete.minority.is_empty() && incomplete.missing.is_empty(),
-            minority_partitions: &incomplete.minority,
-            missing_partitions: &incomplete.missing,
-            warnings: manifest.all_warnings(),
-        }
-    }
 }
 
 /// Runs the command.

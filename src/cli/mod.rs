@@ -17,6 +17,7 @@
 mod address_book;
 mod args;
 mod backup;
+mod backup_summary;
 mod balance;
 mod bench;
 mod can_restart;

@@ -7,13 +7,15 @@ use clap::Args;
 use serde::Serialize;
 
 use super::args::{self, Target};
-use super::backup::{Summary, client, first_view, print_warnings, source_of, verify};
+use super::backup::{client, first_view, print_warnings, source_of, verify};
+use super::backup_summary::Summary;
 use super::exit::{self, Coded, Exit};
 use super::local_path;
 use super::series::{self, IfUnsure};
 use crate::backup::compare::find_other_data;
 use crate::backup::lineage::{Lineage, Relation};
-use crate::backup::restore::{Extremes, Restore, Restored};
+use crate::backup::restore::Extremes;
+use crate::backup::restore_target::{Restore, Restored};
 use crate::backup::{Backup, KeySpace, restore_registers};
 use crate::client::Client;
 use crate::proto::{ClusterView, CollectRequest};

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use clap::Args;
 use serde::Serialize;
 
-use super::backup::Summary;
+use super::backup_summary::Summary;
 use super::exit::{self, Coded, Exit};
 use super::local_path;
 use crate::backup::salvage::{DirectoryReport, Salvage};

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use super::backup::Summary;
+use super::backup_summary::Summary;
 use super::exit;
+use crate::backup::catalog::{self, State, Stored};
 use crate::backup::lineage::Relation;
-use crate::backup::series::{self, State, Stored};
-use crate::backup::{Backup, Source, retention};
+use crate::backup::{Backup, Source, retention, series};
 use crate::term::{self, Output};
 
 /// What to do with a series whose backups may be from different clusters.
@@ -33,7 +33,7 @@ pub(super) fn open(dir: &Path, if_unsure: IfUnsure) -> anyhow::Result<Backup> {
         Ok(backup) => return Ok(backup),
         Err(error) => error,
     };
-    let mut finished = series::members(dir)?;
+    let mut finished = catalog::members(dir)?;
     finished.retain(Stored::may_be_finished);
     let Some((newest, older)) = finished.split_last() else { return Err(error) };
     term::note(format_args!("using the newest backup, {}", newest.dir.display()));
@@ -86,7 +86,7 @@ pub(super) fn prune(root: &Path, newest: &Path, source: &Source, keep: u32) -> a
 
 /// `backup --list`.
 pub(super) fn list(root: &Path, output: Output) -> anyhow::Result<()> {
-    let backups = series::list(root)?;
+    let backups = catalog::list(root)?;
     anyhow::ensure!(!backups.is_empty(), "no subdirectory of {} holds a backup", root.display());
     let newest = series::newest_cluster(&backups);
     let rows = backups.iter().map(|stored| Row {

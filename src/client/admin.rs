@@ -8,7 +8,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::connection::Connection;
 use super::error::Error;
-use super::kv::Client;
+use super::handle::Client;
 use super::transport::{self, Effect};
 use crate::proto;
 use crate::proto::admin_client::AdminClient;

@@ -12,33 +12,26 @@
 //! plain RPC, and has certainly not applied it, the call sends that RPC within the same attempt.
 
 use std::collections::HashMap;
-use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use super::batch::{ANSWER_FULL, Gets, Kind, Sets};
+use super::batch_kind::{ANSWER_FULL, Gets, Kind, Sets};
 use super::error::Error;
+use super::lanes::{Entered, Flight, Lane, Lanes, Reply, Started, Waiting, send_alone};
 use super::nodes::Node;
 use super::transport::{Effect, silent};
 use super::{call, trace};
 use crate::proto;
-use crate::sync::lock;
 
-/// A queue of this many calls is sent at once, beside the RPCs in flight. A node starts this many
-/// reads of a batch together.
-const CALLS_MAX: usize = 32;
 /// A larger request gains nothing from a batch. This also keeps every batch within the nodes' limits.
 const CALL_BYTES_MAX: usize = 16 << 10;
-/// The longest wait in a queue. The RPCs in flight then count as slow, and delay no further calls.
-const WAIT_MAX: Duration = Duration::from_millis(10);
-/// An attempt with less time cannot afford that wait.
+/// An attempt with less time cannot afford to wait in a queue.
 const TIME_MIN: Duration = Duration::from_millis(50);
 /// How far apart the deadlines in a batch may be: this part of the time left, up to a maximum.
 ///
@@ -57,45 +50,6 @@ pub(super) trait Batchable: Clone + prost::Message {
 
     /// The options that its batch must have, and its entry there.
     fn to_entry(&self) -> (Self::Kind, <Self::Kind as Kind>::Entry);
-}
-
-/// The queues of one node. Reads have their own, so that they never wait for a disk.
-#[derive(Debug, Default)]
-pub(super) struct Lanes {
-    reads: Lane<Gets>,
-    writes: Lane<Sets>,
-}
-
-pub(super) struct Lane<K: Kind>(Mutex<State<K>>);
-
-struct State<K: Kind> {
-    /// The [`Flight`]s of the current epoch.
-    in_flight: usize,
-    /// Rises when the flights turn out to be slow, so that they no longer count.
-    epoch: u64,
-    queue: Option<Queue<K>>,
-}
-
-struct Queue<K: Kind> {
-    calls: Vec<Waiting<K>>,
-    /// Hands the calls and their flight's epoch to the task that sends them.
-    start: oneshot::Sender<(Vec<Waiting<K>>, u64)>,
-}
-
-struct Waiting<K: Kind> {
-    options: K,
-    entry: K::Entry,
-    deadline: Instant,
-    reply: Reply<K>,
-}
-
-/// `None` tells the caller to send a plain RPC.
-type Reply<K> = oneshot::Sender<Option<Result<<K as Kind>::Answer, Status>>>;
-
-/// An RPC in flight. Later calls queue until it is dropped.
-pub(super) struct Flight<'a, K: Kind> {
-    lane: &'a Lane<K>,
-    epoch: u64,
 }
 
 /// What became of an attempt.
@@ -126,15 +80,9 @@ pub(super) async fn join<'a, M: Batchable + 'static>(
     if limit < TIME_MIN || message.encoded_len() > CALL_BYTES_MAX || trace::is_active() {
         return Joined::Alone(None);
     }
-    let lane = M::lane(&node.lanes);
-    let (answer, started) = {
-        let mut state = lock(&lane.0);
-        if state.in_flight == 0 {
-            state.in_flight = 1;
-            return Joined::Alone(Some(Flight { lane, epoch: state.epoch }));
-        }
-        let ((options, entry), (reply, answer)) = (message.to_entry(), oneshot::channel());
-        (answer, state.push(Waiting { options, entry, deadline, reply }))
+    let (answer, started) = match M::lane(&node.lanes).enter(deadline, || message.to_entry()) {
+        Entered::Idle(flight) => return Joined::Alone(Some(flight)),
+        Entered::Queued(answer, started) => (answer, started),
     };
     if let Some(started) = started {
         runtime.spawn(send_queue::<M>(node.clone(), started));
@@ -147,64 +95,12 @@ pub(super) async fn join<'a, M: Batchable + 'static>(
     })
 }
 
-/// Receives what [`Queue::start`] sends.
-type Started<K> = oneshot::Receiver<(Vec<Waiting<K>>, u64)>;
-
 /// Waits for a queue's turn, and sends its calls.
-async fn send_queue<M: Batchable>(node: Arc<Node>, mut started: Started<M::Kind>) {
-    let lane = M::lane(&node.lanes);
-    let queue = if let Ok(queue) = timeout(WAIT_MAX, &mut started).await {
-        queue.ok()
-    } else {
-        let mut state = lock(&lane.0);
-        started.try_recv().ok().or_else(|| {
-            (state.in_flight, state.epoch) = (0, state.epoch + 1);
-            state.start_queue();
-            started.try_recv().ok()
-        })
-    };
-    let Some((calls, epoch)) = queue else { return };
-    let _flight = Flight { lane, epoch };
+async fn send_queue<M: Batchable>(node: Arc<Node>, started: Started<M::Kind>) {
+    let Some((calls, _flight)) = M::lane(&node.lanes).turn(started).await else { return };
     join_all(Batch::group(calls).into_iter().map(|batch| batch.send(&node))).await;
     // Callers that have their answers often call again, and can still join the next batch.
     tokio::task::yield_now().await;
-}
-
-impl<K: Kind> State<K> {
-    /// Queues a call. If it begins a new queue, the result needs a [`send_queue`] task.
-    fn push(&mut self, call: Waiting<K>) -> Option<Started<K>> {
-        let mut started = None;
-        let queue = self.queue.get_or_insert_with(|| {
-            let (start, receiver) = oneshot::channel();
-            started = Some(receiver);
-            Queue { calls: Vec::with_capacity(CALLS_MAX / 2), start }
-        });
-        queue.calls.push(call);
-        if queue.calls.len() == CALLS_MAX {
-            self.start_queue();
-        }
-        started
-    }
-
-    fn start_queue(&mut self) {
-        let Some(Queue { calls, start }) = self.queue.take() else { return };
-        match start.send((calls, self.epoch)) {
-            Ok(()) => self.in_flight += 1,
-            Err((calls, _)) => send_alone::<K>(calls.into_iter().map(|call| call.reply)),
-        }
-    }
-}
-
-impl<K: Kind> Drop for Flight<'_, K> {
-    fn drop(&mut self) {
-        let mut state = lock(&self.lane.0);
-        if state.epoch == self.epoch {
-            state.in_flight -= 1;
-            if state.in_flight == 0 {
-                state.start_queue();
-            }
-        }
-    }
 }
 
 impl<K: Kind> Batch<K> {
@@ -283,13 +179,6 @@ impl<K: Kind> Batch<K> {
     }
 }
 
-fn send_alone<K: Kind>(replies: impl IntoIterator<Item = Reply<K>>) {
-    for reply in replies {
-        // A cancelled call needs no reply.
-        let _ = reply.send(None);
-    }
-}
-
 /// The status that a plain RPC would have returned, or `None` if only that RPC can tell: the response
 /// had no room for the key, or the status would list the invalid fields.
 fn status_of(error: proto::KeyError) -> Option<Status> {
@@ -312,18 +201,6 @@ fn status_of(error: proto::KeyError) -> Option<Status> {
         details.set_retry_info(Some(Duration::from_millis(error.retry_after_ms)));
     }
     Some(Status::with_error_details(code, error.message, details))
-}
-
-impl<K: Kind> Default for Lane<K> {
-    fn default() -> Self {
-        Self(Mutex::new(State { in_flight: 0, epoch: 0, queue: None }))
-    }
-}
-
-impl<K: Kind> fmt::Debug for Lane<K> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Lane").finish_non_exhaustive()
-    }
 }
 
 impl Batchable for proto::GetRequest {

@@ -10,7 +10,6 @@
 //! id of its own, which it keeps. Everything ends within one time.
 
 use std::collections::HashSet;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,26 +18,24 @@ use rustc_hash::FxHashMap;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
+use super::batch_kind::{ANSWER_FULL, Gets, Kind, Outcome, Sets};
 use super::call::{self, Preference, Tried};
-use super::connection::Connection;
 use super::error::Error;
 use super::follow::Shared;
-use super::kv::{Client, Got, Reading, Written, millis, request_id};
+use super::handle::Client;
 use super::nodes::Node;
-use super::options::BatchOptions;
+use super::options::{BatchOptions, millis, request_id};
+use super::results::{Got, Reading, Written};
 use super::ring::Router;
 use super::transport::Effect;
 use crate::proto;
-use crate::proto::kv_client::KvClient;
 
 /// Keys of a batch. More save little, and fewer spread over more nodes.
 const KEYS: usize = 256;
 /// Bytes of a batch: half of what a node takes at least. An entry that is larger goes alone.
 const BYTES: usize = 2 << 20;
-/// What an entry takes beside key, value and context.
-const ENTRY_BYTES: usize = 64;
 /// Batches of one call that are under way at a time.
 const AT_A_TIME: usize = 8;
 /// Bounds how soon a slow batch makes way for another, so that a busy cluster is not flooded.
@@ -92,47 +89,6 @@ impl SetEntry {
             request_id: request_id(self.request_id),
         }
     }
-}
-
-/// A kind of batches.
-pub(super) trait Kind: Clone + PartialEq + Send + Sync + 'static {
-    type Entry: Clone + Send + Sync + 'static;
-    type Request: Clone + Send + prost::Message;
-    type Answer: Send + 'static;
-
-    const METHOD: &'static str;
-    const EFFECT: Effect;
-
-    fn key(entry: &Self::Entry) -> &Bytes;
-
-    fn bytes(entry: &Self::Entry) -> usize;
-
-    /// Deducts the time that an entry has waited from its TTL, so that its expiry does not move.
-    fn deduct_wait(_: &mut Self::Entry, _: Duration) {}
-
-    fn request(&self, entries: Vec<Self::Entry>) -> Self::Request;
-
-    /// Sends a request; there is a result for each entry.
-    fn send(
-        kv: KvClient<Connection>,
-        request: Request<Self::Request>,
-    ) -> impl Future<Output = Result<Response<Vec<Outcome<Self::Answer>>>, Status>> + Send;
-}
-
-/// What a node says of one entry.
-pub(super) type Outcome<A> = Result<A, proto::KeyError>;
-
-#[derive(Clone, PartialEq)]
-pub(super) struct Gets {
-    pub(super) consistency: i32,
-    pub(super) strict: bool,
-    pub(super) all_siblings: bool,
-}
-
-#[derive(Clone, PartialEq)]
-pub(super) struct Sets {
-    pub(super) consistency: i32,
-    pub(super) strict: bool,
 }
 
 impl Client {
@@ -397,9 +353,6 @@ fn settle<K: Kind>(
     left
 }
 
-/// The answer had no room for a key: it is to be asked for in another batch.
-pub(super) const ANSWER_FULL: &str = "ANSWER_FULL";
-
 fn fail_all<E, A>(
     open: Vec<Open<E>>,
     error: &Error,
@@ -415,90 +368,6 @@ fn fail_all<E, A>(
         results[entry.at] = Some(Err(error));
     }
     vec![]
-}
-
-impl Kind for Gets {
-    type Entry = Bytes;
-    type Request = proto::BatchGetRequest;
-    type Answer = Reading;
-
-    const METHOD: &'static str = "coterie.v1.Kv/BatchGet";
-    const EFFECT: Effect = Effect::Reads;
-
-    fn key(entry: &Bytes) -> &Bytes {
-        entry
-    }
-
-    fn bytes(entry: &Bytes) -> usize {
-        entry.len()
-    }
-
-    fn request(&self, keys: Vec<Bytes>) -> proto::BatchGetRequest {
-        let Self { consistency, strict, all_siblings } = *self;
-        proto::BatchGetRequest { keys, consistency, strict, all_siblings }
-    }
-
-    async fn send(
-        mut kv: KvClient<Connection>,
-        request: Request<proto::BatchGetRequest>,
-    ) -> Result<Response<Vec<Outcome<Reading>>>, Status> {
-        use proto::batch_get_result::Result as Is;
-        let outcome = |result: proto::BatchGetResult| match result.result {
-            Some(Is::Ok(answer)) => Ok(answer.into()),
-            Some(Is::Error(error)) => Err(error),
-            None => Err(no_result()),
-        };
-        let answer = kv.batch_get(request).await?;
-        Ok(answer.map(|answer| answer.results.into_iter().map(outcome).collect()))
-    }
-}
-
-impl Kind for Sets {
-    type Entry = proto::BatchSetEntry;
-    type Request = proto::BatchSetRequest;
-    type Answer = Written;
-
-    const METHOD: &'static str = "coterie.v1.Kv/BatchSet";
-    const EFFECT: Effect = Effect::Writes;
-
-    fn key(entry: &proto::BatchSetEntry) -> &Bytes {
-        &entry.key
-    }
-
-    fn bytes(entry: &proto::BatchSetEntry) -> usize {
-        ENTRY_BYTES + entry.key.len() + entry.value.len() + entry.context.len()
-    }
-
-    fn deduct_wait(entry: &mut proto::BatchSetEntry, waited: Duration) {
-        if entry.ttl_ms > 0 {
-            entry.ttl_ms = millis(Duration::from_millis(entry.ttl_ms).saturating_sub(waited));
-        }
-    }
-
-    fn request(&self, entries: Vec<proto::BatchSetEntry>) -> proto::BatchSetRequest {
-        let Self { consistency, strict } = *self;
-        proto::BatchSetRequest { entries, consistency, strict }
-    }
-
-    async fn send(
-        mut kv: KvClient<Connection>,
-        request: Request<proto::BatchSetRequest>,
-    ) -> Result<Response<Vec<Outcome<Written>>>, Status> {
-        use proto::batch_set_result::Result as Is;
-        let outcome = |result: proto::BatchSetResult| match result.result {
-            Some(Is::Ok(answer)) => Ok(answer.into()),
-            Some(Is::Error(error)) => Err(error),
-            None => Err(no_result()),
-        };
-        let answer = kv.batch_set(request).await?;
-        Ok(answer.map(|answer| answer.results.into_iter().map(outcome).collect()))
-    }
-}
-
-/// A result that this client does not understand.
-fn no_result() -> proto::KeyError {
-    let message = "the node returned an unrecognised result for this key".to_owned();
-    proto::KeyError { code: tonic::Code::Internal as i32, message, ..proto::KeyError::default() }
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use super::connection::{Connection, Dialer};
 use super::credentials::{Credentials, Source, Sources};
 use super::error::Error;
 use super::follow::{Follow, Shared};
-use super::kv::Client;
+use super::handle::Client;
 use super::nodes::Nodes;
 use super::options::Options;
 use super::ring::Router;

@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 use super::connection::Connection;
 use super::error::Error;
 use super::follow::{self, Shared};
-use super::kv::Client;
+use super::handle::Client;
 use super::nodes::{Node, pause_before_attempt};
 use super::trace::Attempt;
 use super::transport::{Effect, is_cut_off, silent};
@@ -182,4 +182,8 @@ fn attempt_end(until: Instant, nodes: usize, patience: Duration, last: bool) -> 
 /// So long from now; `Duration::MAX` is a year.
 pub(super) fn within(limit: Duration) -> Instant {
     Instant::now() + limit.min(Duration::from_secs(365 * 86_400))
+}
+
+pub(super) fn time_until(end: Instant) -> Duration {
+    end.saturating_duration_since(Instant::now())
 }

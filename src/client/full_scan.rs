@@ -7,7 +7,7 @@ use tonic::Code;
 
 use super::connection::Connection;
 use super::error::{Error, ErrorKind};
-use super::kv::Client;
+use super::handle::Client;
 use super::partial::Gaps;
 use super::registers;
 use super::scan::{Scan, ScanOptions, ScanPage};

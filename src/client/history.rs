@@ -5,7 +5,7 @@ use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
 use super::connection::Connection;
 use super::error::Error;
-use super::kv::Client;
+use super::handle::Client;
 use crate::proto::admin_client::AdminClient;
 use crate::proto::identity::{ALL_NODE_IDS, FINGERPRINT};
 use crate::proto::{StatusRequest, StatusResponse};

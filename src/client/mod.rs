@@ -48,6 +48,7 @@
 mod admin;
 mod auto_batch;
 mod batch;
+mod batch_kind;
 mod builder;
 mod call;
 mod connection;
@@ -57,13 +58,17 @@ mod error;
 mod follow;
 #[cfg(feature = "server")]
 mod full_scan;
+mod handle;
 mod history;
 mod identity;
 mod kv;
+mod lanes;
+mod link;
 mod nodes;
 mod options;
 mod partial;
 pub mod registers;
+mod results;
 mod ring;
 mod scan;
 mod throttle;
@@ -80,9 +85,10 @@ pub(crate) use self::connection::Dialer;
 pub use self::error::{Error, ErrorKind};
 #[cfg(feature = "server")]
 pub(crate) use self::full_scan::{FullPage, FullScan};
-pub use self::kv::{Client, Got, Reading, WriteReply, Written};
+pub use self::handle::Client;
 pub use self::options::{BatchOptions, Options, ReadOptions, WriteOptions};
 pub(crate) use self::partial::Gaps;
+pub use self::results::{Got, Reading, WriteReply, Written};
 pub use self::scan::{Entry, Scan, ScanOptions, ScanPage};
 pub(crate) use self::throttle::{Overload, Throttle};
 pub(crate) use self::tls::{

@@ -14,12 +14,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
-use super::auto_batch::Lanes;
 use super::connection::{Connection, Dialer};
 use super::error::Error;
 use super::identity::ClusterIdentity;
+use super::lanes::Lanes;
+use super::link::Links;
 use super::options::Options;
-use super::registers::Links;
 use super::transport::{ANSWER_BYTES_MAX, endpoint};
 use crate::proto::identity::{EXPECTED_NODE, WRONG_NODE};
 use crate::proto::kv_client::KvClient;

@@ -85,3 +85,13 @@ impl Default for Options {
         }
     }
 }
+
+pub(super) fn request_id(given: Option<[u8; 16]>) -> Bytes {
+    let id = given.unwrap_or_else(rand::random);
+    Bytes::copy_from_slice(&id)
+}
+
+/// A duration in milliseconds, rounded up: a lifetime of less than one is not "for ever".
+pub(super) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros().div_ceil(1000)).unwrap_or(u64::MAX).max(1)
+}

@@ -10,7 +10,7 @@ use tonic::{Request, Status, Streaming};
 use super::call::within;
 use super::error::Error;
 use super::follow;
-use super::kv::Client;
+use super::handle::Client;
 use super::nodes::{Node, pause_before_attempt};
 use super::partial::{Gaps, Partial};
 use super::throttle::Overload as _;

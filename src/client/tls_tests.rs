@@ -12,7 +12,7 @@ use tonic::codegen::http::{HeaderMap, HeaderValue, Response};
 
 use super::builder::ClientBuilder;
 use super::error::{Error, ErrorKind};
-use super::kv::Client;
+use super::handle::Client;
 use super::options::Options;
 use crate::proto::kv_client::KvClient;
 use crate::proto::{GetRequest, MemberStatus};

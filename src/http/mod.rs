@@ -22,6 +22,7 @@ mod guard;
 mod hosts;
 mod index;
 mod table;
+mod unavailable;
 
 use std::future::Future;
 use std::time::Duration;
@@ -39,6 +40,7 @@ use self::evicting::Evicting;
 use self::guard::Origin;
 pub(crate) use self::hosts::Hosts;
 use self::index::INDEX;
+use self::unavailable::{NO_PEERS, NO_RING, unavailable};
 use crate::api::backend::Backend;
 use crate::api::cluster;
 use crate::api::connection::Patience;
@@ -57,9 +59,6 @@ const COUNT_FOR: Duration = Duration::from_secs(2);
 const VIEW_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long answers under way may take to end when the node stops.
 const GRACE: Duration = Duration::from_secs(1);
-
-const NO_PEERS: &str = "this node cannot query its peers\n";
-const NO_RING: &str = "the cluster is not bootstrapped yet, so there is no ring\n";
 
 /// Serves until `shutdown` completes.
 ///
@@ -206,10 +205,6 @@ async fn hints<B: Backend>(State(backend): State<B>, asked: AskedFormat) -> Resp
         Ok(held) => written(&debug::hints(&backend.status().name, &held), asked),
         Err(ReadFailed) => unavailable("the store could not be read; see the node's log\n"),
     }
-}
-
-fn unavailable(why: &'static str) -> Response {
-    (StatusCode::SERVICE_UNAVAILABLE, why).into_response()
 }
 
 /// A view in the format that was asked for.

@@ -11,7 +11,7 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::args::LockArgs;
-use super::{CONDITION_FAILED, LOCK_LOST, cannot};
+use super::output::{CONDITION_FAILED, LOCK_LOST, cannot};
 use crate::cli::kv::shown;
 use crate::client::registers::Lock;
 use crate::term;

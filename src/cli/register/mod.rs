@@ -2,6 +2,7 @@
 
 mod args;
 mod lock;
+mod output;
 mod scan;
 mod update;
 
@@ -9,47 +10,16 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use serde::Serialize;
 
 pub use self::args::RegisterArgs;
 use self::args::{Command, Common, ConditionArgs, Subject};
+use self::output::{
+    CONDITION_FAILED, Document, Verb, cannot, print_written, version_of, write_failed,
+};
 use super::exit::{self, Exit};
 use super::kv::value_of;
-use super::transfer::ndjson::text_or_base64;
-use crate::client::Error as CallError;
 use crate::client::registers::{Outcome, Register, Write};
 use crate::term::{self, Output};
-
-/// The exit code if a condition did not hold, a lock stayed taken or a watch saw no change.
-const CONDITION_FAILED: u8 = 6;
-/// The exit code if a lock was lost while its command ran.
-const LOCK_LOST: u8 = 7;
-
-/// A register, and what a write did to it.
-#[derive(Serialize)]
-struct Document {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    succeeded: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    deleted: Option<bool>,
-    found: bool,
-    /// A string, because versions exceed 2^53.
-    version: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value_b64: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    ttl_ms: Option<u128>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Verb {
-    Set,
-    Delete,
-    Increment,
-    Expire,
-}
 
 /// Runs the command.
 ///
@@ -152,13 +122,6 @@ fn describe(verb: Verb, outcome: &Outcome, subject: &Subject) -> std::io::Result
     }
 }
 
-fn print_written(register: Option<&Register>) -> std::io::Result<()> {
-    match register {
-        Some(register) => term::line(format_args!("OK version {}", register.version)),
-        None => term::line("OK"),
-    }
-}
-
 fn print(register: Option<&Register>, common: &Common) -> anyhow::Result<ExitCode> {
     exit::told(match (common.output, register) {
         (Output::Json, _) => term::json(&Document::of(register)),
@@ -173,59 +136,4 @@ fn print(register: Option<&Register>, common: &Common) -> anyhow::Result<ExitCod
 
 fn with_ttl(write: Write, ttl: Option<Duration>) -> Write {
     ttl.into_iter().fold(write, Write::ttl)
-}
-
-fn version_of(register: Option<&Register>) -> u64 {
-    register.map_or(0, |register| register.version)
-}
-
-fn cannot(verb: &str, subject: &Subject) -> String {
-    format!("cannot {verb} register {}", subject.name())
-}
-
-fn write_failed(error: anyhow::Error, verb: &str, subject: &Subject) -> anyhow::Error {
-    let tried = cannot(verb, subject);
-    if error.downcast_ref::<CallError>().is_none_or(CallError::outcome_is_known) {
-        return error.context(tried);
-    }
-    error.context(format!(
-        "{tried}: the outcome is unknown, and the write may still be applied. Repeating it may \
-         apply it twice"
-    ))
-}
-
-impl Verb {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Set => "write",
-            Self::Delete => "delete",
-            Self::Increment => "increment",
-            Self::Expire => "change the TTL of",
-        }
-    }
-}
-
-impl Document {
-    fn of(register: Option<&Register>) -> Self {
-        let (value, value_b64) = register.map_or((None, None), |it| text_or_base64(&it.value));
-        Self {
-            succeeded: None,
-            deleted: None,
-            found: register.is_some(),
-            version: version_of(register).to_string(),
-            value,
-            value_b64,
-            ttl_ms: register.and_then(|it| it.ttl).map(|ttl| ttl.as_millis()),
-        }
-    }
-
-    fn of_write(verb: Verb, outcome: &Outcome) -> Self {
-        let mut document = Self::of(outcome.register.as_ref());
-        document.succeeded = Some(outcome.succeeded);
-        document.deleted = (verb == Verb::Delete).then_some(outcome.deleted);
-        if outcome.succeeded && verb != Verb::Increment {
-            (document.value, document.value_b64) = (None, None);
-        }
-        document
-    }
 }

@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 
 use super::args::UpdateArgs;
-use super::{Document, print_written, version_of, write_failed};
+use super::output::{Document, print_written, version_of, write_failed};
 use crate::cli::exit::Exit;
 use crate::cli::kv::shown;
 use crate::client::ANSWER_BYTES_MAX;

@@ -11,8 +11,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::fields::Fields;
-use super::ndjson::text_of;
+use super::fields::{Fields, text_of};
 use super::record::{LineError, Register, stored_collection};
 use crate::protocol::register::{Kind, RegisterKey};
 

@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 
 use super::collection::{self, Json};
-use super::fields::Fields;
+use super::fields::{Fields, text_of};
 use super::options::InputOptions;
 use super::record::{LineError, Record, excerpt, list};
 use super::warnings::Doubt;
@@ -272,26 +272,6 @@ fn invalid(error: &serde_json::Error) -> LineError {
     let message: String = message.chars().take(MESSAGE_CHARS_MAX).collect();
     let column = (error.line() == 1).then(|| format!(" (byte {} of the record)", error.column()));
     LineError(format!("invalid record: {message}{}", column.unwrap_or_default()))
-}
-
-/// The content of a string, or the text of any other value without its white space. Numbers keep
-/// their digits, and objects keep their order.
-pub(super) fn text_of(name: &str, json: &str) -> Result<Vec<u8>, LineError> {
-    if let Some(string) = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
-        if !string.contains('\\') {
-            return Ok(string.into());
-        }
-        return serde_json::from_str(json).map(String::into_bytes).map_err(|_| {
-            LineError(format!("`{name}` has an unpaired surrogate; use `{name}_b64` for any bytes"))
-        });
-    }
-    let (mut in_string, mut escaped) = (false, false);
-    let is_kept = |&byte: &u8| {
-        in_string ^= byte == b'"' && !escaped;
-        escaped = byte == b'\\' && !escaped;
-        in_string || !byte.is_ascii_whitespace()
-    };
-    Ok(json.bytes().filter(is_kept).collect())
 }
 
 #[cfg(test)]

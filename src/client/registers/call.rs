@@ -5,12 +5,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::{Code, Request, Response, Status};
 
-use super::link::{Link, Stub};
-use super::{Registers, time_until};
-use crate::client::call::{FURTHER_MIN, FURTHER_MIN_PART, within};
+use super::handle::Registers;
+use crate::client::call::{FURTHER_MIN, FURTHER_MIN_PART, time_until, within};
 use crate::client::error::{Error, ErrorKind};
 use crate::client::follow::{self, Shared};
-use crate::client::kv::Client;
+use crate::client::handle::Client;
+use crate::client::link::{Link, Stub};
 use crate::client::nodes::{Node, pause_before_attempt};
 use crate::client::trace::Attempt;
 use crate::client::transport::{is_cut_off, silent};

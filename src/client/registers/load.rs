@@ -7,10 +7,10 @@ use tokio::time::{Instant, sleep};
 use tonic::Request;
 
 use super::call::{Call, Kind};
-use super::link::Stub;
 use super::{Condition, Registers};
 use crate::client::error::{Error, ErrorKind};
-use crate::client::kv::millis;
+use crate::client::link::Stub;
+use crate::client::options::millis;
 use crate::client::throttle::Overload as _;
 use crate::proto::{RegisterLimitsRequest, RegisterLoadRequest, RegisterWriteResponse};
 use crate::protocol::register;

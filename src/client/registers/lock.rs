@@ -13,8 +13,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::call::{Answered, Kind};
-use super::{Condition, Outcome, Registers, time_until};
-use crate::client::call::within;
+use super::{Condition, Outcome, Registers};
+use crate::client::call::{time_until, within};
 use crate::client::error::Error;
 
 /// Renewals per TTL. After one that fails, two thirds of the TTL are left for retries.

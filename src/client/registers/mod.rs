@@ -43,7 +43,7 @@
 //! ```
 
 mod call;
-mod link;
+mod handle;
 #[cfg(feature = "server")]
 mod load;
 mod lock;
@@ -59,16 +59,16 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use self::call::{Call, Kind};
-pub(super) use self::link::Links;
+pub use self::handle::Registers;
 #[cfg(feature = "server")]
 pub(crate) use self::load::Load;
 pub use self::lock::Lock;
 pub use self::scan::{Entry, Scan};
 pub use self::update::Change;
 pub use self::write::{Condition, Outcome, Write};
-use super::call::within;
+use super::call::{time_until, within};
 use super::error::Error;
-use super::kv::{Client, millis};
+use super::options::millis;
 use crate::proto::{RegisterGetRequest, RegisterState, RegisterWatchRequest};
 
 /// A watch is a series of calls that each wait this long, so that it soon leaves a frozen node.
@@ -76,13 +76,6 @@ const WATCH_STEP: Duration = Duration::from_secs(2);
 /// Each call returns the value, so it waits one more step for this many bytes, up to a minute.
 const WATCH_STEP_BYTES: usize = 4096;
 const WATCH_STEPS_MAX: u32 = 30;
-
-/// The registers of a cluster. It is cheap to clone, and shares the client's nodes and credentials.
-#[derive(Clone, Debug)]
-pub struct Registers {
-    client: Client,
-    timeout: Duration,
-}
 
 /// A register that exists, at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,25 +89,7 @@ pub struct Register {
     pub ttl: Option<Duration>,
 }
 
-impl Client {
-    /// The cluster's registers.
-    #[must_use]
-    pub fn registers(&self) -> Registers {
-        Registers { client: self.clone(), timeout: self.shared.options.timeout }
-    }
-}
-
 impl Registers {
-    /// The same registers, with another [timeout](super::Options::timeout) for each call.
-    #[must_use]
-    pub fn with_timeout(&self, timeout: Duration) -> Self {
-        Self { client: self.client.clone(), timeout }
-    }
-
-    pub(crate) fn timeout(&self) -> Duration {
-        self.timeout
-    }
-
     /// Reads a register. `None` if it does not exist.
     ///
     /// # Errors
@@ -165,8 +140,4 @@ impl Register {
         let ttl = (ttl_ms != 0).then(|| Duration::from_millis(ttl_ms));
         (version != 0).then_some(Self { value, version, ttl })
     }
-}
-
-fn time_until(end: Instant) -> Duration {
-    end.saturating_duration_since(Instant::now())
 }

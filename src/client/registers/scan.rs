@@ -6,8 +6,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Registers;
 use super::call::{Call, Kind};
-use super::link::Stub;
 use crate::client::error::Error;
+use crate::client::link::Stub;
 use crate::client::partial::Partial;
 use crate::proto::{
     ALLOW_PARTIAL, RegisterEntry, RegisterScanRequest, RegisterScanResponse, RegisterType,

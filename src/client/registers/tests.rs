@@ -10,7 +10,7 @@ use tonic::{Code, Request, Response, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
 use super::*;
-use crate::client::{ErrorKind, Options};
+use crate::client::{Client, ErrorKind, Options};
 use crate::proto::registers_server::{self, RegistersServer};
 use crate::proto::{self, RegisterWriteResponse};
 

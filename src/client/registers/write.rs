@@ -7,10 +7,10 @@ use bytes::Bytes;
 use tonic::{Request, Response, Status};
 
 use super::call::{Answered, Call, Kind};
-use super::link::Stub;
 use super::{Register, Registers};
 use crate::client::error::Error;
-use crate::client::kv::millis;
+use crate::client::link::Stub;
+use crate::client::options::millis;
 use crate::proto::{self, RegisterWriteResponse, register_condition};
 
 /// What must be true of a register for a write to take effect.

@@ -16,7 +16,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
-use super::{NO_PEERS, NO_RING, unavailable};
+use super::unavailable::{NO_PEERS, NO_RING, unavailable};
 use crate::api::access::{Grant, Route, Rule};
 use crate::api::admin::locate;
 use crate::api::backend::Backend;

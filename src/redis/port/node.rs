@@ -9,7 +9,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::memory::Pool;
 use super::scripts::Scripts;
 use crate::api::backend::Backend;
-use crate::api::error::{NOTHING_CHANGED, register_failed_as};
+use crate::api::register_error::{NOTHING_CHANGED, register_failed_as};
 use crate::api::trace::{Sampling, Traced};
 use crate::api::usage::Usage;
 use crate::config::{Config, Redis};

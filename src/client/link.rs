@@ -15,10 +15,10 @@ use tonic::transport::Endpoint;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::client::connection::{Connection, Dialer};
-use crate::client::connector::{BoxError, Check};
-use crate::client::options::Options;
-use crate::client::transport::{ANSWER_BYTES_MAX, silent};
+use super::connection::{Connection, Dialer};
+use super::connector::{BoxError, Check};
+use super::options::Options;
+use super::transport::{ANSWER_BYTES_MAX, silent};
 use crate::proto::registers_client::RegistersClient;
 use crate::sync::lock;
 
@@ -27,7 +27,7 @@ type Slot = Mutex<Option<Arc<Link>>>;
 
 /// The links to one address. They are opened on first use, and take turns.
 #[derive(Debug)]
-pub(in crate::client) struct Links {
+pub(super) struct Links {
     endpoint: Endpoint,
     dialer: Dialer,
     connect_timeout: Duration,
@@ -46,7 +46,7 @@ pub(super) struct Link {
 }
 
 impl Links {
-    pub(in crate::client) fn new(endpoint: Endpoint, dialer: &Dialer, options: &Options) -> Self {
+    pub(super) fn new(endpoint: Endpoint, dialer: &Dialer, options: &Options) -> Self {
         let slots = || (0..options.channels_per_node.max(1)).map(|_| Slot::default()).collect();
         Self {
             endpoint,

@@ -1,0 +1,83 @@
+//! Failures of register operations as gRPC statuses.
+
+use tonic::{Code, Status};
+
+use super::backend::Backend;
+use super::error::{self, not_begun};
+use crate::protocol::control::FeatureReport;
+use crate::protocol::op::Reason;
+use crate::protocol::register::{Refusal, RegisterError};
+
+/// The nodes that an error lists as needing an upgrade. The message travels in a header.
+const BLOCKERS_MAX: usize = 16;
+
+/// Ends the message of an operation on a register that has had no effect.
+pub(crate) const NOTHING_CHANGED: &str = "; nothing was changed";
+
+/// The status of an operation on a register that failed.
+pub(crate) fn register_failed(error: RegisterError, backend: &impl Backend) -> Status {
+    register_failed_as("register", error, backend)
+}
+
+/// The same for a client that calls a register `noun`.
+pub(crate) fn register_failed_as(
+    noun: &str,
+    error: RegisterError,
+    backend: &impl Backend,
+) -> Status {
+    let rejected = |name, why: &str| {
+        not_begun(name, Code::FailedPrecondition, format!("{why}{NOTHING_CHANGED}"))
+    };
+    let refused = |reason, why: &str| error::refused(reason, format!("{why}{NOTHING_CHANGED}"));
+    match error {
+        RegisterError::NotAnInteger => rejected(
+            "NOT_AN_INTEGER",
+            &format!("the {noun}'s value is not a decimal 64-bit integer"),
+        ),
+        RegisterError::Overflow => rejected("OVERFLOW", "the sum would not fit a 64-bit integer"),
+        RegisterError::WrongType => {
+            rejected("WRONG_TYPE", &format!("the {noun} does not hold a plain value"))
+        }
+        RegisterError::NotStarted(Refusal::UpgradeRequired) => {
+            let FeatureReport { level, mut blockers, .. } = backend.features();
+            blockers.truncate(BLOCKERS_MAX);
+            let why = if blockers.is_empty() {
+                "which is about to take effect, so try again in a moment".to_owned()
+            } else {
+                format!("but the cluster is at level {level}: {}", blockers.join("; "))
+            };
+            rejected("UPGRADE_REQUIRED", &format!("{noun}s need feature level 3, {why}"))
+        }
+        RegisterError::NotStarted(Refusal::Stale | Refusal::NotProposer | Refusal::NoQuorum) => {
+            refused(
+                Reason::QuorumNotReached,
+                &format!(
+                    "a majority of the {noun}'s replicas is not available (see `coterie status`)"
+                ),
+            )
+        }
+        RegisterError::NotStarted(Refusal::DiskFull) => refused(
+            Reason::StoreRefused,
+            &format!(
+                "too many of the {noun}'s replicas have a full disk, so only reads and deletes work"
+            ),
+        ),
+        RegisterError::NotStarted(Refusal::Overloaded) => {
+            refused(Reason::Overloaded, &format!("the node or the {noun}'s proposer is overloaded"))
+        }
+        RegisterError::NotStarted(Refusal::ShuttingDown) => {
+            refused(Reason::ShuttingDown, "the node is shutting down")
+        }
+        RegisterError::NotStarted(Refusal::NotBootstrapped) => {
+            let why = backend.not_ready().unwrap_or_else(|| "it is starting".to_owned());
+            refused(Reason::NotFounded, &format!("this node is not ready: {why}"))
+        }
+        RegisterError::Unknown => {
+            let message = format!(
+                "outcome unknown: a replica failed during the write, which may have taken effect; \
+                 read the {noun} to find out"
+            );
+            error::outcome_unknown(message)
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! The client. Its calls are in the modules for single keys, batches, scans and registers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::error::Error;
+use super::follow::Shared;
+use super::throttle::{Overload as _, Throttle};
+use crate::consistency::Consistency;
+use crate::proto;
+
+/// A client of one cluster. Cheap to clone; clones share their connections.
+///
+/// Unless [`Options::pinned`](super::Options::pinned) says not to, it follows the cluster: now and then, and soon after a
+/// node has failed, it asks one for the members. An address that it learns is used only once the
+/// node there has answered and named the same cluster, so one that cannot be reached from here
+/// costs no request anything; one that is a member no longer is forgotten. It does so beside its
+/// calls, and only while there are any: a client that is idle does nothing.
+///
+/// It also learns the ring, and sends each key to one of its replicas: see
+/// [`ClientBuilder::ring_aware`](super::ClientBuilder::ring_aware).
+///
+/// A client stays with the cluster that it first used. If an address passes to another cluster, the
+/// client skips that address. To use a cluster that was bootstrapped again, create a new client.
+#[derive(Clone, Debug)]
+pub struct Client {
+    pub(super) shared: Arc<Shared>,
+    pub(super) throttle: Option<Arc<Throttle>>,
+}
+
+impl Client {
+    /// The addresses that the client knows: those that it was given, then those that it learned.
+    #[must_use]
+    pub fn addresses(&self) -> Vec<String> {
+        self.shared.nodes.all().iter().map(|node| node.address.clone()).collect()
+    }
+
+    /// A client for a bulk command. Its reads, writes and scans slow down while the cluster is
+    /// overloaded, and fail for overload only after `patience` without any progress. Time spent
+    /// waiting does not count against their timeouts.
+    pub(crate) fn throttled(self, patience: Duration) -> Self {
+        Self { throttle: Some(Arc::new(Throttle::new(patience))), ..self }
+    }
+
+    /// Whether the throttle takes over after `asked` attempts. Each node gets its chance first,
+    /// because one overloaded node is no reason to slow down.
+    pub(super) fn leaves_to_throttle(&self, error: &Error, asked: usize) -> bool {
+        self.throttle.is_some() && error.is_overload() && asked >= self.shared.nodes.all().len()
+    }
+
+    pub(super) fn consistency(&self, asked: Option<Consistency>) -> i32 {
+        number_of(asked.unwrap_or(self.shared.options.consistency)) as i32
+    }
+}
+
+fn number_of(consistency: Consistency) -> proto::Consistency {
+    match consistency {
+        Consistency::One => proto::Consistency::One,
+        Consistency::Quorum => proto::Consistency::Quorum,
+        Consistency::All => proto::Consistency::All,
+    }
+}
