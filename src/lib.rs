@@ -95,6 +95,8 @@ pub mod store;
 pub mod telemetry;
 #[cfg(feature = "server")]
 mod term;
+#[cfg(feature = "server")]
+mod transfer;
 
 /// The protocol buffers of `proto/coterie/v1`, generated.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]

@@ -15,6 +15,7 @@ const LAYERS: &[&[&str]] = &[
     &["redis"],
     &["node", "term", "backup"],
     &["harness", "fuzz"],
+    &["transfer"],
     &["cli"],
     &["main"],
 ];

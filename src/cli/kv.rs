@@ -12,11 +12,11 @@ use serde::Serialize;
 use super::args::{self, Consistency, Target};
 use super::exit::{Coded, Exit};
 use super::failure::Tried;
-use super::transfer::ndjson::text_or_base64;
-use super::transfer::tsv;
 use crate::client::{Client, Options, ReadOptions, Reading, WriteOptions, WriteReply, Written};
 use crate::proto::Sibling;
 use crate::term::{self, Output};
+use crate::transfer::syntax::ndjson::text_or_base64;
+use crate::transfer::syntax::tsv;
 use crate::types::KEY_BYTES_MAX;
 
 const UNCHECKED_WARNING: &str = "warning: this write is unchecked: a majority of the key's replicas \

@@ -28,8 +28,10 @@ mod demo;
 mod dev;
 pub mod exit;
 mod explain;
+mod export;
 mod failure;
 mod hints;
+mod import;
 mod kv;
 mod local;
 mod local_path;
@@ -51,7 +53,6 @@ mod settings;
 mod shutdown;
 mod sim;
 mod status;
-mod transfer;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -107,8 +108,8 @@ enum Command {
     Delete(kv::DeleteArgs),
     Scan(scan::ScanArgs),
     Register(register::RegisterArgs),
-    Import(transfer::ImportArgs),
-    Export(transfer::ExportArgs),
+    Import(import::ImportArgs),
+    Export(export::ExportArgs),
     Backup(backup::BackupArgs),
     Restore(restore::RestoreArgs),
     Salvage(salvage::SalvageArgs),
@@ -199,8 +200,8 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Scan(args) => on_one_thread(scan::scan(args)),
         // It has exit codes that `Exit` lacks.
         Command::Register(args) => return on_one_thread(register::register(args)),
-        Command::Import(args) => on_one_thread(transfer::import(args)),
-        Command::Export(args) => on_one_thread(transfer::export(args)),
+        Command::Import(args) => on_one_thread(import::import(args)),
+        Command::Export(args) => on_one_thread(export::export(args)),
         Command::Backup(args) => on_one_thread(backup::backup(args)),
         Command::Restore(args) => on_one_thread(restore::restore(args)),
         Command::Salvage(args) => salvage::salvage(&args),

@@ -11,11 +11,11 @@ use tokio::task::JoinSet;
 
 use super::args::{self, Show};
 use super::exit::{self, Exit};
-use super::transfer::ndjson::text_or_base64;
 use super::{cluster_view, nodes};
 use crate::client::{Client, Consistency, Options, ReadOptions, ScanOptions};
 use crate::proto::{CollectRequest, Counters, NodeView};
 use crate::term::{self, Output, Progress};
+use crate::transfer::syntax::ndjson::text_or_base64;
 
 /// Of the keys that could not be checked, so many are named.
 const NAMED_MAX: usize = 10;

@@ -11,10 +11,10 @@ use serde::Serialize;
 
 use super::args::{self, Consistency, Target};
 use super::exit::{Coded, Exit};
-use super::transfer::ndjson::Line;
-use super::transfer::tsv;
 use crate::client::{Entry, Options, Scan, ScanOptions};
 use crate::term::{self, Progress};
+use crate::transfer::syntax::ndjson::Line;
+use crate::transfer::syntax::tsv;
 
 /// How entries are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Default)]

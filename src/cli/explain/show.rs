@@ -5,13 +5,13 @@ use std::ffi::OsString;
 use comfy_table::Table;
 use serde::Serialize;
 
-use crate::cli::transfer::ndjson::text_or_base64;
 use crate::health::explain::document::Document;
 use crate::health::explain::held::{Described, Held};
 use crate::health::explain::judge::{Findings, State, Verdict};
 use crate::proto::LocateResponse;
 use crate::term;
 use crate::term::{coarse, now_ms, table};
+use crate::transfer::syntax::ndjson::text_or_base64;
 
 #[derive(Serialize)]
 struct Keyed<T> {

@@ -9,11 +9,11 @@ use serde::Serialize;
 use super::args::ScanArgs;
 use crate::cli::exit::{Coded, Exit};
 use crate::cli::scan::ScanOutput;
-use crate::cli::transfer::ndjson::Line;
-use crate::cli::transfer::tsv;
 use crate::client::Options;
 use crate::client::registers::Entry;
 use crate::term;
+use crate::transfer::syntax::ndjson::Line;
+use crate::transfer::syntax::tsv;
 
 #[derive(Serialize)]
 struct EntryDocument {

@@ -7,7 +7,7 @@ use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use super::record::{LineError, excerpt};
+use crate::transfer::record::{LineError, excerpt};
 
 /// The fields that have not been taken yet, in the order of the input.
 pub struct Fields<'a>(Vec<(Name<'a>, &'a RawValue)>);

@@ -1,25 +1,18 @@
 //! `export`: a walk over all keys becomes lines of a file.
 
-use std::io::{self, BufWriter, IsTerminal as _, Write};
+use std::io::{BufWriter, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use bytes::Bytes;
-use clap::Args;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use serde::Serialize;
 
 use super::format::{self, Format};
-use super::partial::{self, Report};
-use super::sink::{Sink, Summary, including};
-use crate::cli::args::{self, Consistency, Target};
-use crate::cli::exit::{self, Exit};
-use crate::cli::local_path;
-use crate::client::{Error as CallError, FullPage, FullScan, Options, Overload as _, ScanOptions};
+use super::sink::{Sink, Summary};
+use crate::client::{Error as CallError, FullPage, FullScan, Overload as _};
 use crate::store::Visibility;
-use crate::term::{self, Output, Progress};
+use crate::term::{self, Progress};
 
 /// Walks that fail this often in a row, without a page between, are given up.
 const FAILURES_MAX: u32 = 5;
@@ -28,112 +21,10 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// Higher levels take several times as long and save little.
 const GZIP_LEVEL: u32 = 3;
 
-/// Export records to a file
-#[derive(Args, Debug)]
-#[command(after_help = "\
-Records are ordered by partition, then by key. To sort by key, pipe the output through `LC_ALL=C
-sort`. The file appears only when the export is complete. A file named *.gz is compressed.
-
-Only NDJSON keeps expiry and registers, which follow the ordinary keys. Every format holds only the
-latest of a key's concurrent values. A warning counts what was left out. To keep everything, use
-`coterie backup`.
-
-Exit codes: with --allow-partial, 0 the export is complete, 4 it was written but is partial, 1 it
-failed.
-
-Examples:
-  coterie export all.ndjson
-  coterie export --format tsv | LC_ALL=C sort > all.tsv
-  coterie export users.tsv --prefix users/
-  coterie export all.csv.gz
-  coterie export rescue.ndjson --allow-partial")]
-pub struct ExportArgs {
-    /// Output file, or `-` for standard output
-    #[arg(default_value = "-", value_parser = local_path::file())]
-    file: PathBuf,
-    /// File format; by default, TSV for *.tsv, CSV for *.csv, and NDJSON otherwise
-    #[arg(long, value_enum)]
-    format: Option<Format>,
-    /// Export only keys with this prefix
-    #[arg(long, default_value = "")]
-    prefix: String,
-    /// Consistency level: how many replicas must respond
-    #[arg(long, value_enum, default_value = "quorum")]
-    consistency: Consistency,
-    /// Export what is readable even if too few replicas respond, and report the affected partitions
-    #[arg(long)]
-    allow_partial: bool,
-    /// Output format of the summary, which goes to standard error
-    #[arg(short, long, value_enum, default_value_t)]
-    output: Output,
-    /// Timeout for each page
-    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = args::duration)]
-    timeout: Duration,
-    #[command(flatten)]
-    target: Target,
-}
-
-#[derive(Serialize)]
-struct Document {
-    #[serde(flatten)]
-    summary: Summary,
-    #[serde(flatten)]
-    report: Option<Report>,
-}
-
-/// Runs the command.
-///
-/// # Errors
-/// If the cluster cannot be read, or the file cannot be written.
-pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
-    let format = Format::choose(args.format, &args.file);
-    let started = Instant::now();
-    let options = Options { timeout: args.timeout, attempts: 10, ..Options::default() };
-    let client = args.target.client(options)?.throttled(args.timeout);
-    let scanned = ScanOptions {
-        prefix: Bytes::from(args.prefix.into_bytes()),
-        consistency: Some(args.consistency.into()),
-        ..ScanOptions::default()
-    };
-    let mut scan = FullScan::new(&client, scanned);
-    if format != Format::Ndjson {
-        scan.omit_register_values();
-    }
-    let gaps = args.allow_partial.then(|| scan.allow_partial());
-    let summary = if args.file == Path::new("-") {
-        let out = io::stdout();
-        // Lines on a terminal would run through the bar.
-        let bar = !out.is_terminal();
-        let out = term::Escaping::new(out.lock());
-        run(scan, format, &mut BufWriter::with_capacity(1 << 16, out), bar).await
-    } else {
-        to_file(scan, format, &args.file, Visibility::owner_if(client.dialer().uses_tls())).await
-    };
-    let summary = summary.map_err(|error| partial::failure(error, args.allow_partial))?;
-    let report = gaps.as_ref().map(Report::of);
-    let exit = report.as_ref().map_or(Exit::Ok, Report::exit);
-    if args.output == Output::Json {
-        term::note(serde_json::to_string(&Document { summary, report })?);
-        return Ok(exit);
-    }
-    term::note(format_args!(
-        "exported {} ({} bytes) in {}{}",
-        term::count(summary.records, "record"),
-        term::grouped(summary.bytes),
-        term::span(started.elapsed()),
-        including(summary.registers),
-    ));
-    for warning in summary.warnings() {
-        term::note(format_args!("warning: {warning}"));
-    }
-    report.iter().for_each(Report::warn);
-    Ok(exit)
-}
-
 /// Writes to a file. One that is new, or a plain file that is there, gets its name or its new
 /// content only when everything is written; anything else (a device, a pipe, a link) is never
 /// replaced, only written to.
-async fn to_file(
+pub async fn to_file(
     scan: FullScan,
     format: Format,
     path: &Path,
@@ -148,13 +39,7 @@ async fn to_file(
         }
         let garbled = file.is_terminal() && format::is_gzip_name(path);
         ensure!(!garbled, "cannot write compressed data to a terminal");
-        return match write(scan, format, term::Escaping::new(file), path).await {
-            // Only the reader of standard output may stop early without failing the command.
-            Err(error) if exit::is_broken_pipe(&error) && path != Path::new("/dev/stdout") => {
-                anyhow::bail!("the reader of {} closed it before the export ended", path.display())
-            }
-            written => written,
-        };
+        return write(scan, format, term::Escaping::new(file), path).await;
     }
     // Another export to the same file may be under way.
     let mut name = path.as_os_str().to_owned();
@@ -267,12 +152,12 @@ fn is_transient(error: &CallError) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::options::InputOptions;
-    use super::super::reader::Reader;
-    use super::super::record::Record;
     use super::*;
-    use crate::client::Client;
+    use crate::client::{Client, Options, ScanOptions};
     use crate::harness::fake::FakeCluster;
+    use crate::transfer::options::InputOptions;
+    use crate::transfer::read::Reader;
+    use crate::transfer::record::Record;
 
     #[tokio::test]
     async fn the_sorted_export_of_what_was_imported_is_the_sorted_input() {
@@ -286,9 +171,9 @@ mod tests {
                 let value = vec![b'\r', 0xff, i.to_be_bytes()[1], b'\n'];
                 format.encode(&Record::new(key, value), &mut input);
             }
-            let source = io::Cursor::new(input.clone());
+            let source = std::io::Cursor::new(input.clone());
             let reader = Reader::open(source, Path::new(name), &InputOptions::default()).unwrap();
-            let imported = super::super::import::run(client.clone(), reader, 16, 1);
+            let imported = crate::transfer::import::run(client.clone(), reader, 16, 1);
             assert_eq!(imported.await.unwrap().written, 1000);
             let mut output = Vec::new();
             let scan = everything(&client);

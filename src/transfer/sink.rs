@@ -4,9 +4,10 @@ use std::io::{self, Write};
 
 use serde::Serialize;
 
+use super::encoding;
 use super::format::Format;
 use super::record::{Record, Register, key_label};
-use super::{csv, encoding};
+use super::syntax::csv;
 use crate::client::Entry;
 use crate::proto::RegisterEntry;
 use crate::protocol::register::Kind;
@@ -151,12 +152,12 @@ impl<W: Write> Sink<W> {
 
 /// Counts of registers are left out if they are zero, so that other stores get the released output.
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-pub(super) fn is_zero(count: &u64) -> bool {
+pub fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
 /// The part of a summary that counts registers, if there were any.
-pub(super) fn including(registers: u64) -> String {
+pub fn including(registers: u64) -> String {
     match registers {
         0 => String::new(),
         _ => format!(", including {}", term::count(registers, "register")),

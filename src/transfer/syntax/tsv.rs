@@ -8,8 +8,8 @@
 //! Every record has exactly one encoding: a sorted export of what was imported equals the sorted
 //! input, byte for byte. That is why a needless escape is refused and not tolerated.
 
-use super::input::Sample;
-use super::record::{LineError, Record};
+use crate::transfer::input::Sample;
+use crate::transfer::record::{LineError, Record};
 use crate::types::Key;
 
 /// The largest `replication.partitions`.
@@ -30,7 +30,7 @@ pub fn encode(record: &Record, out: &mut Vec<u8>) {
 }
 
 /// Whether the sample has the exact shape of the lines that [`encode`] writes.
-pub(super) fn could_be_export(sample: Sample) -> bool {
+pub fn could_be_export(sample: Sample) -> bool {
     let bytes = sample.bytes.strip_prefix(b"\n").unwrap_or(sample.bytes);
     let mut lines = bytes.split(|&byte| byte == b'\n');
     let rest = lines.next_back().unwrap_or_default();
@@ -43,7 +43,7 @@ pub(super) fn could_be_export(sample: Sample) -> bool {
 
 /// Whether the sample could be an export by its order too: by partition, then by key. Other files
 /// have that order only by chance, which is negligible beyond a few lines.
-pub(super) fn has_export_order(sample: Sample) -> bool {
+pub fn has_export_order(sample: Sample) -> bool {
     let lines = sample.bytes.split(|&byte| byte == b'\n');
     let keys = lines.filter_map(|line| {
         let tab = line.iter().position(|&byte| byte == b'\t')?;
@@ -74,7 +74,7 @@ pub fn escape(field: &[u8], out: &mut Vec<u8>) {
 ///
 /// # Errors
 /// [`LineError`] for an escape that [`escape`] does not write.
-pub(super) fn unescape(field: &[u8]) -> Result<Vec<u8>, LineError> {
+pub fn unescape(field: &[u8]) -> Result<Vec<u8>, LineError> {
     if field == b"\\N" {
         return Err(LineError::new(
             "\\N is an SQL NULL, which cannot be stored; leave out such rows, or replace NULL in the \

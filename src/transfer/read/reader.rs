@@ -3,16 +3,18 @@
 use std::io::{self, Read};
 use std::path::Path;
 
-use super::format::Format;
-use super::import::{Source, Summary};
-use super::input::Input;
 use super::json::Json;
-use super::options::{InputFormat, InputOptions};
-use super::record::{Parsed, Place};
 use super::rows::Dialect;
 use super::table::{self, Table};
-use super::warnings::Warnings;
-use super::{encoding, layout, lines, tsv};
+use super::{layout, lines};
+use crate::transfer::encoding;
+use crate::transfer::format::Format;
+use crate::transfer::input::Input;
+use crate::transfer::options::{InputFormat, InputOptions};
+use crate::transfer::record::{Parsed, Place};
+use crate::transfer::source::{Remarks, Source};
+use crate::transfer::syntax::tsv;
+use crate::transfer::warnings::Warnings;
 
 enum Records {
     Json(Box<Json>),
@@ -64,8 +66,8 @@ impl Source for Reader {
         }
     }
 
-    fn finish(self) -> Summary {
-        Summary { warnings: self.warnings.into_sentences(), ..Summary::default() }
+    fn finish(self) -> Remarks {
+        Remarks { warnings: self.warnings.into_sentences(), ..Remarks::default() }
     }
 }
 

@@ -5,7 +5,6 @@
 mod fetch;
 mod resp;
 mod server;
-mod skipped;
 mod survey;
 mod url;
 
@@ -17,12 +16,12 @@ use bytes::Bytes;
 
 use self::fetch::{Fetcher, Found, Results, Wanted, scan_page};
 use self::resp::{Bounds, Reply};
-pub use self::server::{RedisOptions, Server};
-pub use self::skipped::Skipped;
+pub use self::server::{PASSWORD_VARIABLE, Server};
 use self::survey::{Survey, select};
-pub use self::url::split_scheme;
-use super::import::{Source, Summary};
+pub use self::url::{Url, split_scheme};
 use super::record::{LineError, Parsed, Place, Record, Register, key_label};
+use super::skipped::Skipped;
+use super::source::{Remarks, Source};
 use crate::protocol::register::RegisterKey;
 
 /// A page of this many keys takes the server about a millisecond.
@@ -174,7 +173,7 @@ impl Source for Keys {
         self.total
     }
 
-    fn finish(self) -> Summary {
-        Summary { warnings: self.warnings, skipped: Some(self.skipped), ..Summary::default() }
+    fn finish(self) -> Remarks {
+        Remarks { warnings: self.warnings, skipped: Some(self.skipped) }
     }
 }

@@ -1,19 +1,18 @@
-//! `export --allow-partial`: the report of what could not be read, and the exit code.
+//! `export --allow-partial`: the report of what could not be read.
 
 use std::sync::{Arc, Mutex};
 
 use serde::Serialize;
 
 use crate::backup::ranges;
-use crate::cli::exit::{self, Coded, Exit};
-use crate::client::{Error as CallError, Gaps};
+use crate::client::Gaps;
 use crate::sync::lock;
 use crate::term;
 
 /// How much of the ring a finished export covers.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct Report {
-    complete: bool,
+    pub complete: bool,
     partitions: u32,
     /// Read from fewer replicas than the consistency level asks for, or only in part.
     incomplete_partitions: Vec<u16>,
@@ -36,10 +35,6 @@ impl Report {
         }
     }
 
-    pub fn exit(&self) -> Exit {
-        if self.complete { Exit::Ok } else { Exit::Degraded }
-    }
-
     /// Prints a warning for each kind of gap.
     pub fn warn(&self) {
         let too_few = "read from too few replicas, so writes and deletes may be missing";
@@ -57,26 +52,6 @@ impl Report {
             }
         }
     }
-}
-
-/// Explains a failed export. With `--allow-partial`, exit code 4 means that the export was written,
-/// so a failure must not have it.
-pub fn failure(error: anyhow::Error, allow_partial: bool) -> anyhow::Error {
-    let mut calls = error.chain().filter_map(|cause| cause.downcast_ref::<CallError>());
-    let lacks_replicas = calls.any(|call| call.reason() == "QUORUM_NOT_REACHED");
-    let message = match (allow_partial, lacks_replicas) {
-        (false, true) => "too few replicas are up; --allow-partial exports what is still readable",
-        (true, true) => {
-            "this node's release cannot skip partitions that have no replica; stop the surviving \
-             nodes and use `coterie salvage`"
-        }
-        (true, false) if exit::of_error(&error) == Exit::Degraded => {
-            "no node could serve the export; give the address of a survivor, or use `coterie salvage`"
-        }
-        (_, false) => return error,
-    };
-    let exit = if allow_partial { Exit::Error } else { Exit::Degraded };
-    Coded { exit, message: message.to_owned(), source: Some(error.into()) }.into()
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use encoding_rs::{Decoder, DecoderResult, UTF_8, UTF_16BE, UTF_16LE};
 use flate2::read::MultiGzDecoder;
 
 use super::input::{Input, Sample};
-use super::tsv::could_be_export;
+use super::syntax::tsv::could_be_export;
 use super::warnings::Warnings;
 
 pub const BOM: &[u8] = b"\xef\xbb\xbf";

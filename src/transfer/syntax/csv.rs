@@ -14,7 +14,7 @@ use std::borrow::Cow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::record::Record;
+use crate::transfer::record::Record;
 
 pub const HEADER: &[u8] = b"key,value\n";
 

@@ -14,9 +14,9 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::resp::{Bounds, Command, Connection, Reply, malformed};
-use crate::cli::transfer::record::stored_collection;
 use crate::protocol::register::{Kind, element_bytes};
 use crate::term;
+use crate::transfer::record::stored_collection;
 
 /// About how many bytes of values one round trip asks for.
 const ROUND_BYTES: usize = 4 << 20;

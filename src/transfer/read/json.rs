@@ -4,13 +4,13 @@ use std::io::{self, BufRead as _};
 
 use serde::de::IgnoredAny;
 
-use super::encoding::BOM;
-use super::input::Input;
 use super::lines::{self, RECORD_BYTES_MAX};
-use super::ndjson::{self, Decoded};
-use super::options::InputOptions;
-use super::record::{Parsed, Place};
-use super::warnings::Warnings;
+use crate::transfer::encoding::BOM;
+use crate::transfer::input::Input;
+use crate::transfer::options::InputOptions;
+use crate::transfer::record::{Parsed, Place};
+use crate::transfer::syntax::ndjson::{self, Decoded};
+use crate::transfer::warnings::Warnings;
 
 /// The records of NDJSON, of JSON arrays, or of objects that span lines.
 pub struct Json {

@@ -1,22 +1,18 @@
-//! The flags of `--from-redis`, and connecting to the server that they name.
+//! The flags of `import --from-redis`.
 
-use std::net::{TcpStream, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::Context as _;
 use clap::Args;
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use rustls::ClientConfig;
 
-use super::resp::{Bounds, Connection, Reply};
-use super::url::Url;
 use crate::cli::exit::{Coded, Exit};
 use crate::security::{self, Identity, Roots};
+use crate::transfer::redis::{PASSWORD_VARIABLE, Server, Url};
 
 const HEADING: &str = "Redis";
-const PASSWORD_VARIABLE: &str = "COTERIE_REDIS_PASSWORD";
+
 /// Registers have no consistency level, and the rest describe a file.
 const ONLY_FOR_FILES: [&str; 11] = [
     "file",
@@ -50,12 +46,6 @@ pub struct RedisOptions {
     #[arg(long, value_name = "FILE", conflicts_with = "file", help_heading = HEADING)]
     #[arg(requires = "redis_cert_file")]
     redis_key_file: Option<PathBuf>,
-}
-
-/// A server, and its credentials.
-pub struct Server {
-    pub(super) url: Url,
-    tls: Option<Arc<ClientConfig>>,
 }
 
 impl RedisOptions {
@@ -96,52 +86,6 @@ impl RedisOptions {
             Identity::from_files(certificate, self.redis_key_file.as_ref().unwrap_or(certificate))
         });
         Ok(security::client_config(&roots, identity.transpose()?.as_ref(), &[]))
-    }
-}
-
-impl Server {
-    /// Connects and authenticates.
-    pub(super) fn connect(&self, timeout: Duration) -> anyhow::Result<Connection> {
-        let mut connection = self.dial(timeout.max(Duration::from_millis(1)))?;
-        let Url { user, password, .. } = &self.url;
-        let command: Vec<&[u8]> = match password {
-            Some(password) => {
-                [&b"AUTH"[..]].into_iter().chain(user.as_deref()).chain([&password[..]]).collect()
-            }
-            None => vec![b"PING"],
-        };
-        let advice = if self.tls.is_some() {
-            "check its TLS settings"
-        } else {
-            "if it uses TLS, use rediss://"
-        };
-        let reply = connection
-            .call(&command, Bounds::SMALL)
-            .map_err(|error| anyhow!("{error}; {advice}"))?;
-        match (reply, password) {
-            // The error is not shown, because it may quote the password.
-            (Reply::Error(_), Some(_)) => {
-                bail!("it refused the user or the password, or needs none")
-            }
-            (Reply::Error(error), None) if error.starts_with("NOAUTH") => {
-                bail!("it needs a password; set {PASSWORD_VARIABLE}, or use --redis-password-file")
-            }
-            _ => Ok(connection),
-        }
-    }
-
-    fn dial(&self, timeout: Duration) -> anyhow::Result<Connection> {
-        let mut tcp = Err(std::io::Error::other("the host has no address"));
-        for address in (&*self.url.host, self.url.port).to_socket_addrs()? {
-            tcp = tcp.or_else(|_| TcpStream::connect_timeout(&address, timeout));
-        }
-        let tcp = tcp?;
-        tcp.set_nodelay(true)?;
-        tcp.set_read_timeout(Some(timeout))?;
-        tcp.set_write_timeout(Some(timeout))?;
-        let Some(config) = self.tls.clone() else { return Ok(Connection::new(Box::new(tcp))) };
-        let tls = ClientConnection::new(config, ServerName::try_from(self.url.host.clone())?)?;
-        Ok(Connection::new(Box::new(StreamOwned::new(tls, tcp))))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Getting records in and out: `import` and `export`, and their file formats.
+//! Getting records in and out: import and export, and their file formats.
 //!
 //! ```text
 //!   file ─▶ encoding ─▶ reader ─┬─ json ──────────┬─▶ lanes by key ─▶ client ─▶ any node
@@ -8,30 +8,18 @@
 //!   file ◀─ gzip ◀─ sink ◀─ Format::encode ◀─ pages ◀─ FullScan ◀─ any node
 //! ```
 
-mod collection;
-mod csv;
-mod encoding;
-mod export;
-mod fields;
-mod format;
-mod import;
+pub mod encoding;
+pub mod export;
+pub mod format;
+pub mod import;
 mod input;
-mod json;
-mod layout;
-mod lines;
-pub mod ndjson;
-mod options;
-mod partial;
-mod reader;
-#[cfg(test)]
-mod reader_tests;
+pub mod options;
+pub mod partial;
+pub mod read;
 mod record;
-mod redis;
-mod rows;
-mod sink;
-mod table;
-pub mod tsv;
+pub mod redis;
+pub mod sink;
+pub mod skipped;
+mod source;
+pub mod syntax;
 mod warnings;
-
-pub use export::{ExportArgs, export};
-pub use import::{ImportArgs, import};

@@ -2,14 +2,15 @@
 
 use std::io;
 
-use super::encoding::{BOM, Encoding};
-use super::input::Input;
 use super::layout::{self, Layout};
-use super::options::{InputFormat, InputOptions};
-use super::record::{LineError, Parsed, Place, Record};
+use super::lines;
 use super::rows::{Dialect, Fault, Row, Rows};
-use super::warnings::{Doubt, Warnings};
-use super::{csv, lines, tsv};
+use crate::transfer::encoding::{BOM, Encoding};
+use crate::transfer::input::Input;
+use crate::transfer::options::{InputFormat, InputOptions};
+use crate::transfer::record::{LineError, Parsed, Place, Record};
+use crate::transfer::syntax::{csv, tsv};
+use crate::transfer::warnings::{Doubt, Warnings};
 
 const BAD_QUOTE: &str =
     "a quoted field does not end with a quote; write a quote inside a field as \"\"";

@@ -5,7 +5,9 @@ use std::path::Path;
 use clap::ValueEnum;
 
 use super::record::Record;
-use super::{csv, ndjson, tsv};
+use super::syntax::csv;
+use super::syntax::ndjson;
+use super::syntax::tsv;
 
 /// How records are written in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -4,13 +4,13 @@
 
 use anyhow::bail;
 
-use super::input::Sample;
-use super::options::InputOptions;
-use super::record::{excerpt, list};
 use super::rows::{Dialect, Row, Rows};
-use super::tsv;
-use super::warnings::Warnings;
 use crate::term;
+use crate::transfer::input::Sample;
+use crate::transfer::options::InputOptions;
+use crate::transfer::record::{excerpt, list};
+use crate::transfer::syntax::tsv;
+use crate::transfer::warnings::Warnings;
 
 /// Rows that are inspected. A title block is shorter than this.
 const ROWS_MAX: usize = 50;

@@ -12,8 +12,8 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::fields::{Fields, text_of};
-use super::record::{LineError, Register, stored_collection};
 use crate::protocol::register::{Kind, RegisterKey};
+use crate::transfer::record::{LineError, Register, stored_collection};
 
 /// What a line has as its value.
 #[derive(Serialize)]

@@ -8,13 +8,13 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use proptest::prelude::*;
 
-use super::format::Format;
-use super::import::Source as _;
-use super::options::InputOptions;
 use super::reader::Reader;
-use super::record::Record;
-use super::sink::Sink;
 use crate::client::Entry;
+use crate::transfer::format::Format;
+use crate::transfer::options::InputOptions;
+use crate::transfer::record::Record;
+use crate::transfer::sink::Sink;
+use crate::transfer::source::Source as _;
 use crate::types::Key;
 
 #[derive(Parser)]

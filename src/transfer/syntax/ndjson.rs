@@ -15,10 +15,10 @@ use serde::Serialize;
 
 use super::collection::{self, Json};
 use super::fields::{Fields, text_of};
-use super::options::InputOptions;
-use super::record::{LineError, Record, excerpt, list};
-use super::warnings::Doubt;
 use crate::protocol::register::Kind;
+use crate::transfer::options::InputOptions;
+use crate::transfer::record::{LineError, Record, excerpt, list};
+use crate::transfer::warnings::Doubt;
 
 /// The field with the key of a register.
 const REGISTER: &str = "register";
@@ -67,7 +67,7 @@ pub struct Line {
 
 /// A record, and what the user should know about it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Decoded<'a> {
+pub struct Decoded<'a> {
     pub record: Record,
     pub doubts: Vec<Doubt>,
     /// The fields that were not imported, and that the user has not chosen to leave out.
@@ -107,7 +107,7 @@ pub fn encode(record: &Record, out: &mut Vec<u8>) {
 ///
 /// # Errors
 /// [`LineError`] if it is not an object with one key and one value.
-pub(super) fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>, LineError> {
+pub fn decode<'a>(text: &'a [u8], options: &InputOptions) -> Result<Decoded<'a>, LineError> {
     if !text.trim_ascii_start().starts_with(b"{") {
         return Err(LineError(format!(
             "expected a JSON object with `key` and `value`, but found {}; for CSV or TSV, use \
@@ -276,8 +276,8 @@ fn invalid(error: &serde_json::Error) -> LineError {
 
 #[cfg(test)]
 mod tests {
-    use super::super::record::{Register, stored_collection};
     use super::*;
+    use crate::transfer::record::{Register, stored_collection};
     use proptest::prelude::*;
 
     fn encoded(key: &[u8], value: &[u8]) -> String {

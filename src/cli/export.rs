@@ -1,0 +1,150 @@
+//! `coterie export`: its flags, summary and exit code.
+
+use std::io::{self, BufWriter, IsTerminal as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use clap::Args;
+use serde::Serialize;
+
+use super::args::{self, Consistency, Target};
+use super::exit::{self, Coded, Exit};
+use super::local_path;
+use crate::client::{Error as CallError, FullScan, Options, ScanOptions};
+use crate::store::Visibility;
+use crate::term::{self, Output};
+use crate::transfer::export::{run, to_file};
+use crate::transfer::format::Format;
+use crate::transfer::partial::Report;
+use crate::transfer::sink::{Summary, including};
+
+/// Export records to a file
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Records are ordered by partition, then by key. To sort by key, pipe the output through `LC_ALL=C
+sort`. The file appears only when the export is complete. A file named *.gz is compressed.
+
+Only NDJSON keeps expiry and registers, which follow the ordinary keys. Every format holds only the
+latest of a key's concurrent values. A warning counts what was left out. To keep everything, use
+`coterie backup`.
+
+Exit codes: with --allow-partial, 0 the export is complete, 4 it was written but is partial, 1 it
+failed.
+
+Examples:
+  coterie export all.ndjson
+  coterie export --format tsv | LC_ALL=C sort > all.tsv
+  coterie export users.tsv --prefix users/
+  coterie export all.csv.gz
+  coterie export rescue.ndjson --allow-partial")]
+pub struct ExportArgs {
+    /// Output file, or `-` for standard output
+    #[arg(default_value = "-", value_parser = local_path::file())]
+    file: PathBuf,
+    /// File format; by default, TSV for *.tsv, CSV for *.csv, and NDJSON otherwise
+    #[arg(long, value_enum)]
+    format: Option<Format>,
+    /// Export only keys with this prefix
+    #[arg(long, default_value = "")]
+    prefix: String,
+    /// Consistency level: how many replicas must respond
+    #[arg(long, value_enum, default_value = "quorum")]
+    consistency: Consistency,
+    /// Export what is readable even if too few replicas respond, and report the affected partitions
+    #[arg(long)]
+    allow_partial: bool,
+    /// Output format of the summary, which goes to standard error
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Output,
+    /// Timeout for each page
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = args::duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Serialize)]
+struct Document {
+    #[serde(flatten)]
+    summary: Summary,
+    #[serde(flatten)]
+    report: Option<Report>,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// If the cluster cannot be read, or the file cannot be written.
+pub async fn export(args: ExportArgs) -> anyhow::Result<Exit> {
+    let format = Format::choose(args.format, &args.file);
+    let started = Instant::now();
+    let options = Options { timeout: args.timeout, attempts: 10, ..Options::default() };
+    let client = args.target.client(options)?.throttled(args.timeout);
+    let scanned = ScanOptions {
+        prefix: Bytes::from(args.prefix.into_bytes()),
+        consistency: Some(args.consistency.into()),
+        ..ScanOptions::default()
+    };
+    let mut scan = FullScan::new(&client, scanned);
+    if format != Format::Ndjson {
+        scan.omit_register_values();
+    }
+    let gaps = args.allow_partial.then(|| scan.allow_partial());
+    let summary = if args.file == Path::new("-") {
+        let out = io::stdout();
+        // Lines on a terminal would run through the bar.
+        let bar = !out.is_terminal();
+        let out = term::Escaping::new(out.lock());
+        run(scan, format, &mut BufWriter::with_capacity(1 << 16, out), bar).await
+    } else {
+        let path = &args.file;
+        match to_file(scan, format, path, Visibility::owner_if(client.dialer().uses_tls())).await {
+            // Only the reader of standard output may stop early without failing the command.
+            Err(error) if exit::is_broken_pipe(&error) && path != Path::new("/dev/stdout") => {
+                anyhow::bail!("the reader of {} closed it before the export ended", path.display())
+            }
+            written => written,
+        }
+    };
+    let summary = summary.map_err(|error| failure(error, args.allow_partial))?;
+    let report = gaps.as_ref().map(Report::of);
+    let is_complete = report.as_ref().is_none_or(|report| report.complete);
+    let exit = if is_complete { Exit::Ok } else { Exit::Degraded };
+    if args.output == Output::Json {
+        term::note(serde_json::to_string(&Document { summary, report })?);
+        return Ok(exit);
+    }
+    term::note(format_args!(
+        "exported {} ({} bytes) in {}{}",
+        term::count(summary.records, "record"),
+        term::grouped(summary.bytes),
+        term::span(started.elapsed()),
+        including(summary.registers),
+    ));
+    for warning in summary.warnings() {
+        term::note(format_args!("warning: {warning}"));
+    }
+    report.iter().for_each(Report::warn);
+    Ok(exit)
+}
+
+/// Explains a failed export. With `--allow-partial`, exit code 4 means that the export was written,
+/// so a failure must not have it.
+fn failure(error: anyhow::Error, allow_partial: bool) -> anyhow::Error {
+    let mut calls = error.chain().filter_map(|cause| cause.downcast_ref::<CallError>());
+    let lacks_replicas = calls.any(|call| call.reason() == "QUORUM_NOT_REACHED");
+    let message = match (allow_partial, lacks_replicas) {
+        (false, true) => "too few replicas are up; --allow-partial exports what is still readable",
+        (true, true) => {
+            "this node's release cannot skip partitions that have no replica; stop the surviving \
+             nodes and use `coterie salvage`"
+        }
+        (true, false) if exit::of_error(&error) == Exit::Degraded => {
+            "no node could serve the export; give the address of a survivor, or use `coterie salvage`"
+        }
+        (_, false) => return error,
+    };
+    let exit = if allow_partial { Exit::Error } else { Exit::Degraded };
+    Coded { exit, message: message.to_owned(), source: Some(error.into()) }.into()
+}

@@ -1,0 +1,32 @@
+//! What an import reads from.
+
+use std::io;
+
+use super::record::{Parsed, Place};
+use super::skipped::Skipped;
+
+/// Where records come from. It is read on a thread of its own.
+pub trait Source: Send + 'static {
+    /// The next record, or why the next part of the input is not one.
+    ///
+    /// # Errors
+    /// If reading cannot continue.
+    fn next(&mut self) -> io::Result<Option<Parsed>>;
+
+    /// Where the last result of [`Self::next`] was found.
+    fn place(&self) -> Place;
+
+    /// About how many records there are.
+    fn total(&self) -> Option<u64> {
+        None
+    }
+
+    fn finish(self) -> Remarks;
+}
+
+/// What a source adds to the summary of an import.
+#[derive(Default)]
+pub struct Remarks {
+    pub warnings: Vec<String>,
+    pub skipped: Option<Skipped>,
+}

@@ -1,0 +1,7 @@
+//! Encodes and decodes one record in each file format.
+
+mod collection;
+pub mod csv;
+mod fields;
+pub mod ndjson;
+pub mod tsv;
