@@ -1,18 +1,7 @@
-//! Walking all keys: partition by partition, each merged from R homes, in order.
+//! Streams the pages of a scan to a gRPC client, in messages that each carry a page token.
 //!
-//! ```text
-//!  first pages of the next partitions, asked for ahead ──▶ │p│p+1│p+2│…│ ──▶ further pages of p
-//!                                                                              │ live winners
-//!  client ◀── one message at a time, when it wants one ◀── gathered ◀──────────┘ with the prefix
-//! ```
-//!
-//! A scan with a prefix skips the partitions that its [`Plan`] finds empty.
-//!
-//! What is held is bounded: a page for each partition that is read ahead, and two messages. So is the time for which it is
-//! held: a client that takes nothing is not waited for without end.
+//! A scan holds at most two messages besides its [`Pager`], and ends if the client stops reading.
 
-use std::collections::VecDeque;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +9,6 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use prost::Message as _;
 use tokio::sync::mpsc::{self, error::SendTimeoutError};
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -29,23 +17,17 @@ use tonic::metadata::MetadataMap;
 use super::backend::Backend;
 use super::error;
 use super::gate::{Gate, Place};
+use super::pager::{Gap, Page, Pager, Position, Selection};
 use super::request::{self, Fields};
-use super::scan_plan::{PAGE_BYTES, Plan, SMALL_RECORD_BYTES, next_page};
 use super::settings::Settings;
 use super::token::{self, PageToken};
 use super::trace::Traced;
 use crate::proto;
 use crate::protocol::context::Context;
-use crate::protocol::op::{Action, Failure, Reason};
-use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sibling};
 use crate::protocol::register::{RegisterKey, State};
-use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
-use crate::protocol::step::MergedPage;
-use crate::types::{ClusterId, KEY_BYTES_MAX, Key, Partition, Wall};
+use crate::types::{ClusterId, Key, Partition, Wall};
 
-/// Partitions that are asked for ahead of the one that is being walked.
-const AHEAD: usize = 8;
 /// A message is sent once it has this many bytes, or after this time so that progress can be shown.
 const MESSAGE_DUE: (usize, Duration) = (256 << 10, Duration::from_millis(250));
 /// The same for a scan with a prefix, whose few keys should arrive in one message. With one more
@@ -53,9 +35,6 @@ const MESSAGE_DUE: (usize, Duration) = (256 << 10, Duration::from_millis(250));
 const PREFIX_MESSAGE_DUE: (usize, Duration) = (704 << 10, Duration::from_millis(500));
 
 type Sender = mpsc::Sender<Result<proto::ScanResponse, Status>>;
-/// A page, and whether R replicas contributed to it.
-type Read = Result<(MergedPage, bool), Failure>;
-type Ahead = VecDeque<(Partition, JoinHandle<Read>)>;
 
 /// Which keys a scan lists.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,17 +47,13 @@ pub(super) enum Scope {
 
 /// A walk, and where it stands.
 pub(super) struct Walk {
-    prefix: Bytes,
+    selection: Selection,
     show: Show,
-    consistency: Consistency,
     cluster: ClusterId,
-    partitions: u16,
-    at: Partition,
-    after: Bytes,
-    /// Where the walk stood when the client was last told.
-    told: (Partition, Bytes),
-    /// The longest that a page may take.
-    limit: Duration,
+    /// The position after the entries that were gathered.
+    position: Position,
+    /// The position in the last message.
+    sent: Position,
     /// How long a client may take nothing.
     patience: Duration,
     /// When the client's own deadline is, if it has set one.
@@ -152,19 +127,23 @@ impl Walk {
             contexts: message.contexts.then_some(cluster),
         };
         let is_partial = metadata.get(proto::ALLOW_PARTIAL).is_some_and(|value| value == "true");
-        let told = (at, after.clone());
-        let (limit, patience) = (settings.request_timeout, settings.scan_patience);
-        Ok(Self {
+        let selection = Selection {
+            registers: scope != Scope::Keys,
             prefix,
-            show,
+            values: show.values,
             consistency,
-            cluster,
+            partial: is_partial,
+            timeout: settings.request_timeout,
             partitions,
-            at,
-            after,
-            told,
-            limit,
-            patience,
+        };
+        let position = Position { partition: at, after };
+        Ok(Self {
+            selection,
+            show,
+            cluster,
+            sent: position.clone(),
+            position,
+            patience: settings.scan_patience,
             until,
             gaps: is_partial.then(proto::PartialScanPage::default),
         })
@@ -185,15 +164,11 @@ impl Walk {
         let (sender, receiver) = mpsc::channel(2);
         let task = async move {
             let Ok(last) = sender.clone().reserve_owned().await else { return };
-            let mut ahead = Ahead::new();
             let gone = sender.clone();
             let ended = tokio::select! {
-                ended = self.walk(&backend, &mut ahead, &sender) => ended,
+                ended = self.walk(&backend, &sender) => ended,
                 () = gone.closed() => Err(End::Gone),
             };
-            for (_, page) in &ahead {
-                page.abort();
-            }
             drop(place);
             let answer = match ended {
                 Ok(()) => Ok(()),
@@ -210,195 +185,83 @@ impl Walk {
         ReceiverStream::new(receiver)
     }
 
-    async fn walk<B: Backend>(
-        &mut self,
-        backend: &B,
-        ahead: &mut Ahead,
-        sender: &Sender,
-    ) -> Result<(), End> {
+    async fn walk<B: Backend>(&mut self, backend: &B, sender: &Sender) -> Result<(), End> {
         let mut gathered = Gathered::new();
-        let mut plan = Plan::new(self.at.0..self.partitions, !self.prefix.is_empty());
-        while self.at.0 < self.partitions {
-            if self.is_due(&gathered) {
+        let mut pager = Pager::new(backend.clone(), self.selection.clone(), self.position.clone());
+        let ended = loop {
+            let Some(page) = pager.next().await.transpose() else { break Ok(()) };
+            if self.until.is_some_and(|until| Instant::now() >= until) {
+                break Err(error::out_of_time("scan"));
+            }
+            self.position = pager.position().clone();
+            match page {
+                Ok(page) => self.gather(backend, page, &mut gathered),
+                Err(status) => break Err(status),
+            }
+            if !self.has_ended() && self.is_due(&gathered) {
                 self.send(&mut gathered, sender).await?;
             }
-            if let Some(window) = plan.due_probe().filter(|_| ahead.is_empty()) {
-                plan.note_probe(window.end, self.probe(backend, window).await);
-            }
-            while ahead.len() < AHEAD
-                && let Some(partition) = plan.next_read()
-            {
-                let after = if partition == self.at { self.after.clone() } else { Bytes::new() };
-                ahead.push_back((partition, tokio::spawn(self.page(backend, partition, after))));
-            }
-            let Some((partition, first)) = ahead.pop_front() else {
-                self.skip_to(plan.position());
-                continue;
-            };
-            self.skip_to(partition);
-            let walked = match first.await {
-                Ok(first) => {
-                    plan.note_read(first.as_ref().is_ok_and(|(page, _)| page.entries.is_empty()));
-                    self.partition(backend, first, &mut gathered, sender).await
-                }
-                Err(_) => Err(End::Failed(error::defect("a scan page was never completed"))),
-            };
-            if let Err(end) = walked {
-                // A page that says nothing new would pass for progress.
-                if !gathered.entries.is_empty() || self.told != (self.at, self.after.clone()) {
-                    self.send(&mut gathered, sender).await?;
-                }
-                return Err(end);
-            }
-            self.skip_to(ahead.front().map_or(plan.position(), |(next, _)| *next));
+        };
+        // Before an error, a message that says nothing new would pass for progress.
+        if ended.is_ok() || self.sent != self.position {
+            self.send(&mut gathered, sender).await?;
         }
-        self.send(&mut gathered, sender).await
+        ended.map_err(End::Failed)
     }
 
-    /// Moves to the start of a later partition.
-    fn skip_to(&mut self, partition: Partition) {
-        if partition > self.at {
-            (self.at, self.after) = (partition, Bytes::new());
+    fn gather(&mut self, backend: &impl Backend, page: Page, gathered: &mut Gathered) {
+        if let (Some(gaps), Some(gap)) = (&mut self.gaps, page.gap) {
+            let list = match gap {
+                Gap::Incomplete => &mut gaps.incomplete,
+                Gap::Missing => &mut gaps.missing,
+            };
+            list.push(page.partition.0.into());
+            list.dedup();
         }
+        let now = match backend.expiry_time() {
+            // A lone survivor has nobody to verify its clock with.
+            Wall(0) if self.is_partial() => Wall(crate::health::now_ms()),
+            now => now,
+        };
+        gathered.add(page.entries, self.show, now);
     }
 
-    /// The partitions of a window that have no key with the prefix.
-    async fn probe<B: Backend>(&self, backend: &B, partitions: Range<u16>) -> Vec<Partition> {
-        let (prefix, consistency) = (self.prefix.clone(), self.consistency);
-        // Most of the time is left for reading the partitions that the probe could not decide.
-        let stored = |index| self.show.scope.partition(Partition(index)).0;
-        let partitions = stored(partitions.start)..stored(partitions.end);
-        let query = ProbeQuery { partitions, prefix, consistency };
-        let empty = backend.empty_partitions(query, self.limit / 4).await;
-        empty.into_iter().map(Partition::ordinary).collect()
+    fn has_ended(&self) -> bool {
+        self.position.partition.0 >= self.selection.partitions
     }
 
     fn is_due(&self, gathered: &Gathered) -> bool {
-        let (bytes, time) = if self.prefix.is_empty() { MESSAGE_DUE } else { PREFIX_MESSAGE_DUE };
+        let (bytes, time) =
+            if self.selection.prefix.is_empty() { MESSAGE_DUE } else { PREFIX_MESSAGE_DUE };
         gathered.bytes >= bytes || gathered.since.elapsed() >= time
-    }
-
-    /// Walks the pages of one partition.
-    async fn partition<B: Backend>(
-        &mut self,
-        backend: &B,
-        first: Read,
-        gathered: &mut Gathered,
-        sender: &Sender,
-    ) -> Result<(), End> {
-        let mut page = first;
-        loop {
-            if self.until.is_some_and(|until| Instant::now() >= until) {
-                return Err(End::Failed(error::out_of_time("scan")));
-            }
-            let MergedPage { entries, next } =
-                self.note_gap(page).map_err(|failure| End::Failed(refused(backend, &failure)))?;
-            let now = match backend.expiry_time() {
-                // A lone survivor has nobody to verify its clock with.
-                Wall(0) if self.is_partial() => Wall(crate::health::now_ms()),
-                now => now,
-            };
-            gathered.add(entries, &self.prefix, self.show, now);
-            let next = next_page(next, &self.after, &self.prefix).map_err(End::Failed)?;
-            let Some(next) = next else { return Ok(()) };
-            self.after = next;
-            if self.is_due(gathered) {
-                self.send(gathered, sender).await?;
-            }
-            page = self.page(backend, self.at, self.after.clone()).await;
-        }
-    }
-
-    /// In a partial scan, records a page that too few replicas served. If none did, the partition ends.
-    fn note_gap(&mut self, read: Read) -> Result<MergedPage, Failure> {
-        let Some(gaps) = &mut self.gaps else { return Ok(read?.0) };
-        let (page, list) = match read {
-            Ok((page, true)) => return Ok(page),
-            Ok((page, false)) => (page, &mut gaps.incomplete),
-            Err(failure) if failure.reason != Reason::QuorumNotReached => return Err(failure),
-            Err(_) if self.after.is_empty() => (MergedPage::default(), &mut gaps.missing),
-            Err(_) => (MergedPage::default(), &mut gaps.incomplete),
-        };
-        list.push(self.at.0.into());
-        list.dedup();
-        Ok(page)
-    }
-
-    fn page<B: Backend>(
-        &self,
-        backend: &B,
-        partition: Partition,
-        after: Bytes,
-    ) -> impl Future<Output = Read> + Send + use<B> {
-        let omit_values_above = (!self.show.values).then_some(SMALL_RECORD_BYTES);
-        let query = ScanQuery {
-            partition: self.show.scope.partition(partition),
-            // For replicas that do not apply the filter.
-            after: after.max(just_before(&self.prefix)),
-            bytes_max: PAGE_BYTES,
-            consistency: self.consistency,
-            partial: self.is_partial(),
-            filter: ScanFilter { prefix: self.prefix.clone(), omit_values_above },
-        };
-        let (backend, limit) = (backend.clone(), self.limit);
-        async move { backend.scan_filtered(query, limit).await }
     }
 
     /// Sends what was gathered, with the token of where the walk stands.
     async fn send(&mut self, gathered: &mut Gathered, sender: &Sender) -> Result<(), End> {
-        let ended = self.at.0 >= self.partitions;
+        let Position { partition, after } = self.position.clone();
         let token = PageToken {
             cluster: self.cluster,
-            prefix: token::prefix_hash(&self.prefix),
-            partition: self.at,
+            prefix: token::prefix_hash(&self.selection.prefix),
+            partition,
             // The caller may have no right to see a key outside the prefix.
-            after: if self.after < self.prefix { Bytes::new() } else { self.after.clone() },
+            after: if after < self.selection.prefix { Bytes::new() } else { after },
         };
-        let mut page_token = if ended { Bytes::new() } else { token.encode() };
+        let mut page_token = if self.has_ended() { Bytes::new() } else { token.encode() };
         if let Some(gaps) = self.gaps.as_mut().map(std::mem::take) {
             page_token = proto::PartialScanPage { page_token, ..gaps }.encode_to_vec().into();
         }
         let message = proto::ScanResponse {
             entries: std::mem::take(&mut gathered.entries),
             page_token,
-            partitions_done: u32::from(self.at.0),
-            partitions_total: u32::from(self.partitions),
+            partitions_done: u32::from(partition.0),
+            partitions_total: u32::from(self.selection.partitions),
         };
         *gathered = Gathered::new();
-        self.told = (self.at, self.after.clone());
+        self.sent = self.position.clone();
         match sender.send_timeout(Ok(message), self.patience).await {
             Ok(()) => Ok(()),
             Err(SendTimeoutError::Timeout(_)) => Err(End::Failed(error::not_read(self.patience))),
             Err(SendTimeoutError::Closed(_)) => Err(End::Gone),
-        }
-    }
-}
-
-/// A position before every key with `prefix`, and after nearly all smaller keys.
-fn just_before(prefix: &[u8]) -> Bytes {
-    let mut position = prefix.to_vec();
-    if let Some(smaller) = position.pop().and_then(|last| last.checked_sub(1)) {
-        position.push(smaller);
-        position.resize((position.len() + 8).min(KEY_BYTES_MAX), 0xff);
-    }
-    position.into()
-}
-
-/// Why there is no page. A walk begins only where the cluster is known: a worker that then speaks of none does not serve yet, or
-/// no longer.
-fn refused(backend: &impl Backend, failure: &Failure) -> Status {
-    if failure.reason != Reason::NotFounded {
-        return error::failed(failure, &Action::Get);
-    }
-    let because = backend.status().not_ready;
-    error::not_serving(because.as_deref().unwrap_or("it is starting or stopping"))
-}
-
-impl Scope {
-    fn partition(self, arc: Partition) -> Partition {
-        match self {
-            Self::Keys => arc,
-            Self::Registers(_) => arc.registers(),
         }
     }
 }
@@ -455,11 +318,8 @@ impl Gathered {
         Self { entries: vec![], bytes: 0, since: Instant::now() }
     }
 
-    fn add(&mut self, entries: Vec<(Key, Record)>, prefix: &[u8], show: Show, now: Wall) {
+    fn add(&mut self, entries: Vec<(Key, Record)>, show: Show, now: Wall) {
         for (key, record) in entries {
-            if !key.bytes().starts_with(prefix) {
-                continue;
-            }
             if let Some(entry) = show.entry(&key, &record, now) {
                 self.bytes += entry.encoded_len();
                 self.entries.push(entry);

@@ -7,16 +7,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use bytes::Bytes;
-use tonic::Status;
+use crate::types::Partition;
 
-use super::error;
-use crate::types::{Key, Partition};
-
-/// About how many bytes of records a page has.
-pub(crate) const PAGE_BYTES: u32 = 256 << 10;
-/// A keys-only scan gets smaller records whole: encoding them again would cost more than sending them.
-pub(crate) const SMALL_RECORD_BYTES: u32 = 512;
 /// After this many empty partitions in a row, a probe is likely to save more than it costs.
 const EMPTY_IN_A_ROW: u8 = 4;
 /// Partitions in one probe: 16 of each lane. With more, a slow disk would delay the progress
@@ -24,7 +16,7 @@ const EMPTY_IN_A_ROW: u8 = 4;
 const WINDOW: u16 = 1024;
 
 /// The partitions that a scan has yet to request.
-pub(crate) struct Plan {
+pub(super) struct Plan {
     rest: Range<u16>,
     has_prefix: bool,
     /// Stays at [`EMPTY_IN_A_ROW`] once it gets there.
@@ -34,33 +26,19 @@ pub(crate) struct Plan {
     empty: BTreeSet<Partition>,
 }
 
-/// Where the next page of a partition starts, given the `next` of the page that followed `after`.
-/// `None` if the partition has no further key with the prefix.
-pub(crate) fn next_page(
-    next: Option<Key>,
-    after: &[u8],
-    prefix: &[u8],
-) -> Result<Option<Bytes>, Status> {
-    let Some(next) = next.map(|next| next.bytes().clone()) else { return Ok(None) };
-    if *next <= *after {
-        return Err(error::defect("a scan page made no progress"));
-    }
-    Ok((*next < *prefix || next.starts_with(prefix)).then_some(next))
-}
-
 impl Plan {
-    pub(crate) fn new(partitions: Range<u16>, has_prefix: bool) -> Self {
+    pub(super) fn new(partitions: Range<u16>, has_prefix: bool) -> Self {
         let (rest, empty) = (partitions, BTreeSet::new());
         Self { rest, has_prefix, empty_in_a_row: 0, probed_until: 0, empty }
     }
 
     /// The first partition that has been neither requested nor skipped.
-    pub(crate) fn position(&self) -> Partition {
+    pub(super) fn position(&self) -> Partition {
         Partition(self.rest.start)
     }
 
     /// The next partition to read. `None` at the end, and while a probe is due.
-    pub(crate) fn next_read(&mut self) -> Option<Partition> {
+    pub(super) fn next_read(&mut self) -> Option<Partition> {
         while self.due_probe().is_none() {
             let partition = Partition(self.rest.next()?);
             if !self.empty.contains(&partition) {
@@ -71,18 +49,18 @@ impl Plan {
     }
 
     /// The window that must be probed before the scan continues, if any.
-    pub(crate) fn due_probe(&self) -> Option<Range<u16>> {
+    pub(super) fn due_probe(&self) -> Option<Range<u16>> {
         let Range { start, end } = self.rest;
         let is_due = self.is_sparse() && (self.probed_until..end).contains(&start);
         is_due.then(|| start..end.min(start.saturating_add(WINDOW)))
     }
 
-    pub(crate) fn note_probe(&mut self, until: u16, empty: Vec<Partition>) {
+    pub(super) fn note_probe(&mut self, until: u16, empty: Vec<Partition>) {
         (self.probed_until, self.empty) = (until, empty.into_iter().collect());
     }
 
     /// Notes whether the first page of a partition was empty.
-    pub(crate) fn note_read(&mut self, is_empty: bool) {
+    pub(super) fn note_read(&mut self, is_empty: bool) {
         if self.has_prefix && !self.is_sparse() {
             self.empty_in_a_row = if is_empty { self.empty_in_a_row + 1 } else { 0 };
         }

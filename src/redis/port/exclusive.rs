@@ -94,7 +94,7 @@ impl<B: Backend> Requests<'_, B> {
             let mut walk = Walk::start(self.node, database, b"", 0).await?;
             let failed =
                 |it: Failure, has_deleted| if has_deleted { it.after_changes() } else { it };
-            while let Some(found) = walk.next().await.map_err(|it| failed(it, has_deleted))? {
+            while let Some(found) = walk.next_batch().await.map_err(|it| failed(it, has_deleted))? {
                 for chunk in found.chunks(DELETES_MAX) {
                     let deletes = chunk.iter().map(|found| self.delete(found.key.clone(), None));
                     join_all(deletes).await.into_iter().collect::<Result<(), _>>()?;

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 use tokio::sync::SemaphorePermit;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -16,19 +15,16 @@ use super::node::{Cause, Failure, Node};
 use super::pipeline::{REPLY_BYTES_MAX, too_large};
 use crate::api::access::Grant;
 use crate::api::backend::Backend;
-use crate::api::error::failed;
+use crate::api::pager::{Page, Pager, Position, Selection};
 use crate::api::register_error::register_failed;
-use crate::api::scan_plan::{PAGE_BYTES, Plan, SMALL_RECORD_BYTES, next_page};
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::op::Action;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Kind, Refusal, RegisterError, RegisterKey, State};
-use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
 use crate::redis::reply::{Error, Reply, SYNTAX, integer, is, quoted};
 use crate::types::Partition;
 
-/// Partitions that are read at a time.
-const WIDTH: usize = 8;
+/// A page often has only a few keys, which would make for small commits.
+const BATCH_PAGES: usize = 8;
 /// A SCAN returns at most this many keys, and ends after this time even with fewer than COUNT.
 const SCAN_KEYS_MAX: usize = 10_000;
 const SCAN_TIME: Duration = Duration::from_millis(100);
@@ -38,11 +34,7 @@ const TYPES: [&str; 6] = ["string", "hash", "set", "list", "zset", "stream"];
 /// Lists the keys of a database that have a prefix.
 pub(super) struct Walk<'a, B> {
     node: &'a Node<B>,
-    /// With the database.
-    prefix: Bytes,
-    plan: Plan,
-    /// The partitions that are being read, each with the last key so far.
-    open: Vec<(Partition, Bytes)>,
+    pager: Pager<B>,
     partitions: u16,
     _place: Option<SemaphorePermit<'a>>,
 }
@@ -117,11 +109,11 @@ pub(super) async fn scan<B: Backend>(
                 end = keys.pop_last().map_or(end, |(at, _)| at);
             }
         }
-        if walk.open.is_empty() && (keys.len() >= count || began.elapsed() > SCAN_TIME) {
-            break;
+        if keys.len() >= count || began.elapsed() > SCAN_TIME {
+            walk.pager.wind_down();
         }
     }
-    let position = Some(walk.plan.position().0).filter(|it| *it < walk.partitions);
+    let position = Some(walk.pager.position().partition.0).filter(|it| *it < walk.partitions);
     let next = if end == u64::MAX { position.map_or(0, |it| u64::from(it) << 32) } else { end };
     let keys = keys.into_values().flatten().collect();
     Ok(Reply::Array(vec![Reply::text(next.to_string()), Reply::Array(keys)]))
@@ -165,71 +157,45 @@ impl<'a, B: Backend> Walk<'a, B> {
         let (partitions, place) = (view.partitions(), node.walks.acquire().await.ok());
         let prefix =
             [&[database], &prefix[..prefix.len().min(RegisterKey::NAME_BYTES_MAX)]].concat();
-        let plan = Plan::new(first.min(partitions)..partitions, true);
-        Ok(Self { node, prefix: prefix.into(), plan, open: Vec::new(), partitions, _place: place })
+        let selection = Selection {
+            registers: true,
+            prefix: prefix.into(),
+            values: false,
+            consistency: Consistency::Quorum,
+            partial: false,
+            timeout: node.timeout,
+            partitions,
+        };
+        let pager =
+            Pager::new(node.backend.clone(), selection, Position::start_of(Partition(first)));
+        Ok(Self { node, pager, partitions, _place: place })
     }
 
     /// Some more keys, which may be none. `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<Found>>, Failure> {
-        if self.open.is_empty() {
-            if self.plan.position().0 == self.partitions {
-                return Ok(None);
-            }
-            self.open_partitions().await;
-        }
-        let (node @ Node { backend, timeout, .. }, open) =
-            (self.node, std::mem::take(&mut self.open));
-        let pages = open.iter().map(|(partition, after)| {
-            let query = ScanQuery {
-                partition: partition.registers(),
-                after: after.clone(),
-                bytes_max: PAGE_BYTES,
-                consistency: Consistency::Quorum,
-                partial: false,
-                filter: ScanFilter {
-                    prefix: self.prefix.clone(),
-                    omit_values_above: Some(SMALL_RECORD_BYTES),
-                },
-            };
-            backend.scan_filtered(query, *timeout)
+        let page = self.pager.next().await.map_err(|it| unavailable(self.node, &it))?;
+        let Some(Page { partition, entries, .. }) = page else { return Ok(None) };
+        let now = self.node.backend.expiry_time();
+        let found = entries.into_iter().filter_map(|(key, record)| {
+            let value =
+                State::of(&record).value.filter(|it| it.expiry.is_none_or(|at| at > now))?;
+            let cursor = u64::from(partition.0) << 32 | xxh3_64(key.bytes()) >> 32;
+            Some(Found {
+                key: RegisterKey::from_stored(key)?,
+                kind: Kind::from_number(value.kind),
+                cursor,
+            })
         });
-        let pages = try_join_all(pages)
-            .await
-            .map_err(|it| unavailable(node, &failed(&it, &Action::Get)))?;
-        let (now, mut found) = (backend.expiry_time(), Vec::new());
-        for ((partition, after), (page, _)) in open.into_iter().zip(pages) {
-            if after.is_empty() {
-                self.plan.note_read(page.entries.is_empty());
-            }
-            let next =
-                next_page(page.next, &after, &self.prefix).map_err(|it| unavailable(node, &it))?;
-            self.open.extend(next.map(|next| (partition, next)));
-            let wanted =
-                page.entries.into_iter().filter(|(key, _)| key.bytes().starts_with(&self.prefix));
-            found.extend(wanted.filter_map(|(key, record)| {
-                let value =
-                    State::of(&record).value.filter(|it| it.expiry.is_none_or(|at| at > now))?;
-                let cursor = u64::from(partition.0) << 32 | xxh3_64(key.bytes()) >> 32;
-                Some(Found {
-                    key: RegisterKey::from_stored(key)?,
-                    kind: Kind::from_number(value.kind),
-                    cursor,
-                })
-            }));
-        }
-        Ok(Some(found))
+        Ok(Some(found.collect()))
     }
 
-    async fn open_partitions(&mut self) {
-        if let Some(window) = self.plan.due_probe() {
-            let [start, end] = [window.start, window.end].map(|it| Partition(it).registers().0);
-            let (prefix, consistency) = (self.prefix.clone(), Consistency::Quorum);
-            let query = ProbeQuery { partitions: start..end, prefix, consistency };
-            let empty = self.node.backend.empty_partitions(query, self.node.timeout / 4).await;
-            self.plan.note_probe(window.end, empty.into_iter().map(Partition::ordinary).collect());
+    /// The keys of several pages, for a caller that works on them concurrently.
+    pub(super) async fn next_batch(&mut self) -> Result<Option<Vec<Found>>, Failure> {
+        let Some(mut batch) = self.next().await? else { return Ok(None) };
+        for _ in 1..BATCH_PAGES {
+            batch.extend(self.next().await?.unwrap_or_default());
         }
-        let partitions = std::iter::from_fn(|| self.plan.next_read()).take(WIDTH);
-        self.open = partitions.map(|partition| (partition, Bytes::new())).collect();
+        Ok(Some(batch))
     }
 }
 
