@@ -6,7 +6,7 @@
 use bytes::{BufMut as _, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::api::token::{PageToken, prefix_hash};
+use crate::api::scan::token::{PageToken, prefix_hash};
 use crate::backup::block::{BlockEncoder, read_block};
 use crate::backup::{Entry, Manifest, manifest};
 use crate::peers::frame::{self, Decoder, Frame, PREAMBLE};

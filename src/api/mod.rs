@@ -12,49 +12,22 @@
 //! - Connections, requests and walks under way are bounded, and so is the time that stopping takes.
 //! - A request builds no tracing span unless it is sampled.
 
-pub(crate) mod access;
-pub(crate) mod admin;
-mod arriving;
+pub(crate) mod admission;
 pub mod backend;
-mod batch;
-mod batch_reads;
 pub(crate) mod cache;
 pub mod calls;
-mod changes;
-pub(crate) mod cluster;
 pub mod codec;
-#[cfg(test)]
-mod compat_tests;
-pub(crate) mod connection;
-mod convert;
-mod discovery;
+mod data;
 mod dispatch;
 pub(crate) mod error;
-mod gate;
-mod guard;
-mod gzip;
-mod health;
-mod identity;
-mod inspection;
-mod kv;
-mod orders;
-pub(crate) mod pager;
-pub(crate) mod register_admin;
+pub(crate) mod operator;
 pub(crate) mod register_error;
-mod registers;
-pub(crate) mod remote;
 mod request;
-mod scan;
-mod scan_plan;
+pub(crate) mod scan;
 mod server;
 mod settings;
-mod strangers;
-pub(crate) mod token;
 pub(crate) mod trace;
-mod transport;
-mod unary;
-mod upgrade;
-pub(crate) mod usage;
+pub(crate) mod transport;
 
 use std::future::Future;
 use std::time::Duration;
@@ -62,9 +35,9 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 
 use self::backend::Backend;
-use self::connection::{Incoming, Patience};
 use self::dispatch::Dispatch;
 pub use self::settings::Settings;
+use self::transport::connection::{Incoming, Patience};
 use crate::security::Port;
 
 /// A connection whose client has not introduced itself within this is closed; later, keepalive looks after it.

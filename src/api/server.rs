@@ -17,10 +17,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::transport::server::Connected as _;
 
+use super::admission::usage::STREAMS_PER_CONNECTION;
 use super::backend::Backend;
-use super::connection::{Connection, Incoming};
 use super::dispatch::Dispatch;
-use super::usage::STREAMS_PER_CONNECTION;
+use super::transport::connection::{Connection, Incoming};
 
 /// Calls that a client may cancel before the server has started them. Beyond this, h2 closes the
 /// connection. A connection reads about 128 KiB before it starts its calls, and that cannot hold so

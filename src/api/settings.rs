@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::batch;
+use super::data::batch;
 use crate::config::Config;
 use crate::config::budget::Budget;
 

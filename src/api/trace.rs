@@ -13,9 +13,9 @@ use opentelemetry::trace::{SpanKind, TraceFlags};
 use tonic::{Code, Status};
 
 use self::details::Details;
+use super::admission::usage::Usage;
 use super::calls::status_name;
 use super::error;
-use super::usage::Usage;
 use crate::protocol::op::Outcome;
 use crate::telemetry::{Caller, OpenSpan, Origin, Traces};
 use crate::types::TraceContext;

@@ -13,8 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep_until};
 
-use crate::api::connection::{Connection, Incoming, Patience};
-use crate::api::remote::Remote;
+use crate::api::admission::remote::Remote;
+use crate::api::transport::connection::{Connection, Incoming, Patience};
 use crate::metrics::Limit;
 use crate::security::{Port, Security};
 use crate::sync::lock;

@@ -10,8 +10,8 @@ use axum::serve::IncomingStream;
 
 use super::console;
 use super::evicting::Evicting;
-use crate::api::access::{self, Denial, Route, Rule, UNKNOWN_ROUTE};
-use crate::api::remote::Remote;
+use crate::api::admission::access::{self, Denial, Route, Rule, UNKNOWN_ROUTE};
+use crate::api::admission::remote::Remote;
 use crate::security::Security;
 
 const RULES: &[Route] = &[

@@ -12,7 +12,7 @@ use super::peer_calls::PeerCalls;
 use super::read_failures::ReadFailures;
 use crate::api::backend::Backend;
 use crate::api::cache::Cache;
-use crate::api::cluster;
+use crate::api::operator::cluster;
 use crate::client::{Client, Options};
 use crate::config::Config;
 use crate::config::budget::Files;

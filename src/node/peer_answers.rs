@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::collector::LocalNode;
 use super::inspect_register;
 use super::peer_calls::Answer;
-use crate::api::cluster;
+use crate::api::operator::cluster;
 use crate::health::ANSWER_WITHIN;
 
 /// Calls from peers that are answered at a time. Those that count hints wait for each other.

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
+use crate::api::admission::usage::Usage;
 use crate::api::request::Fields;
-use crate::api::usage::Usage;
 use crate::protocol::op::Outcome;
 use crate::protocol::quorum::Consistency;
 use crate::telemetry::OpenSpan;

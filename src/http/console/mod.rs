@@ -17,11 +17,11 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
 use super::unavailable::{NO_PEERS, NO_RING, unavailable};
-use crate::api::access::{Grant, Route, Rule};
-use crate::api::admin::locate;
+use crate::api::admission::access::{Grant, Route, Rule};
 use crate::api::backend::Backend;
 use crate::api::cache::Cache;
-use crate::api::register_admin;
+use crate::api::operator::admin::locate;
+use crate::api::operator::register_admin;
 use crate::health::explain::document::Document;
 use crate::health::explain::register::Explanation;
 use crate::health::{console, explain};
@@ -129,7 +129,7 @@ async fn encoded_state(backend: &impl Backend) -> Option<Bytes> {
         differences = relayed.and_then(|it| serde_json::from_value(it).ok()).unwrap_or_default();
     }
     let vitals = backend.vitals();
-    let (verdict, availability) = crate::api::cluster::verdict(backend, view, &vitals);
+    let (verdict, availability) = crate::api::operator::cluster::verdict(backend, view, &vitals);
     let ring = backend.view();
     let state = console::State::new(
         verdict,

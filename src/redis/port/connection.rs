@@ -18,7 +18,7 @@ use super::memory::{OWN_BYTES, Share};
 use super::node::Node;
 use super::session::Session;
 use crate::api::backend::Backend;
-use crate::api::connection::Connection as Stream;
+use crate::api::transport::connection::Connection as Stream;
 use crate::metrics::Limit;
 use crate::redis::parser::{Parsed, Parser};
 use crate::redis::reply::Error;

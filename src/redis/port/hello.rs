@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::login::Login;
 use super::node::Node;
-use crate::api::access::Rule;
+use crate::api::admission::access::Rule;
 use crate::api::backend::Backend;
 use crate::redis::reply::{Error, OK, Outcome, Protocol, Reply, integer, is, quoted};
 use crate::redis::table::{COMMANDS, Command};

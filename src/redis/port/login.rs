@@ -7,8 +7,8 @@ use std::sync::Arc;
 use axum::http::HeaderValue;
 use bytes::Bytes;
 
-use crate::api::access::{self, Denial, Grant, Rule};
-use crate::api::remote::Remote;
+use crate::api::admission::access::{self, Denial, Grant, Rule};
+use crate::api::admission::remote::Remote;
 use crate::redis::commands::strings::Options;
 use crate::redis::reply::Error;
 use crate::redis::table::{Access, Command};

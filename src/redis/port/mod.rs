@@ -34,7 +34,7 @@ use tokio_util::task::TaskTracker;
 
 use self::node::Node;
 use crate::api::backend::Backend;
-use crate::api::connection::{Incoming, Patience};
+use crate::api::transport::connection::{Incoming, Patience};
 use crate::config::Config;
 use crate::config::budget::Budget;
 use crate::security::Port;

@@ -8,10 +8,10 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::memory::Pool;
 use super::scripts::Scripts;
+use crate::api::admission::usage::Usage;
 use crate::api::backend::Backend;
 use crate::api::register_error::{NOTHING_CHANGED, register_failed_as};
 use crate::api::trace::{Sampling, Traced};
-use crate::api::usage::Usage;
 use crate::config::{Config, Redis};
 use crate::metrics::{CommandMeters, Limit, RequestResult, Tally};
 use crate::protocol::register::{Answer, Refusal, RegisterError, RegisterResult, Request};

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::api::admin;
 use crate::api::backend::{MemberStatus, NodeStatus};
+use crate::api::operator::admin;
 use crate::health::Availability;
 use crate::health::vitals::{DiskFault, ReplicaState, Vitals};
 use crate::proto::{ClusterView, NodeReport, StatusResponse};

@@ -16,13 +16,16 @@ use tokio::time::{Instant, Sleep, sleep};
 use tokio_stream::Stream;
 use tonic::transport::server::Connected;
 
-use super::remote::Remote;
-use super::strangers::Strangers;
-use super::transport::Transport;
-use super::usage::Usage;
+use super::stream::Transport;
+use crate::api::admission::remote::Remote;
+use crate::api::admission::strangers::Strangers;
+use crate::api::admission::usage::Usage;
 use crate::metrics::Limit;
 use crate::metrics::quiet::Quiet;
 use crate::security::{Port, Security};
+
+/// Users name this target in `log.level`.
+const LOG_TARGET: &str = "coterie::api::connection";
 
 /// The pause after a failed accept: it fails while file descriptors are used up.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
@@ -146,13 +149,13 @@ impl Incoming {
                     }
                     let _ = stream.into_std().and_then(|mut it| it.write_all(self.refusal));
                     Limit::ClientConnections.reached(self.connections_max);
-                    tracing::debug!(%from, "closed a connection: too many connections");
+                    tracing::debug!(target: LOG_TARGET, %from, "closed a connection: too many connections");
                 }
                 Err(error) => {
                     if !Limit::report_if_out_of_files(&error)
                         && let Some(suppressed) = self.quiet.allow()
                     {
-                        tracing::warn!(%error, suppressed, "failed to accept a connection");
+                        tracing::warn!(target: LOG_TARGET, %error, suppressed, "failed to accept a connection");
                     }
                     self.pause = Some(Box::pin(sleep(PAUSE_AFTER_FAILURE)));
                 }

@@ -14,14 +14,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use super::backend::Backend;
-use super::error;
-use super::gate::{Gate, Place};
 use super::pager::{Gap, Page, Pager, Position, Selection};
-use super::request::{self, Fields};
-use super::settings::Settings;
 use super::token::{self, PageToken};
-use super::trace::Traced;
+use crate::api::admission::gate::{Gate, Place};
+use crate::api::backend::Backend;
+use crate::api::error;
+use crate::api::request::{self, Fields};
+use crate::api::settings::Settings;
+use crate::api::trace::Traced;
 use crate::proto;
 use crate::protocol::context::Context;
 use crate::protocol::record::{Record, Sibling};
@@ -38,7 +38,7 @@ type Sender = mpsc::Sender<Result<proto::ScanResponse, Status>>;
 
 /// Which keys a scan lists.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Scope {
+pub(crate) enum Scope {
     Keys,
     /// Those of one database, or of all. The prefix must be empty for all, because the database comes
     /// first in a stored key. Read the entries with [`register_entry`].
@@ -46,7 +46,7 @@ pub(super) enum Scope {
 }
 
 /// A walk, and where it stands.
-pub(super) struct Walk {
+pub(crate) struct Walk {
     selection: Selection,
     show: Show,
     cluster: ClusterId,
@@ -87,7 +87,7 @@ enum End {
 }
 
 impl Walk {
-    pub(super) fn new(
+    pub(crate) fn new(
         message: proto::ScanRequest,
         scope: Scope,
         metadata: &MetadataMap,
@@ -149,12 +149,12 @@ impl Walk {
         })
     }
 
-    pub(super) fn is_partial(&self) -> bool {
+    pub(crate) fn is_partial(&self) -> bool {
         self.gaps.is_some()
     }
 
     /// Walks in a task of its own, which ends when the client goes, or takes nothing any more.
-    pub(super) fn start<B: Backend>(
+    pub(crate) fn start<B: Backend>(
         mut self,
         backend: B,
         place: Place<Arc<Gate>>,
@@ -306,7 +306,7 @@ impl Show {
 }
 
 /// Converts an entry of a register scan, whose context holds the version, the database and the type.
-pub(super) fn register_entry(entry: proto::ScanEntry) -> proto::RegisterEntry {
+pub(crate) fn register_entry(entry: proto::ScanEntry) -> proto::RegisterEntry {
     let proto::ScanEntry { key, value, context, expires_ms, .. } = entry;
     let [version @ .., database, kind] = <[u8; 10]>::try_from(&context[..]).unwrap_or_default();
     let (version, database) = (u64::from_le_bytes(version), database.into());

@@ -10,7 +10,7 @@ use crate::metrics::Limit;
 
 /// Calls that one connection may have under way: more clients than that share a node through
 /// more connections.
-pub(super) const STREAMS_PER_CONNECTION: u32 = 1024;
+pub(crate) const STREAMS_PER_CONNECTION: u32 = 1024;
 
 /// Shared by the calls of one connection.
 #[derive(Debug)]
@@ -23,10 +23,10 @@ pub(crate) struct Usage {
 }
 
 /// A call that is waiting for its response, and so occupies a stream.
-pub(super) struct WaitingCall(Arc<Usage>);
+pub(crate) struct WaitingCall(Arc<Usage>);
 
 impl Usage {
-    pub(super) fn new(remote: Arc<Remote>) -> Arc<Self> {
+    pub(crate) fn new(remote: Arc<Remote>) -> Arc<Self> {
         Arc::new(Self {
             waiting_calls: AtomicUsize::new(0),
             own_watch: Arc::new(Semaphore::new(1)),
@@ -40,7 +40,7 @@ impl Usage {
 
     /// Clients queue calls beyond the stream limit without telling the server, so the limit is
     /// reported when a call takes the last stream.
-    pub(super) fn wait(self: Arc<Self>) -> WaitingCall {
+    pub(crate) fn wait(self: Arc<Self>) -> WaitingCall {
         let max = STREAMS_PER_CONNECTION as usize;
         if self.waiting_calls.fetch_add(1, Ordering::Relaxed) + 1 == max {
             Limit::ConnectionStreams.reached(max);
@@ -49,7 +49,7 @@ impl Usage {
     }
 
     /// Takes the connection's own health watch, unless it is in use.
-    pub(super) fn take_watch(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) fn take_watch(&self) -> Option<OwnedSemaphorePermit> {
         self.own_watch.clone().try_acquire_owned().ok()
     }
 }

@@ -14,8 +14,8 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-use super::access::Denial;
-use super::remote::Remote;
+use crate::api::admission::access::Denial;
+use crate::api::admission::remote::Remote;
 use crate::security::audit::Attempt;
 use crate::security::{self, Caller, Port, Security, Stream};
 

@@ -8,8 +8,8 @@ use axum::http::{HeaderName, HeaderValue};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
-use super::backend::Backend;
-use super::error;
+use crate::api::backend::Backend;
+use crate::api::error;
 use crate::proto::identity::{
     ALL_NODE_IDS, ANY_CLUSTER, EXPECTED_CLUSTER, EXPECTED_NODE, WRONG_CLUSTER, WRONG_NODE,
 };
@@ -22,7 +22,7 @@ static NODE_HEADER: HeaderName = HeaderName::from_static(EXPECTED_NODE);
 const ALL_NODE_IDS_MAX: usize = 100;
 
 /// Checks the expectations of a call. Returns the cluster's fingerprint if the client asks for it.
-pub(super) fn check(
+pub(crate) fn check(
     backend: &impl Backend,
     head: &Parts,
     is_for_keys: bool,
@@ -74,7 +74,7 @@ fn check_node(
 
 /// Lists the node IDs of all current and former members, if the request asks for them. A list that
 /// is too long is left out, because callers rely on it being complete.
-pub(super) fn add_all_node_ids(
+pub(crate) fn add_all_node_ids(
     backend: &impl Backend,
     request: &MetadataMap,
     response: &mut MetadataMap,

@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tonic::Status;
 
-use super::error;
+use crate::api::error;
 use crate::metrics::Limit;
 
 /// Bounds how much is under way.
-pub(super) struct Gate {
+pub(crate) struct Gate {
     limit: Limit,
     what: &'static str,
     under_way: AtomicUsize,
@@ -16,15 +16,15 @@ pub(super) struct Gate {
 }
 
 /// Places in a gate; given back when dropped.
-pub(super) struct Place<G: std::ops::Deref<Target = Gate>>(G, usize);
+pub(crate) struct Place<G: std::ops::Deref<Target = Gate>>(G, usize);
 
 impl Gate {
-    pub(super) fn new(limit: Limit, what: &'static str, most: usize) -> Self {
+    pub(crate) fn new(limit: Limit, what: &'static str, most: usize) -> Self {
         Self { limit, what, under_way: AtomicUsize::new(0), most }
     }
 
     /// Takes so many places; what needs more than there are takes all.
-    pub(super) fn enter<G: std::ops::Deref<Target = Self>>(
+    pub(crate) fn enter<G: std::ops::Deref<Target = Self>>(
         gate: G,
         count: usize,
     ) -> Result<Place<G>, Status> {

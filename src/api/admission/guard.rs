@@ -11,8 +11,8 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::access::{self, Grant, Route, Rule, UNKNOWN_ROUTE};
-use super::calls::status_name;
 use super::usage::Usage;
+use crate::api::calls::status_name;
 use crate::proto::identity::DISCOVERY;
 use crate::security::Security;
 
@@ -59,7 +59,7 @@ const RULES: &[Route] = &[
 ];
 
 /// Holds the grant of an admin action until its line is written.
-pub(super) struct Audit(Option<Grant>);
+pub(crate) struct Audit(Option<Grant>);
 
 /// The requests of a long-lived stream. They end when the caller's credentials are revoked.
 struct Renewing {
@@ -68,7 +68,7 @@ struct Renewing {
 }
 
 /// Checks a call's credentials, and attaches its [`Grant`]. Without security it admits all calls.
-pub(super) fn admit(
+pub(crate) fn admit(
     security: Option<&Security>,
     head: &mut Parts,
     usage: &Usage,
@@ -85,7 +85,7 @@ pub(super) fn admit(
 }
 
 /// Makes the requests of an admitted stream end when its caller's credentials are revoked.
-pub(super) fn renewing(body: Body, head: &Parts) -> Body {
+pub(crate) fn renewing(body: Body, head: &Parts) -> Body {
     Body::new(Renewing { body, grant: head.extensions.get().cloned().unwrap_or_default() })
 }
 
@@ -99,7 +99,7 @@ fn route(head: &Parts) -> Option<Route> {
 
 impl Audit {
     /// Writes the audit line, if the call is an admin action.
-    pub(super) fn end(mut self, response: Response<Body>) -> Response<Body> {
+    pub(crate) fn end(mut self, response: Response<Body>) -> Response<Body> {
         if let Some(grant) = self.0.take() {
             // A successful response has its status in the trailers.
             let status = response.headers().get(Status::GRPC_STATUS);

@@ -9,13 +9,13 @@ use tokio_stream::StreamExt as _;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
-use super::backend::Backend;
-use super::error;
-use super::gate::Gate;
 use super::kv::{Call, KvService, Leveled, places, unless_given_up};
-use super::register_error::register_failed;
-use super::request::{self, Fields};
-use super::scan::{Scope, register_entry};
+use crate::api::admission::gate::Gate;
+use crate::api::backend::Backend;
+use crate::api::error;
+use crate::api::register_error::register_failed;
+use crate::api::request::{self, Fields};
+use crate::api::scan::walk::{Scope, register_entry};
 use crate::metrics::Limit;
 use crate::proto::register_condition::Kind;
 use crate::proto::registers_server::Registers;
@@ -33,7 +33,7 @@ const WATCH_MAX: Duration = Duration::from_secs(3600);
 /// quorum, a revoked role or a client that has gone.
 const WATCH_STEP: Duration = Duration::from_secs(2);
 
-pub(super) struct RegisterService<B> {
+pub(crate) struct RegisterService<B> {
     /// Registers share the limits and the sampling of ordinary keys.
     keys: Arc<KvService<B>>,
     watches: Gate,
@@ -61,7 +61,7 @@ at_quorum!(
 );
 
 impl<B: Backend> RegisterService<B> {
-    pub(super) fn new(keys: Arc<KvService<B>>) -> Self {
+    pub(crate) fn new(keys: Arc<KvService<B>>) -> Self {
         Self { keys, watches: Gate::new(Limit::RegisterWatches, "watches", WATCHES_MAX) }
     }
 

@@ -16,15 +16,15 @@ use tonic::body::Body;
 use tonic::codec::{CompressionEncoding, DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
 
-use super::arriving::Reservation;
-use super::error;
 use super::unary::PREFIX_BYTES;
+use crate::api::admission::arriving::Reservation;
+use crate::api::error;
 
-pub(super) static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+pub(crate) static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
 
 /// A request body whose messages are decompressed.
-pub(super) struct Decompressed {
+pub(crate) struct Decompressed {
     messages: Streaming<Bytes>,
     bytes_max: usize,
     /// The decompressed size of all messages so far.
@@ -36,7 +36,7 @@ pub(super) struct Decompressed {
 struct Reframe;
 
 /// Removes the header that declares gzip, and returns whether it was present.
-pub(super) fn take_header(request: &mut HeaderMap) -> bool {
+pub(crate) fn take_header(request: &mut HeaderMap) -> bool {
     let is_gzip = request.get(&ENCODING).is_some_and(|encoding| encoding == "gzip");
     if is_gzip {
         request.remove(&ENCODING);
@@ -45,7 +45,7 @@ pub(super) fn take_header(request: &mut HeaderMap) -> bool {
 }
 
 /// A service that rejects an encoding lists the ones it supports, and does not know about gzip.
-pub(super) fn advertise(response: &mut HeaderMap) {
+pub(crate) fn advertise(response: &mut HeaderMap) {
     if let Some(accepted) = response.get_mut(ACCEPT_ENCODING) {
         *accepted = HeaderValue::from_static("gzip,identity");
     }
@@ -54,7 +54,7 @@ pub(super) fn advertise(response: &mut HeaderMap) {
 impl Decompressed {
     /// Decompression of a message stops at `bytes_max`. `reservation` grows to the
     /// decompressed size.
-    pub(super) fn new(body: Body, bytes_max: usize, reservation: Option<Arc<Reservation>>) -> Self {
+    pub(crate) fn new(body: Body, bytes_max: usize, reservation: Option<Arc<Reservation>>) -> Self {
         let gzip = Some(CompressionEncoding::Gzip);
         let messages = Streaming::new_request(Reframe, body, gzip, Some(bytes_max));
         Self { messages, bytes_max, bytes: 0, reservation }

@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tonic::{Code, Status};
 
-use super::backend::{MemberStatus, NodeStatus};
-use super::request::Fields;
-use super::{error, orders};
+use super::orders;
+use crate::api::backend::{MemberStatus, NodeStatus};
+use crate::api::error;
+use crate::api::request::Fields;
 use crate::proto;
 use crate::protocol::control::Order;
 use crate::protocol::placement::{Change, MEMBERS_MAX, Member, Placement, Plan, Stage, View};

@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use tonic::Status;
 
-use super::error;
-use super::request::Fields;
+use crate::api::error;
+use crate::api::request::Fields;
 use crate::proto;
 use crate::protocol::context::Context;
 use crate::protocol::op::{Action, Failure, Op, Outcome, Put, Reason, Receipt, VisibleSibling};

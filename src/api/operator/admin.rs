@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use tonic::{Request, Response, Status};
 
-use super::access::Grant;
-use super::backend::{Backend, HintsHeld, MemberStatus, NodeStatus};
-use super::request::{Fields, timeout};
-use super::{changes, discovery, error, identity, inspection, orders};
+use super::{changes, discovery, inspection, orders};
+use crate::api::admission::access::Grant;
+use crate::api::admission::identity;
+use crate::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus};
+use crate::api::error;
+use crate::api::request::{Fields, timeout};
 use crate::proto;
 use crate::proto::admin_server::Admin;
 use crate::protocol::control::{ChangeReport, GaveWay, Order, Waits};
@@ -23,7 +25,7 @@ use crate::types::Key;
 /// Hints are counted for so long at most, and no longer than the caller waits: a count that takes longer is told as incomplete.
 const COUNT_FOR: Duration = Duration::from_secs(2);
 
-pub(super) struct AdminService<B>(pub(super) B);
+pub(crate) struct AdminService<B>(pub(crate) B);
 
 impl<B: Backend> AdminService<B> {
     fn view(&self) -> Result<Arc<View>, Status> {
@@ -151,7 +153,7 @@ impl<B: Backend> Admin for AdminService<B> {
     }
 }
 
-pub(super) fn key(bytes: bytes::Bytes) -> Result<Key, Status> {
+pub(crate) fn key(bytes: bytes::Bytes) -> Result<Key, Status> {
     let mut fields = Fields::default();
     let key = fields.key(bytes);
     key.ok_or_else(|| fields.into_status())

@@ -14,7 +14,7 @@ fn page_tokens_are_encoded_as_in_22ef933() {
         after: after.into(),
     };
     assert_same_bytes(
-        include_str!("../../tests/fixtures/22ef933/wire/page-tokens.hex"),
+        include_str!("../../../tests/fixtures/22ef933/wire/page-tokens.hex"),
         &[token(""), token("cart/17")],
         PageToken::encode,
         |bytes| PageToken::decode(bytes, cluster, prefix, 4096).unwrap(),

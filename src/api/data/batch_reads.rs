@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt as _;
 use futures_util::stream::SelectAll;
 
-use super::backend::Backend;
 use super::batch::ANSWER_BYTES_MAX;
+use crate::api::backend::Backend;
 use crate::protocol::op::{Op, Outcome};
 use crate::types::TraceContext;
 

@@ -29,7 +29,7 @@ pub(crate) struct Remote {
 }
 
 impl Remote {
-    pub(super) fn new(address: SocketAddr) -> Arc<Self> {
+    pub(crate) fn new(address: SocketAddr) -> Arc<Self> {
         Arc::new(Self {
             address,
             accepted: Instant::now(),
@@ -46,11 +46,11 @@ impl Remote {
         Self::new(SocketAddr::from(([0, 0, 0, 0], 0)))
     }
 
-    pub(super) fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
-    pub(super) fn age(&self) -> Duration {
+    pub(crate) fn age(&self) -> Duration {
         self.accepted.elapsed()
     }
 
@@ -59,31 +59,31 @@ impl Remote {
         self.caller.get()?.as_ref()
     }
 
-    pub(super) fn end_handshake(&self, caller: Option<Caller>) {
+    pub(crate) fn end_handshake(&self, caller: Option<Caller>) {
         self.caller.get_or_init(|| caller);
     }
 
-    pub(super) fn is_handshaking(&self) -> bool {
+    pub(crate) fn is_handshaking(&self) -> bool {
         self.caller.get().is_none() && self.is_stranger()
     }
 
-    pub(super) fn admit(&self) {
+    pub(crate) fn admit(&self) {
         self.admitted.store(true, Ordering::Relaxed);
     }
 
     /// Whether the connection is open and has sent nothing but probes and denied requests.
-    pub(super) fn is_stranger(&self) -> bool {
+    pub(crate) fn is_stranger(&self) -> bool {
         !self.admitted.load(Ordering::Relaxed) && !self.closed.load(Ordering::Acquire)
     }
 
     /// Makes the connection's next read or write fail.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
         self.waker.wake();
     }
 
     /// Must be called within a tokio runtime.
-    pub(super) fn close_soon(self: &Arc<Self>) {
+    pub(crate) fn close_soon(self: &Arc<Self>) {
         if !self.closing.swap(true, Ordering::Relaxed) {
             let remote = self.clone();
             let task = async move {
@@ -95,7 +95,7 @@ impl Remote {
     }
 
     /// Whether the connection must end. If not, the task is woken when it must.
-    pub(super) fn poll_closed(&self, cx: &Context<'_>) -> bool {
+    pub(crate) fn poll_closed(&self, cx: &Context<'_>) -> bool {
         self.waker.register(cx.waker());
         self.closed.load(Ordering::Acquire)
     }

@@ -17,7 +17,7 @@ use http_body::{Body, Frame};
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 
-use super::error;
+use crate::api::error;
 use crate::metrics::Limit;
 
 /// The more has arrived, the longer the rest may take: who sends 62 KB a second is never given up.
@@ -25,7 +25,7 @@ const MICROS_PER_BYTE: Duration = Duration::from_micros(16);
 
 /// What may arrive.
 #[derive(Debug)]
-pub(super) struct Room {
+pub(crate) struct Room {
     /// Bytes of requests that are not whole yet, or are just being read.
     held: AtomicUsize,
     /// The most of them.
@@ -35,13 +35,13 @@ pub(super) struct Room {
 }
 
 /// Bytes that one request holds in the [`Room`]. They are released on drop.
-pub(super) struct Reservation {
+pub(crate) struct Reservation {
     room: Arc<Room>,
     held: AtomicUsize,
 }
 
 /// The body of a request.
-pub(super) struct Arriving<B, R = Reservation> {
+pub(crate) struct Arriving<B, R = Reservation> {
     body: B,
     reservation: R,
     /// A frame that has been counted, but not taken yet.
@@ -51,14 +51,14 @@ pub(super) struct Arriving<B, R = Reservation> {
 }
 
 impl Room {
-    pub(super) fn new(most: usize, within: Duration) -> Self {
+    pub(crate) fn new(most: usize, within: Duration) -> Self {
         Self { held: AtomicUsize::new(0), most, within }
     }
 }
 
 impl Reservation {
     /// Grows to `bytes` in total, unless it is that large already.
-    pub(super) fn grow_to(&self, bytes: usize) -> Result<(), Status> {
+    pub(crate) fn grow_to(&self, bytes: usize) -> Result<(), Status> {
         self.grow(bytes.saturating_sub(self.held.load(Ordering::Relaxed)))
     }
 
@@ -81,24 +81,24 @@ impl Drop for Reservation {
 }
 
 impl<B> Arriving<B> {
-    pub(super) fn new(body: B, room: Arc<Room>) -> Self {
+    pub(crate) fn new(body: B, room: Arc<Room>) -> Self {
         let reservation = Reservation { room, held: AtomicUsize::new(0) };
         Self { body, reservation, peeked: None, late: None }
     }
 
     /// The body without any limit. Nothing must have been read.
-    pub(super) fn into_inner(self) -> B {
+    pub(crate) fn into_inner(self) -> B {
         self.body
     }
 
     /// The same body, with a reservation that can outlive it.
-    pub(super) fn shared(self) -> Arriving<B, Arc<Reservation>> {
+    pub(crate) fn shared(self) -> Arriving<B, Arc<Reservation>> {
         let Self { body, reservation, peeked, late } = self;
         Arriving { body, reservation: Arc::new(reservation), peeked, late }
     }
 
     /// The data of the next frame, which stays in the body.
-    pub(super) async fn peek(&mut self) -> Result<Option<&Bytes>, Status>
+    pub(crate) async fn peek(&mut self) -> Result<Option<&Bytes>, Status>
     where
         Self: Body<Data = Bytes, Error = Status> + Unpin,
     {
@@ -108,7 +108,7 @@ impl<B> Arriving<B> {
 }
 
 impl<B> Arriving<B, Arc<Reservation>> {
-    pub(super) fn reservation(&self) -> Arc<Reservation> {
+    pub(crate) fn reservation(&self) -> Arc<Reservation> {
         self.reservation.clone()
     }
 }

@@ -18,50 +18,50 @@ use prost::Message as _;
 use tonic::Status;
 use tonic_types::StatusExt;
 
-use super::access::Grant;
 use super::convert::{self, Answering};
-use super::error;
-use super::request::Fields;
+use crate::api::admission::access::Grant;
+use crate::api::error;
+use crate::api::request::Fields;
 use crate::proto;
 use crate::protocol::op::{Op, Outcome};
 use crate::types::ClusterId;
 
 /// Keys of a batch: more would save no more, and keep others waiting.
-pub(super) const KEYS_MAX: usize = 1_000;
+pub(crate) const KEYS_MAX: usize = 1_000;
 /// Bytes of a batch of writes, where values are not larger than usual.
 const BYTES_MAX: usize = 4 << 20;
 /// Bytes of an answer to a batch of reads: clients take messages of 4 MiB unless told otherwise.
-pub(super) const ANSWER_BYTES_MAX: usize = 3 << 20;
+pub(crate) const ANSWER_BYTES_MAX: usize = 3 << 20;
 
 /// A batch, taken apart.
-pub(super) struct Batch {
+pub(crate) struct Batch {
     /// For each key, in order: its op has been handed over, or why it has none.
     slots: Vec<Result<Answering, Status>>,
-    pub(super) ops: Vec<Op>,
+    pub(crate) ops: Vec<Op>,
 }
 
 /// What all keys of a batch have in common.
 #[derive(Clone, Copy)]
-pub(super) struct Common {
-    pub(super) consistency: i32,
-    pub(super) strict: bool,
-    pub(super) cluster: ClusterId,
-    pub(super) value_bytes_max: usize,
+pub(crate) struct Common {
+    pub(crate) consistency: i32,
+    pub(crate) strict: bool,
+    pub(crate) cluster: ClusterId,
+    pub(crate) value_bytes_max: usize,
 }
 
 /// The bytes of keys, values and contexts that a batch of writes may have: two of the largest
 /// values fit.
-pub(super) fn bytes_max(value_bytes_max: usize) -> usize {
+pub(crate) fn bytes_max(value_bytes_max: usize) -> usize {
     BYTES_MAX.max(2 * value_bytes_max)
 }
 
 /// What a write of a batch holds in memory.
-pub(super) fn bytes_of(entry: &proto::BatchSetEntry) -> usize {
+pub(crate) fn bytes_of(entry: &proto::BatchSetEntry) -> usize {
     entry.key.len() + entry.value.len() + entry.context.len()
 }
 
 /// Refuses a batch of writes that is too large, or that names a key twice.
-pub(super) fn check_sets(
+pub(crate) fn check_sets(
     fields: &mut Fields,
     entries: &[proto::BatchSetEntry],
     value_bytes_max: usize,
@@ -90,7 +90,7 @@ pub(super) fn check_sets(
 }
 
 /// Refuses a batch that has too many keys.
-pub(super) fn check_count(fields: &mut Fields, field: &str, count: usize) -> Option<()> {
+pub(crate) fn check_count(fields: &mut Fields, field: &str, count: usize) -> Option<()> {
     if count <= KEYS_MAX {
         return Some(());
     }
@@ -101,14 +101,14 @@ pub(super) fn check_count(fields: &mut Fields, field: &str, count: usize) -> Opt
 }
 
 impl Batch {
-    pub(super) fn of_gets(keys: Vec<Bytes>, common: Common, grant: &Grant) -> Self {
+    pub(crate) fn of_gets(keys: Vec<Bytes>, common: Common, grant: &Grant) -> Self {
         Self::of(keys.into_iter().map(|key| {
             grant.read(&key)?;
             convert::get(key, common.consistency, common.strict)
         }))
     }
 
-    pub(super) fn of_sets(
+    pub(crate) fn of_sets(
         entries: Vec<proto::BatchSetEntry>,
         common: Common,
         grant: &Grant,
@@ -131,7 +131,7 @@ impl Batch {
     }
 
     /// The results of reads: as many as the answer has room for, and at least one.
-    pub(super) fn got(
+    pub(crate) fn got(
         self,
         outcomes: Vec<Option<Outcome>>,
         cluster: ClusterId,
@@ -157,7 +157,7 @@ impl Batch {
         results.map(|one| proto::BatchGetResult { result: Some(result(one)) }).collect()
     }
 
-    pub(super) fn written(
+    pub(crate) fn written(
         self,
         outcomes: Vec<Outcome>,
         cluster: ClusterId,

@@ -17,10 +17,10 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
 
-use super::arriving::Arriving;
+use crate::api::admission::arriving::Arriving;
 
 /// A gRPC message starts with a compression flag and a 32-bit length.
-pub(super) const PREFIX_BYTES: usize = 5;
+pub(crate) const PREFIX_BYTES: usize = 5;
 
 /// The body of a successful response.
 enum Reply {
@@ -31,7 +31,7 @@ enum Reply {
 
 /// The request's message, if its first frame holds exactly that. The frame stays in the body. Its size
 /// needs no check, because HTTP/2 limits it to 16 KiB, and every limit on requests is higher.
-pub(super) async fn whole_message(body: &mut Arriving<Incoming>) -> Result<Option<Bytes>, Status> {
+pub(crate) async fn whole_message(body: &mut Arriving<Incoming>) -> Result<Option<Bytes>, Status> {
     let is_whole = |frame: &&Bytes| match frame.split_first_chunk::<PREFIX_BYTES>() {
         Some((&[0, length @ ..], message)) => u32::from_be_bytes(length) as usize == message.len(),
         Some(_) | None => false,
@@ -39,22 +39,22 @@ pub(super) async fn whole_message(body: &mut Arriving<Incoming>) -> Result<Optio
     Ok(body.peek().await?.filter(is_whole).map(|frame| frame.slice(PREFIX_BYTES..)))
 }
 
-pub(super) fn decode<M: Message + Default>(message: Option<Bytes>) -> Option<M> {
+pub(crate) fn decode<M: Message + Default>(message: Option<Bytes>) -> Option<M> {
     M::decode(message?).ok()
 }
 
 /// Waits for the end of the request.
-pub(super) async fn skip_rest(body: &mut Arriving<Incoming>) -> Result<(), Status> {
+pub(crate) async fn skip_rest(body: &mut Arriving<Incoming>) -> Result<(), Status> {
     while poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await.transpose()?.is_some() {}
     Ok(())
 }
 
-pub(super) fn request<M>(head: Parts, message: M) -> tonic::Request<M> {
+pub(crate) fn request<M>(head: Parts, message: M) -> tonic::Request<M> {
     let metadata = MetadataMap::from_headers(head.headers);
     tonic::Request::from_parts(metadata, head.extensions, message)
 }
 
-pub(super) fn response(answer: Result<tonic::Response<impl Message>, Status>) -> Response<Body> {
+pub(crate) fn response(answer: Result<tonic::Response<impl Message>, Status>) -> Response<Body> {
     let (metadata, message, _) = match answer {
         Ok(response) => response.into_parts(),
         Err(status) => return status.into_http(),

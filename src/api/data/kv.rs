@@ -9,18 +9,18 @@ use tonic::codegen::BoxStream;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response, Status};
 
-use super::access::Grant;
-use super::backend::{Backend, Reply};
 use super::batch::{self, Batch};
 use super::batch_reads::read_until_full;
 use super::convert::{Answering, PutParts, get, put, shown, written};
-use super::error;
-use super::gate::{Gate, Place};
-use super::request::{self, Fields};
-use super::scan::{self, Scope};
-use super::settings::Settings;
-use super::trace::{Sampling, Traced};
-use super::usage::Usage;
+use crate::api::admission::access::Grant;
+use crate::api::admission::gate::{Gate, Place};
+use crate::api::admission::usage::Usage;
+use crate::api::backend::{Backend, Reply};
+use crate::api::error;
+use crate::api::request::{self, Fields};
+use crate::api::scan::walk::{Scope, Walk};
+use crate::api::settings::Settings;
+use crate::api::trace::{Sampling, Traced};
 use crate::metrics::Limit;
 use crate::proto::kv_server::Kv;
 use crate::proto::{self, ALLOW_PARTIAL, UNCHECKED};
@@ -34,31 +34,31 @@ const SCANS_MAX: usize = 32;
 const PLACE_BYTES: usize = 4 << 10;
 
 /// The bytes of requests that are held at a time before they are whole: as much as may be under way then, and one at least.
-pub(super) fn bytes_max(settings: &Settings) -> usize {
+pub(crate) fn bytes_max(settings: &Settings) -> usize {
     settings.in_flight_max.saturating_mul(PLACE_BYTES).max(settings.request_bytes_max())
 }
 
-pub(super) struct KvService<B> {
-    pub(super) backend: B,
-    pub(super) settings: Settings,
-    pub(super) requests: Gate,
+pub(crate) struct KvService<B> {
+    pub(crate) backend: B,
+    pub(crate) settings: Settings,
+    pub(crate) requests: Gate,
     scans: Arc<Gate>,
     sampling: Arc<Sampling>,
 }
 
 /// A call that has begun. Every answer ends it, a refusal like any other.
-pub(super) struct Call {
-    pub(super) metadata: MetadataMap,
-    pub(super) grant: Grant,
+pub(crate) struct Call {
+    pub(crate) metadata: MetadataMap,
+    pub(crate) grant: Grant,
     /// How long it may take.
-    pub(super) timeout: Duration,
-    pub(super) traced: Traced,
+    pub(crate) timeout: Duration,
+    pub(crate) traced: Traced,
     /// The value of [`UNCHECKED`] in the response, if it has one.
     unchecked: Option<MetadataValue<tonic::metadata::Ascii>>,
 }
 
 /// A request with a consistency level.
-pub(super) trait Leveled {
+pub(crate) trait Leveled {
     /// Its `consistency` and `strict` fields.
     fn level(&self) -> (i32, bool);
 }
@@ -89,12 +89,12 @@ impl PutParts {
 }
 
 /// How many places a write of so many bytes takes among the requests under way.
-pub(super) fn places(bytes: usize) -> usize {
+pub(crate) fn places(bytes: usize) -> usize {
     bytes.div_ceil(PLACE_BYTES).max(1)
 }
 
 impl<B: Backend> KvService<B> {
-    pub(super) fn new(backend: B, settings: Settings) -> Self {
+    pub(crate) fn new(backend: B, settings: Settings) -> Self {
         let of_requests = "requests (a batch or a large write counts as several)";
         let requests = Gate::new(Limit::RequestsInFlight, of_requests, settings.in_flight_max);
         let scans = Arc::new(Gate::new(Limit::Scans, "scans", SCANS_MAX));
@@ -111,7 +111,7 @@ impl<B: Backend> KvService<B> {
     }
 
     /// Begins a call: before anything can refuse it.
-    pub(super) fn begin<M: Leveled>(&self, method: &'static str, request: Request<M>) -> (Call, M) {
+    pub(crate) fn begin<M: Leveled>(&self, method: &'static str, request: Request<M>) -> (Call, M) {
         let grant = Grant::of(&request);
         let (metadata, mut extensions, message) = request.into_parts();
         let timeout = request::timeout(&metadata, self.settings.request_timeout);
@@ -209,7 +209,7 @@ impl<B: Backend> KvService<B> {
         Ok(proto::BatchSetResponse { results })
     }
 
-    pub(super) fn scan_pages(
+    pub(crate) fn scan_pages(
         &self,
         call: Call,
         message: proto::ScanRequest,
@@ -243,12 +243,12 @@ impl<B: Backend> KvService<B> {
         call: &Call,
         message: proto::ScanRequest,
         scope: Scope,
-    ) -> Result<(scan::Walk, Place<Arc<Gate>>), Status> {
+    ) -> Result<(Walk, Place<Arc<Gate>>), Status> {
         call.grant.scan(&message.prefix)?;
         let place = Gate::enter(self.scans.clone(), 1)?;
         let (cluster, partitions) = self.cluster()?;
         let settings = &self.settings;
-        let walk = scan::Walk::new(message, scope, &call.metadata, cluster, partitions, settings)?;
+        let walk = Walk::new(message, scope, &call.metadata, cluster, partitions, settings)?;
         Ok((walk, place))
     }
 
@@ -327,7 +327,7 @@ impl<B: Backend> Kv for KvService<B> {
 }
 
 impl Call {
-    pub(super) fn end<T>(self, answer: Result<T, Status>) -> Result<Response<T>, Status> {
+    pub(crate) fn end<T>(self, answer: Result<T, Status>) -> Result<Response<T>, Status> {
         self.traced.end(&answer);
         let mut response = Response::new(answer?);
         if let Some(unchecked) = self.unchecked {
@@ -353,6 +353,6 @@ impl Call {
 /// Comes back unless the client has given the call up already: it is dropped then. A node that stood still for a while finds
 /// requests whose clients have long written elsewhere, and newer values since; whoever serves HTTP/2 looks for that after the first
 /// wait of a call.
-pub(super) async fn unless_given_up() {
+pub(crate) async fn unless_given_up() {
     tokio::task::yield_now().await;
 }

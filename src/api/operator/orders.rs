@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 
-use super::backend::Backend;
-use super::error;
-use super::request::Fields;
+use crate::api::backend::Backend;
+use crate::api::error;
+use crate::api::request::Fields;
 use crate::proto;
 use crate::protocol::control::{Agreed, Order, Refusal};
 use crate::protocol::message::PlacementTag;

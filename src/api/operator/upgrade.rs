@@ -2,11 +2,11 @@
 
 use tonic::{Request, Response, Status};
 
-use super::backend::Backend;
+use crate::api::backend::Backend;
 use crate::proto::upgrade_server::Upgrade;
 use crate::proto::{FeatureLevelRequest, FeatureLevelResponse};
 
-pub(super) struct UpgradeService<B>(pub(super) B);
+pub(crate) struct UpgradeService<B>(pub(crate) B);
 
 #[tonic::async_trait]
 impl<B: Backend> Upgrade for UpgradeService<B> {

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
-use super::backend::Backend;
-use super::error;
-use super::scan_plan::Plan;
+use super::plan::Plan;
+use crate::api::backend::Backend;
+use crate::api::error;
 use crate::protocol::op::{Action, Failure, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;

@@ -11,8 +11,8 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-use super::backend::Backend;
-use super::usage::Usage;
+use crate::api::admission::usage::Usage;
+use crate::api::backend::Backend;
 use crate::metrics::Limit;
 
 /// The services that can be asked about; the empty name is the node as a whole.
@@ -54,7 +54,7 @@ impl Checks {
     }
 }
 
-pub(super) struct HealthService<B> {
+pub(crate) struct HealthService<B> {
     backend: B,
     status: Arc<watch::Sender<Checks>>,
     /// Every connection may have one watch. Further ones, such as those that a proxy multiplexes,
@@ -65,7 +65,7 @@ pub(super) struct HealthService<B> {
 
 impl<B: Backend> HealthService<B> {
     /// Must be called within a tokio runtime.
-    pub(super) fn server(backend: B, extra_watches_max: usize) -> HealthServer<Self> {
+    pub(crate) fn server(backend: B, extra_watches_max: usize) -> HealthServer<Self> {
         let status = Arc::new(watch::Sender::new(Checks::default()));
         tokio::spawn(keep_current(backend.clone(), Arc::downgrade(&status)).boxed());
         let extra_watches = Arc::new(Semaphore::new(extra_watches_max));
@@ -117,7 +117,10 @@ impl<B: Backend> Health for HealthService<B> {
         let Some(place) = own.or_else(|| self.extra_watches.clone().try_acquire_owned().ok())
         else {
             Limit::HealthWatches.reached(self.extra_watches_max);
-            return Err(super::error::too_much("extra health watches", self.extra_watches_max));
+            return Err(crate::api::error::too_much(
+                "extra health watches",
+                self.extra_watches_max,
+            ));
         };
         let service = request.into_inner().service;
         let (sender, receiver) = mpsc::channel(1);

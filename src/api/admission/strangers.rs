@@ -17,7 +17,7 @@ const HANDSHAKES_MAX: usize = 1024;
 const PROTECTED_FOR: Duration = Duration::from_millis(250);
 
 /// Both queues are in the order of arrival. Entries that no longer belong are removed lazily.
-pub(super) struct Strangers {
+pub(crate) struct Strangers {
     handshakes: VecDeque<Weak<Remote>>,
     handshakes_max: usize,
     connections: VecDeque<Weak<Remote>>,
@@ -25,7 +25,7 @@ pub(super) struct Strangers {
 }
 
 impl Strangers {
-    pub(super) fn new(connections_max: usize) -> Self {
+    pub(crate) fn new(connections_max: usize) -> Self {
         Self {
             handshakes: VecDeque::new(),
             handshakes_max: (connections_max / 2).clamp(1, HANDSHAKES_MAX),
@@ -34,7 +34,7 @@ impl Strangers {
         }
     }
 
-    pub(super) fn add(&mut self, remote: &Arc<Remote>) {
+    pub(crate) fn add(&mut self, remote: &Arc<Remote>) {
         if self.connections.len() >= 2 * self.connections_max {
             retain(&mut self.connections, Remote::is_stranger);
         }
@@ -44,7 +44,7 @@ impl Strangers {
 
     /// Makes room for a new connection, and returns whether that has to wait for a moment.
     /// `is_full` says that the port is at its connection limit.
-    pub(super) fn make_room(&mut self, is_full: bool) -> bool {
+    pub(crate) fn make_room(&mut self, is_full: bool) -> bool {
         if self.handshakes.len() >= self.handshakes_max {
             retain(&mut self.handshakes, Remote::is_handshaking);
         }

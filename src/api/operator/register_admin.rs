@@ -2,14 +2,14 @@
 
 use tonic::{Request, Response, Status};
 
-use super::access::Grant;
-use super::backend::Backend;
-use super::register_error::register_failed;
-use super::request::Fields;
+use crate::api::admission::access::Grant;
+use crate::api::backend::Backend;
+use crate::api::register_error::register_failed;
+use crate::api::request::Fields;
 use crate::proto::register_admin_server::RegisterAdmin;
 use crate::proto::{InspectRegisterRequest, InspectRegisterResponse};
 
-pub(super) struct RegisterAdminService<B>(pub(super) B);
+pub(crate) struct RegisterAdminService<B>(pub(crate) B);
 
 #[tonic::async_trait]
 impl<B: Backend> RegisterAdmin for RegisterAdminService<B> {

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use tonic::{Request, Response, Status};
 
-use super::access::{Grant, Rule};
 use super::admin::{self, AdminService};
-use super::backend::Backend;
 use super::discovery;
 use super::upgrade::UpgradeService;
+use crate::api::admission::access::{Grant, Rule};
+use crate::api::backend::Backend;
 use crate::health::vitals::Vitals;
 use crate::health::{self, Availability, Commits};
 use crate::proto::admin_server::Admin;
@@ -22,7 +22,7 @@ const AGE_MAX: Duration = Duration::from_secs(10);
 /// Counting hints stops early enough for the report to reach the collecting node in time.
 const COUNT_FOR: Duration = Duration::from_millis(1500);
 
-pub(super) struct ClusterService<B>(pub(super) B);
+pub(crate) struct ClusterService<B>(pub(crate) B);
 
 impl<B: Backend> ClusterService<B> {
     async fn view(

@@ -16,8 +16,8 @@ use std::sync::{Arc, OnceLock};
 use axum::http::{HeaderMap, HeaderValue, header};
 use tonic::{Code, Status};
 
-use super::error;
 use super::remote::Remote;
+use crate::api::error;
 use crate::security::audit::Attempt;
 use crate::security::{AuthError, Caller, Principal, Security};
 
@@ -165,16 +165,16 @@ impl Admitted {
 
 impl Grant {
     /// The grant that the access layer attached to a call.
-    pub(super) fn of<M>(request: &tonic::Request<M>) -> Self {
+    pub(crate) fn of<M>(request: &tonic::Request<M>) -> Self {
         request.extensions().get::<Self>().cloned().unwrap_or_default()
     }
 
     /// Authenticates the same credentials against the current files.
-    pub(super) fn renew(&self) -> Result<Self, Denial> {
+    pub(crate) fn renew(&self) -> Result<Self, Denial> {
         self.0.as_ref().map_or(Ok(Self::default()), |it| it.credentials.clone().authenticate())
     }
 
-    pub(super) fn require(&self, rule: Rule) -> Result<(), Denial> {
+    pub(crate) fn require(&self, rule: Rule) -> Result<(), Denial> {
         let reads = |user: &Principal| !user.read_prefixes().is_empty();
         let writes = |user: &Principal| !user.write_prefixes().is_empty();
         let needs = |role: &'static str| move |_: &Principal| format!("needs {role} for this");
@@ -213,12 +213,12 @@ impl Grant {
     }
 
     /// Requires read access to every key that `prefix` could match.
-    pub(super) fn scan(&self, prefix: &[u8]) -> Result<(), Denial> {
+    pub(crate) fn scan(&self, prefix: &[u8]) -> Result<(), Denial> {
         let what = if prefix.is_empty() { "scan all keys" } else { "scan this prefix" };
         self.check(|user| user.may_read(prefix), |user| outside(what, "read", user.read_prefixes()))
     }
 
-    pub(super) fn locate(&self, key: &[u8]) -> Result<(), Denial> {
+    pub(crate) fn locate(&self, key: &[u8]) -> Result<(), Denial> {
         self.check(
             |user| user.may_monitor() || user.may_read(key) || user.may_write(key),
             |_| "needs the monitor role or a role on this key".to_owned(),
@@ -231,19 +231,19 @@ impl Grant {
     }
 
     /// Whether the caller may see the state of the cluster.
-    pub(super) fn may_monitor(&self) -> bool {
+    pub(crate) fn may_monitor(&self) -> bool {
         self.0.as_ref().and_then(|it| it.principal.as_deref()).is_none_or(Principal::may_monitor)
     }
 
     /// Notes the arguments of an admin action for its audit line.
-    pub(super) fn describe(&self, request: &dyn fmt::Debug) {
+    pub(crate) fn describe(&self, request: &dyn fmt::Debug) {
         if let Some(admitted) = &self.0 {
             admitted.request.get_or_init(|| shorten(&format!("{request:?}"), REQUEST_CHARS_MAX));
         }
     }
 
     /// Writes the audit line of an admin action.
-    pub(super) fn audit(&self, outcome: &str) {
+    pub(crate) fn audit(&self, outcome: &str) {
         if let Some(admitted) = &self.0 {
             let request = admitted.request.get().map_or("", String::as_str);
             admitted.attempt().admin_action(request, outcome);
@@ -283,7 +283,7 @@ fn shorten(text: &str, chars_max: usize) -> String {
 
 impl Denial {
     /// The label in the audit log and in metrics.
-    pub(super) fn reason(&self) -> &'static str {
+    pub(crate) fn reason(&self) -> &'static str {
         match self {
             Self::Plaintext => "plaintext",
             Self::Unauthenticated(error) => error.reason(),

@@ -1,0 +1,11 @@
+//! The services for operators and probes.
+
+pub(crate) mod admin;
+mod changes;
+pub(crate) mod cluster;
+mod discovery;
+pub(super) mod health;
+mod inspection;
+mod orders;
+pub(crate) mod register_admin;
+pub(super) mod upgrade;

@@ -1,0 +1,6 @@
+//! Connections, TLS and the framing of gRPC messages.
+
+pub(crate) mod connection;
+pub(super) mod gzip;
+mod stream;
+pub(super) mod unary;
