@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::http::request::Parts;
 use axum::http::{Request, Response};
 use hyper::body::Incoming;
+use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codegen::Service as _;
 use tonic::service::Routes;
@@ -91,11 +92,13 @@ impl<B: Backend> Dispatch<B> {
         }
     }
 
-    /// Answers a call that has arrived on the connection with this `usage`.
+    /// Answers a call that has arrived on the connection with this `usage`. It starts once `hold`
+    /// is cancelled.
     pub(super) async fn call(
         &self,
         request: Request<Incoming>,
         usage: Arc<Usage>,
+        hold: Option<CancellationToken>,
     ) -> Response<Body> {
         let (mut head, body) = request.into_parts();
         let path = head.uri.path();
@@ -116,6 +119,9 @@ impl<B: Backend> Dispatch<B> {
         }
         let (_stream, limit) = (usage.wait(), request::client_timeout(&head.headers));
         let answer = pin!(async {
+            if let Some(hold) = hold {
+                hold.cancelled().await;
+            }
             let routed = pin!(self.route(head, body));
             let response = match limit {
                 Some(limit) => within(limit, routed).await,

@@ -20,6 +20,7 @@ use tonic::transport::server::Connected as _;
 use super::admission::usage::STREAMS_PER_CONNECTION;
 use super::backend::Backend;
 use super::dispatch::Dispatch;
+use super::transport::backlog::Backlog;
 use super::transport::connection::{Connection, Incoming};
 
 /// Calls that a client may cancel before the server has started them. Beyond this, h2 closes the
@@ -70,17 +71,17 @@ async fn serve_connection<B: Backend>(
     dispatch: Arc<Dispatch<B>>,
     stop: CancellationToken,
 ) {
-    let usage = stream.connect_info();
+    let (usage, backlog) = (stream.connect_info(), &Backlog::default());
     let service = service_fn(move |request| {
-        let (dispatch, usage) = (dispatch.clone(), usage.clone());
+        let (dispatch, usage, hold) = (dispatch.clone(), usage.clone(), backlog.hold());
         // The future takes kilobytes, and spawning it would copy it several times.
-        Box::pin(async move { Ok::<_, Infallible>(dispatch.call(request, usage).await) })
+        Box::pin(async move { Ok::<_, Infallible>(dispatch.call(request, usage, hold).await) })
     });
     let mut connection = pin!(builder().serve_connection(TokioIo::new(stream), service));
-    let mut ended = stop.run_until_cancelled(connection.as_mut()).await;
+    let mut ended = stop.run_until_cancelled(backlog.drive(connection.as_mut())).await;
     if ended.is_none() {
         connection.as_mut().graceful_shutdown();
-        ended = Some(connection.await);
+        ended = Some(backlog.drive(connection).await);
     }
     if let Some(Err(error)) = ended {
         tracing::debug!(%error, "a client connection failed");

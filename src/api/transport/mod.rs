@@ -1,5 +1,6 @@
 //! Connections, TLS and the framing of gRPC messages.
 
+pub(super) mod backlog;
 pub(crate) mod connection;
 pub(super) mod gzip;
 mod stream;
