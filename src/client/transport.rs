@@ -16,6 +16,10 @@ use crate::proto::admin_client::AdminClient;
 pub const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// Windows that a value of the largest default size fits into without a round trip.
 const WINDOW_BYTES: u32 = 2 << 20;
+/// The most that HTTP/2 allows, so only the window of each call bounds memory. h2 charges every late
+/// response to a cancelled call up to 255 bytes of a budget of half this window. Only large frames
+/// refill that budget, and h2 closes the connection when it is spent.
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// Requests that may wait for a connection's task.
 const BUFFERED_REQUESTS: usize = 4096;
 
@@ -58,7 +62,9 @@ pub(super) fn endpoint(address: &str) -> Result<Endpoint, Error> {
         .keep_alive_timeout(Duration::from_secs(3))
         .keep_alive_while_idle(true)
         .initial_stream_window_size(WINDOW_BYTES)
-        .initial_connection_window_size(4 * WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        // Late responses also count as errors, of which h2 allows 1,024 in a connection's life.
+        .http2_max_local_error_reset_streams(None)
         .buffer_size(BUFFERED_REQUESTS);
     Ok(endpoint)
 }
@@ -105,4 +111,68 @@ pub(super) fn silent(limit: Duration) -> Status {
     let mut status = Status::new(Code::DeadlineExceeded, format!("no response within {within}"));
     status.set_source(Arc::new(error::Silent));
     status
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio::task::JoinSet;
+
+    use super::*;
+    use crate::proto::StatusRequest;
+
+    const DATA: u8 = 0;
+    const HEADERS: u8 = 1;
+    const RST_STREAM: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const PING: u8 = 6;
+    const GOAWAY: u8 = 7;
+    const WINDOW_UPDATE: u8 = 8;
+
+    fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+        let length = u8::try_from(payload.len()).unwrap();
+        [&[0, 0, length, kind, flags][..], &stream.to_be_bytes(), payload].concat()
+    }
+
+    /// The stream of the next frame of this kind.
+    async fn next(socket: &mut BufReader<TcpStream>, wanted: u8) -> u32 {
+        loop {
+            let [_, high, low, kind] = socket.read_u32().await.unwrap().to_be_bytes();
+            let (_flags, stream) = (socket.read_u8().await, socket.read_u32().await.unwrap());
+            let mut payload = vec![0; u16::from_be_bytes([high, low]).into()];
+            socket.read_exact(&mut payload).await.unwrap();
+            match kind {
+                GOAWAY => panic!("the client hung up: {}", payload[8..].escape_ascii()),
+                PING => socket.write_all(&frame(PING, 1, 0, &payload)).await.unwrap(),
+                _ if kind == wanted => return stream,
+                _ => {}
+            }
+        }
+    }
+
+    /// The server writes raw frames, because a library would not answer a call after its reset.
+    #[tokio::test]
+    async fn late_responses_to_cancelled_calls_do_not_close_the_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let client = AdminClient::new(endpoint(&address).unwrap().connect().await.unwrap());
+        let mut socket = BufReader::new(listener.accept().await.unwrap().0);
+        socket.get_ref().set_nodelay(true).unwrap();
+        socket.read_exact(&mut [0; 24]).await.unwrap();
+        let greeting = [frame(SETTINGS, 0, 0, &[]), frame(WINDOW_UPDATE, 0, 0, &[1, 0, 0, 0])];
+        socket.write_all(&greeting.concat()).await.unwrap();
+        for _ in 0..20_000 {
+            let (mut client, mut call) = (client.clone(), JoinSet::new());
+            call.spawn(async move { client.status(StatusRequest::default()).await });
+            let stream = next(&mut socket, HEADERS).await;
+            drop(call);
+            while next(&mut socket, RST_STREAM).await != stream {}
+            // Status 200, an empty message, and the trailers.
+            let response = [(HEADERS, 4, &[0x88][..]), (DATA, 0, &[0; 5]), (HEADERS, 5, &[])];
+            let response =
+                response.map(|(kind, flags, payload)| frame(kind, flags, stream, payload));
+            socket.write_all(&response.concat()).await.unwrap();
+        }
+    }
 }
