@@ -4,9 +4,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-/// What the binary is made of.
-const SOURCES: [&str; 6] =
-    ["Cargo.lock", "Cargo.toml", "build.rs", "config/coterie.toml", "proto", "src"];
+/// What the binary is made of, as Git pathspecs.
+const SOURCES: [&str; 8] = [
+    "Cargo.lock",
+    "Cargo.toml",
+    "build.rs",
+    "config/coterie.toml",
+    "proto",
+    "src",
+    ":!*tests.rs",
+    ":!*/tests/*",
+];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     record_commit();
@@ -66,9 +74,11 @@ fn commit_of_checkout() -> Option<(String, bool)> {
     }
     let hash = git(&["rev-parse", "HEAD"])?;
     let changes = git(&[&["status", "--porcelain", "--"], &SOURCES[..]].concat())?;
-    let mut watched = SOURCES.map(str::to_owned).to_vec();
-    // The reflog grows whenever HEAD moves. A debug build is not worth repeating for that alone.
-    if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
+    let files = git(&[&["ls-files", "--"], &SOURCES[..]].concat())?;
+    let mut watched: Vec<String> = files.lines().map(str::to_owned).collect();
+    // The label stays true until a source changes, wherever HEAD moves. A dirty release build also
+    // watches the reflog, so that it gets a clean label once its changes are committed.
+    if !changes.is_empty() && env::var("PROFILE").is_ok_and(|profile| profile == "release") {
         watched.extend(git(&["rev-parse", "--git-path", "logs/HEAD"]));
     }
     for path in watched.iter().filter(|path| Path::new(path).exists()) {
