@@ -37,6 +37,14 @@ jobs:
       - uses: actions/checkout@v4
       - run: cargo check --workspace --locked
 
+  cross:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: .ci/run cross
+
   image:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
