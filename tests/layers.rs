@@ -1,8 +1,20 @@
 //! The rules of the repository: which module may import which, how long a file may be, and what
 //! the pure core must never touch.
 
+#[path = "structure/imports.rs"]
+mod imports;
+#[expect(dead_code, reason = "shared with the test of the public API")]
+#[path = "public_api/modules.rs"]
+mod modules;
+
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+use proptest::test_runner::{Config, RngSeed};
+
+use self::imports::Imports;
+use self::modules::Modules;
 
 /// The layers, lowest first. A module imports only modules of lower layers (and, within its own
 /// folder, its neighbours).
@@ -63,6 +75,14 @@ const IMPURE: &[&str] = &[
     "eprintln!",
     "tracing::",
 ];
+
+static LIBRARY: LazyLock<Imports> = LazyLock::new(|| imports_of_crate("src"));
+
+fn imports_of_crate(directory: &str) -> Imports {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
+    let root = fs::read_to_string(directory.join("lib.rs")).unwrap();
+    Imports::of_crate(&Modules::parse(&root, &directory))
+}
 
 fn sources(folder: &str) -> Vec<(PathBuf, String)> {
     let mut found = vec![];
@@ -137,6 +157,45 @@ fn imports_point_one_way() {
     let idle = NEIGHBOURS.iter().filter(|neighbours| !used.contains(neighbours));
     wrong.extend(idle.map(|(who, whom)| format!("{who} may import {whom}, and does not")));
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn no_files_import_each_other() {
+    let python = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/python/src/coterie_client");
+    for imports in [&*LIBRARY, &imports_of_crate("chaos/src"), &Imports::of_python_package(&python)]
+    {
+        assert!(imports.edges().next().is_some());
+        let wrong = imports.on_cycles();
+        assert!(wrong.is_empty(), "move what these files share below them:\n{}", wrong.join("\n"));
+    }
+}
+
+#[test]
+fn a_cycle_is_found_through_re_exports_and_macros_but_not_through_tests() {
+    let directory = tempfile::tempdir().unwrap();
+    for (file, text) in [
+        ("a.rs", "pub struct A(crate::Renamed, crate::c::C);"),
+        ("b.rs", "use super::a; pub struct B; fn f() { vec![a::A::new()]; }"),
+        ("c.rs", "pub struct C; #[cfg(test)] mod tests { fn f(_: crate::a::A) {} }"),
+    ] {
+        fs::write(directory.path().join(file), text).unwrap();
+    }
+    let modules = Modules::parse("mod a; mod b; mod c; pub use b::B as Renamed;", directory.path());
+    let expected = [r#"a imports {"Renamed"} from b"#, r#"b imports {"A"} from a"#];
+    assert_eq!(Imports::of_crate(&modules).on_cycles(), expected);
+}
+
+#[test]
+fn only_compat_modules_use_the_released_types_in_them() {
+    let is_compat = |file: &str| file.split("::").any(|module| module == "compat");
+    let wrong: Vec<_> =
+        LIBRARY.edges().filter(|(from, to, _)| is_compat(to) && !is_compat(from)).collect();
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn property_tests_have_a_fixed_seed() {
+    assert!(matches!(Config::default().rng_seed, RngSeed::Fixed(_)), "see .cargo/config.toml");
 }
 
 #[test]

@@ -62,6 +62,8 @@ impl Modules {
                     let files = [inner.with_extension("rs"), inner.join("mod.rs")];
                     let content = match &it.content {
                         Some((_, content)) => content.clone(),
+                        // A file with `#[path]` belongs to another crate.
+                        None if it.attrs.iter().any(|it| it.path().is_ident("path")) => vec![],
                         None => read(files.iter().find(|file| file.exists()).unwrap()),
                     };
                     self.add(&[path, &[it.ident.to_string()]].concat(), content, &inner);
