@@ -6,6 +6,8 @@ use bytes::Bytes;
 use coterie::client::{Client, ScanOptions};
 use coterie::proto::{GetRequest, SetRequest};
 
+/// Bounds a wait for something that must happen. It catches hangs, and says nothing about speed.
+pub const PATIENCE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Polls until `holds`. Panics with `failure` once `limit` has passed.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, until_logged};
 use crate::common::assert_says;
 use crate::process::{Said, Signal, coterie};
 
@@ -116,7 +116,7 @@ async fn exit_codes_tell_a_whole_cluster_from_a_degraded_a_silent_and_an_absent_
     cluster.start_nodes(0..3).await;
     run(&["set", "key", "back"]).await.exits(0);
     cluster.wait_without_hints().await;
-    run(&["status"]).await.exits(0);
+    run(&["status", "--exit-when-healthy"]).await.exits(0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -135,7 +135,6 @@ async fn a_command_led_to_a_wrong_port_says_so_and_ends() {
     }
     coterie(&["get", "key", "--addr", &place.client.to_string()]).await.exits(3);
     // The node says whom it has turned away.
-    let said = place.log_text();
-    assert_says(&said, &["a client was probably given the internal port"]);
+    until_logged(&place, &["a client was probably given the internal port"]).await;
     cluster.assert_running();
 }

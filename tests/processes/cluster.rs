@@ -13,7 +13,7 @@ pub use coterie::harness::cluster::{POLL_INTERVAL as LOOK_EVERY, Place};
 use coterie::proto::StatusResponse;
 use tempfile::TempDir;
 
-use crate::common::assert_says;
+use crate::common::{PATIENCE, assert_says};
 use crate::process::{PROGRAM, Process, Signal};
 use crate::turn::{self, Turn};
 
@@ -28,8 +28,6 @@ const SEVERAL_THREADS: usize = 4;
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// Hints are handed off within this, once all nodes are back.
 const HANDOFF_WITHIN: Duration = Duration::from_secs(60);
-/// A node answers for itself within this.
-const STATUS_WITHIN: Duration = Duration::from_secs(2);
 /// Nodes join once nobody has come or gone for this long: the least that can be configured.
 const SETTLE: &str = "[membership]\nsettle = \"2s\"\n";
 /// Of each log, so many last lines are shown when a test fails.
@@ -73,6 +71,20 @@ pub async fn until_ready(place: &Place, limit: Duration) {
     let began = Instant::now();
     while http_get(place.admin, "/readyz").await.is_none_or(|answer| answer.0 != 200) {
         assert!(began.elapsed() < limit, "the node is not ready: {}", place.log_text());
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Waits until the node's log has all of `parts`, and returns it. A background thread writes the log,
+/// so a line can appear after the response to the request that caused it.
+pub async fn until_logged(place: &Place, parts: &[&str]) -> String {
+    let began = Instant::now();
+    loop {
+        let log = place.log_text();
+        if parts.iter().all(|part| log.contains(part)) {
+            return log;
+        }
+        assert!(began.elapsed() < PATIENCE, "{} did not log {parts:?}:\n{log}", place.name);
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
@@ -321,7 +333,7 @@ pub async fn http_get(at: SocketAddr, path: &str) -> Option<(u16, String)> {
         stream.read_to_string(&mut answer).await?;
         std::io::Result::Ok(answer)
     };
-    let answer = tokio::time::timeout(STATUS_WITHIN, exchange).await.ok()?.ok()?;
+    let answer = tokio::time::timeout(PATIENCE, exchange).await.ok()?.ok()?;
     let (head, body) = answer.split_once("\r\n\r\n")?;
     let code = head.split(' ').nth(1)?.parse().ok()?;
     Some((code, body.to_owned()))

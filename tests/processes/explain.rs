@@ -8,6 +8,7 @@ use coterie::types::{Key, NodeName};
 use serde_json::Value;
 
 use crate::cluster::{Cluster, LOOK_EVERY};
+use crate::common::{PATIENCE, wait_until};
 use crate::process::{Said, Signal, coterie};
 
 const KEY: &str = "cart/7";
@@ -101,6 +102,8 @@ async fn what_explain_says_of_each_replica_is_what_its_disk_holds() {
     // Killed: nobody knows what it holds, and another keeps the write for it.
     cluster.kill(2);
     set(&cluster, 0, "second").await;
+    let has_hint = async || !explain(&cluster, &[0, 1]).await.hints_for("node-2").is_empty();
+    wait_until(PATIENCE, "no hint is stored", has_hint).await;
     let killed = explain(&cluster, &[0, 1]).await;
     assert_eq!(killed.code, Some(4));
     assert_eq!((killed.state("node-0"), killed.state("node-1")), ("current", "current"));

@@ -19,7 +19,7 @@ use rand::{Rng, RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-use crate::cluster::{Cluster, http_get};
+use crate::cluster::{Cluster, http_get, until_logged};
 use crate::load::{Load, Running};
 use crate::process::memory_mib;
 
@@ -287,9 +287,10 @@ async fn a_node_under_garbage_on_every_port_stays_up_and_serves() {
     let report: serde_json::Value = serde_json::from_str(&strangers).unwrap();
     assert!(report["strangers_refused"].as_u64().unwrap() > 0, "strangers are counted: {report}");
     assert!(report["strangers"].as_array().unwrap().len() <= 64, "and bounded: {report}");
-    let said = node.log_text();
+    let troubles = ["cannot decode a message from a peer", "closed the connection to a peer"];
+    let said = until_logged(&node, &troubles).await;
     assert!(said.len() < 1 << 20, "garbage floods the log: {} bytes", said.len());
-    for trouble in ["cannot decode a message from a peer", "closed the connection to a peer"] {
+    for trouble in troubles {
         let mut lines = said.lines().filter(|line| line.contains(trouble));
         assert!(lines.any(|line| line.contains("node-1")), "not told of node-1: {trouble}\n{said}");
     }

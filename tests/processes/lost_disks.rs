@@ -4,8 +4,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{Cluster, LOOK_EVERY, Threads};
-use crate::common::assert_says;
+use crate::cluster::{Cluster, LOOK_EVERY, Threads, until_logged};
 use crate::impostors::stops;
 use crate::load::{History, Load};
 use crate::process::copy_folder;
@@ -47,8 +46,7 @@ async fn wiped_under_load(cluster: &mut Cluster, node: usize, kept: &Path) -> Hi
     load.progress(100).await;
     let history = load.stop_without_failure(began).await;
     history.assert_on_disk(cluster, node, began).await;
-    let said = cluster.place(node).log_text();
-    assert_says(&said, &["it will replace the old ID", &old, "is fenced"]);
+    until_logged(cluster.place(node), &["it will replace the old ID", &old, "is fenced"]).await;
     history
 }
 
@@ -114,7 +112,6 @@ async fn a_restored_snapshot_is_not_served_as_the_disk_that_it_was_and_loses_not
     rebuilt(&mut cluster, 1).await;
     let history = load.stop_without_failure(began).await;
     history.assert_on_disk(&cluster, 1, began).await;
-    let said = cluster.place(1).log_text();
-    assert!(said.contains("has lost acknowledged writes"), "{said}");
+    until_logged(cluster.place(1), &["has lost acknowledged writes"]).await;
     history.assert_converged(&mut cluster).await;
 }

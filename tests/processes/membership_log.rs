@@ -4,27 +4,22 @@ use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
 
-use crate::cluster::{Cluster, Threads};
+use crate::cluster::{Cluster, Threads, until_logged};
 use crate::common::wait_until;
 use crate::metrics::Scrape;
 use crate::process::{Signal, coterie};
 
 const WITHIN: Duration = Duration::from_secs(90);
 
-async fn until_logged(cluster: &Cluster, node: usize, text: &str) {
-    let logged = async || cluster.place(node).log_text().contains(text);
-    wait_until(WITHIN, &format!("node-{node} did not log `{text}`"), logged).await;
-}
-
 #[tokio::test]
 async fn an_outage_a_join_and_a_departure_are_each_logged_once() {
     let mut cluster = Cluster::start_part(3, 4, Threads::One, "").await;
     cluster.kill(2);
-    until_logged(&cluster, 0, "node-2 is down").await;
+    until_logged(cluster.place(0), &["node-2 is down"]).await;
     cluster.spawn(2);
-    until_logged(&cluster, 0, "node-2 is back up").await;
+    until_logged(cluster.place(0), &["node-2 is back up"]).await;
     cluster.spawn(3);
-    until_logged(&cluster, 0, "node-3 joined").await;
+    until_logged(cluster.place(0), &["node-3 joined"]).await;
     // The command is refused until the join is complete.
     let start = Instant::now();
     while coterie(&["decommission", "node-3", "--addr", &cluster.address(0)]).await.code != Some(0)
@@ -32,7 +27,7 @@ async fn an_outage_a_join_and_a_departure_are_each_logged_once() {
         assert!(start.elapsed() < WITHIN, "node-3 cannot be decommissioned");
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    until_logged(&cluster, 0, "node-3 left").await;
+    until_logged(cluster.place(0), &["node-3 left"]).await;
     cluster.signal(0, Signal::TERM);
     cluster.process(0).end_within(WITHIN).await.unwrap();
 
@@ -55,7 +50,7 @@ async fn limits_start_at_zero_and_a_flood_is_counted_but_logged_once() {
     for _ in 0..200 {
         held.push(TcpStream::connect(cluster.place(0).internal).await.unwrap());
     }
-    until_logged(&cluster, 0, "peer_handshakes").await;
+    until_logged(cluster.place(0), &["peer_handshakes"]).await;
     let series = "coterie_limit_reached_total{limit=\"peer_handshakes\"}";
     let counted = async || Scrape::of(&cluster, 0).await.value(series) >= 72.0;
     wait_until(WITHIN, "the refused connections were not counted", counted).await;

@@ -7,7 +7,7 @@ use coterie::client::{Client, Options};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-use crate::cluster::{Place, http_get, refuses, single_node, until_ready};
+use crate::cluster::{Place, http_get, refuses, single_node, until_logged, until_ready};
 use crate::common::assert_says;
 use crate::process::PROGRAM;
 
@@ -60,6 +60,6 @@ async fn connections_on_every_port_leave_the_store_its_files() {
     }
     let (_, metrics) = http_get(place.admin, "/metrics").await.unwrap();
     assert_says(&metrics, &["coterie_limit_reached_total{limit=\"open_files\"} 0\n"]);
-    assert_says(&place.log_text(), &["too many client connections"]);
+    until_logged(&place, &["too many client connections"]).await;
     assert_eq!(process.ended(), None, "{}", place.log_text());
 }

@@ -7,7 +7,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::cluster::{Cluster, Place, http_get, until_ready};
+use crate::cluster::{Cluster, Place, http_get, until_logged, until_ready};
 use crate::common::{assert_says, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -21,8 +21,8 @@ async fn until_serving(place: &Place) {
 
 /// The warning that the node is alone.
 async fn warning(place: &Place) -> String {
-    wait_until(LIMIT, "the node has not warned", async || place.log_text().contains(ALONE)).await;
-    place.log_text().lines().find(|line| line.contains(ALONE)).unwrap().to_owned()
+    let log = until_logged(place, &[ALONE]).await;
+    log.lines().find(|line| line.contains(ALONE)).unwrap().to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use coterie::client::{Consistency, WriteOptions};
 
-use crate::cluster::{Cluster, LOOK_EVERY};
+use crate::cluster::{Cluster, LOOK_EVERY, until_logged};
 use crate::common::assert_says;
 use crate::process::{Signal, copy_folder, coterie};
 
@@ -48,7 +48,7 @@ async fn a_start_on_an_unmounted_volume_does_not_fence_the_only_copy() {
     let way_out = format!("recovery.accept_loss={old}");
     let summary = summary_with(&cluster, 0, &way_out).await;
     assert_says(&summary, &["UNAVAILABLE", "node-1", "Mount the original volume"]);
-    assert_says(&cluster.place(1).log_text(), &[&way_out]);
+    until_logged(cluster.place(1), &[&way_out]).await;
 
     cluster.kill(1);
     std::fs::remove_dir_all(&data).unwrap();

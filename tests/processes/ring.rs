@@ -7,7 +7,7 @@ use coterie::client::{Client, Options};
 use coterie::proto::StatusResponse;
 
 use crate::additions::Additions;
-use crate::cluster::{Cluster, LOOK_EVERY, Place, Threads, address, new_place};
+use crate::cluster::{Cluster, LOOK_EVERY, Place, Threads, address, new_place, until_logged};
 use crate::common::assert_says;
 use crate::load::{Load, once_more_elsewhere};
 use crate::process::{Said, Signal, coterie};
@@ -196,8 +196,8 @@ async fn a_dead_node_is_given_up_and_when_it_returns_it_joins_anew_without_its_o
     })
     .await;
     changed(&mut cluster, 4).await;
-    let told = cluster.place(3).log_text();
-    assert_says(&told, &[&old, "of node-3 was removed from the cluster", "joins as a new member"]);
+    let parts = [&old, "of node-3 was removed from the cluster", "joins as a new member"];
+    until_logged(cluster.place(3), &parts).await;
     cluster.wait_ready().await;
     history.assert_nothing_lost(&cluster).await;
     cluster.assert_running();

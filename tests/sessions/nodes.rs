@@ -8,6 +8,10 @@ use crate::session::{Session, free_port};
 
 /// A third replica may have a write a little later than the OK.
 const SETTLED: &str = "until coterie explain greeting > /dev/null; do sleep 0.1; done";
+/// So may the hint for a replica that is down.
+const HINTED: &str = "until coterie explain greeting | grep -q 'holds a hint'; do sleep 0.1; done";
+/// A replica that is merely slow gets no hint, which would show in the output.
+const NO_EARLY_HINTS: &str = "[timeouts]\nreplica = \"5s\"\n";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_whole_cluster_is_fine() {
@@ -30,7 +34,7 @@ async fn a_whole_cluster_is_fine() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_owns_what_and_who_holds_what() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, NO_EARLY_HINTS).await;
     let mut session = Session::of(&cluster);
     session.run("coterie set greeting hello").await;
     session.unrecorded(SETTLED).await;
@@ -99,7 +103,7 @@ async fn what_a_change_would_come_to() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_away_is_told_by_every_command() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, NO_EARLY_HINTS).await;
     let mut session = Session::of(&cluster);
     // One coordinator: a hint's size tells how many there were.
     session.only(&cluster, 0);
@@ -110,8 +114,9 @@ async fn a_node_that_is_away_is_told_by_every_command() {
     session.note("node-2 is killed");
     // Gossip takes longer to call it down than others take to find it unreachable.
     session.unrecorded("until coterie members | grep -q 'node-2 *down'; do sleep 0.1; done").await;
+    session.run("coterie set greeting 'hello again'").await;
+    session.unrecorded(HINTED).await;
     for line in [
-        "coterie set greeting 'hello again'",
         "coterie status",
         "coterie status --exit-when-healthy --timeout 1s",
         "coterie explain greeting",

@@ -6,7 +6,8 @@ use coterie::client::{Consistency, WriteOptions};
 use coterie::proto::stored_sibling::Kind;
 
 use super::power::disks_of;
-use crate::cluster::{Cluster, LOOK_EVERY};
+use crate::cluster::{Cluster, LOOK_EVERY, until_logged};
+use crate::common::wait_until;
 use crate::metrics::Scrape;
 use crate::process::coterie;
 use crate::turn;
@@ -43,7 +44,8 @@ async fn assert_reads_are_right(cluster: &Cluster) {
         let copy = client.inspect(&address, key).await.unwrap().own.unwrap();
         assert_eq!(copy.siblings[0].kind(), kind, "{key}");
     }
-    assert!((7_100.0..7_300.0).contains(&skew_seconds(cluster, WRONG).await));
+    let is_measured = async || (7_100.0..7_300.0).contains(&skew_seconds(cluster, WRONG).await);
+    wait_until(NOTICED_WITHIN, "the skew is not reported", is_measured).await;
     assert!(skew_seconds(cluster, 0).await < 60.0);
 }
 
@@ -65,7 +67,7 @@ async fn a_wrong_clock_hides_no_key_after_a_jump_or_a_restart() {
     assert_reads_are_right(&cluster).await;
     disks[WRONG].wall_clock(-SKEW_MS);
     assert_reads_are_right(&cluster).await;
-    let log = cluster.place(WRONG).log_text();
+    let log = until_logged(cluster.place(WRONG), &["clock differs from a majority"]).await;
     assert_eq!(log.matches("clock differs from a majority").count(), 1, "{log}");
 
     cluster.kill(WRONG);

@@ -164,8 +164,10 @@ async fn decides(cluster: &mut Cluster) -> Option<String> {
     cluster.spawn(0);
     let began = std::time::Instant::now();
     loop {
+        // The log is complete only once the process has ended.
+        let ended = cluster.process(0).ended();
         let said = cluster.place(0).log_text();
-        if let Some(status) = cluster.process(0).ended() {
+        if let Some(status) = ended {
             assert_eq!(status.code(), Some(1), "{said}");
             drop(cluster.take(0));
             return Some(said);

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::power::{Cut, disks_of};
-use crate::cluster::{Cluster, http_get, refuses};
+use crate::cluster::{Cluster, http_get, refuses, until_logged};
 use crate::common::assert_says;
 use crate::impostors::stops;
 use crate::load::Load;
@@ -77,7 +77,7 @@ async fn below_the_least_free_space_a_node_refuses_values_and_serves_reads_and_d
     assert_eq!(code, 200, "a load balancer must keep sending reads and deletes: {why}");
     client.delete("before").await.unwrap();
     assert!(client.get("before").await.unwrap().is_none());
-    assert_says(&cluster.place(0).log_text(), &["the disk is full", "directory="]);
+    until_logged(cluster.place(0), &["the disk is full", "directory="]).await;
     cluster.assert_running();
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use coterie::harness::cluster::Place;
 
 use self::client::{CLOSED, Redis};
-use crate::cluster::{Cluster, http_get};
+use crate::cluster::{Cluster, http_get, until_logged};
 use crate::common::wait_until;
 use crate::turn;
 
@@ -238,5 +238,5 @@ async fn bad_requests_and_clients_that_do_not_read_harm_nobody() {
     }
     let is_closed = async || redis.call("INFO clients").await.contains("connected_clients:1\r\n");
     wait_until(LONG, "the client that does not read is still connected", is_closed).await;
-    assert!(cluster.place(0).log_text().contains("does not read its replies"));
+    until_logged(cluster.place(0), &["does not read its replies"]).await;
 }
