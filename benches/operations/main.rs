@@ -23,6 +23,7 @@ mod process;
 mod turn;
 
 mod backup;
+mod failover;
 mod goals;
 mod load;
 mod records;
@@ -42,7 +43,7 @@ struct Args {
     /// Benchmarks to run
     #[arg(value_enum, default_values_t = Part::value_variants().to_vec())]
     parts: Vec<Part>,
-    /// Requests per second during the ring changes
+    /// Requests per second during the ring changes and the failover
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
     /// Number of records loaded before the ring changes
@@ -65,6 +66,8 @@ enum Part {
     Rebuild,
     /// Replay the hints for a node that was down during a million writes
     Hints,
+    /// Pause, kill and stop one of three nodes under load
+    Failover,
     /// Grow from three nodes to six and back under load, killing one node during each change
     Ring,
     /// Compare backup with export and restore with import, with 100,000 and a million records
@@ -80,6 +83,7 @@ async fn main() -> ExitCode {
         match part {
             Part::Rebuild => repair::start_and_rebuild(&mut goals).await,
             Part::Hints => repair::hints(&mut goals).await,
+            Part::Failover => failover::pause_kill_and_stop(args.rate, &mut goals).await,
             Part::Backup => backup::backup_and_restore(args.value_bytes, &mut goals).await,
             Part::Ring => {
                 let records = Records { count: args.records, value_bytes: args.value_bytes };

@@ -1,20 +1,15 @@
 //! Hints for a node that is dead through many writes to fewer keys: as many as there are keys,
-//! handed over soon after it is back. And their bound, on real disks.
-
-use std::time::{Duration, Instant};
+//! handed over once it is back. And their bound, on real disks.
 
 use coterie::client::{Client, Consistency, Options, SetEntry};
 
 use crate::cluster::{Cluster, http_get};
-use crate::common::assert_says;
+use crate::common::{PATIENCE, assert_says, wait_until};
 use crate::process::coterie;
-use crate::turn;
 
 /// Keys, and how often each is written while a home of all of them is dead.
-const KEYS: usize = if cfg!(debug_assertions) { 2_000 } else { 100_000 };
+const KEYS: usize = 2_000;
 const ROUNDS: usize = 10;
-/// All are handed over within this: the claim is for 100,000 keys.
-const HANDED_OVER_WITHIN: Duration = Duration::from_secs(30);
 /// Entries of a batch.
 const BATCH: usize = 500;
 /// Writes that certainly do not all fit into the room for hints.
@@ -35,29 +30,21 @@ async fn write(client: &Client, round: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hints_are_bounded_by_keys_and_handed_over_soon_however_many_writes_were_missed() {
-    let mut cluster = Cluster::start_in(turn::alone().await, 3).await;
+async fn hints_are_bounded_by_keys_and_handed_over_however_many_writes_were_missed() {
+    let mut cluster = Cluster::start(3).await;
     cluster.kill(2);
     let client = cluster.client_of(0);
-    let began = Instant::now();
     for round in 0..ROUNDS {
         write(&client, round).await;
     }
-    let wrote = began.elapsed();
-    let held = cluster.answer(0).await.counters.unwrap();
-    let of_both = held.hints_held + cluster.answer(1).await.counters.unwrap().hints_held;
-    println!(
-        "{} writes to {KEYS} keys in {wrote:.1?}: {of_both} hints, {} bytes on node-0",
-        KEYS * ROUNDS,
-        held.hint_bytes
-    );
+    let held = async |node| cluster.answer(node).await.counters.unwrap().hints_held;
     // Whoever coordinates keeps the hint: a key has one on each of the two at most.
-    assert!((KEYS as u64..=2 * KEYS as u64).contains(&of_both), "{of_both} hints of {KEYS} keys");
+    let bounds = KEYS as u64..=2 * KEYS as u64;
+    let is_bounded = async || bounds.contains(&(held(0).await + held(1).await));
+    wait_until(PATIENCE, "there are not one or two hints for each key", is_bounded).await;
 
     cluster.start_nodes([2]).await;
-    let took = cluster.wait_without_hints().await;
-    println!("{of_both} hints handed over {took:.1?} after the node was ready");
-    assert!(took < HANDED_OVER_WITHIN, "handed over after {took:.1?}");
+    cluster.wait_without_hints().await;
     // Nobody is left whom it could ask.
     cluster.kill_at_once(&[0, 1]);
     let returned = cluster.client(Options { consistency: Consistency::One, ..Options::default() });

@@ -8,12 +8,11 @@
 //!     └──── verify: every acknowledged write, from each node
 //! ```
 //!
-//! - Every wait has a limit. Where a limit is a claim about speed, it is the claim itself in
-//!   release builds and lenient in debug builds, which run on machines that do other things too;
-//!   what was measured is printed.
+//! - Every wait has a limit. It only catches hangs: claims about speed are goals of
+//!   `benches/operations`.
 //! - Nothing but children of these tests is ever signalled, by process id. A child ends with its
 //!   test, however that ends: its standard input is a pipe from here.
-//! - At most three clusters run at a time, and alone where time is measured.
+//! - At most three clusters run at a time.
 
 mod acknowledged_writes;
 mod additions;
