@@ -193,7 +193,8 @@ async fn a_stopped_peer_is_reported_at_once_and_found_again_when_it_returns() {
     b.peers.stop();
     until("the end", || a.has_news(|news| matches!(news, ControlInput::Broken(_))).is_some()).await;
     let noticed = a.has_news(|news| matches!(news, ControlInput::Broken(_))).unwrap();
-    assert!(noticed - stopped < Duration::from_secs(1), "noticed after {noticed:?}");
+    // Silence alone would end the stream 9 s after the last ping, which is at most 2 s old.
+    assert!(noticed - stopped < Duration::from_secs(7), "it waited for the silence timeout");
     assert_eq!(routes(&a), 0);
     let refused = ControlInput::DialFailed(b.address);
     let refused = |news: &ControlInput| format!("{news:?}") == format!("{refused:?}");

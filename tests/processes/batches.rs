@@ -190,7 +190,8 @@ async fn a_scan_goes_on_from_its_token_after_the_node_that_served_it_has_started
         assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
         assert!(error.message().contains("another prefix"), "{error}");
     }
-    let mut stranger = Cluster::start(1).await;
+    // The first cluster already has a turn.
+    let mut stranger = Cluster::plan(None, 1).run().await;
     let client = stranger.client(Options::default());
     let options = ScanOptions { page_token: token, ..under("a/") };
     let error = client.scan(options).next().await.unwrap_err();

@@ -167,7 +167,9 @@ async fn a_folder_that_may_not_be_read_is_refused_with_what_permission_it_takes(
     let privileged = std::fs::read_dir(&place.data).is_ok();
     std::fs::set_permissions(dir.path(), PermissionsExt::from_mode(0o755)).unwrap();
     let program = dir.path().join("coterie");
-    std::fs::copy(PROGRAM, &program).unwrap();
+    // Another process writes it. A descriptor of ours could leak into a child and make the file busy.
+    let mut copy = std::process::Command::new("install");
+    assert!(copy.args(["-m", "755", PROGRAM]).arg(&program).status().unwrap().success());
     let before = place.log_text().len();
     let original = std::mem::replace(&mut place.program, program);
     let process = place.spawn_with(|c| if privileged { c.uid(NOBODY).gid(NOBODY) } else { c });

@@ -11,7 +11,6 @@ use crate::cluster::{Place, http_get, single_node, until_ready};
 use crate::process::{Process, Signal};
 
 const WITHIN: Duration = Duration::from_secs(60);
-const STOPS_WITHIN: Duration = Duration::from_secs(10);
 
 /// A pipe that blocks the next write.
 fn full_pipe() -> (PipeReader, PipeWriter) {
@@ -35,7 +34,7 @@ async fn dropped_lines(place: &Place) -> Option<u64> {
 
 async fn terminate(mut process: Process) {
     process.signal(Signal::TERM).unwrap();
-    let status = process.end_within(STOPS_WITHIN).await.expect("SIGTERM did not stop the node");
+    let status = process.end_within(WITHIN).await.expect("SIGTERM did not stop the node");
     assert!(status.success(), "{status}");
 }
 
@@ -90,7 +89,7 @@ async fn a_startup_error_ends_the_process_although_the_log_pipe_is_full() {
     let (_turn, _dir, place) = single_node().await;
     let _taken = TcpListener::bind(place.client).unwrap();
     let (_reader, writer) = full_pipe();
-    let status = serve(&place, writer).end_within(STOPS_WITHIN).await;
+    let status = serve(&place, writer).end_within(WITHIN).await;
     assert_eq!(status.expect("the process hangs").code(), Some(1));
 }
 

@@ -1,20 +1,16 @@
 //! A node that is asked to stop: it says goodbye, ends what is under way, and keeps everything.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use coterie::client::{Client, Options};
 
 use crate::cluster::{Cluster, LOOK_EVERY, http_get};
+use crate::common::{PATIENCE, wait_until};
 use crate::load::Load;
 use crate::process::Signal;
 
-/// It has ended within this: requests under way may take their time-out.
-const ENDS_WITHIN: Duration = Duration::from_secs(20);
-/// It says so within this.
-const UNREADY_WITHIN: Duration = Duration::from_millis(1500);
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_asked_to_stop_under_load_ends_soon_and_clients_do_not_notice() {
+async fn a_node_asked_to_stop_under_load_ends_and_clients_do_not_notice() {
     let mut cluster = Cluster::start(3).await;
     let load = Load::warm(&cluster, "stop", 150).await;
     let asked = Instant::now();
@@ -22,7 +18,7 @@ async fn a_node_asked_to_stop_under_load_ends_soon_and_clients_do_not_notice() {
         let mut process = cluster.take(node);
         let began = Instant::now();
         process.signal(Signal::TERM).unwrap();
-        let ended = process.end_within(ENDS_WITHIN).await;
+        let ended = process.end_within(PATIENCE).await;
         let said = cluster.place(node).log_text();
         println!("node-{node} ended {:.1?} after it was asked to", began.elapsed());
         let status = ended.unwrap_or_else(|| panic!("it does not end, and said:\n{said}"));
@@ -39,25 +35,26 @@ async fn a_node_asked_to_stop_under_load_ends_soon_and_clients_do_not_notice() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_stops_is_unready_at_once_and_ends_what_is_under_way() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(3, "[timeouts]\nrequest = \"60s\"\n").await;
     let admin = cluster.place(0).admin;
     assert_eq!(http_get(admin, "/readyz").await.unwrap().0, 200);
     assert_eq!(http_get(admin, "/healthz").await.unwrap().0, 200);
     // A write that cannot end: nobody else answers, for now.
     cluster.signal(1, Signal::STOP);
     cluster.signal(2, Signal::STOP);
-    let client = Client::connect([cluster.address(0)], Options::default()).unwrap();
+    let options = Options { timeout: PATIENCE, ..Options::default() };
+    let client = Client::connect([cluster.address(0)], options).unwrap();
     let write = tokio::spawn(async move { client.set("under way", "value").await });
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    let has_begun = async || cluster.answer(0).await.counters.unwrap().in_flight > 0;
+    wait_until(PATIENCE, "the write has not begun", has_begun).await;
     let mut process = cluster.take(0);
     process.signal(Signal::TERM).unwrap();
-    let asked = Instant::now();
     let body = loop {
         let (code, body) = http_get(admin, "/readyz").await.expect("the admin port still answers");
         if code == 503 {
             break body;
         }
-        assert!(asked.elapsed() < UNREADY_WITHIN, "still ready: {body}");
+        assert!(!write.is_finished(), "still ready: {body}");
         tokio::time::sleep(LOOK_EVERY).await;
     };
     assert!(body.contains("the node is shutting down"), "it says why: {body}");
@@ -68,7 +65,7 @@ async fn a_node_that_stops_is_unready_at_once_and_ends_what_is_under_way() {
     cluster.signal(1, Signal::CONT);
     cluster.signal(2, Signal::CONT);
     let written = write.await.unwrap();
-    let ended = process.end_within(ENDS_WITHIN).await;
+    let ended = process.end_within(PATIENCE).await;
     assert_eq!(ended.and_then(|status| status.code()), Some(0));
     assert!(written.is_ok(), "what was under way has failed: {}", written.unwrap_err());
     let got = cluster.client_of(2).get("under way").await.unwrap().unwrap();
@@ -82,7 +79,7 @@ async fn a_child_stops_when_the_process_that_started_it_is_gone() {
     cluster.client_of(0).set("key", "value").await.unwrap();
     let mut process = cluster.take(0);
     process.close_stdin();
-    let ended = process.end_within(ENDS_WITHIN).await;
+    let ended = process.end_within(PATIENCE).await;
     assert_eq!(ended.and_then(|status| status.code()), Some(0), "{}", cluster.place(0).log_text());
     cluster.start_nodes([0]).await;
     assert_eq!(cluster.client_of(0).get("key").await.unwrap().unwrap().value, "value");

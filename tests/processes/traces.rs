@@ -14,6 +14,7 @@ use opentelemetry::trace::{
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 
 use crate::cluster::Cluster;
+use crate::common::PATIENCE;
 use crate::otlp::{Collector, Told, value_of};
 use crate::process::Signal;
 use crate::turn;
@@ -294,28 +295,27 @@ async fn a_frozen_replicas_span_ends_at_the_requests_timeout() {
     only(children(&all, request, "store hint for node-2"));
     let took = Duration::from_nanos(write.nanos);
     assert!((took + Duration::from_nanos(request.nanos)).as_millis() >= 1400, "{took:?}");
-    assert!(took.as_millis() < 2500, "{took:?}");
+    assert!(took < Duration::from_secs(5), "it lasted for the default timeout: {took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_replicas_span_ends_when_its_stream_breaks() {
     let collector = Collector::start();
-    let mut cluster = prompt_cluster(&collector, 3, "[timeouts]\nrequest = \"60s\"\n").await;
+    let mut cluster = prompt_cluster(&collector, 3, "[timeouts]\nrequest = \"600s\"\n").await;
     let client = cluster.client_of(0);
     client.set("connect", "value").await.unwrap();
     // Frozen first, so that the write is certainly unanswered when the node dies.
     cluster.signal(2, Signal::STOP);
-    let (caller, began) = (Caller::sampled(7 << 64 | 6), std::time::Instant::now());
+    let caller = Caller::sampled(7 << 64 | 6);
     client.set(KEY, "value").with_context(caller.context()).await.unwrap();
     cluster.kill(2);
-    let until_killed = began.elapsed();
 
     let ended = |spans: &[Told]| write_to_node_2(&caller.of(spans)).is_some();
     let spans = collector.when("unanswered write", ended).await;
     let write = write_to_node_2(&caller.of(&spans)).unwrap();
     assert_eq!((write.failed, write.attribute("error.type")), (true, Some("unreachable")));
     assert!(write.why.starts_with("node-2 became unreachable"), "{write:?}");
-    assert!(Duration::from_nanos(write.nanos) < until_killed + Duration::from_secs(1), "{write:?}");
+    assert!(Duration::from_nanos(write.nanos) < PATIENCE, "{write:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,6 +1,6 @@
 //! The admin port, spoken to as a person with netcat would.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use coterie::api::backend::NodeStatus;
 use coterie::protocol::step::{RepairReport, Stats};
@@ -143,10 +143,9 @@ async fn garbage_and_oversize_requests_do_not_hurt_the_port() {
 async fn stopping_does_not_wait_for_idle_connections() {
     let admin = serve(&Fake::default()).await;
     let _idle = TcpStream::connect(&admin.address).await.unwrap();
-    let started = Instant::now();
     drop(admin.stop);
-    admin.ended.await.unwrap();
-    assert!(started.elapsed() < Duration::from_secs(2));
+    // The port would close the idle connection by itself after 30 s.
+    tokio::time::timeout(Duration::from_secs(25), admin.ended).await.unwrap().unwrap();
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 //! goes alone, and the others queue behind it.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use coterie::api::Settings;
 use coterie::client::{Client, Consistency, Error, ErrorKind, Options, WriteOptions, Written};
@@ -12,10 +12,11 @@ use futures_util::future::join_all;
 use opentelemetry::Context;
 use opentelemetry::trace::{FutureExt as _, SpanContext, TraceContextExt as _, TraceFlags};
 
-use crate::fake::{Fake, Server, not_reached, settings, until_begun};
+use crate::common::PATIENCE;
+use crate::fake::{FOREVER, Fake, Server, not_reached, settings, until_begun};
 
 fn batching(servers: &[&Server], attempts: u32) -> Client {
-    let options = Options { attempts, pinned: true, ..Options::default() };
+    let options = Options { attempts, pinned: true, timeout: PATIENCE, ..Options::default() };
     let addresses = servers.iter().map(|server| &server.address);
     Client::builder().options(options).auto_batch(true).connect(addresses).unwrap()
 }
@@ -117,20 +118,19 @@ async fn calls_that_cannot_share_a_batch_still_succeed_with_their_own_options() 
 #[tokio::test]
 async fn a_slow_key_delays_no_later_call_and_a_short_deadline_ends_only_its_own() {
     let (fake, _server, client) = start().await;
-    let slow = [("stuck", 60_000), ("short", 60_000), ("patient", 400)];
-    fake.state().slow_keys = slow.map(|(key, ms)| (key.into(), Duration::from_millis(ms))).into();
+    fake.state().slow_keys = ["stuck", "short", "patient"].map(|key| (key.into(), FOREVER)).into();
     let other = client.clone();
     let stuck = tokio::spawn(async move { other.set("stuck", "v").await });
     until_begun(&fake, 1).await;
-    let (began, options) = (Instant::now(), within(200));
-    let short = client.set_with("short", "v", &options).map(|result| (result, began.elapsed()));
-    let ((short, took), patient) = tokio::join!(short, client.set("patient", "v"));
-    let error = short.unwrap_err();
-    assert_eq!((error.kind(), error.outcome_is_known()), (ErrorKind::Timeout, false));
-    assert!(took < Duration::from_secs(2), "{took:?}");
+    let short = async {
+        let error = client.set_with("short", "v", &within(1000)).await.unwrap_err();
+        assert_eq!((error.kind(), error.outcome_is_known()), (ErrorKind::Timeout, false));
+        assert!(set_all(&client, 10).await.iter().all(Result::is_ok));
+        assert!(!stuck.is_finished());
+        fake.release();
+    };
+    let ((), patient) = tokio::join!(short, client.set("patient", "v"));
     patient.unwrap();
-    assert!(set_all(&client, 10).await.iter().all(Result::is_ok));
-    assert!(!stuck.is_finished());
 }
 
 #[tokio::test]

@@ -16,8 +16,8 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt;
 
-use crate::common::{assert_says, get, set};
-use crate::fake::{CLUSTER, Fake, kv, settings};
+use crate::common::{PATIENCE, assert_says, get, set, wait_until};
+use crate::fake::{CLUSTER, FOREVER, Fake, kv, settings, until_begun};
 
 /// The fields that a status complains of, and what it says of its outcome.
 fn complaint(status: &Status) -> (Vec<String>, String) {
@@ -207,7 +207,7 @@ async fn before_the_founding_requests_are_asked_to_wait() {
 #[tokio::test]
 async fn too_many_requests_are_turned_away_and_the_rest_is_served() {
     let node = Fake::default();
-    node.state().delay = Duration::from_millis(300);
+    node.state().delay = FOREVER;
     let server = node.serve_with(coterie::api::Settings { in_flight_max: 3, ..settings() }).await;
     let kv = kv(&server).await;
     let calls: Vec<_> = (0..10)
@@ -216,6 +216,9 @@ async fn too_many_requests_are_turned_away_and_the_rest_is_served() {
             tokio::spawn(async move { kv.get(get("k")).await.map(|_| ()) })
         })
         .collect();
+    let ended = || calls.iter().filter(|call| call.is_finished()).count();
+    wait_until(PATIENCE, "calls are missing", async || ended() + node.state().begun == 10).await;
+    node.release();
     let mut turned_away = 0;
     for call in calls {
         if let Err(status) = call.await.unwrap() {
@@ -334,33 +337,29 @@ async fn connections_beyond_the_limit_are_closed_at_once_and_room_comes_back() {
     let read = tokio::time::timeout(Duration::from_secs(2), third.read(&mut [0; 8])).await;
     assert!(matches!(read, Ok(Ok(0) | Err(_))), "{read:?}");
     drop(held);
-    for attempt in 0.. {
-        let connected = kv(&server).await.set(set("k", "v")).await;
-        if connected.is_ok() {
-            break;
-        }
-        assert!(attempt < 50, "there is no room again: {connected:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let has_room = async || kv(&server).await.set(set("k", "v")).await.is_ok();
+    wait_until(PATIENCE, "there is no room again", has_room).await;
 }
 
 #[tokio::test]
 async fn stopping_lets_calls_end_but_not_for_ever() {
-    let node = Fake::default();
-    let server = node.serve().await;
-    for (delay, is_answered) in [(50, true), (5_000, false)] {
-        node.state().delay = Duration::from_millis(delay);
-        let (server, mut kv) = node.serve_kv().await;
-        let begun = node.state().begun;
+    let server = Fake::default().serve().await;
+    for (grace, is_answered) in [(FOREVER, true), (settings().grace, false)] {
+        let node = Fake::default();
+        node.state().delay = FOREVER;
+        let server = node.serve_with(coterie::api::Settings { grace, ..settings() }).await;
+        let mut kv = kv(&server).await;
         let call = tokio::spawn(async move { kv.get(get("k")).await });
-        while node.state().begun == begun {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-        let _idle = TcpStream::connect(&server.address).await.unwrap();
-        let stopped = std::time::Instant::now();
+        until_begun(&node, 1).await;
+        let idle = TcpStream::connect(&server.address).await.unwrap();
         drop(server.stop);
-        server.ended.await.unwrap();
-        assert!(stopped.elapsed() < Duration::from_secs(4), "{:?}", stopped.elapsed());
+        if is_answered {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            assert!(!server.ended.is_finished(), "it did not wait for the call");
+            node.release();
+            drop(idle);
+        }
+        tokio::time::timeout(PATIENCE, server.ended).await.unwrap().unwrap();
         assert!(TcpStream::connect(&server.address).await.is_err(), "it still listens");
         if is_answered {
             call.await.unwrap().unwrap();

@@ -16,8 +16,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt;
 
-use crate::common::assert_says;
-use crate::fake::{Fake, Server, kv, not_reached, settings, until_begun};
+use crate::common::{PATIENCE, assert_says};
+use crate::fake::{FOREVER, Fake, Server, kv, not_reached, settings, until_begun};
 
 fn entry(key: impl Into<Bytes>, value: impl Into<Bytes>) -> BatchSetEntry {
     BatchSetEntry { key: key.into(), value: value.into(), ..BatchSetEntry::default() }
@@ -181,15 +181,17 @@ async fn the_keys_of_a_batch_are_handed_over_together_with_its_deadline_and_trac
 #[tokio::test]
 async fn a_batch_takes_as_many_places_as_it_has_keys() {
     let node = Fake::default();
-    node.state().delay = Duration::from_millis(100);
+    node.state().delay = FOREVER;
     let server = node.serve_with(coterie::api::Settings { in_flight_max: 10, ..settings() }).await;
     let mut kv = kv(&server).await;
     let mut other = kv.clone();
     let first = tokio::spawn(async move { kv.batch_get(keys(["k"; 8])).await });
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    until_begun(&node, 1).await;
+    node.state().delay = Duration::ZERO;
     let status = other.batch_get(keys(["k"; 3])).await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted, "{status:?}");
     other.batch_get(keys(["k"; 2])).await.unwrap();
+    node.release();
     first.await.unwrap().unwrap();
     // One that would take more than there are is served alone.
     other.batch_get(keys(["k"; 12])).await.unwrap();
@@ -358,16 +360,15 @@ async fn a_key_that_keeps_failing_says_so_and_that_its_outcome_is_unknown() {
     assert!(got[0].as_ref().unwrap_err().outcome_is_known(), "a read changes nothing");
 
     let slow = Fake::default();
-    slow.state().delay = Duration::from_secs(60);
+    slow.state().delay = FOREVER;
     let room = coterie::api::Settings { in_flight_max: 1000, ..settings() };
     let server = slow.serve_with(room).await;
-    let client = self::client(&[&server], Options::default());
+    let client = self::client(&[&server], Options { timeout: FOREVER, ..Options::default() });
     let limit = Duration::from_millis(300);
     let options = BatchOptions { timeout: Some(limit), ..BatchOptions::default() };
-    let began = std::time::Instant::now();
     let entries = (0..300).map(|i| SetEntry::set(format!("k{i}"), "v"));
-    let written = client.set_many_with(entries, &options).await;
-    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+    let written =
+        tokio::time::timeout(PATIENCE, client.set_many_with(entries, &options)).await.unwrap();
     assert_eq!(written.len(), 300);
     for written in written {
         let error = written.unwrap_err();

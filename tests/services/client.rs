@@ -6,8 +6,10 @@ use coterie::client::{Client, ErrorKind, Options, ReadOptions, WriteOptions};
 use coterie::protocol::op::{Failure, Reason};
 use coterie::types::RequestId;
 use tokio::net::TcpListener;
+use tokio::time::timeout;
 
-use crate::fake::{Fake, not_reached, settings};
+use crate::common::{PATIENCE, wait_until};
+use crate::fake::{FOREVER, Fake, not_reached, settings};
 
 /// Where a port that was given up is taken by nobody meanwhile. Only Linux has a second
 /// loopback address by default.
@@ -103,13 +105,17 @@ async fn nodes_that_shut_down_cost_no_attempt() {
 #[tokio::test]
 async fn a_node_that_nobody_listens_at_is_passed_over_at_once() {
     let (gone, server) = (nowhere().await, Fake::default().serve().await);
-    let client = client(&[&gone, &server.address], Options::default());
-    let started = Instant::now();
+    let options = Options {
+        timeout: FOREVER,
+        attempt_timeout: FOREVER,
+        connect_timeout: FOREVER,
+        attempts: 1,
+        ..Options::default()
+    };
+    let client = client(&[&gone, &server.address], options);
     for i in 0..200 {
-        client.set(format!("k{i}"), "v").await.unwrap();
+        timeout(PATIENCE, client.set(format!("k{i}"), "v")).await.unwrap().unwrap();
     }
-    let took = started.elapsed();
-    assert!(took < Duration::from_secs(4), "200 writes took {took:?}");
 }
 
 #[tokio::test]
@@ -122,20 +128,19 @@ async fn a_node_that_stopped_is_passed_over_and_used_again_when_it_is_back() {
     for i in 0..10 {
         client.set(format!("k{i}"), "v").await.unwrap();
     }
-    drop(goes);
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    drop(goes.stop);
+    goes.ended.await.unwrap();
     for i in 0..50 {
         client.set(format!("k{i}"), "v").await.unwrap();
     }
     let asked = || second.state().asked.len();
     let before = asked();
     let _back = second.serve_at(address, settings()).await;
-    let back = Instant::now();
-    while asked() == before {
+    let is_used = async || {
         client.get("k").await.unwrap();
-        tokio::time::sleep(Duration::from_millis(10)).await;
-        assert!(back.elapsed() < Duration::from_secs(3), "the node is not used again");
-    }
+        asked() > before
+    };
+    wait_until(PATIENCE, "the node is not used again", is_used).await;
 }
 
 #[tokio::test]
@@ -143,26 +148,29 @@ async fn a_silent_node_costs_one_attempt_and_then_nothing() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = silent.local_addr().unwrap().to_string();
     let server = Fake::default().serve().await;
-    let options = Options { attempt_timeout: Duration::from_secs(1), ..Options::default() };
+    let attempt_timeout = Duration::from_secs(1);
+    let options = Options { attempt_timeout, timeout: PATIENCE, ..Options::default() };
     let client = client(&[&address, &server.address], options);
-    let started = Instant::now();
+    let (mut timeouts, mut between) = (0, Duration::ZERO);
     for i in 0..50 {
+        let started = Instant::now();
         client.set(format!("k{i}"), "v").await.unwrap();
+        let took = started.elapsed();
+        timeouts += u128::from(took >= attempt_timeout);
+        between += took.checked_sub(attempt_timeout).unwrap_or(took);
     }
-    let took = started.elapsed();
-    assert!(took < Duration::from_secs(3), "50 writes took {took:?}");
+    // A node that has failed is probed again after 200 ms, so a slower run has more probes.
+    assert!(timeouts <= 2 + between.as_millis() / 200, "{timeouts} timeouts in {between:?}");
 }
 
 #[tokio::test]
 async fn every_call_ends_in_time_and_says_that_the_outcome_is_unknown() {
     let node = Fake::default();
-    node.state().delay = Duration::from_secs(60);
+    node.state().delay = FOREVER;
     let server = node.serve().await;
     let options = Options { timeout: Duration::from_millis(300), ..Options::default() };
     let client = client(&[&server.address], options);
-    let started = Instant::now();
-    let error = client.set("k", "v").await.unwrap_err();
-    assert!(started.elapsed() < Duration::from_secs(10));
+    let error = timeout(PATIENCE, client.set("k", "v")).await.unwrap().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Timeout, "{error}");
     assert!(!error.outcome_is_known(), "{error}");
     let error = client.get("k").await.unwrap_err();

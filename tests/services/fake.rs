@@ -28,12 +28,15 @@ use coterie::types::{
 };
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
-use crate::common::wait_until;
+use crate::common::{PATIENCE, wait_until};
 
 pub const CLUSTER: ClusterId = ClusterId(7);
 pub const PARTITIONS: u16 = 16;
+/// A delay or a timeout that no test outlasts.
+pub const FOREVER: Duration = Duration::from_secs(3_600);
 
 /// A shared node: clones see the same.
 #[derive(Clone, Default)]
@@ -42,6 +45,7 @@ pub struct Fake {
     /// Where the spans of requests go.
     pub traces: Traces,
     calls: Arc<Calls>,
+    released: CancellationToken,
 }
 
 #[derive(Default)]
@@ -107,7 +111,7 @@ pub fn settings() -> Settings {
         scan_patience: Duration::from_secs(60),
         connections_max: 100,
         sample_ratio: 0.0,
-        slow_request: Duration::from_secs(1),
+        slow_request: FOREVER,
         grace: Duration::from_millis(200),
     }
 }
@@ -147,6 +151,11 @@ impl Fake {
 
     pub fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
+    }
+
+    /// Ends the delays of all operations, including later ones.
+    pub fn release(&self) {
+        self.released.cancel();
     }
 
     /// Makes operations fail, and scans of partitions from `first` on.
@@ -232,7 +241,12 @@ impl Backend for Fake {
             state.begun += 1;
             state.slow_keys.get(op.key.bytes()).copied().unwrap_or(state.delay)
         };
-        tokio::time::sleep(delay).await;
+        if delay.is_zero() {
+            // A timer would cost each key of a batch a tick, and a large batch its attempt timeout.
+            tokio::task::yield_now().await;
+        } else {
+            self.released.run_until_cancelled(tokio::time::sleep(delay)).await;
+        }
         let mut state = self.state();
         state.asked.push((op.clone(), timeout, trace));
         let once = state.fail_once.remove(op.key.bytes());
@@ -402,8 +416,7 @@ pub fn not_reached(maybe_applied: bool) -> Failure {
 
 pub async fn until_begun(node: &Fake, requests: usize) {
     let begun = async || node.state().begun >= requests;
-    wait_until(Duration::from_secs(30), &format!("{requests} requests have not begun"), begun)
-        .await;
+    wait_until(PATIENCE, &format!("{requests} requests have not begun"), begun).await;
 }
 
 /// Independent nodes, each with a running server.

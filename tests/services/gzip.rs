@@ -1,7 +1,5 @@
 //! Compressed requests work on every service, and count at their decompressed size.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use coterie::api::Settings;
 use coterie::proto::admin_client::AdminClient;
@@ -13,7 +11,7 @@ use tonic_health::pb::health_client::HealthClient;
 use tonic_types::StatusExt as _;
 
 use crate::common::set;
-use crate::fake::{Fake, channel, kv, settings, until_begun};
+use crate::fake::{FOREVER, Fake, channel, kv, settings, until_begun};
 use crate::limits::reached;
 
 #[tokio::test]
@@ -68,7 +66,7 @@ async fn limits_apply_after_decompression() {
 #[tokio::test]
 async fn decompressed_bytes_count_toward_the_request_buffer_until_the_call_ends() {
     let node = Fake::default();
-    node.state().delay = Duration::from_secs(2);
+    node.state().delay = FOREVER;
     // The buffer holds one request of the maximum size, which is 5 MiB.
     let server = node.serve_with(Settings { value_bytes_max: 2 << 20, ..settings() }).await;
     let mut kv = kv(&server).await.send_compressed(Gzip);
@@ -82,6 +80,7 @@ async fn decompressed_bytes_count_toward_the_request_buffer_until_the_call_ends(
     assert!(status.message().contains("bytes of requests"), "{status}");
     assert!(reached(&node, "request_buffer") > before);
 
+    node.release();
     first.await.unwrap().unwrap();
     let status = kv.set(set("k", vec![0; 4 << 20])).await.unwrap_err();
     assert_eq!(status.code(), Code::InvalidArgument, "the buffer is free again: {status}");

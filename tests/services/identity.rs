@@ -10,6 +10,7 @@ use coterie::proto::{SetRequest, StatusRequest};
 use tonic::{Code, Request};
 use tonic_types::StatusExt;
 
+use crate::common::PATIENCE;
 use crate::fake::{Fake, Server, kv, serve_many, settings};
 
 type Node = (Fake, Server);
@@ -61,7 +62,7 @@ fn requests((fake, _): &Node) -> usize {
 async fn write_until_used(client: &Client, node: &Node) {
     let (began, before) = (Instant::now(), requests(node));
     while requests(node) == before {
-        assert!(began.elapsed() < Duration::from_secs(10), "the node is not used");
+        assert!(began.elapsed() < PATIENCE, "the node is not used");
         client.set("k", "v").await.unwrap();
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

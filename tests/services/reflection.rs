@@ -1,13 +1,12 @@
 //! Health and reflection: what makes grpcurl and every other client work at once.
 
-use std::time::Duration;
-
 use tonic::Code;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_reflection::pb::{v1, v1alpha};
 
+use crate::common::PATIENCE;
 use crate::fake::{Fake, channel};
 
 #[tokio::test]
@@ -27,7 +26,7 @@ async fn health_follows_readiness() {
     node.state().not_ready = Some("it starts".to_owned());
     let answer = health.check(of("")).await.unwrap().into_inner();
     assert_eq!(answer.status(), ServingStatus::NotServing);
-    let change = tokio::time::timeout(Duration::from_secs(3), watch.message()).await.unwrap();
+    let change = tokio::time::timeout(PATIENCE, watch.message()).await.unwrap();
     assert_eq!(change.unwrap().unwrap().status(), ServingStatus::NotServing);
 }
 

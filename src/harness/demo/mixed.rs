@@ -179,7 +179,7 @@ mod tests {
     use super::*;
     use crate::client::Options;
     use crate::harness::fake::FakeCluster;
-    use crate::harness::load::{Load, Phases};
+    use crate::harness::load::{Load, Sample};
 
     async fn run(seed: u64) -> Histories {
         let fake = FakeCluster::start(2).await;
@@ -189,11 +189,13 @@ mod tests {
         for writer in &mut writers {
             writer.preload(100, |done| assert!(matches!(done, Ok(Done::Wrote(1))))).await;
         }
-        let load: Load<_, Phases> = Load::closed(writers);
-        load.recorder().begin();
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        let (phases, writers) = load.stop().await;
-        assert!(phases.into_totals()[0].latencies().count() > 50);
+        let load: Load<_, Vec<Sample<Done>>> = Load::closed(writers);
+        let began = Instant::now();
+        while load.recorder().iter().filter(|sample| sample.result.is_ok()).count() < 300 {
+            assert!(began.elapsed() < Duration::from_secs(60), "the load is stuck");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        let (_, writers) = load.stop().await;
         histories(writers)
     }
 
