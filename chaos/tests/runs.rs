@@ -1,6 +1,8 @@
 //! Real runs of the harness against real processes.
 
-use std::net::TcpListener;
+#[path = "../src/target/ports.rs"]
+mod ports;
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
@@ -89,13 +91,14 @@ impl Run {
 /// A cluster of one pod that is there before a run, and after it.
 struct Kept {
     run: Run,
+    _ports: ports::Ports,
 }
 
 impl Kept {
     fn new() -> Self {
         let run = Run::new();
-        let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let [internal, admin] = listeners.map(|listener| listener.local_addr().unwrap());
+        let ports = ports::Ports::reserve(1).unwrap();
+        let [internal, admin] = [1, 2].map(|at| format!("127.0.0.1:{}", ports.clients[0] + at));
         let settings = format!(
             "[node]\nname = 'pod-0'\ndata = 'data'\n[listen]\ninternal = '{internal}'\n\
              admin = '{admin}'\n[bootstrap]\nexpect = 1\n[replication]\nreplicas = 1\n\
@@ -114,7 +117,7 @@ impl Kept {
         let mut copy = Command::new("install");
         copy.args(["-m", "755"]).arg(run.path("script")).arg(run.path("kubectl"));
         assert!(copy.status().unwrap().success());
-        Self { run }
+        Self { run, _ports: ports }
     }
 
     fn scenario(&self, seconds: u32, faults: &str) -> Output {

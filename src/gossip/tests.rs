@@ -127,7 +127,9 @@ fn datagrams_timers_and_seeds_reach_the_core_and_its_answers_the_wire() {
     let mut buffer = [0; 100];
     let (length, from) = rig.other.recv_from(&mut buffer).unwrap();
     assert_eq!((&buffer[..length], from), (&b"pong"[..], rig.address));
-    rig.other.send_to(&vec![7; 60_000], rig.address).unwrap();
+    // By default, macOS sends at most 9,216 bytes.
+    let large = if cfg!(target_os = "linux") { 60_000 } else { 9_000 };
+    rig.other.send_to(&vec![7; large], rig.address).unwrap();
     until("ticks", || rig.core.lock().unwrap().ticks >= 3);
     until("seeds and a large datagram", || rig.core.lock().unwrap().seen.len() >= 2);
     assert!(rig.core.lock().unwrap().seen.contains(&"Seeds([127.0.0.1:9])".to_owned()));

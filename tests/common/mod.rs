@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use coterie::client::{Client, ScanOptions};
 use coterie::proto::{GetRequest, SetRequest};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Bounds a wait for something that must happen. It catches hangs, and says nothing about speed.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -41,4 +42,15 @@ pub async fn scan_keys(client: &Client, options: ScanOptions) -> Vec<String> {
         keys.extend(page.entries.iter().map(|e| String::from_utf8_lossy(&e.key).into_owned()));
     }
     keys
+}
+
+/// Some tests hold over a thousand sockets. The default limit is 256 on macOS and 1,024 on Linux.
+pub fn raise_file_limit() {
+    /// macOS refuses a higher soft limit, even without a hard limit.
+    const OPEN_MAX: u64 = 10_240;
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let wanted = maximum.unwrap_or(OPEN_MAX).min(OPEN_MAX);
+    if current.is_some_and(|current| current < wanted) {
+        setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }).unwrap();
+    }
 }

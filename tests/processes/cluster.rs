@@ -13,7 +13,7 @@ pub use coterie::harness::cluster::{POLL_INTERVAL as LOOK_EVERY, Place};
 use coterie::proto::StatusResponse;
 use tempfile::TempDir;
 
-use crate::common::{PATIENCE, assert_says};
+use crate::common::{PATIENCE, assert_says, raise_file_limit};
 use crate::process::{PROGRAM, Process, Signal};
 use crate::turn::{self, Turn};
 
@@ -131,6 +131,7 @@ pub fn folder() -> TempDir {
 /// ports. Other systems have only 127.0.0.1, so each cluster gets its own range of ports.
 pub fn address(nodes: u16) -> SocketAddr {
     static NEXT: AtomicU16 = AtomicU16::new(1);
+    raise_file_limit();
     let [.., high, low] = std::process::id().to_be_bytes();
     loop {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);

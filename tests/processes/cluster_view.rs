@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::cluster::{Cluster, LOOK_EVERY, Threads, http_get};
 use crate::process::{Said, coterie};
+#[cfg(target_os = "linux")]
 use crate::turn;
 
 /// Bounds every wait.

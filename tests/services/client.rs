@@ -10,20 +10,15 @@ use tokio::time::timeout;
 
 use crate::common::{PATIENCE, wait_until};
 use crate::fake::{FOREVER, Fake, not_reached, settings};
-
-/// Where a port that was given up is taken by nobody meanwhile. Only Linux has a second
-/// loopback address by default.
-const ASIDE: &str = if cfg!(target_os = "linux") { "127.0.0.2:0" } else { "127.0.0.1:0" };
+use crate::ports::free_address;
 
 fn client(addresses: &[&str], options: Options) -> Client {
     Client::connect(addresses.iter().copied(), options).unwrap()
 }
 
-/// An address that nobody listens at, nor takes for the near end of a call: those are at the first address of
-/// the machine.
-async fn nowhere() -> String {
-    let listener = TcpListener::bind(ASIDE).await.unwrap();
-    listener.local_addr().unwrap().to_string()
+/// An address that refuses connections.
+fn nowhere() -> String {
+    free_address().to_string()
 }
 
 #[tokio::test]
@@ -104,7 +99,7 @@ async fn nodes_that_shut_down_cost_no_attempt() {
 
 #[tokio::test]
 async fn a_node_that_nobody_listens_at_is_passed_over_at_once() {
-    let (gone, server) = (nowhere().await, Fake::default().serve().await);
+    let (gone, server) = (nowhere(), Fake::default().serve().await);
     let options = Options {
         timeout: FOREVER,
         attempt_timeout: FOREVER,
@@ -122,7 +117,7 @@ async fn a_node_that_nobody_listens_at_is_passed_over_at_once() {
 async fn a_node_that_stopped_is_passed_over_and_used_again_when_it_is_back() {
     let (first, second) = (Fake::default(), Fake::default());
     let stays = first.serve().await;
-    let goes = second.serve_at(ASIDE.parse().unwrap(), settings()).await;
+    let goes = second.serve().await;
     let address = goes.address.parse().unwrap();
     let client = client(&[&stays.address, &goes.address], Options::default());
     for i in 0..10 {
@@ -179,7 +174,7 @@ async fn every_call_ends_in_time_and_says_that_the_outcome_is_unknown() {
 
 #[tokio::test]
 async fn nodes_that_cannot_be_reached_are_known_to_have_done_nothing() {
-    let (one, two) = (nowhere().await, nowhere().await);
+    let (one, two) = (nowhere(), nowhere());
     let client = client(&[&one, &two], Options { attempts: 3, ..Options::default() });
     let error = client.set("k", "v").await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unreachable, "{error:?}");
@@ -194,7 +189,7 @@ async fn nodes_that_cannot_be_reached_are_known_to_have_done_nothing() {
 #[tokio::test]
 async fn what_a_node_has_said_is_told_rather_than_that_another_was_not_there() {
     let node = Fake::failing(not_reached(false));
-    let (server, gone) = (node.serve().await, nowhere().await);
+    let (server, gone) = (node.serve().await, nowhere());
     // Whichever is asked first, and last.
     for attempts in 2..6 {
         let options = Options { attempts, ..Options::default() };

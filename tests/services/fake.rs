@@ -32,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 use crate::common::{PATIENCE, wait_until};
+use crate::ports::free_address;
 
 pub const CLUSTER: ClusterId = ClusterId(7);
 pub const PARTITIONS: u16 = 16;
@@ -122,7 +123,7 @@ impl Fake {
     }
 
     pub async fn serve_with(&self, settings: Settings) -> Server {
-        self.serve_at("127.0.0.1:0".parse().unwrap(), settings).await
+        self.serve_at(free_address(), settings).await
     }
 
     pub async fn serve_at(&self, address: SocketAddr, settings: Settings) -> Server {

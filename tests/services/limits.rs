@@ -15,6 +15,7 @@ use tonic_health::pb::health_client::HealthClient;
 
 use crate::common::{get, set, wait_until};
 use crate::fake::{Fake, channel, kv, not_reached, settings, until_begun};
+use crate::ports::free_address;
 
 const WITHIN: Duration = Duration::from_secs(10);
 
@@ -135,7 +136,7 @@ async fn probe(connection: &mut TcpStream) {
 #[tokio::test]
 async fn idle_and_slow_admin_connections_do_not_starve_probes() {
     let node = Fake::default();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = TcpListener::bind(free_address()).await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(coterie::http::serve(listener, node.clone(), std::future::pending()));
     let before = reached(&node, "admin_connections");

@@ -17,6 +17,7 @@ mod limits;
 mod operators;
 mod orders;
 mod plans;
+mod ports;
 mod reflection;
 mod released_api;
 mod ring;

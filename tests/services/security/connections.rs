@@ -61,10 +61,6 @@ async fn errors_name_their_cause(node: &Node) {
 }
 
 async fn stalled_handshakes_starve_nobody(node: &Node) {
-    // Each socket is a file of this process too.
-    let mut files = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    files.current = files.maximum;
-    rustix::process::setrlimit(rustix::process::Resource::Nofile, files).unwrap();
     for (port, count) in [(node.client, 1100), (node.admin, 300)] {
         let mut stalled = Vec::new();
         for _ in 0..count {

@@ -1,11 +1,10 @@
 //! A secured node, with certificates and an access file that its own tools did not write.
 
 use std::fmt::Write as _;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::process::Stdio;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fs, io};
@@ -28,6 +27,7 @@ use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::common::wait_until;
+use crate::ports::free_address;
 
 pub const WITHIN: Duration = Duration::from_secs(60);
 const NODE_NAME: &str = "node-0.node.coterie";
@@ -85,7 +85,7 @@ impl Node {
         write("tls.key", &key.serialize_pem());
         write("gossip.keys", "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=\n");
         write("access.toml", &access_file(&USERS));
-        let [client, internal, admin] = free_addresses();
+        let [client, internal, admin] = [(); 3].map(|()| free_address());
         let config = format!(
             "node = {{ name = 'node-0', data = 'data' }}\n\
              listen = {{ client = '{client}', internal = '{internal}', admin = '{admin}' }}\n\
@@ -217,15 +217,6 @@ fn access_file(users: &[(&str, &str)]) -> String {
         writeln!(text, "']\ncommon_names = ['{name}']").unwrap();
     }
     text
-}
-
-/// Each node has a loopback address of its own, so no other test can take its ports.
-fn free_addresses() -> [SocketAddr; 3] {
-    static NEXT: AtomicU8 = AtomicU8::new(2);
-    let [.., high, low] = std::process::id().to_be_bytes();
-    let ip = Ipv4Addr::new(127, high, low, NEXT.fetch_add(1, Ordering::Relaxed));
-    let listeners = [(); 3].map(|()| TcpListener::bind((ip, 0)).unwrap());
-    listeners.map(|listener| listener.local_addr().unwrap())
 }
 
 impl Dialer {
