@@ -27,6 +27,15 @@ pub fn assert_says(said: &str, parts: &[&str]) {
     }
 }
 
+/// Asserts that a node's metrics show batched reads and batched writes.
+#[track_caller]
+pub fn assert_batches_counted(metrics: &str) {
+    for method in ["BatchGet", "BatchSet"] {
+        let is_counted = |line: &str| line.contains(method) && !line.ends_with(" 0");
+        assert!(metrics.lines().any(is_counted), "no {method} in:\n{metrics}");
+    }
+}
+
 pub fn get(key: impl Into<Bytes>) -> GetRequest {
     GetRequest { key: key.into(), ..GetRequest::default() }
 }

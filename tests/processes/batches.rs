@@ -12,7 +12,7 @@ use coterie::proto::kv_client::KvClient;
 use coterie::types::Key;
 
 use crate::cluster::Cluster;
-use crate::common::{assert_says, scan_keys};
+use crate::common::{assert_batches_counted, assert_says, scan_keys};
 use crate::process::{Signal, coterie};
 
 /// Entries of the larger batches: each partition of a real ring has few of them.
@@ -225,8 +225,5 @@ async fn automatic_batches_hide_a_killed_node_from_their_callers() {
     let (_, metrics) = crate::cluster::http_get(cluster.place(0).admin, "/metrics").await.unwrap();
     cluster.kill(0);
     callers.join_all().await;
-    for method in ["BatchGet", "BatchSet"] {
-        let is_counted = |line: &str| line.contains(method) && !line.ends_with(" 0");
-        assert!(metrics.lines().any(is_counted), "no {method} in:\n{metrics}");
-    }
+    assert_batches_counted(&metrics);
 }

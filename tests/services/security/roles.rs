@@ -16,7 +16,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::node::{Node, USERS, by, exchange};
-use crate::common::{get, set};
+use crate::common::{assert_batches_counted, get, set};
 use crate::fake::Fake;
 
 const KEY: &str = "app/key";
@@ -205,10 +205,7 @@ async fn automatic_batches_carry_the_token_and_deny_only_the_foreign_keys() {
         }
     }
     let (_, metrics) = node.https("/metrics", Some("monitor")).await;
-    for method in ["BatchGet", "BatchSet"] {
-        let is_counted = |line: &str| line.contains(method) && !line.ends_with(" 0");
-        assert!(metrics.lines().any(is_counted), "no {method} in:\n{metrics}");
-    }
+    assert_batches_counted(&metrics);
 }
 
 async fn prefixes_confine_batches_and_scans(channel: &Channel) {
