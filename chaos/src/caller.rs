@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use coterie::client::{Client, Error, ErrorKind, Options, ReadOptions, Reading, WriteOptions};
 
-use crate::bulk;
+use crate::bulk_value;
 use crate::credentials::Credentials;
 use crate::history::{Action, Answer, Event, Failure, Invoke, Recorder};
 use crate::scenario::WorkloadKind;
@@ -407,7 +407,7 @@ impl Caller {
 
 /// All values of a key, the last writer's first.
 pub fn values(reading: &Reading) -> Vec<String> {
-    reading.all.iter().map(|one| bulk::shorten(&one.value)).collect()
+    reading.all.iter().map(|one| bulk_value::shorten(&one.value)).collect()
 }
 
 fn hex(bytes: &[u8]) -> String {

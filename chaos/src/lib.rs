@@ -20,6 +20,7 @@
 //! `coterie-chaos check` comes to the same verdict again.
 
 mod bulk;
+mod bulk_value;
 mod caller;
 mod checkers;
 mod cli;

@@ -14,15 +14,13 @@ use crate::fault::Fault;
 use crate::history::comparison::ValkeySettings;
 use crate::history::registers::Protocol;
 use crate::partition::Shape;
-use crate::registers;
+use crate::registers::{self, CLIENTS_MAX};
 use crate::spelling::{keyword, some_keyword, span, weights};
 
 /// The most replicas that a key has.
 pub const REPLICAS: usize = 3;
 /// More nodes than this on one machine are a mistake.
 const NODES_MAX: usize = 25;
-/// More clients than this measure the harness and not the cluster.
-pub const CLIENTS_MAX: u32 = 1000;
 /// The limit of `runtime.threads`.
 const THREADS_MAX: u16 = 256;
 
@@ -241,7 +239,8 @@ impl Scenario {
         if self.workloads.values().sum::<u32>() == 0 {
             bail!("no workload has a weight above 0");
         }
-        self.registers.iter().try_for_each(|registers| registers.check(&self.nemesis))?;
+        let faults: Vec<_> = self.nemesis.iter().map(|it| (it.fault, it.lasts)).collect();
+        self.registers.iter().try_for_each(|registers| registers.check(&faults))?;
         self.network.iter().try_for_each(Network::check)?;
         self.nemesis.iter().try_for_each(|nemesis| nemesis.check(self.nodes, all))?;
         if self.has(Fault::FillVolumes) && (self.nemesis.len() > 1 || all > REPLICAS) {

@@ -20,7 +20,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, ConnectError, Request, Status};
 use tonic_types::StatusExt as _;
 
-use crate::bulk;
+use crate::bulk_value;
 use crate::credentials::Credentials;
 
 /// Response metadata: the write did not read a majority of replicas, or no majority stored it.
@@ -221,7 +221,7 @@ impl Change {
     /// The value as it is sent.
     pub fn bytes(&self) -> Option<Bytes> {
         let value = self.value.as_ref()?;
-        Some(if self.is_bulk { bulk::expand(value) } else { value.clone().into() })
+        Some(if self.is_bulk { bulk_value::expand(value) } else { value.clone().into() })
     }
 }
 

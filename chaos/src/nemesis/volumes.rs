@@ -15,7 +15,8 @@ use rand::RngExt as _;
 use tokio::time::{Instant, sleep};
 
 use super::{Director, Strike};
-use crate::bulk::{Bulk, VALUE_BYTES};
+use crate::bulk::Bulk;
+use crate::bulk_value::VALUE_BYTES;
 use crate::checkers::writes_to_resume;
 use crate::history::{Event, Stage, StageEvent, say};
 use crate::scrape::scrape;

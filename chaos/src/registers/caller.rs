@@ -13,6 +13,7 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
 use super::redis::Redis;
+use super::settings::DEADLINE;
 use crate::caller::Nodes;
 use crate::history::registers::{
     Answer, Call, Condition, Error, Outcome, Purpose, Reply, Request, Response, Version, Workload,
@@ -20,8 +21,6 @@ use crate::history::registers::{
 use crate::history::{Event, Recorder};
 use crate::stock::{Stock, causes, detail, never_connected};
 
-/// The gRPC deadline. It leaves time for the takeover from a frozen proposer.
-pub const DEADLINE: Duration = Duration::from_secs(3);
 /// The stub's own timer starts only once it has a connection.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(5);
 

@@ -10,4 +10,4 @@ mod settings;
 pub use self::caller::{Caller, send};
 pub use self::load::{Load, read_back};
 pub use self::redis::Redis;
-pub use self::settings::Settings;
+pub use self::settings::{CLIENTS_MAX, Settings};

@@ -6,12 +6,14 @@ use std::time::Duration;
 use anyhow::bail;
 use serde::Deserialize;
 
-use super::caller::DEADLINE;
 use crate::fault::Fault;
 use crate::history::registers::{Protocol, Setup, Workload};
-use crate::scenario::{CLIENTS_MAX, Nemesis};
 use crate::spelling::{keyword, span, weights};
 
+/// The gRPC deadline. It leaves time for the takeover from a frozen proposer.
+pub const DEADLINE: Duration = Duration::from_secs(3);
+/// More clients than this measure the harness and not the cluster.
+pub const CLIENTS_MAX: u32 = 1000;
 /// A Redis command has no deadline of its own, so the default of `timeouts.request` applies.
 const REDIS_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -64,9 +66,11 @@ impl Settings {
         self.workloads.get(&workload).is_some_and(|&weight| weight > 0)
     }
 
+    /// `faults` are the faults of the scenario, each with its duration.
+    ///
     /// # Errors
     /// If a value is out of range, or a fault is too short to measure the failover.
-    pub fn check(&self, faults: &[Nemesis]) -> anyhow::Result<()> {
+    pub fn check(&self, faults: &[(Fault, Duration)]) -> anyhow::Result<()> {
         if self.clients == 0 || self.clients > CLIENTS_MAX {
             bail!("registers: clients = {}, but must be from 1 to {CLIENTS_MAX}", self.clients);
         }
@@ -81,7 +85,7 @@ impl Settings {
         }
         // The node's return would otherwise end every wait within the limit.
         for (fault, limit) in [(Fault::Kill, self.after_kill), (Fault::Pause, self.after_pause)] {
-            let is_short = |it: &Nemesis| it.fault == fault && it.lasts <= limit;
+            let is_short = |&(kind, lasts): &(Fault, Duration)| kind == fault && lasts <= limit;
             if self.has(Workload::Probe) && faults.iter().any(is_short) {
                 bail!("{fault}: `for` must exceed registers.after_{fault}, which is {limit:?}");
             }

@@ -2,13 +2,11 @@
 
 mod bins;
 mod chart;
-mod comparison;
 mod markup;
 
 use std::fmt::Write as _;
 
 use self::bins::Bins;
-pub use self::comparison::Comparison;
 use self::markup::escaped;
 use crate::checkers::{Judgement, Violation};
 use crate::history::{Fault, FaultEvent, History, Phase, faults};

@@ -1,6 +1,6 @@
 //! R3: a claim has at most one winner. Each contender sets a value of its own if the key is absent.
 
-use super::{Keys, describe, final_read};
+use super::calls::{Keys, describe, final_read};
 use crate::checkers::Judgement;
 use crate::history::registers::{Op, Workload};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Keys, describe, final_read};
+use super::calls::{Keys, describe, final_read};
 use crate::checkers::Judgement;
 use crate::history::registers::{Op, Workload};
 

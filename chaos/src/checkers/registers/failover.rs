@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 
-use super::describe;
+use super::calls::describe;
 use crate::checkers::Judgement;
 use crate::history::registers::{Op, Purpose, Setup, Workload};
 use crate::history::{History, faults};

@@ -1,6 +1,6 @@
 //! R1: the history of every register is linearizable.
 
-use super::{Keys, describe};
+use super::calls::{Keys, describe};
 use crate::checkers::Judgement;
 use crate::history::registers::{Condition, Op, Outcome, Protocol, Request, Setup};
 use crate::history::{Fault, History, faults};

@@ -3,7 +3,7 @@
 //! This checks the Sets of unique values. R1 and R2 leave all such writes out, so they notice the effect
 //! of any other kind.
 
-use super::{Keys, describe};
+use super::calls::{Keys, describe};
 use crate::checkers::Judgement;
 use crate::history::registers::{Outcome, Workload};
 

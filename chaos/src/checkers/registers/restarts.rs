@@ -1,7 +1,7 @@
 //! R7: a graceful rolling restart causes no unknown outcome. A request that was never sent is not one.
 //! A broken call is, even if it only read.
 
-use super::describe;
+use super::calls::describe;
 use crate::checkers::Judgement;
 use crate::history::registers::Outcome;
 use crate::history::{History, faults};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{by_key, final_read};
+use super::calls::{by_key, final_read};
 use crate::checkers::Judgement;
 use crate::history::comparison::Tally;
 use crate::history::registers::{Op, Purpose, Workload};

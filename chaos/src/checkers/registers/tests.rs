@@ -1,7 +1,9 @@
 //! Each checker passes a correct history, and catches a doctored one.
 
 use super::*;
-use crate::history::registers::{Call, Condition, Error, Outcome, Reply, Request, Setup, Version};
+use crate::history::registers::{
+    Answer, Call, Condition, Error, Outcome, Purpose, Reply, Request, Response, Setup, Version,
+};
 use crate::history::testing::{fault, history, of_kind};
 use crate::history::{Event, Phase, Settled};
 use crate::verdict::{Judged, Verdict};

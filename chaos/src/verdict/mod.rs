@@ -1,12 +1,14 @@
 //! The verdict over a run, from its history alone.
 
+mod comparison;
+
 use std::collections::BTreeSet;
 
 use serde::Serialize;
 
+use self::comparison::Comparison;
 use crate::checkers::{Availability, Judgement, availability, judge};
 use crate::history::{History, Phase};
-use crate::report::Comparison;
 
 /// Why nothing can be told.
 const BROKEN_OFF: &str = "the run was interrupted";
