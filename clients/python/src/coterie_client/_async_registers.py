@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
+from ._async_driver import AsyncDriver
 from ._lock import Holder
 from ._registers import RegisterOperations
 from ._types import Change, Data, Duration, Outcome, Register, RegisterEntry, RegisterOptions
@@ -14,13 +15,11 @@ from ._types import Change, Data, Duration, Outcome, Register, RegisterEntry, Re
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-    from ._async import AsyncClient
-
 
 class AsyncLock:
     """A lock inside its `async with` block."""
 
-    def __init__(self, client: AsyncClient, holder: Holder) -> None:
+    def __init__(self, client: AsyncDriver, holder: Holder) -> None:
         self._client, self._holder = client, holder
 
     @property
@@ -41,7 +40,7 @@ class AsyncLock:
 class AsyncRegisters:
     """The calls of `Registers` for asyncio. A cancelled write may still be applied."""
 
-    def __init__(self, client: AsyncClient) -> None:
+    def __init__(self, client: AsyncDriver) -> None:
         self._client, self._operations = client, RegisterOperations(client)
 
     async def get(self, key: Data, *, timeout: Duration | None = None) -> Register | None:

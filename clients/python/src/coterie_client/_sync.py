@@ -2,36 +2,24 @@
 
 from __future__ import annotations
 
-import threading
-import time
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing
-from typing import TYPE_CHECKING, Any, TypeVar
-
-import grpc
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
 
 from . import _methods as methods
-from ._failure import STALLED, Failure
-from ._operations import Operations
-from ._pool import ChannelOptions
-from ._retry import Pause, Send, Steps, Stream, TakeSlot
+from ._sync_driver import Driver
 from ._sync_registers import Registers
 from ._types import Data, Delete, Duration, Entry, Merge, Options, Put, Record, Writes, Written
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
-R = TypeVar("R")
 
-
-class Client(Operations[grpc.Channel, threading.Semaphore]):
+class Client(Driver):
     """A blocking client. Threads can share it.
 
     Every call takes the keyword arguments `consistency`, `strict` and `timeout`. A call retries on
     other addresses until its timeout, and then raises a CoterieError.
     """
-
-    _slots_type = threading.Semaphore
 
     @property
     def registers(self) -> Registers:
@@ -137,81 +125,3 @@ class Client(Operations[grpc.Channel, threading.Semaphore]):
                 stream, prefix, token, options, keys_only=keys_only
             )
         )
-
-    def _pages(self, page: Callable[[Stream, bytes], Steps[methods.Page[R]]]) -> Iterator[R]:
-        token = b""
-        with closing(Stream()) as stream:
-            while True:
-                entries, token = self._run(page(stream, token))
-                if not token:
-                    break
-                yield from entries
-        yield from entries
-
-    def _run(self, steps: Steps[R]) -> R:
-        try:
-            while True:
-                try:
-                    step = next(steps)
-                except StopIteration as end:
-                    result: R = end.value
-                    return result
-                self._close_unused()
-                if isinstance(step, TakeSlot):
-                    self._slots.acquire()
-                elif isinstance(step, Pause):
-                    time.sleep(step.seconds)
-                elif step.stream:
-                    _read(step, step.stream)
-                else:
-                    _send(step)
-        finally:
-            steps.close()
-            self._close_unused()
-
-    def _close_unused(self) -> None:
-        for link in self._pool.take_unused():
-            link.channel.close()
-
-    @staticmethod
-    def _dial(
-        target: str, tls: grpc.ChannelCredentials | None, options: ChannelOptions
-    ) -> grpc.Channel:
-        if tls is None:
-            return grpc.insecure_channel(target, options)
-        return grpc.secure_channel(target, tls, options)
-
-
-def _send(send: Send) -> None:
-    method = send.link.channel.unary_unary(send.path, response_deserializer=send.decode)
-    try:
-        response, call = method.with_call(send.request, send.timeout, send.metadata)
-        send.responses.append(response)
-        send.headers = dict(call.initial_metadata())
-    except grpc.RpcError as error:
-        send.failure = _failure(error)
-
-
-def _read(send: Send, stream: Stream) -> None:
-    if stream.call is None:
-        method = send.link.channel.unary_stream(send.path, response_deserializer=send.decode)
-        stream.call = method(send.request, metadata=send.metadata)
-    # A gRPC deadline would cover the whole stream, and a blocking read has no timeout of its own.
-    timer = threading.Timer(send.timeout, stream.call.cancel)
-    timer.daemon = True
-    timer.start()
-    try:
-        send.headers = dict(stream.call.initial_metadata() or ())
-        for response in stream.call:
-            send.responses.append(response)
-            if send.enough(response):
-                break
-    except grpc.RpcError as error:
-        send.failure = STALLED if stream.call.cancelled() else _failure(error)
-    finally:
-        timer.cancel()
-
-
-def _failure(error: grpc.RpcError) -> Failure:
-    trailers: Any = error.trailing_metadata() or ()  # The type stubs omit that these are pairs.
-    return Failure.of_status(error.code(), error.details(), dict(trailers))

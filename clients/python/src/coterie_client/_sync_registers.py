@@ -9,18 +9,17 @@ from typing import TYPE_CHECKING
 
 from ._lock import Holder
 from ._registers import RegisterOperations
+from ._sync_driver import Driver
 from ._types import Change, Data, Duration, Outcome, Register, RegisterEntry, RegisterOptions
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-    from ._sync import Client
-
 
 class Lock:
     """A lock inside its `with` block."""
 
-    def __init__(self, client: Client, holder: Holder) -> None:
+    def __init__(self, client: Driver, holder: Holder) -> None:
         self._client, self._holder = client, holder
 
     @property
@@ -46,7 +45,7 @@ class Registers:
     that cannot apply it twice. Otherwise it raises OutcomeUnknownError.
     """
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Driver) -> None:
         self._client, self._operations = client, RegisterOperations(client)
 
     def get(self, key: Data, *, timeout: Duration | None = None) -> Register | None:
