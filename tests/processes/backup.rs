@@ -120,7 +120,8 @@ async fn killed_backups_and_restores_are_repeated_without_loss_or_extra_siblings
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_skips_expired_values_and_stops_at_smaller_limits() {
-    let source = Cluster::start(1).await;
+    // With few partitions, the backup ends long before the value expires.
+    let source = Cluster::start_with(1, "partitions = 16\n").await;
     let (client, dir) = (source.client_of(0), folder());
     client.set("small", "value").await.unwrap();
     let expected = contents(&client).await;

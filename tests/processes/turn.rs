@@ -3,9 +3,9 @@
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Clusters that run at a time: more would only wait for the same processors and disk.
-const PLACES: u32 = 3;
+const PLACES: usize = 3;
 
-static TURNS: Semaphore = Semaphore::const_new(PLACES as usize);
+static TURNS: Semaphore = Semaphore::const_new(PLACES);
 
 /// A place on this machine, until it is dropped.
 pub type Turn = SemaphorePermit<'static>;
@@ -13,9 +13,4 @@ pub type Turn = SemaphorePermit<'static>;
 /// Waits for a place beside others.
 pub async fn shared() -> Turn {
     TURNS.acquire().await.expect("the semaphore is never closed")
-}
-
-/// Waits until nobody else is there: for what measures time.
-pub async fn alone() -> Turn {
-    TURNS.acquire_many(PLACES).await.expect("the semaphore is never closed")
 }

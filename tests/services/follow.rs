@@ -37,7 +37,8 @@ fn client(address: &str, options: Options) -> Client {
     Client::connect([address], options).unwrap()
 }
 
-const WITHIN: Duration = Duration::from_secs(5);
+/// Below the 30 s after which a client refreshes its list of nodes anyway.
+const WITHIN: Duration = Duration::from_secs(25);
 
 /// Reads until `holds`. No read may fail.
 async fn read_until(client: &Client, failure: &str, holds: impl Fn() -> bool) {

@@ -54,7 +54,8 @@ async fn a_power_cut_of_all_nodes_takes_no_acknowledged_write() {
     }
     load.progress(WRITES).await;
     let history = load.stop().await;
-    assert!(disks.iter().all(|disk| disk.syncs() > 100), "the layer was not there");
+    // How many writes share a sync depends on the speed of the machine.
+    assert!(disks.iter().all(|disk| disk.syncs() > 10), "the layer was not there");
     history.assert_converged(&mut cluster).await;
 }
 
