@@ -39,6 +39,5 @@ mod security;
 mod session;
 mod transfer;
 #[path = "../processes/turn.rs"]
-#[expect(dead_code, reason = "shared with the tests of processes, which use the rest")]
 mod turn;
 mod unchecked;
