@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::protocol::register::Kind;
+use crate::redis::script::TEST_WAIT;
 use crate::types::Stamp;
 
 const NOW: u64 = 1_800_000_000_000;
@@ -14,6 +15,7 @@ struct Key {
 
 impl Key {
     fn new() -> Self {
+        TEST_WAIT.set(Some(Duration::from_secs(60)));
         let limits = Limits { value_bytes: 1 << 20, script_time: Duration::from_millis(20) };
         Self { state: State::default(), limits }
     }
@@ -295,10 +297,11 @@ fn the_longest_expressions_do_not_overflow_the_stack() {
 #[test]
 fn a_script_without_loops_or_calls_cannot_block_its_caller() {
     let mut key = Key::new();
+    TEST_WAIT.set(None);
     key.limits.script_time = Duration::from_secs(60);
     let source = format!("local a, x = ('1'):rep(4e6) {}", "x = a + a ".repeat(500));
     assert!(key.eval(&source).starts_with("-ERR the script was stopped after 1s"));
-    assert_eq!(key.eval("return 1"), ":1");
+    assert_eq!(Key::new().eval("return 1"), ":1");
 }
 
 #[test]
@@ -323,6 +326,7 @@ fn a_script_that_exceeds_a_limit_is_stopped_and_changes_nothing() {
             if why.contains("script") { usual } else { Duration::from_secs(60) };
         let reply = key.eval(&format!("redis.call('rpush', KEYS[1], 1) {script}"));
         assert!(reply.contains(why) && reply.ends_with("nothing was changed"), "{script}: {reply}");
+        assert!(!reply.contains("after 1s"), "it was abandoned, not stopped: {script}");
         assert_eq!(key.state.value, None);
     }
     key.limits.script_time = usual;

@@ -16,6 +16,8 @@ use bytes::Bytes;
 
 use self::machine::Call;
 pub(super) use self::machine::sha1_hex;
+#[cfg(test)]
+pub(super) use self::runner::TEST_WAIT;
 use self::runner::{WAIT_MAX, with_machine};
 pub(super) use self::timeout::{is_stopped, stopped};
 use super::commands::Entry;

@@ -26,6 +26,12 @@ thread_local! {
     static RUNNER: RefCell<Option<Runner>> = const { RefCell::new(None) };
 }
 
+#[cfg(test)]
+thread_local! {
+    /// Replaces [`WAIT_MAX`], which unoptimised Luau can exceed on a busy machine.
+    pub(in crate::redis) static TEST_WAIT: RefCell<Option<Duration>> = const { RefCell::new(None) };
+}
+
 type Job = Box<dyn FnOnce(&mut Option<Machine>) + Send>;
 
 struct Runner {
@@ -47,7 +53,10 @@ pub(super) fn with_machine<T: Send + 'static>(
             result
         }));
     }));
-    if let Ok(result) = result.recv_timeout(WAIT_MAX) {
+    let wait = WAIT_MAX;
+    #[cfg(test)]
+    let wait = TEST_WAIT.with_borrow(|longer| longer.unwrap_or(wait));
+    if let Ok(result) = result.recv_timeout(wait) {
         RUNNER.set(Some(runner));
         return result.map(Some);
     }
