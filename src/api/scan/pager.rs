@@ -1,4 +1,4 @@
-//! Reads the pages of a scan in order, for gRPC and Redis clients alike.
+//! Reads the pages of a scan, for gRPC and Redis clients alike.
 //!
 //! The first pages of the next few partitions are requested ahead. A scan with a prefix skips the
 //! partitions that its [`Plan`] finds empty.
@@ -42,10 +42,21 @@ pub(crate) struct Selection {
     pub(crate) consistency: Consistency,
     /// Whether a partition with too few replicas is a [`Gap`] instead of an error.
     pub(crate) partial: bool,
+    pub(crate) order: Order,
     /// For each page.
     pub(crate) timeout: Duration,
     /// The number of partitions in the ring.
     pub(crate) partitions: u16,
+}
+
+/// The order in which a scan returns its pages.
+#[derive(Clone, Copy)]
+pub(crate) enum Order {
+    /// By partition and key, so that the scan can be resumed after any page.
+    Sorted,
+    /// Several partitions take turns, which is faster if they have many pages. [`Pager::position`] is
+    /// valid only at the end.
+    Interleaved,
 }
 
 /// Where a scan continues.
@@ -77,9 +88,8 @@ pub(crate) struct Pager<B> {
     selection: Selection,
     plan: Plan,
     position: Position,
-    /// Whether the last page was not the last of its partition.
-    is_inside_partition: bool,
-    ahead: VecDeque<(Partition, AbortOnDropHandle<Read>)>,
+    /// The requested pages, at most one of each partition.
+    ahead: VecDeque<(Position, AbortOnDropHandle<Read>)>,
     /// The scan ends before this partition.
     end: Partition,
 }
@@ -94,7 +104,7 @@ impl<B: Backend> Pager<B> {
     pub(crate) fn new(backend: B, selection: Selection, position: Position) -> Self {
         let (end, ahead) = (Partition(selection.partitions), VecDeque::new());
         let plan = Plan::new(position.partition.0..end.0, !selection.prefix.is_empty());
-        Self { backend, selection, plan, position, is_inside_partition: false, ahead, end }
+        Self { backend, selection, plan, position, ahead, end }
     }
 
     /// The position after the last page.
@@ -109,23 +119,21 @@ impl<B: Backend> Pager<B> {
 
     /// The next page, or `None` at the end. After an error, only [`Self::position`] is valid.
     pub(crate) async fn next(&mut self) -> Result<Option<Page>, Status> {
-        let Position { partition, after } = self.position.clone();
-        if partition >= self.end {
+        if self.ahead.is_empty() && self.plan.position() >= self.end {
             return Ok(None);
         }
-        if self.is_inside_partition {
-            let read = self.read(partition, after).await;
-            return self.advance(read).map(Some);
-        }
+        let partition = self.position.partition;
         self.read_ahead().await;
-        self.skip_empty_partitions();
-        let Some((_, first)) = self.ahead.pop_front() else {
+        self.move_to_next_page();
+        let Some((at, read)) = self.ahead.pop_front() else {
             // A whole window was empty. The caller gets its turn before the next probe.
             return Ok(Some(Page { partition, entries: vec![], gap: None }));
         };
-        let read = first.await.map_err(|_| error::defect("a scan page was never completed"))?;
-        self.plan.note_read(read.as_ref().is_ok_and(|(page, _)| page.entries.is_empty()));
-        self.advance(read).map(Some)
+        let read = read.await.map_err(|_| error::defect("a scan page was never completed"))?;
+        if at.after.is_empty() {
+            self.plan.note_read(read.as_ref().is_ok_and(|(page, _)| page.entries.is_empty()));
+        }
+        self.advance(at, read).map(Some)
     }
 
     async fn read_ahead(&mut self) {
@@ -139,22 +147,20 @@ impl<B: Backend> Pager<B> {
         {
             let is_resumed = partition == self.position.partition;
             let after = if is_resumed { self.position.after.clone() } else { Bytes::new() };
-            let read = AbortOnDropHandle::new(tokio::spawn(self.read(partition, after)));
-            self.ahead.push_back((partition, read));
+            self.ahead.push_back(self.request(Position { partition, after }));
         }
     }
 
-    /// Moves to the next partition that may have keys.
-    fn skip_empty_partitions(&mut self) {
-        let next = self.ahead.front().map_or(self.plan.position(), |(next, _)| *next);
-        if next > self.position.partition {
-            self.position = Position::start_of(next);
-        }
+    fn move_to_next_page(&mut self) {
+        self.position = match self.ahead.front() {
+            Some((next, _)) => next.clone(),
+            None => Position::start_of(self.plan.position()),
+        };
     }
 
-    /// Moves past a page of the current partition.
-    fn advance(&mut self, read: Read) -> Result<Page, Status> {
-        let (Selection { prefix, partial, .. }, at) = (&self.selection, self.position.clone());
+    /// Moves past the page at `at`, and requests the next one of its partition.
+    fn advance(&mut self, at: Position, read: Read) -> Result<Page, Status> {
+        let Selection { prefix, partial, order, .. } = &self.selection;
         let (MergedPage { mut entries, next }, gap) = match read {
             Ok((page, is_complete)) => (page, (!is_complete).then_some(Gap::Incomplete)),
             Err(failure) if *partial && failure.reason == Reason::QuorumNotReached => {
@@ -164,12 +170,14 @@ impl<B: Backend> Pager<B> {
             Err(failure) => return Err(refused(&self.backend, &failure)),
         };
         entries.retain(|(key, _)| key.bytes().starts_with(prefix));
-        let next = next_page(next, &at.after, prefix)?;
-        self.is_inside_partition = next.is_some();
-        match next {
-            Some(next) => self.position.after = next,
-            None => self.skip_empty_partitions(),
+        if let Some(after) = next_page(next, &at.after, prefix)? {
+            let next = self.request(Position { partition: at.partition, after });
+            match order {
+                Order::Sorted => self.ahead.push_front(next),
+                Order::Interleaved => self.ahead.push_back(next),
+            }
         }
+        self.move_to_next_page();
         Ok(Page { partition: at.partition, entries, gap })
     }
 
@@ -183,17 +191,13 @@ impl<B: Backend> Pager<B> {
         empty.into_iter().map(Partition::ordinary).collect()
     }
 
-    fn read(
-        &self,
-        partition: Partition,
-        after: Bytes,
-    ) -> impl Future<Output = Read> + Send + use<B> {
+    fn request(&self, at: Position) -> (Position, AbortOnDropHandle<Read>) {
         let Selection { prefix, values, consistency, partial, timeout, .. } =
             self.selection.clone();
         let query = ScanQuery {
-            partition: self.stored(partition),
+            partition: self.stored(at.partition),
             // For replicas that do not apply the filter.
-            after: after.max(just_before(&prefix)),
+            after: just_before(&prefix).max(at.after.clone()),
             bytes_max: PAGE_BYTES,
             consistency,
             partial,
@@ -203,7 +207,8 @@ impl<B: Backend> Pager<B> {
             },
         };
         let backend = self.backend.clone();
-        async move { backend.scan_filtered(query, timeout).await }
+        let read = tokio::spawn(async move { backend.scan_filtered(query, timeout).await });
+        (at, AbortOnDropHandle::new(read))
     }
 
     fn stored(&self, partition: Partition) -> Partition {

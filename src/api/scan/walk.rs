@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use super::pager::{Gap, Page, Pager, Position, Selection};
+use super::pager::{Gap, Order, Page, Pager, Position, Selection};
 use super::token::{self, PageToken};
 use crate::api::admission::gate::{Gate, Place};
 use crate::api::backend::Backend;
@@ -133,6 +133,7 @@ impl Walk {
             values: show.values,
             consistency,
             partial: is_partial,
+            order: Order::Sorted,
             timeout: settings.request_timeout,
             partitions,
         };

@@ -16,7 +16,7 @@ use super::pipeline::{REPLY_BYTES_MAX, too_large};
 use crate::api::admission::access::Grant;
 use crate::api::backend::Backend;
 use crate::api::register_error::register_failed;
-use crate::api::scan::pager::{Page, Pager, Position, Selection};
+use crate::api::scan::pager::{Order, Page, Pager, Position, Selection};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Kind, Refusal, RegisterError, RegisterKey, State};
@@ -163,6 +163,7 @@ impl<'a, B: Backend> Walk<'a, B> {
             values: false,
             consistency: Consistency::Quorum,
             partial: false,
+            order: Order::Interleaved,
             timeout: node.timeout,
             partitions,
         };

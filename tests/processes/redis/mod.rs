@@ -40,6 +40,22 @@ async fn connect(cluster: &Cluster, node: usize) -> Redis {
     redis
 }
 
+/// The keys of a whole SCAN, whose calls go to the nodes in turn.
+async fn scan_all(nodes: &mut [Redis], options: &str) -> Vec<String> {
+    let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
+    for turn in 0.. {
+        let reply = nodes[turn % nodes.len()].call(&format!("SCAN {cursor} {options}")).await;
+        let mut words =
+            reply.split([' ', '[', ']']).filter(|word| !word.is_empty()).map(str::to_owned);
+        cursor = words.next().unwrap();
+        found.extend(words);
+        if cursor == "0" {
+            break;
+        }
+    }
+    found
+}
+
 #[tokio::test]
 async fn a_pipeline_that_is_wider_than_the_in_flight_limit_is_not_refused() {
     let cluster = start(1, "[limits]\nin_flight = 128\n").await;
@@ -150,6 +166,22 @@ async fn any_node_serves_any_key_and_refuses_what_cannot_be_atomic() {
 }
 
 #[tokio::test]
+async fn every_key_is_listed_once_if_all_partitions_have_several_pages() {
+    let cluster = start(1, "[replication]\npartitions = 12\n").await;
+    let (mut redis, value) = (connect(&cluster, 0).await, "v".repeat(400));
+    let names: Vec<u32> = (0..12_000).collect();
+    for chunk in names.chunks(500) {
+        let sets: Vec<_> = chunk.iter().map(|name| format!("SET {name} {value} => OK")).collect();
+        redis.play(&sets.join("\n")).await;
+    }
+    let found = scan_all(std::slice::from_mut(&mut redis), "").await;
+    let mut found: Vec<u32> = found.iter().map(|name| name.parse().unwrap()).collect();
+    found.sort_unstable();
+    assert!(found == names, "{} keys", found.len());
+    redis.play("DBSIZE => 12000").await;
+}
+
+#[tokio::test]
 async fn scans_and_flushes_keep_their_place_and_a_cursor_works_on_any_node() {
     let cluster = start(3, "[redis]\nallow_non_atomic = true\n").await;
     let mut nodes = [connect(&cluster, 0).await, connect(&cluster, 2).await];
@@ -161,17 +193,7 @@ async fn scans_and_flushes_keep_their_place_and_a_cursor_works_on_any_node() {
     let mut mset = format!("*{}\r\n$4\r\nMSET", 2 * names.len() + 1);
     names.iter().for_each(|name| write!(mset, "\r\n${}\r\n{name}\r\n$1\r\nv", name.len()).unwrap());
     assert_eq!(nodes[0].call(&mset).await, "OK");
-    let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
-    for turn in 0.. {
-        let reply = nodes[turn % 2].call(&format!("SCAN {cursor} MATCH k* COUNT 20")).await;
-        let mut words =
-            reply.split([' ', '[', ']']).filter(|word| !word.is_empty()).map(str::to_owned);
-        cursor = words.next().unwrap();
-        found.extend(words);
-        if cursor == "0" {
-            break;
-        }
-    }
+    let mut found = scan_all(&mut nodes, "MATCH k* COUNT 20").await;
     found.sort();
     assert!(found.iter().eq(&names), "{} of {} keys", found.len(), names.len());
     nodes[1].call(&format!("HSET big f {}", "v".repeat(2000))).await;
