@@ -119,10 +119,12 @@ impl<B: Backend> Dispatch<B> {
         }
         let (_stream, limit) = (usage.wait(), request::client_timeout(&head.headers));
         let answer = pin!(async {
-            if let Some(hold) = hold {
-                hold.cancelled().await;
-            }
-            let routed = pin!(self.route(head, body));
+            let routed = pin!(async {
+                if let Some(hold) = hold {
+                    hold.cancelled().await;
+                }
+                self.route(head, body).await
+            });
             let response = match limit {
                 Some(limit) => within(limit, routed).await,
                 None => routed.await,

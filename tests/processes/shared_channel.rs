@@ -18,7 +18,7 @@ const ROUNDS: usize = 25;
 const CALLS_PER_ROUND: usize = 1000;
 
 /// Connects without the client's own reset limit. That limit counts responses to calls which the
-/// client has cancelled, and tonic cannot raise it. This test is about the server's limits.
+/// client has cancelled, and the Rust client turns it off too. This test is about the server's limits.
 async fn connect(address: String) -> SendRequest<Bytes> {
     let socket = TcpStream::connect(address).await.unwrap();
     let mut builder = h2::client::Builder::new();
