@@ -74,7 +74,9 @@ fn commit_of_checkout() -> Option<(String, bool)> {
     }
     let hash = git(&["rev-parse", "HEAD"])?;
     let changes = git(&[&["status", "--porcelain", "--"], &SOURCES[..]].concat())?;
-    let files = git(&[&["ls-files", "--"], &SOURCES[..]].concat())?;
+    let files =
+        git(&[&["ls-files", "--cached", "--others", "--exclude-standard", "--"], &SOURCES[..]]
+            .concat())?;
     let mut watched: Vec<String> = files.lines().map(str::to_owned).collect();
     // The label stays true until a source changes, wherever HEAD moves. A dirty release build also
     // watches the reflog, so that it gets a clean label once its changes are committed.
