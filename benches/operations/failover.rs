@@ -46,6 +46,8 @@ pub async fn pause_kill_and_stop(rate: u32, goals: &mut Goals) {
     cluster.signal(VICTIM, Signal::TERM);
     let took = detected(&cluster, stopped, |victim| !victim.reachable).await;
     goals.at_most("time from SIGTERM until unreachable, s", took, 2.0);
+    cluster.take(VICTIM).end_within(PATIENCE).await.expect("the node does not exit");
+    goals.at_most("time from SIGTERM until exit, s", stopped.elapsed().as_secs_f64(), 4.0);
 
     let requests: Vec<Request> = load.stop().await.0;
     let quantile = |from: Instant, part| {

@@ -191,7 +191,7 @@ impl Running {
 #[test]
 fn a_node_serves_stops_and_finds_what_it_stored_when_it_starts_again() {
     let folder = tempfile::tempdir().unwrap();
-    for (round, durability) in ["fsync", "buffered", "fsync"].into_iter().enumerate() {
+    for durability in ["fsync", "buffered", "fsync"] {
         let more = format!("durability = \"{durability}\"");
         let settings = settings(&folder.path().join("data"), &more);
         let node = start(&settings);
@@ -200,9 +200,7 @@ fn a_node_serves_stops_and_finds_what_it_stored_when_it_starts_again() {
         assert!(node.until("/set", "200 OK").contains(&format!("{:?}", seen(0))));
         assert!(node.until("/stuck", "200 OK").contains("None"));
         // One entry more each time: what the control core stored is handed to the next one.
-        let started = Instant::now();
         node.stop().unwrap();
-        assert!(started.elapsed() < Duration::from_secs(4), "round {round}: stopped slowly");
     }
     let settings = settings(&folder.path().join("data"), "");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

@@ -44,6 +44,14 @@ impl Key {
         self.call(&["EVAL", script, "1", "k", "argument"])
     }
 
+    /// What a script costs on an empty key. Unlike elapsed time, it does not depend on other processes.
+    fn cpu_time(&self, source: &str) -> Duration {
+        let (time, limits) = (Time { earliest: Wall(NOW), latest: Wall(NOW) }, self.limits);
+        let mut entry = Entry::new(None, time, limits.value_bytes);
+        let args = ["EVAL", source, "1", "k"].map(|it| Bytes::from(it.to_owned())).into();
+        script::run(&mut entry, args, true, limits.script_time, limits.message_bytes()).1
+    }
+
     /// Each line has a command, an arrow, and the start of its reply.
     #[track_caller]
     fn play(&mut self, lines: &str) {
@@ -326,7 +334,7 @@ fn a_script_that_exceeds_a_limit_is_stopped_and_changes_nothing() {
             if why.contains("script") { usual } else { Duration::from_secs(60) };
         let reply = key.eval(&format!("redis.call('rpush', KEYS[1], 1) {script}"));
         assert!(reply.contains(why) && reply.ends_with("nothing was changed"), "{script}: {reply}");
-        assert!(!reply.contains("after 1s"), "it was abandoned, not stopped: {script}");
+        assert!(key.cpu_time(script) < Duration::from_secs(2), "{script}");
         assert_eq!(key.state.value, None);
     }
     key.limits.script_time = usual;

@@ -19,8 +19,7 @@ async fn victim_seen_by(cluster: &Cluster, node: usize) -> MemberStatus {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_node_is_unreachable_before_it_is_declared_down_and_fails_no_request() {
     let mut cluster = Cluster::start(3).await;
-    let load = Load::warm(&cluster, "notice", 300).await;
-    let killed = Instant::now();
+    // Without load, no request can time out, so only the broken connection tells.
     cluster.kill(VICTIM);
     for node in OTHERS {
         let is_unreachable = async || {
@@ -30,6 +29,11 @@ async fn a_killed_node_is_unreachable_before_it_is_declared_down_and_fails_no_re
         };
         wait_until(PATIENCE, "it is still reachable", is_unreachable).await;
     }
+
+    cluster.start_nodes([VICTIM]).await;
+    let load = Load::warm(&cluster, "notice", 300).await;
+    let killed = Instant::now();
+    cluster.kill(VICTIM);
     for node in OTHERS {
         let is_down = async || victim_seen_by(&cluster, node).await.state == "down";
         wait_until(PATIENCE, "it is not declared down", is_down).await;

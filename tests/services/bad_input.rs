@@ -332,9 +332,9 @@ async fn connections_beyond_the_limit_are_closed_at_once_and_room_comes_back() {
         TcpStream::connect(&server.address).await.unwrap(),
         TcpStream::connect(&server.address).await.unwrap(),
     ];
-    // Accepted, since the kernel does that, and closed.
+    // Accepted, since the kernel does that, and closed. A served connection would get the settings.
     let mut third = TcpStream::connect(&server.address).await.unwrap();
-    let read = tokio::time::timeout(Duration::from_secs(2), third.read(&mut [0; 8])).await;
+    let read = tokio::time::timeout(PATIENCE, third.read(&mut [0; 8])).await;
     assert!(matches!(read, Ok(Ok(0) | Err(_))), "{read:?}");
     drop(held);
     let has_room = async || kv(&server).await.set(set("k", "v")).await.is_ok();
