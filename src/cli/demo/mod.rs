@@ -68,6 +68,9 @@ pub struct DemoArgs {
 /// # Errors
 /// If the cluster cannot be started, or something takes longer than it may.
 pub async fn demo(args: DemoArgs) -> anyhow::Result<Exit> {
+    if cfg!(debug_assertions) {
+        term::note("This is a development build, so it is slower than an installed one.");
+    }
     let seed = args.seed.unwrap_or_else(|| u64::from(rand::random::<u16>()));
     let mut dir = temporary_dir("demo")?;
     let plan = Plan::new(args.nodes, dir.path().to_owned(), args.port, args.durability)?;
