@@ -2,7 +2,7 @@
 //! `20261226T020000Z`.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use super::catalog::{State, Stored, members};
@@ -80,6 +80,8 @@ pub fn check_one_cluster(finished: &[Stored]) -> anyhow::Result<Option<String>> 
 
 #[cfg(test)]
 pub(super) mod tests {
+    use std::path::PathBuf;
+
     use super::*;
     use crate::backup::format_tests::{entries, source};
     use crate::backup::manifest::Incomplete;

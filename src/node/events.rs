@@ -27,7 +27,7 @@ pub(super) fn log(event: &WorkerEvent, name_of: impl Fn(NodeId) -> String) {
              fail until the unavailable replicas return"
         ),
         WorkerEvent::ReplayStarted(target) => {
-            tracing::info!(peer = name_of(*target), "replaying hints")
+            tracing::info!(peer = name_of(*target), "replaying hints");
         }
         WorkerEvent::ReplayDone(target, delivered) => {
             tracing::info!(peer = name_of(*target), delivered, "hinted handoff is complete");

@@ -285,7 +285,7 @@ impl World {
             WorkerEffect::RegisterReply(ticket, result) => self.register_reply(at, ticket, result),
             WorkerEffect::IncompletePage(ticket, page) => self.page_leaves(at, ticket, Ok(page)),
             WorkerEffect::Read { token, space, key } => {
-                self.begin_read(at, worker, token, space, key)
+                self.begin_read(at, worker, token, space, key);
             }
             WorkerEffect::Scan { token, space, prefix, after, bytes_max } => {
                 let page = self.nodes[at].disk.serve_page(space, &prefix, &after, bytes_max);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::history::registers::{
-    Answer, Call, Condition, Error, Outcome, Purpose, Reply, Request, Response, Setup, Version,
+    Answer, Call, Condition, Error, Op, Outcome, Purpose, Reply, Request, Response, Setup, Version,
 };
 use crate::history::testing::{fault, history, of_kind};
 use crate::history::{Event, Phase, Settled};

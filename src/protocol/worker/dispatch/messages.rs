@@ -1,7 +1,7 @@
 //! Routes messages from peers, and the failures of calls to them.
 
 use super::Worker;
-use crate::protocol::message::{CallId, PeerMessage, ProbeAnswer, SyncAnswer};
+use crate::protocol::message::{CallId, PeerMessage, ProbeAnswer, SyncAnswer, WriteAnswer};
 use crate::protocol::scan::ScanFilter;
 use crate::protocol::step::Reach;
 use crate::protocol::worker::continuation::{Purpose, Sender};
@@ -88,16 +88,11 @@ impl Worker {
                     coordinator.on_read_reply(op, ask, sender, round, answer, cx);
                 }
             }
-            PeerMessage::WriteReply(call, answer) => match answered(call) {
-                Some(Purpose::Replicate { op, ask }) => {
-                    coordinator.on_replicate_reply(op, ask, sender.placement, answer, cx);
+            PeerMessage::WriteReply(call, answer) => {
+                if let Some(purpose) = answered(call) {
+                    self.on_write_reply(sender, purpose, answer);
                 }
-                Some(Purpose::ReadRepair { key }) => coordinator.on_read_repair_done(from, &key),
-                Some(Purpose::Replay { delivery }) => {
-                    self.hints.on_replay_reply(delivery, answer, cx);
-                }
-                _ => {}
-            },
+            }
             PeerMessage::PassReply(call, answer) => {
                 if let Some(Purpose::Forward { op }) = answered(call) {
                     forwarder.on_reply(op, answer, coordinator, cx);
@@ -118,6 +113,18 @@ impl Worker {
                     self.on_sync_reply(from, purpose, answer);
                 }
             }
+        }
+    }
+
+    fn on_write_reply(&mut self, sender: Sender, purpose: Purpose, answer: WriteAnswer) {
+        let Self { cx, coordinator, hints, .. } = self;
+        match purpose {
+            Purpose::Replicate { op, ask } => {
+                coordinator.on_replicate_reply(op, ask, sender.placement, answer, cx);
+            }
+            Purpose::ReadRepair { key } => coordinator.on_read_repair_done(sender.from, &key),
+            Purpose::Replay { delivery } => hints.on_replay_reply(delivery, answer, cx),
+            _ => {}
         }
     }
 
