@@ -167,7 +167,7 @@ async fn any_node_serves_any_key_and_refuses_what_cannot_be_atomic() {
 
 #[tokio::test]
 async fn every_key_is_listed_once_if_all_partitions_have_several_pages() {
-    let cluster = start(1, "[replication]\npartitions = 12\n").await;
+    let cluster = start(1, "partitions = 12\n").await;
     let (mut redis, value) = (connect(&cluster, 0).await, "v".repeat(400));
     let names: Vec<u32> = (0..12_000).collect();
     for chunk in names.chunks(500) {
