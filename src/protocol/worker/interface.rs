@@ -15,8 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::continuation::Sender;
-use crate::protocol::message::PeerMessage;
+use crate::protocol::message::{PeerMessage, PlacementTag};
 use crate::protocol::op::{Failure, Op, Outcome, Receipt};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progress;
@@ -26,6 +25,16 @@ use crate::protocol::step::{
     Change, CommitId, Conditions, MergedPage, Page, Reach, ReadFailed, Space, Ticket, Token,
 };
 use crate::types::{Key, Mono, NodeId, NodeName, Partition, RequestId, Stamp, TraceContext};
+
+/// The envelope of a peer's message.
+#[derive(Clone, Copy, Debug)]
+pub struct Sender {
+    pub from: NodeId,
+    pub placement: PlacementTag,
+    /// Whether other members have confirmed, since it started, that its disk was not rolled back.
+    pub confirmed: bool,
+    pub trace: Option<TraceContext>,
+}
 
 /// What a worker is told.
 #[derive(Clone, Debug)]

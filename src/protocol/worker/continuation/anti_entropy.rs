@@ -1,7 +1,8 @@
 //! The state that anti-entropy leaves with a timer, a read, a commit or a call.
 
-use super::ids::{RecordId, Sender};
+use super::ids::RecordId;
 use crate::protocol::message::{CallId, SyncRange};
+use crate::protocol::worker::interface::Sender;
 use crate::types::{Partition, RecordHash, RoundNumber};
 
 /// What an anti-entropy session achieves.

@@ -3,11 +3,10 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::protocol::codec::DecodeError;
-use crate::protocol::message::PlacementTag;
 pub(crate) use crate::protocol::record::stored_hash;
 use crate::protocol::record::{Record, Sealed, is_newer_format};
 use crate::protocol::step::Space;
-use crate::types::{Key, NodeId, NodeName, Partition, TraceContext};
+use crate::types::{Key, NodeName, Partition};
 
 /// Identifies a client request that this node coordinates or forwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -24,16 +23,6 @@ pub struct DeliveryId(pub u64);
 /// How many changes the record cache had seen when a read was issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CacheVersion(pub u64);
-
-/// The envelope of a peer's message.
-#[derive(Clone, Copy, Debug)]
-pub struct Sender {
-    pub from: NodeId,
-    pub placement: PlacementTag,
-    /// Whether other members have confirmed, since it started, that its disk was not rolled back.
-    pub confirmed: bool,
-    pub trace: Option<TraceContext>,
-}
 
 /// The place of one record in the store: this node's copy of a key, or its hint for a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

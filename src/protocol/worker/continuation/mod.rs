@@ -16,6 +16,7 @@ pub use self::gc::*;
 pub use self::ids::*;
 pub use self::registers::*;
 pub use self::replica::*;
+pub use super::interface::Sender;
 use crate::protocol::message::{CallId, PeerMessage, RegisterMessage, RoundMessage, WriteAnswer};
 use crate::protocol::record::{Record, Sealed};
 use crate::protocol::rounds::Ghosts;

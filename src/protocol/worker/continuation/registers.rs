@@ -1,8 +1,9 @@
 //! Continuations of the register protocol.
 
-use super::ids::{OpId, Sender};
+use super::ids::OpId;
 use crate::protocol::message::{CallId, Grant, Question};
 use crate::protocol::register::{Ballot, RegisterKey};
+use crate::protocol::worker::interface::Sender;
 use crate::types::Partition;
 
 #[derive(Debug)]

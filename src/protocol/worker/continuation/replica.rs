@@ -1,7 +1,8 @@
 //! Requests from peers that wait for the local store.
 
-use super::ids::{CacheVersion, RecordId, Sender};
+use super::ids::{CacheVersion, RecordId};
 use crate::protocol::message::{CallId, Known};
+use crate::protocol::worker::interface::Sender;
 use crate::types::{Partition, RoundNumber};
 
 /// A peer's read that waits for the store.
