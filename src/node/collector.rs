@@ -174,12 +174,14 @@ async fn collect(node: &impl LocalNode, request: CollectRequest) -> ClusterView 
 }
 
 async fn ask(node: impl LocalNode, member: MemberStatus, request: CollectRequest) -> Reply {
-    let Collector { calls, mode, queries, .. } = node.collector();
+    let Collector { calls, peers, mode, queries, .. } = node.collector();
     match member.node_id.parse() {
         Ok(id) if node.id() == id => {
             Reply { direct: false, report: cluster::report(&node, request).await }
         }
-        Ok(id) if member.reachable && node.collector().answers_calls(id) => {
+        Ok(id)
+            if member.reachable && (peers.is_encrypted(id) || calls.proves_supported(id).await) =>
+        {
             Reply { direct: false, report: calls.call(node.outlet(), id, request).await }
         }
         // This call is plaintext. A permissive node makes it only to a plaintext peer.

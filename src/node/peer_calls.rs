@@ -12,10 +12,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
 
 use crate::gossip::Outlet;
 use crate::health::ANSWER_WITHIN;
@@ -29,6 +31,9 @@ use crate::types::NodeId;
 const TAG: u8 = 0xff;
 /// Calls that wait to be answered. More are dropped, and time out at the caller.
 const QUEUED_MAX: usize = 256;
+/// A peer that has not answered its probe in this time is taken for an older build. A direct query
+/// then still fits into the same collection.
+const PROBE_WITHIN: Duration = Duration::from_secs(1);
 
 /// What a peer was asked for.
 pub(super) enum Answer {
@@ -72,6 +77,7 @@ pub(super) struct PeerCalls {
     probe: Bytes,
     is_permissive: bool,
     state: Mutex<State>,
+    probe_answered: Notify,
     incoming: mpsc::Sender<Call>,
     queue: tokio::sync::Mutex<mpsc::Receiver<Call>>,
 }
@@ -82,7 +88,10 @@ struct State {
     supported: BTreeSet<NodeId>,
     /// Those of them that run in permissive mode.
     permissive: BTreeSet<NodeId>,
-    /// From each peer's last answer. They are JSON.
+    /// The other peers, and when the answer to each one's probe is due.
+    probed: BTreeMap<NodeId, Instant>,
+    /// From each peer's last answer, as JSON. They outlast its stream, because the report that they came
+    /// with may not have been judged yet.
     vitals: BTreeMap<NodeId, Bytes>,
     waiting: BTreeMap<(NodeId, u64), oneshot::Sender<Frame>>,
 }
@@ -94,6 +103,7 @@ impl PeerCalls {
             probe: peer_call_probe(),
             is_permissive,
             state: Mutex::default(),
+            probe_answered: Notify::new(),
             incoming,
             queue: queue.into(),
         }
@@ -101,13 +111,38 @@ impl PeerCalls {
 
     /// Probes a peer whose stream was just accepted. It may have restarted with another build.
     pub(super) fn connected(&self, outlet: &impl Outlet, peer: NodeId) {
-        {
-            let mut state = lock(&self.state);
-            state.supported.remove(&peer);
-            state.permissive.remove(&peer);
-            state.vitals.remove(&peer);
-        }
+        self.begin_probe(peer);
         outlet.send(peer, self.probe.clone());
+    }
+
+    fn begin_probe(&self, peer: NodeId) {
+        let mut state = lock(&self.state);
+        state.supported.remove(&peer);
+        state.permissive.remove(&peer);
+        state.probed.insert(peer, Instant::now() + PROBE_WITHIN);
+    }
+
+    fn end_probe(&self, state: &mut State, peer: NodeId) {
+        state.supported.insert(peer);
+        if state.probed.remove(&peer).is_some() {
+            self.probe_answered.notify_waiters();
+        }
+    }
+
+    /// Like [`Self::is_supported`], but waits for a probe in flight. A peer that is mistaken for an older
+    /// build is queried without its vitals, which hides a full disk.
+    pub(super) async fn proves_supported(&self, peer: NodeId) -> bool {
+        loop {
+            let answered = self.probe_answered.notified();
+            let due = {
+                let state = lock(&self.state);
+                match state.probed.get(&peer) {
+                    Some(&due) if Instant::now() < due => due,
+                    _ => return state.supported.contains(&peer),
+                }
+            };
+            let _ = timeout_at(due, answered).await;
+        }
     }
 
     /// Whether a peer is known to answer calls.
@@ -142,7 +177,7 @@ impl PeerCalls {
         let Some(mut frame) = frame else { return false };
         let id = frame.id;
         let mut state = lock(&self.state);
-        state.supported.insert(from);
+        self.end_probe(&mut state, from);
         if frame.permissive {
             state.permissive.insert(from);
         }
@@ -226,5 +261,30 @@ impl PeerCalls {
     fn send(&self, outlet: &impl Outlet, to: NodeId, frame: Frame) {
         let frame = Frame { permissive: self.is_permissive, ..frame };
         outlet.send(to, [vec![TAG], frame.encode_to_vec()].concat().into());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_new_stream_neither_drops_a_peers_vitals_nor_makes_it_an_older_build() {
+        let (calls, peer) = (PeerCalls::new(false), NodeId(2));
+        let vitals = serde_json::to_vec(&Vitals::default()).unwrap();
+        lock(&calls.state).vitals.insert(peer, vitals.into());
+        calls.begin_probe(peer);
+        let mut verdict = pin!(calls.proves_supported(peer));
+        assert_eq!(verdict.as_mut().now_or_never(), None);
+        assert_eq!(calls.vitals().len(), 1);
+        calls.end_probe(&mut lock(&calls.state), peer);
+        assert_eq!(verdict.now_or_never(), Some(true));
+
+        calls.begin_probe(peer);
+        assert!(!calls.proves_supported(peer).await, "an older build never answers");
     }
 }
