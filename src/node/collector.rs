@@ -88,8 +88,8 @@ impl Collector {
     }
 
     /// Every build that speaks TLS answers calls.
-    fn answers_calls(&self, peer: NodeId) -> bool {
-        self.calls.is_supported(peer) || self.peers.is_encrypted(peer)
+    async fn answers_calls(&self, peer: NodeId) -> bool {
+        self.peers.is_encrypted(peer) || self.calls.is_supported(peer).await
     }
 
     fn forget_departed(&self, view: &ClusterView) {
@@ -123,9 +123,11 @@ pub(super) async fn view(
 /// A view for which no connection is opened: only the peers that answer calls are queried.
 pub(super) async fn connected_view(node: &impl LocalNode) -> ClusterView {
     let mut view = ClusterView::pending(cluster::status(node));
-    let answers = |id| node.id() == id || node.collector().answers_calls(id);
     for peer in &mut view.nodes {
-        peer.direct = !peer.member().node_id.parse().is_ok_and(answers);
+        peer.direct = match peer.member().node_id.parse() {
+            Ok(id) => node.id() != id && !node.collector().answers_calls(id).await,
+            Err(_) => true,
+        };
     }
     let wanted = |peer: &NodeView| peer.member().reachable && !peer.direct;
     let query = |member| ask(node.clone(), member, CollectRequest::default());
@@ -174,14 +176,12 @@ async fn collect(node: &impl LocalNode, request: CollectRequest) -> ClusterView 
 }
 
 async fn ask(node: impl LocalNode, member: MemberStatus, request: CollectRequest) -> Reply {
-    let Collector { calls, peers, mode, queries, .. } = node.collector();
+    let Collector { calls, mode, queries, .. } = node.collector();
     match member.node_id.parse() {
         Ok(id) if node.id() == id => {
             Reply { direct: false, report: cluster::report(&node, request).await }
         }
-        Ok(id)
-            if member.reachable && (peers.is_encrypted(id) || calls.proves_supported(id).await) =>
-        {
+        Ok(id) if member.reachable && node.collector().answers_calls(id).await => {
             Reply { direct: false, report: calls.call(node.outlet(), id, request).await }
         }
         // This call is plaintext. A permissive node makes it only to a plaintext peer.

@@ -10,7 +10,7 @@
 //! Frames travel as control messages, but never reach the control core: they change no state. A
 //! stream belongs to one node ID, so a reused address cannot answer for a peer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -82,14 +82,19 @@ pub(super) struct PeerCalls {
     queue: tokio::sync::Mutex<mpsc::Receiver<Call>>,
 }
 
+/// Whether a peer answers calls on its newest stream.
+#[derive(Clone, Copy, PartialEq)]
+enum Support {
+    /// It has sent no frame yet. The answer to its probe is due at this time.
+    Probed(Instant),
+    Proven {
+        is_permissive: bool,
+    },
+}
+
 #[derive(Default)]
 struct State {
-    /// Peers that have sent a frame since their newest stream was accepted.
-    supported: BTreeSet<NodeId>,
-    /// Those of them that run in permissive mode.
-    permissive: BTreeSet<NodeId>,
-    /// The other peers, and when the answer to each one's probe is due.
-    probed: BTreeMap<NodeId, Instant>,
+    support: BTreeMap<NodeId, Support>,
     /// From each peer's last answer, as JSON. They outlast its stream, because the report that they came
     /// with may not have been judged yet.
     vitals: BTreeMap<NodeId, Bytes>,
@@ -116,43 +121,34 @@ impl PeerCalls {
     }
 
     fn begin_probe(&self, peer: NodeId) {
-        let mut state = lock(&self.state);
-        state.supported.remove(&peer);
-        state.permissive.remove(&peer);
-        state.probed.insert(peer, Instant::now() + PROBE_WITHIN);
+        lock(&self.state).support.insert(peer, Support::Probed(Instant::now() + PROBE_WITHIN));
     }
 
-    fn end_probe(&self, state: &mut State, peer: NodeId) {
-        state.supported.insert(peer);
-        if state.probed.remove(&peer).is_some() {
-            self.probe_answered.notify_waiters();
-        }
+    fn end_probe(&self, peer: NodeId, is_permissive: bool) {
+        lock(&self.state).support.insert(peer, Support::Proven { is_permissive });
+        self.probe_answered.notify_waiters();
     }
 
-    /// Like [`Self::is_supported`], but waits for a probe in flight. A peer that is mistaken for an older
-    /// build is queried without its vitals, which hides a full disk.
-    pub(super) async fn proves_supported(&self, peer: NodeId) -> bool {
+    /// Whether a peer answers calls. Waits for a probe in flight, because a peer that is mistaken for an
+    /// older build is queried without its vitals, which hides a full disk.
+    pub(super) async fn is_supported(&self, peer: NodeId) -> bool {
         loop {
             let answered = self.probe_answered.notified();
-            let due = {
-                let state = lock(&self.state);
-                match state.probed.get(&peer) {
-                    Some(&due) if Instant::now() < due => due,
-                    _ => return state.supported.contains(&peer),
+            let support = lock(&self.state).support.get(&peer).copied();
+            match support {
+                Some(Support::Probed(due)) if Instant::now() < due => {
+                    let _ = timeout_at(due, answered).await;
                 }
-            };
-            let _ = timeout_at(due, answered).await;
+                Some(Support::Probed(_)) | None => return false,
+                Some(Support::Proven { .. }) => return true,
+            }
         }
-    }
-
-    /// Whether a peer is known to answer calls.
-    pub(super) fn is_supported(&self, peer: NodeId) -> bool {
-        lock(&self.state).supported.contains(&peer)
     }
 
     /// The peers that have said that they run in permissive mode.
     pub(super) fn permissive(&self) -> Vec<NodeId> {
-        lock(&self.state).permissive.iter().copied().collect()
+        let (state, permissive) = (lock(&self.state), Support::Proven { is_permissive: true });
+        state.support.iter().filter(|(_, it)| **it == permissive).map(|(id, _)| *id).collect()
     }
 
     /// The vitals that came with each peer's last answer.
@@ -176,11 +172,8 @@ impl PeerCalls {
         let frame = message.strip_prefix(&[TAG]).and_then(|frame| Frame::decode(frame).ok());
         let Some(mut frame) = frame else { return false };
         let id = frame.id;
+        self.end_probe(from, frame.permissive);
         let mut state = lock(&self.state);
-        self.end_probe(&mut state, from);
-        if frame.permissive {
-            state.permissive.insert(from);
-        }
         if let Some(request) = frame.request {
             let _ = self.incoming.try_send(Call { from, id, request, register: frame.register });
         } else if let Some(caller) = state.waiting.remove(&(from, id)) {
@@ -278,13 +271,13 @@ mod tests {
         let vitals = serde_json::to_vec(&Vitals::default()).unwrap();
         lock(&calls.state).vitals.insert(peer, vitals.into());
         calls.begin_probe(peer);
-        let mut verdict = pin!(calls.proves_supported(peer));
+        let mut verdict = pin!(calls.is_supported(peer));
         assert_eq!(verdict.as_mut().now_or_never(), None);
         assert_eq!(calls.vitals().len(), 1);
-        calls.end_probe(&mut lock(&calls.state), peer);
+        calls.end_probe(peer, false);
         assert_eq!(verdict.now_or_never(), Some(true));
 
         calls.begin_probe(peer);
-        assert!(!calls.proves_supported(peer).await, "an older build never answers");
+        assert!(!calls.is_supported(peer).await, "an older build never answers");
     }
 }
