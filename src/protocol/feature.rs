@@ -16,8 +16,10 @@ impl FeatureLevel {
     pub(crate) const LARGE_DATA: Self = Self(2);
     /// Register partitions, and the messages about them.
     pub(crate) const REGISTERS: Self = Self(3);
+    /// Messages and formats for slow nodes and long outages. docs/upgrades.md lists them.
+    pub(crate) const RESILIENCE: Self = Self(4);
     /// The highest level that this build supports.
-    pub(crate) const NEWEST: Self = Self::REGISTERS;
+    pub(crate) const NEWEST: Self = Self::RESILIENCE;
 }
 
 impl fmt::Display for FeatureLevel {
