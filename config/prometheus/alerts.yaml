@@ -333,6 +333,13 @@ groups:
         annotations:
           summary: The clock of {{ $labels.instance }} differs from a majority of members by more than clock.max_skew.
           description: Check time synchronization on its host. Values may outlive their TTL until the clocks agree.
+      - alert: CoterieMemberSlow
+        expr: max by (job, namespace, cluster, member) (coterie_member_slow) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.member }} responds much more slowly than the other members.'
+          description: Requests avoid it, but would depend on it if another node failed. Check its disk, network and CPU.
       - alert: CoterieMachineOverloaded
         expr: |
           increase(coterie_gossip_stalls_total[10m]) > 0

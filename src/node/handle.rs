@@ -489,6 +489,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         let help = "Writes without a context that were acknowledged although they did not read, or \
                     were not stored by, a majority of their replicas.";
         page.counter("coterie_writes_unchecked_total", help, node.host.unchecked_writes());
+        node.host.slow_nodes().write_metrics(node.host.view().as_deref(), &mut page);
         metrics::registers(node.host.register_stats(), &mut page);
         metrics::repair(&status.repair, &mut page);
         metrics::hint_age(meters.oldest_hint.age(node.clock.now().wall), &mut page);

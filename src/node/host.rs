@@ -34,6 +34,7 @@ use self::turn::{NEVER, Shared, Slot, State, Turn, Waiter};
 pub use super::compat::DataCore;
 use super::hosted::HostedWorker;
 use super::readers::Readers;
+use super::slow_nodes::SlowNodes;
 use crate::api::backend::Reply;
 use crate::config::budget::Threads;
 use crate::peers::quiet::Quiet;
@@ -91,6 +92,7 @@ impl<C: HostedWorker> Host<C> {
             queued: Notify::new(),
             readers: Readers::new(readers),
             quiet: Quiet::default(),
+            slow: SlowNodes::default(),
             unchecked: AtomicU64::new(0),
         }))
     }
@@ -369,6 +371,10 @@ impl<C: HostedWorker> Host<C> {
     pub(super) fn register_stats(&self) -> RegisterStats {
         let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
         states.fold(RegisterStats::default(), |sum, state| sum + state.core.register_stats())
+    }
+
+    pub(super) fn slow_nodes(&self) -> &SlowNodes {
+        &self.0.slow
     }
 
     /// The cluster as it was last told.

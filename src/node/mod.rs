@@ -52,6 +52,7 @@ mod reports;
 mod run;
 #[cfg(test)]
 mod scan_tests;
+mod slow_nodes;
 mod spans;
 mod start;
 #[cfg(test)]

@@ -402,6 +402,7 @@ fn part(message: &PeerMessage) -> Part {
         | PeerMessage::Sync(..)
         | PeerMessage::SyncReply(..)
         | PeerMessage::Round(_)
+        | PeerMessage::Heartbeat(_)
         | PeerMessage::Register(_) => Part::Other,
     }
 }

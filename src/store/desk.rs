@@ -146,7 +146,8 @@ impl Desk {
             Ok(()) => {
                 self.last = point;
                 self.is_full = self.is_full && Demand::of(&self.changes) != Demand::Growth;
-                if self.members.iter().any(|member| member.source != NOTES) {
+                // An empty submission only measures the disk.
+                if self.members.iter().any(|member| member.source != NOTES && member.length > 0) {
                     self.last_but_notes = number;
                 }
                 match self.durability {

@@ -235,6 +235,21 @@ tests:
         expr: group by (alertname, namespace) (ALERTS{alertstate="firing", alertname=~"CoterieHintsFull"})
         exp_samples: []
 
+  - name: CoterieMemberSlow fires once for each member that stays slow
+    interval: 1m
+    input_series:
+      - series: 'coterie_member_slow{namespace="bad", instance="n0", member="node-2"}'
+        values: 1x4
+      - series: 'coterie_member_slow{namespace="bad", instance="n1", member="node-2"}'
+        values: 1x4
+      - series: 'coterie_member_slow{namespace="good", instance="n0", member="node-2"}'
+        values: 0 0 1 1 0
+    promql_expr_test:
+      - eval_time: 3m
+        expr: count by (alertname, namespace, member) (ALERTS{alertstate="firing", alertname=~"CoterieMemberSlow"})
+        exp_samples:
+          - {value: 1, labels: '{alertname="CoterieMemberSlow", namespace="bad", member="node-2"}'}
+
   - name: CoterieClockSkew follows clock.max_skew
     interval: 1m
     input_series:

@@ -16,6 +16,7 @@ use crate::metrics::Limit;
 use crate::node::events;
 use crate::node::hosted::HostedWorker;
 use crate::node::readers::Readers;
+use crate::node::slow_nodes::SlowNodes;
 use crate::node::spans::Spans;
 use crate::peers::Wake;
 use crate::peers::quiet::Quiet;
@@ -49,6 +50,7 @@ pub(super) struct Shared<C> {
     pub queued: Notify,
     pub readers: Readers,
     pub quiet: Quiet,
+    pub slow: SlowNodes,
     /// Writes that this node's clients were told are unchecked.
     pub unchecked: AtomicU64,
 }
@@ -58,7 +60,7 @@ pub(super) struct Slot<C> {
     pub state: Mutex<State<C>>,
     /// Its next timer, in microseconds; the maximum if it has none.
     pub next: AtomicU64,
-    /// Answers of the readers. While there are any, a task is about to deliver them.
+    /// Inputs from other threads. While there are any, a task is about to deliver them.
     pub read: Mutex<Vec<WorkerInput>>,
 }
 
@@ -99,14 +101,21 @@ impl<C: HostedWorker> Shared<C> {
             return around.ending.defect("a read of the store has panicked");
         };
         let answer = WorkerInput::ReadDone(token, found.map_err(|error| self.read_failed(&error)));
-        let mut answers = lock(&self.workers[index].read);
-        answers.push(answer);
-        if answers.len() == 1 {
-            drop(answers);
+        self.post(index, answer);
+    }
+
+    /// Gives a worker an input soon, without waiting for its lock. Inputs keep their order.
+    fn post(self: &Arc<Self>, index: usize, input: WorkerInput) {
+        let mut inputs = lock(&self.workers[index].read);
+        inputs.push(input);
+        if inputs.len() == 1 {
+            drop(inputs);
             let host = self.clone();
-            around.runtime.spawn(async move {
-                let answers = std::mem::take(&mut *lock(&host.workers[index].read));
-                host.turn(index, |turn| answers.into_iter().for_each(|answer| turn.input(answer)));
+            self.around.runtime.spawn(async move {
+                host.turn(index, |turn| {
+                    let inputs = std::mem::take(&mut *lock(&host.workers[index].read));
+                    inputs.into_iter().for_each(|input| turn.input(input));
+                });
             });
         }
     }
@@ -292,6 +301,13 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
                     && let Some(progress) = told.told(self.index, progress)
                 {
                     around.control.input(ControlInput::Progress(progress));
+                }
+            }
+            WorkerEffect::Activity(activity) => self.host.post(0, WorkerInput::Activity(activity)),
+            WorkerEffect::SlowNodes(nodes) => {
+                self.host.slow.set(&nodes, |id| self.host.name(id));
+                for index in 0..self.host.workers.len() {
+                    self.host.post(index, WorkerInput::SlowNodes(nodes.clone()));
                 }
             }
             WorkerEffect::Event(event) => events::log(&event, |id| self.host.name(id)),

@@ -89,8 +89,11 @@ fn released_input(input: WorkerInput, refusals: &mut Vec<WorkerEffect>) -> Optio
             refusals.push(WorkerEffect::RegisterReply(ticket, Err(error)));
             return None;
         }
-        // These expect no answer, and concern only registers.
-        WorkerInput::Connected(_) | WorkerInput::DiskFull(_) => return None,
+        // These expect no answer.
+        WorkerInput::Connected(_)
+        | WorkerInput::DiskFull(_)
+        | WorkerInput::Activity(_)
+        | WorkerInput::SlowNodes(_) => return None,
     ))
 }
 
@@ -131,8 +134,8 @@ fn push_released(effect: WorkerEffect, out: &mut Vec<Effect>) {
             Effect::ScanReply(ticket, Ok(page))
         }
         WorkerEffect::Event(event) => Effect::Event(released_event(event)),
-        // No released input leads to this.
-        WorkerEffect::RegisterReply(..) => return,
+        // A released driver has no registers, and does not look for slow nodes.
+        WorkerEffect::RegisterReply(..) | WorkerEffect::Activity(_) | WorkerEffect::SlowNodes(_) => return,
     );
     out.push(effect);
 }

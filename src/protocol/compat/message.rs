@@ -123,7 +123,7 @@ impl DataMessage {
                 ScanReply(a, b), Probe(a, b), ProbeReply(a, b), Sync(a, b), SyncReply(a, b),
                 Round(a)
             ],
-            PeerMessage::Register(_) => return None,
+            PeerMessage::Register(_) | PeerMessage::Heartbeat(_) => return None,
         ))
     }
 }

@@ -25,6 +25,7 @@
 //! cannot read an envelope drops it and counts it.
 
 mod fields;
+mod heartbeat;
 mod packet;
 mod peer;
 mod register;
@@ -37,6 +38,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
+pub(crate) use self::heartbeat::{Heartbeat, Pong};
 pub(crate) use self::packet::{Body, Header, Packet};
 pub(crate) use self::peer::PeerMessage;
 pub(crate) use self::register::{Disk, Forward, Grant, Question, RegisterMessage, Vote};

@@ -1,5 +1,6 @@
 //! The messages between workers.
 
+use super::heartbeat::Heartbeat;
 use super::register::RegisterMessage;
 use super::{
     CallId, OpenSession, Pass, PassAnswer, ProbeAnswer, ProbeRequest, ReadAnswer, ReadRequest,
@@ -40,6 +41,9 @@ pub enum PeerMessage {
     Sync(CallId, SyncAsk),
     SyncReply(CallId, SyncAnswer),
     Round(RoundMessage),
+
+    // Slow nodes.
+    Heartbeat(Heartbeat),
 
     // Registers.
     Register(RegisterMessage),

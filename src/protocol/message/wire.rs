@@ -3,6 +3,7 @@
 use super::fields::{
     decode_key, decode_records, decode_sealed, encode_records, encode_sealed, list, option,
 };
+use super::heartbeat::Heartbeat;
 use super::register::{FIRST_TAG, RegisterMessage};
 use super::scan::{ProbeAnswer, ProbeRequest, decode_filter, encode_filter};
 use super::{
@@ -93,6 +94,7 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
         PeerMessage::FilteredScan(scan, filter) => encode_filtered_scan(scan, filter, out),
         PeerMessage::Probe(call, request) => encode_probe(*call, request, out),
         PeerMessage::ProbeReply(call, answer) => encode_probe_reply(*call, answer, out),
+        PeerMessage::Heartbeat(message) => message.encode(out),
         PeerMessage::Register(message) => message.encode(out),
     }
 }
@@ -131,6 +133,7 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
         20 => PeerMessage::FilteredScan(decode_scan(r)?, decode_filter(r)?),
         21 => PeerMessage::Probe(CallId(r.u64()?), ProbeRequest::decode(r)?),
         22 => PeerMessage::ProbeReply(CallId(r.u64()?), ProbeAnswer::decode(r)?),
+        Heartbeat::TAG => PeerMessage::Heartbeat(Heartbeat::decode(r)?),
         FIRST_TAG.. => PeerMessage::Register(RegisterMessage::decode(tag, r)?),
         _ => return Err(DecodeError::Malformed("message")),
     })

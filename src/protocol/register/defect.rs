@@ -54,6 +54,8 @@ pub(crate) enum RegisterDefect {
     ExpiryNotAgreed,
     /// A vote still counts after its replica has reported a loss.
     LossNoticeIgnored,
+    /// A node that is known to be slow is used like any other.
+    SlowNodeKeepsWork,
 }
 
 impl RegisterDefect {

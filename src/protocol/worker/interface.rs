@@ -36,6 +36,16 @@ pub struct Sender {
     pub trace: Option<TraceContext>,
 }
 
+/// What a worker has seen since its last report.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Activity {
+    pub has_clients: bool,
+    /// The longest wait for a commit, if there was one.
+    pub commit_micros: Option<u64>,
+    /// The longest wait for a point read.
+    pub read_micros: u64,
+}
+
 /// What a worker is told.
 #[derive(Clone, Debug)]
 pub enum WorkerInput {
@@ -74,6 +84,10 @@ pub enum WorkerInput {
     View(Arc<View>),
     /// The node's conditions have changed.
     Conditions(Conditions),
+    /// From [`WorkerEffect::Activity`].
+    Activity(Activity),
+    /// From [`WorkerEffect::SlowNodes`].
+    SlowNodes(Vec<NodeId>),
     /// A timer may be due.
     Tick,
 }
@@ -114,6 +128,10 @@ pub enum WorkerEffect {
     // The node.
     /// Report progress in a ring change. Every worker does so at least once after its first view.
     Progress(Progress),
+    /// Pass this to the first worker.
+    Activity(Activity),
+    /// Tell every worker, and the operator, that just these nodes are slow now.
+    SlowNodes(Vec<NodeId>),
     /// Log an event.
     Event(WorkerEvent),
 }

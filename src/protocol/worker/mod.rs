@@ -33,6 +33,7 @@ mod rebuild;
 mod registers;
 mod replica;
 mod services;
+mod slow_nodes;
 #[cfg(test)]
 mod tests;
 mod tombstone_gc;

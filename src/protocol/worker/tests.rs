@@ -289,6 +289,7 @@ impl Cluster {
                 self.pages.push(Ok(page));
             }
             WorkerEffect::RegisterReply(..) => unreachable!("the simulator tests registers"),
+            WorkerEffect::Activity(_) | WorkerEffect::SlowNodes(_) => {}
             WorkerEffect::Event(event) => self.events.push((node, event)),
             WorkerEffect::ScanReply(_, page) => self.pages.push(page),
             WorkerEffect::ProbeReply(_, empty) => self.probes.push(empty),

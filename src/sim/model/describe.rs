@@ -196,6 +196,7 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
             format!("SyncReply {partition} {}, call {}", sync_answer(answer), call.0)
         }
         PeerMessage::Register(message) => format!("{message:?} in {partition}"),
+        PeerMessage::Heartbeat(heartbeat) => format!("{heartbeat:?}"),
         PeerMessage::Round(round) => format!("{round:?} of {partition}"),
     }
 }

@@ -324,7 +324,7 @@ impl Disk {
             self.applied.push(Applied { change: change.clone(), before });
         }
         self.number.0 += 1;
-        if pending.source != Source::Note {
+        if pending.source != Source::Note && !pending.changes.is_empty() {
             self.announced = self.number;
         }
         self.clock = self.clock.max(pending.clock);

@@ -69,6 +69,8 @@ pub(crate) struct Process {
     /// How far its workers have come in a change of the ring.
     pub(crate) progress: Progresses,
     pub(crate) reports: Reports,
+    /// The nodes that it finds slow.
+    pub(crate) slow: Vec<NodeId>,
 }
 
 pub(crate) enum Todo {

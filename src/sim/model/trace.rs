@@ -94,11 +94,7 @@ impl Trace {
         match effect {
             WorkerEffect::Send { to, .. } => self.hasher.update(&to.0.to_le_bytes()),
             WorkerEffect::Commit { id, changes, clock } => self.changes((id, clock), changes),
-            WorkerEffect::UncheckedReply(..)
-            | WorkerEffect::IncompletePage(..)
-            | WorkerEffect::RegisterReply(..) => self.debug(effect),
-            // The recorded hashes include this label.
-            other => self.debug(format_args!("Released({other:?})")),
+            other => self.debug(other),
         }
     }
 

@@ -77,6 +77,7 @@ impl World {
             todo: VecDeque::new(),
             progress: Progresses::new(self.config.workers),
             reports: Reports::default(),
+            slow: Vec::new(),
         };
         self.nodes[at].process = Some(process);
         let found = self.nodes[at].disk.number().0;
@@ -321,6 +322,8 @@ impl World {
                     self.control(at, ControlInput::Progress(progress));
                 }
             }
+            WorkerEffect::Activity(activity) => self.feed(at, 0, WorkerInput::Activity(activity)),
+            WorkerEffect::SlowNodes(nodes) => self.find_slow(at, nodes),
             WorkerEffect::Event(event) => {
                 match event {
                     WorkerEvent::RoundOver(..) => self.counts.rounds += 1,
@@ -331,6 +334,15 @@ impl World {
                 }
                 self.trace.say(self.time, Some(at), || describe::event(&event, &self.nodes));
             }
+        }
+    }
+
+    fn find_slow(&mut self, at: usize, nodes: Vec<NodeId>) {
+        let numbers: Vec<&usize> = nodes.iter().filter_map(|id| self.ids.get(id)).collect();
+        self.trace.say(self.time, Some(at), || format!("slow nodes: {numbers:?}"));
+        self.feed_all(at, &WorkerInput::SlowNodes(nodes.clone()));
+        if let Some(process) = &mut self.nodes[at].process {
+            process.slow = nodes;
         }
     }
 

@@ -37,6 +37,9 @@ pub enum Timer {
     Call(CallId),
     Replay(NodeName),
     Probe(NodeId),
+    /// Report to the monitor of slow nodes.
+    Activity,
+    Monitor,
     ForwardSession(NodeId, u16),
     RebuildRecord(Partition, Key),
     RebuildPartitions,

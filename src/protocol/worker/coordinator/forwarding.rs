@@ -9,8 +9,8 @@
 //!
 //! A write is forwarded a second time only on proof that the first receiver did not start it, or if
 //! that receiver is gone and the write has a request ID: the client would retry in the same way. The
-//! next coordinator looks for the first attempt before it writes. A receiver that is only silent may
-//! still run the write later, so the write is forwarded again only if write history makes that
+//! next coordinator looks for the first attempt before it writes. A receiver that is only silent or slow
+//! may still run the write later, so the write is forwarded again only if write history makes that
 //! harmless. Otherwise the receiver is awaited until the deadline.
 
 use rustc_hash::FxHashMap;
@@ -52,6 +52,8 @@ struct ForwardedWrite {
     candidates: Vec<NodeId>,
     /// The attempt in flight.
     sent: Option<(NodeId, CallId)>,
+    /// From when that attempt may be given up.
+    moves_on_at: Mono,
     /// Nodes that were sent the write and never answered. They may have started it.
     silent: Vec<NodeId>,
     /// Until when it may wait for a backlog to clear.
@@ -143,6 +145,7 @@ impl Forwarder {
             partition,
             candidates,
             sent: None,
+            moves_on_at: deadline,
             silent: vec![],
             waits_until: now.after_micros(deadline.micros_since(now) / 2),
             timer,
@@ -275,16 +278,8 @@ impl Forwarder {
         }
     }
 
-    /// The receiver has fallen silent. It gets a grace period that leaves time for another attempt.
-    pub fn on_peer_silent(&self, op: OpId, call: CallId, cx: &mut Context) {
-        if let Some(forwarded) = self.writes.get(&op) {
-            let until = silence_ends(SILENCE_MAX, forwarded.write.deadline, &cx.env);
-            cx.rpc.extend(call, until, &mut cx.env);
-        }
-    }
-
-    /// The grace period is over. The receiver has until the deadline, unless it is still silent and
-    /// another replica can safely take over.
+    /// The receiver is checked once in each replica timeout. It has until the deadline, unless it is silent
+    /// or slow and another replica can safely take over.
     pub fn on_call_timeout(
         &mut self,
         op: OpId,
@@ -294,11 +289,16 @@ impl Forwarder {
         cx: &mut Context,
     ) {
         if let Some(forwarded) = self.writes.get(&op) {
-            let can_take_over = !cx.rpc.peers.is_reachable(to)
-                && forwarded.next_candidate(cx).is_some()
+            let (now, deadline, peers) = (cx.env.now.mono, forwarded.write.deadline, &cx.rpc.peers);
+            let is_better =
+                |next| !peers.is_reachable(to) || peers.is_slow(to) && !peers.is_slow(next);
+            let can_take_over = now >= forwarded.moves_on_at
+                && forwarded.next_candidate(cx).is_some_and(is_better)
                 && forwarded.survives_late_attempt(&cx.env);
-            if !can_take_over && cx.env.now.mono < forwarded.write.deadline {
-                return cx.rpc.extend(call, forwarded.write.deadline, &mut cx.env);
+            if !can_take_over && now < deadline {
+                cx.rpc.peers.check_alive(to, &mut cx.env);
+                let next = now.after_micros(cx.env.config.tuning.replica_timeout);
+                return cx.rpc.extend(call, next.min(deadline), &mut cx.env);
             }
         }
         cx.rpc.cancel(call, &mut cx.env);
@@ -350,7 +350,8 @@ impl Forwarder {
         let deadline = forwarded_deadline(forwarded.write.deadline, now);
         match self.outbound.acquire((to, partition.lane()), op, deadline, now) {
             Permit::Granted { session, sequence, deadline } => {
-                let patience = forwarded.write.deadline.micros_since(now);
+                forwarded.moves_on_at =
+                    silence_ends(SILENCE_MAX, forwarded.write.deadline, &cx.env);
                 let ClientWrite { key, put, consistency, strict, again, trace, .. } =
                     forwarded.write.clone();
                 let message = |call| {
@@ -367,8 +368,7 @@ impl Forwarder {
                     })
                 };
                 let (purpose, env) = (Purpose::Forward { op }, &mut cx.env);
-                let call =
-                    cx.rpc.call_within(to, patience, purpose, partition, trace, message, env);
+                let call = cx.rpc.call(to, purpose, partition, trace, message, env);
                 forwarded.sent = Some((to, call));
             }
             Permit::Queued => {}
@@ -494,7 +494,7 @@ fn better_coordinators(
 fn other_replicas(partition: Partition, cx: &mut Context) -> Vec<NodeId> {
     let Some(route) = cx.env.route(partition) else { return vec![] };
     let mut live: Vec<NodeId> = cx.rpc.peers.live_replicas(&route).collect();
-    live.sort_by_key(|&node| cx.rpc.peers.latency(node) / 1024);
+    live.sort_by_key(|&node| cx.rpc.peers.speed_rank(node));
     live
 }
 

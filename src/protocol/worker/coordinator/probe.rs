@@ -230,6 +230,7 @@ impl Tally {
         if counts {
             candidates.insert(cx.store.local_scan_rank(candidates.len(), &cx.env), view.me);
         }
+        candidates.sort_by_key(|&node| cx.rpc.peers.is_slow(node));
         let size = if cx.env.has(Defect::ScanFirstHome) { 1 } else { replicas.len() };
         Self { needed: consistency.of(size), candidates, pending: 0, late: 0 }
     }

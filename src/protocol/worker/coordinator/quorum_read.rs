@@ -273,6 +273,10 @@ impl QuorumRead {
             self.read_local(ask, RecordId { hint_for, partition, key }, cx);
             return true;
         }
+        if cx.rpc.peers.is_down(who.node, &cx.env) {
+            self.on_failed(ask);
+            return true;
+        }
         let known = self.local.as_ref().map(|Decoded { record: local, hash }| {
             let reusable = if self.as_digest { &[] } else { local.siblings() };
             Known { hash: *hash, dots: reusable.iter().map(|sibling| sibling.dot).collect() }
@@ -452,7 +456,7 @@ impl QuorumRead {
     }
 }
 
-/// Whom to ask, in order: this node, reachable replicas, fallbacks, and unreachable replicas.
+/// Whom to ask, in order: this node, reachable replicas, slow replicas, fallbacks, and unreachable replicas.
 fn candidates(route: &Route, key: &Key, strict: bool, cx: &Context) -> Candidates {
     let peers = &cx.rpc.peers;
     let replica = |slot, node| Candidate { slot, node, hint: false };
@@ -461,11 +465,12 @@ fn candidates(route: &Route, key: &Key, strict: bool, cx: &Context) -> Candidate
     let others = others.filter_map(|(slot, &(_, node))| Some(replica(slot, node?)));
     let (mut up, down): (Candidates, Candidates) =
         others.partition(|who| peers.is_reachable(who.node));
-    up.sort_by_key(|who| (peers.latency(who.node) / 1024, who.slot));
+    up.sort_by_key(|who| (peers.speed_rank(who.node), who.slot));
     let mut all = up;
     if let Some(slot) = own {
         all.insert(cx.store.local_rank(all.len(), &cx.env), replica(slot, route.view.me));
     }
+    all.sort_by_key(|who| peers.is_slow(who.node));
     if !strict && !down.is_empty() {
         let fallbacks = peers.live_fallbacks(route, route.view.reads_place());
         for &Candidate { slot, .. } in &down {

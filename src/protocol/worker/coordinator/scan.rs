@@ -82,7 +82,10 @@ impl PageScan {
         if route.own.is_some() && !cx.is_any_rebuilding(route.partition) {
             up.insert(cx.store.local_scan_rank(up.len(), &cx.env), me);
         }
-        let down = if query.partial { vec![] } else { down };
+        up.sort_by_key(|&node| cx.rpc.peers.is_slow(node));
+        up.extend(
+            down.into_iter().filter(|&it| !query.partial && !cx.rpc.peers.is_down(it, &cx.env)),
+        );
         let replicas = if cx.env.has(Defect::ScanFirstHome) { 1 } else { route.slots.len() };
         Self {
             op,
@@ -92,7 +95,7 @@ impl PageScan {
             round: cx.gc.own_round(route.partition),
             query,
             route,
-            candidates: up.into_iter().chain(down).collect(),
+            candidates: up,
             outstanding: vec![],
             late: vec![],
             pages: vec![],

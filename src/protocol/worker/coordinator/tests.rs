@@ -124,7 +124,7 @@ fn a_write_that_has_read_an_unconfirmed_replica_supersedes_its_value_and_is_unch
     for confirmed in [true, false] {
         let mut node = Node::new();
         node.cx.env.now.wall.0 += 1_000_000;
-        node.cx.rpc.peers.set_reach(node_id(2), Reach::Away);
+        node.cx.rpc.peers.set_reach(node_id(2), Reach::Away, node.cx.env.now.mono);
         node.request(Consistency::Quorum, put());
         node.coordinator.on_local_read(OP, 0, &id, Ok(None), &mut node.cx);
         let (from, tag) = (node.output().0[0].0, PlacementTag::default());
@@ -165,7 +165,7 @@ fn a_write_that_no_peer_has_started_is_coordinated_locally() {
     node.request(Consistency::One, put());
     let asked = node.output().0[0].0;
     for peer in [1, 2] {
-        node.cx.rpc.peers.set_reach(node_id(peer), Reach::Away);
+        node.cx.rpc.peers.set_reach(node_id(peer), Reach::Away, node.cx.env.now.mono);
     }
     node.forwarder.on_peer_unreachable(asked, &mut node.coordinator, &mut node.cx);
     assert_eq!((node.forwarder.in_flight(), node.coordinator.in_flight()), (0, 1));

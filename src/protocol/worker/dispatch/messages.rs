@@ -78,6 +78,7 @@ impl Worker {
                     self.registers.on_message(sender, partition, message, cx);
                 }
             }
+            PeerMessage::Heartbeat(it) => self.slow_nodes.monitor.on_message(from, it, &mut cx.env),
             PeerMessage::Round(message) => {
                 self.with_gc(|gc, data, cx| {
                     gc.on_peer_message(sender, partition, message, data, cx);
@@ -146,7 +147,7 @@ impl Worker {
 
     pub(super) fn on_reachability(&mut self, node: NodeId, reach: Reach) {
         let Self { cx, anti_entropy, trees, .. } = self;
-        let before = cx.rpc.peers.set_reach(node, reach);
+        let before = cx.rpc.peers.set_reach(node, reach, cx.env.now.mono);
         match reach {
             Reach::Answers => {
                 self.gc.on_peer_reachable(node, cx);
@@ -173,9 +174,7 @@ impl Worker {
         for id in self.cx.rpc.calls_to(node) {
             let Some(call) = self.cx.rpc.get(id) else { continue };
             match call.purpose {
-                Purpose::Forward { op } if is_silent => {
-                    self.forwarder.on_peer_silent(op, id, &mut self.cx);
-                }
+                Purpose::Forward { .. } if is_silent => {}
                 Purpose::Read { .. }
                 | Purpose::Replicate { .. }
                 | Purpose::Scan { .. }

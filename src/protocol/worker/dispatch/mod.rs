@@ -20,6 +20,7 @@ use super::rebuild::Rebuild;
 use super::registers::Registers;
 use super::replica::{self, Replica};
 use super::services::{Context, WorkerConfig};
+use super::slow_nodes::SlowNodes;
 use super::tombstone_gc::{self, TombstoneGc};
 use crate::protocol::placement::View;
 use crate::protocol::register::{Interpreter, RegisterDefect};
@@ -40,6 +41,7 @@ pub struct Worker {
     pub(super) rebalance: Rebalance,
     pub(super) gc: TombstoneGc,
     pub(super) registers: Registers,
+    slow_nodes: SlowNodes,
     /// The newest view, until startup has finished.
     first_view: Option<Arc<View>>,
 }
@@ -60,6 +62,7 @@ impl Worker {
             rebalance: Rebalance::default(),
             gc: TombstoneGc::default(),
             registers: Registers::default(),
+            slow_nodes: SlowNodes::default(),
             first_view: None,
             cx,
         }
@@ -69,12 +72,19 @@ impl Worker {
     pub(crate) fn handle(&mut self, now: Now, input: WorkerInput, out: &mut Vec<WorkerEffect>) {
         self.cx.env.now = now;
         self.cx.env.swap_effects(out);
+        let is_request = matches!(
+            input,
+            WorkerInput::Client { .. }
+                | WorkerInput::Register { .. }
+                | WorkerInput::ScanPage { .. }
+        );
         self.on_input(input);
         self.settle();
         while let Some(timer) = self.cx.env.timers.pop(now.mono) {
             self.on_timer(timer);
             self.settle();
         }
+        self.slow_nodes.after_step(is_request, &mut self.cx);
         self.cx.env.swap_effects(out);
     }
 
@@ -133,22 +143,33 @@ impl Worker {
             WorkerInput::Connected(node) => self.registers.on_connected(node),
             WorkerInput::ReadDone(token, result) => self.on_read(token, result),
             WorkerInput::Scanned(token, result) => self.on_page(token, result),
-            WorkerInput::Committed(through) => self.on_committed(through),
-            WorkerInput::Refused(id) => self.on_refused(id),
+            WorkerInput::Committed(through) => {
+                cx.store.commit_watch.on_report(through, cx.env.now.mono);
+                self.on_committed(through);
+            }
+            WorkerInput::Refused(id) => {
+                cx.store.commit_watch.on_report(id, cx.env.now.mono);
+                self.on_refused(id);
+            }
             WorkerInput::DiskFull(is_full) => self.registers.on_disk_full(is_full),
             WorkerInput::Reachability(node, reach) => self.on_reachability(node, reach),
             WorkerInput::View(view) => self.on_view(view),
             WorkerInput::Conditions(conditions) => {
+                cx.rpc.peers.note_start(cx.env.now.mono);
                 let before = std::mem::replace(&mut cx.env.conditions, conditions);
                 self.registers.on_conditions(conditions.draining && !before.draining, cx);
             }
+            WorkerInput::Activity(activity) => {
+                self.slow_nodes.monitor.on_activity(activity, &mut cx.env)
+            }
+            WorkerInput::SlowNodes(nodes) => cx.rpc.peers.set_slow(nodes, &cx.env),
             WorkerInput::Tick => {}
         }
     }
 
     fn on_read(&mut self, token: Token, result: Result<Option<Bytes>, ReadFailed>) {
         let cx = &mut self.cx;
-        let reading = cx.store.finish_read(token);
+        let reading = cx.store.finish_read(token, &cx.env);
         // A record in a newer format is unreadable, not damaged: nothing may replace it.
         let result = match (reading.as_ref().and_then(Reading::record), &result) {
             (Some(id), Ok(Some(stored))) if id.holds_newer_format(stored) => Err(ReadFailed),
@@ -178,7 +199,7 @@ impl Worker {
 
     fn on_page(&mut self, token: Token, result: Result<Page, ReadFailed>) {
         self.cx.env.stats.store_reads_failed += u64::from(result.is_err());
-        if let Some(reading) = self.cx.store.finish_read(token) {
+        if let Some(reading) = self.cx.store.finish_read(token, &self.cx.env) {
             self.resume_scan(reading, result);
         }
     }
@@ -229,6 +250,8 @@ impl Worker {
             Timer::ForwardSession(node, lane) => self.on_session_timeout(node, lane),
             Timer::Call(call) => self.on_call_timeout(call),
             Timer::Probe(node) => cx.rpc.peers.probe(node, &mut cx.env),
+            Timer::Activity => self.slow_nodes.report(cx),
+            Timer::Monitor => self.slow_nodes.monitor.on_timer(cx),
             Timer::Startup => hints.start_count(cx),
             Timer::Replay(target) => hints.on_replay_timer(&target, cx),
             Timer::SaveTrees => trees.on_save_timer(cx),

@@ -121,7 +121,7 @@ impl Proposer {
         if candidate == me {
             return false;
         }
-        let is_better = rank(me, self.disks.own(cx), route) < rank(candidate, disk, route);
+        let is_better = rank(me, self.disks.own(cx), route, cx) < rank(candidate, disk, route, cx);
         if !(is_better && !term.is_yielding() && reaches_quorum(route, cx)) {
             self.defer(partition, candidate, &cx.env);
             self.give_way(partition, cx);
@@ -271,10 +271,10 @@ impl Proposer {
         let may_propose = is_eligible(partition, cx)
             && term
                 .map_or_else(|| self.pause(partition, &cx.env).is_none(), |it| !it.is_yielding());
-        if !may_propose {
-            Err(Refusal::NotProposer)
-        } else if !reaches_quorum(&route, cx) {
+        if !reaches_quorum(&route, cx) {
             Err(Refusal::NoQuorum)
+        } else if !may_propose {
+            Err(Refusal::NotProposer)
         } else if request.operation.is_write() && cx.store.is_backlogged(&cx.env) {
             Err(Refusal::Overloaded)
         } else {

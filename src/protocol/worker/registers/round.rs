@@ -72,7 +72,7 @@ impl Round {
         let (known, tuning, me) = (&cx.rpc.peers, &cx.env.config.tuning, route.view.me);
         let reachable = route.others().flatten().filter(|&node| known.is_reachable(node));
         let mut peers: SmallVec<[NodeId; 2]> = reachable.collect();
-        peers.sort_by_key(|&node| known.latency(node) / 1024);
+        peers.sort_by_key(|&node| known.speed_rank(node));
         let is_enough = |count: &usize| {
             is_quorum(&route, |node| node == me || peers[..*count].contains(&node), &cx.env)
         };
@@ -245,10 +245,12 @@ impl Round {
         }
     }
 
-    /// Whether a replica that has not voted is worth waiting for: it is reachable, and this many replica
-    /// timeouts have not passed.
+    /// Whether a replica that has not voted is worth waiting for: it is reachable and not slow, and this
+    /// many replica timeouts have not passed.
     pub fn expects_more(&self, timeouts: u64, cx: &Context) -> bool {
-        let is_expected = |node| self.vote(node).is_none() && cx.rpc.peers.is_reachable(node);
+        let peers = &cx.rpc.peers;
+        let is_expected =
+            |node| self.vote(node).is_none() && peers.is_reachable(node) && !peers.is_slow(node);
         self.timeouts < timeouts && self.route.others().flatten().any(is_expected)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A request goes to the reachable replicas in order of preference, until one starts it. A replica
 //! that has stood back for another relays the request to it, once. If all refuse, the coordinator starts
-//! over after a pause, until the deadline.
+//! over after a pause, until the deadline or until it knows that a majority is down.
 //!
 //! Each attempt has a *start deadline*, after which it is refused. Invariants:
 //! - A write is sent again only on proof that it was not started.
@@ -14,10 +14,11 @@ use smallvec::SmallVec;
 
 use super::batch::Queued;
 use super::proposer::Proposer;
+use super::round::is_majority;
 use super::takeover::rank;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{
-    CallId, Disk, Forward, OpenSession, PeerMessage, RegisterMessage, Session,
+    CallId, Forward, OpenSession, PeerMessage, RegisterMessage, Session,
 };
 use crate::protocol::register::{
     Operation, Refusal, RegisterDefect, RegisterError, RegisterResult, Request,
@@ -27,7 +28,7 @@ use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, RegisterTimer, Signal, Timer};
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::{
-    Context, Delivery, Env, InboundSessions, OutboundSessions, Permit, Sender, ping,
+    Context, Delivery, Env, InboundSessions, OutboundSessions, Permit, Sender,
 };
 use crate::types::{Mono, NodeId, Partition, TraceContext};
 
@@ -39,6 +40,8 @@ const RESERVE_DIVISOR: u64 = 10;
 const PAUSE_MIN: u64 = 5_000;
 /// Overload or a full disk is reported after this many passes. By then a better replica has taken over.
 const PASSES_MIN: u32 = 4;
+/// Slow replicas are left out of this many passes, because the others refuse briefly during a takeover.
+const PASSES_WITHOUT_SLOW: u32 = 2;
 
 #[derive(Debug)]
 pub struct Router {
@@ -47,8 +50,6 @@ pub struct Router {
     calls: FxHashMap<CallId, OpId>,
     inbound: InboundSessions,
     outbound: OutboundSessions,
-    /// When each peer was last pinged.
-    pinged: FxHashMap<NodeId, Mono>,
     /// A time by which this process was running.
     started: Option<Mono>,
     last_op: u64,
@@ -72,6 +73,8 @@ struct Routed {
     passes: u32,
     /// The best reason that any replica has given.
     refusal: Refusal,
+    /// Whether a majority is down, and no replica has shown in this pass that it may still reach one.
+    lacks_quorum: bool,
     attempt: Attempt,
     timer: Option<TimerKey>,
 }
@@ -109,7 +112,6 @@ impl Default for Router {
             calls: FxHashMap::default(),
             inbound: InboundSessions::default(),
             outbound: OutboundSessions::allowing_for_drift(),
-            pinged: FxHashMap::default(),
             started: None,
             last_op: 0,
             watches: 0,
@@ -338,7 +340,6 @@ impl Router {
         proposer: &mut Proposer,
         cx: &mut Context,
     ) {
-        self.pinged.remove(&node);
         for lane in self.outbound.requested_lanes(node) {
             self.on_session_closed(node, lane, proposer, cx);
         }
@@ -373,22 +374,8 @@ impl Router {
             Attempt::Sent(sent) if it.is_hopeless(sent, cx) => self.on_silence(op, proposer, cx),
             Attempt::Sent(sent) => {
                 it.arm(op, now.after_micros(cx.env.config.tuning.replica_timeout), &mut cx.env);
-                self.probe(sent.to, cx);
+                cx.rpc.peers.check_alive(sent.to, &mut cx.env);
             }
-        }
-    }
-
-    /// A reply can take long. An unanswered ping tells a frozen node from a busy one.
-    fn probe(&mut self, node: NodeId, cx: &mut Context) {
-        let (now, timeout) = (cx.env.now.mono, cx.env.config.tuning.replica_timeout);
-        let heard = cx.rpc.peers.last_heard(node);
-        match self.pinged.get(&node).filter(|&&at| at > heard) {
-            Some(&at) if now.micros_since(at) >= timeout => cx.env.signal(Signal::Silent(node)),
-            None if now.micros_since(heard) >= timeout / 2 => {
-                self.pinged.insert(node, now);
-                ping(node, &mut cx.env);
-            }
-            Some(_) | None => {}
         }
     }
 
@@ -420,6 +407,7 @@ impl Router {
             candidates: SmallVec::new(),
             passes: 0,
             refusal: Refusal::Stale,
+            lacks_quorum: false,
             attempt: Attempt::Paused,
             timer: None,
         };
@@ -431,7 +419,21 @@ impl Router {
         let Some(it) = self.requests.get_mut(&op) else { return };
         if let Some(route) = cx.env.route(it.partition) {
             it.candidates.extend(route.slots.iter().filter_map(|slot| slot.1));
-            it.candidates.sort_by_key(|&node| std::cmp::Reverse(rank(node, Disk::Good, &route)));
+            let (peers, me) = (&cx.rpc.peers, route.view.me);
+            if it.passes < PASSES_WITHOUT_SLOW && !it.candidates.iter().all(|&it| peers.is_slow(it))
+            {
+                it.candidates.retain(|node| !peers.is_slow(*node));
+            }
+            let disk =
+                |node| if node == me { proposer.disks.own(cx) } else { proposer.disks.of(node) };
+            it.candidates
+                .sort_by_key(|&node| std::cmp::Reverse(rank(node, disk(node), &route, cx)));
+            it.lacks_quorum = it.candidates.len() == route.slots.len()
+                && !is_majority(
+                    &route,
+                    |node| node == me || !peers.is_down(node, &cx.env),
+                    &cx.env,
+                );
         }
         it.passes += 1;
         self.try_next(op, proposer, cx);
@@ -457,7 +459,8 @@ impl Router {
         let pause = (PAUSE_MIN << it.passes.min(8)).min(cx.env.config.tuning.replica_timeout / 2);
         let resume = now.after_micros(pause / 2 + cx.env.random() % pause.max(1));
         let is_client = matches!(it.origin, Origin::Client(_));
-        let is_final = it.refusal >= Refusal::Overloaded && it.passes >= PASSES_MIN;
+        let is_final =
+            it.lacks_quorum || it.refusal >= Refusal::Overloaded && it.passes >= PASSES_MIN;
         if is_client && !is_final && resume < it.last_start {
             return it.arm(op, resume, &mut cx.env);
         }
@@ -533,6 +536,7 @@ impl Router {
         match result {
             Err(RegisterError::NotStarted(refusal)) => {
                 it.refusal = it.refusal.max(refusal);
+                it.lacks_quorum &= refusal == Refusal::NoQuorum;
                 self.try_next(op, proposer, cx);
             }
             Err(RegisterError::Unknown)

@@ -77,11 +77,13 @@ impl Takeover {
 
     fn prepare(&mut self, disks: &Disks, cx: &mut Context) -> Progress {
         let (route, own) = (self.round.route().clone(), disks.own(cx));
-        let is_better = |&node: &NodeId| disks.of(node) < own;
+        let is_slow = |node| cx.rpc.peers.is_slow(node);
+        let is_better =
+            |&node: &NodeId| (disks.of(node), is_slow(node)) < (own, is_slow(route.view.me));
         let peers = self.round.grants().filter(|(_, grant)| grant.may_propose);
         let peers = peers.map(|(node, _)| node).filter(|&node| node != route.view.me);
         if let Some(better) =
-            peers.filter(is_better).min_by_key(|&node| rank(node, disks.of(node), &route))
+            peers.filter(is_better).min_by_key(|&node| rank(node, disks.of(node), &route, cx))
         {
             return Progress::Failed(Some(better));
         }
@@ -97,11 +99,11 @@ impl Takeover {
     }
 }
 
-/// Orders the replicas by how well they suit as the proposer, best first: by their disk, then by whether
-/// they remain a replica after a ring change, and then by the preference list.
-pub fn rank(node: NodeId, disk: Disk, route: &Route) -> impl Ord + use<> {
+/// Orders the replicas by how well they suit as the proposer, best first: by their disk and their speed,
+/// then by whether they remain a replica after a ring change, and then by the preference list.
+pub fn rank(node: NodeId, disk: Disk, route: &Route, cx: &Context) -> impl Ord + use<> {
     let newest = route.view.live().len() - 1;
     let position = route.targets.iter().position(|target| target.node == Some(node));
     let stays = position.is_some_and(|at| route.targets[at].versions.contains(newest));
-    (disk, !stays, position.unwrap_or(usize::MAX))
+    (disk, cx.rpc.peers.is_slow(node), !stays, position.unwrap_or(usize::MAX))
 }

@@ -1,6 +1,7 @@
 //! Services that every component may borrow, through a [`Context`].
 
 mod cache_log;
+mod commit_watch;
 mod context;
 mod env;
 mod epochs;
@@ -26,7 +27,6 @@ pub use self::env::*;
 pub use self::gc_state::*;
 pub use self::hashing::*;
 pub use self::losses::*;
-pub use self::peers::ping;
 pub use self::route::*;
 pub use self::sessions::*;
 pub use self::storage::*;

@@ -2,7 +2,7 @@
 //!
 //! A peer is unreachable when its stream is broken (the control core reports that) or when several
 //! calls in a row have timed out (detected here). Such a *silent* peer is probed until it answers.
-//! Reachability decides who is asked first. It never changes who owns a partition.
+//! Reachability and speed decide who is asked first. They never change who owns a partition.
 
 use std::collections::BTreeSet;
 
@@ -11,13 +11,18 @@ use rustc_hash::FxHashMap;
 use super::env::Env;
 use super::route::Route;
 use crate::protocol::message::{OpenSession, PeerMessage};
+use crate::protocol::register::RegisterDefect;
 use crate::protocol::step::Reach;
-use crate::protocol::worker::continuation::Timer;
+use crate::protocol::worker::continuation::{Signal, Timer};
 use crate::protocol::worker::interface::{WorkerEffect, WorkerEvent};
 use crate::types::{Mono, NodeId, Partition};
 
 /// Consecutive timeouts after which a peer is silent.
 const TIMEOUTS_MAX: u32 = 3;
+/// The replica timeouts after which a peer is down if its stream has broken, and if it is silent or has
+/// never connected. Requests outlast a reconnect or a short pause.
+const DOWN_AFTER_BREAK: u64 = 3;
+const DOWN_AFTER_SILENCE: u64 = 12;
 /// The interval between probes of a silent peer, in milliseconds.
 const PROBE_MS: u64 = 500;
 /// On average, one read in this many may be hedged: 2%.
@@ -31,6 +36,10 @@ const WARNINGS_MAX: usize = 1024;
 #[derive(Debug, Default)]
 pub struct Peers {
     by_id: FxHashMap<NodeId, Peer>,
+    /// The nodes that respond much more slowly than the others. This node may be one.
+    slow: Vec<NodeId>,
+    /// A time by which this process was running.
+    started: Option<Mono>,
     /// Reads that must pass before the hedge budget is full again.
     hedge_debt: u32,
     warned: BTreeSet<(NodeId, &'static str)>,
@@ -44,6 +53,10 @@ struct Peer {
     probe_armed: bool,
     timeouts: u32,
     last_heard: Mono,
+    /// When it was last found unreachable after it had been reachable.
+    lost_at: Option<Mono>,
+    /// When it was pinged, unless it has been heard since.
+    pinged: Option<Mono>,
     /// The mean and mean deviation of the round-trip time, in microseconds.
     mean: u64,
     deviation: u64,
@@ -64,9 +77,36 @@ impl Peers {
         self.by_id.get(&node).map_or_else(Mono::default, |peer| peer.last_heard)
     }
 
-    /// The mean round-trip time, in microseconds.
-    pub fn latency(&self, node: NodeId) -> u64 {
-        self.by_id.get(&node).map_or(0, |peer| peer.mean)
+    /// Whether a peer has been unreachable for so long that no request should wait for it.
+    pub fn is_down(&self, node: NodeId, env: &Env) -> bool {
+        if self.is_reachable(node) {
+            return false;
+        }
+        let (since, timeouts) = match self.by_id.get(&node).and_then(|peer| peer.lost_at) {
+            Some(at) if self.is_away(node) => (at, DOWN_AFTER_BREAK),
+            lost_at => (lost_at.or(self.started).unwrap_or(env.now.mono), DOWN_AFTER_SILENCE),
+        };
+        let silence = env.now.mono.micros_since(since.max(self.last_heard(node)));
+        silence >= timeouts * env.config.tuning.replica_timeout
+    }
+
+    pub fn note_start(&mut self, now: Mono) {
+        self.started.get_or_insert(now);
+    }
+
+    pub fn is_slow(&self, node: NodeId) -> bool {
+        self.slow.contains(&node)
+    }
+
+    pub fn set_slow(&mut self, nodes: Vec<NodeId>, env: &Env) {
+        if !env.has_register_defect(RegisterDefect::SlowNodeKeepsWork) {
+            self.slow = nodes;
+        }
+    }
+
+    /// Orders peers by how soon they answer: by their mean round trip in milliseconds, and slow ones last.
+    pub fn speed_rank(&self, node: NodeId) -> (bool, u64) {
+        (self.is_slow(node), self.by_id.get(&node).map_or(0, |peer| peer.mean / 1024))
     }
 
     /// The time within which almost every answer of a peer arrives, in microseconds.
@@ -80,21 +120,27 @@ impl Peers {
         replicas.filter(|&node| node != route.view.me && self.is_reachable(node))
     }
 
-    /// The reachable fallbacks in one live placement version, in preference order. This node
-    /// counts as reachable.
+    /// The reachable fallbacks in one live placement version, in preference order and with slow ones
+    /// last. This node counts as reachable.
     pub fn live_fallbacks(&self, route: &Route, place: usize) -> Vec<NodeId> {
         let version = &route.view.live()[place];
         let members = version.fallbacks(route.partition);
         let nodes = members.into_iter().filter_map(|member| version.id(member));
-        nodes.filter(|&node| node == route.view.me || self.is_reachable(node)).collect()
+        let mut live: Vec<NodeId> =
+            nodes.filter(|&node| node == route.view.me || self.is_reachable(node)).collect();
+        live.sort_by_key(|&node| self.is_slow(node));
+        live
     }
 
     /// Records the control core's report, and returns the previous one.
-    pub fn set_reach(&mut self, node: NodeId, reach: Reach) -> Reach {
+    pub fn set_reach(&mut self, node: NodeId, reach: Reach, now: Mono) -> Reach {
         let peer = self.by_id.entry(node).or_default();
         if reach.answers() {
             peer.silent = false;
             peer.timeouts = 0;
+            peer.pinged = None;
+        } else {
+            peer.note_loss(now);
         }
         std::mem::replace(&mut peer.reported, reach)
     }
@@ -124,7 +170,7 @@ impl Peers {
     /// Records a message from a peer. Returns whether that ended its silence.
     pub fn on_message(&mut self, node: NodeId, env: &mut Env) -> bool {
         let Some(peer) = self.by_id.get_mut(&node) else { return false };
-        (peer.timeouts, peer.last_heard) = (0, env.now.mono);
+        (peer.timeouts, peer.pinged, peer.last_heard) = (0, None, env.now.mono);
         let was_silent = std::mem::take(&mut peer.silent);
         if was_silent {
             env.emit(WorkerEffect::Reachable(node, true));
@@ -134,14 +180,35 @@ impl Peers {
 
     /// Records a timeout. Returns whether that made the peer silent.
     pub fn on_timeout(&mut self, node: NodeId, env: &mut Env) -> bool {
+        // Timeouts are expected of a slow peer, and each of its late answers would end the silence again.
+        if self.is_slow(node) {
+            return false;
+        }
         let peer = self.by_id.entry(node).or_default();
         peer.timeouts = peer.timeouts.saturating_add(1);
         peer.timeouts >= TIMEOUTS_MAX && self.on_silence(node, env)
     }
 
+    /// Tells a frozen peer from a busy one while a reply takes long: the first call pings it, and a later
+    /// one finds it silent if it has not answered.
+    pub fn check_alive(&mut self, node: NodeId, env: &mut Env) {
+        let (now, timeout) = (env.now.mono, env.config.tuning.replica_timeout);
+        let peer = self.by_id.entry(node).or_default();
+        match peer.pinged {
+            Some(at) if now.micros_since(at) >= timeout => env.signal(Signal::Silent(node)),
+            None if now.micros_since(peer.last_heard) >= timeout / 2 => {
+                peer.pinged = Some(now);
+                ping(node, env);
+            }
+            Some(_) | None => {}
+        }
+    }
+
     /// Marks a peer as silent. Returns false if it already was.
     pub fn on_silence(&mut self, node: NodeId, env: &mut Env) -> bool {
-        if std::mem::replace(&mut self.by_id.entry(node).or_default().silent, true) {
+        let peer = self.by_id.entry(node).or_default();
+        peer.note_loss(env.now.mono);
+        if std::mem::replace(&mut peer.silent, true) {
             return false;
         }
         env.emit(WorkerEffect::Reachable(node, false));
@@ -192,8 +259,16 @@ impl Peers {
     }
 }
 
+impl Peer {
+    fn note_loss(&mut self, now: Mono) {
+        if self.reported.answers() && !self.silent {
+            self.lost_at = Some(now);
+        }
+    }
+}
+
 /// Sends a peer a request that it answers at once.
-pub fn ping(node: NodeId, env: &mut Env) {
+fn ping(node: NodeId, env: &mut Env) {
     let message = PeerMessage::OpenSession(OpenSession { boot: env.config.boot });
     #[expect(clippy::cast_possible_truncation, reason = "a worker's index is below LANES")]
     let partition = Partition(env.config.index as u16);

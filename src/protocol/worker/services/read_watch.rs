@@ -34,6 +34,8 @@ pub struct ReadWatch {
     hung: BTreeMap<Token, (Mono, Option<RecordId>)>,
     /// Reads that were not issued, and have yet to fail.
     refused: VecDeque<Token>,
+    /// The longest wait that has ended since the last reading, in microseconds.
+    peak: u64,
 }
 
 impl ReadWatch {
@@ -50,8 +52,9 @@ impl ReadWatch {
     }
 
     /// The store has answered a read.
-    pub fn on_answer(&mut self, token: Token) {
+    pub fn on_answer(&mut self, token: Token, now: Mono) {
         if let Ok(at) = self.waiting.binary_search_by_key(&token, |(token, _)| *token) {
+            self.peak = self.peak.max(now.micros_since(self.waiting[at].1));
             self.waiting.remove(at);
         } else {
             self.hung.remove(&token);
@@ -75,6 +78,15 @@ impl ReadWatch {
         self.waiting.pop_front();
         self.hung.insert(token, (issued, record(token)));
         Some(token)
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.waiting.is_empty() && self.hung.is_empty()
+    }
+
+    /// The longest wait since the last call, including those that go on.
+    pub fn take_peak(&mut self, now: Mono) -> u64 {
+        std::mem::take(&mut self.peak).max(self.longest_wait(now))
     }
 
     /// For how many microseconds the oldest unanswered read has waited.

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use smallvec::{SmallVec, smallvec};
 
+use super::commit_watch::CommitWatch;
 use super::env::Env;
 use super::hashing::Seeded;
 use super::prefetch::{Prefetch, Prefetched};
@@ -53,6 +54,7 @@ const STALLED_TIMEOUTS: u64 = 3;
 pub struct Storage {
     pub cache: RecordCache,
     pub prefetch: Prefetch,
+    pub commit_watch: CommitWatch,
     /// The newest commit that changes records without loading them.
     last_bypass: CommitId,
     records: HashMap<RecordId, Entry, Seeded>,
@@ -155,6 +157,7 @@ impl Storage {
         Self {
             cache: RecordCache::new(env.config.tuning.recent_bytes_max, env.hasher()),
             prefetch: Prefetch::new(env.hasher()),
+            commit_watch: CommitWatch::default(),
             last_bypass: CommitId::default(),
             records: HashMap::with_hasher(env.hasher()),
             tasks: VecDeque::new(),
@@ -282,9 +285,9 @@ impl Storage {
     }
 
     /// Ends a read or a scan, and returns who waits for it.
-    pub fn finish_read(&mut self, token: Token) -> Option<Reading> {
-        self.point_reads.on_answer(token);
-        self.scans.on_answer(token);
+    pub fn finish_read(&mut self, token: Token, env: &Env) -> Option<Reading> {
+        self.point_reads.on_answer(token, env.now.mono);
+        self.scans.on_answer(token, env.now.mono);
         self.reads.remove(&token)
     }
 
@@ -317,6 +320,16 @@ impl Storage {
     /// For how many microseconds the oldest unanswered point read has waited.
     pub fn longest_read_wait(&self, env: &Env) -> u64 {
         self.point_reads.longest_wait(env.now.mono)
+    }
+
+    /// The longest wait for a point read since the last call, in microseconds.
+    pub fn take_read_peak(&mut self, env: &Env) -> u64 {
+        self.point_reads.take_peak(env.now.mono)
+    }
+
+    /// Whether a commit or a point read waits for the disk.
+    pub fn is_waiting(&self) -> bool {
+        !self.commits.is_empty() || !self.point_reads.is_idle()
     }
 
     /// Ignores the results of the reads that match.
@@ -524,6 +537,7 @@ impl Storage {
         self.commit_bytes += commit.bytes();
         self.hint_bytes_freeing += commit.hint.bytes_freed();
         self.commits.push_back((id, commit));
+        self.commit_watch.on_commit(id, env.now.mono);
         env.emit(WorkerEffect::Commit { id, changes, clock: env.clock.last() });
     }
 

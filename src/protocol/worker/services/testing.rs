@@ -32,7 +32,7 @@ impl Context {
         cx.env.now = Now { mono: Mono(1_000_000), wall: Wall(1_000_000) };
         cx.env.conditions.confirmed = true;
         for node in 1..nodes {
-            cx.rpc.peers.set_reach(node_id(node), Reach::Answers);
+            cx.rpc.peers.set_reach(node_id(node), Reach::Answers, cx.env.now.mono);
         }
         cx
     }

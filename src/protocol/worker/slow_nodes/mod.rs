@@ -1,0 +1,57 @@
+//! Finds the nodes that respond much more slowly than the others, whatever the cause.
+//!
+//! ```text
+//!   every worker ── Activity ──▶ monitor (worker 0) ◀── Ping, Pong ──▶ the monitors of all members
+//!   every worker ◀─ SlowNodes ─────┘
+//! ```
+//!
+//! A node's *response time* is the round trip of a ping plus its current wait for the disk. Each monitor
+//! *suspects* the nodes whose times stand out, and all derive one verdict from everyone's suspects.
+//!
+//! A slow node remains a replica and gets every write. It is the last choice as a proposer, a coordinator
+//! and a source of reads, and nothing waits for it that can do without it. Safety does not depend on this.
+
+mod history;
+mod monitor;
+mod verdict;
+
+use std::mem;
+
+use self::monitor::{INTERVAL_MS, Monitor};
+use super::continuation::Timer;
+use super::interface::{Activity, WorkerEffect};
+use super::services::Context;
+use crate::protocol::feature::FeatureLevel;
+
+/// One worker's part in the measurement.
+#[derive(Debug, Default)]
+pub struct SlowNodes {
+    /// Only that of the first worker gets inputs.
+    pub monitor: Monitor,
+    has_clients: bool,
+    is_report_due: bool,
+}
+
+impl SlowNodes {
+    /// Schedules a report if the step has served a client or has left work for the disk.
+    pub fn after_step(&mut self, was_request: bool, cx: &mut Context) {
+        self.has_clients |= was_request;
+        if !self.is_report_due
+            && (self.has_clients || cx.store.is_waiting())
+            && cx.env.has_level(FeatureLevel::RESILIENCE)
+        {
+            self.is_report_due = true;
+            cx.env.arm(cx.env.now.mono.after_millis(INTERVAL_MS), Timer::Activity);
+        }
+    }
+
+    pub fn report(&mut self, cx: &mut Context) {
+        self.is_report_due = false;
+        let activity = Activity {
+            has_clients: mem::take(&mut self.has_clients),
+            commit_micros: cx.store.commit_watch.take_peak(cx.env.now.mono),
+            read_micros: cx.store.take_read_peak(&cx.env),
+        };
+        cx.env.emit(WorkerEffect::Activity(activity));
+    }
+}

@@ -1,0 +1,205 @@
+//! Measures the response times of all members while the cluster has clients or a slow node.
+
+use std::collections::BTreeMap;
+use std::mem;
+
+use super::history::History;
+use super::verdict::{Suspicion, slow_nodes};
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::message::{Heartbeat, PeerMessage, Pong};
+use crate::protocol::placement::View;
+use crate::protocol::worker::continuation::{Timer, Waiter};
+use crate::protocol::worker::interface::{Activity, WorkerEffect};
+use crate::protocol::worker::services::{Context, Env};
+use crate::types::{Boot, Mono, NodeId, Partition};
+
+/// The time between two samples.
+pub const INTERVAL_MS: u64 = 250;
+/// For how long a node measures after its last client request, and after the ping of a busy peer.
+const BUSY_MS: u64 = 30_000;
+const AWAKE_MS: u64 = 3_000;
+/// A disk without commits for this long gets an empty one, so that no client has to discover a fault.
+const PROBE_MS: u64 = 1_000;
+/// A response is late if it takes this many times as long as those of the other nodes.
+const LATE_FACTOR: u64 = 4;
+/// It must also take this part of the replica timeout. Scheduling alone causes smaller differences.
+const LATE_DIVISOR: u64 = 10;
+
+#[derive(Debug, Default)]
+pub struct Monitor {
+    /// This node is among them.
+    members: BTreeMap<NodeId, Member>,
+    /// What the workers have reported in this interval.
+    activity: Activity,
+    /// The longest wait for the disk in the last interval.
+    disk_micros: u64,
+    probe_due: Mono,
+    busy_until: Mono,
+    /// `None` while the timer is not armed.
+    awake_until: Option<Mono>,
+    suspects: Vec<NodeId>,
+    slow: Vec<NodeId>,
+}
+
+#[derive(Debug, Default)]
+struct Member {
+    boot: Option<Boot>,
+    history: History,
+    /// When its oldest unanswered ping was sent. A pause of any length therefore makes one sample.
+    pinged: Option<Mono>,
+    round_trip: Option<u64>,
+    round_trip_min: Option<u64>,
+    suspects: Vec<NodeId>,
+}
+
+impl Monitor {
+    pub fn on_activity(&mut self, activity: Activity, env: &mut Env) {
+        if activity.has_clients {
+            self.busy_until = env.now.mono.after_millis(BUSY_MS);
+            self.wake(env);
+        }
+        if self.awake_until.is_some() {
+            self.activity.commit_micros = self.activity.commit_micros.max(activity.commit_micros);
+            self.activity.read_micros = self.activity.read_micros.max(activity.read_micros);
+        }
+    }
+
+    pub fn on_message(&mut self, from: NodeId, message: Heartbeat, env: &mut Env) {
+        match message {
+            _ if !env.has_level(FeatureLevel::RESILIENCE) => {}
+            Heartbeat::Ping { sent, is_busy } => {
+                if is_busy {
+                    self.wake(env);
+                }
+                let (boot, suspects) = (env.config.boot, self.suspects.clone());
+                let pong = Pong { echo: sent, boot, disk_micros: self.disk_micros, suspects };
+                send(from, Heartbeat::Pong(pong), env);
+            }
+            Heartbeat::Pong(pong) => {
+                if let Some(member) = self.members.get_mut(&from) {
+                    member.on_pong(pong, env.now.mono);
+                }
+            }
+        }
+    }
+
+    pub fn on_timer(&mut self, cx: &mut Context) {
+        let Some(view) = cx.env.view().cloned() else { return };
+        let now = cx.env.now.mono;
+        let is_busy = now < self.busy_until || !self.slow.is_empty();
+        if self.awake_until.take_if(|until| !is_busy && *until <= now).is_some() {
+            self.members.values_mut().for_each(|member| member.pinged = None);
+            return self.suspects.clear();
+        }
+        cx.env.arm(now.after_millis(INTERVAL_MS), Timer::Monitor);
+        self.members.retain(|id, _| view.name_of(*id).is_some());
+        self.measure_self(view.me, cx);
+        for &node in view.ids.values().filter(|&&node| node != view.me) {
+            self.members.entry(node).or_default().ping(node, is_busy, cx);
+        }
+        let mut slow = slow_nodes(self.suspicions(&view, &cx.env), self.members.len());
+        slow.retain(|&node| node == view.me || !cx.rpc.peers.is_away(node));
+        if slow != self.slow {
+            self.slow.clone_from(&slow);
+            cx.env.emit(WorkerEffect::SlowNodes(slow));
+        }
+    }
+
+    fn wake(&mut self, env: &mut Env) {
+        if self.awake_until.replace(env.now.mono.after_millis(AWAKE_MS)).is_none() {
+            env.arm(env.now.mono, Timer::Monitor);
+        }
+    }
+
+    /// This node's response time is what its nearest peer would measure.
+    fn measure_self(&mut self, me: NodeId, cx: &mut Context) {
+        let Activity { commit_micros, read_micros, .. } = mem::take(&mut self.activity);
+        let now = cx.env.now.mono;
+        self.disk_micros = read_micros.max(commit_micros.unwrap_or(0));
+        match commit_micros {
+            // A late commit is followed up at once.
+            Some(micros) if micros > late_min(&cx.env) => self.probe_due = now,
+            Some(_) => self.probe_due = now.after_millis(PROBE_MS),
+            None if now < self.probe_due => {}
+            None => {
+                self.probe_due = now.after_millis(PROBE_MS);
+                cx.store.commit(Vec::new(), Waiter::None, &mut cx.env);
+            }
+        }
+        let reachable = self.members.iter().filter(|(id, _)| cx.rpc.peers.is_reachable(**id));
+        let nearest = reachable.filter_map(|(_, member)| member.round_trip).min().unwrap_or(0);
+        self.members.entry(me).or_default().history.add(now, nearest + self.disk_micros);
+    }
+
+    /// Judges every member against the median of the others. Returns the suspicions of all that answer.
+    fn suspicions(&mut self, view: &View, env: &Env) -> Vec<Suspicion> {
+        let now = env.now.mono;
+        self.members.values_mut().for_each(|member| member.history.forget_old(now));
+        let tails = self.members.iter().filter_map(|(id, it)| Some((it.history.tail()?, *id)));
+        let mut tails: Vec<(u64, NodeId)> = tails.collect();
+        tails.sort_unstable();
+        self.suspects.clear();
+        let own_zone = zone(view, view.me);
+        for (&node, member) in &mut self.members {
+            let others = || tails.iter().filter(|(_, other)| *other != node);
+            let usual = others().nth(others().count() / 2).map_or(u64::MAX, |(tail, _)| *tail);
+            // The distance to another zone is no fault.
+            let distance = member.round_trip_min.filter(|_| zone(view, node) != own_zone);
+            let limit =
+                usual.saturating_mul(LATE_FACTOR).max(late_min(env) + 2 * distance.unwrap_or(0));
+            if member.history.judge(limit, now) {
+                self.suspects.push(node);
+            }
+        }
+        let raised_by = |&(_, by): &(u64, NodeId)| {
+            let suspects = if by == view.me { &self.suspects } else { &self.members[&by].suspects };
+            suspects.iter().map(move |&of| Suspicion { by, of })
+        };
+        tails.iter().flat_map(raised_by).collect()
+    }
+}
+
+impl Member {
+    fn ping(&mut self, node: NodeId, is_busy: bool, cx: &mut Context) {
+        let now = cx.env.now.mono;
+        if cx.rpc.peers.is_away(node) {
+            self.pinged = None;
+            return;
+        }
+        // With little traffic, no request may be there to notice that the peer is frozen.
+        let waited = now.micros_since(*self.pinged.get_or_insert(now));
+        if waited >= 2 * cx.env.config.tuning.replica_timeout {
+            cx.rpc.peers.check_alive(node, &mut cx.env);
+        }
+        send(node, Heartbeat::Ping { sent: now, is_busy }, &mut cx.env);
+    }
+
+    fn on_pong(&mut self, pong: Pong, now: Mono) {
+        let Some(since) = self.pinged.take_if(|since| (*since..=now).contains(&pong.echo)) else {
+            return;
+        };
+        if self.boot != Some(pong.boot) {
+            *self = Self { boot: Some(pong.boot), ..Self::default() };
+        }
+        let micros = now.micros_since(since);
+        self.round_trip = Some(micros);
+        self.round_trip_min = Some(self.round_trip_min.map_or(micros, |min| min.min(micros)));
+        self.history.add(now, micros.saturating_add(pong.disk_micros));
+        self.suspects = pong.suspects;
+    }
+}
+
+fn late_min(env: &Env) -> u64 {
+    env.config.tuning.replica_timeout / LATE_DIVISOR
+}
+
+fn zone(view: &View, node: NodeId) -> Option<&str> {
+    let placement = &view.newest().placement;
+    let member = placement.member(view.name_of(node)?)?;
+    Some(&placement.members[usize::from(member)].zone)
+}
+
+/// The first partition belongs to the first worker on every node.
+fn send(to: NodeId, message: Heartbeat, env: &mut Env) {
+    env.send(to, Partition(0), None, PeerMessage::Heartbeat(message));
+}
