@@ -26,7 +26,8 @@ Examples:
   coterie sim --seed 42 --trace            print every event of one run
   coterie sim --story riak-1754            run a scenario in which Riak lost data, with 100 seeds
   coterie sim --verdict --seeds 5000       check `status` and `can-restart` against real requests
-  coterie sim --registers --seeds 5000     check that operations on registers are linearizable")]
+  coterie sim --registers --seeds 5000     check that operations on registers are linearizable
+  coterie sim --sick --seeds 5000          check that one sick node does not hurt the others' clients")]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct SimArgs {
     /// Number of seeds to run
@@ -75,6 +76,9 @@ pub struct SimArgs {
     /// Run clients of registers instead of ordinary keys, and check that their histories are linearizable
     #[arg(long, conflicts_with_all = ["hashes", "nodes", "ops", "faults", "story", "verdict"])]
     registers: bool,
+    /// Give one node a slow disk, bad links or a wrong clock, and check what the others' clients see
+    #[arg(long, conflicts_with_all = ["hashes", "nodes", "ops", "faults", "story", "verdict", "registers"])]
+    sick: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Output,
@@ -153,7 +157,7 @@ struct CountsDocument {
 /// If standard output is closed.
 pub fn sim(args: &SimArgs) -> anyhow::Result<Exit> {
     match args.seed {
-        Some(seed) if args.verdict => verdicts(seed, 1, args),
+        Some(seed) if args.verdict || args.sick => cases(seed, 1, args),
         Some(seed) if args.registers => registers(seed, 1, args),
         Some(seed) => one(seed, args),
         None if args.trace => {
@@ -162,7 +166,7 @@ pub fn sim(args: &SimArgs) -> anyhow::Result<Exit> {
                 format!("--trace requires --seed, for example: coterie sim --seed {first} --trace");
             Err(Coded::error(Exit::Usage, sentence))
         }
-        None if args.verdict => verdicts(args.first, args.seeds, args),
+        None if args.verdict || args.sick => cases(args.first, args.seeds, args),
         None if args.registers => registers(args.first, args.seeds, args),
         None => many(args),
     }
@@ -235,12 +239,16 @@ fn registers(first: u64, count: u64, args: &SimArgs) -> anyhow::Result<Exit> {
     Ok(verdict(runs.failures.is_empty()))
 }
 
-fn verdicts(first: u64, count: u64, args: &SimArgs) -> anyhow::Result<Exit> {
+fn cases(first: u64, count: u64, args: &SimArgs) -> anyhow::Result<Exit> {
     let trace = if args.trace { TraceMode::Lines } else { TraceMode::Hash };
     let progress = Progress::start("simulating", Some(count), "seeds");
     let seeds = first..first.saturating_add(count);
-    let checked =
-        sim::check_verdicts(seeds, threads(args), trace, &|done| progress.show(done, "seeds"));
+    let (flag, failing) =
+        if args.sick { ("--sick", "failed") } else { ("--verdict", "with a wrong verdict") };
+    let check = if args.sick { sim::check_sick_node } else { sim::check_verdict };
+    let checked = sim::check_seeds(seeds, threads(args), &|seed| check(seed, trace), &|done| {
+        progress.show(done, "seeds")
+    });
     progress.finish();
     if args.output == Output::Json {
         term::json(&checked)?;
@@ -253,10 +261,10 @@ fn verdicts(first: u64, count: u64, args: &SimArgs) -> anyhow::Result<Exit> {
         term::line(format_args!("{:>7}  {case}", term::grouped(*runs)))?;
     }
     for (seed, failure) in &checked.failures {
-        term::line(format_args!("coterie sim --verdict --seed {seed} --trace\n  {failure}"))?;
+        term::line(format_args!("coterie sim {flag} --seed {seed} --trace\n  {failure}"))?;
     }
     let (seeds, failed) = (term::count(checked.seeds, "seed"), checked.failures.len());
-    term::line(format_args!("{seeds}, {failed} with a wrong verdict"))?;
+    term::line(format_args!("{seeds}, {failed} {failing}"))?;
     Ok(verdict(failed == 0))
 }
 

@@ -24,7 +24,7 @@
 //! A rule of the protocol that can be told as a story is a [`Scenario`]; see its tests.
 //!
 //! Imports point one way: `model` ← `observer` ← `world` ← `faults`, `workload` ← `checks`, `story`
-//! ← `report` ← `run` ← `registers`, `scenarios`, `verdict`.
+//! ← `report` ← `run` ← `registers`, `scenarios`, `sick`, `verdict`.
 //!
 //! What this cannot see: the storage engine, the transports and the kernel. Real processes under
 //! test cover those.
@@ -41,6 +41,7 @@ mod registers;
 mod report;
 mod run;
 mod scenarios;
+mod sick;
 mod story;
 mod verdict;
 mod workload;
@@ -50,6 +51,7 @@ pub use self::model::tally::{FaultCounts, FaultKind};
 pub use self::model::trace::TraceMode;
 pub use self::observer::violation::{Check, Violation};
 pub(crate) use self::registers::check_registers;
+pub(crate) use self::report::checked::check_seeds;
 pub use self::report::shrunk::{Limits, Shrunk, Size};
 pub use self::report::summary::{FAILURES_MAX, Report, RunStats, Summary};
 pub use self::run::batch::{examine, run_many};
@@ -57,7 +59,8 @@ pub(crate) use self::run::batch::{examine_judged, run_many_judged};
 pub use self::run::draw::RunOptions;
 pub use self::run::runner::run;
 pub use self::scenarios::script::{Begun, KeptDisk, Scenario};
+pub(crate) use self::sick::check_sick_node;
 pub use self::story::Story;
-pub(crate) use self::verdict::check_verdicts;
+pub(crate) use self::verdict::check_verdict;
 pub(crate) use self::workload::sequential::Judged;
 pub use self::world::state::{Counts, Tap};

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use rand::RngExt;
 
+use super::sickness::Sickness;
 use crate::protocol::step::Space;
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::describe;
@@ -32,6 +33,8 @@ pub(crate) enum Fault {
     Network(Weather),
     Disk(usize, DiskWeather),
     Full(usize, bool),
+    Sick(usize, Sickness),
+    Cure(usize),
     WallClock(usize, i64, FaultKind),
     Flip(usize),
     Misdirect(usize),
@@ -117,6 +120,11 @@ impl World {
                 self.trace.say(self.time, Some(*node), || format!("wall clock off by {offset} ms"));
                 self.nodes[*node].clock.set_wall_offset(*offset, Some(*kind));
             }
+            Fault::Sick(node, sickness) => self.sicken(*node, *sickness),
+            Fault::Cure(node) => {
+                self.trace.say(self.time, Some(*node), || "is cured".into());
+                self.cure(*node);
+            }
             Fault::Flip(node) => self.flip(*node),
             Fault::Misdirect(node) => self.misdirect(*node),
             Fault::Twin(node) => self.start_twin(*node),
@@ -175,14 +183,11 @@ impl World {
         self.network.weather = Weather::calm();
         self.end_twin();
         for node in 0..self.config.nodes {
-            self.nodes[node].disk.weather = DiskWeather::calm();
             self.nodes[node].disk.full = false;
             self.report_disk(node);
             self.nodes[node].clock.set_wall_offset(0, None);
             self.unstall_disk(node);
-            for answer in self.nodes[node].hung_reads.take().unwrap_or_default() {
-                self.schedule(0, answer);
-            }
+            self.cure(node);
             self.resume(node);
             self.start(node);
         }

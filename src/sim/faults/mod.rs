@@ -2,3 +2,4 @@
 
 pub(super) mod inject;
 pub(super) mod plan;
+pub(super) mod sickness;

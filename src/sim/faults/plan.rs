@@ -12,6 +12,7 @@ use rand::seq::SliceRandom;
 use rand::{Rng, RngExt};
 
 use super::inject::{Fault, Shape};
+use super::sickness::Sickness;
 use crate::sim::model::clock::{NodeClock, SECOND, Time};
 use crate::sim::model::disk::DiskWeather;
 use crate::sim::model::event::Event;
@@ -48,9 +49,10 @@ pub(crate) enum Kind {
     Twin,
     Ring,
     Remove,
+    Sick,
 }
 
-const KINDS: [Kind; 19] = [
+const KINDS: [Kind; 20] = [
     Kind::Twin,
     Kind::Kill,
     Kind::PowerLoss,
@@ -70,6 +72,7 @@ const KINDS: [Kind; 19] = [
     Kind::RoughStart,
     Kind::Ring,
     Kind::Remove,
+    Kind::Sick,
 ];
 
 /// When a plan has its faults, in the world's time.
@@ -272,6 +275,10 @@ impl Plan {
                 self.push(short, Fault::Restore(victim));
                 self.push(short + rng.random_range(0..spell / 10), Fault::Start(victim));
             }
+            Kind::Sick => {
+                self.push(at, Fault::Sick(node, Sickness::draw(rng)));
+                self.push(short + spell / 2, Fault::Cure(node));
+            }
             Kind::Twin => self.push(at, Fault::Twin(node)),
             Kind::Ring => self.draw_moves(cast, at, rng),
             Kind::Remove => self.draw_removal(cast, at, rng),
@@ -396,7 +403,7 @@ impl Kind {
             | Self::ClockJump
             | Self::ClockStrobe => 2,
             Self::ClockOffset | Self::Damage | Self::Overload | Self::RoughStart => 4,
-            Self::Ring => 3,
+            Self::Ring | Self::Sick => 3,
             Self::Wipe | Self::Restore => 6,
             Self::Twin | Self::Remove => 8,
         }
@@ -417,6 +424,7 @@ impl Kind {
             | Self::Restore
             | Self::Ring
             | Self::Remove
+            | Self::Sick
             | Self::RoughStart => false,
             Self::Network
             | Self::Full

@@ -50,6 +50,14 @@ pub(crate) enum Fate {
     Damaged(Time),
 }
 
+/// What is wrong with all links of one node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BadLinks {
+    /// In thousandths.
+    pub(crate) loss: u32,
+    pub(crate) delay: Time,
+}
+
 /// The links and their state.
 #[derive(Clone, Debug)]
 pub(crate) struct Network {
@@ -60,6 +68,8 @@ pub(crate) struct Network {
     /// What a message that a cut link drops counts as.
     pub(crate) shape: Option<FaultKind>,
     pub(crate) weather: Weather,
+    /// By node.
+    pub(crate) bad_links: Vec<BadLinks>,
     pub(crate) took_effect: FaultCounts,
     /// When the last message so far arrives, per link.
     last: Vec<Time>,
@@ -107,6 +117,7 @@ impl Network {
             cut: vec![false; nodes * nodes],
             far: vec![0; nodes * nodes],
             shape: None,
+            bad_links: vec![BadLinks::default(); nodes],
             weather,
             took_effect: FaultCounts::default(),
             last: vec![0; nodes * nodes],
@@ -149,6 +160,7 @@ impl Network {
         let weather = &self.weather;
         let way = rng.random_range(weather.latency_min..=weather.latency_max);
         way + self.far[self.link(from, to)]
+            + self.bad_links[from].delay.max(self.bad_links[to].delay)
     }
 
     /// Whether a link is cut, asked for a message that is to take it.
@@ -172,7 +184,10 @@ impl Network {
         if self.drops(from, to) {
             return Vec::new();
         }
-        if chance(rng, self.weather.loss) {
+        if chance(
+            rng,
+            self.weather.loss.max(self.bad_links[from].loss).max(self.bad_links[to].loss),
+        ) {
             self.took_effect.count(FaultKind::Loss);
             return Vec::new();
         }

@@ -5,6 +5,7 @@ use crate::protocol::lost::Mark;
 use crate::protocol::register::{RegisterDefect, RegisterError, RegisterKey, Status};
 use crate::protocol::step::{Reach, Tuning};
 use crate::protocol::worker::WorkerInput;
+use crate::sim::faults::sickness::Sickness;
 use crate::sim::model::clock::SECOND;
 
 macro_rules! schedules {
@@ -51,6 +52,7 @@ schedules! {
     ResendUnknown: a_write_runs_at_most_once,
     ExpiryNotAgreed: an_expired_value_stays_expired,
     LossNoticeIgnored: a_vote_is_lost_with_its_partition,
+    SlowNodeKeepsWork: a_slow_proposer_is_replaced,
 }
 
 fn check(defect: RegisterDefect) {
@@ -404,4 +406,15 @@ fn an_expired_value_stays_expired(s: &mut Script) {
     s.world.nodes[A].clock.set_wall_offset(40_000, None);
     assert_eq!(s.answer(A, get()).version, 0);
     get_from(s, &[B, C]);
+}
+
+fn a_slow_proposer_is_replaced(s: &mut Script) {
+    s.world.sicken(A, Sickness::SlowCommits(2 * SECOND));
+    s.run(10_000);
+    let call = s.begin(C, add());
+    if !s.has_ended(call) {
+        s.faults.push("a write waits for the slow disk".to_owned());
+    }
+    s.world.cure(A);
+    assert!(s.result(call).unwrap().is_ok());
 }

@@ -16,75 +16,20 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
-use std::ops::Range;
-use std::sync::Mutex;
-
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
-use serde::Serialize;
 
 use self::probe::{Failures, probe};
 use self::reports::{Access, Report, Reports};
 use super::model::trace::TraceMode;
-use super::report::summary::FAILURES_MAX;
+use super::report::checked::Checked;
 use super::world::state::World;
 
 /// How often a run waits for a state that does not change while it is probed.
 const ATTEMPTS: usize = 4;
 
-/// The result of any number of runs.
-#[derive(Debug, Default, Serialize)]
-pub(crate) struct Checked {
-    pub(crate) seeds: u64,
-    /// How many runs covered each case.
-    pub(crate) covered: BTreeMap<&'static str, u64>,
-    /// By seed, where the verdict and the requests disagreed.
-    pub(crate) failures: BTreeMap<u64, String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) trace: Vec<String>,
-}
-
-/// Runs the seeds on several threads. `progress` gets the number of finished runs.
-pub(crate) fn check_verdicts(
-    seeds: Range<u64>,
-    threads: usize,
-    trace: TraceMode,
-    progress: &(dyn Fn(u64) + Sync),
-) -> Checked {
-    let shared = Mutex::new((seeds, Checked::default()));
-    let next = || {
-        let (seeds, all) = &mut *crate::sync::lock(&shared);
-        seeds.next().filter(|_| all.failures.len() < FAILURES_MAX)
-    };
-    std::thread::scope(|scope| {
-        for _ in 0..threads.max(1) {
-            scope.spawn(|| {
-                while let Some(seed) = next() {
-                    let one = check(seed, trace, |_| {});
-                    let all = &mut crate::sync::lock(&shared).1;
-                    all.add(one);
-                    progress(all.seeds);
-                }
-            });
-        }
-    });
-    std::mem::take(&mut crate::sync::lock(&shared).1)
-}
-
-impl Checked {
-    fn add(&mut self, other: Self) {
-        self.seeds += other.seeds;
-        for (case, runs) in other.covered {
-            *self.covered.entry(case).or_default() += runs;
-        }
-        self.failures.extend(other.failures);
-        self.trace.extend(other.trace);
-    }
-
-    fn cover(&mut self, case: &'static str) {
-        self.covered.insert(case, 1);
-    }
+pub(crate) fn check_verdict(seed: u64, trace: TraceMode) -> Checked {
+    check(seed, trace, |_| {})
 }
 
 /// One run. Tests pass a `falsify` that changes each report, to see the check fail.

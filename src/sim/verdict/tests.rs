@@ -1,10 +1,13 @@
+use std::ops::Range;
+
 use super::*;
+use crate::sim::check_seeds;
 
 const SEEDS: Range<u64> = 0..48;
 
 #[test]
 fn the_verdict_agrees_with_quorum_reads_and_strict_writes() {
-    let checked = check_verdicts(SEEDS, 2, TraceMode::Hash, &|_| {});
+    let checked = check_seeds(SEEDS, 2, &|seed| check_verdict(seed, TraceMode::Hash), &|_| {});
     assert!(checked.failures.is_empty(), "{:#?}", checked.failures);
     for case in [
         "a dead node",

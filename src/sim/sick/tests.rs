@@ -1,0 +1,133 @@
+//! Seeds of the check, and the cases that it does not draw.
+
+use super::run::Run;
+use super::{GRACE, MEASURED, NOISE, check};
+use crate::protocol::op::{Action, Op};
+use crate::protocol::quorum::Consistency;
+use crate::protocol::register::{
+    Operation, Refusal, RegisterDefect, RegisterError, RegisterKey, Request,
+};
+use crate::sim::faults::sickness::Sickness;
+use crate::sim::model::clock::SECOND;
+use crate::sim::model::history::End;
+use crate::sim::model::trace::TraceMode;
+use crate::sim::world::state::World;
+use crate::types::{Key, RequestId};
+
+fn cluster(nodes: usize, has_zones: bool) -> Run {
+    let fits = |run: &Run| {
+        let placement = run.world.observer.placement();
+        (placement.members.len(), placement.replicas) == (nodes, 3)
+            && placement.members[0].zone.is_empty() != has_zones
+    };
+    (0..200).map(|seed| Run::start(seed, TraceMode::Hash, None)).find(fits).unwrap()
+}
+
+fn set(request: u8) -> Op {
+    let mut op = Op::set(Key::new("k").unwrap(), vec![request].into(), Consistency::Quorum);
+    let Action::Put(put) = &mut op.action else { unreachable!() };
+    put.request = Some(RequestId([request; 16]));
+    op
+}
+
+#[test]
+fn one_sick_node_hurts_no_more_than_a_dead_one() {
+    let failures: Vec<_> =
+        (0..40).flat_map(|seed| check(seed, TraceMode::Hash, None).failures).collect();
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn a_slow_node_that_keeps_its_work_is_caught() {
+    let defect = Some(RegisterDefect::SlowNodeKeepsWork);
+    let mut failures = (0..20).flat_map(|seed| check(seed, TraceMode::Hash, defect).failures);
+    assert!(failures.any(|(_, failure)| failure.contains("with the node dead")));
+}
+
+#[test]
+fn requests_avoid_a_single_slow_link() {
+    let mut run = cluster(3, false);
+    run.sick = (0..2).max_by_key(|&node| run.world.nodes[node].id).unwrap();
+    run.world.network.stretch(0, 1, SECOND / 5);
+    run.load(GRACE, None).unwrap();
+    let latencies = run.measure(4 * MEASURED, &[run.sick]).unwrap();
+    assert!(latencies.iter().all(|(_, p99)| *p99 < NOISE), "{latencies:?}");
+}
+
+#[test]
+fn a_distant_zone_is_not_slow() {
+    let mut run = cluster(3, true);
+    run.world.kill(run.sick);
+    run.world.sicken(run.sick, Sickness::SlowLinks(40_000));
+    run.world.start(run.sick);
+    run.load(3 * GRACE, Some(&[])).unwrap();
+}
+
+#[test]
+fn a_slow_node_serves_when_the_quorum_needs_it() {
+    let mut run = cluster(3, false);
+    let slow = (run.sick + 1) % 3;
+    run.world.sicken(slow, Sickness::SlowCommits(SECOND / 20));
+    run.load(GRACE, None).unwrap();
+    run.world.kill(run.sick);
+    run.load(2 * SECOND, None).unwrap();
+    run.measure(4 * MEASURED, &[slow]).unwrap();
+}
+
+#[test]
+fn an_idle_cluster_stops_measuring() {
+    let mut run = cluster(3, false);
+    run.pass(40 * SECOND);
+    run.world.tap = Some(Box::new(|_, _, message| {
+        assert!(!matches!(message, crate::protocol::message::PeerMessage::Heartbeat(_)));
+        crate::sim::Tap::Pass
+    }));
+    run.pass(10 * SECOND);
+}
+
+#[test]
+fn the_only_write_of_a_quiet_cluster_moves_on_from_a_frozen_replica() {
+    let mut run = cluster(5, false);
+    let replicas = run.world.observer.homes(set(0).partition(16));
+    let replicas: Vec<usize> = replicas.iter().map(|name| run.world.names[name]).collect();
+    let via = (0..5).find(|node| !replicas.contains(node)).unwrap();
+    let mut waits = Vec::new();
+    for (request, &frozen) in (0..12).zip(replicas.iter().cycle()) {
+        run.world.submit(0, set(100 + request), vec![via], 5 * SECOND);
+        run.pass(40 * SECOND);
+        run.world.pause(frozen);
+        let op = run.world.submit(0, set(request), vec![via], 5 * SECOND);
+        // It moves on after three replica timeouts. The next coordinator may wait one more for a read.
+        run.pass(SECOND * 11 / 10);
+        let op = &run.world.history.ops[op];
+        assert!(op.receipt().is_some(), "{op:?}");
+        waits.push(op.ended.unwrap() - op.invoked);
+        run.world.resume(frozen);
+        run.pass(5 * SECOND);
+    }
+    assert!(waits.iter().any(|&wait| wait > SECOND / 2), "no write met the frozen node: {waits:?}");
+    run.check_safety().unwrap();
+}
+
+#[test]
+fn a_node_that_knows_that_it_has_no_quorum_refuses_at_once() {
+    let faults: [(fn(&mut World, usize), _); 2] =
+        [(World::kill, SECOND), (World::pause, 5 * SECOND)];
+    for (fault, known_after) in faults {
+        let mut run = cluster(3, false);
+        (1..3).for_each(|node| fault(&mut run.world, node));
+        run.pass(known_after);
+        let request = Request { key: RegisterKey::new(b"r").unwrap(), operation: Operation::Get };
+        let call = run.world.call_register(0, request, 5 * SECOND);
+        let ops =
+            [Op::get(Key::new("k").unwrap(), Consistency::Quorum), Op { strict: true, ..set(1) }];
+        let ops = ops.map(|op| run.world.submit(0, op, vec![0], 5 * SECOND));
+        run.pass(NOISE);
+        let result = run.world.history.registers[call].end.clone().and_then(|(_, result)| result);
+        assert_eq!(result, Some(Err(RegisterError::NotStarted(Refusal::NoQuorum))));
+        for op in ops.map(|op| &run.world.history.ops[op]) {
+            let Some(End::Failed(Some(failure))) = &op.end else { panic!("{op:?}") };
+            assert_eq!((failure.missing.len(), failure.maybe_applied), (2, false));
+        }
+    }
+}
