@@ -10,6 +10,8 @@ use crate::protocol::control::{Order, OrderId};
 
 /// Long enough for any step that can be taken.
 const SETTLE_MS: u64 = 15_000;
+/// The highest feature level of this build.
+const NEWEST: u16 = 4;
 
 fn cluster_of(seed: u64, builds: &[Build]) -> World {
     let mut world = World::cluster(seed, builds.len());
@@ -75,7 +77,7 @@ fn a_new_cluster_has_the_newest_level_in_its_first_view() {
         world.start_all();
         let at_level_zero = world.run_until(5_000, |w| levels(w).contains(&0));
         assert_eq!(at_level_zero, None, "seed {seed}");
-        assert_eq!(levels(&world), vec![3; count]);
+        assert_eq!(levels(&world), vec![NEWEST; count]);
         assert!((0..count).all(|index| world.report(index).strangers.is_empty()));
     }
 }
@@ -105,12 +107,12 @@ fn the_level_rises_after_the_last_upgrade_and_survives_restarts() {
     }
     let loses_a_peer = |w: &World| w.nodes[0].reachable.values().any(|up| !up);
     assert_eq!(world.run_until(2_000, loses_a_peer), None, "the rise interrupts no member");
-    assert_eq!(levels(&world), [3; 3]);
+    assert_eq!(levels(&world), [NEWEST; 3]);
     assert!(world.control(0).feature_report().blockers.is_empty());
 
     (0..3).for_each(|index| world.kill(index));
     world.start(1);
-    assert_eq!(levels(&world), [3], "the first view, with every other node down");
+    assert_eq!(levels(&world), [NEWEST], "the first view, with every other node down");
     restart_as(&mut world, 0, Build::First);
     assert!(world.nodes[0].error.is_some(), "the first release opened a raised directory");
 }
@@ -128,7 +130,7 @@ fn the_level_follows_the_oldest_build_through_two_upgrades() {
     let prepared = |index: Index| stored_steps(&world.nodes[index].disk).unwrap().prepared.0;
     assert_eq!([0, 1, 2].map(prepared), [1; 3], "the second release can still open them");
     restart_as(&mut world, 2, Build::Current);
-    assert_reaches(&mut world, &[3; 3]);
+    assert_reaches(&mut world, &[NEWEST; 3]);
     world.run_ms(2_000);
     assert_connected(&world);
 }
@@ -143,7 +145,7 @@ fn hints_contexts_and_page_tokens_from_before_the_upgrade_name_the_same_things_a
     let mut world = cluster_of(19, &[Build::First; 3]);
     let before = names(&world);
     (0..3).for_each(|index| restart_as(&mut world, index, Build::Current));
-    assert_reaches(&mut world, &[3; 3]);
+    assert_reaches(&mut world, &[NEWEST; 3]);
     assert_eq!(names(&world), before);
 }
 
@@ -159,11 +161,11 @@ fn one_held_node_keeps_rollback_open_for_all() {
         assert_eq!(blockers, ["node-2 has upgrade.max_feature_level = 0"]);
     }
     restart_as(&mut world, 2, Build::Current);
-    assert_reaches(&mut world, &[3; 3]);
+    assert_reaches(&mut world, &[NEWEST; 3]);
 
     restart_as(&mut world, 2, Build::Held);
     world.run_ms(2_000);
-    assert_eq!(levels(&world), [3; 3], "the level never falls");
+    assert_eq!(levels(&world), [NEWEST; 3], "the level never falls");
     assert!(world.has_logged(2, "upgrade.max_feature_level = 0 has no effect"));
     assert_connected(&world);
 }
@@ -192,7 +194,7 @@ fn the_last_node_announces_and_rolls_back_after_the_others_have_prepared() {
     assert_eq!(levels(&world), [0; 3]);
     assert_connected(&world);
     restart_as(&mut world, 2, Build::Current);
-    assert_reaches(&mut world, &[3; 3]);
+    assert_reaches(&mut world, &[NEWEST; 3]);
 }
 
 #[test]
@@ -208,7 +210,7 @@ fn a_member_that_is_down_throughout_holds_the_level_until_it_returns_upgraded() 
     assert_eq!(levels(&world), [0; 3]);
     assert_connected(&world);
     restart_as(&mut world, 2, Build::Current);
-    assert_reaches(&mut world, &[3; 3]);
+    assert_reaches(&mut world, &[NEWEST; 3]);
 }
 
 #[test]
@@ -220,7 +222,7 @@ fn a_member_that_is_down_throughout_stops_holding_the_level_once_it_is_removed()
     assert_eq!(levels(&world), [0; 3]);
     let order = Order::Remove { name: name("node-3"), force: true, accept_loss: false };
     world.step(0, crate::protocol::control::ControlInput::Order(OrderId(1), order));
-    assert_reaches(&mut world, &[3; 3]);
+    assert_reaches(&mut world, &[NEWEST; 3]);
 }
 
 #[test]
@@ -231,11 +233,11 @@ fn an_old_build_that_joins_afterwards_is_refused_and_both_sides_log_why() {
     assert!(world.control(joiner).not_ready().is_some());
     assert!(world.nodes[joiner].view.is_none());
     for index in [joiner, 0] {
-        assert!(world.has_logged(index, "requires feature level 3"), "node {index}");
+        assert!(world.has_logged(index, "requires feature level 4"), "node {index}");
     }
     assert_eq!(world.report(0).members.len(), 3);
     restart_as(&mut world, joiner, Build::Current);
-    assert_reaches(&mut world, &[3; 4]);
+    assert_reaches(&mut world, &[NEWEST; 4]);
 }
 
 #[test]
@@ -246,10 +248,10 @@ fn an_old_build_that_replaces_a_disk_afterwards_is_refused() {
     restart_as(&mut world, 2, Build::First);
     world.run_ms(SETTLE_MS);
     assert!(world.control(2).not_ready().is_some());
-    assert!(world.has_logged(2, "requires feature level 3"), "{:?}", world.nodes[2].log);
+    assert!(world.has_logged(2, "requires feature level 4"), "{:?}", world.nodes[2].log);
     assert!(world.report(0).admissions.is_empty());
     restart_as(&mut world, 2, Build::Current);
-    assert_reaches(&mut world, &[3; 3]);
+    assert_reaches(&mut world, &[NEWEST; 3]);
 }
 
 #[test]
@@ -261,7 +263,7 @@ fn an_old_build_that_waits_to_join_is_disconnected_by_the_rise() {
     world.run_ms(5_000);
     assert_connected(&world);
     restart_as(&mut world, 0, Build::Current);
-    assert_reaches(&mut world, &[3, 3, 3, 0]);
+    assert_reaches(&mut world, &[NEWEST, NEWEST, NEWEST, 0]);
     world.run_ms(5_000);
     assert!(world.nodes[joiner].reachable.values().all(|up| !up));
 }
@@ -276,7 +278,7 @@ fn a_joiner_raises_its_directory_before_it_gets_a_stream() {
         world.reach(SETTLE_MS, |w| w.nodes.iter().any(|node| node.streams.contains_key(&id)));
         assert!(stored_steps(&world.nodes[joiner].disk).is_some());
         assert_eq!(world.run_until(SETTLE_MS, |w| levels(w).contains(&0)), None);
-        assert_eq!(levels(&world), [3; 4]);
+        assert_eq!(levels(&world), [NEWEST; 4]);
         assert!(world.report(0).strangers.is_empty(), "a normal join is no cause for a warning");
     }
 }
@@ -286,12 +288,12 @@ fn a_node_that_hears_new_formats_before_the_level_has_already_raised_its_directo
     let mut world = two_upgraded(12);
     world.nodes[2].persist_delay = 1_000_000;
     restart_as(&mut world, 2, Build::Current);
-    world.reach(SETTLE_MS, |w| levels(w).contains(&3));
+    world.reach(SETTLE_MS, |w| levels(w).contains(&NEWEST));
     assert_eq!(levels(&world)[2], 0, "the slow node has yet to store the level");
     restart_as(&mut world, 2, Build::First);
     assert!(world.nodes[2].error.is_some(), "the first release opened its directory");
     restart_as(&mut world, 2, Build::Current);
-    assert_reaches(&mut world, &[3; 3]);
+    assert_reaches(&mut world, &[NEWEST; 3]);
 }
 
 #[test]
@@ -299,14 +301,14 @@ fn a_disk_restored_from_before_the_upgrade_is_raised_before_it_gets_a_stream() {
     let mut world = two_upgraded(13);
     let snapshot = world.snapshot(2);
     restart_as(&mut world, 2, Build::Current);
-    assert_reaches(&mut world, &[3; 3]);
+    assert_reaches(&mut world, &[NEWEST; 3]);
     world.kill(2);
     world.put_back(2, snapshot);
     restart_as(&mut world, 2, Build::First);
     world.run_ms(5_000);
     assert!(world.nodes[2].reachable.values().all(|up| !up));
     restart_as(&mut world, 2, Build::Current);
-    assert_reaches(&mut world, &[3; 3]);
+    assert_reaches(&mut world, &[NEWEST; 3]);
 }
 
 #[test]
@@ -337,17 +339,17 @@ fn a_node_of_another_cluster_of_the_same_name_does_not_end_the_rollback_window()
 #[test]
 fn a_build_below_the_level_of_its_cluster_is_not_ready_and_says_why() {
     let mut world = cluster_of(17, &[Build::Next; 3]);
-    assert_eq!(levels(&world), [4; 3]);
+    assert_eq!(levels(&world), [NEWEST + 1; 3]);
     let joiner = join(&mut world, Build::Current);
     world.run_ms(SETTLE_MS);
-    let why = "the cluster is at feature level 4, but this build supports only levels up to 3";
+    let why = "the cluster is at feature level 5, but this build supports only levels up to 4";
     assert!(world.control(joiner).not_ready().unwrap().contains(why));
     assert_eq!(world.nodes[joiner].log.iter().filter(|line| line.contains(why)).count(), 1);
     assert_eq!(stored_steps(&world.nodes[joiner].disk), None);
 
     restart_as(&mut world, 2, Build::Current);
     let error = world.nodes[2].error.as_ref().unwrap().to_string();
-    assert!(error.contains("the data directory is at feature level 4"), "{error}");
+    assert!(error.contains("the data directory is at feature level 5"), "{error}");
 }
 
 #[test]
@@ -380,6 +382,6 @@ fn upgrades_rollbacks_and_cuts_in_any_order_end_at_the_newest_level() {
         }
         world.heal();
         (0..3).for_each(|index| restart_as(&mut world, index, Build::Current));
-        assert_reaches(&mut world, &[3; 3]);
+        assert_reaches(&mut world, &[NEWEST; 3]);
     }
 }
