@@ -5,6 +5,7 @@ use super::inspect;
 use crate::proto::register_replica::Kind;
 use crate::proto::{InspectRegisterResponse, RegisterReplica};
 use crate::protocol::feature::FeatureLevel;
+use crate::protocol::record::{Content, Record, Sibling};
 use crate::protocol::register::{Ballot, Refusal, RegisterError, RegisterKey, State};
 use crate::protocol::worker::inspect::StoredCopy;
 use crate::types::{Key, NodeId, Wall};
@@ -80,15 +81,18 @@ async fn ask(
 
 fn described(copy: &StoredCopy, now: Wall) -> RegisterReplica {
     let of_kind = |kind: Kind| RegisterReplica { kind: kind.into(), ..Default::default() };
-    let (sealed, state) = match copy {
+    let (sealed, record) = match copy {
         StoredCopy::Absent => return of_kind(Kind::Absent),
         StoredCopy::Damaged => return of_kind(Kind::Corrupt),
-        StoredCopy::Whole(sealed, record) => (sealed, State::of(record)),
+        StoredCopy::Whole(sealed, record) => (sealed, record),
     };
+    let state = state_with_header(record);
     let expiry = state.value.as_ref().and_then(|value| value.expiry);
     let kind = match &state.value {
         None => Kind::Tombstone,
-        Some(_) if expiry.is_some_and(|expiry| expiry <= now) => Kind::Expired,
+        Some(_) if record.has_freed() || expiry.is_some_and(|expiry| expiry <= now) => {
+            Kind::Expired
+        }
         Some(_) => Kind::Value,
     };
     RegisterReplica {
@@ -100,4 +104,11 @@ fn described(copy: &StoredCopy, now: Wall) -> RegisterReplica {
         hash: sealed.hash().to_string(),
         ..of_kind(kind)
     }
+}
+
+/// Like [`State::of`], but a freed value is empty, so that its version, type and expiry show.
+fn state_with_header(record: &Record) -> State {
+    let ([freed], true) = (record.siblings(), record.has_freed()) else { return State::of(record) };
+    let empty = Sibling { content: Content::Value(bytes::Bytes::new()), ..*freed };
+    State::of(&Record::from_parts(record.seen().clone(), vec![empty]).unwrap_or_default())
 }

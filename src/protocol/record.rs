@@ -12,9 +12,11 @@
 //! - every sibling's dot is covered by `seen`.
 //!
 //! The encoding is canonical: equal records have equal bytes, so bytes are what is hashed and
-//! summed. Neither depends on the present time: an expired sibling stays what it was.
+//! summed. Neither depends on the present time: an expired sibling stays what it was, until a
+//! replica frees its value (see `freed`).
 
 pub(crate) mod digest;
+mod freed;
 mod history;
 mod sibling;
 mod stand_in;
@@ -23,6 +25,7 @@ mod vector;
 use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 
+pub(crate) use self::freed::FREED_BYTES_MIN;
 pub(crate) use self::history::{Fingerprint, REPLACES_MAX};
 use self::history::{Histories, History, Lineage};
 pub use self::sibling::{Content, Sibling};
@@ -34,6 +37,8 @@ use crate::types::{Actor, Dot, Key, Partition, RecordHash, RequestId, Wall};
 const FORMAT: u8 = 1;
 /// The same, with each sibling followed by its write history.
 const FORMAT_WITH_HISTORY: u8 = 2;
+/// The same, with each history followed by a flag and, if the value was freed, its fingerprint.
+const FORMAT_WITH_FREED: u8 = 3;
 /// A sealed record begins with its checksum.
 const CRC_BYTES: usize = 4;
 /// The fewest bytes a sibling takes: dot, flags and an empty value's length.
@@ -128,7 +133,8 @@ impl Record {
 
     /// What both know: associative, commutative, idempotent.
     ///
-    /// A sibling stays if both have it, or if the other has not seen its dot.
+    /// A sibling stays if both have it, or if the other has not seen its dot. A value that either has
+    /// freed stays freed.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
         let mut siblings = Siblings::with_capacity(self.siblings.len().max(other.siblings.len()));
@@ -137,7 +143,7 @@ impl Record {
         loop {
             match (left.peek(), right.peek()) {
                 (Some(a), Some(b)) if a.dot == b.dot => {
-                    siblings.push((*a).clone());
+                    siblings.push(if other.is_freed(b.dot) { *b } else { *a }.clone());
                     left.next();
                     right.next();
                 }
@@ -169,9 +175,11 @@ impl Record {
     #[must_use]
     pub fn contains(&self, other: &Self) -> bool {
         // Then a sibling of the other stays only if it is here, too; and one of these goes if the
-        // other has superseded it.
+        // other has superseded or freed it.
         let has = |dot| other.siblings.binary_search_by_key(&dot, |s| s.dot).is_ok();
-        let stays = |sibling: &Sibling| !other.seen.covers(sibling.dot) || has(sibling.dot);
+        let stays = |&Sibling { dot, .. }: &Sibling| {
+            !other.seen.covers(dot) || has(dot) && (!other.is_freed(dot) || self.is_freed(dot))
+        };
         self.seen.covers_all(&other.seen) && self.siblings.iter().all(stays)
     }
 
@@ -212,9 +220,19 @@ impl Record {
         record
     }
 
-    /// Whether any sibling has a history, which only record format 2 can hold.
+    /// Whether any sibling has a history, which record format 1 cannot hold.
     pub(crate) fn has_history(&self) -> bool {
         !self.histories.is_empty()
+    }
+
+    /// Whether the sibling with this dot is an expired value whose bytes were dropped.
+    pub(crate) fn is_freed(&self, dot: Dot) -> bool {
+        self.lineage().history(dot).freed.is_some()
+    }
+
+    /// Whether any sibling is.
+    pub(crate) fn has_freed(&self) -> bool {
+        self.histories.iter().any(|(_, history)| history.freed.is_some())
     }
 
     /// The dot for the receipt of a request that a sibling has replaced, if one has.
@@ -280,14 +298,31 @@ impl Record {
         24 + self.seen.entries.len() * 16 + self.siblings.len() * 52 + values
     }
 
+    /// The oldest format that can hold the record.
+    fn format(&self) -> u8 {
+        match (self.has_freed(), self.has_history()) {
+            (true, _) => FORMAT_WITH_FREED,
+            (false, true) => FORMAT_WITH_HISTORY,
+            (false, false) => FORMAT,
+        }
+    }
+
     fn encode_into(&self, out: &mut impl Write) {
-        out.put_u8(if self.has_history() { FORMAT_WITH_HISTORY } else { FORMAT });
+        let format = self.format();
+        out.put_u8(format);
         self.seen.encode(out);
         out.varint(self.siblings.len() as u64);
         for sibling in &self.siblings {
             sibling.encode(out);
-            if self.has_history() {
-                self.lineage().history(sibling.dot).encode(out);
+            let history = self.lineage().history(sibling.dot);
+            if format >= FORMAT_WITH_HISTORY {
+                history.encode(out);
+            }
+            if format >= FORMAT_WITH_FREED {
+                out.bool(history.freed.is_some());
+            }
+            if let Some(fingerprint) = history.freed {
+                out.put_u64_le(fingerprint.0);
             }
         }
     }
@@ -298,9 +333,8 @@ impl Record {
     /// If the bytes are not the encoding of a record.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        let has_history = match reader.u8()? {
-            FORMAT => false,
-            FORMAT_WITH_HISTORY => true,
+        let format = match reader.u8()? {
+            known @ FORMAT..=FORMAT_WITH_FREED => known,
             other => return Err(DecodeError::Version(other)),
         };
         let mut record = Self::only_seen(VersionVector::decode(&mut reader)?);
@@ -309,8 +343,14 @@ impl Record {
         siblings.reserve_exact(count);
         for _ in 0..count {
             let sibling = Sibling::decode(&mut reader)?;
-            if has_history {
-                let history = History::decode(&mut reader)?;
+            if format >= FORMAT_WITH_HISTORY {
+                let mut history = History::decode(&mut reader)?;
+                if format >= FORMAT_WITH_FREED && reader.bool()? {
+                    if sibling.value().is_some() || sibling.expiry.is_none() {
+                        return Err(DecodeError::Malformed("freed value"));
+                    }
+                    history.freed = Some(Fingerprint(reader.u64()?));
+                }
                 if history != *History::NONE {
                     histories.push((sibling.dot, history));
                 }
@@ -318,7 +358,7 @@ impl Record {
             siblings.push(sibling);
         }
         reader.end()?;
-        if has_history && histories.is_empty() {
+        if format != record.format() {
             return Err(DecodeError::Malformed("write history"));
         }
         record.check().map(|()| record)
@@ -395,7 +435,7 @@ pub(crate) fn stored_hash(stored: &[u8]) -> Option<RecordHash> {
 /// Whether `stored` is an intact record in a format that only a later release can read. Such a
 /// record is unreadable here, but it is not damaged and must not be dropped or rebuilt.
 pub(crate) fn is_newer_format(partition: Partition, key: &Key, stored: &Bytes) -> bool {
-    stored.get(CRC_BYTES).is_some_and(|&format| format > FORMAT_WITH_HISTORY)
+    stored.get(CRC_BYTES).is_some_and(|&format| format > FORMAT_WITH_FREED)
         && Sealed { stored: stored.clone() }.verify(partition, key).is_ok()
 }
 
@@ -419,12 +459,16 @@ pub(crate) mod tests {
     /// Records as the protocol makes them: a history of writes by a few actors over a few
     /// replicas, each write made over some replica's record.
     pub(crate) fn histories() -> impl Strategy<Value = Vec<Record>> {
-        let action = (0..3usize, 0..3usize, 0..4u8, 0..3u8, 0..4u8);
+        let action = (0..3usize, 0..3usize, 0..5u8, 0..3u8, 0..4u8);
         proptest::collection::vec(action, 1..24).prop_map(|actions| {
             let mut replicas = vec![Record::default(); 3];
             for (stamp, (at, from, what, kind, id)) in (1..).zip(actions) {
                 if what == 0 {
                     replicas[at] = replicas[at].merge(&replicas[from]);
+                    continue;
+                }
+                if what == 4 {
+                    replicas[at] = replicas[at].free_expired(Wall(stamp >> kind));
                     continue;
                 }
                 let dot = Dot::new(Actor(at as u64), Stamp(stamp));
@@ -435,7 +479,7 @@ pub(crate) mod tests {
                 };
                 let content = match kind {
                     0 => Content::Tombstone,
-                    _ => Content::Value(Bytes::from(stamp.to_string())),
+                    _ => Content::Value(Bytes::from(format!("{stamp:FREED_BYTES_MIN$}"))),
                 };
                 let expiry = (kind == 2).then_some(Wall(stamp));
                 let request = (id > 1).then_some(RequestId([id; 16]));
@@ -500,10 +544,13 @@ pub(crate) mod tests {
             // A dot is alive if some replica holds it and every replica that saw it holds it.
             let all = r[0].merge(&r[1]).merge(&r[2]);
             for sibling in r.iter().flat_map(Record::siblings) {
+                let holds = |it: &Record| it.siblings().iter().any(|it| it.dot == sibling.dot);
                 let superseded = r.iter().any(|record| {
-                    record.seen().covers(sibling.dot) && !record.siblings().contains(sibling)
+                    record.seen().covers(sibling.dot) && !holds(record)
                 });
-                prop_assert_eq!(all.siblings().contains(sibling), !superseded);
+                prop_assert_eq!(holds(&all), !superseded);
+                let is_freed = r.iter().any(|record| record.is_freed(sibling.dot));
+                prop_assert!(superseded || is_freed || all.siblings().contains(sibling));
             }
         }
     }

@@ -63,12 +63,13 @@ fn whole(sealed: &Sealed, record: &Record, now: Wall) -> proto::StoredCopy {
         hash: sealed.hash().to_string(),
         stored_bytes: sealed.stored().len() as u64,
         seen: seen.collect(),
-        siblings: record.siblings().iter().map(|one| sibling(one, now)).collect(),
+        siblings: record.siblings().iter().map(|one| sibling(one, record, now)).collect(),
     }
 }
 
-fn sibling(sibling: &Sibling, now: Wall) -> proto::StoredSibling {
+fn sibling(sibling: &Sibling, record: &Record, now: Wall) -> proto::StoredSibling {
     let kind = match (sibling.value(), sibling.is_live(now)) {
+        (None, _) if record.is_freed(sibling.dot) => Kind::Expired,
         (None, _) => Kind::Tombstone,
         (Some(_), true) => Kind::Value,
         (Some(_), false) => Kind::Expired,

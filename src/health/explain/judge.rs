@@ -7,7 +7,7 @@
 
 use serde::Serialize;
 
-use super::held::{Held, Holding, Inspected, Writes};
+use super::held::{Described, Held, Holding, Inspected, Writes};
 use crate::health::view::Answer;
 use crate::proto::LocateResponse;
 use crate::types::Dot;
@@ -161,10 +161,14 @@ fn state(home: &Home, merged: &Writes) -> State {
     State::Stale { lacks, superseded: dots(writes, &kept) }
 }
 
-/// Equal writes have equal bytes: where they have not, nobody can tell who is right.
+/// Equal writes have equal bytes: where they have not, nobody can tell who is right. Replicas free
+/// expired values at different times, so only copies that have freed the same ones are compared.
 fn tell_bytes_apart(findings: &Findings, states: &mut [State]) {
+    let is_freed = |it: &Described| it.kind == "expired" && it.value_bytes == 0;
     let hash = |home: &Home| match &home.own {
-        Ok(Holding { held: Held::Record(record), .. }) => Some(record.hash.clone()),
+        Ok(Holding { held: Held::Record(record), .. }) => {
+            Some((record.siblings.iter().map(is_freed).collect::<Vec<_>>(), record.hash.clone()))
+        }
         _ => None,
     };
     let current = |state: &State| *state == State::Current;
@@ -172,7 +176,7 @@ fn tell_bytes_apart(findings: &Findings, states: &mut [State]) {
     let mut hashes: Vec<_> = hashes.filter_map(|(home, _)| hash(home)).collect();
     hashes.sort();
     hashes.dedup();
-    if hashes.len() > 1 {
+    if hashes.windows(2).any(|pair| pair[0].0 == pair[1].0) {
         states.iter_mut().filter(|state| current(state)).for_each(|state| *state = State::Differs);
     }
 }

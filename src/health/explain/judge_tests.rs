@@ -50,6 +50,21 @@ fn homes_that_hold_the_same_agree() {
 }
 
 #[test]
+fn replicas_agree_although_only_some_have_freed_a_value() {
+    let copy = |(value_bytes, hash): (u64, &str)| {
+        let writes = put(&Record::default(), 1);
+        let (dot, kind) = (writes.siblings()[0].dot, "expired");
+        let (hidden, written_ms, expires_ms, request_id) = (false, 0, Some(1), None);
+        let it = Described { dot, kind, hidden, value_bytes, written_ms, expires_ms, request_id };
+        let record = HeldRecord { writes, hash: hash.into(), siblings: vec![it] };
+        home(hash, Held::Record(record.into()))
+    };
+    let agree = |copies: [_; 3]| judge(&findings(copies.map(copy), vec![])).agree;
+    assert!(agree([(0, "a"), (0, "a"), (99, "b")]));
+    assert!(!agree([(0, "a"), (0, "c"), (99, "b")]));
+}
+
+#[test]
 fn nothing_is_claimed_about_a_key_if_no_replica_responded() {
     let verdict = judge(&findings(["a", "b", "c"].map(unknown), vec![]));
     assert!(verdict.sentence.starts_with("no replica responded"), "{}", verdict.sentence);

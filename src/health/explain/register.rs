@@ -86,7 +86,11 @@ impl Explanation {
 
 impl Replica {
     fn of(own: &RegisterReplica, all: &[RegisterReplica]) -> Self {
-        let differs = |other: &RegisterReplica| other.stamp == own.stamp && other.hash != own.hash;
+        // Replicas free an expired value at different times.
+        let is_freed = |it: &RegisterReplica| it.kind() == Kind::Expired && it.value_bytes == 0;
+        let differs = |other: &RegisterReplica| {
+            other.stamp == own.stamp && is_freed(other) == is_freed(own) && other.hash != own.hash
+        };
         let state = match own.kind() {
             Kind::Unspecified => State::Unknown,
             Kind::Corrupt => State::Damaged,
@@ -178,6 +182,9 @@ mod tests {
             explained([value(7), value(7)]).verdict,
             "all 2 replicas agree: they have version 7"
         );
+        let unfreed =
+            RegisterReplica { value_bytes: 99, hash: "other".into(), ..copy(Kind::Expired, 7) };
+        assert!(explained([copy(Kind::Expired, 7), unfreed]).agree);
         assert!(explained([absent(), absent()]).is_absent());
         assert!(!explained([copy(Kind::Tombstone, 7)]).is_absent());
         for (other, verdict) in [

@@ -59,7 +59,7 @@ pub enum Question {
     Prepare,
     /// Is the ballot still current?
     Confirm,
-    /// The sender has the state with the stamp `known`, so only a later one needs to travel.
+    /// The sender has the state with the stamp `known`, so only a later or a freed one must travel.
     Read {
         key: RegisterKey,
         known: Stamp,

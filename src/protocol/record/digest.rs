@@ -19,7 +19,9 @@ pub struct Digest(Record);
 impl Digest {
     pub fn of(record: &Record) -> Self {
         let without_value = |sibling: &Sibling| {
-            let fingerprint = Fingerprint::of(sibling).map(|it| it.0.to_le_bytes());
+            // The history of a freed sibling already has its fingerprint.
+            let fingerprint = Fingerprint::of(sibling).filter(|_| !record.is_freed(sibling.dot));
+            let fingerprint = fingerprint.map(|it| it.0.to_le_bytes());
             let value = fingerprint.map(|bytes| Bytes::copy_from_slice(&bytes));
             Sibling { content: value.map_or(Content::Tombstone, Content::Value), ..*sibling }
         };

@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //!
-//! - A sibling's history is fixed when the sibling is written. Merges only carry it along:
-//!   dropping listed siblings in a merge would make merging depend on its order.
+//! - A sibling's history is fixed when the sibling is written, except that its value can be freed.
+//!   Merges only carry it along: dropping listed siblings would make merging depend on its order.
 //! - A record without any history is encoded in format 1, which the first release reads.
 
 use smallvec::{SmallVec, smallvec};
@@ -38,6 +38,8 @@ pub(super) struct History {
     basis: Basis,
     /// The requests that it replaced, newest first.
     replaces: Vec<Fingerprint>,
+    /// The sibling's own fingerprint, once its value has been freed.
+    pub(super) freed: Option<Fingerprint>,
 }
 
 /// What a write was based on, and so how far its list can be trusted.
@@ -80,12 +82,18 @@ impl Fingerprint {
     }
 
     pub(super) fn of(sibling: &Sibling) -> Option<Self> {
-        Some(Self::new(sibling.request?, sibling.value().map(AsRef::as_ref)))
+        sibling.request.map(|_| Self::of_content(sibling))
+    }
+
+    /// Like [`Self::of`], but a missing request ID counts as zero.
+    pub(super) fn of_content(sibling: &Sibling) -> Self {
+        Self::new(sibling.request.unwrap_or(RequestId([0; 16])), sibling.value().map(AsRef::as_ref))
     }
 }
 
 impl History {
-    pub(super) const NONE: &Self = &Self { basis: Basis::Context, replaces: Vec::new() };
+    pub(super) const NONE: &Self =
+        &Self { basis: Basis::Context, replaces: Vec::new(), freed: None };
 
     /// Lists `alias` too, if `request` is listed.
     pub(super) fn add_alias(&mut self, request: Fingerprint, alias: Fingerprint) {
@@ -95,7 +103,7 @@ impl History {
     }
 
     pub(super) fn encoded_len(&self) -> usize {
-        1 + 8 * self.replaces.len()
+        1 + 8 * self.replaces.len() + self.freed.map_or(0, |_| 9)
     }
 
     pub(super) fn encode(&self, out: &mut impl Write) {
@@ -116,7 +124,7 @@ impl History {
         }
         let plain = [Basis::Majority, Basis::Blind, Basis::BlindOverBlind];
         let basis = plain.into_iter().find(|it| *it as u8 == head & BASIS_BITS).unwrap_or_default();
-        Ok(Self { basis, replaces })
+        Ok(Self { basis, replaces, freed: None })
     }
 }
 
@@ -136,7 +144,7 @@ impl<'a> Lineage<'a> {
             None if self.histories.iter().any(is_blind) => Basis::BlindOverBlind,
             None => Basis::Blind,
         };
-        History { basis, replaces: self.replaced_by(covered) }
+        History { basis, replaces: self.replaced_by(covered), freed: None }
     }
 
     /// The dot for the receipt of a request that a sibling has replaced, if one has. The request's
@@ -155,7 +163,7 @@ impl<'a> Lineage<'a> {
         let mut informed = self.siblings.iter().filter(|it| !self.is_doubtful(it)).peekable();
         if self.is_doubtful(sibling)
             && informed.peek().is_some()
-            && let Some(request) = (self.identify)(sibling)
+            && let Some(request) = self.request_of(sibling)
             && informed.any(|it| {
                 it.request == sibling.request || self.history(it.dot).replaces.contains(&request)
             })
@@ -163,6 +171,12 @@ impl<'a> Lineage<'a> {
             return &[];
         }
         &self.history(sibling.dot).replaces
+    }
+
+    /// The fingerprint by which histories list a sibling, if it has a request ID.
+    fn request_of(self, sibling: &Sibling) -> Option<Fingerprint> {
+        sibling.request?;
+        self.history(sibling.dot).freed.or_else(|| (self.identify)(sibling))
     }
 
     fn is_doubtful(self, sibling: &Sibling) -> bool {
@@ -179,7 +193,7 @@ impl<'a> Lineage<'a> {
                     all.iter().flat_map(|it| self.list_of(it)).collect();
                 let is_listed = |sibling: &Sibling| {
                     !listed.is_empty()
-                        && (self.identify)(sibling).is_some_and(|it| listed.contains(&&it))
+                        && self.request_of(sibling).is_some_and(|it| listed.contains(&&it))
                 };
                 let left: SmallVec<_> = all.iter().filter(|it| !is_listed(it)).collect();
                 if left.is_empty() { all.iter().collect() } else { left }
@@ -196,7 +210,7 @@ impl<'a> Lineage<'a> {
             left.iter().filter(|it| self.is_doubtful(it)).map(|it| it.dot).collect();
         for dot in doubtful {
             let is_listed = |request| self.history(dot).replaces.contains(&request);
-            left.retain(|it| it.dot >= dot || !(self.identify)(it).is_some_and(is_listed));
+            left.retain(|it| it.dot >= dot || !self.request_of(it).is_some_and(is_listed));
         }
         let is_plain = |sibling: &Sibling| self.history(sibling.dot).basis != Basis::Context;
         let deleted = left.iter().rev().find(|it| is_plain(it) && !it.is_live(wall));
@@ -210,11 +224,12 @@ impl<'a> Lineage<'a> {
         found.map_or(History::NONE, |at| &self.histories[at].1)
     }
 
-    /// The histories of `siblings`, each taken from the first of `sources` that has one.
+    /// The histories of `siblings`, taken from `sources`. That of a freed copy wins.
     pub(super) fn histories_of(siblings: &[Sibling], sources: &[Self]) -> Histories {
         let find = |sibling: &Sibling| {
-            let mut found = sources.iter().map(|source| source.history(sibling.dot));
-            Some((sibling.dot, found.find(|history| *history != History::NONE)?.clone()))
+            let found = sources.iter().map(|source| source.history(sibling.dot));
+            let found = found.filter(|history| *history != History::NONE);
+            Some((sibling.dot, found.min_by_key(|history| history.freed.is_none())?.clone()))
         };
         siblings.iter().filter_map(find).collect()
     }
@@ -230,7 +245,7 @@ impl<'a> Lineage<'a> {
         let lists: SmallVec<[_; 1]> = newest_first().map(|it| self.list_of(it)).collect();
         let inherited = merge_lists(&lists);
         let mut replaces = Vec::new();
-        for request in newest_first().filter_map(|it| (self.identify)(it)).chain(inherited) {
+        for request in newest_first().filter_map(|it| self.request_of(it)).chain(inherited) {
             if replaces.len() < REPLACES_MAX && !replaces.contains(&request) {
                 replaces.reserve_exact(REPLACES_MAX - replaces.len());
                 replaces.push(request);

@@ -9,7 +9,8 @@
 //! ```
 //!
 //! Invariant: two records of a key with equal stamps have equal bytes, because only one proposer wins
-//! a ballot, and it uses each sequence number once.
+//! a ballot, and it uses each sequence number once. The exception is an expired value that only one
+//! of them has freed, which reads as a tombstone there.
 
 use bytes::Bytes;
 

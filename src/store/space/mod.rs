@@ -40,7 +40,7 @@ const BALLAST_STEP: u64 = 4 << 20;
 pub(super) enum Demand {
     /// Removals and metadata.
     Nothing,
-    /// Tombstones.
+    /// Tombstones, and records with a freed value.
     Reserve,
     /// Values.
     Growth,
@@ -68,7 +68,7 @@ impl Demand {
             };
         }
         let is_delete = record.siblings().last().is_some_and(|newest| newest.value().is_none());
-        if is_delete { Self::Reserve } else { Self::Growth }
+        if is_delete || record.has_freed() { Self::Reserve } else { Self::Growth }
     }
 }
 
@@ -318,7 +318,7 @@ mod tests {
 
     use super::*;
     use crate::protocol::record::{Content, Record, Sibling, VersionVector};
-    use crate::types::{Actor, Dot, Key, Partition, Stamp};
+    use crate::types::{Actor, Dot, Key, Partition, Stamp, Wall};
 
     /// A change that stores concurrent siblings, oldest first.
     fn stores(space: Space, contents: &[Content]) -> Change {
@@ -358,6 +358,19 @@ mod tests {
         }
         let both = [stores(Space::Records, &[tombstone]), stores(Space::Records, &[value])];
         assert!(admit(&both).is_err());
+    }
+
+    #[test]
+    fn freeing_a_value_beside_a_newer_one_needs_no_more_room_than_a_delete() {
+        let write = |record: Record, number| {
+            let (dot, content) =
+                (Dot::new(Actor(1), Stamp(number)), Content::Value(vec![0; 99].into()));
+            let sibling = Sibling { dot, content, expiry: Some(Wall(number)), request: None };
+            record.write(&VersionVector::default(), sibling)
+        };
+        let record = (1..=2).fold(Record::default(), write);
+        let demand = |cutoff| Demand::of_record(&record.free_expired(Wall(cutoff)));
+        assert_eq!([0, 1, 2].map(demand), [Demand::Growth, Demand::Reserve, Demand::Reserve]);
     }
 
     #[test]

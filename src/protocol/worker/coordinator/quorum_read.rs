@@ -279,7 +279,8 @@ impl QuorumRead {
         }
         let known = self.local.as_ref().map(|Decoded { record: local, hash }| {
             let reusable = if self.as_digest { &[] } else { local.siblings() };
-            Known { hash: *hash, dots: reusable.iter().map(|sibling| sibling.dot).collect() }
+            let dots = reusable.iter().map(|sibling| sibling.dot);
+            Known { hash: *hash, dots: dots.filter(|&dot| !local.is_freed(dot)).collect() }
         });
         let kind = if self.as_digest { PeerMessage::ReadDigest } else { PeerMessage::Read };
         let message = |call| kind(ReadRequest { call, key, hint_for, known });

@@ -107,7 +107,7 @@ impl ClientWrite {
         let Some(before) = base.written_by(request) else {
             return Ok(replaced.map(|dot| (dot, true)));
         };
-        if before.value() != self.put.value.as_ref() {
+        if base.fingerprint(before) != fingerprint() {
             return Err(Reason::RequestIdReused);
         }
         // A sibling beside the first attempt may be older or newer than the request. It stays, so

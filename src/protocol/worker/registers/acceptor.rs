@@ -235,7 +235,8 @@ fn read_or_accept(
     match &asked.question {
         Question::Read { known, .. } => {
             let stamp = held.seen().highest();
-            let state = (stamp > *known).then(|| held.seal(id.partition, &id.key));
+            let is_news = stamp > *known || stamp == *known && held.has_freed();
+            let state = is_news.then(|| held.seal(id.partition, &id.key));
             let round = cx.gc.own_round(id.partition);
             asked.grant = Grant { stamp, state, round, ..Grant::default() };
             Ok(unchanged(held))

@@ -185,7 +185,7 @@ impl Batch {
                 Ballot::of(own.stamp) == ballot || is_cold && has(RegisterDefect::TrustColdCopy);
             if is_current && (!writes || term.expects_success(round.route(), cx)) {
                 let is_confirmed = has(RegisterDefect::ReadWithoutCheck);
-                return Ok(Base { state: self.open(own)?, is_final: true, is_confirmed });
+                return self.base(own, true, is_confirmed);
             }
             let question = read(&self.key, own.stamp);
             self.round.open(Some(question), cx);
@@ -193,7 +193,9 @@ impl Batch {
             return self.find_base(tally, term, cx);
         }
         let grants = || round.grants().map(|(_, grant)| grant);
-        let highest = grants().max_by_key(|grant| (grant.stamp, grant.state.is_some()));
+        let is_freed = |state: &Sealed| state.unverified().has_freed();
+        let highest =
+            grants().max_by_key(|grant| (grant.stamp, grant.state.as_ref().map(is_freed)));
         let highest = highest.filter(|_| tally == Tally::Won).ok_or(Tally::Pending)?;
         if Ballot::of(highest.stamp) > ballot {
             return Err(Tally::Lost);
@@ -205,8 +207,7 @@ impl Batch {
         if (are_equal && !is_current && !writes || lacks_room) && round.expects_more(1, cx) {
             return Err(Tally::Pending);
         }
-        let state = self.open(highest)?;
-        let is_absent = state.stamp == Stamp::default();
+        let is_absent = highest.stamp == Stamp::default();
         let is_enough = round.is_unanimous()
             || has(if is_absent {
                 RegisterDefect::MissIsFinal
@@ -215,18 +216,25 @@ impl Batch {
             });
         let is_own = round.own_grant().is_some_and(|own| own.stamp == highest.stamp);
         let is_final = is_current && is_own || are_equal && is_enough;
-        if is_final && let Some(own) = round.own_grant().and_then(|own| own.state.as_ref()) {
+        let base = self.base(highest, is_final, true)?;
+        if base.is_final
+            && let Some(own) = round.own_grant().and_then(|own| own.state.as_ref())
+        {
             let id = RecordId::own(round.route().partition, self.key.stored());
             cx.store.cache.note_settled(&id, own.stored(), ballot);
         }
-        Ok(Base { state, is_final, is_confirmed: true })
+        Ok(base)
     }
 
-    fn open(&self, grant: &Grant) -> Result<State, Tally> {
+    /// A freed value reads as absent, but is never final: other replicas may still hold it.
+    fn base(&self, grant: &Grant, is_final: bool, is_confirmed: bool) -> Result<Base, Tally> {
         let partition = self.round.route().partition;
         let record = grant.state.as_ref().map(|it| it.open(partition, self.key.stored()));
-        let state = record.transpose().map_err(|_| Tally::Lost)?.as_ref().map(State::of);
-        Some(state.unwrap_or_default()).filter(|it| it.stamp == grant.stamp).ok_or(Tally::Lost)
+        let record = record.transpose().map_err(|_| Tally::Lost)?.unwrap_or_default();
+        let (state, is_final) = (State::of(&record), is_final && !record.has_freed());
+        (state.stamp == grant.stamp)
+            .then_some(Base { state, is_final, is_confirmed })
+            .ok_or(Tally::Lost)
     }
 }
 

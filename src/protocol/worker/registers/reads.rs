@@ -44,7 +44,8 @@ pub fn read_cached(
 ) -> Option<RegisterResult> {
     let id = RecordId::own(partition, key.stored());
     let (stored, settled) = cx.store.cached_at_rest(&id)?;
-    let (mut state, time) = (State::of(&id.open(stored).ok()?), time(&cx.env));
+    let record = id.open(stored).ok().filter(|record| !record.has_freed())?;
+    let (mut state, time) = (State::of(&record), time(&cx.env));
     let is_final = [Ballot::of(state.stamp), settled].contains(&ballot)
         || cx.env.has_register_defect(RegisterDefect::TrustColdCopy);
     if !is_final || has_expired(&mut state, ballot, time.earliest, &cx.env) {
