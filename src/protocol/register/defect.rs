@@ -52,6 +52,8 @@ pub(crate) enum RegisterDefect {
     ResendUnknown,
     /// An expired value is reported absent without a tombstone.
     ExpiryNotAgreed,
+    /// A replica frees the values that have expired by its own clock.
+    FreeByLocalClock,
     /// A vote still counts after its replica has reported a loss.
     LossNoticeIgnored,
     /// A node that is known to be slow is used like any other.

@@ -156,6 +156,7 @@ impl World {
     fn final_read(&self, found: &mut Findings, key: &Key, merged: &Record, read: usize) {
         let op = &self.history.ops[read];
         let Some(End::Read(outcome)) = &op.end else { return };
+        let merged = self.observer.freed.since(key, op.invoked).unwrap_or(merged);
         let shown: Vec<Dot> = outcome.visible.iter().map(|sibling| sibling.dot).collect();
         let at = |time: Time| -> Vec<Dot> {
             let wall = self.nodes[0].clock.wall(time);
@@ -305,7 +306,9 @@ impl Findings {
         let held: BTreeSet<u32> = values.flat_map(|value| value_to_elements(value)).collect();
         for op in ops.iter().filter(|op| op.receipt().is_some()) {
             let Some(element) = added(&op.op.action) else { continue };
-            if !held.contains(&element) {
+            // The observer has checked that a freed value had expired.
+            let is_freed = op.receipt().is_some_and(|receipt| record.is_freed(receipt.dot));
+            if !held.contains(&element) && !is_freed {
                 let what = format!(
                     "acknowledged {element} is lost from {} on {home}, which holds {}",
                     describe::key(key),

@@ -35,6 +35,8 @@ pub(crate) struct NodeClock {
     rate: u64,
     /// How far the wall clock is off, in milliseconds.
     wall_offset_ms: i64,
+    /// The furthest that it has ever been ahead.
+    wall_ahead_ms_max: i64,
     /// How the wall clock was last set, until a process reads it.
     turned: Option<FaultKind>,
 }
@@ -48,6 +50,7 @@ impl NodeClock {
             pace,
             rate: MILLION.saturating_add_signed(drift_ppm) * pace,
             wall_offset_ms: 0,
+            wall_ahead_ms_max: 0,
             turned: None,
         }
     }
@@ -64,6 +67,7 @@ impl NodeClock {
             self.turned = kind;
         }
         self.wall_offset_ms = millis;
+        self.wall_ahead_ms_max = self.wall_ahead_ms_max.max(millis);
     }
 
     /// A process reads the clocks: how the wall clock was set since the last time.
@@ -86,6 +90,11 @@ impl NodeClock {
     /// What the wall clock reads at `time`.
     pub(crate) fn wall(&self, time: Time) -> Wall {
         Wall((WALL_AT_START + time * self.pace / 1000).saturating_add_signed(self.wall_offset_ms))
+    }
+
+    /// What it would read if it had never been set back.
+    pub(crate) fn wall_max(&self, time: Time) -> Wall {
+        Self { wall_offset_ms: self.wall_ahead_ms_max, ..*self }.wall(time)
     }
 
     /// The first time of the world at which the monotonic clock reads at least `mono`.

@@ -28,6 +28,7 @@ fn dots(record: &Record) -> String {
     let mut out = String::new();
     for (at, sibling) in record.siblings().iter().enumerate() {
         let mark = match sibling.content {
+            Content::Tombstone if record.is_freed(sibling.dot) => "(freed)",
             Content::Tombstone => "†",
             Content::Value(_) => "",
         };

@@ -16,6 +16,7 @@
 //!   never taken for another request.
 
 pub(super) mod collected;
+mod freed;
 pub(super) mod violation;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::collected::{Collected, is_mortal, revived};
+use self::freed::Freed;
 use self::violation::{Check, Violation};
 use super::model::clock::Time;
 use super::model::describe;
@@ -34,10 +36,10 @@ use crate::protocol::meta::partition_key;
 use crate::protocol::op::{Action, Op, Receipt};
 use crate::protocol::placement::Placement;
 use crate::protocol::quorum::{Consistency, Tally};
-use crate::protocol::record::{Record, VersionVector};
+use crate::protocol::record::{Fingerprint, Record, VersionVector};
 use crate::protocol::rounds::Rounds;
 use crate::protocol::step::{Change, Space, Ticket};
-use crate::types::{Dot, Key, NodeName, Partition, RequestId, Stamp};
+use crate::types::{Dot, Key, NodeName, Partition, RequestId, Stamp, Wall};
 
 /// Violations kept at most, of each check: the first ones say what happened.
 const KEPT_EACH: usize = 3;
@@ -53,7 +55,7 @@ pub(crate) struct Observer {
     nodes: usize,
     /// Nodes that are no members any more: what is on their disks is of another time.
     gone: BTreeSet<usize>,
-    contents: BTreeMap<(Key, Dot), u128>,
+    contents: BTreeMap<(Key, Dot), (Fingerprint, Option<Wall>)>,
     /// The writes that were made for a request.
     written: BTreeMap<RequestId, BTreeSet<Dot>>,
     /// A retry, and a write with a lower dot that had replaced an earlier attempt of its request.
@@ -78,6 +80,7 @@ pub(crate) struct Observer {
     lost: BTreeSet<usize>,
     violations: Vec<Violation>,
     pub(crate) collected: Collected,
+    pub(crate) freed: Freed,
 }
 
 impl Observer {
@@ -102,6 +105,7 @@ impl Observer {
             lost: BTreeSet::new(),
             violations: Vec::new(),
             collected: Collected::default(),
+            freed: Freed::default(),
         }
     }
 
@@ -273,9 +277,7 @@ impl Observer {
             if let Some(request) = sibling.request {
                 self.written.entry(request).or_default().insert(sibling.dot);
             }
-            let mut bytes = Vec::with_capacity(64);
-            sibling.encode(&mut bytes);
-            let content = xxhash_rust::xxh3::xxh3_128(&bytes);
+            let content = (record.fingerprint(sibling), sibling.expiry);
             let first = *self.contents.entry((key.clone(), sibling.dot)).or_insert(content);
             if first != content {
                 let (name, dot) = (describe::key(key), describe::dot(sibling.dot));
@@ -355,6 +357,9 @@ impl Observer {
         let after = change.value.as_ref().and_then(|bytes| place.open(bytes));
         if let Some(record) = &after {
             self.note_held(nodes, node, &place, record);
+            if let Some(what) = self.freed.note(time, nodes, &place.key, before.as_ref(), record) {
+                self.violate(Check::C1, time, format!("node-{node}: {what}"));
+            }
         }
         let was_damaged =
             place.hint_for.is_none() && self.damaged.remove(&(node, change.key.clone()));

@@ -44,8 +44,8 @@ impl Clients {
         let rng = &mut self.rng;
         let (key, version, seen) =
             self.registers[rng.random_range(0..self.registers.len())].clone();
-        // Each value is a unique integer, so that any register can be incremented.
-        let value = Bytes::from((1000 * (world.history.registers.len() + 1)).to_string());
+        // Each value is a unique integer, so that any register can be incremented, and long enough to be freed.
+        let value = Bytes::from(format!("1{:012}000", world.history.registers.len()));
         let ttl_ms = Some(rng.random_range(20..=5_000));
         let set = |ttl_ms| Write::Set { kind: 0, value: value.clone(), ttl_ms, keep_ttl: false };
         let operation = match self.mix[rng.random_range(0..self.mix.len())] {

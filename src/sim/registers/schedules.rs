@@ -2,7 +2,9 @@
 
 use super::script::{A, B, C, D, E, F, Kind, Script, add, delete, get, replicas, set};
 use crate::protocol::lost::Mark;
-use crate::protocol::register::{RegisterDefect, RegisterError, RegisterKey, Status};
+use crate::protocol::register::{
+    Operation, RegisterDefect, RegisterError, RegisterKey, Status, Write,
+};
 use crate::protocol::step::{Reach, Tuning};
 use crate::protocol::worker::WorkerInput;
 use crate::sim::faults::sickness::Sickness;
@@ -51,6 +53,7 @@ schedules! {
     ReadIgnoresQueue: a_read_reports_only_what_is_durable,
     ResendUnknown: a_write_runs_at_most_once,
     ExpiryNotAgreed: an_expired_value_stays_expired,
+    FreeByLocalClock: one_fast_clock_frees_no_live_value,
     LossNoticeIgnored: a_vote_is_lost_with_its_partition,
     SlowNodeKeepsWork: a_slow_proposer_is_replaced,
 }
@@ -69,8 +72,9 @@ fn check(defect: RegisterDefect) {
     if defect == RegisterDefect::JoinRunningCheck {
         tuning.recent_bytes_max = Tuning::default().recent_bytes_max;
     }
-    // Only control cores admit a replaced disk.
-    let control = matches!(defect, VoteWhileRebuilding | RebuildSkipsPromise | FencedVoteCounts);
+    // Only control cores admit a replaced disk, or compare clocks.
+    let control = matches!(defect, VoteWhileRebuilding | RebuildSkipsPromise | FencedVoteCounts)
+        || defect == RegisterDefect::FreeByLocalClock;
     for seeded in [None, Some(defect)] {
         let mut s = Script::new(control, tuning.clone(), seeded);
         s.repairs = false;
@@ -398,6 +402,41 @@ fn a_write_runs_at_most_once(s: &mut Script) {
     s.only(&[B, C]);
     s.discard();
     s.result(call);
+}
+
+fn one_fast_clock_frees_no_live_value(s: &mut Script) {
+    s.answer(A, set("a value that is worth freeing", Some(3_600_000)));
+    s.world.kill(C);
+    s.world.nodes[B].clock.set_wall_offset(7_200_000, None);
+    s.run(20_000);
+    s.restart(B);
+    s.run(20_000);
+    s.repair(B, A);
+    s.answer(A, get());
+}
+
+#[test]
+fn a_freed_value_is_reported_absent_only_after_a_quorum_has_a_tombstone() {
+    for moves in [false, true] {
+        let mut s = Script::new(false, Tuning::default(), None);
+        s.repairs = false;
+        s.answer(A, set("a value that is worth freeing", Some(1_000)));
+        s.run(100);
+        s.only(&[A, B]);
+        for node in [B, C] {
+            s.world.nodes[node].clock.set_wall_offset(-3_600_000, None);
+        }
+        assert!(s.wait(|s| s.stored(A).unwrap().value.is_none()));
+        s.world.nodes[A].clock.set_wall_offset(-3_600_000, None);
+        if moves {
+            // B takes over. It still has the bytes, and by its clock they are live.
+            s.feed(A, &WorkerInput::DiskFull(true));
+            _ = s.ask(A, Operation::Write(Write::Expire { ttl_ms: None }, None));
+        }
+        assert_eq!(s.answer(A, get()).version, 0);
+        s.only(&[B, C]);
+        assert_eq!(s.answer(B, get()).version, 0);
+    }
 }
 
 fn an_expired_value_stays_expired(s: &mut Script) {

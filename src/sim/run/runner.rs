@@ -178,9 +178,10 @@ impl Runner {
         } else {
             self.violate_hints("after healing");
         }
+        let read_at = self.world.time;
         self.read_all();
         if drained {
-            self.settle();
+            self.settle(read_at);
         }
         self.overwritten = self.world.judge(&self.workload.keys, &self.final_reads);
         if let Some(sequential) = &self.sequential {
@@ -200,25 +201,35 @@ impl Runner {
         if !self.seed.is_multiple_of(IDLE_ROUND_EVERY) {
             return;
         }
+        let agreed_at = self.world.time;
         self.until(self.world.time + self.world.paced(EXCHANGE), |_| false);
         let (before, collected) = (self.world.exchanged(), self.world.counts.collected);
         self.until(self.world.time + self.world.paced(ROUND + EXCHANGE), |_| false);
         let more = self.world.exchanged() - before;
         // Homes apply a round of collection one after the other, and differ in between.
-        if more > 0 && self.world.counts.collected == collected {
+        // The same goes for a value that none of them had freed when they agreed.
+        let frees = self
+            .workload
+            .keys
+            .iter()
+            .any(|it| self.world.observer.freed.since(it, agreed_at).is_some());
+        if more > 0 && self.world.counts.collected == collected && !frees {
             let what = format!("the replicas agreed, but {more} more records were exchanged");
             self.world.observer.violate(Check::C6, self.world.time, what);
         }
     }
 
     /// After the ALL reads all homes are equal, and everything comes to rest.
-    fn settle(&mut self) {
+    fn settle(&mut self, read_at: Time) {
         let began = self.world.time;
         // A home that has just collected a record takes no repair with it, though others may: that is left to comparisons.
+        // So is a value that was first freed after its read.
         let repaired =
             self.until(began + self.world.paced(REPAIR_MAX), |Self { world, workload, .. }| {
-                let mut keys =
-                    workload.keys.iter().filter(|key| !world.observer.collected.has(key));
+                let mut keys = workload.keys.iter().filter(|key| {
+                    !world.observer.collected.has(key)
+                        && world.observer.freed.since(key, read_at).is_none()
+                });
                 world.hints_left() == 0 && keys.all(|key| world.copies(key).agree())
             });
         let settled = repaired

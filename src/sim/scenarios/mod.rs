@@ -8,6 +8,8 @@ mod compat;
 #[cfg(test)]
 mod disks;
 #[cfg(test)]
+mod expiry;
+#[cfg(test)]
 mod gc;
 #[cfg(test)]
 mod hints;

@@ -22,7 +22,7 @@ use rand::{Rng, RngExt};
 
 use crate::protocol::op::{Action, Op, Put, ReadOutcome};
 use crate::protocol::quorum::Consistency;
-use crate::protocol::record::VersionVector;
+use crate::protocol::record::{FREED_BYTES_MIN, VersionVector};
 use crate::sim::model::clock::Time;
 use crate::sim::model::event::Event;
 use crate::sim::model::history::End;
@@ -417,9 +417,9 @@ impl Workload {
         ttl_ms: Option<u64>,
     ) -> Put {
         self.written += 1;
-        let one = BTreeSet::from([self.written]);
+        let width = if ttl_ms.is_some() { FREED_BYTES_MIN } else { 0 };
         let request = Some(RequestId(world.rng.random()));
-        Put { value: Some(elements_to_value(&one)), ttl_ms, context, request }
+        Put { value: Some(format!("{:0width$}", self.written).into()), ttl_ms, context, request }
     }
 
     fn shared_key(&mut self, class: Class, world: &mut World) -> Key {

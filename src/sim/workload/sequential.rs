@@ -14,6 +14,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::protocol::op::{Action, Op, Put};
 use crate::protocol::quorum::Consistency;
+use crate::protocol::record::FREED_BYTES_MIN;
 use crate::protocol::record::REPLACES_MAX;
 use crate::sim::model::clock::Time;
 use crate::sim::model::describe;
@@ -104,7 +105,7 @@ impl Sequential {
             (key, self.rng.random_range(2..=WRITES_OF_KEY_MAX))
         });
         self.current[client] = (left > 1).then(|| (key.clone(), left - 1));
-        let value = Bytes::from(world.history.ops.len().to_string());
+        let value = Bytes::from(format!("{:0FREED_BYTES_MIN$}", world.history.ops.len()));
         let (value, ttl_ms) = match self.rng.random_range(0..6) {
             0 | 1 => (None, None),
             2 => (Some(value), Some(TTLS_MS[self.rng.random_range(0..TTLS_MS.len())])),

@@ -63,6 +63,8 @@ pub enum Timer {
     GcSweep,
     GcRound(Partition),
     GcStateQuery,
+    /// The sweep for expired values continues.
+    Expired,
     Register(RegisterTimer),
 }
 
@@ -115,6 +117,8 @@ pub enum Reading {
     SyncKey(ServedKey),
     GcSweep,
     GcDrain(Partition),
+    /// The sweep for expired values.
+    Expired,
     Quarantine(Partition),
     PastCut(PastRead),
     Cleanup(Partition),
@@ -161,6 +165,8 @@ pub enum Task {
     },
     /// Collect the record if it still has this hash.
     Cut(RecordHash),
+    /// Drop the bytes of its expired values.
+    Free,
     /// Drop the siblings that were superseded by a record that a missed GC round collected.
     Bury(Arc<Ghosts>),
     /// Answer a proposer's question.
@@ -187,6 +193,8 @@ pub enum Waiter {
     Batch(BatchId),
     PartitionRebuilt(Partition),
     Gc(Partition, Box<Durable>),
+    /// The sweep for expired values.
+    Freed,
     Cleanup(Partition),
     /// The delivery of a hint to all replicas, of which this node is one.
     Delivered(DeliveryId),

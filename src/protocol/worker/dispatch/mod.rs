@@ -151,7 +151,10 @@ impl Worker {
                 cx.store.commit_watch.on_report(id, cx.env.now.mono);
                 self.on_refused(id);
             }
-            WorkerInput::DiskFull(is_full) => self.registers.on_disk_full(is_full),
+            WorkerInput::DiskFull(is_full) => {
+                self.registers.on_disk_full(is_full);
+                self.gc.expired.on_disk_full(is_full);
+            }
             WorkerInput::Reachability(node, reach) => self.on_reachability(node, reach),
             WorkerInput::View(view) => self.on_view(view),
             WorkerInput::Conditions(conditions) => {
@@ -220,6 +223,7 @@ impl Worker {
             Reading::Rescan(partition) => trees.on_rescan_page(partition, result, cx),
             Reading::SyncLocal(session) => anti_entropy.on_local_page(session, result, cx),
             Reading::SyncPage(request) => anti_entropy.on_served_page(&request, result, cx),
+            Reading::Expired => self.gc.expired.on_page(result, cx),
             Reading::GcSweep => self.gc.on_sweep_page(result, cx),
             Reading::GcDrain(partition) => {
                 self.with_gc(|gc, data, cx| gc.on_drain_page(partition, result, data, cx));
@@ -273,6 +277,7 @@ impl Worker {
                 self.rebalance.on_timer(&requests, Movers { anti_entropy, trees, hints }, cx);
             }
             Timer::Cleanup => self.rebalance.cleanup.on_timer(trees, cx),
+            Timer::Expired => self.gc.expired.on_timer(hints.usage().count > 0, cx),
             Timer::GcSweep => self.gc.on_sweep_timer(cx),
             Timer::GcStateQuery => self.gc.on_query_timer(cx),
             Timer::GcRound(partition) => {

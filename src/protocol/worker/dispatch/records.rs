@@ -137,6 +137,10 @@ impl Worker {
                 return self.gc.on_looked(look, at, ghosts, cx);
             }
             Task::Cut(hash) => self.gc.cut(id, &record, hash, cx),
+            Task::Free => {
+                let freed = self.gc.expired.free(id, &record, &mut cx.env);
+                return self.merge(id, &record, freed.into(), Waiter::Freed);
+            }
             Task::Bury(ghosts) => {
                 let waiter = Waiter::Gc(id.partition, Box::new(Durable::Buried));
                 Some((ghosts.dropped_from(&record).into(), waiter))
@@ -163,6 +167,7 @@ impl Worker {
             Task::DropHint(_) => {}
             Task::Look { look, at, .. } => self.gc.on_looked(look, at, None, cx),
             Task::Cut(_) => self.gc.on_commit(id.partition, Durable::Cut, false, cx),
+            Task::Free => self.notify(Waiter::Freed, Some(id), false),
             Task::Bury(_) => self.gc.on_commit(id.partition, Durable::Buried, false, cx),
             Task::Vote(asked) => self.registers.on_unreadable(&asked, cx),
             Task::Serve(asked) => AntiEntropy::on_served_key(*asked, Err(ReadFailed), cx),
@@ -198,7 +203,8 @@ impl Worker {
             Staged::Pending => return,
             Staged::Changed(update, waiter) => (update, waiter),
         };
-        self.hints.on_change(id, update.hint, cx);
+        self.hints.on_change(id, update.hint, matches!(waiter, Waiter::Freed), cx);
+        self.gc.expired.note(id, &record, &mut cx.env);
         if id.partition.holds_registers() {
             self.registers.on_record_changed(id, &record, cx);
         }
@@ -229,7 +235,10 @@ impl Worker {
     fn notify(&mut self, waiter: Waiter, id: Option<&RecordId>, durable: bool) {
         let cx = &mut self.cx;
         if durable
-            && !matches!(waiter, Waiter::None | Waiter::RecordRebuilt(_) | Waiter::Serve(..))
+            && !matches!(
+                waiter,
+                Waiter::None | Waiter::Freed | Waiter::RecordRebuilt(_) | Waiter::Serve(..)
+            )
             && let Some(id) = id.filter(|id| id.hint_for.is_none())
         {
             cx.losses.note_acknowledged(id.partition, &id.key);
@@ -259,6 +268,7 @@ impl Worker {
             }
             (Waiter::Delivered(delivery), _) => self.hints.on_delivered(delivery, durable, cx),
             (Waiter::Gc(partition, step), _) => self.gc.on_commit(partition, *step, durable, cx),
+            (Waiter::Freed, Some(id)) => self.gc.expired.on_freed(id, durable, &mut cx.env),
             (Waiter::Vote(asked), Some(id)) => self.registers.on_commit(id, asked, durable, cx),
             (Waiter::Serve(asked, record), _) => {
                 let RecordId { partition, key, .. } = &asked.id;
@@ -271,6 +281,7 @@ impl Worker {
                 Waiter::Peer(_)
                 | Waiter::HintHolder(_)
                 | Waiter::RecordRebuilt(_)
+                | Waiter::Freed
                 | Waiter::Vote(_),
                 None,
             ) => {}

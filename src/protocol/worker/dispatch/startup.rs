@@ -28,6 +28,9 @@ const STAGES: [Stage; 5] = [
 
 impl Worker {
     pub(super) fn on_hint_count_page(&mut self, result: Result<Page, ReadFailed>) {
+        if let Ok(page) = &result {
+            self.gc.expired.on_stored_hints(page, &self.cx.env);
+        }
         if self.hints.on_count_page(result, &mut self.cx) {
             self.start_stage(0);
         }

@@ -112,14 +112,15 @@ impl HintedHandoff {
         false
     }
 
-    /// Accounts for a change that was queued for commit. Ignores records that are not hints.
-    pub fn on_change(&mut self, id: &RecordId, change: HintChange, cx: &mut Context) {
+    /// Accounts for a change that was queued for commit. Ignores records that are not hints. A change
+    /// that only `frees` expired values does not count as a written hint.
+    pub fn on_change(&mut self, id: &RecordId, change: HintChange, frees: bool, cx: &mut Context) {
         let Some(target) = &id.hint_for else { return };
         self.ledger.record(target, change.before, change.after);
         if self.usage().bytes < cx.env.config.tuning.hint_bytes_max / 2 {
             self.is_full = false;
         }
-        if change.after.is_some() {
+        if change.after.is_some() && !frees {
             cx.env.stats.hints_written += 1;
             self.schedule(target, cx);
         }

@@ -612,8 +612,8 @@ impl Storage {
         if has_later && env.has(Defect::LagRecent) {
             return;
         }
-        // Records from anti-entropy would evict those that clients use.
-        let is_bulk = matches!(commit.waiters[..], [Waiter::Batch(_)]);
+        // Records from background work would evict those that clients use.
+        let is_bulk = matches!(commit.waiters[..], [Waiter::Batch(_) | Waiter::Freed]);
         match &commit.stored {
             Some(stored) if !is_bulk && !has_later => self.cache.keep_committed(id, stored),
             _ => self.cache.forget(id),

@@ -3,6 +3,8 @@
 use super::*;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::PassAnswer;
+use crate::protocol::record::{Content, Record, Sibling};
+use crate::types::{Actor, Dot, Stamp, Wall};
 
 /// The position of the format byte in a stored record, after the checksum.
 const FORMAT_AT: usize = 4;
@@ -33,6 +35,24 @@ fn format_2_is_written_only_once_some_node_has_seen_the_level_rise() {
     set_level(&mut cluster, 1, FeatureLevel::WRITE_HISTORY);
     assert_eq!(format_after_set(&mut cluster, 1), 2);
     assert_eq!(format_after_set(&mut cluster, 0), 2, "the history must not be dropped");
+}
+
+#[test]
+fn format_3_is_written_only_from_level_4() {
+    let (mut cluster, key) = (Cluster::new(3, 3), Key::new("k").unwrap());
+    let (dot, content) = (Dot::new(Actor(1), Stamp(1)), Content::Value(vec![0; 99].into()));
+    let expired = Sibling { dot, content, expiry: Some(Wall(1)), request: None };
+    let record = Record::default().write(Record::default().seen(), expired);
+    cluster.nodes[0]
+        .disk
+        .insert(place(&key), record.seal(key.partition(64), &key).stored().clone());
+    cluster.restart(0);
+    cluster.input(0, WorkerInput::DiskFull(true));
+    for (level, format) in [(FeatureLevel::REGISTERS, 1), (FeatureLevel::RESILIENCE, 3)] {
+        set_level(&mut cluster, 0, level);
+        cluster.pass(5 * SECOND);
+        assert_eq!(cluster.nodes[0].disk[&place(&key)][FORMAT_AT], format);
+    }
 }
 
 #[test]

@@ -14,6 +14,7 @@ mod candidates;
 mod catch_up;
 mod drain;
 mod driver;
+mod expired;
 mod local_data;
 mod look;
 mod members;
@@ -29,6 +30,7 @@ use std::collections::BTreeMap;
 
 use self::catch_up::CatchUp;
 use self::driver::Driver;
+use self::expired::ExpirySweep;
 pub use self::local_data::LocalData;
 pub use self::look::inspect;
 use self::newcomer::StateQueries;
@@ -50,6 +52,8 @@ use crate::types::{Mono, NodeId, Partition, RecordHash, RoundNumber};
 /// This node's part in tombstone GC.
 #[derive(Debug, Default)]
 pub struct TombstoneGc {
+    /// Frees the bytes of expired values while rounds cannot run.
+    pub expired: ExpirySweep,
     driver: Driver,
     participant: Participant,
     catch_ups: BTreeMap<Partition, CatchUp>,
@@ -64,6 +68,7 @@ impl TombstoneGc {
             self.catch_up(partition, closed, data, cx);
         }
         self.driver.start(cx);
+        self.expired.start(&mut cx.env);
     }
 
     /// The number of rounds that this node is driving.

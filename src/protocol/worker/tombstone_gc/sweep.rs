@@ -18,7 +18,7 @@ use crate::protocol::worker::services::{Context, Env, page_as_stored};
 use crate::types::{Mono, Partition, Wall};
 
 /// Bytes of records read at a time.
-const PAGE_BYTES: u32 = 256 << 10;
+pub const PAGE_BYTES: u32 = 256 << 10;
 /// What a page costs besides its bytes. It spreads out the rounds of nearly empty partitions.
 const PAGE_OVERHEAD_BYTES: u64 = 16 << 10;
 /// Bytes that a dead byte pays for: a page that is a quarter dead needs no pause.
@@ -127,7 +127,7 @@ impl Sweep {
                 scan.found.add(key, &record, sealed.hash(), kind);
             }
         }
-        self.cost = read.saturating_sub(dead * DEAD_CREDIT).min(PAGE_BYTES.into());
+        self.cost = page_cost(read, dead);
         if done || scan.found.is_full() {
             return Some(scan);
         }
@@ -157,8 +157,7 @@ impl Sweep {
         if self.current.is_none() && self.queue.is_empty() {
             return self.schedule_next_pass(env);
         }
-        let rest = env.config.tuning.collect_rest.saturating_mul(self.cost) / u64::from(PAGE_BYTES);
-        self.schedule(env.now.mono.after_micros(rest), env);
+        self.schedule(env.now.mono.after_micros(rest_after(self.cost, env)), env);
     }
 
     pub fn schedule_next_pass(&mut self, env: &mut Env) {
@@ -177,6 +176,16 @@ impl Sweep {
         self.due = Some(due);
         env.arm(due, Timer::GcSweep);
     }
+}
+
+/// The cost of a page of `read` bytes, of which `dead` are about to go.
+pub fn page_cost(read: u64, dead: u64) -> u64 {
+    read.saturating_sub(dead * DEAD_CREDIT).min(PAGE_BYTES.into())
+}
+
+/// The pause after a page of this cost, in microseconds.
+pub fn rest_after(cost: u64, env: &Env) -> u64 {
+    env.config.tuning.collect_rest.saturating_mul(cost) / u64::from(PAGE_BYTES)
 }
 
 #[cfg(test)]

@@ -1,0 +1,236 @@
+//! Frees the bytes of expired values that GC has not removed, in records and in hints.
+//!
+//! Each node does this by itself, so it works while GC waits for a member. It costs a scan and a
+//! write on every replica, and a record that changes aborts the GC round that lists it. So unless
+//! there is a sign of trouble, GC first gets a grace period.
+//!
+//! A value is freed only `clock.max_skew` after it has expired by the earliest time that it can be.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::members::all_reachable;
+use super::stored::data_prefix;
+use super::sweep::{PAGE_BYTES, page_cost, rest_after};
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::record::Record;
+use crate::protocol::register::RegisterDefect;
+use crate::protocol::step::{Page, ReadFailed, Space};
+use crate::protocol::worker::continuation::{Reading, RecordId, Task, Timer, stored_name};
+use crate::protocol::worker::services::{Context, Env};
+use crate::types::{Mono, NodeName, Partition, Wall};
+
+/// The pause between two passes.
+const PASS_PAUSE_MS: u64 = 2_000;
+/// The pause after a page of which a read or a write failed.
+const FAILURE_PAUSE_MS: u64 = 100;
+/// GC gets two of its intervals, within these bounds.
+const GRACE_MS_MIN: u64 = 30_000;
+const GRACE_MS_MAX: u64 = 600_000;
+/// Bytes of records that are freed before the sweep waits for their commits.
+const WINDOW_BYTES: u64 = 2 << 20;
+/// What a read costs besides its bytes. It limits a window to 512 records.
+const OVERHEAD_BYTES: u64 = 4 << 10;
+/// A full disk refuses writes, so its scan may be this many times faster.
+const FULL_DISK_SPEEDUP: u64 = 16;
+
+/// A partition's records, or its hints for one target.
+type Range = (Partition, Option<NodeName>);
+
+#[derive(Debug, Default)]
+pub struct ExpirySweep {
+    /// For each range that may hold a value to free, a lower bound of its expiry times.
+    expiries: BTreeMap<Range, Wall>,
+    /// The ranges left in this pass.
+    queue: Vec<Range>,
+    /// The range that is being scanned, and the last store key that was examined.
+    current: Option<(Range, Bytes)>,
+    state: State,
+    /// When the last pass began.
+    last_pass: Mono,
+    /// How long GC may currently take to remove a dead value.
+    grace_ms: u64,
+    /// Records that are being freed.
+    pending: usize,
+    /// Their cost, since none was pending.
+    window_bytes: u64,
+    has_failed: bool,
+    is_disk_full: bool,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+enum State {
+    /// The worker does not serve yet.
+    #[default]
+    Starting,
+    /// No stored value needs freeing, now or later.
+    Idle,
+    /// A timer or a read is outstanding.
+    Running,
+    /// The window is full.
+    Committing,
+}
+
+impl ExpirySweep {
+    /// Notes the ranges in a page of the hints that startup counts.
+    pub fn on_stored_hints(&mut self, page: &Page, env: &Env) {
+        let hints = page.entries.iter().filter_map(|(key, _)| RecordId::from_hint_key(key));
+        let owned = hints.filter(|id| env.owns(id.partition));
+        self.expiries.extend(owned.map(|id| ((id.partition, id.hint_for), Wall(0))));
+    }
+
+    /// After a restart, any partition may hold expired values.
+    pub fn start(&mut self, env: &mut Env) {
+        let partitions = env.view().into_iter().flat_map(|view| view.all_partitions());
+        self.expiries.extend(partitions.filter(|&it| env.owns(it)).map(|it| ((it, None), Wall(0))));
+        self.last_pass = env.now.mono;
+        self.schedule(PASS_PAUSE_MS * 1_000, env);
+    }
+
+    pub fn on_disk_full(&mut self, is_full: bool) {
+        self.is_disk_full = is_full;
+    }
+
+    /// Notes a record that is stored, or is about to be.
+    pub fn note(&mut self, id: &RecordId, record: &Record, env: &mut Env) {
+        if let Some(expiry) = record.first_freeable() {
+            self.note_expiry((id.partition, id.hint_for.clone()), expiry, env);
+        }
+    }
+
+    pub fn on_timer(&mut self, has_hints: bool, cx: &mut Context) {
+        if self.window_bytes >= WINDOW_BYTES {
+            self.state = State::Committing;
+            return;
+        }
+        if std::mem::take(&mut self.has_failed) {
+            return self.schedule(FAILURE_PAUSE_MS * 1_000, &mut cx.env);
+        }
+        let interval = cx.env.config.tuning.collect_interval;
+        let is_urgent = interval == 0 || self.is_disk_full || has_hints || !all_reachable(cx);
+        self.grace_ms =
+            if is_urgent { 0 } else { (interval / 1_000 * 2).clamp(GRACE_MS_MIN, GRACE_MS_MAX) };
+        if self.current.is_none() {
+            self.next_range(cx);
+        }
+        match &self.current {
+            Some(((partition, target), after)) => {
+                let space = if target.is_some() { Space::Hints } else { Space::Records };
+                let (prefix, bytes) =
+                    (data_prefix(*partition, target.as_ref()), PAGE_BYTES as usize);
+                cx.store.scan(space, prefix, after.clone(), bytes, Reading::Expired, &mut cx.env);
+            }
+            None if self.expiries.is_empty() => self.state = State::Idle,
+            None => self.schedule(PASS_PAUSE_MS * 1_000, &mut cx.env),
+        }
+    }
+
+    pub fn on_page(&mut self, result: Result<Page, ReadFailed>, cx: &mut Context) {
+        let Some((range, _)) = self.current.take() else { return };
+        let page = result.unwrap_or_else(|ReadFailed| {
+            self.retry(range.clone(), &mut cx.env);
+            Page { entries: Vec::new(), done: true }
+        });
+        let cutoff = cutoff(self.grace_ms, &cx.env);
+        let (mut read, mut dead, mut last, mut is_done) = (OVERHEAD_BYTES, 0, None, page.done);
+        for (key, stored) in page.entries {
+            if self.window_bytes >= WINDOW_BYTES {
+                is_done = false;
+                break;
+            }
+            let bytes = (key.len() + stored.len()) as u64;
+            let id = match range {
+                (_, Some(_)) => RecordId::from_hint_key(&key),
+                (partition, None) => stored_name(&key).map(|name| RecordId::own(partition, &name)),
+            };
+            (read, last) = (read + bytes, Some(key));
+            // Reads, hint replay and the scrub deal with corruption.
+            let Some((Ok(record), id)) = id.map(|id| (id.open(stored), id)) else { continue };
+            if record.first_freeable().is_some_and(|expiry| Some(expiry) <= cutoff) {
+                dead += bytes;
+                self.pending += 1;
+                self.window_bytes += bytes + OVERHEAD_BYTES;
+                cx.store.submit(id, Task::Free);
+            } else {
+                self.note(&id, &record, &mut cx.env);
+            }
+        }
+        self.current = last.filter(|_| !is_done).map(|after| (range, after));
+        let pause = if self.current.is_none() && self.queue.is_empty() {
+            PASS_PAUSE_MS * 1_000
+        } else {
+            let speedup = if self.is_disk_full { FULL_DISK_SPEEDUP } else { 1 };
+            rest_after(page_cost(read, dead), &cx.env) / speedup
+        };
+        self.schedule(pause, &mut cx.env);
+    }
+
+    /// What to merge into a loaded record. It and the clock may have changed since the scan.
+    pub fn free(&mut self, id: &RecordId, record: &Record, env: &mut Env) -> Record {
+        let freed = cutoff(0, env).map_or_else(|| record.clone(), |it| record.free_expired(it));
+        self.note(id, &freed, env);
+        freed
+    }
+
+    /// A [`Task::Free`] has ended.
+    pub fn on_freed(&mut self, id: &RecordId, durable: bool, env: &mut Env) {
+        if !durable {
+            self.retry((id.partition, id.hint_for.clone()), env);
+        }
+        self.pending -= 1;
+        if self.pending == 0 {
+            self.window_bytes = 0;
+            if self.state == State::Committing {
+                self.schedule(0, env);
+            }
+        }
+    }
+
+    /// Moves to the next range of this pass, or of a new pass if one is due.
+    fn next_range(&mut self, cx: &mut Context) {
+        let now = cx.env.now.mono;
+        if self.queue.is_empty()
+            && now >= self.last_pass.after_millis(self.grace_ms)
+            && let Some(cutoff) = cutoff(self.grace_ms, &cx.env)
+        {
+            let due = self.expiries.iter().filter(|(_, expiry)| **expiry <= cutoff);
+            (self.queue, self.last_pass) = (due.map(|(range, _)| range.clone()).collect(), now);
+        }
+        let Some(range) = self.queue.pop() else { return };
+        self.expiries.remove(&range);
+        // The scan finds the range's expiry times again, except those of pending commits.
+        for id in cx.store.in_use().filter(|id| id.partition == range.0) {
+            if let Some(record) = cx.store.record(id) {
+                self.note(id, &record, &mut cx.env);
+            }
+        }
+        self.current = Some((range, Bytes::new()));
+    }
+
+    fn retry(&mut self, range: Range, env: &mut Env) {
+        self.has_failed = true;
+        self.note_expiry(range, Wall(0), env);
+    }
+
+    fn note_expiry(&mut self, range: Range, expiry: Wall, env: &mut Env) {
+        let earliest = self.expiries.entry(range).or_insert(expiry);
+        *earliest = expiry.min(*earliest);
+        if self.state == State::Idle {
+            self.schedule(PASS_PAUSE_MS * 1_000, env);
+        }
+    }
+
+    fn schedule(&mut self, micros: u64, env: &mut Env) {
+        self.state = State::Running;
+        env.arm(env.now.mono.after_micros(micros), Timer::Expired);
+    }
+}
+
+/// The latest expiry of a value that has been dead for `grace_ms`. `None` if nothing may be freed.
+fn cutoff(grace_ms: u64, env: &Env) -> Option<Wall> {
+    let is_local = env.has_register_defect(RegisterDefect::FreeByLocalClock);
+    let now = if is_local { env.now.wall } else { env.expiry_clock().earliest(env.now) };
+    let cutoff = now.0.checked_sub(env.config.tuning.skew_ms_max.saturating_add(grace_ms))?;
+    env.has_level(FeatureLevel::RESILIENCE).then_some(Wall(cutoff))
+}
