@@ -173,6 +173,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
         Wall(crate::health::now_ms())
     }
 
+    /// The best estimate of the cluster time. By default it is the system's wall clock.
+    #[doc(hidden)]
+    fn cluster_time(&self) -> Wall {
+        Wall(crate::health::now_ms())
+    }
+
     /// What this node's own disk holds of a key, as `view` places it. Nobody else is asked.
     fn inspect(
         &self,

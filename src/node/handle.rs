@@ -332,6 +332,11 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         self.core().placements()
     }
 
+    fn cluster_time(&self) -> Wall {
+        let now = self.0.node.clock.now();
+        self.view().map_or(now, |view| view.expiry_clock().correct(now)).wall
+    }
+
     fn expiry_time(&self) -> Wall {
         let now = self.0.node.clock.now();
         self.view().map_or(now.wall, |view| view.expiry_clock().earliest(now))

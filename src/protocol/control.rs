@@ -19,6 +19,7 @@
 
 mod admission;
 mod bootstrap;
+mod clock_probes;
 mod clocks;
 mod cluster;
 mod command;

@@ -1,18 +1,17 @@
-//! What time it is for expiry. Reads, scans, new TTLs and tombstone GC all ask [`ExpiryClock`].
+//! The cluster time. Reads, scans, new TTLs, timestamps and tombstone GC all ask [`ExpiryClock`].
 //!
 //! The control core compares the members' clocks (`control/clocks.rs`) and publishes the result in
-//! the view. The result is a range of times, which is a single time unless clocks disagree. A value
-//! has expired once the earliest time has passed it, and a new TTL counts from the latest. Doubt
-//! can therefore extend a value's life, but never shorten it.
+//! the view. The result is a range of times, which is a single time unless nothing shows which clock
+//! is right. A value has expired once the earliest time has passed it, and a new TTL counts from the
+//! latest. Doubt can therefore extend a value's life, but never shorten it.
 //!
-//! The range advances with the monotonic clock, so a step of the local wall clock cannot hide data
-//! in the moment before the control core notices it.
+//! The range advances with the monotonic clock, so a step of the local wall clock does not move it.
 
 use super::record::Record;
 use crate::types::{Now, Wall};
 
-/// Covers the change in a clock comparison that is too small to be published.
-const MARGIN_MS_MIN: u64 = 100;
+/// Clocks this close to each other count as equal. Time synchronization does much better.
+pub(crate) const TOLERANCE_MS: u64 = 100;
 
 /// A wall clock, as its reading in milliseconds when the local monotonic clock was zero. It stays
 /// constant until that wall clock is stepped.
@@ -29,17 +28,24 @@ pub(crate) enum ExpiryClock {
     Unverified,
     /// The local clock has been compared with those of other members.
     Compared {
-        /// The local clock at the comparison.
-        local: ClockBase,
+        local: LocalClock,
         /// The slowest clock that may be right.
         earliest: ClockBase,
         /// The fastest clock that may be right.
         latest: ClockBase,
-        /// `clock.max_skew`: clocks within this distance of the local one count as equal to it.
-        skew_ms_max: u64,
-        /// How far the slowest member's clock may be behind the local one, up to `skew_ms_max`.
+        /// How far the slowest member that keeps no cluster time is behind, up to `clock.max_skew`.
         lag_ms: u64,
     },
+}
+
+/// What a comparison says about the local wall clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LocalClock {
+    /// It shows the cluster time, and is read until it is stepped.
+    Trusted,
+    /// It has just been stepped or contradicted, and the other members are being asked.
+    Checking,
+    Ignored,
 }
 
 impl ClockBase {
@@ -48,17 +54,19 @@ impl ClockBase {
         Self(signed(now.wall.0).saturating_sub(signed(now.mono.0 / 1000)))
     }
 
-    /// A clock that is `ms` ahead of this one.
-    pub(crate) fn ahead_by(self, ms: i64) -> Self {
-        Self(self.0.saturating_add(ms))
+    pub(crate) fn plus(self, ms: u64) -> Self {
+        Self(self.0.saturating_add_unsigned(ms))
     }
 
-    /// Whether the two clocks differ by at most `ms`.
-    pub(crate) fn is_within(self, ms: u64, other: Self) -> bool {
-        self.0.abs_diff(other.0) <= ms
+    pub(crate) fn minus(self, ms: u64) -> Self {
+        Self(self.0.saturating_sub_unsigned(ms))
     }
 
-    fn read(self, now: Now) -> Wall {
+    pub(crate) fn distance_ms(self, other: Self) -> u64 {
+        self.0.abs_diff(other.0)
+    }
+
+    pub(crate) fn read(self, now: Now) -> Wall {
         Wall((now.mono.0 / 1000).saturating_add_signed(self.0))
     }
 }
@@ -75,12 +83,18 @@ impl ExpiryClock {
         Wall(latest.0.saturating_add(ttl_ms))
     }
 
+    /// Replaces the wall clock's reading with the nearest time that may be right.
+    pub(crate) fn correct(self, now: Now) -> Now {
+        let wall = self.range(now).map_or(now.wall, |(low, high)| now.wall.clamp(low, high));
+        Now { wall, ..now }
+    }
+
     /// How much later than its expiry time a value must expire here, so that it lives for its whole
-    /// TTL whichever member's clock set that time.
+    /// TTL whichever member set that time.
     pub(crate) fn margin_ms(self) -> u64 {
         match self {
-            Self::Local | Self::Unverified => MARGIN_MS_MIN,
-            Self::Compared { skew_ms_max, lag_ms, .. } => (MARGIN_MS_MIN + lag_ms).min(skew_ms_max),
+            Self::Local | Self::Unverified => TOLERANCE_MS,
+            Self::Compared { lag_ms, .. } => TOLERANCE_MS.max(lag_ms),
         }
     }
 
@@ -89,13 +103,15 @@ impl ExpiryClock {
         self == Self::Unverified && record.visible(Wall(0)).iter().any(|it| !it.is_live(now.wall))
     }
 
-    /// Whether the local wall clock was stepped after the comparison.
-    pub(crate) fn has_stepped(self, now: Now) -> bool {
+    /// Whether the control core has yet to find out if the local clock is right. A step may be: the
+    /// host may have been suspended, or all clocks may have been corrected.
+    pub(crate) fn awaits_check(self, now: Now) -> bool {
         match self {
-            Self::Local | Self::Unverified => false,
-            Self::Compared { local, skew_ms_max, .. } => {
-                !local.is_within(skew_ms_max, ClockBase::of(now))
+            Self::Compared { local: LocalClock::Trusted, earliest, .. } => {
+                earliest.distance_ms(ClockBase::of(now)) > TOLERANCE_MS
             }
+            Self::Compared { local, .. } => local == LocalClock::Checking,
+            Self::Local | Self::Unverified => false,
         }
     }
 
@@ -103,13 +119,11 @@ impl ExpiryClock {
     pub(crate) fn is_within(self, ms: u64, other: Self) -> bool {
         match (self, other) {
             (
-                Self::Compared { local, earliest, latest, lag_ms, .. },
-                Self::Compared { local: a, earliest: b, latest: c, lag_ms: d, .. },
+                Self::Compared { local, earliest, latest, lag_ms },
+                Self::Compared { local: a, earliest: b, latest: c, lag_ms: d },
             ) => {
-                local.is_within(ms, a)
-                    && earliest.is_within(ms, b)
-                    && latest.is_within(ms, c)
-                    && lag_ms.abs_diff(d) <= ms
+                let moved = earliest.distance_ms(b).max(latest.distance_ms(c));
+                local == a && moved <= ms && lag_ms.abs_diff(d) <= TOLERANCE_MS
             }
             _ => self == other,
         }
@@ -119,17 +133,15 @@ impl ExpiryClock {
         match self {
             Self::Local => Some((now.wall, now.wall)),
             Self::Unverified => None,
-            Self::Compared { earliest, latest, skew_ms_max, .. } => {
+            Self::Compared { local: LocalClock::Trusted, .. } if !self.awaits_check(now) => {
+                Some((now.wall, now.wall))
+            }
+            Self::Compared { earliest, latest, .. } => {
+                // The local clock may be one end of a range, and may have drifted since.
                 let local = ClockBase::of(now);
-                let read = |clock: ClockBase| {
-                    if clock.is_within(skew_ms_max, local) { now.wall } else { clock.read(now) }
-                };
-                let (earliest, latest) = (read(earliest), read(latest));
-                if self.has_stepped(now) {
-                    // The step may have been right, as it is when a suspended host resumes.
-                    return Some((earliest.min(now.wall), latest.max(now.wall)));
-                }
-                Some((earliest, latest))
+                let is_local = |end| earliest < latest && local.distance_ms(end) <= TOLERANCE_MS;
+                let read = |end: ClockBase| if is_local(end) { now.wall } else { end.read(now) };
+                Some((read(earliest), read(latest)))
             }
         }
     }
@@ -146,37 +158,31 @@ mod tests {
 
     const HOUR: u64 = 3_600_000;
     const START: Now = Now { mono: Mono(0), wall: Wall(10 * HOUR) };
+    const RIGHT: u64 = 10 * HOUR + 1_000;
 
-    fn compared(earliest_ms: i64, latest_ms: i64) -> ExpiryClock {
-        let local = ClockBase::of(START);
-        let (earliest, latest) = (local.ahead_by(earliest_ms), local.ahead_by(latest_ms));
-        ExpiryClock::Compared { local, earliest, latest, skew_ms_max: 60_000, lag_ms: 0 }
-    }
-
-    /// The range one second after the comparison, if the local clock then reads `wall`.
-    fn range(clock: ExpiryClock, wall: u64) -> (u64, u64) {
+    /// The range a second after the comparison, and whether to wait, if the local clock reads `wall`.
+    fn read(local: LocalClock, wall: u64) -> (u64, u64, bool) {
+        let time = ClockBase::of(START);
+        let clock = ExpiryClock::Compared { local, earliest: time, latest: time, lag_ms: 0 };
         let now = Now { mono: START.mono.after_millis(1_000), wall: Wall(wall) };
-        (clock.earliest(now).0, clock.expiry(now, 0).0)
+        (clock.earliest(now).0, clock.expiry(now, 0).0, clock.awaits_check(now))
     }
 
     #[test]
-    fn the_local_clock_is_used_within_the_allowed_skew() {
-        let wall = 10 * HOUR + 30_000;
-        assert_eq!(range(compared(-5_000, 5_000), wall), (wall, wall));
+    fn the_local_clock_is_used_within_the_tolerance() {
+        assert_eq!(read(LocalClock::Trusted, RIGHT + 7), (RIGHT + 7, RIGHT + 7, false));
     }
 
     #[test]
-    fn a_correction_advances_with_the_monotonic_clock_until_the_local_clock_is_fixed() {
-        let (clock, right) = (compared(-7_200_000, -7_200_000), 8 * HOUR + 1_000);
-        assert_eq!(range(clock, 10 * HOUR + 1_000), (right, right));
-        assert_eq!(range(clock, right + 7), (right + 7, right + 7));
+    fn a_correction_advances_with_the_monotonic_clock() {
+        assert_eq!(read(LocalClock::Ignored, 12 * HOUR), (RIGHT, RIGHT, false));
     }
 
     #[test]
-    fn a_step_widens_the_range_before_the_control_core_notices() {
-        let right = 10 * HOUR + 1_000;
-        assert_eq!(range(compared(0, 0), 12 * HOUR), (right, 12 * HOUR));
-        assert_eq!(range(compared(0, 0), 8 * HOUR), (8 * HOUR, right));
+    fn a_step_does_not_move_the_time_before_the_control_core_notices() {
+        for wall in [0, RIGHT - 2_000, RIGHT + 2_000, u64::MAX] {
+            assert_eq!(read(LocalClock::Trusted, wall), (RIGHT, RIGHT, true));
+        }
     }
 
     #[test]

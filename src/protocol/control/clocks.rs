@@ -1,74 +1,93 @@
-//! Compares this node's wall clock with those of the other members, and publishes the resulting
-//! [`ExpiryClock`] in the view.
+//! Keeps the *cluster time*, and publishes it in the view as an [`ExpiryClock`].
 //!
-//! Every hello and control message carries its sender's wall clock. The last reading of each member
-//! is kept, so a node that loses contact keeps its correction. Clocks agree if they are within
-//! `clock.max_skew` of each other.
+//! The cluster time runs on the monotonic clock. It jumps only if a majority of the members' wall
+//! clocks is ahead of it, or a majority is behind it, and then only as far as that holds. It thus
+//! follows the median, and a minority cannot move it, even while other members are down.
 //!
-//! | Readings | Time for expiry |
-//! |---|---|
-//! | A majority of members agrees with the local clock | The local clock |
-//! | A majority agrees on another time, and a new reading confirms it | That majority's median |
-//! | No majority agrees | The range from the slowest clock to the fastest |
-//! | None since startup | Unknown |
+//! A starting node takes the cluster time from a peer or from a majority's clocks. If neither settles
+//! it, the node publishes the range from the slowest clock to the fastest.
 //!
-//! A correction needs a new reading, because old ones mislead in two ways. All clocks may have been
-//! stepped together, and a delayed message makes its sender's clock look slow. Until then, the range
-//! from the slowest clock to the fastest applies.
-//!
-//! While any verdict but agreement stands, the node keeps asking for new readings. Routine messages
-//! reach it from a few peers at a time, and would leave the verdict in force long after a repair.
+//! Every hello and control message carries its sender's wall clock. Their delay is unknown, so they
+//! can confirm the local clock but not overrule it. Only [`Probes`] can, and none are sent while all
+//! clocks agree.
 
+use super::clock_probes::{DRIFT_PARTS, Interval, Probes, Reading};
 use super::cluster::Cluster;
-use super::connections::peers::{PeerClock, Peers};
+use super::connections::peers::Peers;
 use super::env::Env;
 use super::interface::Level;
-use crate::protocol::expiry::{ClockBase, ExpiryClock};
+use super::wire::messages::ControlMessage;
+use crate::protocol::expiry::{ClockBase, ExpiryClock, LocalClock, TOLERANCE_MS};
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::quorum::majority;
-use crate::types::{Mono, Now};
+use crate::types::{Mono, NodeId, Now, Wall};
 
-/// Readings vary with network delay. A smaller change than this does not justify a new view.
-const JITTER_MS: u64 = 100;
-/// Time for the messages that queued up during a pause or a partition to drain.
-const BACKLOG_MS: u64 = 1_000;
-/// How often peers are asked for their clocks while clocks disagree. Each probe is one small
-/// message to every peer, and its answer.
-const PROBE_EVERY_MS: u64 = 500;
+/// A smaller change than this does not justify a new view.
+const JITTER_MS: u64 = 25;
+/// How long a check of the local clock waits for answers.
+const CHECK_MS: u64 = 1_000;
+/// Two cluster times this close have only drifted apart.
+const DRIFTED_MS_MAX: u64 = 1_000;
+/// A single node has nobody to ask, so it follows a step that has lasted this long.
+const BLIP_MS_MAX: u64 = 10_000;
 
-/// The outcome of a comparison.
+/// What is worth a line in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    /// Nothing speaks against the local clock.
     Agrees,
-    /// A majority agrees on another time.
+    /// The local clock is further than `clock.max_skew` from the cluster time.
     Suspect,
-    /// Clocks disagree, and no majority settles it.
+    /// Clocks disagree, and nothing settles it.
     Disputed,
 }
 
-/// The latest readings of the other members' clocks.
-struct Readings {
-    peers: Vec<PeerClock>,
-    members: usize,
+/// What is known about the members' clocks.
+struct Members {
+    count: usize,
     /// Whether the local clock counts toward a majority.
-    is_member: bool,
+    includes_me: bool,
+    /// The other members that were heard since startup.
+    heard: Vec<Heard>,
 }
 
-/// What this node has concluded about its clock.
+struct Heard {
+    id: NodeId,
+    is_connected: bool,
+    /// Older builds set expiry times by their own wall clock.
+    is_older_build: bool,
+    /// The clock in its last message, which is slow by that message's delay.
+    clock: ClockBase,
+}
+
 pub(crate) struct Clocks {
+    pub(crate) probes: Probes,
     skew_ms_max: u64,
     published: ExpiryClock,
     verdict: Verdict,
-    /// Since when a majority has contradicted the local clock, counted from its last step.
-    contradicted: Option<Mono>,
-    /// When to ask peers for new readings, while clocks disagree.
-    probe_due: Option<Mono>,
+    /// The cluster time, once it is known.
+    time: Option<ClockBase>,
+    /// While the local clock shows the cluster time: when that last followed its drift.
+    trusted: Option<Mono>,
+    /// When a trusted clock was last stepped, or an unverified one was first contradicted.
+    doubted: Option<Mono>,
+    /// How many connected members differed from the local clock in the last comparison.
+    dissenters: usize,
+    wants_probe: bool,
 }
 
 impl Clocks {
     pub(crate) fn new(skew_ms_max: u64) -> Self {
-        let (published, verdict) = (ExpiryClock::Unverified, Verdict::Agrees);
-        Self { skew_ms_max, published, verdict, contradicted: None, probe_due: None }
+        Self {
+            probes: Probes::default(),
+            skew_ms_max,
+            published: ExpiryClock::Unverified,
+            verdict: Verdict::Agrees,
+            time: None,
+            trusted: None,
+            doubted: None,
+            dissenters: 0,
+            wants_probe: false,
+        }
     }
 
     pub(crate) fn expiry_clock(&self) -> ExpiryClock {
@@ -79,23 +98,52 @@ impl Clocks {
         self.verdict == Verdict::Suspect
     }
 
-    /// Whether clocks must be compared again although no new reading has arrived.
-    pub(crate) fn is_due(&self, now: Now) -> bool {
-        self.published.has_stepped(now) || self.probe_due.is_some_and(|due| due <= now.mono)
+    /// The cluster time, if this node is sure of it.
+    pub(crate) fn cluster_time(&self, now: Now) -> Option<Wall> {
+        self.time.filter(|_| !self.published.awaits_check(now)).map(|time| time.read(now))
     }
 
-    /// Compares the clocks and logs a changed verdict. Returns the expiry clock if it has changed.
+    /// Follows a trusted clock's drift, and notices its steps. It must run before each input.
+    pub(crate) fn watch_local_clock(&mut self, now: Now) {
+        let (Some(time), Some(since)) = (self.time, self.trusted) else { return };
+        let (local, drift_ms) =
+            (ClockBase::of(now), now.mono.micros_since(since) / 1000 / DRIFT_PARTS);
+        let drifted = Interval::around(time, drift_ms);
+        if drifted.distance_ms(local) > TOLERANCE_MS {
+            (self.trusted, self.doubted) = (None, Some(now.mono));
+            self.probes.restart(now.mono);
+        } else if drift_ms > 0 {
+            (self.time, self.trusted) = (Some(drifted.nearest(local)), Some(now.mono));
+        }
+    }
+
+    /// Whether clocks must be compared again although no message has arrived.
+    pub(crate) fn is_due(&self, now: Now) -> bool {
+        let ExpiryClock::Compared { earliest, .. } = self.published else { return false };
+        let has_moved = earliest.distance_ms(ClockBase::of(now)) > JITTER_MS;
+        has_moved || self.trusted.is_none() || self.wants_probe
+    }
+
+    /// Compares the clocks, sends due probes and logs a changed verdict. Returns the expiry clock if
+    /// it has changed.
     pub(crate) fn update(
         &mut self,
         env: &mut Env,
         peers: &Peers,
         cluster: &Cluster,
     ) -> Option<ExpiryClock> {
-        let (readings, before) = (Readings::collect(env, peers, cluster), self.verdict);
-        let clock = self.compare(env.now, &readings);
-        if self.verdict != before {
-            env.log(Level::Warn, self.describe(readings.skew_ms(env.now)));
+        let (members, now) = (Members::collect(env, peers, cluster), env.now);
+        let clock = self.compare(now, &members);
+        if self.wants_probe
+            && members.connected().next().is_some()
+            && let Some(nonce) = self.probes.start(env.identity.boot, now.mono)
+        {
+            self.wants_probe = false;
+            for peer in members.connected() {
+                peers.send(env, peer.id, ControlMessage::Challenge(nonce));
+            }
         }
+        self.log_verdict(env, clock);
         if clock.is_within(JITTER_MS, self.published) {
             return None;
         }
@@ -103,193 +151,281 @@ impl Clocks {
         Some(clock)
     }
 
-    /// Returns whether to ask the peers for new readings now, and schedules the next probe.
-    pub(crate) fn take_probe(&mut self, now: Mono) -> bool {
-        let is_due = self.probe_due.is_some_and(|due| due <= now);
-        if is_due {
-            self.probe_due = Some(now.after_millis(PROBE_EVERY_MS));
+    fn log_verdict(&mut self, env: &mut Env, clock: ExpiryClock) {
+        let ExpiryClock::Compared { local, earliest, latest, .. } = clock else { return };
+        let lead_ms = i128::from(env.now.wall.0) - i128::from(earliest.read(env.now).0);
+        let verdict = if earliest.distance_ms(latest) > DRIFTED_MS_MAX {
+            Verdict::Disputed
+        } else if lead_ms.unsigned_abs() > self.skew_ms_max.into() {
+            Verdict::Suspect
+        } else {
+            Verdict::Agrees
+        };
+        if local == LocalClock::Checking || verdict == self.verdict {
+            return;
         }
-        is_due
-    }
-
-    fn describe(&self, skew_ms: i64) -> String {
-        match self.verdict {
+        self.verdict = verdict;
+        let line = match verdict {
             Verdict::Agrees => "this node's clock agrees with the other members again".to_owned(),
             Verdict::Suspect => format!(
                 "this node's clock differs from a majority of members by more than clock.max_skew \
                  ({:+} s): it uses their time for expiry and forwards writes to other \
                  coordinators; check its time synchronization",
-                skew_ms / 1000
+                lead_ms / 1000
             ),
-            Verdict::Disputed => "the members' clocks differ by more than clock.max_skew, and no \
-                 majority is known to agree: values expire by the slowest clock; check time \
-                 synchronization on all nodes"
+            Verdict::Disputed => "the members' clocks differ, and no majority is known to agree: \
+                 values expire by the slowest clock; check time synchronization on all nodes"
                 .to_owned(),
-        }
+        };
+        env.log(Level::Warn, line);
     }
 
-    fn compare(&mut self, now: Now, readings: &Readings) -> ExpiryClock {
-        let (skew_ms_max, members) = (self.skew_ms_max, readings.members);
-        let ahead = |peer: &PeerClock| peer.ahead_ms(now.mono, now.wall);
-        let all = || readings.peers.iter().map(ahead);
-        let near = all().filter(|ms| ms.unsigned_abs() <= skew_ms_max).count();
-        let is_backed = near + usize::from(readings.is_member) >= majority(members);
-        let agreed = majority_ahead_ms(all(), members, skew_ms_max);
-        self.verdict = if is_backed || near == readings.peers.len() {
-            Verdict::Agrees
-        } else if agreed.is_some() {
-            Verdict::Suspect
-        } else {
-            Verdict::Disputed
-        };
-
-        let since = self.contradicted.filter(|_| !self.published.has_stepped(now));
-        let since = since.unwrap_or(now.mono);
-        self.contradicted = self.is_suspect().then_some(since);
-        let correction = agreed.filter(|&ms| {
-            let after = since.after_millis(if ms < 0 { BACKLOG_MS } else { 0 });
-            let confirms = |peer: &PeerClock| ahead(peer).abs_diff(ms) <= skew_ms_max;
-            readings.peers.iter().any(|peer| peer.at >= after && confirms(peer))
-        });
-        let disagrees = self.verdict != Verdict::Agrees;
-        self.probe_due = disagrees.then(|| self.probe_due.unwrap_or(now.mono));
-
-        let (earliest, latest) = match (self.verdict, correction) {
-            _ if readings.peers.is_empty() && !is_backed => return ExpiryClock::Unverified,
-            (Verdict::Agrees, _) => (0, 0),
-            (_, Some(ms)) => (ms, ms),
-            (_, None) => (all().fold(0, i64::min), all().fold(0, i64::max)),
-        };
+    fn compare(&mut self, now: Now, members: &Members) -> ExpiryClock {
         let local = ClockBase::of(now);
-        let (earliest, latest) = (local.ahead_by(earliest), local.ahead_by(latest));
-        let has_all = readings.peers.len() + usize::from(readings.is_member) >= members;
-        let lag_ms = if has_all { all().fold(0, i64::min).unsigned_abs() } else { skew_ms_max };
+        let answer = |peer: &Heard| self.probes.reading(peer.id, now.mono);
+        let poll = Poll::new(local, members, members.connected().filter_map(answer).collect());
+        let differs = |peer: &&Heard| peer.clock.distance_ms(local) > TOLERANCE_MS;
+        let dissenters = members.connected().filter(differs).count();
+        let near = members.connected().count() - dissenters;
+        let is_backed = near + usize::from(members.includes_me) >= majority(members.count)
+            || near > 0 && dissenters == 0;
+        let known = self.time.or(is_backed.then_some(local)).or_else(|| poll.first_time(local));
+        match known {
+            Some(time) => self.adjust(now, time, members, &poll),
+            None if members.heard.is_empty() => return ExpiryClock::Unverified,
+            None => _ = self.doubted.get_or_insert(now.mono),
+        }
+        let has_new_dissent = dissenters > std::mem::replace(&mut self.dissenters, dissenters);
+        let is_unsure = self.trusted.is_none() || dissenters > 0 && !is_backed;
+        self.wants_probe = is_unsure || has_new_dissent || self.wants_probe && dissenters > 0;
+
+        let time = self.time.filter(|_| self.trusted.is_none()).unwrap_or(local);
+        let rivals = match self.time {
+            Some(_) => poll.rival_times(time),
+            None => members.heard.iter().map(|peer| peer.clock).collect(),
+        };
+        let is_checked = self.time.is_some() && (poll.is_complete || poll.median().is_some());
+        let local = if self.trusted.is_some() && rivals.is_empty() {
+            LocalClock::Trusted
+        } else if !is_checked && self.was_doubted_within(CHECK_MS, now) {
+            LocalClock::Checking
+        } else {
+            LocalClock::Ignored
+        };
+        let older = members.heard.iter().filter(|peer| peer.is_older_build);
+        let slowest = older.map(|peer| peer.clock).fold(time, Ord::min);
         ExpiryClock::Compared {
             local,
-            earliest,
-            latest,
-            skew_ms_max,
-            lag_ms: lag_ms.min(skew_ms_max),
+            earliest: rivals.iter().copied().fold(time, Ord::min),
+            latest: rivals.iter().copied().fold(time, Ord::max),
+            lag_ms: (slowest.distance_ms(time).saturating_add(TOLERANCE_MS)).min(self.skew_ms_max),
         }
     }
+
+    /// Moves the cluster time as far as the poll demands, and decides whether the local clock shows it.
+    fn adjust(&mut self, now: Now, mut time: ClockBase, members: &Members, poll: &Poll) {
+        if self.trusted.is_none() {
+            time = poll.without_drift(time);
+        }
+        let is_alone = members.count == 1 && members.includes_me;
+        if !(is_alone && self.was_doubted_within(BLIP_MS_MAX, now)) {
+            time = poll.median().map_or(time, |median| median.nearest(time));
+        }
+        // Trust is harder to gain than to keep, so that it does not flap.
+        let limit_ms = if self.trusted.is_some() { TOLERANCE_MS } else { TOLERANCE_MS / 2 };
+        let is_right = time.distance_ms(ClockBase::of(now)) <= limit_ms;
+        self.trusted = is_right.then(|| self.trusted.unwrap_or(now.mono));
+        self.time = Some(time);
+    }
+
+    fn was_doubted_within(&self, ms: u64, now: Now) -> bool {
+        self.doubted.is_some_and(|since| now.mono < since.after_millis(ms))
+    }
 }
 
-/// How far this node's clock is from the nearest majority of members, in milliseconds.
-pub(crate) fn clock_skew_ms(env: &Env, peers: &Peers, cluster: &Cluster, now: Now) -> u64 {
-    Readings::collect(env, peers, cluster).skew_ms(now).unsigned_abs()
+/// The recent answers to probes.
+struct Poll {
+    readings: Vec<Reading>,
+    /// The wall clocks of the members that answered, and of this one.
+    clocks: Vec<Interval>,
+    majority: usize,
+    /// Whether every connected member has answered.
+    is_complete: bool,
 }
 
-impl Readings {
+impl Poll {
+    fn new(local: ClockBase, members: &Members, readings: Vec<Reading>) -> Self {
+        let own = members.includes_me.then(|| Interval::around(local, 0));
+        Self {
+            clocks: own.into_iter().chain(readings.iter().map(|it| it.wall)).collect(),
+            majority: majority(members.count),
+            is_complete: readings.len() == members.connected().count(),
+            readings,
+        }
+    }
+
+    /// Bounds on the median clock, whatever the missing clocks show. It takes a majority's clocks.
+    fn median(&self) -> Option<Interval> {
+        let spare = self.clocks.len().checked_sub(self.majority)?;
+        let (mut lows, mut highs): (Vec<_>, Vec<_>) =
+            self.clocks.iter().map(|it| (it.low, it.high)).unzip();
+        lows.sort_unstable();
+        highs.sort_unstable();
+        Some(Interval { low: lows[spare], high: highs[self.majority - 1] })
+    }
+
+    /// The cluster time for a node that has none yet.
+    fn first_time(&self, local: ClockBase) -> Option<ClockBase> {
+        let told = self.readings.iter().filter_map(|it| it.cluster_time);
+        let is_narrow = |it: &Interval| it.low.distance_ms(it.high) <= DRIFTED_MS_MAX;
+        let bounds = self.median().into_iter().chain(told).filter(is_narrow);
+        let best = bounds.min_by_key(|it| it.low.distance_ms(it.high))?;
+        Some(if best.distance_ms(local) <= JITTER_MS { local } else { best.middle() })
+    }
+
+    /// Aligns a time that runs on the monotonic clock with the peer's clock that it has drifted from.
+    fn without_drift(&self, time: ClockBase) -> ClockBase {
+        let clocks = self.readings.iter().map(|it| it.cluster_time.unwrap_or(it.wall));
+        let nearest = clocks.map(|it| it.nearest(time)).min_by_key(|it| it.distance_ms(time));
+        nearest.filter(|it| it.distance_ms(time) <= DRIFTED_MS_MAX).unwrap_or(time)
+    }
+
+    /// Peers' cluster times that differ from `time` and that no majority rules out. They arise if
+    /// both clocks of a host stand still, as in a paused virtual machine.
+    fn rival_times(&self, time: ClockBase) -> Vec<ClockBase> {
+        let median = self.median().filter(|_| self.is_complete);
+        let is_possible = |it| median.is_some_and(|median| median.distance_ms(it) <= TOLERANCE_MS);
+        let told = self.readings.iter().filter_map(|it| Some(it.cluster_time?.nearest(time)));
+        told.filter(|&it| it.distance_ms(time) > DRIFTED_MS_MAX && is_possible(it)).collect()
+    }
+}
+
+impl Members {
     fn collect(env: &Env, peers: &Peers, cluster: &Cluster) -> Self {
-        let peers = cluster.ids.values().filter_map(|id| peers.get(*id)?.clock).collect();
-        Self { peers, members: cluster.ids.len(), is_member: cluster.is_voter(env.identity.id) }
+        let heard = |&id: &NodeId| {
+            let peer = peers.get(id)?;
+            let clock = peer.clock.map(|it| ClockBase::of(Now { mono: it.at, wall: it.wall }))?;
+            let is_older_build =
+                peer.features.announced.is_some_and(|it| it.supported < FeatureLevel::RESILIENCE);
+            Some(Heard { id, is_connected: peer.is_connected(), is_older_build, clock })
+        };
+        let heard = cluster.ids.values().filter_map(heard).collect();
+        Self { count: cluster.ids.len(), includes_me: cluster.is_voter(env.identity.id), heard }
     }
 
-    /// The local clock's lead over the farthest clock in the majority that is nearest to it. Without
-    /// readings of a majority, it is the lead over the farthest known clock.
-    fn skew_ms(&self, now: Now) -> i64 {
-        let peers = self.peers.iter().map(|peer| peer.ahead_ms(now.mono, now.wall));
-        let mut ahead: Vec<i64> = peers.chain(self.is_member.then_some(0)).collect();
-        ahead.sort_by_key(|ms| ms.unsigned_abs());
-        ahead.truncate(majority(self.members));
-        ahead.last().map_or(0, |ms| ms.saturating_neg())
+    fn connected(&self) -> impl Iterator<Item = &Heard> {
+        self.heard.iter().filter(|peer| peer.is_connected)
     }
 }
 
-/// The median of a majority of `members` whose clocks are within `max` of each other, and further
-/// than `max` from ours. `ahead` has one item for each member that was heard.
-fn majority_ahead_ms(ahead: impl Iterator<Item = i64>, members: usize, max: u64) -> Option<i64> {
-    let mut far: Vec<i64> = ahead.filter(|ms| ms.unsigned_abs() > max).collect();
-    far.sort_unstable();
-    let size = majority(members);
-    let agreeing = far.windows(size).find(|clocks| clocks[size - 1].abs_diff(clocks[0]) <= max)?;
-    Some(agreeing[size / 2])
+/// How far this node's clock is from the farthest clock in the majority that is nearest to it, in
+/// milliseconds. If no majority was heard, it is the distance from the farthest known clock.
+pub(crate) fn clock_skew_ms(env: &Env, peers: &Peers, cluster: &Cluster, now: Now) -> u64 {
+    let members = Members::collect(env, peers, cluster);
+    let others = members.heard.iter().map(|peer| peer.clock.distance_ms(ClockBase::of(now)));
+    let mut distances: Vec<u64> = others.chain(members.includes_me.then_some(0)).collect();
+    distances.sort_unstable();
+    distances.into_iter().take(majority(members.count)).next_back().unwrap_or(0)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Wall;
-
-    #[test]
-    fn a_clock_is_suspect_if_an_agreeing_majority_is_far_from_it() {
-        let is_suspect = |ahead: &[i64], members| {
-            majority_ahead_ms(ahead.iter().copied(), members, 60_000).is_some()
-        };
-        assert!(is_suspect(&[70_000, 71_000], 3));
-        assert!(!is_suspect(&[70_000], 3), "one of three is no majority");
-        assert!(!is_suspect(&[70_000, -70_000], 3), "they do not agree");
-        assert!(!is_suspect(&[59_000, 70_000], 3), "one is near");
-        assert!(is_suspect(&[-90_000, -90_100, 0, -90_200], 5));
-        assert!(!is_suspect(&[i64::MIN, i64::MAX], 2));
-        assert!(!is_suspect(&[], 0));
-    }
 
     const START_MS: u64 = 100_000_000;
 
-    fn at(ms: u64) -> Now {
-        Now { mono: Mono(0).after_millis(ms), wall: Wall(START_MS + ms) }
+    struct Node {
+        clocks: Clocks,
+        members: usize,
+        /// For how long answers are under way.
+        delay_ms: u64,
+        /// Whether peers give their wall clock as the cluster time.
+        are_peers_sure: bool,
     }
 
-    /// The range of times, relative to the local clock, after readings that arrive at `ms`.
-    fn range(clocks: &mut Clocks, ms: u64, ahead: &[i64], members: usize) -> (i64, i64) {
-        let now = at(ms);
-        let reading = |&ms: &i64| PeerClock {
-            wall: Wall(now.wall.0.saturating_add_signed(ms)),
-            at: now.mono,
-        };
-        let peers = ahead.iter().map(reading).collect();
-        let clock = clocks.compare(now, &Readings { peers, members, is_member: true });
-        let offset = |wall: Wall| wall.0.cast_signed() - now.wall.0.cast_signed();
-        (offset(clock.earliest(now)), offset(clock.expiry(now, 0)))
-    }
+    impl Node {
+        fn starting(members: usize) -> Self {
+            Self { clocks: Clocks::new(60_000), members, delay_ms: 0, are_peers_sure: false }
+        }
 
-    #[test]
-    fn without_an_agreeing_majority_every_clock_may_be_right() {
-        let range = |ahead: &[i64], members| range(&mut Clocks::new(60_000), 0, ahead, members);
-        assert_eq!(range(&[], 1), (0, 0));
-        assert_eq!(range(&[-90_000, 5], 3), (0, 0));
-        assert_eq!(range(&[-90_000], 2), (-90_000, 0));
-        assert_eq!(range(&[90_000], 3), (0, 90_000));
-        assert_eq!(range(&[-90_000, 200_000], 3), (-90_000, 200_000));
-        assert_eq!(range(&[0, 90_000, 90_000], 4), (0, 90_000));
-    }
+        fn running(members: usize) -> Self {
+            let mut node = Self::starting(members);
+            node.range(0, 0, &vec![0; members - 1]);
+            node
+        }
 
-    #[test]
-    fn messages_that_were_delayed_by_a_pause_do_not_shorten_a_ttl() {
-        let mut clocks = Clocks::new(60_000);
-        assert_eq!(range(&mut clocks, 0, &[-120_000, -120_000], 3), (-120_000, 0));
-        assert_eq!(range(&mut clocks, 50, &[-110_000, -110_000], 3), (-110_000, 0));
-        assert_eq!(range(&mut clocks, 100, &[0, 0], 3), (0, 0));
-    }
-
-    #[test]
-    fn a_majority_that_confirms_its_time_overrules_the_local_clock() {
-        let mut clocks = Clocks::new(60_000);
-        range(&mut clocks, 0, &[-120_000, -120_000], 3);
-        assert_eq!(range(&mut clocks, BACKLOG_MS, &[-120_000, -120_000], 3), (-120_000, -120_000));
-    }
-
-    #[test]
-    fn peers_are_asked_for_their_clocks_until_they_agree() {
-        for ahead in [[-120_000, -120_000], [-120_000, 120_000]] {
-            let mut clocks = Clocks::new(60_000);
-            for ms in [0, BACKLOG_MS, 2 * BACKLOG_MS] {
-                range(&mut clocks, ms, &ahead, 3);
-                assert!(clocks.take_probe(at(ms).mono), "{ahead:?} at {ms}");
-                assert!(!clocks.is_due(at(ms)));
-            }
-            range(&mut clocks, 3 * BACKLOG_MS, &[0, 0], 3);
-            assert!(!clocks.is_due(at(3 * BACKLOG_MS)));
+        /// The range of times at `second`. It and all clocks are in seconds ahead of the true time.
+        fn range(&mut self, second: u64, local: i64, peers: &[i64]) -> (i64, i64) {
+            let at = |ms: u64, ahead: i64| Now {
+                mono: Mono(ms * 1000),
+                wall: Wall((START_MS + ms).saturating_add_signed(ahead * 1000)),
+            };
+            let now = at(second * 1000, local);
+            self.clocks.watch_local_clock(now);
+            let answer = |(id, &ahead)| {
+                let Now { mono: sent, wall } = at(second * 1000 - self.delay_ms, ahead);
+                let (id, clock) = (NodeId(id), ClockBase::of(Now { wall, ..now }));
+                let time = self.are_peers_sure.then_some(wall);
+                self.clocks.probes.on_answer(id, sent, now.mono, wall, time);
+                Heard { id, is_connected: true, is_older_build: false, clock }
+            };
+            let heard = (0..).zip(peers).map(answer).collect();
+            let members = Members { count: self.members, includes_me: true, heard };
+            let clock = self.clocks.compare(now, &members);
+            let offset = |wall: Wall| {
+                ((wall.0 + 500) / 1000).cast_signed() - (START_MS / 1000 + second).cast_signed()
+            };
+            (offset(clock.earliest(now)), offset(clock.expiry(now, 0)))
         }
     }
 
     #[test]
-    fn a_step_of_our_own_clock_shows_at_once() {
-        let clock = PeerClock { wall: Wall(1_000_000), at: Mono(0) };
-        let later = Mono(0).after_millis(500);
-        assert_eq!(clock.ahead_ms(later, Wall(1_000_500)), 0);
-        assert_eq!(clock.ahead_ms(later, Wall(900_500)), 100_000);
-        assert!(clock.ahead_ms(Mono(u64::MAX), Wall(u64::MAX)) <= 0);
+    fn a_starting_node_takes_the_median_or_else_believes_every_clock() {
+        let range = |peers: &[i64], members| Node::starting(members).range(0, 0, peers);
+        assert_eq!(range(&[], 1), (0, 0));
+        assert_eq!(range(&[-90, 0], 3), (0, 0));
+        assert_eq!(range(&[-90, 200], 3), (0, 0));
+        assert_eq!(range(&[2, 2], 3), (2, 2));
+        assert_eq!(range(&[-90], 2), (-90, 0));
+        assert_eq!(range(&[90], 3), (0, 90));
+        assert_eq!(range(&[0, 90, 90], 4), (0, 90));
+    }
+
+    #[test]
+    fn only_a_majority_moves_the_time() {
+        for step in [-9_000, -2, 2, 9_000] {
+            let range = |local, peers: &[i64]| Node::running(3).range(1, local, peers);
+            assert_eq!([range(step, &[]), range(step, &[0]), range(0, &[step])], [(0, 0); 3]);
+            // After a suspension, all clocks are ahead of the monotonic one.
+            assert_eq!([range(step, &[step]), range(0, &[step, step])], [(step, step); 2]);
+        }
+    }
+
+    #[test]
+    fn messages_that_were_delayed_by_a_pause_do_not_change_a_ttl() {
+        let mut node = Node { delay_ms: 120_000, ..Node::running(3) };
+        assert_eq!(node.range(121, 0, &[0, 0]), (0, 0));
+    }
+
+    #[test]
+    fn two_cluster_times_may_both_be_right_until_a_majority_decides() {
+        let mut node = Node { are_peers_sure: true, ..Node::running(3) };
+        assert_eq!([node.range(1, 0, &[90]), node.range(2, 0, &[90, 0])], [(0, 90), (0, 0)]);
+    }
+
+    #[test]
+    fn a_single_node_ignores_a_blip_and_follows_a_lasting_step() {
+        let mut node = Node::running(1);
+        let clocks = [(1, 90), (4, 90), (5, 0), (20, 90), (30, 90)];
+        assert_eq!(clocks.map(|(at, local)| node.range(at, local, &[]).0), [0, 0, 0, 0, 90]);
+    }
+
+    #[test]
+    fn peers_are_asked_for_their_clocks_until_they_agree() {
+        let mut node = Node::running(3);
+        for (second, peers) in (1..).zip([[0, 0], [-120, -120], [-120, 120], [0, 0]]) {
+            node.range(second, 0, &peers);
+            assert_eq!(node.clocks.wants_probe, peers != [0, 0], "{peers:?}");
+        }
     }
 }

@@ -71,6 +71,18 @@ fn a_ttl_written_just_after_a_jump_has_the_right_length() {
 }
 
 #[test]
+fn a_wrong_clock_stamps_no_write() {
+    let mut s = cluster(3);
+    s.wall_clock(2, 30_000);
+    let [wrong, right] = [(2, "first"), (0, "second")].map(|(via, name)| {
+        set(&mut s, via, name, HOUR_MS);
+        s.run(100);
+        s.stored(via, name).unwrap().seen().highest()
+    });
+    assert!(wrong < right);
+}
+
+#[test]
 fn a_node_that_loses_its_peers_keeps_its_correction() {
     for skew in [SKEW_MS, -SKEW_MS] {
         let mut s = cluster(3);

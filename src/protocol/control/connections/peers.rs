@@ -511,6 +511,15 @@ mod tests {
     use crate::protocol::control::tests::fixtures;
 
     #[test]
+    fn a_step_of_our_own_clock_shows_at_once() {
+        let clock = PeerClock { wall: Wall(1_000_000), at: Mono(0) };
+        let later = Mono(0).after_millis(500);
+        assert_eq!(clock.ahead_ms(later, Wall(1_000_500)), 0);
+        assert_eq!(clock.ahead_ms(later, Wall(900_500)), 100_000);
+        assert!(clock.ahead_ms(Mono(u64::MAX), Wall(u64::MAX)) <= 0);
+    }
+
+    #[test]
     fn a_peer_is_only_heard_if_datagrams_outlast_its_stream() {
         let (mut peers, id) = (fixtures::peers(), NodeId(2));
         let at = |seconds: u64| Mono(seconds * 1_000_000);

@@ -53,6 +53,7 @@ impl Control {
         if self.env.begin_step(now) {
             self.start();
         }
+        self.clocks.watch_local_clock(now);
         let is_routine = self.run_timers() && is_routine(&input) && !self.clocks.is_due(now);
         self.on_input(input);
         self.detector.flush(&mut self.env, &mut self.peers);
@@ -167,10 +168,6 @@ impl Control {
         let Some(cluster) = self.topology.cluster() else { return };
         if let Some(clock) = self.clocks.update(&mut self.env, &self.peers, cluster) {
             self.view.set_clock(&mut self.env, clock);
-        }
-        if self.clocks.take_probe(self.env.now.mono) {
-            // Every release answers a digest, and the answer carries its clock.
-            self.send_digests(&self.peers.connected());
         }
     }
 

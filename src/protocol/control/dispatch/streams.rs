@@ -10,6 +10,7 @@ use crate::protocol::control::admission::handshake::{
     check_cluster, check_identity, evict_fenced, read_hello, reject_foreign,
 };
 use crate::protocol::control::bootstrap::Adoption;
+use crate::protocol::control::clock_probes::sent_at;
 use crate::protocol::control::env::Timer;
 use crate::protocol::control::interface::{ConnId, ControlEffect};
 use crate::protocol::control::membership::changes::ChangeContext;
@@ -20,7 +21,8 @@ use crate::protocol::control::recovery::fencing::{Rejecter, concerns_other_prede
 use crate::protocol::control::rejection::{Rejection, RejectionCode};
 use crate::protocol::control::upgrade::PROBE;
 use crate::protocol::control::wire::messages::{ControlMessage, Hello, Push};
-use crate::types::{CommitNumber, NodeId, NodeName};
+use crate::protocol::feature::FeatureLevel;
+use crate::types::{Boot, CommitNumber, NodeId, NodeName, Wall};
 
 impl Control {
     pub(super) fn on_hello(&mut self, conn: ConnId, from: SocketAddr, bytes: Bytes) {
@@ -121,9 +123,10 @@ impl Control {
             ControlMessage::Recalled => {
                 self.recovery.rollback.on_commit(peers, from, CommitNumber(0), true);
             }
-            ControlMessage::Challenge(by) => peers.send(env, from, ControlMessage::Alive(by)),
+            ControlMessage::Challenge(by) => self.on_challenge(from, said.boot, by),
             ControlMessage::Alive(PROBE) => self.upgrade.announce(env, peers, from),
-            ControlMessage::Alive(by) => peers.on_challenge_answered(from, by),
+            ControlMessage::Alive(by) => self.on_alive(from, by, said.wall, None),
+            ControlMessage::ClusterTime(by, time) => self.on_alive(from, by, said.wall, Some(time)),
             ControlMessage::Digest(theirs) => {
                 self.detector.on_digests(from, theirs, env.now.mono);
                 let answer = self.sections().answer_digests(theirs);
@@ -144,6 +147,22 @@ impl Control {
                 let (cluster, is_new) = (topology.cluster(), said.cluster.is_none());
                 self.upgrade.on_announcement(env, peers, cluster, from, announcement, is_new);
             }
+        }
+    }
+
+    fn on_challenge(&mut self, from: NodeId, process: Boot, by: Boot) {
+        let wants_time =
+            sent_at(process, by).is_some() && self.upgrade.level() >= FeatureLevel::RESILIENCE;
+        let time = self.clocks.cluster_time(self.env.now).filter(|_| wants_time);
+        let answer =
+            time.map_or(ControlMessage::Alive(by), |time| ControlMessage::ClusterTime(by, time));
+        self.peers.send(&mut self.env, from, answer);
+    }
+
+    fn on_alive(&mut self, from: NodeId, by: Boot, wall: Wall, cluster_time: Option<Wall>) {
+        self.peers.on_challenge_answered(from, by);
+        if let Some(sent) = sent_at(self.env.identity.boot, by) {
+            self.clocks.probes.on_answer(from, sent, self.env.now.mono, wall, cluster_time);
         }
     }
 

@@ -119,6 +119,8 @@ pub(crate) enum ControlMessage {
     Verdict(Box<Verdict>),
     /// The sender's feature levels. Never sent to the first release.
     Features(Announcement),
+    /// Replaces `Alive` in the answer to a clock probe, and adds the cluster time. Sent from feature level 4.
+    ClusterTime(Boot, Wall),
 }
 
 /// The highest commit that a node was heard to have synced, and by which of its processes.
@@ -321,6 +323,11 @@ impl Said {
                 out.push(8);
                 verdict.encode(&mut out);
             }
+            ControlMessage::ClusterTime(nonce, time) => {
+                out.push(18);
+                put_u64(&mut out, nonce.0);
+                put_u64(&mut out, time.0);
+            }
             ControlMessage::Features(announcement) => {
                 out.push(9);
                 announcement.encode(&mut out);
@@ -345,6 +352,7 @@ impl Said {
             7 => ControlMessage::Claim(Box::new(Claim::decode(&mut r)?)),
             8 => ControlMessage::Verdict(Box::new(Verdict::decode(&mut r)?)),
             9 => ControlMessage::Features(Announcement::decode(&mut r)?),
+            18 => ControlMessage::ClusterTime(Boot(r.u64()?), Wall(r.u64()?)),
             _ => return Err(DecodeError::Malformed("control message")),
         };
         r.end()?;

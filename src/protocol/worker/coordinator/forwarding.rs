@@ -478,7 +478,7 @@ fn better_coordinators(
     let env = &cx.env;
     let in_sync =
         route.own.is_some() && !cx.is_rebuilding(partition, key) && !cx.lacks_gc_state(partition);
-    let is_clock_off = env.conditions.clock_suspect || env.expiry_clock().has_stepped(env.now);
+    let is_clock_off = env.conditions.clock_suspect;
     if in_sync && !is_clock_off && !coordinator.is_backlogged(cx) && !cx.store.is_stalled(env) {
         return vec![];
     }

@@ -1,5 +1,6 @@
 //! [`Worker`] owns the components and routes inputs to them. It keeps no protocol state itself.
 
+mod clock_gate;
 mod messages;
 mod queries;
 mod records;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::clock_gate::ClockGate;
 use super::anti_entropy::{AntiEntropy, MerkleTrees};
 use super::continuation::{Goal, Reading, Sender, Signal, Timer};
 use super::coordinator::{Coordinator, Forwarder};
@@ -42,6 +44,7 @@ pub struct Worker {
     pub(super) gc: TombstoneGc,
     pub(super) registers: Registers,
     slow_nodes: SlowNodes,
+    clock_gate: ClockGate,
     /// The newest view, until startup has finished.
     first_view: Option<Arc<View>>,
 }
@@ -63,6 +66,7 @@ impl Worker {
             gc: TombstoneGc::default(),
             registers: Registers::default(),
             slow_nodes: SlowNodes::default(),
+            clock_gate: ClockGate::default(),
             first_view: None,
             cx,
         }
@@ -70,7 +74,7 @@ impl Worker {
 
     /// Handles one input, and appends its effects to `out` in order.
     pub(crate) fn handle(&mut self, now: Now, input: WorkerInput, out: &mut Vec<WorkerEffect>) {
-        self.cx.env.now = now;
+        self.read_clock(now);
         self.cx.env.swap_effects(out);
         let is_request = matches!(
             input,
@@ -78,14 +82,28 @@ impl Worker {
                 | WorkerInput::Register { .. }
                 | WorkerInput::ScanPage { .. }
         );
-        self.on_input(input);
-        self.settle();
+        let mut next = self.clock_gate.admit(input, now.mono);
+        while let Some(input) = next.take().or_else(|| self.clock_gate.release(now.mono)) {
+            let view_epoch = self.cx.env.view_epoch();
+            self.on_input(input);
+            self.settle();
+            if self.cx.env.view_epoch() != view_epoch {
+                self.read_clock(now);
+            }
+        }
         while let Some(timer) = self.cx.env.timers.pop(now.mono) {
             self.on_timer(timer);
             self.settle();
         }
         self.slow_nodes.after_step(is_request, &mut self.cx);
         self.cx.env.swap_effects(out);
+    }
+
+    /// The components see only the cluster time, so a wrong local clock reaches no timestamp.
+    fn read_clock(&mut self, now: Now) {
+        let (clock, has_view) = (self.cx.env.expiry_clock(), self.cx.env.view().is_some());
+        self.cx.env.now = clock.correct(now);
+        self.clock_gate.update(has_view.then_some(clock), now);
     }
 
     /// Sets what runs the programs of which this worker is the proposer.
@@ -102,7 +120,7 @@ impl Worker {
     /// When the next timer is due. A late tick is harmless, but a lost one is not.
     #[must_use]
     pub fn next_timer(&self) -> Option<Mono> {
-        self.cx.env.timers.next()
+        self.cx.env.timers.next().into_iter().chain(self.clock_gate.next_timer()).min()
     }
 
     /// Delivers signals, starts tasks and fails hung reads until none is left.

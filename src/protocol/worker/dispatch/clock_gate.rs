@@ -1,0 +1,86 @@
+//! Holds back new requests while the control core checks the local clock.
+//!
+//! The node cannot tell a wrong step from a suspension or from a correction of all clocks, and a
+//! guess would change TTLs. The check takes one round trip. The node serves as a replica meanwhile.
+
+use std::collections::VecDeque;
+
+use crate::protocol::expiry::ExpiryClock;
+use crate::protocol::message::{PeerMessage, RegisterMessage};
+use crate::protocol::op::Action;
+use crate::protocol::worker::interface::WorkerInput;
+use crate::types::{Mono, Now};
+
+/// The control core notices a step within half of this. Requests then run on the last known time.
+const HOLD_MS_MAX: u64 = 1_000;
+/// Bounds the memory of forwarded requests, which no admission limit of this node counts.
+const HELD_MAX: usize = 4_096;
+
+#[derive(Debug, Default)]
+pub(super) struct ClockGate {
+    doubt: Option<Doubt>,
+    /// When the gate opens in spite of the doubt.
+    until: Mono,
+    held: VecDeque<WorkerInput>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Doubt {
+    /// No member has been heard yet. Only new TTLs wait, because reads check for this themselves.
+    Unverified,
+    Checking,
+}
+
+impl ClockGate {
+    /// Returns the input unless it must wait.
+    pub(super) fn admit(&mut self, input: WorkerInput, now: Mono) -> Option<WorkerInput> {
+        if self.is_open(now) && self.held.is_empty() {
+            return Some(input);
+        }
+        let deadline = match &input {
+            WorkerInput::Client { op, deadline, .. } if matches!(&op.action, Action::Put(put) if put.ttl_ms.is_some()) => {
+                Some(deadline)
+            }
+            _ if self.doubt == Some(Doubt::Unverified) => return Some(input),
+            WorkerInput::Client { deadline, .. }
+            | WorkerInput::Register { deadline, .. }
+            | WorkerInput::ScanPage { deadline, .. } => Some(deadline),
+            WorkerInput::Message(
+                _,
+                _,
+                PeerMessage::Pass(_) | PeerMessage::Register(RegisterMessage::Forward(_)),
+            ) => None,
+            _ => return Some(input),
+        };
+        if let Some(deadline) = deadline {
+            // A quarter of its time is left for running it.
+            self.until = self.until.min(now.after_micros(deadline.micros_since(now) / 4 * 3));
+        }
+        self.held.push_back(input);
+        None
+    }
+
+    /// `clock` is `None` until the worker has a view.
+    pub(super) fn update(&mut self, clock: Option<ExpiryClock>, now: Now) {
+        let doubt = match clock {
+            Some(ExpiryClock::Unverified) => Some(Doubt::Unverified),
+            clock => clock.filter(|it| it.awaits_check(now)).map(|_| Doubt::Checking),
+        };
+        if std::mem::replace(&mut self.doubt, doubt) != doubt && self.held.is_empty() {
+            self.until = now.mono.after_millis(HOLD_MS_MAX);
+        }
+    }
+
+    /// The oldest request that need not wait any longer.
+    pub(super) fn release(&mut self, now: Mono) -> Option<WorkerInput> {
+        if self.is_open(now) || self.held.len() > HELD_MAX { self.held.pop_front() } else { None }
+    }
+
+    pub(super) fn next_timer(&self) -> Option<Mono> {
+        (!self.held.is_empty()).then_some(self.until)
+    }
+
+    fn is_open(&self, now: Mono) -> bool {
+        self.doubt.is_none() || now >= self.until
+    }
+}
