@@ -32,10 +32,12 @@ pub(crate) fn judge(view: ClusterView, availability: &Availability) -> ClusterHe
         };
         health.clock_skew_ms = node.clock_offset_ms.map(|offset| offset.saturating_sub(median));
         let warning = health.clock_skew_ms.and_then(|ms| skew::warning(ms, view.max_skew_ms));
-        health.warnings.extend(warning);
-        if health.grade() == Grade::Fine && !health.warnings.is_empty() {
+        // A skew within `clock.max_skew` is named, but leaves the cluster healthy.
+        let is_far = health.clock_skew_ms.is_some_and(|ms| ms.unsigned_abs() > view.max_skew_ms);
+        if health.grade() == Grade::Fine && (is_far || !health.warnings.is_empty()) {
             health.set_grade(Grade::Impaired);
         }
+        health.warnings.extend(warning);
         health
     };
     let nodes: Vec<NodeHealth> = view.nodes.iter().map(judge_node).collect();

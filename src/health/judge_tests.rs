@@ -317,6 +317,8 @@ fn the_wrong_clock_is_named_whichever_node_is_asked() {
         verdict(view)
     };
     assert!(judged([0, 60_000, -60_000]).healthy);
+    let named = judged([0, 900, -2_000]).nodes.into_iter().map(|node| node.warnings.len());
+    assert_eq!(named.collect::<Vec<_>>(), [0, 0, 1]);
     assert_eq!(judged([0, 0, -60_001]).summary, "DEGRADED: warnings on node-2");
     let health = judged([0, -7_200_000, -7_200_000]);
     assert_eq!(health.summary, "DEGRADED: warnings on node-0");

@@ -3,6 +3,9 @@
 use crate::proto::ClusterView;
 use crate::text::coarse;
 
+/// A synchronized clock is never this far off.
+const NAMED_ABOVE_MS: u64 = 1_000;
+
 /// How far a clock that read `wall_ms` during a call is ahead of the caller's. The result is the
 /// smallest offset that explains the reading, so a slow call never looks like skew.
 pub(super) fn offset(sent_ms: u64, wall_ms: u64, received_ms: u64) -> i64 {
@@ -19,10 +22,10 @@ pub(super) fn median(view: &ClusterView) -> i64 {
     middle.min_by_key(|offset| offset.unsigned_abs()).unwrap_or(0)
 }
 
-/// The warning for a clock that is further off than `max_ms`.
+/// The warning for a clock that is clearly wrong.
 pub(super) fn warning(skew_ms: i64, max_ms: u64) -> Option<String> {
     let direction = if skew_ms > 0 { "ahead of" } else { "behind" };
-    (skew_ms.unsigned_abs() > max_ms).then(|| {
+    (skew_ms.unsigned_abs() > max_ms.min(NAMED_ABOVE_MS)).then(|| {
         let (skew, max) = (length(skew_ms.unsigned_abs()), length(max_ms));
         format!("its clock is {skew} {direction} the cluster's (clock.max_skew is {max})")
     })

@@ -22,6 +22,7 @@ use crate::health::{self, ANSWER_WITHIN, Reply};
 use crate::peers::Peers;
 use crate::proto::{ClusterView, CollectRequest, MemberStatus, NodeReport, NodeView};
 use crate::protocol::control::GossipReport;
+use crate::protocol::expiry::TOLERANCE_MS;
 use crate::security::Mode;
 use crate::store::Store;
 use crate::sync::lock;
@@ -170,6 +171,13 @@ async fn collect(node: &impl LocalNode, request: CollectRequest) -> ClusterView 
         for peer in view.nodes.iter_mut().filter(|peer| peer.direct && peer.member().reachable) {
             let seen = gossip.members.iter().find(|seen| seen.id == peer.member().node_id);
             peer.clock_offset_ms = seen.and_then(|seen| seen.clock_ahead_ms);
+        }
+    }
+    // Of two clocks, the median is the one with the smaller offset. That must not be a wrong local one.
+    let lead_ms = health::now_ms().cast_signed().saturating_sub_unsigned(node.cluster_time().0);
+    if lead_ms.unsigned_abs() > TOLERANCE_MS {
+        for offset in view.nodes.iter_mut().filter_map(|peer| peer.clock_offset_ms.as_mut()) {
+            *offset = offset.saturating_add(lead_ms);
         }
     }
     view
