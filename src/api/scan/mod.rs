@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 mod compat_tests;
+mod expired;
 pub(crate) mod pager;
 mod plan;
 pub(crate) mod token;

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
+use super::expired;
 use super::plan::Plan;
 use crate::api::backend::Backend;
 use crate::api::error;
@@ -19,7 +20,7 @@ use crate::protocol::quorum::Consistency;
 use crate::protocol::record::Record;
 use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
 use crate::protocol::step::MergedPage;
-use crate::types::{KEY_BYTES_MAX, Key, Partition};
+use crate::types::{KEY_BYTES_MAX, Key, Partition, Wall};
 
 /// Partitions that are read at a time. It bounds the pages that a scan holds.
 const AHEAD: usize = 8;
@@ -67,7 +68,7 @@ pub(crate) struct Position {
     pub(crate) after: Bytes,
 }
 
-/// Some records of one partition, which may be none. All have the prefix.
+/// Some records of one partition, which may be none. All have the prefix, and no register has expired.
 pub(crate) struct Page {
     pub(crate) partition: Partition,
     pub(crate) entries: Vec<(Key, Record)>,
@@ -192,7 +193,7 @@ impl<B: Backend> Pager<B> {
     }
 
     fn request(&self, at: Position) -> (Position, AbortOnDropHandle<Read>) {
-        let Selection { prefix, values, consistency, partial, timeout, .. } =
+        let Selection { registers, prefix, values, consistency, partial, timeout, .. } =
             self.selection.clone();
         let query = ScanQuery {
             partition: self.stored(at.partition),
@@ -207,12 +208,31 @@ impl<B: Backend> Pager<B> {
             },
         };
         let backend = self.backend.clone();
-        let read = tokio::spawn(async move { backend.scan_filtered(query, timeout).await });
+        let read = tokio::spawn(async move {
+            let (mut page, is_complete) = backend.scan_filtered(query, timeout).await?;
+            if registers {
+                // A proposer needs a majority, which other scans must not wait for.
+                let has_majority = is_complete && consistency != Consistency::One;
+                let patience = if has_majority { timeout / 2 } else { Duration::ZERO };
+                let now = expiry_time(&backend, partial);
+                expired::remove(&backend, &mut page.entries, now, patience).await;
+            }
+            Ok((page, is_complete))
+        });
         (at, AbortOnDropHandle::new(read))
     }
 
     fn stored(&self, partition: Partition) -> Partition {
         if self.selection.registers { partition.registers() } else { partition }
+    }
+}
+
+/// The time by which a scan counts values as expired.
+pub(super) fn expiry_time(backend: &impl Backend, is_partial: bool) -> Wall {
+    match backend.expiry_time() {
+        // A lone survivor has nobody to verify its clock with.
+        Wall(0) if is_partial => backend.cluster_time(),
+        now => now,
     }
 }
 

@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use super::pager::{Gap, Order, Page, Pager, Position, Selection};
+use super::pager::{Gap, Order, Page, Pager, Position, Selection, expiry_time};
 use super::token::{self, PageToken};
 use crate::api::admission::gate::{Gate, Place};
 use crate::api::backend::Backend;
@@ -219,10 +219,11 @@ impl Walk {
             list.push(page.partition.0.into());
             list.dedup();
         }
-        let now = match backend.expiry_time() {
-            // A lone survivor has nobody to verify its clock with.
-            Wall(0) if self.is_partial() => Wall(crate::health::now_ms()),
-            now => now,
+        // The pager has already judged the expiry of registers.
+        let now = if self.selection.registers {
+            Wall(0)
+        } else {
+            expiry_time(backend, self.is_partial())
         };
         gathered.add(page.entries, self.show, now);
     }

@@ -176,10 +176,8 @@ impl<'a, B: Backend> Walk<'a, B> {
     pub(super) async fn next(&mut self) -> Result<Option<Vec<Found>>, Failure> {
         let page = self.pager.next().await.map_err(|it| unavailable(self.node, &it))?;
         let Some(Page { partition, entries, .. }) = page else { return Ok(None) };
-        let now = self.node.backend.expiry_time();
         let found = entries.into_iter().filter_map(|(key, record)| {
-            let value =
-                State::of(&record).value.filter(|it| it.expiry.is_none_or(|at| at > now))?;
+            let value = State::of(&record).value?;
             let cursor = u64::from(partition.0) << 32 | xxh3_64(key.bytes()) >> 32;
             Some(Found {
                 key: RegisterKey::from_stored(key)?,
