@@ -54,6 +54,8 @@ pub(crate) enum RegisterDefect {
     ExpiryNotAgreed,
     /// A replica frees the values that have expired by its own clock.
     FreeByLocalClock,
+    /// A node uses its own wall clock instead of the cluster time, in both key spaces.
+    TrustLocalClock,
     /// A vote still counts after its replica has reported a loss.
     LossNoticeIgnored,
     /// A node that is known to be slow is used like any other.

@@ -54,6 +54,7 @@ schedules! {
     ResendUnknown: a_write_runs_at_most_once,
     ExpiryNotAgreed: an_expired_value_stays_expired,
     FreeByLocalClock: one_fast_clock_frees_no_live_value,
+    TrustLocalClock: a_clock_step_does_not_end_a_lease,
     LossNoticeIgnored: a_vote_is_lost_with_its_partition,
     SlowNodeKeepsWork: a_slow_proposer_is_replaced,
 }
@@ -74,7 +75,7 @@ fn check(defect: RegisterDefect) {
     }
     // Only control cores admit a replaced disk, or compare clocks.
     let control = matches!(defect, VoteWhileRebuilding | RebuildSkipsPromise | FencedVoteCounts)
-        || defect == RegisterDefect::FreeByLocalClock;
+        || matches!(defect, RegisterDefect::FreeByLocalClock | RegisterDefect::TrustLocalClock);
     for seeded in [None, Some(defect)] {
         let mut s = Script::new(control, tuning.clone(), seeded);
         s.repairs = false;
@@ -437,6 +438,12 @@ fn a_freed_value_is_reported_absent_only_after_a_quorum_has_a_tombstone() {
         s.only(&[B, C]);
         assert_eq!(s.answer(B, get()).version, 0);
     }
+}
+
+fn a_clock_step_does_not_end_a_lease(s: &mut Script) {
+    s.answer(A, set("5", Some(30_000)));
+    s.world.nodes[A].clock.set_wall_offset(40_000, None);
+    s.answer(A, get());
 }
 
 fn an_expired_value_stays_expired(s: &mut Script) {

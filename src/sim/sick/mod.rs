@@ -6,15 +6,18 @@
 //! - every sound node finds the sick one slow, and no other, without interruption.
 //!
 //! After a cure, no node is slow any more. If all nodes are equally slow or distant, none is ever slow.
+//! One seed in six has a [wrong clock](wrong_clock) instead.
 
 mod run;
 #[cfg(test)]
 mod tests;
+mod wrong_clock;
 
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
 use self::run::{Latencies, Run};
+use self::wrong_clock::check_wrong_clock;
 use super::faults::sickness::Sickness;
 use super::model::clock::{SECOND, Time};
 use super::model::trace::TraceMode;
@@ -30,7 +33,14 @@ const RECOVERY: Time = 35 * SECOND;
 const NOISE: Time = 10_000;
 
 pub(crate) fn check_sick_node(seed: u64, trace: TraceMode) -> Checked {
-    check(seed, trace, None)
+    if seed % 6 != 5 {
+        return check(seed, trace, None);
+    }
+    let mut checked = Checked { seeds: 1, ..Checked::default() };
+    checked.cover("wrong clock");
+    let (result, lines) = check_wrong_clock(seed, trace, None);
+    checked.failures.extend(result.err().map(|failure| (seed, failure)));
+    Checked { trace: lines, ..checked }
 }
 
 fn check(seed: u64, trace: TraceMode, defect: Option<RegisterDefect>) -> Checked {

@@ -102,7 +102,8 @@ impl Worker {
     /// The components see only the cluster time, so a wrong local clock reaches no timestamp.
     fn read_clock(&mut self, now: Now) {
         let (clock, has_view) = (self.cx.env.expiry_clock(), self.cx.env.view().is_some());
-        self.cx.env.now = clock.correct(now);
+        let is_raw = self.cx.env.has_register_defect(RegisterDefect::FreeByLocalClock);
+        self.cx.env.now = if is_raw { now } else { clock.correct(now) };
         self.clock_gate.update(has_view.then_some(clock), now);
     }
 

@@ -171,6 +171,9 @@ impl Env {
 
     /// The source of time for expiry.
     pub fn expiry_clock(&self) -> ExpiryClock {
+        if self.has_register_defect(RegisterDefect::TrustLocalClock) {
+            return ExpiryClock::Local;
+        }
         self.view().map_or(ExpiryClock::Unverified, |view| view.expiry_clock())
     }
 
