@@ -24,6 +24,7 @@ use super::data::kv::{self, KvService};
 use super::data::registers::RegisterService;
 use super::operator::admin::AdminService;
 use super::operator::cluster::ClusterService;
+use super::operator::fencing::FencingService;
 use super::operator::health::HealthService;
 use super::operator::register_admin::RegisterAdminService;
 use super::operator::upgrade::UpgradeService;
@@ -35,6 +36,7 @@ use crate::metrics::Limit;
 use crate::proto;
 use crate::proto::admin_server::AdminServer;
 use crate::proto::cluster_server::ClusterServer;
+use crate::proto::fencing_server::FencingServer;
 use crate::proto::identity::FINGERPRINT;
 use crate::proto::kv_server::{Kv as _, KvServer};
 use crate::proto::register_admin_server::RegisterAdminServer;
@@ -80,6 +82,7 @@ impl<B: Backend> Dispatch<B> {
             .add_service(UpgradeServer::new(UpgradeService(backend.clone())))
             .add_service(ClusterServer::new(ClusterService(backend.clone())))
             .add_service(RegisterAdminServer::new(RegisterAdminService(backend.clone())))
+            .add_service(FencingServer::new(FencingService(backend.clone())))
             .add_service(health);
         Self {
             keys,

@@ -12,8 +12,10 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::entry::{Entry, KeySpace};
+use crate::protocol::register::Ballot;
 use crate::store::Visibility;
 use crate::text::{count, grouped};
+use crate::types::Wall;
 
 pub(super) const MANIFEST: &str = "manifest.json";
 pub(super) const CHECKPOINT: &str = "checkpoint.json";
@@ -39,6 +41,9 @@ pub struct Manifest {
     /// 0 in a checkpoint.
     pub finished_ms: u64,
     pub totals: Totals,
+    /// No register version had a higher ballot. Older releases omit and ignore this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub highest_ballot: Option<u32>,
     pub incomplete: Incomplete,
     /// Other reasons why writes may be missing.
     pub warnings: Vec<String>,
@@ -117,6 +122,13 @@ pub(super) struct Checkpoint {
 }
 
 impl Manifest {
+    /// The ballot that a restore must exceed, if registers were used. For a backup that records none,
+    /// its time stands in, because ballots follow the clock.
+    pub fn ballot_floor(&self) -> Option<u32> {
+        let by_time = Ballot::default().next(Wall(self.finished_ms)).map(|ballot| ballot.0);
+        self.highest_ballot.or(by_time.filter(|_| self.totals.registers > 0))
+    }
+
     /// The size of the data files.
     pub fn stored_bytes(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).fold(0, u64::saturating_add)

@@ -10,6 +10,7 @@ pub(crate) mod block;
 pub(crate) mod catalog;
 pub(crate) mod compare;
 pub(crate) mod entry;
+pub(crate) mod fencing;
 pub(crate) mod hints;
 pub(crate) mod lineage;
 pub(crate) mod manifest;

@@ -6,11 +6,14 @@ use bytes::Bytes;
 use tokio::task::spawn_blocking;
 
 use super::entry::Entry;
+use super::fencing::highest_ballot;
 use super::manifest::{Incomplete, Manifest, REGISTERS_POSITION, Totals};
 use super::writer::Writer;
 use crate::client::{
     Client, Consistency, Error, ErrorKind, FullPage, FullScan, Overload as _, ScanOptions,
 };
+use crate::protocol::register::Ballot;
+use crate::types::Stamp;
 
 /// The pause between attempts while the cluster is unavailable.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -28,6 +31,8 @@ pub(super) struct Page {
     pub(super) partitions_done: u32,
     /// Where a scan can resume after this page. Empty if no page follows.
     position: Vec<u8>,
+    /// The highest among its registers, for a cluster that is too old to report its own.
+    ballot: Ballot,
 }
 
 impl Pages {
@@ -63,6 +68,7 @@ impl Pages {
 
 impl Page {
     fn of(page: FullPage) -> anyhow::Result<Self> {
+        let mut version = 0;
         let (entries, partitions_done, position): (anyhow::Result<_>, _, _) = match page {
             FullPage::Keys(page) => {
                 let token = &page.page_token[..];
@@ -80,11 +86,17 @@ impl Page {
                 } else {
                     [REGISTERS_POSITION, token].concat()
                 };
+                version = page.entries.iter().map(|entry| entry.version).fold(0, u64::max);
                 let entries = page.entries.into_iter().map(Entry::of_register_scan).collect();
                 (entries, page.partitions_done, position)
             }
         };
-        Ok(Self { entries: entries?, partitions_done, position })
+        Ok(Self {
+            entries: entries?,
+            partitions_done,
+            position,
+            ballot: Ballot::of(Stamp(version)),
+        })
     }
 }
 
@@ -119,15 +131,18 @@ pub async fn back_up(
 ) -> anyhow::Result<Manifest> {
     let mut position = writer.position().to_vec();
     let mut scan = Pages::new(client, patience, &position);
+    let advice = "run the same command again to resume it";
     loop {
         let page = match scan.next().await {
             Ok(Some(page)) => page?,
             Ok(None) => {
+                let ballot = highest_ballot(client, patience).await;
+                let ballot = ballot.map_err(|error| unfinished(error, "backup", advice))?;
+                writer.note_ballot(ballot.unwrap_or(0));
                 return spawn_blocking(move || writer.finish(Incomplete::default())).await?;
             }
             Err(error) => {
                 spawn_blocking(move || writer.checkpoint(&position)).await??;
-                let advice = "run the same command again to resume it";
                 return Err(unfinished(error, "backup", advice));
             }
         };
@@ -140,6 +155,7 @@ pub async fn back_up(
 
 fn write_page(mut writer: Writer, page: &Page) -> anyhow::Result<Writer> {
     page.entries.iter().try_for_each(|entry| writer.add(entry))?;
+    writer.note_ballot(page.ballot.0);
     if !page.position.is_empty() {
         writer.advance(&page.position)?;
     }

@@ -77,6 +77,12 @@ impl Writer {
         self.manifest.warnings.push(warning);
     }
 
+    /// Records that the source has used this ballot. Zero stands for none.
+    pub(super) fn note_ballot(&mut self, ballot: u32) {
+        let highest = &mut self.manifest.highest_ballot;
+        *highest = (*highest).max((ballot > 0).then_some(ballot));
+    }
+
     /// Adds an entry. Entries must ascend by partition, and then by key.
     pub fn add(&mut self, entry: &Entry) -> anyhow::Result<()> {
         let place = Some((entry.partition(self.manifest.source.partitions), entry.key.clone()));
@@ -244,6 +250,7 @@ fn new_manifest(source: Source) -> Manifest {
         began_ms: now_ms(),
         finished_ms: 0,
         totals: Totals::default(),
+        highest_ballot: None,
         incomplete: Incomplete::default(),
         warnings: Vec::new(),
         files: Vec::new(),

@@ -13,6 +13,7 @@ use super::exit::{self, Coded, Exit};
 use super::local_path;
 use super::series::{self, IfUnsure};
 use crate::backup::compare::find_other_data;
+use crate::backup::fencing::raise_ballots;
 use crate::backup::lineage::{Lineage, Relation};
 use crate::backup::restore::Extremes;
 use crate::backup::restore_target::{Restore, Restored};
@@ -120,6 +121,14 @@ async fn write(
     if !args.overwrite {
         refuse_other_data(&client, &view, backup, args.timeout).await?;
     }
+    if let Some(ballot) = backup.manifest().ballot_floor()
+        && !raise_ballots(&client, ballot, args.timeout).await?
+    {
+        term::note(format_args!(
+            "warning: new fencing tokens exceed the old ones only if both clusters' clocks have \
+             always been right; raising them needs feature level 4 and the write role on all keys"
+        ));
+    }
     let restore = Restore {
         client,
         cluster: view.asked().cluster_id.parse()?,
@@ -179,7 +188,10 @@ fn clock_offset_ms(view: &ClusterView, sent_ms: u64, received_ms: u64) -> i64 {
     let clocks = view.nodes.iter().filter_map(|node| Some(node.report.as_ref()?.wall_ms));
     let mut clocks: Vec<u64> = clocks.filter(|&wall_ms| wall_ms > 0).collect();
     clocks.sort_unstable();
-    clocks.get(clocks.len() / 2).map_or(0, |&wall_ms| {
+    // Of two medians, the local clock picks one.
+    let medians = [clocks.len().saturating_sub(1) / 2, clocks.len() / 2];
+    let medians = medians.into_iter().filter_map(|at| clocks.get(at));
+    medians.min_by_key(|wall_ms| wall_ms.abs_diff(sent_ms)).map_or(0, |&wall_ms| {
         wall_ms.cast_signed() - wall_ms.max(sent_ms).min(received_ms).cast_signed()
     })
 }
@@ -226,6 +238,7 @@ mod tests {
         };
         assert_eq!(offset(&[1_050, 9_000, 1_060]), 0);
         assert_eq!(offset(&[5_100, 5_100, 1]), 4_000);
+        assert_eq!([offset(&[1_050, 9_000]), offset(&[1, 1_050])], [0, 0]);
         assert_eq!(offset(&[400]), -600);
         assert_eq!(offset(&[0, 0]), 0, "older builds report no clock");
     }

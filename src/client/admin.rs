@@ -208,6 +208,29 @@ impl Client {
         transport::ask(channel, address, COLLECTED_WITHIN, message, Effect::Reads, rpc).await
     }
 
+    /// Reads or raises the ballots of some partitions. `node` counts through the known nodes.
+    #[cfg(feature = "server")]
+    pub(crate) async fn ballots(
+        &self,
+        node: usize,
+        raise: bool,
+        message: proto::BallotsRequest,
+    ) -> Result<proto::BallotsResponse, Error> {
+        let all = self.shared.nodes.all();
+        let node = &all[node % all.len()];
+        let mut stub = proto::fencing_client::FencingClient::new(node.channel());
+        let rpc = |_, mut request: Request<proto::BallotsRequest>| async move {
+            node.expect(request.metadata_mut());
+            if raise {
+                stub.raise_ballots(request).await
+            } else {
+                stub.highest_ballot(request).await
+            }
+        };
+        transport::ask(node.channel(), &node.address, COLLECTED_WITHIN, message, Effect::Reads, rpc)
+            .await
+    }
+
     /// Asks the node at `address` what the replicas of a register store.
     pub(crate) async fn inspect_register(
         &self,

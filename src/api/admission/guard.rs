@@ -37,6 +37,8 @@ const RULES: &[Route] = &[
     ("coterie.v1.Registers/Load", Rule::Write),
     ("coterie.v1.Registers/Limits", Rule::User),
     ("coterie.v1.RegisterAdmin/Inspect", Rule::Read),
+    ("coterie.v1.Fencing/HighestBallot", Rule::Read),
+    ("coterie.v1.Fencing/RaiseBallots", Rule::Write),
     (STATUS, Rule::Monitor),
     ("coterie.v1.Admin/Members", Rule::Monitor),
     ("coterie.v1.Admin/Repair", Rule::Monitor),

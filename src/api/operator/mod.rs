@@ -4,6 +4,7 @@ pub(crate) mod admin;
 mod changes;
 pub(crate) mod cluster;
 mod discovery;
+pub(super) mod fencing;
 pub(super) mod health;
 mod inspection;
 mod orders;

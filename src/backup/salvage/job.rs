@@ -13,6 +13,7 @@ use super::source::{Kind, PartitionState, Source};
 use crate::backup::entry::Entry;
 use crate::backup::manifest::{self, Incomplete, Method, ranges};
 use crate::backup::writer::Writer;
+use crate::protocol::register::Ballot;
 use crate::protocol::rounds::Verdict;
 use crate::store::offline::OfflineStore;
 use crate::text::count;
@@ -55,6 +56,8 @@ struct Tally {
     late: u64,
     doubtful: u64,
     skipped: u64,
+    /// The highest promise, also of copies that are not merged.
+    promise: Ballot,
 }
 
 struct Plan {
@@ -143,6 +146,7 @@ impl Salvage {
         mut progress: impl FnMut(u16),
     ) -> anyhow::Result<()> {
         let (sources, partitions) = (&self.sources, self.membership.partitions);
+        self.tallies.iter().for_each(|tally| writer.note_ballot(tally.promise.0));
         for plan in self.plans.iter_mut().chain(&mut self.register_plans) {
             let partition = plan.partition;
             let copies = plan.copies.iter().map(|part| {
@@ -154,6 +158,7 @@ impl Salvage {
             let mut merge = Merge::new(partition, copies, cuts);
             for (key, record) in merge.by_ref() {
                 let entry = if partition.holds_registers() {
+                    writer.note_ballot(Ballot::of(record.seen().highest()).0);
                     Entry::of_register_record(&key, &record, now)?
                 } else {
                     Entry::of_record(key, &record, now)
@@ -270,6 +275,7 @@ impl Salvage {
                 let is_damaged = found.is_damaged() || state.is_damaged;
                 let is_replica = stream.kind == Kind::Replica;
                 tally.corrupt += found.corrupt;
+                tally.promise = tally.promise.max(found.promise);
                 *if stream.kind == Kind::Hints { &mut tally.hints } else { &mut tally.records } +=
                     records;
                 if is_replica {
@@ -333,6 +339,7 @@ impl Tally {
         self.records += other.records;
         self.hints += other.hints;
         self.corrupt += other.corrupt;
+        self.promise = self.promise.max(other.promise);
         self.damaged = partitions(self.damaged, other.damaged);
         self.rebuilding = partitions(self.rebuilding, other.rebuilding);
         self.late = partitions(self.late, other.late);

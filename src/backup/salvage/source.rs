@@ -9,7 +9,7 @@ use crate::protocol::feature::FeatureLevel;
 use crate::protocol::lost::{Mark, lost_marker};
 use crate::protocol::meta::partition_key;
 use crate::protocol::record::Sealed;
-use crate::protocol::register::RegisterKey;
+use crate::protocol::register::{Ballot, RegisterKey};
 use crate::protocol::rounds::{PastCut, Rounds};
 use crate::protocol::worker::{CUTS_PREFIX, LOST_RECORD_PREFIX, QUARANTINE_PREFIX, ROUNDS_PREFIX};
 use crate::store::offline::{Entries, OfflineStore};
@@ -67,6 +67,8 @@ pub(super) struct Records<'a> {
     partitions: u16,
     /// How many failed their checksum so far.
     pub(super) corrupt: u64,
+    /// The promise, once it has been passed.
+    pub(super) promise: Ballot,
 }
 
 impl Source {
@@ -129,7 +131,14 @@ impl Source {
         };
         let prefix = partition_key(&stream.prefix, partition);
         let entries = self.store.scan(space, &prefix);
-        Records { entries, key_at: prefix.len(), partition, partitions, corrupt: 0 }
+        Records {
+            entries,
+            key_at: prefix.len(),
+            partition,
+            partitions,
+            corrupt: 0,
+            promise: Ballot::default(),
+        }
     }
 
     pub(super) fn state(&self, partition: Partition) -> PartitionState {
@@ -180,8 +189,12 @@ impl Iterator for Records<'_> {
         loop {
             let (key, value) = self.entries.next()?;
             match verified(self.partition, key.slice(self.key_at..), value) {
-                Some((key, _))
-                    if self.partition.holds_registers() && RegisterKey::is_promise(&key) => {}
+                Some((key, sealed))
+                    if self.partition.holds_registers() && RegisterKey::is_promise(&key) =>
+                {
+                    let record = sealed.open(self.partition, &key).unwrap_or_default();
+                    self.promise = Ballot::of(record.seen().highest());
+                }
                 Some(record) if belongs_to(&record.0, self.partition, self.partitions) => {
                     return Some(record);
                 }

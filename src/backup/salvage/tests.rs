@@ -30,6 +30,7 @@ struct Salvaged {
     values: BTreeMap<String, Vec<Bytes>>,
     minority: Vec<u16>,
     warnings: String,
+    ballot: Option<u32>,
 }
 
 impl Fixture {
@@ -59,7 +60,12 @@ impl Fixture {
             (entry.label(), entry.values.into_iter().map(|value| value.bytes).collect())
         });
         let (minority, warnings) = (salvage.incomplete().minority, salvage.warnings().join("\n"));
-        Salvaged { values: values.collect(), minority, warnings }
+        Salvaged {
+            values: values.collect(),
+            minority,
+            warnings,
+            ballot: backup.manifest().highest_ballot,
+        }
     }
 
     fn open(&self, node: &str) -> Arc<dyn Store> {
@@ -131,7 +137,7 @@ fn collect(key: &Key, record: &Record, forgotten: bool) -> Vec<Change> {
 #[test]
 fn a_stale_majority_gives_what_the_cluster_served_in_both_formats() {
     for format in ["22ef933", "format-5"] {
-        let Salvaged { values, minority, warnings } =
+        let Salvaged { values, minority, warnings, .. } =
             Fixture::unpack(format).salvage(&["node-2", "node-1"]);
         assert_eq!((minority, &*warnings, values.len()), (vec![], "", 3 * 7), "{format}");
         for prefix in ["table", "journal", "hinted"] {
@@ -150,7 +156,7 @@ fn a_copy_that_missed_a_gc_round_does_not_revive_a_deleted_key() {
     let [remembered, forgotten] = ["table/value", "journal/value"].map(|it| Key::new(it).unwrap());
     fixture.change("node-0", &remembered, |record| collect(&remembered, &record, false));
     fixture.change("node-0", &forgotten, |record| collect(&forgotten, &record, true));
-    let Salvaged { values, minority, warnings } = fixture.salvage(&["node-2", "node-0"]);
+    let Salvaged { values, minority, warnings, .. } = fixture.salvage(&["node-2", "node-0"]);
     assert!(!values.contains_key("table/value") && !values.contains_key("journal/value"));
     assert_eq!((values.len(), minority.len()), (3 * 7 - 2, 2));
     assert!(warnings.contains("2 partitions had missed tombstone GC rounds"), "{warnings}");
@@ -161,7 +167,7 @@ fn a_copy_that_missed_a_gc_round_does_not_revive_a_deleted_key() {
 fn a_hint_replaces_a_corrupt_record() {
     let (fixture, key) = (Fixture::unpack("format-5"), Key::new("hinted/value").unwrap());
     fixture.change("node-0", &key, |_| vec![put(&key, Some("garbage".into()))]);
-    let Salvaged { values, minority, warnings } = fixture.salvage(&["node-0", "node-2"]);
+    let Salvaged { values, minority, warnings, .. } = fixture.salvage(&["node-0", "node-2"]);
     assert_eq!(values["hinted/value"], ["hello, wörld"]);
     assert_eq!(minority, [key.partition(PARTITIONS).0]);
     assert!(warnings.contains("1 record failed the checksum"), "{warnings}");
@@ -185,7 +191,7 @@ fn clusters_with_the_same_name_and_configuration_are_not_mixed() {
 #[test]
 fn the_highest_stamp_of_a_register_wins_and_only_live_values_are_saved() {
     let fixture = Fixture::unpack("format-5");
-    let promise = put_in(Partition(7).registers(), &RegisterKey::promise(), &Ballot(2).promise());
+    let promise = put_in(Partition(7).registers(), &RegisterKey::promise(), &Ballot(9).promise());
     let old = ["table/value", "deleted", "expired"].map(|it| register(it, 1, Some("old"), None));
     fixture.commit("node-2", &[&old[..], &[register("", 2, Some("new"), None), promise]].concat());
     let changes = [
@@ -196,7 +202,8 @@ fn the_highest_stamp_of_a_register_wins_and_only_live_values_are_saved() {
         register("expired", 2, Some("new"), Some(Wall(1))),
     ];
     fixture.commit("node-0", &changes);
-    let Salvaged { values, minority, warnings } = fixture.salvage(&["node-0", "node-2"]);
+    let Salvaged { values, minority, warnings, ballot } = fixture.salvage(&["node-0", "node-2"]);
+    assert_eq!(ballot, Some(9), "a promise outlasts the registers of its partition");
     assert_eq!((minority, &*warnings, values.len()), (vec![], "", 3 * 7 + 2));
     assert_eq!(values[" (a register)"], ["new"]);
     assert_eq!(values["table/value (a register)"], ["new"]);

@@ -303,6 +303,10 @@ fn encode_operation(operation: &Operation, out: &mut impl Write) {
             out.bool(*writes);
             return out.bytes(code);
         }
+        Operation::Fence(ballot) => {
+            out.put_u8(15);
+            return out.put_u32_le(ballot.0);
+        }
         Operation::Write(write, condition) => (write, condition),
     };
     match write {
@@ -355,6 +359,7 @@ fn decode_operation(r: &mut Reader) -> Result<Operation, DecodeError> {
         4 => register::Write::Increment { delta: r.u64()?.cast_signed(), ttl_ms: decode_ttl(r)? },
         5 => register::Write::Expire { ttl_ms: decode_ttl(r)? },
         6 => return Ok(Operation::Run(Program { writes: r.bool()?, code: r.bytes()? })),
+        15 => return Ok(Operation::Fence(Ballot(r.u32()?))),
         _ => return Err(DecodeError::Malformed("operation")),
     };
     let condition = match r.u8()? {

@@ -1,5 +1,8 @@
 //! The keys of register partitions: the number of the register's database, and then its name.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
+
 use bytes::Bytes;
 use crc::{CRC_16_XMODEM, Crc};
 
@@ -34,6 +37,14 @@ impl RegisterKey {
     /// `None` if this key of a register partition does not name a register.
     pub(crate) fn from_stored(key: Key) -> Option<Self> {
         (key.bytes()[0] < Self::DATABASES).then_some(Self(key))
+    }
+
+    /// Some register in each partition of `window`. Names of two bytes cover all slots.
+    pub(crate) fn one_in_each(window: &Range<u16>, partitions: u16) -> Vec<Self> {
+        let names = (0..=u16::MAX).map(u16::to_be_bytes);
+        let placed = names.map(|name| (partition_of(&name, partitions).ordinary().0, name));
+        let found: BTreeMap<_, _> = placed.filter(|(index, _)| window.contains(index)).collect();
+        found.values().filter_map(|name| Self::new(name)).collect()
     }
 
     /// The key under which each register partition stores its promise.
@@ -92,6 +103,7 @@ mod tests {
         assert_eq!([slot(b"a{foo}b{c}"), slot(b"{foo}")], [12_182; 2]);
         assert_eq!(slot(b"a{{foo}}"), slot(b"{foo"));
         assert_ne!(slot(b"a{}{foo}"), 12_182);
+        assert_eq!(RegisterKey::one_in_each(&(0..4096), 4096).len(), 4096);
     }
 
     #[test]

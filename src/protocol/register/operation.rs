@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::key::RegisterKey;
 use super::program::{Interpreter, Program, Step, Time};
-use super::state::{State, Value};
+use super::state::{Ballot, State, Value};
 use crate::types::Wall;
 
 /// A watch that sees no change leaves out a larger value. Idle watches would otherwise fill the links.
@@ -27,6 +27,8 @@ pub enum Operation {
     },
     Write(Write, Option<Condition>),
     Run(Program),
+    /// Changes nothing, but runs only under a higher ballot than this. Sent from feature level 4.
+    Fence(Ballot),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,7 +112,7 @@ pub enum Refusal {
 impl Operation {
     pub(crate) fn is_write(&self) -> bool {
         match self {
-            Self::Get | Self::Watch { .. } => false,
+            Self::Get | Self::Watch { .. } | Self::Fence(_) => false,
             Self::Write(..) => true,
             Self::Run(program) => program.writes,
         }
@@ -128,7 +130,7 @@ impl Operation {
     /// The bytes of the values that it carries.
     pub(crate) fn value_bytes(&self) -> usize {
         let (write, condition) = match self {
-            Self::Get | Self::Watch { .. } => return 0,
+            Self::Get | Self::Watch { .. } | Self::Fence(_) => return 0,
             Self::Run(program) => return program.code.len(),
             Self::Write(write, condition) => (write, condition),
         };
@@ -140,7 +142,7 @@ impl Operation {
     pub(crate) fn hold(&self) -> u64 {
         match self {
             Self::Watch { micros, .. } => *micros,
-            Self::Get | Self::Write(..) | Self::Run(_) => 0,
+            Self::Get | Self::Write(..) | Self::Run(_) | Self::Fence(_) => 0,
         }
     }
 
@@ -153,6 +155,7 @@ impl Operation {
     ) -> Result<(Step, Bytes), RegisterError> {
         let step = match self {
             Self::Get | Self::Watch { .. } => plain(state).map(|_| Step::Keep)?,
+            Self::Fence(_) => Step::Keep,
             Self::Write(write, condition) => write.evaluate(condition.as_ref(), state, time)?,
             Self::Run(program) => return Ok(program.run(interpreter, state, time)),
         };
@@ -170,6 +173,7 @@ impl Operation {
             Self::Watch { version, .. } => {
                 *version == state.version() && plain.is_some_and(|it| it.len() > REPEATED_BYTES_MAX)
             }
+            Self::Fence(_) => true,
             Self::Get | Self::Write(Write::Delete | Write::Increment { .. }, _) => false,
         };
         let expiry = state.value.as_ref().and_then(|value| value.expiry);

@@ -59,10 +59,13 @@ pub(crate) enum Purpose {
 }
 
 impl Ballot {
+    /// The highest ballot that a restore may ask to exceed. A quarter of all ballots remains.
+    pub(crate) const FLOOR_MAX: Self = Self(3 << 29);
+
     /// The ballot of a takeover, or `None` if all are used up.
     ///
     /// It is above `self`, and at least the clock's time in seconds. Versions therefore keep rising
-    /// even if all replicas have lost their promises, as they do in a restore.
+    /// even if all replicas have lost their promises.
     pub(crate) fn next(self, now: Wall) -> Option<Self> {
         let seconds = u32::try_from((now.0 / 1000).saturating_sub(BALLOT_EPOCH)).ok();
         let floor = seconds.filter(|&seconds| seconds <= CLOCK_BALLOT_MAX).unwrap_or(0);

@@ -18,7 +18,6 @@ use super::transaction::{self, Transaction, Watch, aborted, not_atomic};
 use crate::api::admission::access::{Grant, Rule};
 use crate::api::admission::usage::Usage;
 use crate::api::backend::Backend;
-use crate::health::now_ms;
 use crate::protocol::register::{self, Answer, Operation, RegisterKey, State, Time};
 use crate::redis::commands::{Entry, check_size};
 use crate::redis::program::INTERPRETER;
@@ -27,7 +26,6 @@ use crate::redis::table::{
     Access, Command, ConnectionCommand, ExclusiveCommand, Keys, Run, TransactionCommand,
     script_keys,
 };
-use crate::types::Wall;
 
 pub(super) struct Session<'a, B> {
     node: &'a Node<B>,
@@ -154,14 +152,16 @@ impl<'a, B: Backend> Session<'a, B> {
             match (key.clone(), operation) {
                 (None, Operation::Run(program)) => {
                     tokio::task::yield_now().await;
-                    keyless = program.run(INTERPRETER, &State::default(), local_time()).1;
+                    keyless = program
+                        .run(INTERPRETER, &State::default(), cluster_time(&self.node.backend))
+                        .1;
                 }
                 (None, _) => unreachable!("only a script has no key"),
                 (Some(key), operation) => {
                     readers.push(match operation {
                         Operation::Run(_) => |answer| Returned::Output(answer.value),
                         Operation::Write(..) => |_| Returned::Stored,
-                        Operation::Get | Operation::Watch { .. } => {
+                        Operation::Get | Operation::Watch { .. } | Operation::Fence(_) => {
                             |answer| Returned::Value((answer.version != 0).then_some(answer.value))
                         }
                     });
@@ -300,7 +300,7 @@ impl<'a, B: Backend> Session<'a, B> {
         match (command.run, command.keys) {
             (Run::Connection(which), _) => return self.connection_command(which, command, &args),
             (Run::Pure(run), Keys::NoKey) => {
-                let reply = run(&mut Entry::new(None, local_time(), 0), &args)?;
+                let reply = run(&mut Entry::new(None, cluster_time(&self.node.backend), 0), &args)?;
                 let is_listening =
                     self.client.protocol == Protocol::Resp2 && !self.subscriptions.is_empty();
                 let reply = if is_listening && command.name == "ping" {
@@ -409,7 +409,8 @@ impl<'a, B: Backend> Session<'a, B> {
     }
 }
 
-fn local_time() -> Time {
-    let now = Wall(now_ms());
+/// The time for commands and scripts without a key.
+fn cluster_time(backend: &impl Backend) -> Time {
+    let now = backend.cluster_time();
     Time { earliest: now, latest: now }
 }

@@ -72,6 +72,7 @@ impl World {
         };
         let input = match operation {
             Operation::Get | Operation::Watch { .. } => Input::Read,
+            Operation::Fence(_) => return None,
             // The simulator's only program.
             Operation::Run(_) => Input::Write(Change::Increment(1), None),
             Operation::Write(write, condition) => {

@@ -2,7 +2,9 @@
 
 use super::script::{A, B, C, D, Kind, Script, add, delete, get, set};
 use crate::protocol::control::Consent;
-use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterResult, Status};
+use crate::protocol::register::{
+    Ballot, Operation, Refusal, RegisterError, RegisterResult, Status,
+};
 use crate::protocol::step::{Conditions, Tuning};
 use crate::protocol::worker::WorkerInput;
 use crate::sim::faults::inject::Fault;
@@ -220,14 +222,27 @@ fn a_new_proposer_whose_clock_is_ahead_does_not_end_a_lease_early() {
 fn repeated_takeovers_extend_a_lease_only_once() {
     let mut s = cluster(true);
     s.answer(A, set("held", Some(30_000)));
+    let expiry = s.world.time / 1000 + 30_000;
     s.world.kill(C);
     for _ in 0..3 {
         // After a restart, A has no reading of the dead node's clock.
         s.restart(A);
         s.run(3_000);
         let ttl_ms = s.answer(A, get()).ttl_ms.unwrap();
-        assert!((60_000..90_000).contains(&ttl_ms), "{ttl_ms} ms");
+        let added_ms = s.world.time / 1000 + ttl_ms - expiry;
+        assert!((50..150).contains(&added_ms), "{added_ms} ms");
     }
+}
+
+#[test]
+fn versions_stay_above_a_fence_under_load_and_after_a_restart() {
+    let mut s = cluster(true);
+    let floor = Ballot(1 << 30);
+    let calls = [add(), Operation::Fence(floor), add()].map(|it| s.send(B, it));
+    assert!(calls.into_iter().all(|call| s.result(call).unwrap().is_ok()));
+    (A..=C).for_each(|node| s.restart(node));
+    s.run(4_000);
+    assert!(s.answer(C, add()).version > floor.stamp(u32::MAX).0);
 }
 
 #[test]

@@ -52,7 +52,7 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
             &["writer"]
         }
         // The outsider's batch is answered, with an error for each key.
-        "Kv/BatchGet" => &["reader", "outsider"],
+        "Kv/BatchGet" | "Fencing/HighestBallot" => &["reader", "outsider"],
         "Kv/BatchSet" => &["writer", "outsider"],
         "Admin/Locate" => &["reader", "writer", "monitor"],
         "Admin/Status"
@@ -78,6 +78,7 @@ fn allowed(route: &str) -> Option<&'static [&'static str]> {
         | "Admin/Apply"
         | "Admin/Decommission"
         | "Admin/Remove"
+        | "Fencing/RaiseBallots"
         | "Registers/Increment"
         | "Registers/Expire" => &[],
         _ => panic!("{route} has no rule: add one to the server and to this test"),

@@ -20,7 +20,8 @@ use super::term::{Lost, Term};
 use crate::protocol::message::{CallId, Disk, Vote};
 use crate::protocol::placement::Version;
 use crate::protocol::register::{
-    Ballot, Interpreter, Refusal, RegisterDefect, RegisterError, RegisterKey, RegisterResult,
+    Ballot, Interpreter, Operation, Refusal, RegisterDefect, RegisterError, RegisterKey,
+    RegisterResult,
 };
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, Route};
@@ -42,6 +43,8 @@ pub struct Proposer {
     pauses: BTreeMap<Partition, Pause>,
     /// Terms of a node that is leaving, each with the last view epoch in which it was a member.
     leaving: BTreeMap<Partition, u64>,
+    /// New terms get a higher ballot. A restore raises it.
+    floor: Ballot,
     results: Results,
     stats: RegisterStats,
 }
@@ -71,7 +74,8 @@ impl Proposer {
             }
         };
         if !self.terms.contains_key(&partition) {
-            let takeover = Takeover::start(route.clone(), self.disks.own(cx), request.trace, cx);
+            let takeover =
+                Takeover::start(route.clone(), self.disks.own(cx), self.floor, request.trace, cx);
             self.takeovers.insert(partition, takeover);
             self.terms.insert(partition, Term::new(route));
         }
@@ -263,6 +267,14 @@ impl Proposer {
         request: &Queued,
         cx: &mut Context,
     ) -> Result<Arc<Route>, Refusal> {
+        if let Operation::Fence(floor) = request.operation {
+            self.floor = self.floor.max(floor);
+            let ballot = self.terms.get(&partition).and_then(Term::ballot);
+            let is_rising = self.takeovers.get(&partition).is_some_and(|it| it.floor >= floor);
+            if ballot <= Some(floor) && !is_rising {
+                self.give_way(partition, cx);
+            }
+        }
         if self.terms.get(&partition).is_some_and(Term::is_exhausted) {
             self.give_way(partition, cx);
         }

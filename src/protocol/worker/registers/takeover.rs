@@ -21,6 +21,8 @@ pub struct Takeover {
     pub round: Round,
     /// Zero during the handover.
     pub ballot: Ballot,
+    /// The ballot must be higher than this.
+    pub floor: Ballot,
     trace: Option<TraceContext>,
 }
 
@@ -35,13 +37,14 @@ impl Takeover {
     pub fn start(
         route: Arc<Route>,
         disk: Disk,
+        floor: Ballot,
         trace: Option<TraceContext>,
         cx: &mut Context,
     ) -> Self {
         let reaches = route.others().flatten().filter(|&node| cx.rpc.peers.is_reachable(node));
         let (ballot, question) =
             (Ballot::default(), Question::Handover { disk, reaches: reaches.collect() });
-        Self { round: Round::start(ballot, question, route, trace, cx), ballot, trace }
+        Self { round: Round::start(ballot, question, route, trace, cx), ballot, floor, trace }
     }
 
     pub fn on_vote(
@@ -89,7 +92,7 @@ impl Takeover {
         }
         let promise = self.round.grants().map(|(_, grant)| Ballot::of(grant.stamp)).max();
         let now = cx.env.expiry_clock().earliest(cx.env.now);
-        let Some(ballot) = promise.unwrap_or_default().next(now) else {
+        let Some(ballot) = promise.unwrap_or_default().max(self.floor).next(now) else {
             return Progress::Failed(None);
         };
         self.round.cancel(&mut cx.env);

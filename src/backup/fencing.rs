@@ -1,0 +1,64 @@
+//! Carries the highest ballot from one cluster to another, so that fencing tokens keep rising.
+
+use std::time::{Duration, Instant};
+
+use tonic::Code;
+
+use crate::client::{Client, Error, ErrorKind};
+use crate::proto::BallotsRequest;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// A new cluster reaches its feature level within seconds.
+const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(10);
+
+/// A ballot that no version has exceeded. `None` if the cluster is too old to tell.
+pub(super) async fn highest_ballot(
+    client: &Client,
+    patience: Duration,
+) -> Result<Option<u32>, Error> {
+    visit_partitions(client, None, patience).await
+}
+
+/// Puts all later versions above `ballot`. Returns false if the cluster is too old for that, or if the
+/// user may not write all keys.
+pub async fn raise_ballots(
+    client: &Client,
+    ballot: u32,
+    patience: Duration,
+) -> Result<bool, Error> {
+    Ok(visit_partitions(client, Some(ballot), patience).await?.is_some())
+}
+
+/// Moves on to another node after a failure, and fails after `patience` without progress.
+async fn visit_partitions(
+    client: &Client,
+    raise_above: Option<u32>,
+    patience: Duration,
+) -> Result<Option<u32>, Error> {
+    let mut request = BallotsRequest { first_partition: 0, ballot: raise_above.unwrap_or(0) };
+    let (mut node, mut progressed) = (0, Instant::now());
+    loop {
+        let error = match client.ballots(node, raise_above.is_some(), request).await {
+            Ok(done) if done.next_partition == 0 => return Ok(Some(done.ballot)),
+            Ok(done) => {
+                request =
+                    BallotsRequest { first_partition: done.next_partition, ballot: done.ballot };
+                progressed = Instant::now();
+                continue;
+            }
+            Err(error) => error,
+        };
+        let waited = progressed.elapsed();
+        if error.lacks_registers() {
+            if raise_above.is_none() || waited >= patience.min(LEVEL_RISES_WITHIN) {
+                return Ok(None);
+            }
+        } else if matches!(error.code(), Code::Unimplemented | Code::PermissionDenied) {
+            return Ok(None);
+        } else if error.kind() == ErrorKind::Invalid || error.is_denial() || waited >= patience {
+            return Err(error);
+        }
+        node += 1;
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
