@@ -19,6 +19,7 @@ use crate::protocol::record::{Content, Record, Sealed, Sibling};
 use crate::redis::check_stored;
 use crate::redis::parser::parse_all;
 use crate::store::point::{BatchPoint, Secret};
+use crate::store::window::Window;
 use crate::store::{COMMIT_KEY, CommitPoint, journal};
 use crate::types::{Actor, ClusterId, CommitNumber, Dot, Key, Partition, RequestId, Stamp, Wall};
 
@@ -289,7 +290,9 @@ fn journal_batches(bytes: Bytes) -> bool {
         assert!(journal::items(own).count() <= count as usize);
         (rest, sequence) = (after, Some(batch.sequence));
     }
-    if let Some(at) = journal::promised_behind(rest, None, sequence, secret) {
+    let mut window = Window::new(std::io::Cursor::new(rest), rest.len() as u64);
+    if let Some(at) = journal::promised_behind(&mut window, None, sequence, secret) {
+        let at = usize::try_from(at).unwrap();
         assert!(at > 0 && journal::parse(&rest[at..], secret).is_ok());
     }
     rest.is_empty()

@@ -29,7 +29,9 @@
 //! A journal is preallocated: zeros behind its end mean nothing.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read};
+use std::io::{self, Read, Seek};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -37,6 +39,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::loss::Loss;
 use super::point::{BatchPoint, COMMIT_KEY, Secret};
+use super::window::Window;
 use crate::types::CommitNumber;
 
 pub(super) const START: u8 = 1;
@@ -57,7 +60,7 @@ const HEAD_BYTES: usize = 13;
 const SEQUENCE_GAP_MAX: u64 = 1 << 32;
 
 /// Bytes read at a time.
-const CHUNK_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// A journal or a manifest could not be read, or a journal's tail could not be set aside.
 #[derive(Debug, thiserror::Error)]
@@ -83,31 +86,43 @@ pub(super) fn check(engine: &Path, secret: Secret) -> Result<Option<Loss>, Journ
     let mut newest = None;
     let mut sequence = None;
     for path in journals(engine)? {
-        let bytes = content(&path).map_err(|error| failure("read", &path, error))?;
-        let mut cut = 0;
-        let fault = loop {
-            match parse(&bytes[cut..], secret) {
+        let unreadable = |error| failure("read", &path, error);
+        let file = File::open(&path).map_err(unreadable)?;
+        read_from_disk(&file);
+        let end = written_len(&file).map_err(unreadable)?;
+        let mut window = Window::new(&file, end);
+        let (cut, fault, loss) = loop {
+            let cut = window.offset();
+            let damaged = |whole| Loss::DamagedJournal { path: path.clone(), cut, whole };
+            match next_batch(&mut window, secret) {
+                Ok(batch) if lost_before(batch.point, newest) => {
+                    break (cut, None, Some(damaged(cut)));
+                }
+                Ok(batch) if !in_order(sequence, batch.sequence) => {
+                    break (
+                        cut,
+                        None,
+                        Some(Loss::DisorderedJournal { path: path.clone(), at: cut }),
+                    );
+                }
                 Ok(batch) => {
-                    if lost_before(batch.point, newest) {
-                        let whole = cut as u64;
-                        return Ok(Some(Loss::DamagedJournal { path, cut: whole, whole }));
-                    }
-                    if !in_order(sequence, batch.sequence) {
-                        return Ok(Some(Loss::DisorderedJournal { path, at: cut as u64 }));
-                    }
                     sequence = Some(batch.sequence);
                     newest = batch.point.map(|found| found.point.number).or(newest);
-                    cut += batch.len;
+                    window.advance(batch.len);
                 }
-                Err(fault) => break fault,
+                Err(fault) => {
+                    let whole = promised_behind(&mut window, newest, sequence, secret);
+                    break (cut, Some(fault), whole.map(damaged));
+                }
             }
         };
-        if let Some(behind) = promised_behind(&bytes[cut..], newest, sequence, secret) {
-            let (cut, whole) = (cut as u64, (cut + behind) as u64);
-            return Ok(Some(Loss::DamagedJournal { path, cut, whole }));
+        // A failed read looks like damage, but says nothing about the data.
+        window.close().map_err(unreadable)?;
+        if loss.is_some() {
+            return Ok(loss);
         }
-        if fault == Fault::LooksWhole {
-            set_aside(engine, &path, cut, &bytes[cut..])?;
+        if fault == Some(Fault::LooksWhole) {
+            set_aside(engine, &path, cut, &read(&file, cut..end).map_err(unreadable)?)?;
         }
     }
     Ok(None)
@@ -167,23 +182,38 @@ pub(super) fn lost_before(batch: Option<BatchPoint>, newest: Option<CommitNumber
 
 /// Where, behind a damaged place, a whole batch shows that what was damaged had been durable.
 pub(crate) fn promised_behind(
-    damaged: &[u8],
+    window: &mut Window<impl Read + Seek>,
     newest: Option<CommitNumber>,
     sequence: Option<u64>,
     secret: Secret,
-) -> Option<usize> {
-    // What lies in a value may look like very many beginnings.
-    let may_begin = |start: &usize| {
-        let head = damaged[*start..].get(..HEAD_BYTES);
-        head.is_some_and(|head| head[0] == START && in_order(sequence, number(&head[5..])))
-    };
-    (1..damaged.len()).filter(may_begin).find(|start| {
-        let batch = parse(&damaged[*start..], secret);
-        let Ok(Batch { point: Some(batch), .. }) = batch else { return false };
-        // With nothing sound in front, what is known is that the batch before this one is gone.
-        let newest = newest.unwrap_or(CommitNumber(batch.point.number.0.saturating_sub(2)));
-        batch.synced > newest
-    })
+) -> Option<u64> {
+    loop {
+        window.skip_to(START);
+        if window.rest().len() < HEAD_BYTES {
+            window.extend();
+        }
+        let head = window.rest().get(..HEAD_BYTES)?;
+        // A value may look like very many beginnings, so the cheap test comes first.
+        if in_order(sequence, number(&head[5..]))
+            && let Ok(Batch { point: Some(batch), .. }) = next_batch(window, secret)
+        {
+            // With no intact batch in front, only this one's predecessor is known to be gone.
+            let newest = newest.unwrap_or(CommitNumber(batch.point.number.0.saturating_sub(2)));
+            if batch.synced > newest {
+                return Some(window.offset());
+            }
+        }
+    }
+}
+
+/// Reads the batch at the window's position, without moving past it.
+fn next_batch(window: &mut Window<impl Read + Seek>, secret: Secret) -> Result<Batch, Fault> {
+    loop {
+        match parse(window.rest(), secret) {
+            Err(Fault::Short) if window.extend() => {}
+            parsed => return parsed,
+        }
+    }
 }
 
 /// Reads the batch that `bytes` begin with.
@@ -289,38 +319,33 @@ fn read_from_disk(file: &File) {
     let _ = file;
 }
 
-/// A file's bytes without the zeros at its end.
-fn content(path: &Path) -> io::Result<Vec<u8>> {
-    let mut file = File::open(path)?;
-    read_from_disk(&file);
-    let mut bytes = Vec::new();
-    let mut zeros = 0;
-    let mut chunk = vec![0; CHUNK_BYTES];
-    loop {
-        let len = match file.read(&mut chunk) {
-            Ok(0) => break,
-            Ok(len) => len,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(error),
-        };
-        let end = chunk[..len].iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        if end > 0 {
-            bytes.resize(bytes.len() + zeros, 0);
-            bytes.extend_from_slice(&chunk[..end]);
-            zeros = 0;
+/// A file's length without the zeros at its end.
+fn written_len(file: &File) -> io::Result<u64> {
+    let (mut end, zeros) = (file.metadata()?.len(), vec![0; CHUNK_BYTES]);
+    while end > 0 {
+        let start = end.saturating_sub(CHUNK_BYTES as u64);
+        let chunk = read(file, start..end)?;
+        if !zeros.starts_with(&chunk) {
+            return Ok(end - chunk.iter().rev().take_while(|byte| **byte == 0).count() as u64);
         }
-        zeros += len - end;
+        end = start;
     }
+    Ok(0)
+}
+
+fn read(file: &File, range: Range<u64>) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
+    file.read_exact_at(&mut bytes, range.start)?;
     Ok(bytes)
 }
 
 /// Copies a tail beside the engine's folder, durably, and cuts it off.
-fn set_aside(engine: &Path, path: &Path, cut: usize, tail: &[u8]) -> Result<(), JournalError> {
+fn set_aside(engine: &Path, path: &Path, cut: u64, tail: &[u8]) -> Result<(), JournalError> {
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
     let aside = engine.with_file_name(format!("torn-{name}-{cut}"));
     super::folder::replace(&aside, tail).map_err(|error| failure("quarantine", path, error))?;
     let file = OpenOptions::new().write(true).open(path);
-    file.and_then(|file| file.set_len(cut as u64).and_then(|()| file.sync_all()))
+    file.and_then(|file| file.set_len(cut).and_then(|()| file.sync_all()))
         .map_err(|error| failure("cut", path, error))?;
     tracing::warn!(
         journal = %path.display(), at = cut, bytes = tail.len(), copy = %aside.display(),

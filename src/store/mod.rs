@@ -52,6 +52,7 @@ mod testing;
 mod trees;
 mod view;
 mod visibility;
+pub(crate) mod window;
 
 pub use self::committer::{Beat, Committer};
 pub use self::engine::{

@@ -246,6 +246,17 @@ fn damage_in_the_middle_of_the_journal_is_amnesia_even_before_the_mark_has_follo
 }
 
 #[test]
+fn damage_is_found_among_batches_that_exceed_one_read() {
+    let folder = tempfile::tempdir().unwrap();
+    let opened = reopen(folder.path()).unwrap();
+    (1..=3).for_each(|id| commit_buffered(&opened, id, id - 1, vec![7; 1_500_000].into()));
+    drop(opened);
+    assert_eq!(reopen(folder.path()).unwrap().recovered, point(3));
+    spoil(folder.path(), 2, -20, 0xff);
+    assert!(matches!(loss(folder.path()), Loss::DamagedJournal { whole: 3_000_000.., .. }));
+}
+
+#[test]
 fn a_damaged_order_of_batches_is_noticed_although_their_checksums_fit() {
     let node = Node::with(20, Durability::Fsync);
     // The sequence number's lowest and highest byte lie 29 and 22 bytes before the key.
