@@ -21,7 +21,7 @@ use std::io::{self, ErrorKind};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use ::fjall::{
@@ -32,6 +32,7 @@ use bytes::Bytes;
 use rustc_hash::{FxBuildHasher, FxHashSet};
 
 use super::background::Background;
+use super::checkpoint::Checkpoints;
 use super::compaction::{self, Backlog, Pace};
 use super::engine::{
     Change, DiskReserve, DiskSpace, Durability, Page, Space, Store, StoreError, assert_keys,
@@ -43,6 +44,7 @@ use super::lookup::Reach;
 use super::reclaim::Reclaimer;
 use super::trees::{ABSENT, Trees};
 use super::{admission, layout, space};
+use crate::sync::lock;
 
 /// Where the engine keeps its keyspaces.
 const KEYSPACES_FOLDER: &str = "keyspaces";
@@ -106,6 +108,7 @@ pub struct FjallStore {
     trees: Arc<Trees>,
     /// Whether there were more journals than [`JOURNALS_MAX`] at the last look.
     journals_pile_up: AtomicBool,
+    checkpoints: Mutex<Checkpoints>,
     memtable_bytes: u64,
     /// See [`FjallStore::delay_reads`].
     read_delay: OnceLock<Duration>,
@@ -271,6 +274,7 @@ fn open_or_make(
         compactor: Background::start("compact", &trees, compaction::run)?,
         trees,
         journals_pile_up: AtomicBool::default(),
+        checkpoints: Mutex::default(),
         memtable_bytes: resources.memtable_bytes,
         read_delay: OnceLock::new(),
     })
@@ -401,6 +405,7 @@ impl Store for FjallStore {
         // Not asked with each commit: it waits while the engine deletes a journal, which takes a busy disk long.
         let pile_up = self.trees.database.journal_count() > JOURNALS_MAX;
         self.journals_pile_up.store(pile_up, Ordering::Relaxed);
+        lock(&self.checkpoints).maintain(&self.trees);
         self.reclaimer.wake();
     }
 
@@ -540,6 +545,25 @@ mod tests {
             assert!(live.iter().all(|it| found.binary_search(it).is_ok()), "step {step}");
             assert!(found.iter().all(|it| touched.contains(it)), "step {step}");
         }
+    }
+
+    #[test]
+    fn a_restart_does_not_load_what_was_deleted_and_compacted() {
+        let folder = tempfile::tempdir().unwrap();
+        let options = StoreOptions { cache_bytes: 1 << 20, min_free: 0 };
+        let open = || FjallStore::open(&folder.path().join("engine"), &options).unwrap();
+        let store = open();
+        for value in [Some("of a write".into()), None] {
+            let change = Change { space: Space::Hints, key: "hint".into(), value };
+            store.commit(&[change], Durability::Buffered).unwrap();
+        }
+        store.tidy();
+        store.write_tables();
+        store.keyspace(Space::Hints).major_compact().unwrap();
+        store.tidy();
+        store.trees.flush(store.keyspace(Space::Hints)).unwrap();
+        drop(store);
+        assert_eq!(open().trees.usage().unflushed, 0);
     }
 
     /// The engine kept every journal from then on, until the disk was full.

@@ -21,6 +21,7 @@
 
 mod admission;
 mod background;
+mod checkpoint;
 mod committer;
 mod compaction;
 mod desk;

@@ -126,15 +126,22 @@ impl Trees {
         if self.database.journal_count() == 1 {
             return Ok(());
         }
+        self.touch(&self.keyspaces)?;
+        self.keyspaces.iter().try_for_each(|keyspace| self.flush(keyspace))
+    }
+
+    /// Writes an entry that changes nothing, so that the next flush of each keyspace makes a table.
+    pub fn touch(&self, keyspaces: &[Keyspace]) -> Result<(), Halt> {
         let usage = self.usage();
         if !self.disk.prepare_flush(usage) {
             return Err(Halt::NoRoom(usage.unflushed));
         }
         // Synced, because the journal check takes a hole before a commit for lost data.
         let mut batch = self.database.batch().durability(Some(PersistMode::SyncData));
-        self.keyspaces.iter().for_each(|keyspace| batch.remove(keyspace, ABSENT));
-        batch.commit()?;
-        self.keyspaces.iter().try_for_each(|keyspace| self.flush(keyspace))
+        for keyspace in keyspaces {
+            batch.remove(keyspace, ABSENT);
+        }
+        Ok(batch.commit()?)
     }
 
     /// A sequence number below that of every snapshot. Merges drop overwritten entries below it.
