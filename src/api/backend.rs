@@ -90,7 +90,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
         std::future::ready(vec![refused; requests.len()])
     }
 
-    /// Whether this node reaches a majority of the members, itself included.
+    /// Whether this node reaches a majority of the replicas for more partitions than the nodes that
+    /// it does not reach. By default, it counts members instead.
     #[doc(hidden)]
     fn reaches_majority(&self) -> bool {
         let status = self.status();

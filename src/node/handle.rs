@@ -12,7 +12,7 @@ use serde_json::json;
 use super::collector::{self, Collector, LocalNode};
 use super::disk_watch::{self, DiskWatch, STUCK_AFTER};
 use super::hosted::HostedWorker;
-use super::majority::{MajorityLatch, no_majority};
+use super::majority::{MajorityLatch, QuorumCache, no_majority};
 use super::metrics::{self, Meters, OldestHint};
 use super::reports::Reports;
 use super::watched_store::WatchedStore;
@@ -66,6 +66,7 @@ struct Shared<W, K> {
     counting: tokio::sync::Mutex<()>,
     writes: WriteWindow,
     majority: MajorityLatch,
+    quorums: QuorumCache,
 }
 
 /// A running node. Cheap to clone; outlives the node, and then says that it has stopped.
@@ -100,6 +101,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
             counting,
             writes,
             majority,
+            quorums: QuorumCache::default(),
         }))
     }
 
@@ -421,8 +423,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
     }
 
     fn reaches_majority(&self) -> bool {
-        let (me, members) = (self.0.node.me.to_string(), self.members());
-        MemberStatus::is_majority_reached(&members, &me)
+        self.0.quorums.has_most(&self.placements(), self.members())
     }
 
     fn permissive_nodes(&self) -> Vec<String> {

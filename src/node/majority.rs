@@ -1,9 +1,15 @@
-//! Whether a node has reached a majority of the members since it started.
+//! Whether a node is on the side of an outage that clients should use.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use crate::api::backend::MemberStatus;
 use crate::gossip::ControlCore;
+use crate::protocol::message::PlacementTag;
+use crate::protocol::placement::{Member, Placement};
+use crate::protocol::quorum::majority;
+use crate::sync::lock;
+use crate::types::Partition;
 
 /// Whether this process has ever reached a majority of the members while it was ready.
 ///
@@ -22,6 +28,49 @@ impl MajorityLatch {
     }
 }
 
+/// Caches [`has_most_quorums`], because every refused Redis command asks.
+#[derive(Default)]
+pub(super) struct QuorumCache(Mutex<Option<(Reach, bool)>>);
+
+/// The live placement versions, and the names of the reachable members.
+type Reach = (Vec<PlacementTag>, Vec<String>);
+
+impl QuorumCache {
+    pub(super) fn has_most(&self, live: &[Arc<Placement>], members: Vec<MemberStatus>) -> bool {
+        let reached = members.into_iter().filter(|member| member.home && member.reachable);
+        let reach: Reach =
+            (live.iter().map(|it| it.tag).collect(), reached.map(|it| it.name).collect());
+        let mut cached = lock(&self.0);
+        cached.take_if(|(before, _)| *before != reach);
+        let compute = || {
+            let has_most = has_most_quorums(live, &reach.1);
+            (reach, has_most)
+        };
+        cached.get_or_insert_with(compute).1
+    }
+}
+
+/// Whether the `reached` members have a quorum for more partitions than all others together.
+///
+/// Then a client cannot do better across a network partition. A count of members does not tell,
+/// because zones and weights give them unequal shares.
+fn has_most_quorums(live: &[Arc<Placement>], reached: &[String]) -> bool {
+    let is_reached = |member: &Member| reached.iter().any(|name| name == member.name.as_str());
+    let sides: Vec<Vec<bool>> =
+        live.iter().map(|it| it.members.iter().map(is_reached).collect()).collect();
+    let quorums = |side: bool| {
+        let has_quorum = |partition: &u16| {
+            live.iter().zip(&sides).all(|(version, sides)| {
+                let replicas = version.homes(Partition(*partition));
+                let on_side = replicas.iter().filter(|&&at| sides[usize::from(at)] == side);
+                on_side.count() >= majority(replicas.len())
+            })
+        };
+        (0..live.first().map_or(0, |it| it.partitions)).filter(has_quorum).count()
+    };
+    quorums(true) > quorums(false)
+}
+
 /// Why a ready node does not pass `/servingz` yet.
 pub(super) fn no_majority(members: Vec<MemberStatus>) -> String {
     format!(
@@ -33,4 +82,34 @@ pub(super) fn no_majority(members: Vec<MemberStatus>) -> String {
 pub(super) fn unreachable(members: Vec<MemberStatus>) -> Vec<String> {
     let members = members.into_iter().filter(|member| member.home && !member.reachable);
     members.map(|member| member.name).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::NodeName;
+
+    #[test]
+    fn the_side_with_more_quorums_serves_whatever_its_size() {
+        // Each node's zone, the replication factor, and the nodes that reach each other.
+        for (zones, replicas, side, serves) in [
+            ("abcc", 3, 0..2, true),
+            ("abccc", 3, 0..2, true),
+            ("abccc", 3, 2..5, false),
+            ("abc", 3, 0..1, false),
+            ("abcde", 3, 0..3, true),
+            ("abcde", 3, 0..2, false),
+            ("abc", 2, 0..2, true),
+        ] {
+            let name = |at: usize| format!("node-{at}");
+            let members = zones.char_indices().map(|(at, zone)| Member {
+                name: NodeName::new(&name(at)).unwrap(),
+                zone: zone.into(),
+                weight: 1,
+            });
+            let live = [Arc::new(Placement::found(members.collect(), replicas, 64))];
+            let reached: Vec<_> = side.map(name).collect();
+            assert_eq!(has_most_quorums(&live, &reached), serves, "{zones} {reached:?}");
+        }
+    }
 }

@@ -141,7 +141,7 @@ impl<B: Backend> Node<B> {
         results.into_iter().zip(spans).map(end).collect()
     }
 
-    /// Whether this node is not serving, or reaches fewer than a majority of the members.
+    /// Whether this node is not serving, or is on the side of an outage with fewer quorums.
     pub(super) fn is_cut_off(&self) -> bool {
         !self.backend.reaches_majority() || self.backend.not_serving().is_some()
     }
