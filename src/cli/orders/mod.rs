@@ -7,6 +7,7 @@
 //! An order is given to one node, once: given to a second one because the first is slow, it would be
 //! refused there as somebody else's.
 
+mod lost_hints;
 mod planned;
 mod wait;
 
@@ -91,7 +92,8 @@ pub struct DecommissionArgs {
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Writes that were stored only on this node are lost. A write that a majority of its replicas stored
-survives, as long as a majority of those replicas is alive.
+survives, as long as a majority of those replicas is alive. If a zone is lost, remove each of its
+nodes, and wait only after the last. Writes that the zone accepted while it was cut off are lost.
 
 For a live node, use `coterie decommission`. If only the node's disk is lost, do not remove it:
 restart it with an empty data directory, and it is rebuilt from the other replicas. If a removed
@@ -103,7 +105,7 @@ a majority of members is unavailable or --wait timed out, 5 unknown whether the 
 Examples:
   coterie remove node-4 --force
   coterie remove node-4 --force --wait --timeout 2h
-  coterie remove node-3 --force --accept-loss      during another removal or a rebuild")]
+  coterie remove node-3 --force --accept-loss      although it may hold the only copy")]
 pub struct RemoveArgs {
     /// Name of the node
     name: String,
@@ -262,7 +264,15 @@ impl Order<'_> {
                 tag => format!("started the ring change to placement version {tag}"),
             };
             term::line(format_args!("{name} {what}"))?;
-            if !done {
+            let blocks = |it: &&MemberStatus| it.home && !it.reachable && !goal.removes(&it.name);
+            let down: Vec<_> =
+                self.taker.knows.members.iter().filter(blocks).map(|it| &*it.name).collect();
+            if !down.is_empty() {
+                term::note(format_args!(
+                    "The ring change cannot finish until you start, replace or remove {}.",
+                    down.join(", ")
+                ));
+            } else if !done {
                 term::note("To wait until it finishes, run `coterie status --exit-when-healthy`.");
             }
         }
@@ -305,8 +315,10 @@ async fn is_elsewhere(client: &Client, knows: &StatusResponse, name: &str) -> an
     if !knows.members.iter().any(dead) {
         return Ok(());
     }
-    let view = cluster_view::collect(client, CollectRequest::default()).await?;
-    let wanted = removal_risks(&view, knows, name);
+    let request = CollectRequest { ring: true, ..CollectRequest::default() };
+    let view = cluster_view::collect(client, request).await?;
+    let mut wanted = removal_risks(&view, knows, name);
+    wanted.extend(lost_hints::risk(&view, name));
     if wanted.is_empty() {
         return Ok(());
     }

@@ -63,6 +63,10 @@ impl Goal {
         Self { gone: Some(name.to_owned()), exits, ..self }
     }
 
+    pub(super) fn removes(&self, name: &str) -> bool {
+        self.gone.as_deref() == Some(name)
+    }
+
     /// What became of the version, if it gave way to another one: whoever made it knows.
     ///
     /// # Errors
@@ -151,6 +155,9 @@ impl WaitArgs {
                 Ok(Seen { change: None, .. }) => {
                     "the next placement version has not been published yet".to_owned()
                 }
+                Err(error) if !was_reached && is_denied(&error) => {
+                    return Err(error.context("cannot follow the ring change, which continues"));
+                }
                 Err(error) => {
                     // The only reachable node may have been the one that left.
                     if was_reached && watchers.has_exited(goal, &[], began).await {
@@ -168,6 +175,12 @@ impl WaitArgs {
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }
+}
+
+/// A failed handshake does not count, because a certificate may lack an address that was learned.
+fn is_denied(error: &anyhow::Error) -> bool {
+    let mut calls = error.chain().filter_map(|cause| cause.downcast_ref::<Error>());
+    calls.any(|call| call.is_an_answer() && call.is_denial())
 }
 
 /// What was told last, so that nothing is told twice.

@@ -96,8 +96,8 @@ pub enum Refusal {
     Lives(NodeName),
     /// An earlier removal is not over.
     #[error(
-        "the removal of {} has not finished, and {name} may hold the only copy of its data: wait \
-         until `coterie status` shows no ring change, or add --accept-loss",
+        "the removal of {} has not finished, and {name} may hold the only copy of its data: start \
+         {name} so that the removal can finish; if its disk is permanently lost, add --accept-loss",
         list(earlier)
     )]
     NotRepaired {
@@ -109,8 +109,8 @@ pub enum Refusal {
     /// A majority must agree.
     #[error(
         "only {there} of {members} members are reachable, but a majority must agree to remove \
-         {name}: start more members; to replace a lost disk, start its node with an empty data \
-         directory"
+         {name}: start more members on their existing data directories; if those are lost, save \
+         the remaining data with `coterie salvage`"
     )]
     NoMajority {
         /// Who is to be removed.

@@ -1,4 +1,4 @@
-//! Claims about nodes that say a zone which no member is in.
+//! Claims about zones that are new or lost.
 
 use super::FOUNDING_MS;
 use super::net::{Index, World, name};
@@ -10,7 +10,7 @@ use crate::protocol::placement::{Change, Member};
 const JOINED_MS: u64 = 20_000;
 
 /// Founders in these zones.
-fn founded(seed: u64, zones: [&str; 3]) -> World {
+fn founded<const N: usize>(seed: u64, zones: [&str; N]) -> World {
     let mut world = World::cluster(seed, zones.len());
     for (node, zone) in world.nodes.iter_mut().zip(zones) {
         node.config.zone = zone.to_owned();
@@ -90,4 +90,21 @@ fn a_founder_that_was_alone_in_its_zone_comes_back_to_it_by_itself() {
     world.reach(JOINED_MS, |w| w.nodes[2].left.is_some());
     world.start(2);
     settles(&mut world, &[0, 1, 2, d]);
+}
+
+/// It takes more removals than there can be live versions.
+#[test]
+fn a_lost_zone_is_removed_without_consent_to_a_loss() {
+    let mut world = founded(304, ["a", "b", "a", "b", "a", "c", "c", "c", "c"]);
+    world.run_ms(5_000);
+    (5..9).for_each(|lost| world.kill(lost));
+    world.run_ms(10_000);
+    for lost in 5..9 {
+        let name = world.nodes[lost].name.clone();
+        let id = give(&mut world, 0, Order::Remove { name, force: true, accept_loss: false });
+        world.reach(JOINED_MS, |w| w.nodes[0].answers.contains_key(&id));
+        assert_eq!(world.nodes[0].answers[&id], Ok(Agreed { placement: None }));
+        world.run_ms(1_000);
+    }
+    settles(&mut world, &[0, 1, 2, 3, 4]);
 }

@@ -23,6 +23,7 @@ use crate::protocol::defect::Defect;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{LIVE_MAX, Placement};
 use crate::protocol::progress::{Progress, Waiting};
+use crate::protocol::quorum::majority;
 use crate::protocol::step::Change;
 use crate::types::{Mono, NodeId, NodeName};
 
@@ -222,8 +223,8 @@ impl Topology {
         })
     }
 
-    /// Returns the removed members that are still in the ring. `name` may hold the only copy of
-    /// their data, so removing it as well needs `accept_loss`.
+    /// Returns the removed members that are still in the ring. Removing `name` as well needs
+    /// `accept_loss` if together they may hold every copy of a quorum write.
     pub(crate) fn check_earlier_removals(
         &self,
         name: &NodeName,
@@ -231,7 +232,9 @@ impl Topology {
     ) -> Result<Vec<NodeName>, Refusal> {
         let removed = self.cluster().into_iter().flat_map(|cluster| &cluster.removed);
         let earlier: Vec<NodeName> = removed.filter(|it| self.is_in_ring(it)).cloned().collect();
-        if earlier.is_empty() || accept_loss || earlier.contains(name) {
+        let is_gone = |member: &NodeName| member == name || earlier.contains(member);
+        let is_safe = || !self.live().iter().any(|version| form_a_quorum(version, is_gone));
+        if earlier.is_empty() || accept_loss || earlier.contains(name) || is_safe() {
             return Ok(earlier);
         }
         Err(Refusal::NotRepaired { name: name.clone(), earlier })
@@ -419,6 +422,14 @@ impl Topology {
 
 pub(crate) fn is_too_soon_to_rejoin(env: &Env, since: Mono) -> bool {
     env.is_within(since, env.config.settle_ms.saturating_mul(1000 * REJOIN_SETTLES))
+}
+
+/// Whether the selected members are a majority of the replicas of any partition.
+fn form_a_quorum(version: &Placement, is_selected: impl Fn(&NodeName) -> bool) -> bool {
+    let selected: Vec<bool> = version.members.iter().map(|it| is_selected(&it.name)).collect();
+    version.table.chunks(version.replicas.into()).any(|replicas| {
+        replicas.iter().filter(|&&at| selected[usize::from(at)]).count() >= majority(replicas.len())
+    })
 }
 
 fn disks_of(cluster: &Cluster) -> Disks<'_> {

@@ -1,0 +1,69 @@
+//! Whether dead nodes that share no partition may still hold every copy of a write.
+//!
+//! While a partition's other replicas are down, one of them can reach a sloppy quorum with a hint on
+//! another. A network partition has the same effect, but leaves no evidence with the survivors.
+
+use crate::proto::{ClusterView, MemberStatus, StatusResponse};
+
+/// Why the dead member `name` and those that are being removed may have taken writes alone.
+pub(super) fn risk(view: &ClusterView, name: &str) -> Option<String> {
+    let (asked, ring) = (view.asked(), view.ring.as_ref()?);
+    // A removed member still counts in the ring change, but is no longer listed.
+    let listed = asked.members.iter().filter(|member| member.home).count();
+    if asked.change.as_ref()?.members as usize <= listed {
+        return None;
+    }
+    let is_seen = |member: &MemberStatus| member.name == name && member.state != "unknown";
+    let has_seen = |status: &&StatusResponse| status.members.iter().any(is_seen);
+    let witnesses: Vec<&str> = view.statuses().filter(has_seen).map(|it| &*it.name).collect();
+    ring.homes.chunks(ring.replicas.max(1) as usize).find_map(|replicas| {
+        let names = replicas.iter().filter_map(|&at| Some(&*ring.members.get(at as usize)?.name));
+        let others: Vec<&str> = names.filter(|other| *other != name).collect();
+        let is_shared = (1..replicas.len()).contains(&others.len());
+        (is_shared && !others.iter().any(|other| witnesses.contains(other))).then(|| {
+            format!(
+                "the replicas {} may have been down while {name} and a removed node took writes",
+                others.join(", ")
+            )
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::{Change, NodeReport, RingMember, RingResponse};
+
+    /// `c` is dead, and `a` and `b` report these states for it.
+    fn is_risky(removed: u32, states: [&str; 2]) -> bool {
+        let status = |name: &str, state: &str| {
+            let member = |name: &str| MemberStatus {
+                name: name.into(),
+                node_id: name.into(),
+                state: state.into(),
+                home: true,
+                ..MemberStatus::default()
+            };
+            let change = Some(Change { members: 3 + removed, ..Change::default() });
+            let (name, node_id, members) =
+                (name.into(), name.into(), ["a", "b", "c"].map(member).into());
+            StatusResponse { name, node_id, members, change, ..StatusResponse::default() }
+        };
+        let mut view = ClusterView::pending(status("a", states[0]));
+        for (node, state) in view.nodes.iter_mut().zip(states) {
+            let status = Some(status(&node.member().name, state));
+            node.report = Some(NodeReport { status, ..NodeReport::default() });
+        }
+        let member = |name: &str| RingMember { name: name.into(), ..RingMember::default() };
+        let (members, homes) = (["a", "b", "c"].map(member).into(), vec![0, 1, 2]);
+        view.ring = Some(RingResponse { members, homes, replicas: 3, ..RingResponse::default() });
+        risk(&view, "c").is_some()
+    }
+
+    #[test]
+    fn a_second_removal_needs_a_replica_that_outlived_the_node() {
+        assert!(is_risky(1, ["unknown", "unknown"]));
+        assert!(!is_risky(1, ["unknown", "down"]));
+        assert!(!is_risky(0, ["unknown", "unknown"]));
+    }
+}
