@@ -7,7 +7,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use tonic::Status;
@@ -21,6 +21,9 @@ use super::options::Options;
 use super::transport::{ANSWER_BYTES_MAX, silent};
 use crate::proto::registers_client::RegistersClient;
 use crate::sync::lock;
+
+/// See [`Link::is_new`].
+const NEW_FOR: Duration = Duration::from_millis(50);
 
 pub(super) type Stub = RegistersClient<Connection>;
 type Slot = Mutex<Option<Arc<Link>>>;
@@ -43,6 +46,7 @@ pub(super) struct Link {
     /// How often the channel has connected. Only the first connection is used.
     connects: Arc<AtomicUsize>,
     has_answered: AtomicBool,
+    opened: Instant,
 }
 
 impl Links {
@@ -86,7 +90,7 @@ impl Links {
         });
         let (endpoint, timeout) = (self.endpoint.clone(), self.connect_timeout);
         let connection = self.dialer.checked_connection(endpoint, timeout, Some(only_once));
-        Link { connection, connects, has_answered: AtomicBool::new(false) }
+        Link { connection, connects, has_answered: AtomicBool::new(false), opened: Instant::now() }
     }
 }
 
@@ -98,6 +102,11 @@ impl Link {
     /// Whether its connection has ended, although the address accepts new ones.
     pub(super) fn is_spent(&self) -> bool {
         self.connects.load(Relaxed) > 1
+    }
+
+    /// A new link is kept despite refusals. Otherwise each refused call would open a connection.
+    pub(super) fn is_new(&self) -> bool {
+        self.opened.elapsed() < NEW_FOR
     }
 
     pub(super) fn answered(&self) {

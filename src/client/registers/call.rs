@@ -15,6 +15,9 @@ use crate::client::nodes::{Node, pause_before_attempt};
 use crate::client::trace::Attempt;
 use crate::client::transport::{is_cut_off, silent};
 
+/// The longest pause between two rounds over nodes that have no quorum.
+const QUORUM_PAUSE_MAX: Duration = Duration::from_millis(200);
+
 /// What a call does, which decides whether it may be resent and how long an attempt may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -87,7 +90,7 @@ impl<'a> Call<'a> {
         // A refusal at the door does not count as an attempt while another node may be left. Behind
         // a load balancer, the number of nodes is not known.
         let mut free = all.len().max(options.attempts as usize) - 1;
-        let (mut tried, mut attempts) = (Vec::new(), 0);
+        let (mut tried, mut attempts, mut awaits_quorum) = (Vec::new(), 0, false);
         let (mut told, mut doubt) = (None::<Error>, None::<Error>);
         let further_min = FURTHER_MIN.min(self.timeout / FURTHER_MIN_PART);
         let result = loop {
@@ -95,13 +98,17 @@ impl<'a> Call<'a> {
             tried.push(at);
             let (credentials, patience) =
                 (nodes.dialer.version(), self.patience(attempts, is_only_address));
+            let sent = Instant::now();
             let Failed { error, is_turned_away } =
                 match self.ask(&all[at], is_only_address, patience, &send).await {
                     Ok(response) => break Ok(response),
                     Err(failed) => failed,
                 };
-            if is_turned_away && free > 0 {
-                free -= 1;
+            // A node that has no quorum refuses at once, so the client does the waiting.
+            let is_prompt = self.waits_out(&error) && sent.elapsed() < patience / 2;
+            awaits_quorum |= is_prompt;
+            if is_prompt || (is_turned_away && (awaits_quorum || free > 0)) {
+                free = free.saturating_sub(1);
             } else {
                 attempts += 1;
             }
@@ -123,6 +130,7 @@ impl<'a> Call<'a> {
             }
             let error = error.or_more_telling(told.take());
             let pause = pause_before_attempt(all.len(), tried.len());
+            let pause = if awaits_quorum { pause.min(QUORUM_PAUSE_MAX) } else { pause };
             if attempts >= options.attempts || time_until(self.until) <= pause + further_min {
                 break Err(error);
             }
@@ -157,6 +165,11 @@ impl<'a> Call<'a> {
             None => call().await,
         };
         Ok(answered?.response)
+    }
+
+    /// Whether the error is a missing quorum, which the call awaits until its timeout.
+    fn waits_out(&self, error: &Error) -> bool {
+        lacks_quorum(error) && self.kind != Kind::Scan && self.client.shared.options.attempts > 1
     }
 
     /// How long the next attempt may take. It doubles with each attempt, in case all nodes are slow.
@@ -205,7 +218,7 @@ impl<'a> Call<'a> {
         if let Some(error) = error.filter(|error| error.blames_the_node()) {
             nodes.failed(node, error);
             node.links.retire(&link);
-        } else if error.is_some_and(|it| is_only_address && it.reason() == "QUORUM_NOT_REACHED") {
+        } else if is_only_address && error.is_some_and(lacks_quorum) && !link.is_new() {
             node.links.retire(&link);
         }
         if node.broke() {
@@ -277,6 +290,10 @@ impl Failed {
         let is_starting = ["NOT_FOUNDED", "NOT_SERVING"].contains(&error.reason());
         Self { is_turned_away: is_refused || is_starting || error.was_turned_away(), error }
     }
+}
+
+fn lacks_quorum(error: &Error) -> bool {
+    error.reason() == "QUORUM_NOT_REACHED"
 }
 
 fn is_transient(error: &Error) -> bool {
