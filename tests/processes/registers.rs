@@ -213,7 +213,7 @@ async fn claims_locks_and_watches_work_until_the_majority_is_gone() {
         sleep(Duration::from_millis(100)).await;
         cluster.kill_at_once(&[1, 2]);
     };
-    let (watched, ()) = tokio::join!(survivor.watch("absent", 0, LONG), kill);
+    let (watched, ()) = tokio::join!(survivor.watch("absent", 0, Duration::from_secs(5)), kill);
     assert_refused(&watched.unwrap_err(), "QUORUM_NOT_REACHED");
     assert_refused(&survivor.increment("never", 1).await.unwrap_err(), "QUORUM_NOT_REACHED");
     assert!(!lock.is_held());

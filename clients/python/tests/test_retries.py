@@ -420,3 +420,25 @@ def test_cancelling_a_call_ends_it_and_leaves_the_client_usable(fake, loop):
     assert [it.key for it in node.requests] == [b"cancelled", b"next"]
     with pytest.raises(RuntimeError, match="event loop"):
         asyncio.run(client.get("k"))
+
+
+def test_a_lock_waiter_outlasts_outages(connect, fake):
+    # Each of these ends a call, because the pause that it asks for exceeds the timeout.
+    full = fail(StatusCode.RESOURCE_EXHAUSTED, "STORE_REFUSED", delay_seconds=3600)
+    taken = proto.RegisterWriteResponse(state={"version": 3})
+    won = proto.RegisterWriteResponse(succeeded=True, state={"version": 5})
+    node = fake(full, taken, full, proto.RegisterState(), IN_DOUBT, full, won)
+    with connect(node.address).registers.lock("k", ttl=600) as lock:
+        assert (lock.token, len(node.requests)) == (5, 7)
+
+
+def test_a_wait_ends_at_a_refusal_at_its_limit_and_at_a_wrong_address(connect, fake, refusing):
+    client = connect(fake(REFUSED, NO_QUORUM).address)
+    with pytest.raises(RefusedError):
+        client.registers.watch("k", 0)
+    started = time.monotonic()
+    with pytest.raises(UnavailableError):
+        client.registers.watch("k", 0, wait=1, timeout=0.2)
+    assert time.monotonic() - started >= 1
+    with pytest.raises(UnavailableError):
+        connect(refusing).registers.watch("k", 0, timeout=0.2)

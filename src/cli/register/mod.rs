@@ -65,13 +65,8 @@ async fn watch(
     wait: Option<Duration>,
 ) -> anyhow::Result<ExitCode> {
     let (registers, key) = common.subject.open()?;
-    let failed = || cannot("watch", &common.subject);
-    let after = match after {
-        Some(version) => version,
-        None => version_of(registers.get(key.clone()).await.with_context(failed)?.as_ref()),
-    };
-    let watched = registers.watch(key, after, wait.unwrap_or(Duration::MAX)).await;
-    let register = watched.with_context(failed)?;
+    let watched = registers.watch_from(key, after, wait.unwrap_or(Duration::MAX)).await;
+    let (after, register) = watched.with_context(|| cannot("watch", &common.subject))?;
     if version_of(register.as_ref()) != after {
         return print(register.as_ref(), common);
     }

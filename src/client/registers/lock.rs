@@ -13,8 +13,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::call::{Answered, Kind};
+use super::wait::{PAUSE_MAX, Wait};
 use super::{Condition, Outcome, Registers};
-use crate::client::call::{time_until, within};
+use crate::client::call::time_until;
 use crate::client::error::Error;
 
 /// Renewals per TTL. After one that fails, two thirds of the TTL are left for retries.
@@ -58,7 +59,8 @@ impl Registers {
     ///
     /// # Errors
     /// See [`Error`]. After an unknown outcome, or if the future is dropped, the lock may stay taken
-    /// until `ttl` has passed.
+    /// until `ttl` has passed. Once a node has answered this client, an outage is an error only if it
+    /// lasts beyond `wait`.
     pub async fn lock(
         &self,
         key: impl Into<Bytes>,
@@ -67,24 +69,27 @@ impl Registers {
     ) -> Result<Option<Lock>, Error> {
         let value = Bytes::from(format!("{:032x}", rand::random::<u128>()));
         let holder = Holder { registers: self.clone(), key: key.into(), value, ttl };
-        let end = within(wait);
+        let mut wait = Wait::new(self, wait);
         loop {
             let sent = Instant::now();
-            let write = self.set(holder.key.clone(), holder.value.clone());
-            let write = write.ttl(ttl).when(Condition::Absent).send_as(Kind::IdempotentWrite);
+            let write = wait.retry(|| {
+                let write = self.set(holder.key.clone(), holder.value.clone());
+                write.ttl(ttl).when(Condition::Absent).send_as(Kind::IdempotentWrite)
+            });
             let Outcome { succeeded, register: mut current, .. } = write.await?.response;
             while let Some(register) = current {
                 if register.value == holder.value {
                     let is_fresh = succeeded && sent.elapsed() < ttl / RENEWALS_PER_TTL;
                     // An attempt with an unknown outcome may have taken the lock, at an unknown time.
-                    let since = if is_fresh { Some(sent) } else { holder.refresh().await? };
+                    let since =
+                        if is_fresh { Some(sent) } else { holder.refresh(&mut wait).await? };
                     let Some(since) = since else { break };
                     return Ok(Some(Lock::new(holder, register.version, since)));
                 }
-                if Instant::now() >= end {
+                if wait.is_over() {
                     return Ok(None);
                 }
-                current = self.watch(holder.key.clone(), register.version, time_until(end)).await?;
+                current = self.watch_during(&holder.key, register.version, &mut wait).await?;
             }
         }
     }
@@ -166,8 +171,11 @@ impl Holder {
     }
 
     /// Renews a lock that was just taken. The register is written, so no failure has a known outcome.
-    async fn refresh(&self) -> Result<Option<Instant>, Error> {
-        self.renew(self.validity()).await.map_err(|mut error| {
+    async fn refresh(&self, wait: &mut Wait) -> Result<Option<Instant>, Error> {
+        let renew = || self.renew(self.validity());
+        // A very short TTL can itself be why renewals time out, and waiting would never end.
+        let renewed = if self.ttl < PAUSE_MAX { renew().await } else { wait.retry(renew).await };
+        renewed.map_err(|mut error| {
             error.note_attempts(error.attempts(), true);
             error
         })

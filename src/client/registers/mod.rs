@@ -51,12 +51,12 @@ mod scan;
 #[cfg(test)]
 mod tests;
 mod update;
+mod wait;
 mod write;
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::Instant;
 
 use self::call::{Call, Kind};
 pub use self::handle::Registers;
@@ -65,6 +65,7 @@ pub(crate) use self::load::Load;
 pub use self::lock::Lock;
 pub use self::scan::{Entry, Scan};
 pub use self::update::Change;
+use self::wait::Wait;
 pub use self::write::{Condition, Outcome, Write};
 use super::call::{time_until, within};
 use super::error::Error;
@@ -108,25 +109,54 @@ impl Registers {
     /// `wait`. Version 0 waits for it to be created. States in between may be skipped.
     ///
     /// # Errors
-    /// See [`Error`]. It fails if a majority of the register's replicas is not available.
+    /// See [`Error`]. Once a node has answered this client, an outage is an error only if it lasts
+    /// beyond `wait`.
     pub async fn watch(
         &self,
         key: impl Into<Bytes>,
         version: u64,
         wait: Duration,
     ) -> Result<Option<Register>, Error> {
-        let (key, end) = (key.into(), within(wait));
-        let mut step = WATCH_STEP;
+        Ok(self.watch_from(key.into(), Some(version), wait).await?.1)
+    }
+
+    /// Like [`Registers::watch`], by default from the current version. Also returns that version.
+    pub(crate) async fn watch_from(
+        &self,
+        key: Bytes,
+        version: Option<u64>,
+        wait: Duration,
+    ) -> Result<(u64, Option<Register>), Error> {
+        let mut wait = Wait::new(self, wait);
+        let version = match version {
+            Some(version) => version,
+            None => wait.retry(|| self.get(key.clone())).await?.map_or(0, |it| it.version),
+        };
+        Ok((version, self.watch_during(&key, version, &mut wait).await?))
+    }
+
+    async fn watch_during(
+        &self,
+        key: &Bytes,
+        version: u64,
+        wait: &mut Wait,
+    ) -> Result<Option<Register>, Error> {
+        // A client's first call returns at once, to prove the address before an outage can begin.
+        let mut step = if wait.has_contact { WATCH_STEP } else { Duration::ZERO };
+        let end = wait.end;
         loop {
-            let step_end = end.min(within(step));
-            let call = Call::new(self, "coterie.v1.Registers/Watch", Kind::Watch(step_end));
-            let answered = call.run(|mut stub, request| {
-                let (key, timeout_ms) = (key.clone(), millis(time_until(step_end)));
-                let request = request.map(|()| RegisterWatchRequest { key, version, timeout_ms });
-                async move { stub.watch(request).await }
+            let answered = wait.retry(|| {
+                let step_end = end.min(within(step));
+                let call = Call::new(self, "coterie.v1.Registers/Watch", Kind::Watch(step_end));
+                call.run(move |mut stub, request| {
+                    let (key, timeout_ms) = (key.clone(), millis(time_until(step_end)));
+                    let request =
+                        request.map(|()| RegisterWatchRequest { key, version, timeout_ms });
+                    async move { stub.watch(request).await }
+                })
             });
             let state = answered.await?.response;
-            if state.version != version || Instant::now() >= end {
+            if state.version != version || wait.is_over() {
                 return Ok(Register::of(state));
             }
             let steps = u32::try_from(1 + state.value.len() / WATCH_STEP_BYTES).unwrap_or(u32::MAX);

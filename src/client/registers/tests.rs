@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use tokio::net::TcpListener;
+use tokio::time::Instant;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::codegen::BoxStream;
 use tonic::{Code, Request, Response, Status};
@@ -27,6 +28,7 @@ enum Step {
     Refuse,
     Unknown,
     Overloaded,
+    Fail(Code, &'static str),
     Hang,
 }
 
@@ -55,6 +57,7 @@ impl Script {
             Step::Overloaded => {
                 return Err(failure(Code::ResourceExhausted, "OVERLOADED", "known"));
             }
+            Step::Fail(code, reason) => return Err(failure(code, reason, "known")),
             Step::Hang => std::future::pending().await,
         };
         let state = Some(RegisterState { version, value, ttl_ms: 0 });
@@ -186,6 +189,7 @@ async fn an_update_settles_an_unknown_outcome_only_with_proof() {
     ];
     for (read, resent, version, left) in cases {
         let (registers, script) = scripted([Step::Succeed(read), Step::Unknown, resent]).await;
+        let registers = registers.with_timeout(Duration::from_secs(2));
         let mut calls = 0;
         let updated = registers.update("k", |_| {
             calls += 1;
@@ -224,6 +228,46 @@ async fn a_lock_that_cannot_be_renewed_is_lost_when_its_ttl_ends() {
     assert!(lock.is_held());
     tokio::time::timeout_at(acquired + ttl, lock.lost()).await.unwrap();
     assert!(!lock.is_held() && began.elapsed() > ttl * 9 / 10);
+}
+
+#[tokio::test]
+async fn prompt_refusals_are_retried_with_pauses_until_the_timeout() {
+    let (registers, _) = scripted((0..6).map(|_| Step::Refuse).chain([Step::Succeed(1)])).await;
+    assert!(registers.increment("k", 1).await.unwrap().succeeded);
+    let (registers, script) = scripted((0..100).map(|_| Step::Refuse)).await;
+    registers.with_timeout(Duration::from_secs(1)).get("k").await.unwrap_err();
+    assert!(script.left() >= 90);
+}
+
+/// Fails all attempts of one call.
+fn full_disk() -> impl Iterator<Item = Step> {
+    (0..4).map(|_| Step::Fail(Code::ResourceExhausted, "STORE_REFUSED"))
+}
+
+#[tokio::test]
+async fn a_lock_waiter_outlasts_an_outage_before_each_of_its_calls() {
+    let calls = [Step::Conflict(3), Step::Succeed(0), Step::ConflictWithOwn(5), Step::Succeed(6)];
+    let (registers, script) =
+        scripted(calls.into_iter().flat_map(|it| full_disk().chain([it]))).await;
+    let lock = registers.lock("k", LONG, Duration::MAX).await.unwrap().unwrap();
+    assert_eq!((lock.token(), script.left()), (5, 0));
+}
+
+#[tokio::test]
+async fn a_wait_ends_at_a_denial_at_its_limit_and_at_a_wrong_address() {
+    let denial = Step::Fail(Code::PermissionDenied, "DENIED");
+    let (registers, _) =
+        scripted([Step::Unknown].into_iter().chain(full_disk()).chain([denial])).await;
+    let error = registers.lock("k", LONG, Duration::MAX).await.unwrap_err();
+    assert_eq!((error.reason(), error.outcome_is_known()), ("DENIED", false));
+
+    let (short, began) = (Duration::from_millis(200), Instant::now());
+    let registers = scripted((0..100).flat_map(|_| full_disk())).await.0;
+    registers.watch("k", 0, 5 * short).await.unwrap_err();
+    assert!(began.elapsed() >= 5 * short);
+
+    let (_never_accepts, address) = listen().await;
+    connect(address).with_timeout(short).watch("k", 0, Duration::MAX).await.unwrap_err();
 }
 
 fn load() -> Load {

@@ -12,8 +12,8 @@ import time
 from . import _proto as proto
 from ._errors import CoterieError, LockLostError, LockTimeoutError, OutcomeUnknownError
 from ._registers import RegisterOperations, encode_key, end_of, ttl_ms, write
-from ._retry import Pause, Resend, Steps
-from ._types import Data, Duration
+from ._retry import PAUSE_SECONDS_MAX, Pause, Resend, Steps
+from ._types import Data, Duration, Outcome
 
 # After a renewal that fails, two thirds of the TTL are left for retries.
 RENEWALS_PER_TTL = 3
@@ -58,9 +58,14 @@ class Holder:
         request = proto.RegisterSetRequest(
             key=self._key, value=self._value, ttl_ms=self._ttl_ms, condition=absent
         )
+
+        def take() -> Steps[Outcome]:
+            call = self._operations.call(self._timeout, queued=False)
+            return write(call, "Set", request, Resend.IDEMPOTENT)
+
         while True:
-            sent, call = time.monotonic(), self._operations.call(self._timeout, queued=False)
-            outcome = yield from write(call, "Set", request, Resend.IDEMPOTENT)
+            sent = time.monotonic()
+            outcome = yield from self._operations.retry_until(end, take)
             current = outcome.register
             while current and current.value != self._value:
                 if time.monotonic() >= end:
@@ -71,8 +76,8 @@ class Holder:
                 continue
             # An attempt with an unknown outcome may have taken the lock, at an unknown time.
             if not outcome or time.monotonic() - sent >= self._ttl / RENEWALS_PER_TTL:
-                sent = time.monotonic()
-                if not (yield from self._refresh()):
+                sent, is_own = yield from self._refresh(end)
+                if not is_own:
                     continue
             self.token, self._valid_until = current.version, sent + self._validity
             self._renew_at = sent + self._ttl / RENEWALS_PER_TTL
@@ -110,9 +115,16 @@ class Holder:
             pass
         return None if was_held else LockLostError(f"lock {self._key!r} was lost")
 
-    def _refresh(self) -> Steps[bool]:
+    def _refresh(self, end: float) -> Steps[tuple[float, bool]]:
+        """Returns when the renewal was sent, and whether the lock was still this holder's."""
+
+        def renew() -> Steps[tuple[float, bool]]:
+            return time.monotonic(), (yield from self._expire(self._validity))
+
+        # A very short TTL can itself be why renewals time out, and waiting would never end.
+        end = 0 if self._ttl < PAUSE_SECONDS_MAX else end
         try:
-            return (yield from self._expire(self._validity))
+            return (yield from self._operations.retry_until(end, renew))
         except CoterieError as error:
             raise OutcomeUnknownError(f"the lock was taken, but not renewed; {error}") from error
 

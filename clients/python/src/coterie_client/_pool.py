@@ -63,6 +63,8 @@ class Pool(Generic[ChannelT]):
         dial: Dial[ChannelT],
     ) -> None:
         self.addresses = tuple(addresses)
+        # Whether a node has ever answered. Until then, a failure may mean a wrong address.
+        self.has_contact = False
         self._credentials = credentials
         self._options = {**CHANNEL_OPTIONS, **options}
         if credentials and credentials.server_name:
@@ -116,7 +118,7 @@ class Pool(Generic[ChannelT]):
 
     def answered(self, link: Link[ChannelT], cluster: str | bytes | None) -> None:
         with self._lock:
-            link.has_answered = True
+            self.has_contact = link.has_answered = True
             self._avoid_seconds.pop(link.address, None)
             self._avoid_until.pop(link.address, None)
             if self._cluster == "any" and isinstance(cluster, str):

@@ -14,7 +14,7 @@ from . import _methods as methods
 from . import _proto as proto
 from ._errors import UnavailableError
 from ._operations import Operations
-from ._retry import Call, Method, Resend, Steps, Stream, conflict_pauses
+from ._retry import Call, Method, R, Resend, Steps, Stream, conflict_pauses
 from ._types import (
     DELETE,
     KEEP,
@@ -26,6 +26,7 @@ from ._types import (
     RegisterEntry,
     RegisterOptions,
 )
+from ._wait import retry_until
 
 KEY_BYTES_MAX = 4095
 # A watch is a series of calls that each wait this long, so that it soon leaves a frozen node.
@@ -45,6 +46,9 @@ WriteRequest = (
 class RegisterOperations:
     def __init__(self, client: Operations[Any, Any]) -> None:
         self._client = client
+
+    def retry_until(self, end: float, call: Callable[[], Steps[R]]) -> Steps[R]:
+        return retry_until(end, self._client._pool, call)
 
     def timeout(self, given: Duration | None) -> float:
         if given is None:
@@ -110,7 +114,8 @@ class RegisterOperations:
     def watch_until(
         self, key: bytes, version: int, end: float, timeout: float
     ) -> Steps[Register | None]:
-        step = WATCH_STEP_SECONDS
+        # A client's first call returns at once, to prove the address before an outage can begin.
+        step = WATCH_STEP_SECONDS if self._client._pool.has_contact else arguments.SECONDS_MIN
 
         def hold() -> float:
             return min(max(end - time.monotonic(), arguments.SECONDS_MIN), step)
@@ -119,9 +124,12 @@ class RegisterOperations:
             hold_ms = math.ceil(hold() * 1000)
             return proto.RegisterWatchRequest(key=key, version=version, timeout_ms=hold_ms)
 
-        while True:
+        def watch() -> Steps[proto.RegisterState]:
             method = replace(_method("Watch", proto.RegisterState, request), hold=hold())
-            state = yield from self.call(timeout + method.hold, queued=False).one(method, None)
+            return self.call(timeout + method.hold, queued=False).one(method, None)
+
+        while True:
+            state = yield from self.retry_until(end, watch)
             if state.version != version or time.monotonic() >= end:
                 return _register(state)
             steps = 1 + len(state.value) // WATCH_STEP_BYTES

@@ -240,10 +240,11 @@ class Call:
             retried = self._settle(method, results, link, pending, done)
             if retried:
                 tried[link.address] += 1
-                pause = max(self._backoff(tried), *(it.retry_after for it in retried))
-                if self._remaining() - pause < min(RETRY_SECONDS_MIN, self._timeout / 4):
+                asked = max(it.retry_after for it in retried)
+                spare = self._remaining() - min(RETRY_SECONDS_MIN, self._timeout / 4)
+                if spare < asked:
                     break
-                yield Pause(pause)
+                yield Pause(min(max(self._backoff(tried), asked), spare))
             else:
                 self._start_clock()  # Keys that did not fit in the response are a new request.
         # If an entry succeeded, the others may only lack a quorum, so later requests are sent.
@@ -309,6 +310,8 @@ class Call:
     ) -> list[Failure]:
         """Moves entries from `pending` to `done`. Returns the failures that call for a retry."""
         failures = [it for it in results if isinstance(it, Failure)]
+        if any(it.reason for it in failures):
+            self._pool.has_contact = True
         rejected = any(it.code is StatusCode.UNAUTHENTICATED for it in failures)
         rotated = rejected and self._pool.has_outdated_secrets(link)
         retried = []
