@@ -90,6 +90,17 @@ pub trait Backend: Clone + Send + Sync + 'static {
         std::future::ready(vec![refused; requests.len()])
     }
 
+    /// Runs a program that has no key, and returns its output. `None` if it was not started in time.
+    #[doc(hidden)]
+    fn run_keyless(
+        &self,
+        _program: register::Program,
+        _time: register::Time,
+        _timeout: Duration,
+    ) -> impl Future<Output = Option<Bytes>> + Send {
+        std::future::ready(None)
+    }
+
     /// Whether this node reaches a majority of the replicas for more partitions than the nodes that
     /// it does not reach. By default, it counts members instead.
     #[doc(hidden)]

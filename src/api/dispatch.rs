@@ -120,6 +120,7 @@ impl<B: Backend> Dispatch<B> {
         if self.is_tracing || !is_for_keys {
             head.extensions.insert(usage.clone());
         }
+        let caller = usage.caller.clone();
         let (_stream, limit) = (usage.wait(), request::client_timeout(&head.headers));
         let answer = pin!(async {
             let routed = pin!(async {
@@ -128,6 +129,7 @@ impl<B: Backend> Dispatch<B> {
                 }
                 self.route(head, body).await
             });
+            let routed = pin!(caller.serve(routed));
             let response = match limit {
                 Some(limit) => within(limit, routed).await,
                 None => routed.await,

@@ -62,7 +62,7 @@ pub(crate) fn register_failed_as(
                 "too many of the {noun}'s replicas have a full disk, so only reads and deletes work"
             ),
         ),
-        RegisterError::NotStarted(Refusal::Overloaded) => {
+        RegisterError::NotStarted(Refusal::Overloaded | Refusal::Oversized(_)) => {
             refused(Reason::Overloaded, &format!("the node or the {noun}'s proposer is overloaded"))
         }
         RegisterError::NotStarted(Refusal::ShuttingDown) => {

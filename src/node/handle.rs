@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::stream::{self, FuturesUnordered, Stream, StreamExt as _};
@@ -15,9 +15,10 @@ use super::hosted::HostedWorker;
 use super::majority::{MajorityLatch, QuorumCache, no_majority};
 use super::metrics::{self, Meters, OldestHint};
 use super::reports::Reports;
+use super::requests::{Requests, micros};
 use super::watched_store::WatchedStore;
+use super::window::Window;
 use super::wires::{Completions, Switchboard};
-use super::write_window::WriteWindow;
 use super::{availability, inspect, inspect_register, vitals};
 use crate::api::backend::{Backend, HintsHeld, MemberStatus, NodeStatus, Reply};
 use crate::api::calls::Calls;
@@ -25,10 +26,10 @@ use crate::api::operator::admin;
 use crate::config::{Config, Seed};
 use crate::gossip::{ControlCore, Outlet};
 use crate::health::vitals::Vitals;
-use crate::metrics::{Limit, Page, process};
+use crate::metrics::{Page, process};
 use crate::proto::{ClusterView, CollectRequest, InspectRegisterResponse};
 use crate::protocol::control::{Agreed, FeatureReport, NotReady, Order, Refusal};
-use crate::protocol::op::{Failure, Op, Outcome, Reason};
+use crate::protocol::op::{Failure, Op, Outcome};
 use crate::protocol::placement::{Placement, View};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{self, RegisterError, RegisterResult};
@@ -64,7 +65,7 @@ struct Shared<W, K> {
     disk: Mutex<DiskWatch>,
     /// Hints are counted by one at a time: it reads all of them.
     counting: tokio::sync::Mutex<()>,
-    writes: WriteWindow,
+    window: Window,
     majority: MajorityLatch,
     quorums: QuorumCache,
 }
@@ -86,7 +87,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
         completions: Arc<Completions>,
         beats: Beats,
         store: Arc<WatchedStore>,
-        writes: WriteWindow,
+        window: Window,
     ) -> Self {
         let (meters, disk, counting, majority) = Default::default();
         Self(Arc::new(Shared {
@@ -99,7 +100,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
             store,
             disk,
             counting,
-            writes,
+            window,
             majority,
             quorums: QuorumCache::default(),
         }))
@@ -180,6 +181,12 @@ impl<W: HostedWorker, K: ControlCore + Reports> NodeHandle<W, K> {
         })
     }
 
+    fn requests(&self, timeout: Duration) -> Requests<'_, W> {
+        // An `Instant` cannot hold every duration.
+        let deadline = Instant::now() + timeout.min(Duration::from_secs(u32::MAX.into()));
+        Requests { host: &self.0.node.host, window: &self.0.window, deadline }
+    }
+
     pub(super) fn core(&self) -> MutexGuard<'_, K> {
         // A core that panicked stops the node; reports may still look at it.
         lock(&self.0.node.core)
@@ -215,7 +222,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> LocalNode for NodeHandle<W, K> {
 
 impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
     async fn run(&self, op: Op, timeout: Duration, trace: Option<TraceContext>) -> Outcome {
-        self.0.node.host.run(op, micros(timeout), trace).await
+        self.requests(timeout).one(op, trace).await.outcome
     }
 
     async fn run_many(
@@ -235,7 +242,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         timeout: Duration,
         trace: Option<TraceContext>,
     ) -> impl Stream<Item = (usize, Outcome)> + Send {
-        let begun = stream::once(self.0.node.host.begin_all(ops, micros(timeout), trace));
+        let begun = stream::once(self.requests(timeout).begin_reads(ops, trace));
         begun.flat_map(move |replies| {
             let outcomes = replies.into_iter().enumerate().map(|(at, reply)| async move {
                 let Reply { outcome, .. } = reply.await;
@@ -247,10 +254,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
     }
 
     async fn write(&self, op: Op, timeout: Duration, trace: Option<TraceContext>) -> Reply {
-        let Some(turn) = self.0.writes.enter(std::slice::from_ref(&op), timeout).await else {
-            return overloaded();
-        };
-        self.0.node.host.reply(op, micros(turn.time_left), trace).await
+        self.requests(timeout).one(op, trace).await
     }
 
     async fn write_many(
@@ -259,35 +263,26 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
         timeout: Duration,
         trace: Option<TraceContext>,
     ) -> Vec<Reply> {
-        let replies = match self.0.writes.enter(&ops, timeout).await {
-            Some(turn) => self.0.node.host.replies(ops, micros(turn.time_left), trace).await,
-            None => ops.iter().map(|_| overloaded()).collect(),
-        };
+        let replies = self.requests(timeout).many(ops, trace).await;
         self.0.meters.calls.count_keys_written(replies.iter().map(|reply| &reply.outcome));
         replies
     }
 
     async fn registers(
         &self,
-        mut requests: Vec<(register::Request, Option<TraceContext>)>,
+        requests: Vec<(register::Request, Option<TraceContext>)>,
         timeout: Duration,
     ) -> Vec<RegisterResult> {
-        let writes: Vec<bool> = requests.iter().map(|(it, _)| it.operation.is_write()).collect();
-        let turn = self.0.writes.enter_registers(&requests, timeout).await;
-        if turn.is_none() {
-            Limit::Overload.reached(None);
-            requests.retain(|(request, _)| !request.operation.is_write());
-        }
-        let time_left = turn.as_ref().map_or(timeout / 2, |turn| turn.time_left);
-        let mut begun = self.0.node.host.begin_registers(requests, micros(time_left)).into_iter();
-        let mut results = Vec::with_capacity(writes.len());
-        for is_write in writes {
-            results.push(match (turn.is_some() || !is_write).then(|| begun.next()).flatten() {
-                Some(result) => result.await,
-                None => Err(RegisterError::NotStarted(register::Refusal::Overloaded)),
-            });
-        }
-        results
+        self.requests(timeout).registers(requests).await
+    }
+
+    async fn run_keyless(
+        &self,
+        program: register::Program,
+        time: register::Time,
+        timeout: Duration,
+    ) -> Option<Bytes> {
+        self.0.node.host.run_keyless(program, time, micros(timeout)).await
     }
 
     async fn scan(
@@ -551,15 +546,6 @@ fn rebuilding(
         sentence = format!("{sentence}; waiting for {} to start", absent.join(", "));
     }
     Some(sentence)
-}
-
-fn overloaded() -> Reply {
-    Limit::Overload.reached(None);
-    Outcome::Failed(Failure::before(Reason::Overloaded)).into()
-}
-
-fn micros(timeout: Duration) -> u64 {
-    u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX)
 }
 
 fn age(now: Mono, then: Mono) -> Duration {

@@ -15,7 +15,7 @@
 //! Invariants:
 //! - the effects of a step are carried out in order, before the next step of that worker, under
 //!   its lock: so commits reach the committer in the order in which they were decided;
-//! - nothing that is done under the lock waits for the disk;
+//! - nothing that is done under the lock waits for the disk or runs a script (`script_pool.rs`);
 //! - streams' writers are woken once for a batch of inputs, after the lock is free;
 //! - once the node has failed no worker is stepped any more: nothing is acknowledged.
 
@@ -30,23 +30,29 @@ use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 
 pub use self::surroundings::{Commits, Surroundings};
+pub(super) use self::turn::Attempt;
 use self::turn::{NEVER, Shared, Slot, State, Turn, Waiter};
 pub use super::compat::DataCore;
 use super::hosted::HostedWorker;
 use super::readers::Readers;
+use super::script_pool::ScriptPool;
 use super::slow_nodes::SlowNodes;
 use crate::api::backend::Reply;
 use crate::config::budget::Threads;
 use crate::peers::quiet::Quiet;
+use crate::protocol::allowance::Allowance;
 use crate::protocol::message::Packet;
 use crate::protocol::op::{Failure, Op, Outcome, Reason};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progresses;
 use crate::protocol::quorum::Consistency;
-use crate::protocol::register::{Refusal, RegisterError, RegisterResult, Request};
+use crate::protocol::register::{
+    Job, Program, Refusal, RegisterError, RegisterResult, Request, Time,
+};
 use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
 use crate::protocol::step::{Conditions, MergedPage, Reach, RepairReport, Stats};
 use crate::protocol::worker::{RegisterStats, WorkerInput};
+use crate::redis;
 use crate::sync::lock;
 use crate::telemetry::Traces;
 use crate::types::{Mono, NodeId, NodeName, Partition, TraceContext};
@@ -83,6 +89,12 @@ impl<C: HostedWorker> Host<C> {
             state: Mutex::new(State::new(core, traces.clone())),
         };
         Self(Arc::new(Shared {
+            scripts: ScriptPool::new(
+                redis::INTERPRETER,
+                workers,
+                around.clock,
+                around.ending.clone(),
+            ),
             around,
             workers: cores.into_iter().map(slot).collect(),
             view: RwLock::default(),
@@ -99,16 +111,18 @@ impl<C: HostedWorker> Host<C> {
 
     /// Runs one request to its end.
     pub async fn run(&self, op: Op, timeout_micros: u64, trace: Option<TraceContext>) -> Outcome {
-        self.reply(op, timeout_micros, trace).await.outcome
+        let attempt = self.attempt(op, Allowance::UNLIMITED, timeout_micros, trace).await;
+        attempt.unwrap_or_else(|_| overloaded()).outcome
     }
 
-    /// Like [`Host::run`], with the whole reply.
-    pub(super) async fn reply(
+    /// Like [`Host::run`], with an allowance and the whole reply.
+    pub(super) async fn attempt(
         &self,
         op: Op,
+        allowance: Allowance,
         timeout_micros: u64,
         trace: Option<TraceContext>,
-    ) -> Reply {
+    ) -> Attempt {
         let is_put = op.action.is_write();
         let (answer, answered) = oneshot::channel();
         let mut request = Some((op, answer));
@@ -123,7 +137,7 @@ impl<C: HostedWorker> Host<C> {
                 let Some((op, answer)) = request.take_if(|_| !again) else { return };
                 let deadline = turn.now.mono.after_micros(timeout_micros);
                 let ticket = turn.state.expect(Waiter::Op(answer));
-                turn.input(WorkerInput::Client { ticket, op, deadline, trace });
+                turn.input(WorkerInput::Client { ticket, op, allowance, deadline, trace });
             });
             if !again {
                 break;
@@ -131,7 +145,7 @@ impl<C: HostedWorker> Host<C> {
         }
         // If the worker has failed, nobody will answer.
         drop(request);
-        answered.await.unwrap_or_else(|_| Outcome::Failed(cut_off(is_put)).into())
+        answered.await.unwrap_or_else(|_| Ok(Outcome::Failed(cut_off(is_put)).into()))
     }
 
     /// Runs requests together, each to its own end; the outcomes are in their order. Those of one
@@ -142,31 +156,21 @@ impl<C: HostedWorker> Host<C> {
         timeout_micros: u64,
         trace: Option<TraceContext>,
     ) -> Vec<Outcome> {
-        let replies = self.replies(ops, timeout_micros, trace).await;
-        replies.into_iter().map(|reply| reply.outcome).collect()
-    }
-
-    /// Like [`Host::run_many`], with the whole replies.
-    pub(super) async fn replies(
-        &self,
-        ops: Vec<Op>,
-        timeout_micros: u64,
-        trace: Option<TraceContext>,
-    ) -> Vec<Reply> {
-        let mut replies = Vec::with_capacity(ops.len());
-        for reply in self.begin_all(ops, timeout_micros, trace).await {
-            replies.push(reply.await);
+        let mut outcomes = Vec::with_capacity(ops.len());
+        for attempt in self.begin_all(ops, Allowance::UNLIMITED, timeout_micros, trace).await {
+            outcomes.push(attempt.await.unwrap_or_else(|_| overloaded()).outcome);
         }
-        replies
+        outcomes
     }
 
     /// Starts requests together, and returns their future replies in order.
     pub(super) async fn begin_all(
         &self,
         ops: Vec<Op>,
+        allowance: Allowance,
         timeout_micros: u64,
         trace: Option<TraceContext>,
-    ) -> Vec<impl Future<Output = Reply> + use<C>> {
+    ) -> Vec<impl Future<Output = Attempt> + use<C>> {
         let partitions = self.partitions();
         let mut replies = Vec::with_capacity(ops.len());
         let mut groups: Vec<Vec<_>> = self.0.workers.iter().map(|_| Vec::new()).collect();
@@ -174,16 +178,16 @@ impl<C: HostedWorker> Host<C> {
             let (answer, answered) = oneshot::channel();
             let is_put = op.action.is_write();
             replies.push(async move {
-                answered.await.unwrap_or_else(|_| Outcome::Failed(cut_off(is_put)).into())
+                answered.await.unwrap_or_else(|_| Ok(Outcome::Failed(cut_off(is_put)).into()))
             });
             match partitions {
                 Some(partitions) => groups[self.index(op.partition(partitions))].push((op, answer)),
                 // The placement may arrive at any moment, so each request finds its own worker.
-                None => drop(answer.send(self.reply(op, timeout_micros, trace).await)),
+                None => drop(answer.send(self.attempt(op, allowance, timeout_micros, trace).await)),
             }
         }
         for (index, group) in groups.into_iter().enumerate() {
-            self.begin_many(index, group, timeout_micros, trace);
+            self.begin_many(index, group, allowance, timeout_micros, trace);
         }
         replies
     }
@@ -192,7 +196,8 @@ impl<C: HostedWorker> Host<C> {
     fn begin_many(
         &self,
         index: usize,
-        group: Vec<(Op, oneshot::Sender<Reply>)>,
+        group: Vec<(Op, oneshot::Sender<Attempt>)>,
+        allowance: Allowance,
         timeout_micros: u64,
         trace: Option<TraceContext>,
     ) {
@@ -203,7 +208,7 @@ impl<C: HostedWorker> Host<C> {
                 let deadline = turn.now.mono.after_micros(timeout_micros);
                 for (op, answer) in some {
                     let ticket = turn.state.expect(Waiter::Op(answer));
-                    turn.input(WorkerInput::Client { ticket, op, deadline, trace });
+                    turn.input(WorkerInput::Client { ticket, op, allowance, deadline, trace });
                 }
             });
         }
@@ -243,6 +248,24 @@ impl<C: HostedWorker> Host<C> {
             own.for_each(drop);
         }
         results
+    }
+
+    /// Runs a program that has no key, and returns its output. `None` if it was not started in time.
+    pub(super) async fn run_keyless(
+        &self,
+        program: Program,
+        time: Time,
+        timeout_micros: u64,
+    ) -> Option<Bytes> {
+        let start_by = self.0.around.clock.mono().after_micros(timeout_micros);
+        let (answer, answered) = oneshot::channel();
+        self.0.scripts.submit(
+            vec![(answer, Job::keyless(program, time, start_by).into())],
+            |jobs| {
+                jobs.into_iter().for_each(|(answer, job)| drop(answer.send(job)));
+            },
+        );
+        Some(answered.await.ok()?.evaluation.results.pop()?.ok()?.value)
     }
 
     /// One page of a partition, merged from R homes.
@@ -505,6 +528,11 @@ impl<C> Host<C> {
     pub(super) fn name(&self, id: NodeId) -> String {
         self.0.name(id)
     }
+}
+
+/// The reply to a request that got no room.
+pub(super) fn overloaded() -> Reply {
+    Outcome::Failed(Failure::before(Reason::Overloaded)).into()
 }
 
 /// The answer to a request that the node's end has cut off.

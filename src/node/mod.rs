@@ -49,9 +49,11 @@ mod readers;
 mod readiness;
 mod rebuild_reports;
 mod reports;
+mod requests;
 mod run;
 #[cfg(test)]
 mod scan_tests;
+mod script_pool;
 mod slow_nodes;
 mod spans;
 mod start;
@@ -59,8 +61,8 @@ mod start;
 mod tests;
 mod vitals;
 mod watched_store;
+mod window;
 mod wires;
-mod write_window;
 
 pub use compat::{Cores, RealCores, Serve, Services, Start, run, serve};
 pub(crate) use cores::run_server;

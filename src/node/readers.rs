@@ -1,4 +1,4 @@
-//! The threads that carry out reads which must wait for the disk.
+//! The threads that carry out reads which must wait for the disk. Scripts have two such pools.
 //!
 //! At most one thread is being woken at a time, and a thread that takes a job wakes the next one if
 //! more are queued. So slow reads spread over many threads, while a few threads work off quick ones
@@ -20,6 +20,9 @@ type Job = Box<dyn FnOnce() + Send>;
 pub(super) struct Readers(Arc<Shared>);
 
 struct Shared {
+    name: &'static str,
+    nice: i32,
+    queued_max: usize,
     threads_max: usize,
     state: Mutex<State>,
     work: Condvar,
@@ -39,13 +42,23 @@ struct State {
 
 impl Readers {
     pub fn new(threads_max: usize) -> Self {
-        Self(Arc::new(Shared { threads_max, state: Mutex::default(), work: Condvar::new() }))
+        Self::with("read", threads_max, 0, QUEUED_MAX)
+    }
+
+    /// A pool that refuses no job. On Linux, its threads lower their priority by `nice`.
+    pub fn unbounded(name: &'static str, threads_max: usize, nice: i32) -> Self {
+        Self::with(name, threads_max, nice, usize::MAX)
+    }
+
+    fn with(name: &'static str, threads_max: usize, nice: i32, queued_max: usize) -> Self {
+        let (state, work) = Default::default();
+        Self(Arc::new(Shared { name, nice, queued_max, threads_max, state, work }))
     }
 
     /// Queues a job, which may lie until [`Self::wake`]. Returns false if the queue is full.
     pub fn queue(&self, job: impl FnOnce() + Send + 'static) -> bool {
         let mut state = lock(&self.0.state);
-        let has_room = state.jobs.len() < QUEUED_MAX;
+        let has_room = state.jobs.len() < self.0.queued_max;
         if has_room {
             state.total += 1;
             state.jobs.push_back(Box::new(job));
@@ -86,18 +99,24 @@ impl Shared {
         drop(state);
         let shared = self.clone();
         if let Err(error) =
-            std::thread::Builder::new().name("read".into()).spawn(move || shared.run())
+            std::thread::Builder::new().name(self.name.into()).spawn(move || shared.run())
         {
             // The running threads take the jobs, and the next wake-up tries again.
             let mut state = lock(&self.state);
             (state.threads, state.is_waking) = (state.threads - 1, false);
             if state.threads == 0 {
-                tracing::error!(%error, "cannot start a thread for disk reads");
+                tracing::error!(%error, pool = self.name, "cannot start a thread");
             }
         }
     }
 
     fn run(self: Arc<Self>) {
+        // Elsewhere, the priority belongs to the process. A thread inherits it from the one that started it.
+        if cfg!(target_os = "linux") && self.nice > 0 {
+            let process = rustix::process::getpriority_process(Some(rustix::process::getpid()));
+            let _ =
+                process.and_then(|it| rustix::process::setpriority_process(None, it + self.nice));
+        }
         let mut state = lock(&self.state);
         state.is_waking = false;
         while !state.is_closed {

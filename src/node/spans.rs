@@ -111,7 +111,7 @@ impl Spans {
                 self.describe_call(&mut span, from, partition);
                 let own = span.context();
                 let mut deadline = self.default_deadline(now);
-                if let PeerMessage::Pass(pass) = message {
+                if let PeerMessage::Pass(pass) = message.without_allowance() {
                     self.requests
                         .insert(own.span, Request { deadline: pass.deadline, is_read: false });
                     deadline = self.earliest_deadline(pass.deadline.max(now));
@@ -384,6 +384,8 @@ fn part(message: &PeerMessage) -> Part {
             Part::Question("peer keep hint", request.call)
         }
         PeerMessage::Write(request) => Part::Question("peer write", request.call),
+        PeerMessage::Limited(_, message) => part(message),
+        PeerMessage::Oversized(call, _) => Part::Answer(*call, true),
         PeerMessage::Pass(pass) => Part::Question("peer coordinate", pass.call),
         PeerMessage::ReadReply(call, ..) => Part::Answer(*call, true),
         PeerMessage::WriteReply(call, answer) => {

@@ -18,8 +18,8 @@ use super::hosted::HostedWorker;
 use super::orders::Orders;
 use super::reports::Reports;
 use super::watched_store::WatchedStore;
+use super::window::Window;
 use super::wires::{Completions, News, Switchboard, tell_news};
-use super::write_window::WriteWindow;
 use crate::config::budget::Budget;
 use crate::config::{Config, Seed as ConfiguredSeed, units};
 use crate::gossip::{ControlCore, Gossip, Mailbox, Options, Outlet, Seed, SystemClock};
@@ -266,7 +266,7 @@ impl<W: HostedWorker, K: ControlCore + Reports> Node<W, K> {
             completions,
             beats,
             watched,
-            WriteWindow::new(budget.memory.write_window()),
+            Window::new(budget.memory.write_window()),
         );
         Ok(Self { handle, switchboard, gossip, tasks, directory, _folder: folder })
     }

@@ -15,6 +15,7 @@
 //!
 //! Start with `worker/interface.rs`, then [`worker::Worker`]. Whoever carries effects out is in `node`, and in `sim`.
 
+pub(crate) mod allowance;
 pub mod clock;
 pub mod codec;
 pub(crate) mod compat;

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Numbers are varints, and byte strings start with their length. A *block* is one command or one
-//! transaction. A program blocks its worker and its output travels in one message, so it stops early
+//! transaction. A program blocks its key and its output travels in one message, so it stops early
 //! if it has used much of either. The port then sends the remaining blocks again.
 
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::reply::{Error, Outcome, Protocol, Reply};
 use super::script;
 use super::table::{Command, Run};
 use crate::protocol::codec::{DecodeError, Reader, Write as _};
-use crate::protocol::register::{Interpreter, State, Step, Time, Value};
+use crate::protocol::register::{Effort, Interpreter, State, Step, Time, Value};
 use crate::types::Wall;
 
 /// No further block starts once a program has replied or copied this much.
@@ -30,9 +30,9 @@ const SLACK_BYTES: usize = 8 << 20;
 /// The scripts of one transaction may together run this many times as long as one may.
 const SCRIPTS_PER_BLOCK: u32 = 5;
 
-pub(crate) const INTERPRETER: Interpreter = Interpreter(|code, state, time| {
+pub(crate) const INTERPRETER: Interpreter = Interpreter(|code, state, time, effort| {
     // The port reports an empty output as an error.
-    interpret(code.clone(), state, time).unwrap_or((Step::Keep, Bytes::new()))
+    interpret(code.clone(), state, time, effort).unwrap_or(Some((Step::Keep, Bytes::new())))
 });
 
 /// The settings of the client's node that apply on the proposer.
@@ -64,6 +64,8 @@ struct Machine {
     entry: Entry,
     limits: Limits,
     script_time_used: Duration,
+    /// `None` once a script has needed more. The program then has no result.
+    effort: Option<Effort>,
     /// The bytes of all replies so far, also of those that were too large, and of all copies for undoing.
     work: usize,
 }
@@ -125,15 +127,22 @@ pub(super) fn has_timed_out(result: &Result<Replies, Error>) -> bool {
     }
 }
 
-fn interpret(code: Bytes, state: &State, time: Time) -> Result<(Step, Bytes), DecodeError> {
+fn interpret(
+    code: Bytes,
+    state: &State,
+    time: Time,
+    effort: Effort,
+) -> Result<Option<(Step, Bytes)>, DecodeError> {
     let mut code = Reader::new(code);
     let value_bytes =
         usize::try_from(code.varint()?).map_err(|_| DecodeError::Malformed("limit"))?;
     let limits = Limits { value_bytes, script_time: Duration::from_micros(code.varint()?) };
     let entry = Entry::new(state.value.clone(), time, value_bytes);
-    let mut machine = Machine { entry, limits, script_time_used: Duration::ZERO, work: 0 };
+    let mut machine =
+        Machine { entry, limits, script_time_used: Duration::ZERO, effort: Some(effort), work: 0 };
     let mut output = Vec::new();
     while !code.is_at_end()
+        && machine.effort.is_some()
         && machine.work < WORK_BYTES
         && machine.script_time_used <= limits.script_time
     {
@@ -149,7 +158,7 @@ fn interpret(code: Bytes, state: &State, time: Time) -> Result<(Step, Bytes), De
             }
         }
     }
-    Ok((machine.entry.into_step(), output.into()))
+    Ok(machine.effort.map(|_| (machine.entry.into_step(), output.into())))
 }
 
 fn decode_block(code: &mut Reader) -> Result<Block, DecodeError> {
@@ -231,17 +240,29 @@ impl Machine {
         let command = Command::of(&args)?;
         match command.run {
             Run::Pure(run) => run(&mut self.entry, &args),
-            Run::Script => {
-                let (time, room) = (self.limits.script_time, self.limits.message_bytes());
-                let (outcome, took) =
-                    script::run(&mut self.entry, args, command.writes(), time, room);
-                self.script_time_used = self.script_time_used.saturating_add(took);
-                outcome
-            }
+            Run::Script => self.run_script(args, command.writes()),
             Run::Connection(_) | Run::Transaction(_) | Run::Exclusive(_) => {
                 Err(Error::fixed("ERR this command cannot run on a key"))
             }
         }
+    }
+
+    fn run_script(&mut self, args: Vec<Bytes>, may_write: bool) -> Outcome {
+        let (limit, room) = (self.limits.script_time, self.limits.message_bytes());
+        let time = match self.effort {
+            Some(Effort::Full) => limit,
+            Some(Effort::Quick) => Effort::SLICE.min(limit),
+            Some(Effort::Inline) | None => {
+                self.effort = None;
+                return Ok(Reply::Null);
+            }
+        };
+        let (outcome, took) = script::run(&mut self.entry, args, may_write, time, room);
+        self.script_time_used = self.script_time_used.saturating_add(took);
+        if outcome.as_ref().is_err_and(|error| *error == script::stopped(time)) {
+            self.effort.take_if(|effort| *effort == Effort::Quick);
+        }
+        outcome
     }
 }
 

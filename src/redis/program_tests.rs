@@ -26,7 +26,8 @@ impl Key {
 
     fn try_run(&mut self, blocks: &[Block]) -> Vec<Result<Replies, Error>> {
         let time = Time { earliest: Wall(NOW), latest: Wall(NOW) };
-        let (step, output) = INTERPRETER.0(&encode(self.limits, blocks), &self.state, time);
+        let (step, output) =
+            INTERPRETER.0(&encode(self.limits, blocks), &self.state, time, Effort::Full).unwrap();
         if let Step::Store(value) = step {
             let stamp = Stamp(self.state.stamp.0 + 1);
             self.state = State { stamp, changed: stamp, value };
@@ -343,4 +344,18 @@ fn a_script_that_exceeds_a_limit_is_stopped_and_changes_nothing() {
     );
     assert_eq!(key.run(&vec![block(None, &[&["EVAL", "while true do end", "0"]]); 100]).len(), 1);
     assert_eq!(key.eval("return redis.call('rpush', KEYS[1], 1)"), ":1");
+}
+
+#[test]
+fn a_program_has_no_result_until_its_scripts_get_enough_effort() {
+    let (key, time) = (Key::new(), Time { earliest: Wall(NOW), latest: Wall(NOW) });
+    let ends = |command: &[&str], effort| {
+        let code = encode(key.limits, &[block(None, &[&["INCR", "k"], command])]);
+        INTERPRETER.0(&code, &key.state, time, effort).is_some()
+    };
+    let endless = ["EVAL", "while true do end", "0"];
+    assert!(
+        ends(&["GET", "k"], Effort::Inline) && !ends(&["EVAL", "return 1", "0"], Effort::Inline)
+    );
+    assert!(!ends(&endless, Effort::Quick) && ends(&endless, Effort::Full));
 }

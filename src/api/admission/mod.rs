@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(super) mod arriving;
+pub(crate) mod caller;
 pub(super) mod gate;
 pub(super) mod guard;
 pub(super) mod identity;

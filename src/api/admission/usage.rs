@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::caller::Caller;
 use super::remote::Remote;
 use crate::metrics::Limit;
 
@@ -20,6 +21,7 @@ pub(crate) struct Usage {
     own_watch: Arc<Semaphore>,
     /// The other end of the connection.
     remote: Arc<Remote>,
+    pub(crate) caller: Arc<Caller>,
 }
 
 /// A call that is waiting for its response, and so occupies a stream.
@@ -31,6 +33,7 @@ impl Usage {
             waiting_calls: AtomicUsize::new(0),
             own_watch: Arc::new(Semaphore::new(1)),
             remote,
+            caller: Caller::new(),
         })
     }
 

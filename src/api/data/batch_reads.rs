@@ -42,7 +42,9 @@ pub(super) async fn read_until_full(
             running.push(Box::pin(outcomes.map(move |(at, outcome)| (first + at, outcome))));
         }
         let all_ended = async {
-            while let Some((at, outcome)) = running.next().await {
+            while !progress.is_settled()
+                && let Some((at, outcome)) = running.next().await
+            {
                 progress.record(at, outcome);
             }
         };
@@ -67,10 +69,8 @@ impl Progress {
     }
 
     fn record(&mut self, at: usize, outcome: Outcome) {
-        if let Outcome::Read(read) = &outcome {
-            self.succeeded += 1;
-            self.value_bytes += read.visible.iter().map(|it| it.value.len()).sum::<usize>();
-        }
+        self.succeeded += usize::from(matches!(outcome, Outcome::Read(_)));
+        self.value_bytes += value_bytes(&outcome);
         self.outcomes[at] = Some(outcome);
     }
 
@@ -78,9 +78,20 @@ impl Progress {
         self.value_bytes >= ANSWER_BYTES_MAX
     }
 
+    /// Whether the first keys fill the response, so that the running reads cannot be part of it.
+    fn is_settled(&self) -> bool {
+        let first = self.outcomes.iter().map_while(Option::as_ref);
+        self.is_full() && first.map(value_bytes).sum::<usize>() >= ANSWER_BYTES_MAX
+    }
+
     /// How many reads to start after `started` others: twice as many as fit at the mean size so far.
     fn next_round(&self, started: usize) -> usize {
         let room = ANSWER_BYTES_MAX.saturating_sub(self.value_bytes);
         (2 * room * self.succeeded / self.value_bytes.max(1)).max(started).max(FIRST_ROUND)
     }
+}
+
+fn value_bytes(outcome: &Outcome) -> usize {
+    let Outcome::Read(read) = outcome else { return 0 };
+    read.visible.iter().map(|it| it.value.len()).sum()
 }

@@ -132,8 +132,16 @@ impl<B: Backend> RegisterService<B> {
             let step = end.saturating_duration_since(Instant::now()).min(WATCH_STEP);
             let micros = u64::try_from(step.as_micros()).unwrap_or(u64::MAX);
             let timeout = (step + call.timeout).min(limit.saturating_sub(start.elapsed()));
-            let answer =
-                self.run(call, key.clone(), Operation::Watch { version, micros }, timeout).await?;
+            let result = self
+                .attempt(call, key.clone(), Operation::Watch { version, micros }, timeout)
+                .await?;
+            let answer = match result {
+                // Other watchers of a large value are ahead in the queue.
+                Err(RegisterError::NotStarted(Refusal::Oversized(_))) if Instant::now() < end => {
+                    continue;
+                }
+                result => result.map_err(|error| register_failed(error, &self.keys.backend))?,
+            };
             call.grant.renew()?.read(&name)?;
             if answer.version != version {
                 return Ok(state(answer));
@@ -180,10 +188,20 @@ impl<B: Backend> RegisterService<B> {
         operation: Operation,
         timeout: Duration,
     ) -> Result<Answer, Status> {
-        let (backend, request) = (&self.keys.backend, register::Request { key, operation });
+        let result = self.attempt(call, key, operation, timeout).await?;
+        result.map_err(|error| register_failed(error, &self.keys.backend))
+    }
+
+    async fn attempt(
+        &self,
+        call: &Call,
+        key: RegisterKey,
+        operation: Operation,
+        timeout: Duration,
+    ) -> Result<register::RegisterResult, Status> {
+        let (backend, request) = (&self.keys.backend, register::Request::new(key, operation));
         let result = backend.registers(vec![(request, call.traced.context())], timeout).await.pop();
-        let result = result.ok_or_else(|| error::defect("a request has no result"))?;
-        result.map_err(|failure| register_failed(failure, backend))
+        result.ok_or_else(|| error::defect("a request has no result"))
     }
 }
 

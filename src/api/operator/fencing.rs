@@ -66,8 +66,7 @@ impl<B: Backend> Fencing for FencingService<B> {
             return Err(fields.into_status());
         }
         let (window, partitions) = self.window(first_partition, FeatureLevel::RESILIENCE)?;
-        let fence =
-            |key| (register::Request { key, operation: Operation::Fence(Ballot(ballot)) }, None);
+        let fence = |key| (register::Request::new(key, Operation::Fence(Ballot(ballot))), None);
         let requests =
             RegisterKey::one_in_each(&window, partitions).into_iter().map(fence).collect();
         for result in self.0.registers(requests, TIMEOUT).await {

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::api::backend::Backend;
 use crate::protocol::record::Record;
-use crate::protocol::register::{Operation, RegisterError, RegisterKey, Request, State};
+use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterKey, Request, State};
 use crate::types::{Key, Wall};
 
 /// The default `clock.max_skew`. No proposer disputes an older expiry, and writing tombstones for all
@@ -31,23 +31,26 @@ pub(super) async fn remove(
         let version = Some(State::of(record).version()).filter(|version| *version != 0)?;
         Some((RegisterKey::from_stored(key.clone())?, version))
     });
-    let recent: Vec<_> = recent.collect();
+    let mut recent: Vec<_> = recent.collect();
     let (began, mut live) = (Instant::now(), BTreeSet::new());
-    for chunk in recent.chunks(READS_MAX) {
+    while !recent.is_empty() {
+        let chunk = recent.split_off(recent.len().saturating_sub(READS_MAX));
         let time_left = patience.saturating_sub(began.elapsed());
         if time_left.is_zero() {
             break;
         }
         let mut reads = Vec::with_capacity(chunk.len());
-        for (key, _) in chunk {
-            reads.push((Request { key: key.clone(), operation: Operation::Get }, None));
+        for (key, _) in &chunk {
+            reads.push((Request::new(key.clone(), Operation::Get), None));
         }
         let results = backend.registers(reads, time_left).await;
-        for ((key, version), result) in chunk.iter().zip(results) {
+        for ((key, version), result) in chunk.into_iter().zip(results) {
             // A Get fails on a collection that exists.
             let is_collection = result == Err(RegisterError::WrongType);
-            if is_collection || result.is_ok_and(|answer| answer.version == *version) {
-                live.insert(key.stored());
+            if matches!(result, Err(RegisterError::NotStarted(Refusal::Oversized(_)))) {
+                recent.push((key, version));
+            } else if is_collection || result.is_ok_and(|answer| answer.version == version) {
+                live.insert(key.stored().clone());
             }
         }
     }

@@ -16,24 +16,29 @@ use crate::metrics::Limit;
 use crate::node::events;
 use crate::node::hosted::HostedWorker;
 use crate::node::readers::Readers;
+use crate::node::script_pool::ScriptPool;
 use crate::node::slow_nodes::SlowNodes;
 use crate::node::spans::Spans;
 use crate::peers::Wake;
 use crate::peers::quiet::Quiet;
+use crate::protocol::allowance::Oversized;
 use crate::protocol::control::ControlInput;
 use crate::protocol::message::{Body, Header, Packet, PlacementTag};
 use crate::protocol::op::{Failure, Outcome, Reason};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progresses;
-use crate::protocol::register::{Refusal, RegisterError, RegisterResult};
+use crate::protocol::register::{Job, Refusal, RegisterError, RegisterResult};
 use crate::protocol::step::{MergedPage, Page, ReadFailed, Space, Ticket, Token};
-use crate::protocol::worker::{Sender, WorkerEffect, WorkerInput};
+use crate::protocol::worker::{JobId, Sender, WorkerEffect, WorkerInput};
 use crate::store::{Store, StoreError};
 use crate::sync::lock;
 use crate::telemetry::Traces;
 use crate::types::{CommitNumber, Mono, NodeId, Now, Partition, TraceContext};
 
 pub(super) const NEVER: u64 = u64::MAX;
+
+/// The reply to a request, unless it exceeds its allowance.
+pub(in crate::node) type Attempt = Result<Reply, Oversized>;
 
 /// The workers, and what their turns share.
 pub(super) struct Shared<C> {
@@ -49,6 +54,7 @@ pub(super) struct Shared<C> {
     /// Something was queued for commit.
     pub queued: Notify,
     pub readers: Readers,
+    pub scripts: Arc<ScriptPool>,
     pub quiet: Quiet,
     pub slow: SlowNodes,
     /// Writes that this node's clients were told are unchecked.
@@ -77,7 +83,7 @@ impl<C: HostedWorker> Shared<C> {
         };
         let mut turn = Turn::new(self, index, &mut state);
         inputs(&mut turn);
-        let Wakeups { streams, committer, readers } = turn.end();
+        let Wakeups { streams, committer, readers, jobs } = turn.end();
         let next = state.next_timer().map_or(NEVER, |next| next.0);
         slot.next.store(next, Ordering::SeqCst);
         drop(state);
@@ -91,10 +97,19 @@ impl<C: HostedWorker> Shared<C> {
         if readers {
             self.readers.wake();
         }
+        if !jobs.is_empty() {
+            self.run_jobs(index, jobs);
+        }
     }
 
-    /// Reads on a reader's thread. The worker is stepped on a request thread, so that readers do not
-    /// compete for its lock.
+    fn run_jobs(self: &Arc<Self>, index: usize, jobs: Vec<(JobId, Box<Job>)>) {
+        let host = self.clone();
+        self.scripts.submit(jobs, move |jobs| {
+            host.post_all(index, jobs.into_iter().map(|(id, job)| WorkerInput::Ran(id, job)));
+        });
+    }
+
+    /// Reads on a reader's thread.
     fn read_and_wait(self: &Arc<Self>, index: usize, token: Token, space: Space, key: &[u8]) {
         let around = &self.around;
         let Ok(found) = catch_unwind(AssertUnwindSafe(|| around.store.get(space, key))) else {
@@ -106,9 +121,14 @@ impl<C: HostedWorker> Shared<C> {
 
     /// Gives a worker an input soon, without waiting for its lock. Inputs keep their order.
     fn post(self: &Arc<Self>, index: usize, input: WorkerInput) {
+        self.post_all(index, [input]);
+    }
+
+    fn post_all(self: &Arc<Self>, index: usize, new: impl IntoIterator<Item = WorkerInput>) {
         let mut inputs = lock(&self.workers[index].read);
-        inputs.push(input);
-        if inputs.len() == 1 {
+        let was_empty = inputs.is_empty();
+        inputs.extend(new);
+        if was_empty && !inputs.is_empty() {
             drop(inputs);
             let host = self.clone();
             self.around.runtime.spawn(async move {
@@ -155,7 +175,7 @@ pub(super) struct State<C> {
 
 /// Who waits for an answer.
 pub(super) enum Waiter {
-    Op(oneshot::Sender<Reply>),
+    Op(oneshot::Sender<Attempt>),
     /// A page, and whether R replicas contributed to it.
     Scan(oneshot::Sender<Result<(MergedPage, bool), Failure>>),
     Probe(oneshot::Sender<Vec<Partition>>),
@@ -207,6 +227,7 @@ struct Wakeups {
     pub streams: SmallVec<[Wake; 4]>,
     pub committer: bool,
     pub readers: bool,
+    pub jobs: Vec<(JobId, Box<Job>)>,
 }
 
 impl<'a, C: HostedWorker> Turn<'a, C> {
@@ -246,7 +267,10 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         match effect {
             WorkerEffect::UncheckedReply(ticket, receipt) => {
                 self.host.unchecked.fetch_add(1, Ordering::Relaxed);
-                self.reply(ticket, Reply { outcome: Outcome::Written(receipt), unchecked: true });
+                self.reply(
+                    ticket,
+                    Ok(Reply { outcome: Outcome::Written(receipt), unchecked: true }),
+                );
             }
             WorkerEffect::RegisterReply(ticket, result) => {
                 if result == Err(RegisterError::NotStarted(Refusal::Overloaded)) {
@@ -259,6 +283,8 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
             WorkerEffect::IncompletePage(ticket, page) => {
                 self.reply_page(ticket, Ok((page, false)));
             }
+            WorkerEffect::Oversized(ticket, size) => self.reply(ticket, Err(size)),
+            WorkerEffect::Run(id, job) => self.wakeups.jobs.push((id, job)),
             WorkerEffect::Read { token, space, key } => self.read(token, space, key),
             WorkerEffect::Scan { token, space, prefix, after, bytes_max } => {
                 self.scan(token, move |store| store.scan(space, &prefix, &after, bytes_max));
@@ -280,7 +306,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
                 if let Outcome::Failed(failure) = &outcome {
                     count_overload(failure);
                 }
-                self.reply(ticket, outcome.into());
+                self.reply(ticket, Ok(outcome.into()));
             }
             WorkerEffect::ScanReply(ticket, page) => {
                 if let Err(failure) = &page {
@@ -323,7 +349,7 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         }
     }
 
-    fn reply(&mut self, ticket: Ticket, reply: Reply) {
+    fn reply(&mut self, ticket: Ticket, reply: Attempt) {
         if let Some(Waiter::Op(answer)) = self.state.waiting.remove(&ticket) {
             // A client that has gone away is not told.
             let _ = answer.send(reply);

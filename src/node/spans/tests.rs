@@ -2,6 +2,7 @@ use opentelemetry::trace::TracerProvider;
 use opentelemetry_sdk::trace::SdkTracerProvider;
 
 use super::*;
+use crate::protocol::allowance::Allowance;
 use crate::protocol::message::ReadRequest;
 use crate::protocol::op::Op;
 use crate::protocol::quorum::Consistency;
@@ -32,8 +33,13 @@ fn ask(spans: &mut Spans, at: Mono, call: u64, trace: TraceContext) -> Option<Tr
 fn a_call_stays_open_until_its_answer_its_deadline_or_the_loss_of_its_peer() {
     let mut spans = Spans::new(traces());
     let op = Op::get(Key::new("k").unwrap(), Consistency::Quorum);
-    let request =
-        WorkerInput::Client { ticket: Ticket(1), op, deadline: ms(900), trace: Some(WITHIN) };
+    let request = WorkerInput::Client {
+        ticket: Ticket(1),
+        op,
+        allowance: Allowance::UNLIMITED,
+        deadline: ms(900),
+        trace: Some(WITHIN),
+    };
     spans.before(ms(0), &request);
     ask(&mut spans, ms(0), 1, WITHIN);
     ask(&mut spans, ms(800), 2, WITHIN);

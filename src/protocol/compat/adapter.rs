@@ -2,6 +2,7 @@
 
 use super::message::DataMessage;
 use super::step::{Effect, Event, Input};
+use crate::protocol::allowance::Allowance;
 use crate::protocol::message::{Disk, PeerMessage, RegisterMessage, Vote};
 use crate::protocol::op::Outcome;
 use crate::protocol::register::{Refusal, RegisterError};
@@ -37,10 +38,13 @@ impl From<Input> for WorkerInput {
         let partial = matches!(input, Input::PartialScanPage { .. });
         convert!(input, Input => Self,
             [
-                Client { ticket, op, deadline, trace }, PrefixProbe { ticket, query, deadline },
+                PrefixProbe { ticket, query, deadline },
                 Reachability(a, b), ReadDone(a, b), Scanned(a, b), Committed(a), Refused(a),
                 View(a), Conditions(a), Tick {}
             ],
+            Input::Client { ticket, op, deadline, trace } => {
+                Self::Client { ticket, op, allowance: Allowance::UNLIMITED, deadline, trace }
+            }
             Input::ScanPage { ticket, partition, after, bytes_max, consistency, deadline }
             | Input::PartialScanPage { ticket, partition, after, bytes_max, consistency, deadline } => {
                 let filter = ScanFilter::default();
@@ -61,10 +65,13 @@ impl From<Input> for WorkerInput {
 fn released_input(input: WorkerInput, refusals: &mut Vec<WorkerEffect>) -> Option<Input> {
     Some(convert!(input, WorkerInput => Input,
         [
-            Client { ticket, op, deadline, trace }, PrefixProbe { ticket, query, deadline },
+            PrefixProbe { ticket, query, deadline },
             Reachability(a, b), ReadDone(a, b), Scanned(a, b), Committed(a), Refused(a), View(a),
             Conditions(a), Tick {}
         ],
+        WorkerInput::Client { ticket, op, deadline, trace, .. } => {
+            Input::Client { ticket, op, deadline, trace }
+        }
         WorkerInput::ScanPage { ticket, query, deadline } if query.filter != ScanFilter::default() => {
             Input::FilteredScanPage { ticket, query, deadline }
         }
@@ -92,6 +99,7 @@ fn released_input(input: WorkerInput, refusals: &mut Vec<WorkerEffect>) -> Optio
         // These expect no answer.
         WorkerInput::Connected(_)
         | WorkerInput::DiskFull(_)
+        | WorkerInput::Ran(..)
         | WorkerInput::Activity(_)
         | WorkerInput::SlowNodes(_) => return None,
     ))
@@ -134,8 +142,12 @@ fn push_released(effect: WorkerEffect, out: &mut Vec<Effect>) {
             Effect::ScanReply(ticket, Ok(page))
         }
         WorkerEffect::Event(event) => Effect::Event(released_event(event)),
-        // A released driver has no registers, and does not look for slow nodes.
-        WorkerEffect::RegisterReply(..) | WorkerEffect::Activity(_) | WorkerEffect::SlowNodes(_) => return,
+        // A released driver has no registers or allowances, and does not look for slow nodes.
+        WorkerEffect::RegisterReply(..)
+        | WorkerEffect::Run(..)
+        | WorkerEffect::Oversized(..)
+        | WorkerEffect::Activity(_)
+        | WorkerEffect::SlowNodes(_) => return,
     );
     out.push(effect);
 }
@@ -197,7 +209,7 @@ mod tests {
 
     #[test]
     fn a_released_core_refuses_register_requests_of_clients_and_peers() {
-        let request = Request { key: RegisterKey::new(b"k").unwrap(), operation: Operation::Get };
+        let request = Request::new(RegisterKey::new(b"k").unwrap(), Operation::Get);
         let (ticket, deadline, trace) = (Ticket(7), Mono(1), None);
         let reply = refused(WorkerInput::Register { ticket, request, deadline, trace });
         assert!(matches!(

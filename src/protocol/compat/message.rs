@@ -123,7 +123,8 @@ impl DataMessage {
                 ScanReply(a, b), Probe(a, b), ProbeReply(a, b), Sync(a, b), SyncReply(a, b),
                 Round(a)
             ],
-            PeerMessage::Register(_) | PeerMessage::Heartbeat(_) => return None,
+            PeerMessage::Limited(_, message) => return Self::of(*message),
+            PeerMessage::Register(_) | PeerMessage::Heartbeat(_) | PeerMessage::Oversized(..) => return None,
         ))
     }
 }

@@ -6,6 +6,7 @@ use super::{
     CallId, OpenSession, Pass, PassAnswer, ProbeAnswer, ProbeRequest, ReadAnswer, ReadRequest,
     RoundMessage, ScanAnswer, ScanRequest, Session, SyncAnswer, SyncAsk, WriteAnswer, WriteRequest,
 };
+use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::scan::ScanFilter;
 use crate::types::RoundNumber;
 
@@ -28,6 +29,12 @@ pub enum PeerMessage {
     Pass(Pass),
     PassReply(CallId, PassAnswer),
 
+    // Admission. Sent from feature level 4.
+    /// A `Read` or a `Pass` with its request's allowance.
+    Limited(Allowance, Box<Self>),
+    /// Refuses such a call.
+    Oversized(CallId, Oversized),
+
     // Scans.
     Scan(ScanRequest),
     /// Sent from feature level 2.
@@ -47,4 +54,15 @@ pub enum PeerMessage {
 
     // Registers.
     Register(RegisterMessage),
+}
+
+impl PeerMessage {
+    /// Attaches an allowance to a `Read` or a `Pass`, unless it is unlimited.
+    pub(crate) fn limited(self, allowance: Allowance) -> Self {
+        if allowance == Allowance::UNLIMITED { self } else { Self::Limited(allowance, self.into()) }
+    }
+
+    pub(crate) fn without_allowance(&self) -> &Self {
+        if let Self::Limited(_, message) = self { message } else { self }
+    }
 }

@@ -11,6 +11,7 @@
 
 use super::CallId;
 use super::fields::{decode_key, decode_sealed, encode_sealed, list, option};
+use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::record::Sealed;
 use crate::protocol::register::{
@@ -21,6 +22,9 @@ use crate::types::{Mono, NodeId, RoundNumber, Stamp};
 
 /// Tags from this one on are those of [`RegisterMessage`]. `PeerMessage` has the lower ones.
 pub(super) const FIRST_TAG: u8 = 64;
+/// These two are sent from feature level 4.
+const LIMITED_FORWARD: u8 = 17;
+const OVERSIZED: u8 = 18;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegisterMessage {
@@ -132,7 +136,13 @@ impl RegisterMessage {
         };
         match self {
             Self::Forward(forward) => {
-                begin(0, &forward.call);
+                let allowance = forward.request.allowance;
+                if allowance == Allowance::UNLIMITED {
+                    begin(0, &forward.call);
+                } else {
+                    begin(LIMITED_FORWARD, &forward.call);
+                    out.put_u32_le(allowance.0);
+                }
                 out.put_u64_le(forward.session);
                 for number in [forward.sequence, forward.start_by.0, forward.timeout] {
                     out.varint(number);
@@ -147,6 +157,10 @@ impl RegisterMessage {
                 out.put_u64_le(answer.version);
                 out.bytes(&answer.value);
                 encode_ttl(answer.ttl_ms, out);
+            }
+            Self::Reply(call, Err(RegisterError::NotStarted(Refusal::Oversized(size)))) => {
+                begin(OVERSIZED, call);
+                out.put_u32_le(size.0);
             }
             Self::Reply(call, Err(error)) => {
                 begin(2, call);
@@ -173,15 +187,9 @@ impl RegisterMessage {
     pub(super) fn decode(tag: u8, r: &mut Reader) -> Result<Self, DecodeError> {
         let call = |r: &mut Reader| r.u64().map(CallId);
         Ok(match tag.wrapping_sub(FIRST_TAG) {
-            0 => Self::Forward(Forward {
-                call: call(r)?,
-                session: r.u64()?,
-                sequence: r.varint()?,
-                start_by: Mono(r.varint()?),
-                timeout: r.varint()?,
-                may_relay: r.bool()?,
-                request: Request { key: decode_register_key(r)?, operation: decode_operation(r)? },
-            }),
+            0 => Self::Forward(decode_forward(call(r)?, Allowance::UNLIMITED, r)?),
+            LIMITED_FORWARD => Self::Forward(decode_forward(call(r)?, Allowance(r.u32()?), r)?),
+            OVERSIZED => Self::Reply(call(r)?, Err(Oversized(r.u32()?).into())),
             1 => {
                 let (call, status) = (call(r)?, decode_listed(&STATUSES, r)?);
                 let (version, value, ttl_ms) = (r.u64()?, r.bytes()?, decode_ttl(r)?);
@@ -288,6 +296,26 @@ impl Vote {
             _ => return Err(DecodeError::Malformed("vote")),
         })
     }
+}
+
+fn decode_forward(
+    call: CallId,
+    allowance: Allowance,
+    r: &mut Reader,
+) -> Result<Forward, DecodeError> {
+    Ok(Forward {
+        call,
+        session: r.u64()?,
+        sequence: r.varint()?,
+        start_by: Mono(r.varint()?),
+        timeout: r.varint()?,
+        may_relay: r.bool()?,
+        request: Request {
+            key: decode_register_key(r)?,
+            operation: decode_operation(r)?,
+            allowance,
+        },
+    })
 }
 
 fn encode_operation(operation: &Operation, out: &mut impl Write) {
@@ -415,7 +443,7 @@ mod tests {
             Operation::Write(register::Write::Expire { ttl_ms: Some(1) }, None),
         ];
         let forward = |operation| {
-            let (start_by, request) = (Mono(3), Request { key: key.clone(), operation });
+            let (start_by, request) = (Mono(3), Request::new(key.clone(), operation));
             let (session, sequence, timeout, may_relay) = (1, 2, 4, true);
             Forward { call, session, sequence, start_by, timeout, may_relay, request }
         };

@@ -11,6 +11,7 @@ use super::{
     ReadAnswer, ReadRequest, Refusal, RoundMessage, ScanAnswer, ScanRequest, Session, WriteAnswer,
     WriteRequest, sync,
 };
+use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::context::ContextError;
 use crate::protocol::op::{Failure, Outcome, Put, Reason, Receipt};
@@ -77,6 +78,8 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
             out.put_u64_le(call.0);
             encode_scan_answer(answer, out);
         }
+        PeerMessage::Limited(allowance, message) => encode_limited(*allowance, message, out),
+        PeerMessage::Oversized(call, size) => encode_oversized(*call, *size, out),
         PeerMessage::Sync(call, ask) => {
             out.put_u8(11);
             out.put_u64_le(call.0);
@@ -134,9 +137,30 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
         21 => PeerMessage::Probe(CallId(r.u64()?), ProbeRequest::decode(r)?),
         22 => PeerMessage::ProbeReply(CallId(r.u64()?), ProbeAnswer::decode(r)?),
         Heartbeat::TAG => PeerMessage::Heartbeat(Heartbeat::decode(r)?),
+        43 => PeerMessage::Limited(Allowance(r.u32()?), decode_limited(r)?.into()),
+        44 => PeerMessage::Oversized(CallId(r.u64()?), Oversized(r.u32()?)),
         FIRST_TAG.. => PeerMessage::Register(RegisterMessage::decode(tag, r)?),
         _ => return Err(DecodeError::Malformed("message")),
     })
+}
+
+fn encode_limited(allowance: Allowance, message: &PeerMessage, out: &mut impl Write) {
+    out.put_u8(43);
+    out.put_u32_le(allowance.0);
+    encode_data(message, out);
+}
+
+fn decode_limited(r: &mut Reader) -> Result<PeerMessage, DecodeError> {
+    match r.u8()? {
+        tag @ (1 | 7) => decode_data(tag, r),
+        _ => Err(DecodeError::Malformed("limited message")),
+    }
+}
+
+fn encode_oversized(call: CallId, size: Oversized, out: &mut impl Write) {
+    out.put_u8(44);
+    out.put_u64_le(call.0);
+    out.put_u32_le(size.0);
 }
 
 fn encode_read(read: &ReadRequest, out: &mut impl Write) {

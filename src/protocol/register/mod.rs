@@ -4,6 +4,7 @@
 
 mod collection;
 mod defect;
+mod evaluation;
 mod key;
 mod operation;
 mod program;
@@ -11,10 +12,11 @@ mod state;
 
 pub(crate) use self::collection::{Kind, element_bytes, encode_elements};
 pub(crate) use self::defect::RegisterDefect;
+pub(crate) use self::evaluation::{Evaluation, Job, Queued, Stamps};
 pub(crate) use self::key::RegisterKey;
 pub(crate) use self::operation::{
-    Answer, Condition, Operation, Refusal, RegisterError, RegisterResult, Request, Status, Write,
-    integer,
+    Answer, Condition, Operation, REPEATED_BYTES_MAX, Refusal, RegisterError, RegisterResult,
+    Request, Status, Write, integer,
 };
-pub(crate) use self::program::{Interpreter, Program, Step, Time};
+pub(crate) use self::program::{Effort, Interpreter, Program, Step, Time};
 pub(crate) use self::state::{Ballot, Purpose, State, Value, is_register};

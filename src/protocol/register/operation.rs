@@ -3,18 +3,20 @@
 use bytes::Bytes;
 
 use super::key::RegisterKey;
-use super::program::{Interpreter, Program, Step, Time};
+use super::program::{Effort, Interpreter, Output, Program, Step, Time};
 use super::state::{Ballot, State, Value};
+use crate::protocol::allowance::{Allowance, Oversized};
 use crate::types::Wall;
 
 /// A watch that sees no change leaves out a larger value. Idle watches would otherwise fill the links.
-const REPEATED_BYTES_MAX: usize = 1024;
+pub(crate) const REPEATED_BYTES_MAX: usize = 1024;
 
 /// A client's request for one register.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
     pub(crate) key: RegisterKey,
     pub(crate) operation: Operation,
+    pub(crate) allowance: Allowance,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,10 +105,25 @@ pub enum Refusal {
     NoQuorum,
     Overloaded,
     DiskFull,
+    /// It exceeds its allowance. No other replica is tried.
+    Oversized(Oversized),
     /// The rest are the coordinator's own.
     NotBootstrapped,
     UpgradeRequired,
     ShuttingDown,
+}
+
+impl Request {
+    /// A request with an unlimited allowance.
+    pub(crate) fn new(key: RegisterKey, operation: Operation) -> Self {
+        Self { key, operation, allowance: Allowance::UNLIMITED }
+    }
+}
+
+impl From<Oversized> for RegisterError {
+    fn from(size: Oversized) -> Self {
+        Self::NotStarted(Refusal::Oversized(size))
+    }
 }
 
 impl Operation {
@@ -146,20 +163,21 @@ impl Operation {
         }
     }
 
-    /// Returns the step, and the output of a program. `state` must not have expired.
+    /// Returns `None` if a program needs more effort. `state` must not have expired.
     pub(crate) fn evaluate(
         &self,
         state: &State,
         time: Time,
         interpreter: Interpreter,
-    ) -> Result<(Step, Bytes), RegisterError> {
+        effort: Effort,
+    ) -> Result<Option<Output>, RegisterError> {
         let step = match self {
             Self::Get | Self::Watch { .. } => plain(state).map(|_| Step::Keep)?,
             Self::Fence(_) => Step::Keep,
             Self::Write(write, condition) => write.evaluate(condition.as_ref(), state, time)?,
-            Self::Run(program) => return Ok(program.run(interpreter, state, time)),
+            Self::Run(program) => return Ok(program.run(interpreter, state, time, effort)),
         };
-        Ok((step, Bytes::new()))
+        Ok(Some((step, Bytes::new())))
     }
 
     /// The answer of this operation, which has left `state` at the time `now`.
@@ -317,10 +335,10 @@ mod tests {
 
     #[test]
     fn a_program_that_may_be_resent_stores_nothing() {
-        let deletes = Interpreter(|code, _, _| (Step::Store(None), code.clone()));
+        let deletes = Interpreter(|code, _, _, _| Some((Step::Store(None), code.clone())));
         let run = |writes| {
             let operation = Operation::Run(Program { code: "code".into(), writes });
-            operation.evaluate(&holding("1"), TIME, deletes).unwrap()
+            operation.evaluate(&holding("1"), TIME, deletes, Effort::Inline).unwrap().unwrap()
         };
         assert_eq!(run(true), (Step::Store(None), "code".into()));
         assert_eq!(run(false), (Step::Keep, "code".into()));
@@ -331,8 +349,8 @@ mod tests {
         let mut state = holding("1");
         state.value.as_mut().unwrap().kind = 1;
         let wrong = Err(RegisterError::WrongType);
-        let read = Operation::Get.evaluate(&state, TIME, Interpreter::default());
-        assert_eq!(read.map(|(step, _)| step), wrong);
+        let read = Operation::Get.evaluate(&state, TIME, Interpreter::default(), Effort::Inline);
+        assert_eq!(read.map(|output| output.unwrap().0), wrong);
         assert_eq!(run(Write::Increment { delta: 1, ttl_ms: None }, None, &state), wrong);
         assert_eq!(run(Write::Delete, Some(Condition::Value("1".into())), &state), wrong);
         assert_eq!(run(Write::Delete, None, &state), Ok(Step::Store(None)));

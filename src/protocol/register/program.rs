@@ -3,6 +3,8 @@
 //! The proposer passes a program's code to the node's [`Interpreter`]. The Redis port runs its commands,
 //! transactions and scripts this way, so that each is one atomic operation.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::state::{State, Value};
@@ -15,13 +17,27 @@ pub struct Program {
     pub(crate) writes: bool,
 }
 
-/// Runs a program's code on a state that has not expired.
+/// Runs a program's code on a state that has not expired. Returns `None` if that needs more effort.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Interpreter(pub(crate) fn(&Bytes, &State, Time) -> (Step, Bytes));
+pub(crate) struct Interpreter(pub(crate) fn(&Bytes, &State, Time, Effort) -> Option<Output>);
+
+/// What a program does to the state, and what it returns.
+pub(crate) type Output = (Step, Bytes);
+
+/// How much CPU time a program may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Effort {
+    /// It runs under the worker's lock, and must not start a script.
+    Inline,
+    /// Each script gets [`Self::SLICE`].
+    Quick,
+    /// Scripts run up to their own limit. Every program has a result.
+    Full,
+}
 
 /// The proposer's time. The two differ only while the members' clocks disagree.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Time {
+pub struct Time {
     /// Values that expire by then have expired.
     pub(crate) earliest: Wall,
     /// A TTL counts from then.
@@ -36,17 +52,27 @@ pub(crate) enum Step {
     Store(Option<Value>),
 }
 
+impl Effort {
+    /// A script for a lock or a rate limit takes a few percent of this.
+    pub(crate) const SLICE: Duration = Duration::from_millis(1);
+}
+
 impl Default for Interpreter {
     /// Runs nothing, and has no output.
     fn default() -> Self {
-        Self(|_, _, _| (Step::Keep, Bytes::new()))
+        Self(|_, _, _, _| Some((Step::Keep, Bytes::new())))
     }
 }
 
 impl Program {
-    /// Returns the step and the program's output.
-    pub(crate) fn run(&self, interpreter: Interpreter, state: &State, time: Time) -> (Step, Bytes) {
-        let (step, output) = interpreter.0(&self.code, state, time);
-        (if self.writes { step } else { Step::Keep }, output)
+    pub(crate) fn run(
+        &self,
+        interpreter: Interpreter,
+        state: &State,
+        time: Time,
+        effort: Effort,
+    ) -> Option<Output> {
+        let (step, output) = interpreter.0(&self.code, state, time, effort)?;
+        Some((if self.writes { step } else { Step::Keep }, output))
     }
 }

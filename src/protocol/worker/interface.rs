@@ -15,11 +15,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::protocol::message::{PeerMessage, PlacementTag};
+use crate::protocol::allowance::{Allowance, Oversized};
+use crate::protocol::message::{CallId, PeerMessage, PlacementTag};
 use crate::protocol::op::{Failure, Op, Outcome, Receipt};
 use crate::protocol::placement::View;
 use crate::protocol::progress::Progress;
-use crate::protocol::register::{RegisterResult, Request};
+use crate::protocol::register::{Job, RegisterResult, Request};
 use crate::protocol::scan::{ProbeQuery, ScanQuery};
 use crate::protocol::step::{
     Change, CommitId, Conditions, MergedPage, Page, Reach, ReadFailed, Space, Ticket, Token,
@@ -46,12 +47,22 @@ pub struct Activity {
     pub read_micros: u64,
 }
 
+/// Names the batch that waits for a [`Job`].
+#[derive(Clone, Copy, Debug)]
+pub struct JobId(pub Partition, pub CallId);
+
 /// What a worker is told.
 #[derive(Clone, Debug)]
 pub enum WorkerInput {
     // Clients. Each request gets one reply with its ticket, by its deadline.
     /// A read or write of an ordinary key.
-    Client { ticket: Ticket, op: Op, deadline: Mono, trace: Option<TraceContext> },
+    Client {
+        ticket: Ticket,
+        op: Op,
+        allowance: Allowance,
+        deadline: Mono,
+        trace: Option<TraceContext>,
+    },
     /// An operation on a register.
     Register { ticket: Ticket, request: Request, deadline: Mono, trace: Option<TraceContext> },
     /// A request for a page of a partition, merged from R replicas.
@@ -79,6 +90,10 @@ pub enum WorkerInput {
     /// Whether the store refuses new values.
     DiskFull(bool),
 
+    // Scripts.
+    /// The answer to [`WorkerEffect::Run`].
+    Ran(JobId, Box<Job>),
+
     // The node.
     /// The current membership and placement.
     View(Arc<View>),
@@ -100,6 +115,8 @@ pub enum WorkerEffect {
     Reply(Ticket, Outcome),
     /// Acknowledge a write without a context that did not read, or was not stored by, a majority.
     UncheckedReply(Ticket, Receipt),
+    /// Refuse a [`WorkerInput::Client`] that exceeds its allowance.
+    Oversized(Ticket, Oversized),
     /// Answer [`WorkerInput::Register`].
     RegisterReply(Ticket, RegisterResult),
     /// Answer [`WorkerInput::ScanPage`].
@@ -124,6 +141,10 @@ pub enum WorkerEffect {
     Seek { token: Token, prefixes: Vec<Bytes> },
     /// Make changes durable atomically, together with the worker's clock.
     Commit { id: CommitId, changes: Vec<Change>, clock: Stamp },
+
+    // Scripts.
+    /// [Run](Job::run) a job outside the worker's lock. Its key waits until it is returned.
+    Run(JobId, Box<Job>),
 
     // The node.
     /// Report progress in a ring change. Every worker does so at least once after its first view.

@@ -39,7 +39,7 @@ mod tests;
 mod tombstone_gc;
 
 pub use self::dispatch::Worker;
-pub(crate) use self::interface::{WorkerEffect, WorkerEvent, WorkerInput};
+pub(crate) use self::interface::{JobId, WorkerEffect, WorkerEvent, WorkerInput};
 pub(crate) use self::registers::RegisterStats;
 pub use self::services::WorkerConfig;
 pub(crate) use self::services::{LOST_RECORD_PREFIX, ROUNDS_PREFIX, RecordId, Sender};

@@ -1,6 +1,7 @@
 //! Workers of a few nodes on a perfect network: what each rule looks like from outside. Faults
 //! of every kind are the simulator's part.
 
+mod allowances;
 mod cost;
 mod formats;
 mod gc;
@@ -29,6 +30,7 @@ use super::continuation::*;
 use super::services::testing::{node_id as id, node_name as name};
 use super::services::*;
 use super::*;
+use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{
     CallId, Pass, PeerMessage, PlacementTag, Session, SyncAsk, WriteRequest,
@@ -99,6 +101,9 @@ struct Cluster {
     /// The nodes that have acknowledged an unchecked write.
     unchecked: Vec<usize>,
     incomplete_pages: usize,
+    /// For every request.
+    allowance: Allowance,
+    oversized: Vec<Oversized>,
     tickets: u64,
     progress: Vec<Progress>,
     /// Who has found whom silent, or answering again.
@@ -130,6 +135,8 @@ impl Cluster {
             events: vec![],
             unchecked: vec![],
             incomplete_pages: 0,
+            allowance: Allowance::UNLIMITED,
+            oversized: vec![],
             tickets: 0,
             progress: vec![Progress::default(); count],
             found: vec![],
@@ -288,7 +295,10 @@ impl Cluster {
                 self.incomplete_pages += 1;
                 self.pages.push(Ok(page));
             }
-            WorkerEffect::RegisterReply(..) => unreachable!("the simulator tests registers"),
+            WorkerEffect::Oversized(_, size) => self.oversized.push(size),
+            WorkerEffect::RegisterReply(..) | WorkerEffect::Run(..) => {
+                unreachable!("the simulator tests registers")
+            }
             WorkerEffect::Activity(_) | WorkerEffect::SlowNodes(_) => {}
             WorkerEffect::Event(event) => self.events.push((node, event)),
             WorkerEffect::ScanReply(_, page) => self.pages.push(page),
@@ -378,7 +388,8 @@ impl Cluster {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let deadline = self.now.mono.after_micros(micros);
-        self.input(node, WorkerInput::Client { ticket, op, deadline, trace: None });
+        let allowance = self.allowance;
+        self.input(node, WorkerInput::Client { ticket, op, allowance, deadline, trace: None });
         ticket
     }
 

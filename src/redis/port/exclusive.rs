@@ -107,7 +107,7 @@ impl<B: Backend> Requests<'_, B> {
 
     /// One of several changes of the command.
     async fn delete(&self, key: RegisterKey, condition: Option<Condition>) -> Result<(), Failure> {
-        let request = Request { key, operation: Operation::Write(Write::Delete, condition) };
+        let request = Request::new(key, Operation::Write(Write::Delete, condition));
         let result = self.node.run(request, self.command, self.client).await;
         result.map(drop).map_err(|failure| failure.after_changes())
     }
@@ -116,7 +116,7 @@ impl<B: Backend> Requests<'_, B> {
     async fn block(&self, key: RegisterKey, block: Block) -> Result<(u64, Option<Bytes>), Failure> {
         let code = program::encode(self.node.limits, [&block]);
         let operation = Operation::Run(Program { code, writes: !matches!(block, Block::Dump) });
-        let answer = self.node.run(Request { key, operation }, self.command, self.client).await?;
+        let answer = self.node.run(Request::new(key, operation), self.command, self.client).await?;
         let output = program::decode_output(answer.value).ok_or_else(unreadable)?;
         Ok((
             answer.version,

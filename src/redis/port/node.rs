@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -14,7 +15,9 @@ use crate::api::register_error::{NOTHING_CHANGED, register_failed_as};
 use crate::api::trace::{Sampling, Traced};
 use crate::config::{Config, Redis};
 use crate::metrics::{CommandMeters, Limit, RequestResult, Tally};
-use crate::protocol::register::{Answer, Refusal, RegisterError, RegisterResult, Request};
+use crate::protocol::register::{
+    Answer, Program, Refusal, RegisterError, RegisterResult, Request, Time,
+};
 use crate::redis::commands::WRONG_TYPE;
 use crate::redis::program::Limits;
 use crate::redis::reply::Error;
@@ -59,6 +62,8 @@ pub(super) enum Cause {
     WrongType,
     DiskFull,
     Overloaded,
+    /// It would move this many bytes, and has not had its turn yet. A pipeline sends it again.
+    Oversized(usize),
     Unavailable,
     /// This node does not reach a majority, so that other requests will fail too.
     CutOff,
@@ -134,11 +139,20 @@ impl<B: Backend> Node<B> {
             Err(error) => {
                 let status = register_failed_as("key", error, &self.backend);
                 let failure = self.failure(error, status.message());
-                traced.end::<()>(&Err(status));
+                let waits = matches!(failure.cause, Cause::Oversized(_));
+                traced.end(&if waits { Ok(()) } else { Err(status) });
                 Err(failure)
             }
         };
         results.into_iter().zip(spans).map(end).collect()
+    }
+
+    /// Runs scripts without a key on this node, and returns their output.
+    pub(super) async fn run_keyless(&self, program: Program, time: Time) -> Result<Bytes, Failure> {
+        let output = self.backend.run_keyless(program, time, self.timeout).await;
+        output.ok_or_else(|| {
+            Failure::new(Cause::Overloaded, &format!("the node is overloaded{NOTHING_CHANGED}"))
+        })
     }
 
     /// Whether this node is not serving, or is on the side of an outage with fewer quorums.
@@ -172,6 +186,7 @@ impl<B: Backend> Node<B> {
             RegisterError::NotAnInteger | RegisterError::Overflow => Cause::Client,
             RegisterError::NotStarted(Refusal::DiskFull) => Cause::DiskFull,
             RegisterError::NotStarted(Refusal::Overloaded) => Cause::Overloaded,
+            RegisterError::NotStarted(Refusal::Oversized(size)) => Cause::Oversized(size.bytes()),
             RegisterError::NotStarted(_) if self.is_cut_off() => Cause::CutOff,
             RegisterError::NotStarted(_) => Cause::Unavailable,
         };
@@ -189,7 +204,7 @@ impl Failure {
     pub(super) fn result(&self) -> RequestResult {
         match self.cause {
             Cause::Client | Cause::WrongType => RequestResult::ClientError,
-            Cause::Overloaded => RequestResult::Overloaded,
+            Cause::Overloaded | Cause::Oversized(_) => RequestResult::Overloaded,
             Cause::DiskFull | Cause::Unavailable | Cause::CutOff | Cause::Unknown => {
                 RequestResult::Unavailable
             }

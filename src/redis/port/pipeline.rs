@@ -25,7 +25,7 @@ const WIDTH_FIRST: usize = 4;
 const WIDTH_MAX: usize = 256;
 /// Scripts run only among this many keys of a round, because each can take milliseconds.
 const SCRIPTS_WIDTH_MAX: usize = 32;
-/// The width follows the size of the replies, so that those of a round take about this much.
+/// The width follows the size of the replies and of oversized values, so that a round moves about this much.
 const ROUND_BYTES: usize = 2 << 20;
 /// A request takes no further task once it has this many bytes.
 const REQUEST_BYTES: usize = 256 << 10;
@@ -152,6 +152,7 @@ impl Pipeline {
     pub(super) fn end_round(&mut self, round: Vec<Request>, returned: Vec<Returned>) {
         let size = |it: &Returned| match it {
             Returned::Output(bytes) | Returned::Value(Some(bytes)) => bytes.len(),
+            Returned::Failed(Failure { cause: Cause::Oversized(bytes), .. }) => *bytes,
             Returned::Stored | Returned::Value(None) | Returned::Failed(_) => 0,
         };
         let largest = returned.iter().map(size).max().unwrap_or(0);
@@ -192,6 +193,7 @@ impl Pipeline {
             Returned::Failed(Failure { error, cause: Cause::WrongType }) => {
                 return self.end_plain(request, &Reply::Error(error));
             }
+            Returned::Failed(Failure { cause: Cause::Oversized(_), .. }) => return,
             Returned::Output(output) => program::decode_output(output).ok_or_else(unreadable),
             Returned::Failed(failure) => Err(failure),
         };
@@ -201,7 +203,7 @@ impl Pipeline {
                     let (queued, replies) =
                         (&mut self.queue[plan], result.iter().flatten().flatten());
                     queued.reply_bytes += replies.map(Bytes::len).sum::<usize>();
-                    // Each such script blocks a worker for all its time.
+                    // Each such script occupies a script thread for all its time.
                     if program::has_timed_out(&result) {
                         self.width = 1;
                     }

@@ -123,3 +123,11 @@ fn only_a_lone_set_that_cannot_fail_skips_the_read() {
         assert!(!is_blind(&[command]), "{command}");
     }
 }
+
+#[test]
+fn oversized_commands_run_again_in_narrower_rounds() {
+    let mut it = pipeline(false, &["EXPIRE a 1", "EXPIRE b 1", "EXPIRE c 1"]);
+    let oversized = || failed(Cause::Oversized(ROUND_BYTES));
+    assert_eq!(round(&mut it, &[1; 3], vec![output(&[":1"]), oversized(), oversized()]), ":1 ");
+    assert_eq!(round(&mut it, &[1], vec![output(&[":0"])]), ":0 ");
+}

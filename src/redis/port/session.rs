@@ -18,9 +18,8 @@ use super::transaction::{self, Transaction, Watch, aborted, not_atomic};
 use crate::api::admission::access::{Grant, Rule};
 use crate::api::admission::usage::Usage;
 use crate::api::backend::Backend;
-use crate::protocol::register::{self, Answer, Operation, RegisterKey, State, Time};
+use crate::protocol::register::{self, Answer, Operation, RegisterKey, Time};
 use crate::redis::commands::{Entry, check_size};
-use crate::redis::program::INTERPRETER;
 use crate::redis::reply::{Error, OK, Outcome, Protocol, Reply, SYNTAX, integer, is};
 use crate::redis::table::{
     Access, Command, ConnectionCommand, ExclusiveCommand, Keys, Run, TransactionCommand,
@@ -145,16 +144,15 @@ impl<'a, B: Backend> Session<'a, B> {
 
     /// Hands the requests of a round to the node together. Scripts without a key run here.
     async fn run(&self, round: &[Request]) -> Vec<Returned> {
-        let (mut requests, mut keyless) = (Vec::with_capacity(round.len()), Bytes::new());
+        let (mut requests, mut keyless) = (Vec::with_capacity(round.len()), None);
         let mut readers = SmallVec::<[fn(Answer) -> Returned; 4]>::new();
         for request @ Request { key, command, .. } in round {
             let operation = self.pipeline.operation(request, self.node.limits);
             match (key.clone(), operation) {
                 (None, Operation::Run(program)) => {
-                    tokio::task::yield_now().await;
-                    keyless = program
-                        .run(INTERPRETER, &State::default(), cluster_time(&self.node.backend))
-                        .1;
+                    let output =
+                        self.node.run_keyless(program, cluster_time(&self.node.backend)).await;
+                    keyless = Some(output.map_or_else(Returned::Failed, Returned::Output));
                 }
                 (None, _) => unreachable!("only a script has no key"),
                 (Some(key), operation) => {
@@ -165,15 +163,15 @@ impl<'a, B: Backend> Session<'a, B> {
                             |answer| Returned::Value((answer.version != 0).then_some(answer.value))
                         }
                     });
-                    requests.push((register::Request { key, operation }, *command));
+                    requests.push((register::Request::new(key, operation), *command));
                 }
             }
         }
         let results = self.node.run_all(requests, &self.usage).await.into_iter().zip(readers);
         let mut returned: Vec<Returned> =
             results.map(|(result, read)| result.map_or_else(Returned::Failed, read)).collect();
-        if let Some(at) = round.iter().position(|request| request.key.is_none()) {
-            returned.insert(at, Returned::Output(keyless));
+        if let Some((at, keyless)) = round.iter().position(|it| it.key.is_none()).zip(keyless) {
+            returned.insert(at, keyless);
         }
         returned
     }

@@ -128,6 +128,8 @@ fn data_message(partition: Partition, message: &PeerMessage) -> String {
             let known = if read.known.is_some() { ", unless equal" } else { "" };
             format!("Read {name}{hint}{known}, call {}", read.call.0)
         }
+        PeerMessage::Limited(_, message) => data_message(partition, message),
+        PeerMessage::Oversized(..) => format!("{message:?}"),
         PeerMessage::ReadDigest(read) => {
             let (name, hint) = (key(&read.key), hint_for(read.hint_for.as_ref()));
             format!("ReadDigest {name}{hint}, call {}", read.call.0)

@@ -6,8 +6,9 @@ use bytes::Bytes;
 
 use crate::protocol::control::ConnId;
 use crate::protocol::op::Outcome;
-use crate::protocol::register::RegisterResult;
+use crate::protocol::register::{Job, RegisterResult};
 use crate::protocol::step::{Conditions, Page, Reach, ReadFailed, Space, Token};
+use crate::protocol::worker::JobId;
 use crate::types::NodeId;
 
 /// Something that is going to happen.
@@ -25,6 +26,8 @@ pub(crate) enum Event {
     ReadDone { at: Asked, space: Space, key: Bytes, answer: Option<ReadAnswer> },
     /// A scan is answered.
     Scanned { at: Asked, page: Result<Page, ReadFailed> },
+    /// A job with scripts has run.
+    Ran { node: usize, boot: u64, id: JobId, job: Box<Job> },
     /// A client's request arrives at its node.
     Request { attempt: usize },
     /// An answer arrives at the client; none: the connection broke.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
+use crate::protocol::allowance::Allowance;
 use crate::protocol::register::{Answer, Condition, Operation, RegisterKey, Request, Write};
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::program;
@@ -50,7 +51,8 @@ impl Clients {
         let set = |ttl_ms| Write::Set { kind: 0, value: value.clone(), ttl_ms, keep_ttl: false };
         let operation = match self.mix[rng.random_range(0..self.mix.len())] {
             0 => Operation::Get,
-            1 if world.history.registers.len().is_multiple_of(2) => program::increment(),
+            1 if world.history.registers.len().is_multiple_of(2) => program::script(),
+            1 if world.history.registers.len() % 4 == 1 => program::increment(),
             1 => Operation::Write(Write::Increment { delta: 1, ttl_ms: None }, None),
             2 => Operation::Write(set(None), None),
             3 => Operation::Write(set(ttl_ms), None),
@@ -63,7 +65,9 @@ impl Clients {
         };
         let timeout = TIMEOUTS[rng.random_range(0..TIMEOUTS.len())] + operation.hold();
         let node = node.unwrap_or_else(|| rng.random_range(0..world.config.nodes));
-        world.call_register(node, Request { key, operation }, timeout);
+        // Some of the values have more digits.
+        let allowance = if rng.random_ratio(1, 4) { Allowance(4) } else { Allowance::UNLIMITED };
+        world.call_register(node, Request { key, operation, allowance }, timeout);
     }
 
     pub(super) fn on_answer(&mut self, key: &RegisterKey, answer: &Answer) {

@@ -5,6 +5,8 @@
 
 mod clients;
 #[cfg(test)]
+mod fairness;
+#[cfg(test)]
 mod reads;
 mod run;
 #[cfg(test)]

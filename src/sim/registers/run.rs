@@ -92,7 +92,7 @@ impl Run {
             }
             for key in self.unread.clone() {
                 let node = self.world.rng.random_range(0..self.world.config.nodes);
-                self.world.call_register(node, Request { key, operation: Operation::Get }, SECOND);
+                self.world.call_register(node, Request::new(key, Operation::Get), SECOND);
             }
             self.until(self.world.time + self.world.paced(2 * SECOND));
         }

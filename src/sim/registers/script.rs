@@ -49,6 +49,8 @@ pub(super) enum Kind {
     Commit,
     Load,
     View,
+    /// The return of a job with scripts.
+    Job,
 }
 
 /// Selects events by sender, receiver and kind.
@@ -160,7 +162,7 @@ impl Script {
 
     pub(super) fn send(&mut self, via: usize, operation: Operation) -> usize {
         let timeout = self.timeout + operation.hold();
-        self.world.call_register(via, Request { key: self.key.clone(), operation }, timeout)
+        self.world.call_register(via, Request::new(self.key.clone(), operation), timeout)
     }
 
     /// Waits for the result of a call. `None` if its connection broke.
@@ -336,6 +338,7 @@ impl Script {
     fn classify(&self, event: &Event) -> Option<(usize, usize, Kind)> {
         match event {
             Event::Envelope { to, from, bytes, .. } => Some((*from, *to, message_kind(bytes)?)),
+            Event::Ran { node, .. } => Some((*node, *node, Kind::Job)),
             Event::Disk { node, .. } => Some((*node, *node, Kind::Commit)),
             Event::ReadDone { at, key, .. } if *key == self.place().stored_key() => {
                 Some((at.node, at.node, Kind::Load))

@@ -136,7 +136,7 @@ impl Run {
             let key = RegisterKey::new(name.as_bytes()).expect("the name is short");
             let increment = Operation::Write(Write::Increment { delta: 1, ttl_ms: None }, None);
             let operation = if writes { increment } else { Operation::Get };
-            self.world.call_register(via, Request { key, operation }, TIMEOUT);
+            self.world.call_register(via, Request::new(key, operation), TIMEOUT);
         } else {
             let (key, level) = (Key::new(name).expect("the name is short"), Consistency::Quorum);
             let value = self.world.time.to_string().into();

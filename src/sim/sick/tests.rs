@@ -117,7 +117,7 @@ fn a_node_that_knows_that_it_has_no_quorum_refuses_at_once() {
         let mut run = cluster(3, false);
         (1..3).for_each(|node| fault(&mut run.world, node));
         run.pass(known_after);
-        let request = Request { key: RegisterKey::new(b"r").unwrap(), operation: Operation::Get };
+        let request = Request::new(RegisterKey::new(b"r").unwrap(), Operation::Get);
         let call = run.world.call_register(0, request, 5 * SECOND);
         let ops =
             [Op::get(Key::new("k").unwrap(), Consistency::Quorum), Op { strict: true, ..set(1) }];

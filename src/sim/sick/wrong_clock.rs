@@ -157,7 +157,7 @@ fn call(world: &mut World, index: usize, is_register: bool, ttl_ms: Option<u64>)
         let set = Write::Set { kind: 0, value: "v".into(), ttl_ms, keep_ttl: false };
         let operation = ttl_ms.map_or(Operation::Get, |_| Operation::Write(set, None));
         let key = RegisterKey::new(name.as_bytes()).expect("the name is short");
-        return world.call_register(node, Request { key, operation }, TIMEOUT);
+        return world.call_register(node, Request::new(key, operation), TIMEOUT);
     }
     let put = Put { value: Some("v".into()), ttl_ms, context: None, request: None };
     let action = ttl_ms.map_or(Action::Get, |_| Action::Put(put));

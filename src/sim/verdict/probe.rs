@@ -70,11 +70,7 @@ fn send(world: &mut World, node: usize, partition: u16, kind: Kind) -> Option<us
     if kind == Kind::RegisterRead {
         let mut keys = names.filter_map(|name| RegisterKey::new(name.as_bytes()));
         let key = keys.find(|key| key.partition(partitions).ordinary().0 == partition)?;
-        return Some(world.call_register(
-            node,
-            Request { key, operation: Operation::Get },
-            TIMEOUT,
-        ));
+        return Some(world.call_register(node, Request::new(key, Operation::Get), TIMEOUT));
     }
     let mut keys = names.filter_map(|name| Key::new(name).ok());
     let key = keys.find(|key| key.partition(partitions).0 == partition)?;

@@ -5,6 +5,7 @@
 //! is acknowledged only if an acknowledgement reached the client while it waited.
 
 use super::state::{Notice, World};
+use crate::protocol::allowance::Allowance;
 use crate::protocol::op::{Action, Failure, Op, Outcome, Put, Reason};
 use crate::protocol::step::Ticket;
 use crate::protocol::worker::WorkerInput;
@@ -83,6 +84,7 @@ impl World {
         let record = &self.history.ops[op];
         let now = self.nodes[node].clock.now(self.time);
         let input = WorkerInput::Client {
+            allowance: Allowance::UNLIMITED,
             ticket: Ticket(attempt as u64),
             op: record.op.clone(),
             deadline: now.mono.after_micros(record.timeout * self.config.pace),

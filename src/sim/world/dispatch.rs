@@ -39,6 +39,7 @@ impl World {
             Event::Reported { node, boot } => self.reported(node, boot),
             Event::ReadDone { at, space, key, answer } => self.read_done(at, space, &key, answer),
             Event::Scanned { at, page } => self.scanned(at, page),
+            Event::Ran { node, boot, id, job } => self.job_ends(node, boot, id, job),
             Event::News { node, boot, news } => self.news(node, boot, news),
             Event::Request { attempt } => self.request_arrives(attempt),
             Event::Answer { attempt, outcome } => return self.answer_arrives(attempt, outcome),
@@ -67,6 +68,7 @@ impl World {
             Event::Wake { node, .. }
             | Event::Disk { node, .. }
             | Event::Reported { node, .. }
+            | Event::Ran { node, .. }
             | Event::News { node, .. }
             | Event::Dial { node, .. }
             | Event::Broken { node, .. } => Some(*node),

@@ -284,6 +284,8 @@ impl World {
                 self.reply(at, ticket, Outcome::Written(receipt));
             }
             WorkerEffect::RegisterReply(ticket, result) => self.register_reply(at, ticket, result),
+            WorkerEffect::Run(id, job) => self.begin_job(at, id, job),
+            WorkerEffect::Oversized(..) => unreachable!("ordinary keys have no allowance here"),
             WorkerEffect::IncompletePage(ticket, page) => self.page_leaves(at, ticket, Ok(page)),
             WorkerEffect::Read { token, space, key } => {
                 self.begin_read(at, worker, token, space, key);

@@ -4,16 +4,21 @@
 use std::collections::VecDeque;
 use std::mem::take;
 
+use rand::RngExt;
+
 use super::state::{Notice, World};
-use crate::protocol::register::{Refusal, RegisterError, RegisterResult, Request};
+use crate::protocol::register::{Effort, Job, Refusal, RegisterError, RegisterResult, Request};
 use crate::protocol::step::Ticket;
-use crate::protocol::worker::WorkerInput;
+use crate::protocol::worker::{JobId, WorkerInput};
 use crate::sim::model::clock::Time;
 use crate::sim::model::event::Event;
 use crate::sim::model::history::RegisterCall;
+use crate::sim::model::program;
 
 /// How far a client is from a node, in microseconds.
 const WAY: Time = 150;
+/// The longest delays of a job in the nodes' time: quick, slow, and beyond a start deadline.
+const JOB_DELAYS: [Time; 4] = [1_000, 1_000, 100_000, 1_200_000];
 
 impl World {
     /// A client sends a request to a node. `timeout` is in the nodes' time.
@@ -48,8 +53,32 @@ impl World {
             return self.observer.foreign_answer(self.time, node, ticket);
         };
         record.is_running = false;
+        if let Err(RegisterError::NotStarted(Refusal::Oversized(size))) = result {
+            record.request.allowance = size.next_allowance();
+            return self.schedule(WAY, Event::RegisterRequest { call });
+        }
         self.trace.say(self.time, Some(node), || format!("→ call {call} {result:?}"));
         self.schedule(WAY, Event::RegisterResult { call, result: Some(result) });
+    }
+
+    /// A job waits in a queue, and each of its operations takes time.
+    pub(super) fn begin_job(&mut self, node: usize, id: JobId, mut job: Box<Job>) {
+        let longest = JOB_DELAYS[self.rng.random_range(0..JOB_DELAYS.len())];
+        let (longest, mut delay) = (self.paced(longest), 0);
+        job.run(program::INTERPRETER, Effort::Full, || {
+            delay += self.rng.random_range(0..=longest);
+            self.nodes[node].clock.now(self.time).mono.after_micros(delay * self.config.pace)
+        });
+        self.schedule(delay, Event::Ran { node, boot: self.nodes[node].starts, id, job });
+    }
+
+    pub(super) fn job_ends(&mut self, node: usize, boot: u64, id: JobId, job: Box<Job>) {
+        if self.nodes[node].starts == boot {
+            self.trace
+                .say(self.time, Some(node), || format!("has run {:?}", job.evaluation.results));
+            self.feed(node, id.0.worker(self.config.workers), WorkerInput::Ran(id, job));
+            self.settle(node);
+        }
     }
 
     pub(super) fn register_result_arrives(

@@ -1,6 +1,7 @@
 //! Requests from peers that wait for the local store.
 
 use super::ids::{CacheVersion, RecordId};
+use crate::protocol::allowance::Allowance;
 use crate::protocol::message::{CallId, Known};
 use crate::protocol::worker::interface::Sender;
 use crate::types::{Partition, RoundNumber};
@@ -15,6 +16,7 @@ pub struct ReplicaRead {
     pub known: Option<Known>,
     /// Whether the peer asked for a digest.
     pub as_digest: bool,
+    pub allowance: Allowance,
     pub version: CacheVersion,
     /// The GC round when the request arrived. The store may be read at any time after that.
     pub round: RoundNumber,

@@ -19,12 +19,12 @@ use super::origin::{Origin, has_write_history};
 use super::requests::Coordinator;
 use super::timing::{SILENCE_MAX, forwarded_deadline, silence_ends};
 use super::write::ClientWrite;
+use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{CallId, OpenSession, Pass, PassAnswer, PeerMessage, Session};
 use crate::protocol::op::{Action, Failure, Op, Outcome, Reason};
 use crate::protocol::placement::Version;
 use crate::protocol::quorum::{Consistency, majority};
-use crate::protocol::step::Ticket;
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, Purpose, Sender, Timer};
 use crate::protocol::worker::interface::WorkerEvent;
@@ -69,14 +69,13 @@ impl Forwarder {
     /// Admits a client's get or put, and starts it here or forwards it.
     pub fn on_request(
         &mut self,
-        ticket: Ticket,
+        origin: Origin,
         request: Op,
         deadline: Mono,
         trace: Option<TraceContext>,
         coordinator: &mut Coordinator,
         cx: &mut Context,
     ) {
-        let origin = Origin::Client(ticket);
         let Some(partition) = cx.env.view().map(|view| request.key.partition(view.partitions()))
         else {
             return origin.reject(Reason::NotFounded, &mut cx.env);
@@ -173,6 +172,7 @@ impl Forwarder {
         sender: Sender,
         partition: Partition,
         pass: Pass,
+        allowance: Allowance,
         coordinator: &mut Coordinator,
         cx: &mut Context,
     ) {
@@ -195,7 +195,8 @@ impl Forwarder {
             Delivery::First | Delivery::Duplicate => {
                 let is_admitted = self.refusal(strict, coordinator, &cx.env).is_none();
                 if is_admitted && can_coordinate(partition, &write, coordinator, cx) {
-                    return coordinator.put(Origin::Peer { from, call, partition }, write, cx);
+                    let origin = Origin::Peer { from, call, partition, allowance };
+                    return coordinator.put(origin, write, cx);
                 }
                 PassAnswer::NotBegun
             }
@@ -278,6 +279,13 @@ impl Forwarder {
         }
     }
 
+    /// The receiver has refused the write for its size.
+    pub fn on_oversized(&mut self, op: OpId, size: Oversized, env: &mut Env) {
+        if let Some(forwarded) = self.remove(op, env) {
+            forwarded.origin.refuse(size, env);
+        }
+    }
+
     /// The receiver is checked once in each replica timeout. It has until the deadline, unless it is silent
     /// or slow and another replica can safely take over.
     pub fn on_call_timeout(
@@ -354,6 +362,10 @@ impl Forwarder {
                     silence_ends(SILENCE_MAX, forwarded.write.deadline, &cx.env);
                 let ClientWrite { key, put, consistency, strict, again, trace, .. } =
                     forwarded.write.clone();
+                // A refusal would hide that an earlier attempt may have run.
+                let allowance =
+                    if again { Allowance::UNLIMITED } else { forwarded.origin.allowance() };
+                let allowance = cx.env.peer_allowance(allowance);
                 let message = |call| {
                     PeerMessage::Pass(Pass {
                         call,
@@ -366,6 +378,7 @@ impl Forwarder {
                         strict,
                         again,
                     })
+                    .limited(allowance)
                 };
                 let (purpose, env) = (Purpose::Forward { op }, &mut cx.env);
                 let call = cx.rpc.call(to, purpose, partition, trace, message, env);

@@ -49,6 +49,7 @@ impl GetRequest {
         let needed = consistency.needed(route.slots.len(), strict);
         cx.rpc.peers.on_read();
         let mut read = QuorumRead::new(op, route, key, needed, strict, trace, cx);
+        read.limit(cx.env.peer_allowance(origin.allowance()));
         read.ask_enough(cx);
         let timer = RequestTimer::start(op, read.hedge_delay(cx), deadline, &mut cx.env);
         let local_due = cx.env.now.mono.after_micros(cx.env.config.tuning.replica_timeout);
@@ -91,6 +92,17 @@ impl GetRequest {
     pub fn lower_round(&mut self, round: RoundNumber) {
         self.read.lower_round(round);
         self.write_back.iter_mut().for_each(|it| it.lower_round(round));
+    }
+
+    /// Ends the request if a record of this size exceeds its allowance, and it can still be refused.
+    pub fn check_size(&mut self, bytes: usize, env: &mut Env) -> Status {
+        if self.write_back.is_some()
+            || self.origin.take_if(|it| it.refuse_above(bytes, env)).is_none()
+        {
+            return Status::Running;
+        }
+        self.timer.cancel(env);
+        Status::Done
     }
 
     pub fn on_read_progress(&mut self, cx: &mut Context) -> Status {

@@ -26,4 +26,5 @@ mod timing;
 mod write;
 
 pub use self::forwarding::Forwarder;
+pub use self::origin::Origin;
 pub use self::requests::Coordinator;

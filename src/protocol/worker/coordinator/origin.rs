@@ -1,5 +1,6 @@
 //! Replying to whoever sent a request.
 
+use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{CallId, PassAnswer, PeerMessage};
 use crate::protocol::op::{Failure, Outcome, Reason, Receipt};
@@ -8,19 +9,40 @@ use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::Env;
 use crate::types::{NodeId, Partition};
 
-/// Who is told the outcome of a request.
+/// Who is told the outcome of a request, and how many bytes they have admitted.
 #[derive(Clone, Copy, Debug)]
 pub enum Origin {
-    Client(Ticket),
+    Client(Ticket, Allowance),
     /// A peer that forwarded a write.
     Peer {
         from: NodeId,
         call: CallId,
         partition: Partition,
+        allowance: Allowance,
     },
 }
 
 impl Origin {
+    pub fn allowance(self) -> Allowance {
+        match self {
+            Self::Client(_, allowance) | Self::Peer { allowance, .. } => allowance,
+        }
+    }
+
+    /// Refuses a request that has changed nothing, if `bytes` exceed its allowance. Returns whether it did.
+    pub fn refuse_above(self, bytes: usize, env: &mut Env) -> bool {
+        self.allowance().check(bytes).inspect_err(|&size| self.refuse(size, env)).is_err()
+    }
+
+    pub fn refuse(self, size: Oversized, env: &mut Env) {
+        match self {
+            Self::Client(ticket, _) => env.emit(WorkerEffect::Oversized(ticket, size)),
+            Self::Peer { from, call, partition, .. } => {
+                env.send(from, partition, None, PeerMessage::Oversized(call, size));
+            }
+        }
+    }
+
     pub fn reply(self, outcome: Outcome, env: &mut Env) {
         match &outcome {
             Outcome::Read(_) => env.stats.gets += 1,
@@ -28,8 +50,8 @@ impl Origin {
             Outcome::Failed(_) => env.stats.failures += 1,
         }
         match self {
-            Self::Client(ticket) => env.emit(WorkerEffect::Reply(ticket, outcome)),
-            Self::Peer { from, call, partition } => {
+            Self::Client(ticket, _) => env.emit(WorkerEffect::Reply(ticket, outcome)),
+            Self::Peer { from, call, partition, .. } => {
                 let message = PeerMessage::PassReply(call, PassAnswer::Ended(outcome));
                 env.send(from, partition, None, message);
             }
@@ -45,8 +67,8 @@ impl Origin {
     /// understand it.
     pub fn reply_unchecked(self, receipt: Receipt, env: &mut Env) {
         let effect = match self {
-            Self::Client(ticket) => WorkerEffect::UncheckedReply(ticket, receipt),
-            Self::Peer { from, call, partition } if has_write_history(env) => {
+            Self::Client(ticket, _) => WorkerEffect::UncheckedReply(ticket, receipt),
+            Self::Peer { from, call, partition, .. } if has_write_history(env) => {
                 let message = PeerMessage::PassReply(call, PassAnswer::Unchecked(receipt));
                 WorkerEffect::Send { to: from, trace: None, partition, message }
             }

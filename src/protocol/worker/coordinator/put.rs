@@ -217,6 +217,15 @@ impl PutRequest {
         if is_last { self.start_read(cx) } else { Status::Running }
     }
 
+    /// Ends the request if a record of this size exceeds its allowance, and it can still be refused.
+    pub fn check_size(&mut self, bytes: usize, env: &mut Env) -> Status {
+        if self.is_applied() || self.origin.take_if(|it| it.refuse_above(bytes, env)).is_none() {
+            return Status::Running;
+        }
+        self.timer.cancel(env);
+        Status::Done
+    }
+
     pub fn on_read_progress(&mut self, cx: &mut Context) -> Status {
         if let Stage::Reading(read) = &mut self.stage {
             read.ask_enough(cx);
@@ -250,6 +259,10 @@ impl PutRequest {
         // This node lost the partition while the write was reading.
         if !cx.env.is_replica(partition) {
             return (self.reject(Reason::QuorumNotReached, &mut cx.env), None);
+        }
+        let values = local.siblings().iter().filter_map(|sibling| Some(sibling.value()?.len()));
+        if self.check_size(values.sum(), &mut cx.env) == Status::Done {
+            return (Status::Done, None);
         }
         let status = self.apply(local, cx);
         (status, self.replication_mut().and_then(|replication| replication.local_write()))

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use crate::protocol::allowance::Allowance;
 use crate::protocol::message::{Known, PeerMessage, ReadAnswer, ReadRequest};
 use crate::protocol::op::{Failure, Reason};
 use crate::protocol::quorum::{Tally, majority};
@@ -34,6 +35,7 @@ pub struct QuorumRead {
     counting: Counting,
     precedes_write: bool,
     as_digest: bool,
+    allowance: Allowance,
     trace: Option<TraceContext>,
     /// The lowest GC round of any answer.
     round: RoundNumber,
@@ -109,6 +111,7 @@ impl QuorumRead {
             counting: if strict { Counting::Strict } else { Counting::Any },
             precedes_write: false,
             as_digest: false,
+            allowance: Allowance::UNLIMITED,
             trace,
             answers: SmallVec::new(),
             tally: Tally::default(),
@@ -121,6 +124,11 @@ impl QuorumRead {
     /// Makes this the read before a write. Call it before anyone is asked.
     pub fn precede_write(&mut self, as_digest: bool) {
         (self.precedes_write, self.as_digest) = (true, as_digest);
+    }
+
+    /// Makes peers refuse to send a larger record. Call it before anyone is asked.
+    pub fn limit(&mut self, allowance: Allowance) {
+        self.allowance = allowance;
     }
 
     /// Leaves out the peers that are away. Call it before anyone is asked.
@@ -283,7 +291,9 @@ impl QuorumRead {
             Known { hash: *hash, dots: dots.filter(|&dot| !local.is_freed(dot)).collect() }
         });
         let kind = if self.as_digest { PeerMessage::ReadDigest } else { PeerMessage::Read };
-        let message = |call| kind(ReadRequest { call, key, hint_for, known });
+        // A local copy has passed the check already, and the peer most likely has the same.
+        let allowance = if known.is_some() { Allowance::UNLIMITED } else { self.allowance };
+        let message = |call| kind(ReadRequest { call, key, hint_for, known }).limited(allowance);
         let purpose = Purpose::Read { op, ask };
         cx.rpc.call(who.node, purpose, partition, self.trace, message, &mut cx.env);
         true

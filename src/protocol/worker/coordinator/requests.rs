@@ -91,6 +91,9 @@ impl Coordinator {
         let Some(route) = cx.env.route(partition) else {
             return origin.reject(Reason::NotFounded, &mut cx.env);
         };
+        if origin.refuse_above(cx.store.cache.size_hint(partition, &request.key), &mut cx.env) {
+            return;
+        }
         let op = self.next_op();
         let mut get = Box::new(GetRequest::start(op, origin, route, request, deadline, trace, cx));
         let status = get.check_quorum(cx);
@@ -105,6 +108,9 @@ impl Coordinator {
         if cx.lacks_gc_state(partition) {
             cx.ask_members_for_gc_state(partition);
             return origin.reject(Reason::RoundsUnknown, &mut cx.env);
+        }
+        if origin.refuse_above(cx.store.cache.size_hint(partition, &write.key), &mut cx.env) {
+            return;
         }
         let op = self.next_op();
         *self.putting.entry(write.key.clone()).or_default() += 1;
@@ -158,7 +164,19 @@ impl Coordinator {
         result: Result<Option<Bytes>, ReadFailed>,
         cx: &mut Context,
     ) {
+        if let Ok(Some(stored)) = &result {
+            self.check_size(op, stored.len(), cx);
+        }
         self.update_read(op, cx, |read, cx| read.on_local_read(ask, id, result, cx));
+    }
+
+    /// A replica has a record of this size, which may exceed the request's allowance.
+    pub fn check_size(&mut self, op: OpId, bytes: usize, cx: &mut Context) {
+        self.update(op, cx, |request, cx| match request {
+            Request::Get(get) => get.check_size(bytes, &mut cx.env),
+            Request::Put(put) => put.check_size(bytes, &mut cx.env),
+            Request::Scan(_) => Status::Running,
+        });
     }
 
     pub fn on_read_reply(

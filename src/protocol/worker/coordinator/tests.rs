@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use super::{Coordinator, Forwarder};
+use super::{Coordinator, Forwarder, Origin};
+use crate::protocol::allowance::Allowance;
 use crate::protocol::message::{PeerMessage, PlacementTag, ReadAnswer, WriteAnswer};
 use crate::protocol::op::{Action, Op, Outcome, Put, Reason};
 use crate::protocol::quorum::Consistency;
@@ -32,7 +33,8 @@ impl Node {
         let op = Op { key: key(), consistency, strict: false, action };
         let (cx, coordinator) = (&mut self.cx, &mut self.coordinator);
         let deadline = cx.env.now.mono.after_millis(5_000);
-        self.forwarder.on_request(Ticket(1), op, deadline, None, coordinator, cx);
+        let origin = Origin::Client(Ticket(1), Allowance::UNLIMITED);
+        self.forwarder.on_request(origin, op, deadline, None, coordinator, cx);
     }
 
     /// Takes the effects so far: the messages sent, and the reply to the client.

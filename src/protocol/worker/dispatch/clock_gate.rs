@@ -45,11 +45,7 @@ impl ClockGate {
             WorkerInput::Client { deadline, .. }
             | WorkerInput::Register { deadline, .. }
             | WorkerInput::ScanPage { deadline, .. } => Some(deadline),
-            WorkerInput::Message(
-                _,
-                _,
-                PeerMessage::Pass(_) | PeerMessage::Register(RegisterMessage::Forward(_)),
-            ) => None,
+            WorkerInput::Message(_, _, message) if is_forwarded(message) => None,
             _ => return Some(input),
         };
         if let Some(deadline) = deadline {
@@ -83,4 +79,11 @@ impl ClockGate {
     fn is_open(&self, now: Mono) -> bool {
         self.doubt.is_none() || now >= self.until
     }
+}
+
+fn is_forwarded(message: &PeerMessage) -> bool {
+    matches!(
+        message.without_allowance(),
+        PeerMessage::Pass(_) | PeerMessage::Register(RegisterMessage::Forward(_))
+    )
 }

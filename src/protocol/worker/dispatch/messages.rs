@@ -1,6 +1,7 @@
 //! Routes messages from peers, and the failures of calls to them.
 
 use super::Worker;
+use crate::protocol::allowance::Allowance;
 use crate::protocol::message::{CallId, PeerMessage, ProbeAnswer, SyncAnswer, WriteAnswer};
 use crate::protocol::scan::ScanFilter;
 use crate::protocol::step::Reach;
@@ -17,7 +18,7 @@ impl Worker {
         message: PeerMessage,
     ) {
         if self.hears(sender.from) && self.cx.trusts_gc_state(sender, partition, &message) {
-            self.route_message(sender, partition, message);
+            self.route_message(sender, partition, message, Allowance::UNLIMITED);
         }
     }
 
@@ -34,13 +35,25 @@ impl Worker {
         true
     }
 
-    fn route_message(&mut self, sender: Sender, partition: Partition, message: PeerMessage) {
+    fn route_message(
+        &mut self,
+        sender: Sender,
+        partition: Partition,
+        message: PeerMessage,
+        allowance: Allowance,
+    ) {
         let Self { cx, coordinator, forwarder, anti_entropy, trees, .. } = self;
         let from = sender.from;
-        let mut answered = |call| cx.rpc.on_answer(from, call, &mut cx.env);
         match message {
-            PeerMessage::Read(read) => Replica::on_read(sender, partition, read, false, cx),
-            PeerMessage::ReadDigest(read) => Replica::on_read(sender, partition, read, true, cx),
+            PeerMessage::Limited(allowance, it) => {
+                self.route_message(sender, partition, *it, allowance);
+            }
+            PeerMessage::Read(read) => {
+                Replica::on_read(sender, partition, read, false, allowance, cx);
+            }
+            PeerMessage::ReadDigest(read) => {
+                Replica::on_read(sender, partition, read, true, allowance, cx);
+            }
             PeerMessage::Write(write) => {
                 self.replica.on_write(sender, partition, write, self.rebalance.acked(), cx);
             }
@@ -64,7 +77,7 @@ impl Worker {
                 forwarder.on_session(from, partition, session, coordinator, cx);
             }
             PeerMessage::Pass(write) => {
-                forwarder.on_forwarded_write(sender, partition, write, coordinator, cx);
+                forwarder.on_forwarded_write(sender, partition, write, allowance, coordinator, cx);
             }
             PeerMessage::Sync(call, ask) => {
                 if ask.is_loss_notice() {
@@ -84,6 +97,29 @@ impl Worker {
                     gc.on_peer_message(sender, partition, message, data, cx);
                 });
             }
+            PeerMessage::Oversized(..)
+            | PeerMessage::ReadReply(..)
+            | PeerMessage::WriteReply(..)
+            | PeerMessage::PassReply(..)
+            | PeerMessage::ScanReply(..)
+            | PeerMessage::ProbeReply(..)
+            | PeerMessage::SyncReply(..) => self.route_reply(sender, message),
+        }
+    }
+
+    fn route_reply(&mut self, sender: Sender, reply: PeerMessage) {
+        let Self { cx, coordinator, forwarder, .. } = self;
+        let from = sender.from;
+        let mut answered = |call| cx.rpc.on_answer(from, call, &mut cx.env);
+        match reply {
+            PeerMessage::Oversized(call, size) => match answered(call) {
+                Some(Purpose::Read { op, ask }) => {
+                    coordinator.check_size(op, size.bytes(), cx);
+                    coordinator.on_read_failed(op, ask, cx);
+                }
+                Some(Purpose::Forward { op }) => forwarder.on_oversized(op, size, &mut cx.env),
+                _ => {}
+            },
             PeerMessage::ReadReply(call, round, answer) => {
                 if let Some(Purpose::Read { op, ask }) = answered(call) {
                     coordinator.on_read_reply(op, ask, sender, round, answer, cx);
@@ -114,6 +150,7 @@ impl Worker {
                     self.on_sync_reply(from, purpose, answer);
                 }
             }
+            request => unreachable!("not a reply: {request:?}"),
         }
     }
 

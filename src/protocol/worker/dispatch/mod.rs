@@ -14,7 +14,7 @@ use bytes::Bytes;
 use self::clock_gate::ClockGate;
 use super::anti_entropy::{AntiEntropy, MerkleTrees};
 use super::continuation::{Goal, Reading, Sender, Signal, Timer};
-use super::coordinator::{Coordinator, Forwarder};
+use super::coordinator::{Coordinator, Forwarder, Origin};
 use super::hinted_handoff::HintedHandoff;
 use super::interface::{WorkerEffect, WorkerInput};
 use super::rebalance::{InFlight, Movers, Rebalance};
@@ -144,8 +144,9 @@ impl Worker {
     fn on_input(&mut self, input: WorkerInput) {
         let Self { cx, coordinator, forwarder, .. } = self;
         match input {
-            WorkerInput::Client { ticket, op, deadline, trace } => {
-                forwarder.on_request(ticket, op, deadline, trace, coordinator, cx);
+            WorkerInput::Client { ticket, op, allowance, deadline, trace } => {
+                let origin = Origin::Client(ticket, allowance);
+                forwarder.on_request(origin, op, deadline, trace, coordinator, cx);
             }
             WorkerInput::Register { ticket, request, deadline, trace } => {
                 self.registers.on_request(ticket, request, deadline, trace, cx);
@@ -160,6 +161,7 @@ impl Worker {
                 self.on_message(sender, partition, message);
             }
             WorkerInput::Connected(node) => self.registers.on_connected(node),
+            WorkerInput::Ran(id, job) => self.registers.on_ran(id, *job, cx),
             WorkerInput::ReadDone(token, result) => self.on_read(token, result),
             WorkerInput::Scanned(token, result) => self.on_page(token, result),
             WorkerInput::Committed(through) => {

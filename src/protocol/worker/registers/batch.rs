@@ -3,6 +3,7 @@
 //! 1. It finds the *base*, the state to start from. That is the proposer's own record if it carries
 //!    the current ballot, and otherwise the highest state of a quorum. A blind Set needs no base.
 //! 2. It applies the operations in order. Each change takes the next stamp as its version.
+//!    From the first script on, that is a [`Job`] outside the worker. Its requests count as started.
 //! 3. If the state has changed or the base is not *final*, a quorum must accept the result. Otherwise
 //!    a quorum must confirm the ballot after the batch has formed.
 //!
@@ -17,45 +18,37 @@ use super::round::{Round, Tally};
 use crate::protocol::message::{Grant, Question, Vote};
 use crate::protocol::record::Sealed;
 use crate::protocol::register::{
-    Ballot, Interpreter, Operation, Refusal, RegisterDefect, RegisterError, RegisterKey,
-    RegisterResult, State, Status, Step, Time,
+    Ballot, Effort, Evaluation, Interpreter, Job, RegisterDefect, RegisterError, RegisterKey,
+    RegisterResult, State, Time,
 };
+pub(super) use crate::protocol::register::{Queued, Stamps};
 use crate::protocol::worker::continuation::OpId;
+use crate::protocol::worker::interface::{JobId, WorkerEffect};
 use crate::protocol::worker::services::{Context, Env, RecordId, Route};
-use crate::types::{Mono, NodeId, RoundNumber, Stamp, TraceContext, Wall};
+use crate::types::{NodeId, RoundNumber, Stamp, TraceContext, Wall};
 
 /// Requests in order of arrival.
 pub type Requests = BTreeMap<OpId, Queued>;
-
-/// A request that the proposer has taken.
-#[derive(Debug)]
-pub struct Queued {
-    pub operation: Operation,
-    /// It must not be applied from then on, because its sender may have given up.
-    pub start_by: Mono,
-    /// Until when a watch may wait.
-    pub hold_until: Mono,
-    pub trace: Option<TraceContext>,
-}
-
-/// Hands out the stamps of a ballot.
-#[derive(Debug)]
-pub struct Stamps {
-    pub ballot: Ballot,
-    pub used: u32,
-}
 
 #[derive(Debug)]
 pub struct Batch {
     key: RegisterKey,
     pub round: Round,
-    /// Those that have not been applied yet.
+    /// Those that have no result yet. A job may leave some to the next batch.
     pub requests: Requests,
     pub results: Vec<(OpId, Queued, RegisterResult)>,
     /// The lowest GC round that its state derives from.
     pub gc_round: RoundNumber,
     /// The version after the last operation, once they are applied.
-    pub version: u64,
+    pub version: Option<u64>,
+    /// Set while a job applies the operations. Its Read round is then over.
+    job: Option<Box<AwaitedJob>>,
+}
+
+#[derive(Debug)]
+struct AwaitedJob {
+    base: Base,
+    result: Option<Evaluation>,
 }
 
 /// What a batch borrows from its term.
@@ -68,6 +61,7 @@ pub struct Proposing<'a> {
 }
 
 /// The state that a batch starts from.
+#[derive(Debug)]
 struct Base {
     state: State,
     is_final: bool,
@@ -83,13 +77,6 @@ struct Applied {
     question: Option<Question>,
 }
 
-impl Stamps {
-    fn next(&mut self) -> Stamp {
-        self.used = self.used.checked_add(1).expect("a term yields before its stamps run out");
-        self.ballot.stamp(self.used)
-    }
-}
-
 impl Proposing<'_> {
     /// Whether to apply a write without asking the replicas first. If they then refused it, its outcome
     /// would be unknown.
@@ -101,7 +88,7 @@ impl Proposing<'_> {
 impl Batch {
     pub fn start(
         key: RegisterKey,
-        requests: Requests,
+        mut requests: Requests,
         route: Arc<Route>,
         term: &mut Proposing<'_>,
         cx: &mut Context,
@@ -112,15 +99,28 @@ impl Batch {
             |first: &Queued| first.operation.is_blind() && cx.env.now.mono < first.start_by;
         if requests.values().next().is_some_and(is_blind) && term.expects_success(&route, cx) {
             let base = Base { state: State::default(), is_final: false, is_confirmed: false };
-            let Applied { results, state, question } =
-                apply(&key, requests, base, gc_round, &route, term, cx);
-            let question = question.expect("a blind Set changes the state");
-            let round = Round::start(ballot, question, route, trace, cx);
-            let (requests, version) = (Requests::new(), state.version());
-            return Self { key, round, requests, results, gc_round, version };
+            let evaluation = evaluate(&requests, &base, &route, term, cx);
+            if evaluation.results.len() == requests.len() {
+                let Applied { results, state, question } =
+                    conclude(&key, &mut requests, &base, evaluation, gc_round, &route, term);
+                let question = question.expect("a blind Set changes the state");
+                let round = Round::start(ballot, question, route, trace, cx);
+                let version = Some(state.version());
+                return Self { key, round, requests, results, gc_round, version, job: None };
+            }
         }
         let round = Round::local(ballot, read(&key, Stamp::default()), route, trace, cx);
-        Self { key, round, requests, results: Vec::new(), gc_round, version: 0 }
+        Self { key, round, requests, results: Vec::new(), gc_round, version: None, job: None }
+    }
+
+    pub fn awaits_job(&self) -> bool {
+        self.job.is_some()
+    }
+
+    pub fn on_ran(&mut self, job: Job) {
+        if let Some(awaited) = &mut self.job {
+            awaited.result = Some(job.evaluation);
+        }
     }
 
     pub fn on_vote(&mut self, from: NodeId, mut vote: Vote, cx: &mut Context) {
@@ -138,26 +138,73 @@ impl Batch {
         self.round.on_vote(from, vote);
     }
 
-    /// Starts its round over, because the replicas have changed.
+    /// Starts its round over, because the replicas have changed. A job's base is then void.
     pub fn restart(&mut self, route: Arc<Route>, cx: &mut Context) {
+        self.job = None;
         let first = self.is_reading().then(|| read(&self.key, Stamp::default()));
         self.round.restart(first.unwrap_or_else(|| self.round.question().clone()), route, cx);
     }
 
     /// Takes the next step, if the votes allow it. [`Tally::Won`] means that the results are final.
     pub fn advance(&mut self, term: &mut Proposing<'_>, cx: &mut Context) -> Tally {
+        if let Some(mut job) = self.job.take() {
+            if let Some(evaluation) = job.result.take() {
+                return self.propose(&job.base, evaluation, term, cx);
+            }
+            self.job = Some(job);
+            return Tally::Pending;
+        }
         let tally = self.round.tally(cx);
         if !self.is_reading() || tally == Tally::Lost {
             return tally;
+        }
+        if self.refuse_oversized() {
+            return Tally::Won;
         }
         let base = match self.find_base(tally, term, cx) {
             Ok(base) => base,
             Err(tally) => return tally,
         };
-        let (route, requests) = (self.round.route().clone(), std::mem::take(&mut self.requests));
+        let evaluation = evaluate(&self.requests, &base, self.round.route(), term, cx);
+        if evaluation.results.len() == self.requests.len() {
+            return self.propose(&base, evaluation, term, cx);
+        }
+        let requests = self.requests.values().cloned().collect();
+        let stamps = term.stamps.reserve(self.requests.len());
+        let job = Job { key: Some(self.key.clone()), evaluation, requests, stamps };
+        let id = JobId(self.round.route().partition, self.round.call());
+        cx.env.emit(WorkerEffect::Run(id, job.into()));
+        self.round.cancel(&mut cx.env);
+        self.job = Some(AwaitedJob { base, result: None }.into());
+        Tally::Pending
+    }
+
+    /// Refuses all requests if the local record is too large for each, so that the batch does not hold it
+    /// while it asks the other replicas.
+    fn refuse_oversized(&mut self) -> bool {
+        let own = self.round.own_grant().and_then(|own| own.state.as_ref());
+        let bytes = own.map_or(0, |own| own.stored().len());
+        if self.requests.is_empty() || self.requests.values().any(|it| it.admit(bytes).is_ok()) {
+            return false;
+        }
+        for (op, request) in std::mem::take(&mut self.requests) {
+            self.results.extend(request.admit(bytes).err().map(|error| (op, request, Err(error))));
+        }
+        true
+    }
+
+    /// Starts the last round, if the results need one.
+    fn propose(
+        &mut self,
+        base: &Base,
+        evaluation: Evaluation,
+        term: &mut Proposing<'_>,
+        cx: &mut Context,
+    ) -> Tally {
+        let (route, requests) = (self.round.route().clone(), &mut self.requests);
         let trace = requests.values().find_map(|it| it.trace.filter(TraceContext::is_sampled));
-        let applied = apply(&self.key, requests, base, self.gc_round, &route, term, cx);
-        (self.results, self.version) = (applied.results, applied.state.version());
+        let applied = conclude(&self.key, requests, base, evaluation, self.gc_round, &route, term);
+        (self.results, self.version) = (applied.results, Some(applied.state.version()));
         let Some(question) = applied.question else { return Tally::Won };
         self.round.cancel(&mut cx.env);
         self.round = Round::start(term.stamps.ballot, question, route, trace, cx);
@@ -242,18 +289,17 @@ fn read(key: &RegisterKey, known: Stamp) -> Question {
     Question::Read { key: key.clone(), known }
 }
 
-fn apply(
-    key: &RegisterKey,
-    requests: Requests,
-    base: Base,
-    gc_round: RoundNumber,
+/// Applies the requests up to the first script.
+fn evaluate(
+    requests: &Requests,
+    base: &Base,
     route: &Route,
     term: &mut Proposing<'_>,
     cx: &Context,
-) -> Applied {
+) -> Evaluation {
     let (env, has_room) = (&cx.env, term.disks.have_room(route, cx));
-    let (time, Base { mut state, is_final, is_confirmed }) = (time(env), base);
-    let (now, base_stamp) = (time.earliest, state.stamp);
+    let (time, mut state) = (time(env), base.state.clone());
+    let now = time.earliest;
     if has_expired(&mut state, term.stamps.ballot, now, env) {
         state.value = None;
         if !env.has_register_defect(RegisterDefect::ExpiryNotAgreed) {
@@ -261,29 +307,32 @@ fn apply(
             state.changed = state.stamp;
         }
     }
-    let mut run = |request: &Queued| {
-        let (operation, not_started) = (&request.operation, RegisterError::NotStarted);
-        if operation.is_write() && env.now.mono >= request.start_by {
-            return Err(not_started(Refusal::Stale));
+    let mut evaluation = Evaluation::new(state, time, has_room);
+    for request in requests.values() {
+        if !evaluation.apply(request, term.stamps, term.interpreter, Effort::Inline, env.now.mono) {
+            break;
         }
-        let (step, output) = operation.evaluate(&state, time, term.interpreter)?;
-        let status = match step {
-            Step::Keep => Status::Unchanged,
-            Step::ConditionFailed => Status::ConditionFailed,
-            Step::Store(Some(_)) if !has_room => return Err(not_started(Refusal::DiskFull)),
-            Step::Store(value) => {
-                let stamp = term.stamps.next();
-                state = State { stamp, changed: stamp, value };
-                Status::Changed
-            }
-        };
-        Ok(operation.answer(status, output, &state, now))
-    };
-    let result = |(op, request)| {
-        let result = run(&request);
+    }
+    evaluation
+}
+
+/// Takes the requests that have a result, and decides on the last round.
+fn conclude(
+    key: &RegisterKey,
+    requests: &mut Requests,
+    base: &Base,
+    evaluation: Evaluation,
+    gc_round: RoundNumber,
+    route: &Route,
+    term: &mut Proposing<'_>,
+) -> Applied {
+    let (&Base { is_final, is_confirmed, .. }, base_stamp) = (base, base.state.stamp);
+    let Evaluation { mut state, results, .. } = evaluation;
+    let with_request = |result| {
+        let (op, request) = requests.pop_first().expect("no request leaves during its evaluation");
         (op, request, result)
     };
-    let results: Vec<_> = requests.into_iter().map(result).collect();
+    let results: Vec<_> = results.into_iter().map(with_request).collect();
     let has_run = results.iter().any(|(.., it)| !matches!(it, Err(RegisterError::NotStarted(_))));
     let question = if !has_run {
         None

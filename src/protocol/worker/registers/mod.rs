@@ -30,12 +30,13 @@ use self::proposer::Proposer;
 use self::router::Router;
 pub use self::stats::RegisterStats;
 use super::continuation::{Asked, Incoming, RegisterTimer, Waiter};
+use super::interface::JobId;
 use super::services::{Context, RecordId, Sender};
 use crate::protocol::message::{
     Grant, OpenSession, PeerMessage, Question, RegisterMessage, Session, Vote,
 };
 use crate::protocol::record::Record;
-use crate::protocol::register::{Ballot, Interpreter, RegisterDefect, Request};
+use crate::protocol::register::{Ballot, Interpreter, Job, RegisterDefect, Request};
 use crate::protocol::step::{Reach, Ticket};
 use crate::types::{Mono, NodeId, Partition, RoundNumber, TraceContext};
 
@@ -139,6 +140,11 @@ impl Registers {
             RegisterTimer::Round(partition, call) => self.proposer.on_timer(partition, call, cx),
             RegisterTimer::Watch(partition, key, op) => self.proposer.wake(partition, &key, op, cx),
         }
+        self.settle(cx);
+    }
+
+    pub fn on_ran(&mut self, JobId(partition, call): JobId, job: Job, cx: &mut Context) {
+        self.proposer.on_ran(partition, call, job, cx);
         self.settle(cx);
     }
 

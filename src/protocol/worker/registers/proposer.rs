@@ -20,7 +20,7 @@ use super::term::{Lost, Term};
 use crate::protocol::message::{CallId, Disk, Vote};
 use crate::protocol::placement::Version;
 use crate::protocol::register::{
-    Ballot, Interpreter, Operation, Refusal, RegisterDefect, RegisterError, RegisterKey,
+    Ballot, Interpreter, Job, Operation, Refusal, RegisterDefect, RegisterError, RegisterKey,
     RegisterResult,
 };
 use crate::protocol::worker::continuation::OpId;
@@ -168,6 +168,10 @@ impl Proposer {
                 });
             }
         }
+    }
+
+    pub fn on_ran(&mut self, partition: Partition, call: CallId, job: Job, cx: &mut Context) {
+        self.with_term(partition, cx, |term, shared, cx| term.on_ran(call, job, shared, cx));
     }
 
     pub fn wake(&mut self, partition: Partition, key: &RegisterKey, op: OpId, cx: &mut Context) {

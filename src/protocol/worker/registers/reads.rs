@@ -14,8 +14,8 @@ use super::round::{Round, Tally};
 use super::shared::{Results, Shared};
 use crate::protocol::message::{CallId, Question};
 use crate::protocol::register::{
-    Ballot, Interpreter, Refusal, RegisterDefect, RegisterError, RegisterKey, RegisterResult,
-    State, Status,
+    Ballot, Effort, Interpreter, Refusal, RegisterDefect, RegisterError, RegisterKey,
+    RegisterResult, State, Status,
 };
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, RecordId, Route};
@@ -52,8 +52,12 @@ pub fn read_cached(
         return None;
     }
     let operation = &request.operation;
-    let answer = |(_, output)| operation.answer(Status::Unchanged, output, &state, time.earliest);
-    Some(operation.evaluate(&state, time, interpreter).map(answer))
+    let evaluated = operation.evaluate(&state, time, interpreter, Effort::Inline).transpose()?;
+    Some(evaluated.and_then(|(_, output)| {
+        let answer = operation.answer(Status::Unchanged, output, &state, time.earliest);
+        request.allowance.check(answer.value.len())?;
+        Ok(answer)
+    }))
 }
 
 impl Check {

@@ -477,7 +477,9 @@ impl Router {
         let (operation, start_by) = (it.request.operation.clone(), it.start_deadline(&cx.env));
         it.attempt = Attempt::Local;
         it.arm(op, start_by.after_micros(operation.hold()), &mut cx.env);
-        let queued = Queued { operation, start_by, hold_until: it.hold_until, trace: it.trace };
+        let allowance = it.request.allowance;
+        let queued =
+            Queued { operation, allowance, start_by, hold_until: it.hold_until, trace: it.trace };
         proposer.submit(it.partition, &it.request.key, op, queued, cx);
     }
 
@@ -495,6 +497,7 @@ impl Router {
                 let call = cx.rpc.next_call(&cx.env);
                 self.calls.insert(call, op);
                 it.attempt = Attempt::Sent(Sent { to, call, at: now, start_by, is_cut_off: false });
+                let allowance = cx.env.peer_allowance(it.request.allowance);
                 let forward = Forward {
                     call,
                     session,
@@ -502,7 +505,7 @@ impl Router {
                     start_by: deadline,
                     timeout: it.deadline.micros_since(now),
                     may_relay: matches!(it.origin, Origin::Client(_)),
-                    request: it.request.clone(),
+                    request: Request { allowance, ..it.request.clone() },
                 };
                 cx.env.send_register(to, partition, it.trace, RegisterMessage::Forward(forward));
             }
@@ -534,6 +537,9 @@ impl Router {
     ) {
         let Some(it) = self.requests.get_mut(&op) else { return };
         match result {
+            Err(RegisterError::NotStarted(Refusal::Oversized(_))) => {
+                self.finish(op, result, &mut cx.env);
+            }
             Err(RegisterError::NotStarted(refusal)) => {
                 it.refusal = it.refusal.max(refusal);
                 it.lacks_quorum &= refusal == Refusal::NoQuorum;

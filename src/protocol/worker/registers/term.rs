@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A key has at most one running batch.
-//! - A batch is never abandoned within its ballot. The proposer's own record of the current ballot has
+//! - An Accept is never abandoned within its ballot. The proposer's own record of the current ballot has
 //!   therefore been accepted by a quorum whenever the next batch reads it.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use super::round::{Round, Tally};
 use super::shared::{Results, Shared};
 use crate::protocol::message::{CallId, Question, Vote};
 use crate::protocol::register::{
-    Answer, Ballot, Operation, Refusal, RegisterDefect, RegisterError, RegisterKey, Status,
+    Answer, Ballot, Job, Operation, Refusal, RegisterDefect, RegisterError, RegisterKey, Status,
 };
 use crate::protocol::timers::TimerKey;
 use crate::protocol::worker::continuation::{OpId, RegisterTimer, Timer};
@@ -101,6 +101,10 @@ impl Term {
         shared: &mut Shared<'_>,
         cx: &mut Context,
     ) {
+        let stored_bytes = cx.store.cache.size_hint(self.route.partition, key.stored());
+        if let Err(error) = request.admit(stored_bytes) {
+            return shared.results.push_back((op, Err(error)));
+        }
         if let Some(ballot) = self.ballot().filter(|_| self.may_skip_batch(key, &request))
             && let Some(result) =
                 read_cached(self.route.partition, key, &request, ballot, shared.interpreter, cx)
@@ -121,10 +125,11 @@ impl Term {
         self.start_batch(key, shared, cx);
     }
 
-    /// Withdraws a request. Returns false if it has been applied.
+    /// Withdraws a request. Returns false if it has been applied, or is in a job.
     pub fn cancel(&mut self, key: &RegisterKey, op: OpId, env: &mut Env) -> bool {
         let Some(queue) = self.keys.get_mut(key) else { return false };
-        let unapplied = queue.batch.as_mut().and_then(|batch| batch.requests.remove(&op));
+        let batch = queue.batch.as_mut().filter(|batch| !batch.awaits_job());
+        let unapplied = batch.and_then(|batch| batch.requests.remove(&op));
         let found =
             unapplied.or_else(|| queue.waiting.remove(&op)).or_else(|| queue.unpark(op, env));
         if queue.is_idle() {
@@ -161,6 +166,17 @@ impl Term {
         })
     }
 
+    /// A job has returned. It is ignored if its batch has ended or has started over.
+    pub fn on_ran(
+        &mut self,
+        call: CallId,
+        job: Job,
+        shared: &mut Shared<'_>,
+        cx: &mut Context,
+    ) -> Result<(), Lost> {
+        self.advance(call, shared, cx, |batch, _| batch.on_ran(job))
+    }
+
     /// Advances the batches that may have waited for a node that is now unreachable.
     pub fn on_unreachable(
         &mut self,
@@ -194,13 +210,17 @@ impl Term {
         }
     }
 
-    /// Refuses the requests that are in no batch, and all later ones.
+    /// Refuses the requests that are in no batch or in a job, and all later ones.
     pub fn start_yielding(&mut self, refusal: Refusal, results: &mut Results, env: &mut Env) {
         self.is_yielding = true;
         if let Some(check) = self.check.take() {
             check.abandon(refusal, results, env);
         }
         self.keys.retain(|_, queue| {
+            if let Some(mut batch) = queue.batch.take_if(|batch| batch.awaits_job()) {
+                self.rounds.remove(&batch.round.call());
+                queue.waiting.append(&mut batch.requests);
+            }
             queue.unpark_all(env);
             let waiting = std::mem::take(&mut queue.waiting).into_keys();
             results.extend(waiting.map(|op| (op, Err(RegisterError::NotStarted(refusal)))));
@@ -286,7 +306,14 @@ impl Term {
                 return Err(Lost);
             }
             Tally::Won => {
-                self.contact.on_win(&self.route, cx);
+                // A batch that has started nothing may not have asked any peer.
+                if batch
+                    .results
+                    .iter()
+                    .any(|(.., it)| !matches!(it, Err(RegisterError::NotStarted(_))))
+                {
+                    self.contact.on_win(&self.route, cx);
+                }
                 queue.finish(&key, !self.is_yielding, shared.results, &mut cx.env);
                 self.start_batch(&key, shared, cx);
             }
@@ -302,10 +329,16 @@ impl KeyQueue {
 
     /// Reports the results of the batch. Watches that have seen no change are parked if they `may_wait`.
     fn finish(&mut self, key: &RegisterKey, may_wait: bool, results: &mut Results, env: &mut Env) {
-        let Some(batch) = self.batch.take() else { return };
+        let Some(mut batch) = self.batch.take() else { return };
+        if may_wait {
+            self.waiting.append(&mut batch.requests);
+        }
+        let refused = RegisterError::NotStarted(Refusal::NotProposer);
+        results.extend(batch.requests.keys().map(|&op| (op, Err(refused))));
         batch.round.cancel(env);
         // All parked watches know the same version.
-        if self.parked.values().next().is_some_and(|(request, _)| !watches(request, batch.version))
+        if let (Some((request, _)), Some(version)) = (self.parked.values().next(), batch.version)
+            && !watches(request, version)
         {
             self.unpark_all(env);
         }
@@ -315,7 +348,7 @@ impl KeyQueue {
                 Ok(Answer { version, ttl_ms, .. })
                     if may_wait && watches(&request, version) && now < request.hold_until =>
                 {
-                    if version != batch.version {
+                    if Some(version) != batch.version {
                         // A later operation of the batch has changed the register.
                         self.waiting.insert(op, request);
                         continue;

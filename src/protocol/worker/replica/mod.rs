@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use super::continuation::{Incoming, PeerWaiter, Reading, ReplicaRead, Task, Waiter};
 use super::services::{Context, Env, RecordId, Sender};
+use crate::protocol::allowance::Allowance;
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{
     Known, PartialRecord, PeerMessage, PlacementTag, ReadAnswer, ReadRequest, Refusal, WriteAnswer,
@@ -42,6 +43,7 @@ impl Replica {
         partition: Partition,
         read: ReadRequest,
         as_digest: bool,
+        allowance: Allowance,
         cx: &mut Context,
     ) {
         let ReadRequest { call, key, hint_for, known } = read;
@@ -58,6 +60,9 @@ impl Replica {
         if let Some(answer) = refusal {
             return reply(sender, partition, PeerMessage::ReadReply(call, round, answer), cx);
         }
+        if let Err(size) = allowance.check(cx.store.cache.size_hint(partition, &key)) {
+            return reply(sender, partition, PeerMessage::Oversized(call, size), cx);
+        }
         let version = cx.store.cache.version();
         let id = RecordId { hint_for, partition, key };
         // A copy with the hash of the coordinator's verified one is intact too.
@@ -66,7 +71,7 @@ impl Replica {
             return reply(sender, partition, answer, cx);
         }
         let cached = if is_hint { None } else { cx.store.cache.get(&id) };
-        let read = ReplicaRead { sender, call, id, known, as_digest, version, round };
+        let read = ReplicaRead { sender, call, id, known, as_digest, allowance, version, round };
         if cached.is_some() {
             return answer_read(read, Ok(cached), cx);
         }
@@ -193,7 +198,12 @@ pub(super) fn reply(sender: Sender, partition: Partition, message: PeerMessage, 
 }
 
 fn answer_read(read: ReplicaRead, result: Result<Option<Bytes>, ReadFailed>, cx: &mut Context) {
-    let ReplicaRead { sender, call, id, known, as_digest, round, .. } = read;
+    let ReplicaRead { sender, call, id, known, as_digest, allowance, round, .. } = read;
+    if let Ok(Some(stored)) = &result
+        && let Err(size) = allowance.check(stored.len())
+    {
+        return reply(sender, id.partition, PeerMessage::Oversized(call, size), cx);
+    }
     let round = round.min(cx.gc.read_round(id.partition, id.hint_for.is_some()));
     let answer = match result {
         Err(ReadFailed) => ReadAnswer::Rebuilding,

@@ -10,6 +10,7 @@ use rustc_hash::FxHashMap;
 
 use super::hashing::Seeded;
 use super::route::Route;
+use crate::protocol::allowance::Allowance;
 use crate::protocol::clock::Clock;
 use crate::protocol::defect::Defect;
 use crate::protocol::expiry::ExpiryClock;
@@ -118,6 +119,11 @@ impl Env {
     /// Whether every node of the cluster understands the formats of `level`.
     pub(crate) fn has_level(&self, level: FeatureLevel) -> bool {
         self.view().is_some_and(|view| view.feature_level() >= level)
+    }
+
+    /// The allowance to send with a request. Older nodes understand none.
+    pub fn peer_allowance(&self, allowance: Allowance) -> Allowance {
+        if self.has_level(FeatureLevel::RESILIENCE) { allowance } else { Allowance::UNLIMITED }
     }
 
     /// The number of views taken so far. Routes and calls carry it, so that rebalancing can wait

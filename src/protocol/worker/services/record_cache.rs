@@ -11,16 +11,20 @@
 //!
 //! Damage on disk goes unnoticed while a good copy is cached, so a scrub must read the disk.
 
+use std::collections::HashMap;
+
 use bytes::{Bytes, BytesMut};
 
 use super::cache_log::CacheLog;
 use super::hashing::Seeded;
 use crate::protocol::register::Ballot;
 use crate::protocol::worker::continuation::{CacheVersion, RecordId, stored_hash};
-use crate::types::RecordHash;
+use crate::types::{Key, Partition, RecordHash};
 
 /// A larger record is not cached: copying it costs more than finding it.
 const RECORD_BYTES_MAX: usize = 16 << 10;
+/// The larger records whose size is remembered. The table then takes about 300 KiB.
+const SIZES_MAX: usize = 14_000;
 /// Small records are copied out into shared buffers of this size, and then need no allocation.
 const COPIES_BYTES: usize = 4 << 10;
 
@@ -29,6 +33,8 @@ const COPIES_BYTES: usize = 4 << 10;
 pub struct RecordCache {
     log: CacheLog,
     copies: BytesMut,
+    /// The sizes of records that were too large, by a hash of their ID.
+    sizes: HashMap<u64, usize, Seeded>,
     /// Counts commits and invalidations.
     changes: u64,
 }
@@ -36,7 +42,12 @@ pub struct RecordCache {
 impl RecordCache {
     /// A capacity of zero disables the cache.
     pub fn new(bytes_max: usize, hashing: Seeded) -> Self {
-        Self { log: CacheLog::new(bytes_max, hashing), copies: BytesMut::new(), changes: 0 }
+        Self {
+            log: CacheLog::new(bytes_max, hashing),
+            copies: BytesMut::new(),
+            sizes: HashMap::with_hasher(hashing),
+            changes: 0,
+        }
     }
 
     pub fn get(&mut self, id: &RecordId) -> Option<Bytes> {
@@ -57,6 +68,15 @@ impl RecordCache {
     /// Like [`Self::get`], without an effect on what is evicted.
     pub fn peek(&self, id: &RecordId) -> Option<Bytes> {
         Some(Bytes::copy_from_slice(self.log.peek(id.partition, id.key.bytes())?.value()))
+    }
+
+    /// The last known size of a record that is too large to cache, or zero. It lets an oversized request
+    /// be refused without a read. A wrong size costs only that read, or a second attempt.
+    pub fn size_hint(&self, partition: Partition, key: &Key) -> usize {
+        if self.sizes.is_empty() {
+            return 0;
+        }
+        self.sizes.get(&size_key(partition, key)).copied().unwrap_or(0)
     }
 
     /// The hash of a cached record.
@@ -81,6 +101,7 @@ impl RecordCache {
     /// Caches the result of a read that was issued at `version`.
     pub fn keep_read(&mut self, id: &RecordId, stored: &Bytes, version: CacheVersion) {
         let (partition, key) = (id.partition, id.key.bytes());
+        self.note_size(id, stored.len());
         if version == self.version() {
             self.insert(id, stored);
         } else if self.log.peek(partition, key).is_some_and(|held| held.value() != stored) {
@@ -92,17 +113,30 @@ impl RecordCache {
     /// Caches what a durable commit stored.
     pub fn keep_committed(&mut self, id: &RecordId, stored: &Bytes) {
         self.changes += 1;
+        self.note_size(id, stored.len());
         self.insert(id, stored);
     }
 
     pub fn forget(&mut self, id: &RecordId) {
         self.changes += 1;
+        self.note_size(id, 0);
         self.log.remove(id.partition, id.key.bytes());
     }
 
     pub fn clear(&mut self) {
         self.changes += 1;
         self.log.clear();
+    }
+
+    fn note_size(&mut self, id: &RecordId, bytes: usize) {
+        if bytes > RECORD_BYTES_MAX {
+            if self.sizes.len() >= SIZES_MAX {
+                self.sizes.clear();
+            }
+            self.sizes.insert(size_key(id.partition, &id.key), bytes);
+        } else if !self.sizes.is_empty() {
+            self.sizes.remove(&size_key(id.partition, &id.key));
+        }
     }
 
     fn insert(&mut self, id: &RecordId, stored: &[u8]) {
@@ -114,10 +148,13 @@ impl RecordCache {
     }
 }
 
+fn size_key(partition: Partition, key: &Key) -> u64 {
+    key.hash() ^ u64::from(partition.0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Key, Partition};
 
     fn key(name: &'static str) -> RecordId {
         RecordId::own(Partition(0), &Key::new(name).unwrap())

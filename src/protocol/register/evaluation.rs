@@ -1,0 +1,166 @@
+//! Applies the operations of a batch to a state, in order.
+//!
+//! An evaluation depends only on its own fields. At the first script it leaves the worker as a [`Job`],
+//! and the worker may drop its result at any time before it has proposed it.
+
+use smallvec::SmallVec;
+
+use super::key::RegisterKey;
+use super::operation::{Operation, Refusal, RegisterError, RegisterResult, Status};
+use super::program::{Effort, Interpreter, Program, Step, Time};
+use super::state::{Ballot, State, Value};
+use crate::protocol::allowance::Allowance;
+use crate::types::{Mono, Stamp, TraceContext};
+
+/// A job starts no further operation after this many microseconds, so that other keys get their turn.
+const QUANTUM: u64 = 50_000;
+
+/// A request that the proposer has taken.
+#[derive(Clone, Debug)]
+pub struct Queued {
+    pub operation: Operation,
+    pub allowance: Allowance,
+    /// It must not be applied from then on, because its sender may have given up.
+    pub start_by: Mono,
+    /// Until when a watch may wait.
+    pub hold_until: Mono,
+    pub trace: Option<TraceContext>,
+}
+
+/// Hands out the stamps of a ballot.
+#[derive(Clone, Debug, Default)]
+pub struct Stamps {
+    pub ballot: Ballot,
+    pub used: u32,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Evaluation {
+    /// The state after the operations that have a result.
+    pub(crate) state: State,
+    pub(crate) results: SmallVec<[RegisterResult; 1]>,
+    time: Time,
+    /// Whether enough disks accept new values.
+    has_room: bool,
+}
+
+/// An evaluation that continues outside the worker.
+#[derive(Clone, Debug)]
+pub struct Job {
+    /// `None` for scripts without a key.
+    pub(crate) key: Option<RegisterKey>,
+    pub(crate) evaluation: Evaluation,
+    /// All requests of the batch, including those that have a result.
+    pub(crate) requests: Vec<Queued>,
+    /// One is reserved for each request.
+    pub(crate) stamps: Stamps,
+}
+
+impl Queued {
+    /// Refuses the request if it would work on a stored value that exceeds its allowance. A blind Set
+    /// and a fence ignore that value, and a watch moves it only after a change.
+    pub(crate) fn admit(&self, stored_bytes: usize) -> Result<(), RegisterError> {
+        let is_exempt = self.operation.is_blind()
+            || matches!(self.operation, Operation::Watch { .. } | Operation::Fence(_));
+        if is_exempt { Ok(()) } else { Ok(self.allowance.check(stored_bytes)?) }
+    }
+}
+
+impl Stamps {
+    pub(crate) fn next(&mut self) -> Stamp {
+        self.used = self.used.checked_add(1).expect("a term yields before its stamps run out");
+        self.ballot.stamp(self.used)
+    }
+
+    /// Splits off the next `count` stamps.
+    pub(crate) fn reserve(&mut self, count: usize) -> Self {
+        let reserved = self.clone();
+        (0..count).for_each(|_| _ = self.next());
+        reserved
+    }
+}
+
+impl Evaluation {
+    /// `state` must not have expired.
+    pub(crate) fn new(state: State, time: Time, has_room: bool) -> Self {
+        Self { state, results: SmallVec::new(), time, has_room }
+    }
+
+    /// Adds the result of the next request. Returns false, and changes nothing, if it needs more effort.
+    pub(crate) fn apply(
+        &mut self,
+        request: &Queued,
+        stamps: &mut Stamps,
+        interpreter: Interpreter,
+        effort: Effort,
+        now: Mono,
+    ) -> bool {
+        let operation = &request.operation;
+        // Late reads are safe, but their scripts would keep a backlog from clearing.
+        let may_be_late = operation.is_watch() || !operation.is_write() && effort == Effort::Inline;
+        let mut run = || {
+            if now >= request.start_by && !may_be_late {
+                return Err(RegisterError::NotStarted(Refusal::Stale));
+            }
+            request.admit(size(self.state.value.as_ref()))?;
+            let evaluated = operation.evaluate(&self.state, self.time, interpreter, effort)?;
+            let Some((step, output)) = evaluated else { return Ok(None) };
+            let (status, changed) = match step {
+                Step::Keep => (Status::Unchanged, None),
+                Step::ConditionFailed => (Status::ConditionFailed, None),
+                Step::Store(Some(_)) if !self.has_room => {
+                    return Err(RegisterError::NotStarted(Refusal::DiskFull));
+                }
+                Step::Store(value) => {
+                    request.admit(size(value.as_ref()))?;
+                    let stamp = stamps.next();
+                    (Status::Changed, Some(State { stamp, changed: stamp, value }))
+                }
+            };
+            let after = changed.as_ref().unwrap_or(&self.state);
+            let answer = operation.answer(status, output, after, self.time.earliest);
+            request.allowance.check(answer.value.len())?;
+            if let Some(changed) = changed {
+                self.state = changed;
+            }
+            Ok(Some(answer))
+        };
+        let Some(result) = run().transpose() else { return false };
+        self.results.push(result);
+        true
+    }
+}
+
+impl Job {
+    /// Runs a program on an empty state that is never stored.
+    pub(crate) fn keyless(program: Program, time: Time, start_by: Mono) -> Self {
+        let (operation, allowance) = (Operation::Run(program), Allowance::UNLIMITED);
+        let request = Queued { operation, allowance, start_by, hold_until: start_by, trace: None };
+        let evaluation = Evaluation::new(State::default(), time, true);
+        Self { key: None, evaluation, requests: vec![request], stamps: Stamps::default() }
+    }
+
+    /// Applies at least one more request, unless it returns false because the next one needs more effort.
+    pub(crate) fn run(
+        &mut self,
+        interpreter: Interpreter,
+        effort: Effort,
+        mut clock: impl FnMut() -> Mono,
+    ) -> bool {
+        let mut now = clock();
+        let end = now.after_micros(QUANTUM);
+        while let Some(next) =
+            self.requests.get(self.evaluation.results.len()).filter(|_| now < end)
+        {
+            if !self.evaluation.apply(next, &mut self.stamps, interpreter, effort, now) {
+                return false;
+            }
+            now = clock();
+        }
+        true
+    }
+}
+
+fn size(value: Option<&Value>) -> usize {
+    value.map_or(0, |value| value.bytes.len())
+}
