@@ -254,12 +254,8 @@ impl Scenario {
     fn check_redis(&self) -> anyhow::Result<()> {
         let is_local = matches!(self.target, TargetKind::Local | TargetKind::Netns);
         let is_secured = self.secure || self.has(Fault::EnableSecurity);
-        if self.protocol() != Protocol::Grpc
-            && (!is_local || is_secured || self.has(Fault::Upgrade))
-        {
-            bail!(
-                "Redis clients require the local or netns target, without security or an upgrade"
-            );
+        if self.protocol() != Protocol::Grpc && (!is_local || is_secured) {
+            bail!("Redis clients require the local or netns target, without security");
         }
         if self.valkey.is_none() {
             return Ok(());
