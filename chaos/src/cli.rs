@@ -13,6 +13,7 @@ use crate::history::{History, faults};
 use crate::report;
 use crate::run::{self, Job};
 use crate::scenario::{Scenario, TargetKind};
+use crate::sick_node::{self, Way};
 use crate::verdict::{Judged, Verdict};
 
 /// Wrong usage; clap uses the same code.
@@ -49,6 +50,8 @@ struct Cli {
 enum Command {
     /// Run a scenario
     Run(Box<RunArgs>),
+    /// Make one node sick in each way, and compare the service with that while it is dead
+    SickNode(SickNodeArgs),
     /// List the scenarios in a directory
     List {
         /// The directory of scenario files
@@ -134,6 +137,22 @@ struct RunArgs {
     repeat_with: Option<String>,
 }
 
+#[derive(Args)]
+struct SickNodeArgs {
+    /// The ways to compare with the baseline [default: all but dead and clock-behind]
+    #[arg(value_enum, ignore_case = true, value_name = "WAY")]
+    ways: Vec<Way>,
+    /// How long to measure each way, starting 10 s after the fault
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(10..=600))]
+    seconds: u32,
+    /// The `coterie` binary to test [default: the one next to this program]
+    #[arg(long, env = "COTERIE_BIN", value_name = "FILE")]
+    program: Option<PathBuf>,
+    /// Create this directory and keep each cluster's history, data and logs in it
+    #[arg(long, value_name = "DIRECTORY")]
+    keep: Option<PathBuf>,
+}
+
 /// Runs the command line; the exit code is the verdict.
 pub fn main() -> ExitCode {
     match act(Cli::parse().command) {
@@ -166,6 +185,12 @@ fn act(command: Command) -> anyhow::Result<Verdict> {
             let verdict = judge(&job.history, Some(&args.report), args.json.as_deref())?;
             // It may have left something behind, or not have come to its end.
             Ok(if is_whole || verdict != Verdict::Pass { verdict } else { Verdict::Invalid })
+        }
+        Command::SickNode(args) => {
+            let (program, folder) = (program(args.program.as_ref())?, Folder::make(args.keep)?);
+            let job = sick_node::Job { program, dir: folder.path.clone(), seconds: args.seconds };
+            let runtime = tokio::runtime::Runtime::new().context("cannot start a runtime")?;
+            runtime.block_on(sick_node::run(&job, &args.ways))
         }
         Command::List { folder } => list(&folder).map(|()| Verdict::Pass),
         Command::Check { history, report, json } => {

@@ -18,6 +18,8 @@
 //!
 //! The harness knows the store only as a client does. A run is judged from its history alone, so
 //! `coterie-chaos check` comes to the same verdict again.
+//!
+//! `sick_node` uses the same parts to compare several clusters, each with one sick node.
 
 mod bulk;
 mod bulk_value;
@@ -39,6 +41,7 @@ mod run;
 mod scenario;
 mod scrape;
 mod settle;
+mod sick_node;
 mod spelling;
 mod stock;
 mod target;

@@ -30,7 +30,7 @@ const CALM: Duration = Duration::from_secs(1);
 /// The least time that the load continues after a fault that outlasted most of the run.
 const AFTER_LONG_FAULT: Duration = Duration::from_secs(10);
 /// How often nodes compare their copies unless they are told otherwise.
-const COMPARES_EVERY: Duration = Duration::from_secs(600);
+pub const COMPARES_EVERY: Duration = Duration::from_secs(600);
 
 /// What is run, and how.
 #[derive(Clone, Debug)]
@@ -77,6 +77,8 @@ pub async fn run(job: &Job) -> anyhow::Result<()> {
         volume_mib: scenario.volume_mib(),
         own_network: scenario.has(Fault::Network) || scenario.network.is_some(),
         own_clocks: scenario.has(Fault::ClockJump),
+        sick_node: None,
+        default_settings: false,
         redis: scenario.protocol() != Protocol::Grpc,
         image: job.image.clone(),
         pods: job.pods.clone(),
@@ -125,7 +127,7 @@ async fn guarded(
 }
 
 /// Turns a signal or a panic into an error.
-async fn until_signal<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+pub async fn until_signal<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let mut interrupted = signal(SignalKind::interrupt())?;
     let mut terminated = signal(SignalKind::terminate())?;
     let mut quit = signal(SignalKind::quit())?;
@@ -143,7 +145,7 @@ async fn until_signal<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyho
 }
 
 /// Adds what a cleanup could not remove to the result of a run.
-fn with_troubles<T>(ended: anyhow::Result<T>, troubles: &[String]) -> anyhow::Result<T> {
+pub fn with_troubles<T>(ended: anyhow::Result<T>, troubles: &[String]) -> anyhow::Result<T> {
     match (ended, troubles.is_empty()) {
         (ended, true) => ended,
         (Ok(_), false) => bail!("could not clean up: {}", troubles.join("; ")),

@@ -28,6 +28,11 @@ pub use self::judgement::{Judgement, Violation};
 pub use self::registers::tally;
 use crate::history::History;
 
+/// Runs the checkers of new keys and of registers. They need only the final reads.
+pub fn judge_writes(history: &History) -> Vec<Judgement> {
+    [vec![set::judge(history)], registers::judge(history)].concat()
+}
+
 /// Runs every checker.
 pub fn judge(history: &History) -> Vec<Judgement> {
     let mut judgements = vec![

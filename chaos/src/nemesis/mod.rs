@@ -22,6 +22,7 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::Instant;
 
+pub use self::clock::reported_skew;
 pub use self::watch::{Health, Watch};
 use crate::caller::Nodes;
 use crate::fault::Fault;

@@ -7,7 +7,7 @@ pub mod resp;
 pub mod sentinel;
 mod settings;
 
-pub use self::caller::{Caller, send};
+pub use self::caller::{Caller, Route, send};
 pub use self::load::{Load, read_back};
 pub use self::redis::Redis;
 pub use self::settings::{CLIENTS_MAX, Settings};

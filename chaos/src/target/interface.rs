@@ -49,6 +49,10 @@ pub struct Plan {
     pub own_clocks: bool,
     /// Whether the network must be able to become worse.
     pub own_network: bool,
+    /// If set, only this node gets a disk or a clock of its own.
+    pub sick_node: Option<usize>,
+    /// Whether processes keep the default intervals, threads and free-space limit.
+    pub default_settings: bool,
     /// Whether the nodes open their Redis port.
     pub redis: bool,
     /// The image, for containers.
@@ -67,6 +71,11 @@ pub enum Build {
 }
 
 impl Plan {
+    /// Whether a node's disk or clock may get a fault.
+    pub fn may_be_sick(&self, node: usize) -> bool {
+        self.sick_node.is_none_or(|sick| sick == node)
+    }
+
     pub fn threads_of(&self, node: usize) -> u16 {
         self.threads[node % self.threads.len()]
     }

@@ -46,6 +46,8 @@ fn plan() -> Plan {
         volume_mib: None,
         own_clocks: false,
         own_network: false,
+        sick_node: None,
+        default_settings: false,
         redis: false,
         image: "unused".into(),
         pods: ("shop".to_owned(), "app=coterie".to_owned()),

@@ -44,6 +44,17 @@ impl Local {
         Ok(Self { processes, _ports: None, netns: Some(netns) })
     }
 
+    /// Adds an environment variable for a node's next start.
+    pub fn set_variable(&mut self, node: usize, name: &'static str, value: &str) {
+        self.processes.set_variable(node, name, value);
+    }
+
+    /// Makes [`Target::shape`] apply only to the links between this node and its peers.
+    pub async fn divert_links(&mut self, node: usize) -> anyhow::Result<()> {
+        let Some(netns) = &mut self.netns else { return not_here("degraded link") };
+        netns.divert_links(node).await
+    }
+
     fn netns(&self, fault: &str) -> anyhow::Result<&Netns> {
         self.netns.as_ref().map_or_else(|| not_here(fault), Ok)
     }

@@ -24,6 +24,8 @@ use crate::scenario::Network;
 
 /// What the names of our namespaces begin with; the process id and the node's number follow.
 const NAMES: &str = "coterie-chaos-";
+/// The interface that carries diverted links.
+const DETOUR: &str = "detour";
 
 /// See the module.
 #[derive(Debug)]
@@ -98,17 +100,36 @@ impl Netns {
         Ok(())
     }
 
-    async fn add_ether(&mut self) -> anyhow::Result<()> {
+    fn ether_places(&self, interface: &str) -> Vec<Place> {
         let inside = |(port, address): (&Port, &String)| Place {
             prefix: port.prefix.clone(),
-            interface: port.interface.clone(),
+            interface: interface.to_owned(),
             address: address.clone(),
             shaped: true,
         };
-        let mut places: Vec<Place> = self.ports.values().zip(&self.addresses).map(inside).collect();
+        self.ports.values().zip(&self.addresses).map(inside).collect()
+    }
+
+    async fn add_ether(&mut self) -> anyhow::Result<()> {
+        let mut places = self.ether_places("eth0");
         let (interface, address) = (self.bridge(), self.clients());
         places.push(Place { prefix: Vec::new(), interface, address, shaped: false });
         self.ether = Some(Ether::make(&self.plan.dir, &places).await?);
+        Ok(())
+    }
+
+    /// Routes the packets between one node and its peers through [`Ether`], in both directions. All
+    /// other packets stay on the bridge, so their latency does not change.
+    pub async fn divert_links(&mut self, node: usize) -> anyhow::Result<()> {
+        ether::can_be_had().map_err(anyhow::Error::msg)?;
+        // The new interfaces repeat the addresses of eth0, whose older subnet route takes precedence.
+        self.ether = Some(Ether::make(&self.plan.dir, &self.ether_places(DETOUR)).await?);
+        for &peer in self.ports.keys().filter(|&&peer| peer != node) {
+            for (from, to) in [(node, peer), (peer, node)] {
+                let (name, address) = (&self.ports[&from].prefix[3], &self.addresses[to]);
+                run(&["ip", "-n", name, "route", "add", address, "dev", DETOUR]).await?;
+            }
+        }
         Ok(())
     }
 

@@ -86,6 +86,8 @@ struct Node {
     name: String,
     place: Place,
     build: Build,
+    /// Additional environment variables.
+    environment: Vec<(&'static str, String)>,
     child: Option<Child>,
     /// The child's standard input, held here: whoever waits for a child closes its own.
     held: Option<ChildStdin>,
@@ -120,6 +122,7 @@ impl Processes {
             name: format!("node-{number}"),
             place,
             build: if plan.old_program.is_some() { Build::Old } else { Build::New },
+            environment: Vec::new(),
             child: None,
             held: None,
             disk: None,
@@ -152,7 +155,7 @@ impl Processes {
             let data = self.data(number);
             std::fs::create_dir_all(&data)
                 .with_context(|| format!("cannot create the directory {}", data.display()))?;
-            if self.plan.own_disks {
+            if self.plan.own_disks && self.plan.may_be_sick(number) {
                 self.nodes[number].disk = Some(OwnDisk::make(&data).await?);
             }
             if let Some(size_mib) = self.plan.volume_mib {
@@ -203,19 +206,24 @@ impl Processes {
              [listen]\nclient = \"{client}\"\ninternal = \"{internal}\"\n\
              admin = \"{admin}\"\n{redis}insecure = true\n\
              [bootstrap]\nexpect = {expect}\nseeds = {seeds:?}\n\
-             [replication]\nreplicas = {replicas}\n\
-             [anti_entropy]\ninterval = \"{ANTI_ENTROPY}\"\n\
-             [collection]\ninterval = \"{COLLECTION}\"\n\
-             [membership]\nsettle = \"{SETTLE}\"\n\
-             [runtime]\nthreads = {threads}\n",
+             [replication]\nreplicas = {replicas}\n",
             client = place.client(),
             internal = place.internal(),
             admin = place.admin(),
-            threads = self.plan.threads_of(number),
             expect = self.plan.nodes,
             replicas = self.plan.replicas,
         );
-        if self.plan.own_disks {
+        if !self.plan.default_settings {
+            let _ = write!(
+                text,
+                "[anti_entropy]\ninterval = \"{ANTI_ENTROPY}\"\n\
+                 [collection]\ninterval = \"{COLLECTION}\"\n\
+                 [membership]\nsettle = \"{SETTLE}\"\n\
+                 [runtime]\nthreads = {}\n",
+                self.plan.threads_of(number),
+            );
+        }
+        if self.plan.own_disks && !self.plan.default_settings {
             let _ = write!(text, "[storage]\nmin_free = \"{}MiB\"\n", OwnDisk::MIN_FREE_MIB);
         }
         if let Some(mode) = self.security_mode {
@@ -240,6 +248,11 @@ impl Processes {
     /// Chooses the binary for a node's next start.
     pub fn install(&mut self, number: usize, build: Build) {
         self.nodes[number].build = build;
+    }
+
+    /// Adds an environment variable for a node's next start.
+    pub fn set_variable(&mut self, number: usize, name: &'static str, value: &str) {
+        self.nodes[number].environment.push((name, value.to_owned()));
     }
 
     /// Where a node serves its metrics.
@@ -274,7 +287,8 @@ impl Processes {
         if !prefix.is_empty() && knows_memory_nodes(&program) {
             command.env("COTERIE__MEMORY__NODES", self.nodes.len().to_string());
         }
-        if let Some(library) = self.faketime {
+        command.envs(self.nodes[number].environment.clone());
+        if let Some(library) = self.faketime.filter(|_| self.plan.may_be_sick(number)) {
             command.env("LD_PRELOAD", library).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
             command.env("FAKETIME_TIMESTAMP_FILE", self.file(number, "clock"));
             command.env("FAKETIME_CACHE_DURATION", "1");
