@@ -6,6 +6,8 @@
 pub(crate) enum RegisterDefect {
     /// A replica accepts a state from a ballot below its promise.
     AcceptIgnoresPromise,
+    /// A replica that never answers an Accept counts as in sync.
+    LostAcceptIgnored,
     /// A replica votes before its commit is durable.
     AckBeforeSync,
     /// The ballot of an Accept is checked on arrival, not when its merge runs.

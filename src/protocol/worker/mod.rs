@@ -38,6 +38,7 @@ mod slow_nodes;
 mod tests;
 mod tombstone_gc;
 
+pub(crate) use self::anti_entropy::RegisterLag;
 pub use self::dispatch::Worker;
 pub(crate) use self::interface::{JobId, WorkerEffect, WorkerEvent, WorkerInput};
 pub(crate) use self::registers::RegisterStats;

@@ -1,6 +1,7 @@
 //! Checks of the client history and the disks, run between events and at the end.
 
 mod bounds;
+mod catch_up;
 mod reads;
 mod register;
 pub(super) mod registers;

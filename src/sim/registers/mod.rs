@@ -3,6 +3,8 @@
 //! After the faults are healed, every register must be readable again and every call must end. The
 //! observer checks its invariants throughout.
 
+#[cfg(test)]
+mod catch_up;
 mod clients;
 #[cfg(test)]
 mod fairness;

@@ -21,6 +21,8 @@ use crate::sim::world::state::{Notice, World};
 const WARM_UP: Time = 8 * SECOND;
 /// Every register must be readable this long after the healing, and the cluster at rest.
 const RECOVERY_MAX: Time = 180 * SECOND;
+/// A missed write must be reported within this time.
+const NOTICE_MAX: Time = 10 * SECOND;
 /// The requests of a run, about.
 const CALLS: u64 = 200;
 /// Names the clients' turn among the planned events. Lower numbers are faults.
@@ -96,7 +98,26 @@ impl Run {
             }
             self.until(self.world.time + self.world.paced(2 * SECOND));
         }
-        Ok(())
+        self.await_catch_up()
+    }
+
+    /// Once the nodes have stopped reporting any lag, every replica must have the acknowledged writes.
+    fn await_catch_up(&mut self) -> Result<(), String> {
+        let limit = self.world.time + self.world.paced(RECOVERY_MAX);
+        let mut quiet_since = self.world.time;
+        while self.world.time < limit {
+            // Only a scrub finds damage.
+            let stale = self.world.stale_register().filter(|_| self.plan.victims.is_empty());
+            if !self.world.reports_registers_in_sync() {
+                quiet_since = self.world.time;
+            } else if stale.is_none()
+                || self.world.time > quiet_since + self.world.paced(NOTICE_MAX)
+            {
+                return stale.map_or(Ok(()), Err);
+            }
+            self.until(self.world.time + self.world.paced(SECOND / 4));
+        }
+        Err("registers are still reported as lagging after healing".to_owned())
     }
 
     fn is_over(&self) -> bool {

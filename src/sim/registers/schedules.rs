@@ -30,6 +30,7 @@ macro_rules! schedules {
 
 schedules! {
     AcceptIgnoresPromise: a_deposed_proposer_cannot_write,
+    LostAcceptIgnored: a_lost_accept_is_reported,
     AckBeforeSync: a_vote_survives_a_crash,
     BallotCheckedOnArrival: a_ballot_is_checked_after_the_disk_read,
     GrantEqualBallot: a_ballot_has_one_winner,
@@ -98,6 +99,15 @@ fn add_with(s: &mut Script, nodes: &[usize]) {
     assert_eq!(s.answer(nodes[0], add()).status, Status::Changed);
 }
 
+fn a_lost_accept_is_reported(s: &mut Script) {
+    s.hold_accepts(&[C]);
+    s.answer(A, add());
+    s.run(12_000);
+    if s.world.register_lag(A).is_empty() {
+        s.faults.extend(s.world.stale_register());
+    }
+}
+
 /// Leaves a write on A alone, with an unknown outcome.
 fn strand_write(s: &mut Script) {
     s.hold_accepts(&[B, C]);
@@ -142,6 +152,8 @@ fn delete_and_collect(s: &mut Script) {
 /// Lets D replace A as a replica, and begins a write that only A and B have accepted. All nodes still read
 /// the old placement.
 fn write_after_transfer(s: &mut Script) {
+    // Catch-up would spread the write, and hide that too few replicas have it.
+    s.compares = false;
     let next = s.plan(&[A, B, C, D]);
     s.repairs = true;
     s.use_key(|key| !replicas(&next, key).contains(&A));

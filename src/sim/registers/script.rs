@@ -41,7 +41,9 @@ pub(super) enum Kind {
     Confirm,
     Read,
     Vote,
-    /// A request of anti-entropy, a rebuild or a transfer.
+    /// The first request of a comparison or a catch-up.
+    Fold,
+    /// Any other request of anti-entropy, a rebuild or a transfer.
     Sync,
     /// Any other message of a worker.
     Data,
@@ -63,6 +65,8 @@ pub(super) struct Script {
     pub(super) timeout: Time,
     /// Whether replicas may exchange records. Repairs would otherwise spoil most schedules.
     pub(super) repairs: bool,
+    /// If false, only rebuilds and transfers may.
+    pub(super) compares: bool,
     pub(super) guarantees: Guarantees,
     /// Violations that a schedule has seen itself.
     pub(super) faults: Vec<String>,
@@ -116,6 +120,7 @@ impl Script {
             timeout: 20 * world.config.tuning.replica_timeout,
             world,
             repairs: true,
+            compares: true,
             guarantees: Guarantees { ttls: true, settling: true },
             faults: Vec::new(),
             cuts: Vec::new(),
@@ -329,6 +334,7 @@ impl Script {
     fn deliver(&mut self, event: Event) {
         match self.classify(&event) {
             Some((from, to, _)) if self.cuts.contains(&(from, to)) => {}
+            Some((_, _, Kind::Fold)) if !self.repairs || !self.compares => {}
             Some((_, _, Kind::Sync)) if !self.repairs => {}
             Some((from, to, kind)) if (self.holds)(from, to, kind) => self.held.push(event),
             Some(_) | None => _ = self.world.dispatch(event),
@@ -368,6 +374,7 @@ pub(super) fn replicas(placement: &Placement, key: &RegisterKey) -> Vec<usize> {
 fn message_kind(bytes: &Bytes) -> Option<Kind> {
     let Body::Data(_, message) = Packet::decode(bytes.clone()).unwrap().body else { return None };
     Some(match message {
+        PeerMessage::Sync(_, SyncAsk::Fold(_)) => Kind::Fold,
         PeerMessage::Sync(_, ask) if !ask.is_loss_notice() => Kind::Sync,
         PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Prepare)) => Kind::Prepare,
         PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Accept { .. })) => Kind::Accept,

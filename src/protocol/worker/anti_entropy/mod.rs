@@ -6,11 +6,13 @@
 //!                                                             └ batch    makes a page durable
 //! ```
 //!
-//! One protocol serves three goals:
+//! One protocol serves four goals:
 //!
 //! - A *comparison* covers the partitions of one lane that both nodes replicate, because a lane
 //!   belongs to one worker on each side, whatever the number of workers. The node with the lower
 //!   name leads. It costs two small messages if nothing differs.
+//! - A *catch-up* is a comparison that repairs only marked register partitions. The node that marked
+//!   them leads.
 //! - A *rebuild* refills a lost partition. The node that lost it leads.
 //! - A *transfer* fills a new replica. Each old replica leads one. Comparisons skip the new copy
 //!   until it serves reads.
@@ -18,6 +20,7 @@
 //! The leader keeps all the state of an exchange, and applies the rate limit.
 
 mod batch;
+mod catch_up;
 mod overlap;
 mod page;
 mod queue;
@@ -34,6 +37,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use self::batch::{Batches, Owner};
+use self::catch_up::CatchUp;
+pub use self::catch_up::RegisterLag;
 pub use self::page::PAGE_BYTES;
 use self::rate_limit::RateLimit;
 pub use self::rate_limit::{duration, weight};
@@ -60,6 +65,7 @@ pub const CALL_TIMEOUT: u64 = 5_000_000;
 /// The exchanges that one worker leads or serves.
 #[derive(Debug, Default)]
 pub struct AntiEntropy {
+    pub catch_up: CatchUp,
     schedule: Schedule,
     limit: RateLimit,
     sessions: BTreeMap<SessionId, Session>,
@@ -115,6 +121,10 @@ impl AntiEntropy {
         self.schedule.on_interval(cx);
     }
 
+    pub fn on_catch_up_timer(&mut self, trees: &MerkleTrees, cx: &mut Context) {
+        self.catch_up.on_timer(trees, &mut self.schedule, cx);
+    }
+
     /// `has_hints` tells whether this node still holds hints for the peer.
     pub fn on_peer_timer(&mut self, node: NodeId, has_hints: bool, cx: &mut Context) {
         self.schedule.on_peer_timer(node, has_hints, cx);
@@ -165,6 +175,9 @@ impl AntiEntropy {
                 self.last_session += 1;
                 let id = SessionId(self.last_session);
                 let session = self.sessions.entry(id).or_insert(session);
+                if let Goal::CatchUp(_) = goal {
+                    session.claim(|shared| self.catch_up.claim(node, shared));
+                }
                 let step = session.start(trees, &mut self.limit, cx);
                 self.run(id, step, cx);
             }
@@ -294,12 +307,15 @@ impl AntiEntropy {
                 if let End::Stopped(why) = end {
                     cx.rpc.peers.warn_once(peer, why, WorkerEvent::SyncStopped, &mut cx.env);
                 }
-                // Transfers and rebuilds have their own, faster retries.
+                // The other goals have their own, faster retries.
                 if matches!(goal, Goal::Compare(_)) {
                     self.schedule.retry_later(goal, peer, cx);
                 }
             }
             End::Rejected(why) => page::reject(peer, why, cx),
+        }
+        if let Goal::CatchUp(_) = goal {
+            self.catch_up.on_session_ended(peer, session.claims(), &mut self.schedule, cx);
         }
         if session.exchanged() > 0 {
             cx.env.event(WorkerEvent::Mended(peer, session.exchanged()));

@@ -5,8 +5,8 @@
 //! a session ends, the next replica gets its turn.
 //!
 //! Lost partitions are taken in a cyclic, ascending sweep. One that keeps failing therefore blocks
-//! no other, and an empty disk is filled in key order, which minimises compaction. All other
-//! exchanges start in arrival order.
+//! no other, and an empty disk is filled in key order, which minimises compaction. Catch-ups are
+//! next, and all other exchanges start in arrival order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -26,6 +26,7 @@ pub struct Queue {
     swept: Option<Partition>,
     /// Rebuilds that the sweep has reached.
     rebuilds: VecDeque<Exchange>,
+    catch_ups: VecDeque<Exchange>,
     others: VecDeque<Exchange>,
     /// Every exchange that is waiting or running.
     wanted: BTreeSet<Exchange>,
@@ -38,6 +39,7 @@ impl Queue {
         if is_new {
             match goal {
                 Goal::Rebuild(partition) => self.lost.entry(partition).or_default().push(node),
+                Goal::CatchUp(_) => self.catch_ups.push_back((goal, node)),
                 Goal::Compare(_) | Goal::Transfer(_) => self.others.push_back((goal, node)),
             }
         }
@@ -50,7 +52,9 @@ impl Queue {
             if let Some(at) = self.rebuilds.iter().position(|(goal, _)| !is_running(*goal)) {
                 return self.rebuilds.remove(at);
             }
-            let Some((partition, nodes)) = self.sweep() else { return self.others.pop_front() };
+            let Some((partition, nodes)) = self.sweep() else {
+                return self.catch_ups.pop_front().or_else(|| self.others.pop_front());
+            };
             self.rebuilds.extend(nodes.into_iter().map(|node| (Goal::Rebuild(partition), node)));
         }
     }
@@ -72,6 +76,7 @@ impl Queue {
         let stays = |(goal, _): &Exchange| !matches(*goal);
         self.lost.retain(|partition, _| !matches(Goal::Rebuild(*partition)));
         self.rebuilds.retain(stays);
+        self.catch_ups.retain(stays);
         self.others.retain(stays);
         self.wanted.retain(stays);
     }
@@ -81,13 +86,20 @@ impl Queue {
         self.wanted.range((goal, NodeId(0))..=(goal, NodeId(u128::MAX))).next().is_some()
     }
 
+    /// The number of catch-ups with a peer that are waiting or running.
+    pub fn catch_ups_with(&self, node: NodeId) -> usize {
+        let all = self.wanted.range((Goal::CatchUp(0), node)..=(Goal::CatchUp(u16::MAX), node));
+        all.filter(|(_, peer)| *peer == node).count()
+    }
+
     /// The number of distinct exchanges that are waiting or running.
     pub fn wanted(&self) -> usize {
         self.wanted.len()
     }
 
     pub fn waiting(&self) -> usize {
-        self.lost.values().map(Vec::len).sum::<usize>() + self.rebuilds.len() + self.others.len()
+        let lost: usize = self.lost.values().map(Vec::len).sum();
+        lost + self.catch_ups.len() + self.rebuilds.len() + self.others.len()
     }
 
     pub fn transfers_waiting(&self) -> usize {

@@ -15,7 +15,7 @@ const RECORD_BYTES_MIN: u64 = 1 << 10;
 /// When the next page may start.
 #[derive(Debug, Default)]
 pub struct RateLimit {
-    /// Rebuilds have their own rate, and do not wait for anything else.
+    /// Rebuilds and catch-ups share their own rate, and do not wait for anything else.
     free_at: [Mono; 2],
 }
 
@@ -36,7 +36,7 @@ pub fn duration(bytes: u64, bytes_per_second: u64) -> u64 {
 fn cost(tuning: &Tuning, goal: Goal, bytes: u64) -> u64 {
     match goal {
         Goal::Compare(_) | Goal::Transfer(_) => duration(bytes, tuning.sync_bytes_per_second),
-        Goal::Rebuild(_) => duration(bytes, tuning.rebuild_bytes_per_second),
+        Goal::Rebuild(_) | Goal::CatchUp(_) => duration(bytes, tuning.rebuild_bytes_per_second),
     }
 }
 
@@ -82,7 +82,7 @@ impl RateLimit {
     }
 
     fn free_at(&mut self, goal: Goal) -> &mut Mono {
-        &mut self.free_at[usize::from(matches!(goal, Goal::Rebuild(_)))]
+        &mut self.free_at[usize::from(matches!(goal, Goal::Rebuild(_) | Goal::CatchUp(_)))]
     }
 }
 

@@ -149,6 +149,10 @@ impl Rescans {
         let page = LocalPage::verify(partition, page, cx);
         let scan = self.active.as_mut()?;
         let rate = match scan.reason {
+            // Catch-up waits for this tree.
+            RescanReason::Unknown if partition.holds_registers() => {
+                cx.env.config.tuning.rebuild_bytes_per_second
+            }
             RescanReason::Unknown => cx.env.config.tuning.sync_bytes_per_second,
             RescanReason::Scrub => {
                 cx.env.stats.records_scrubbed += page.entries.len() as u64;

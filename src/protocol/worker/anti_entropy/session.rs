@@ -10,6 +10,8 @@
 //! the peer. A rebuild may leave the push to a later comparison. After a timeout or a refused
 //! commit the page starts over, which is safe because every step is idempotent.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::batch::Batch;
@@ -40,6 +42,8 @@ pub struct Session {
     stage: Stage,
     /// The remaining partitions, the next one last. While roots are compared, all shared ones.
     todo: Vec<Partition>,
+    /// The partitions that a catch-up must repair, and whether each is done.
+    claims: BTreeMap<Partition, bool>,
     walk: Option<Box<Walk>>,
     /// The current page's share of the rate limit.
     reservation: Reservation,
@@ -104,7 +108,9 @@ impl Session {
     pub fn new(goal: Goal, peer: NodeId, cx: &Context) -> Option<Self> {
         let view = cx.env.view()?;
         let (walk, todo) = match goal {
-            Goal::Compare(lane) => (None, Overlap::new(view, peer).in_lane(lane).collect()),
+            Goal::Compare(lane) | Goal::CatchUp(lane) => {
+                (None, Overlap::new(view, peer).in_lane(lane).collect())
+            }
             Goal::Rebuild(partition) if !cx.losses.is_refilled(partition) => {
                 (Some(Box::new(Walk::new(partition, LeafSet::ALL))), vec![])
             }
@@ -117,6 +123,7 @@ impl Session {
             peer,
             stage,
             todo,
+            claims: BTreeMap::new(),
             walk,
             reservation,
             storing,
@@ -133,6 +140,15 @@ impl Session {
         self.peer
     }
 
+    /// Limits a catch-up, before it starts, to the shared partitions that `select` returns.
+    pub fn claim(&mut self, select: impl FnOnce(&[Partition]) -> Vec<Partition>) {
+        self.claims = select(&self.todo).into_iter().map(|it| (it, false)).collect();
+    }
+
+    pub fn claims(&self) -> &BTreeMap<Partition, bool> {
+        &self.claims
+    }
+
     /// The number of records fetched or pushed so far.
     pub fn exchanged(&self) -> u64 {
         self.exchanged
@@ -144,7 +160,9 @@ impl Session {
     }
 
     pub fn start(&mut self, trees: &MerkleTrees, limit: &mut RateLimit, cx: &Context) -> Step {
-        let Goal::Compare(lane) = self.goal else { return self.advance(limit, cx) };
+        let (Goal::Compare(lane) | Goal::CatchUp(lane)) = self.goal else {
+            return self.advance(limit, cx);
+        };
         let Some(roots) = trees.roots(&self.todo) else { return Step::End(End::NotReady) };
         self.stage = Stage::Roots;
         Step::Ask(Partition(lane), SyncAsk::Fold(fold(roots)))
@@ -165,12 +183,16 @@ impl Session {
         match (self.stage, answer) {
             (Stage::Roots, SyncAnswer::Equal) => {
                 trees.note_agreed(self.peer, &self.todo, cx.env.now.wall);
+                self.claims.values_mut().for_each(|is_done| *is_done = true);
                 Step::End(End::Equal)
             }
             (Stage::Roots, SyncAnswer::Roots(theirs)) => {
                 let Some(ours) = trees.roots(&self.todo) else { return Step::End(End::NotReady) };
                 let (equal, differing) = compare_roots(ours, &theirs);
                 trees.note_agreed(self.peer, &equal, cx.env.now.wall);
+                for partition in equal {
+                    self.note_synced(partition);
+                }
                 self.plan(differing, schedule, cx);
                 self.advance(limit, cx)
             }
@@ -179,6 +201,9 @@ impl Session {
                 let mut leaves = ours.map_or(LeafSet::ALL, |ours| ours.differing(&theirs));
                 if cx.env.has(Defect::SkipLeaf) {
                     leaves = leaves.without_first();
+                }
+                if leaves.is_empty() {
+                    self.note_synced(partition);
                 }
                 self.walk = (!leaves.is_empty()).then(|| Box::new(Walk::new(partition, leaves)));
                 self.advance(limit, cx)
@@ -238,6 +263,8 @@ impl Session {
         }
         self.failures = 0;
         if !walk.next_page() {
+            let partition = walk.partition();
+            self.note_synced(partition);
             self.walk = None;
             if self.is_rebuild() {
                 return Step::End(End::Repaired);
@@ -246,9 +273,17 @@ impl Session {
         self.advance(limit, cx)
     }
 
+    fn note_synced(&mut self, partition: Partition) {
+        self.claims.entry(partition).and_modify(|is_done| *is_done = true);
+    }
+
     /// Takes on the differing partitions, except those that transfers are filling. Otherwise every
     /// old replica would send the new one the same records, in sessions that the transfers need.
     fn plan(&mut self, mut differing: Vec<Partition>, schedule: &mut Schedule, cx: &Context) {
+        if let Goal::CatchUp(_) = self.goal {
+            // Under load, the others differ by the writes in flight.
+            differing.retain(|partition| self.claims.contains_key(partition));
+        }
         let count = differing.len();
         if let Some(view) = cx.env.view() {
             let overlap = Overlap::new(view, self.peer);

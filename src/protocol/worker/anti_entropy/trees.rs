@@ -102,6 +102,11 @@ impl MerkleTrees {
             && !self.has_outstanding(partition)
     }
 
+    /// Unlike [`Self::is_empty`], this needs no rescan of a partition that was never written.
+    pub fn may_have_records(&self, partition: Partition) -> bool {
+        !self.is_loaded || self.entries.contains_key(&partition) && !self.is_empty(partition)
+    }
+
     /// Whether a tree is unknown, and a rescan can be expected to supply it.
     pub fn is_pending(&self, partition: Partition) -> bool {
         self.known(partition).is_none()

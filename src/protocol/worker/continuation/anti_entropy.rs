@@ -10,6 +10,8 @@ use crate::types::{Partition, RecordHash, RoundNumber};
 pub enum Goal {
     /// Two replicas hold the same data in a lane.
     Compare(u16),
+    /// The same for those register partitions of a lane in which a write may have been missed.
+    CatchUp(u16),
     /// A lost partition has everything that the peer holds.
     Rebuild(Partition),
     /// A replica of a new placement version has everything that this node holds of a partition.

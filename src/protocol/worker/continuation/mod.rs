@@ -50,6 +50,7 @@ pub enum Timer {
     Scrub,
     Compare,
     CompareWith(NodeId),
+    CatchUp,
     SyncRetry(Goal, NodeId),
     Sync(SessionId),
     /// A replica timeout ago, a write was refused because one side lacked a placement version.
@@ -208,6 +209,8 @@ pub enum Signal {
     /// The coordinator has given up a write before applying it.
     WriteDeclined,
     HintDropped(NodeId),
+    /// A replica is not known to have stored a register's state.
+    AcceptMissed(Partition, NodeId),
     RecordLost(Partition, Key),
     PartitionLost(Partition),
     /// Data may be stored of a partition that this node does not replicate.

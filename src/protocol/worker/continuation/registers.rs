@@ -8,6 +8,8 @@ use crate::types::Partition;
 
 #[derive(Debug)]
 pub enum RegisterTimer {
+    /// Look for Accepts that a replica has left unanswered.
+    Accepts,
     Request(OpId),
     Round(Partition, CallId),
     /// A watch has waited long enough, or its register may have expired.

@@ -185,6 +185,7 @@ impl Worker {
     pub(super) fn on_reachability(&mut self, node: NodeId, reach: Reach) {
         let Self { cx, anti_entropy, trees, .. } = self;
         let before = cx.rpc.peers.set_reach(node, reach, cx.env.now.mono);
+        anti_entropy.catch_up.verify(Some(node), trees, &mut cx.env);
         match reach {
             Reach::Answers => {
                 self.gc.on_peer_reachable(node, cx);

@@ -160,8 +160,11 @@ impl Worker {
             WorkerInput::Message(sender, partition, message) => {
                 self.on_message(sender, partition, message);
             }
-            WorkerInput::Connected(node) => self.registers.on_connected(node),
             WorkerInput::Ran(id, job) => self.registers.on_ran(id, *job, cx),
+            WorkerInput::Connected(node) => {
+                self.registers.on_connected(node);
+                self.anti_entropy.catch_up.verify(Some(node), &self.trees, &mut cx.env);
+            }
             WorkerInput::ReadDone(token, result) => self.on_read(token, result),
             WorkerInput::Scanned(token, result) => self.on_page(token, result),
             WorkerInput::Committed(through) => {
@@ -283,6 +286,7 @@ impl Worker {
             Timer::LoadTrees => MerkleTrees::load(cx),
             Timer::Rescan => trees.on_rescan_timer(cx),
             Timer::Scrub => trees.on_scrub_timer(cx),
+            Timer::CatchUp => anti_entropy.on_catch_up_timer(trees, cx),
             Timer::Compare => anti_entropy.on_compare_timer(cx),
             Timer::CompareWith(node) => {
                 anti_entropy.on_peer_timer(node, hints.has_hints_for(node, cx), cx);
@@ -319,6 +323,9 @@ impl Worker {
         match signal {
             Signal::WriteDeclined => self.forwarder.on_declined(&mut self.coordinator, cx),
             Signal::HintDropped(node) => anti_entropy.on_hint_dropped(node, cx),
+            Signal::AcceptMissed(partition, node) => {
+                anti_entropy.catch_up.on_missed(partition, node, &mut cx.env);
+            }
             Signal::RecordLost(partition, key) => {
                 self.coordinator.on_local_loss(partition, cx);
                 self.registers.on_local_loss(partition, cx);
@@ -342,7 +349,7 @@ impl Worker {
                 let movers = Movers { anti_entropy, trees, hints };
                 rebalance.on_transferred(partition, node, movers, cx);
             }
-            Signal::Synced(Goal::Compare(_), _) => {}
+            Signal::Synced(Goal::Compare(_) | Goal::CatchUp(_), _) => {}
             Signal::GcMessage(partition, message) => {
                 self.with_gc(|gc, data, cx| gc.on_own_message(partition, message, data, cx));
             }

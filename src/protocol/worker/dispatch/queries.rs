@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::Worker;
 use crate::protocol::step::{RepairReport, Stats};
 use crate::protocol::tree::Tree;
-use crate::protocol::worker::anti_entropy::MerkleTrees;
+use crate::protocol::worker::anti_entropy::{MerkleTrees, RegisterLag};
 use crate::protocol::worker::coordinator::Coordinator;
 use crate::protocol::worker::hinted_handoff::HintedHandoff;
 use crate::protocol::worker::rebalance::Cleanup;
@@ -60,6 +60,11 @@ impl Worker {
 
     pub(crate) fn register_stats(&self) -> RegisterStats {
         self.registers.stats()
+    }
+
+    /// The register partitions that are not known to be in sync with a peer.
+    pub(crate) fn register_lag(&self) -> Vec<RegisterLag> {
+        self.anti_entropy.catch_up.lag(&self.trees, &self.cx.env)
     }
 
     /// Which of this worker's partitions are known to be in sync, and since when.

@@ -54,6 +54,7 @@ impl Worker {
     pub(super) fn update_trees(&mut self) {
         let cleanup = &self.rebalance.cleanup;
         self.trees.on_placement_changed(|partition| cleanup.is_pending(partition), &mut self.cx);
+        self.anti_entropy.catch_up.verify(None, &self.trees, &mut self.cx.env);
     }
 
     pub(super) fn update_rebalance(&mut self) {

@@ -11,6 +11,7 @@
 //! replicas in every live placement version. docs/register-protocol.md has the rules and their reasons.
 
 mod acceptor;
+mod accepts;
 mod batch;
 mod contact;
 mod disks;
@@ -26,10 +27,11 @@ mod term;
 use std::sync::Arc;
 
 use self::acceptor::Acceptor;
+use self::accepts::Accepts;
 use self::proposer::Proposer;
 use self::router::Router;
 pub use self::stats::RegisterStats;
-use super::continuation::{Asked, Incoming, RegisterTimer, Waiter};
+use super::continuation::{Asked, Incoming, RegisterTimer, Signal, Waiter};
 use super::interface::JobId;
 use super::services::{Context, RecordId, Sender};
 use crate::protocol::message::{
@@ -46,6 +48,7 @@ pub struct Registers {
     router: Router,
     proposer: Proposer,
     acceptor: Acceptor,
+    accepts: Accepts,
 }
 
 impl Registers {
@@ -73,7 +76,7 @@ impl Registers {
         message: RegisterMessage,
         cx: &mut Context,
     ) {
-        let Self { router, proposer, acceptor } = self;
+        let Self { router, proposer, acceptor, accepts } = self;
         match message {
             RegisterMessage::Forward(forward) => {
                 router.on_forward(sender, partition, forward, proposer, cx);
@@ -88,6 +91,11 @@ impl Registers {
                 router.on_session_closed(sender.from, partition.lane(), proposer, cx);
             }
             RegisterMessage::Ask(call, ballot, question) => {
+                if matches!(question, Question::Accept { .. })
+                    && cx.env.view().is_some_and(|view| view.me == sender.from)
+                {
+                    accepts.on_sent(call, partition, &mut cx.env);
+                }
                 let stays = matches!(question, Question::Handover { disk, .. }
                     if proposer.on_handover(sender.from, disk, partition, cx));
                 let may_propose = matches!(question, Question::Handover { .. })
@@ -102,6 +110,7 @@ impl Registers {
                 }
             }
             RegisterMessage::Vote(call, disk, vote) => {
+                accepts.on_vote(call, sender.from, &vote, cx);
                 proposer.disks.on_report(sender.from, disk);
                 proposer.on_vote(partition, call, sender.from, vote, cx);
             }
@@ -136,6 +145,7 @@ impl Registers {
 
     pub fn on_timer(&mut self, timer: RegisterTimer, cx: &mut Context) {
         match timer {
+            RegisterTimer::Accepts => self.accepts.on_timer(&mut cx.env),
             RegisterTimer::Request(op) => self.router.on_timer(op, &mut self.proposer, cx),
             RegisterTimer::Round(partition, call) => self.proposer.on_timer(partition, call, cx),
             RegisterTimer::Watch(partition, key, op) => self.proposer.wake(partition, &key, op, cx),
@@ -172,6 +182,10 @@ impl Registers {
         } else {
             self.proposer.disks.on_refusal(&cx.env);
             acceptor::vote(&asked, Vote::Refused, &self.proposer.disks, cx);
+            // A proposer of an older build does not keep track of this.
+            if let Some(me) = cx.env.view().map(|view| view.me) {
+                cx.env.signal(Signal::AcceptMissed(id.partition, me));
+            }
         }
     }
 
