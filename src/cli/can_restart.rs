@@ -17,8 +17,9 @@ use crate::term::{self, Output};
 #[command(after_help = "\
 The command queries every member. The answer is yes if, without this node, every other live node
 still reaches a majority of in-sync replicas for every partition. A replica counts only if its node
-responds, is ready, has a working disk with free space, is not rebuilding it, has no pending hints,
-and has the same placement version as the others. During a ring change the answer is always no.
+responds, is ready, has a working disk with free space, is not slow, is not rebuilding it, has no
+pending hints, has caught up on its registers, and has the same placement version as the others.
+During a ring change the answer is always no.
 
 Exit codes: 0 the node can be stopped, 3 no such member, 4 it cannot be stopped, or too few nodes
 responded to decide.

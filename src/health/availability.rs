@@ -19,6 +19,7 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use super::causes::Causes;
+use super::lag::Lag;
 use super::replicas::{Coordinates, Evidence, Layout, Node, Nodes, Serves, Version};
 use super::vitals::Vitals;
 use crate::proto::{ClusterView, RingResponse};
@@ -52,6 +53,7 @@ pub(crate) struct Availability {
     states: Vec<PartitionState>,
     spare: isize,
     causes: Causes,
+    lag: Lag,
 }
 
 /// Which replicas count toward a quorum.
@@ -101,7 +103,7 @@ impl Availability {
     ) -> Self {
         let causes = Causes::new(view, vitals);
         let Nodes { nodes, versions } = Nodes::new(view, layouts, vitals, &causes);
-        let mut this = Self { nodes, versions, causes, ..Self::default() };
+        let mut this = Self { lag: Lag::new(&nodes), nodes, versions, causes, ..Self::default() };
         let spares: Vec<isize> =
             this.quorums(Standard::Serving, None).map(Quorums::spare).collect();
         let state = |(partition, &spare): (usize, &isize)| {
@@ -144,7 +146,9 @@ impl Availability {
             let is_assumed = node.evidence == Evidence::Connection && node.pending_hints == 0;
             let is_rebuilding =
                 node.rebuilding.has_keys(partition) || node.rebuilding.has_registers(partition);
-            (node.problem.is_none() || is_assumed) && !is_rebuilding
+            (node.problem.is_none() || is_assumed)
+                && !is_rebuilding
+                && !self.lag.is_behind(&self.nodes, at, partition, None)
         };
         let is_cut_off = |at: usize| {
             let mut others = replicas.iter().map(|&other| &self.nodes[other]);
@@ -170,6 +174,21 @@ impl Availability {
     pub(crate) fn short_without(&self, name: &str) -> Vec<usize> {
         let short = self.quorums(Standard::InSync, self.position(name)).filter(|it| it.spare() < 0);
         short.map(|it| it.partition).collect()
+    }
+
+    /// How many partitions have registers that are not known to be on all replicas.
+    pub(crate) fn lagging_partitions(&self) -> u32 {
+        narrow(self.lag.partitions())
+    }
+
+    /// The warning for a member that has missed register writes.
+    pub(super) fn missed_writes(&self, name: &str) -> Option<String> {
+        self.lag.warning(self.position(name)?)
+    }
+
+    /// Whether a restart of `stopped` must wait for the registers of the node `at`.
+    pub(super) fn is_behind(&self, at: usize, stopped: &str) -> bool {
+        self.quorums(Standard::InSync, self.position(stopped)).any(|it| it.is_behind(at))
     }
 
     /// How many nodes of any choice can fail before a partition becomes unavailable.
@@ -299,9 +318,19 @@ impl Quorums<'_> {
         let counts = match self.standard {
             Standard::Serving => true,
             Standard::Reported => replica.evidence == Evidence::Report,
-            Standard::InSync => replica.is_dependable && replica.reaches[from],
+            Standard::InSync => {
+                replica.is_dependable && replica.reaches[from] && !self.is_behind(to)
+            }
         };
         counts && Some(to) != self.stopped && self.node(from).reaches[to]
+    }
+
+    /// Lagging registers matter only if the stopped node holds one of the copies.
+    fn is_behind(self, at: usize) -> bool {
+        let Availability { lag, nodes, versions, .. } = self.cluster;
+        let mut replicas = versions.iter().flat_map(|it| it.replicas(self.partition));
+        replicas.any(|&it| Some(it) == self.stopped)
+            && lag.is_behind(nodes, at, self.partition, self.stopped)
     }
 
     fn is_readable(self, replica: &Node) -> bool {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::replicas::Layout;
-use super::vitals::{DiskFault, Hints, ReplicaState, Vitals};
+use super::vitals::{DiskFault, Hints, PeerLag, ReplicaState, Vitals};
 use super::{Availability, Health, PartitionState, can_restart, judge};
 use crate::proto::{
     CanRestartResponse, Change, ClusterView, Counters, HintsResponse, MemberStatus, NodeReport,
@@ -66,6 +66,18 @@ impl Cluster {
     fn state(mut self, node: usize, change: impl FnOnce(&mut ReplicaState)) -> Self {
         let vitals = self.vitals.entry(NAMES[node].to_owned()).or_default();
         change(vitals.replica.insert(ReplicaState { is_confirmed: true, ..Default::default() }));
+        self
+    }
+
+    fn lag(mut self, node: usize, peer: usize, missed: &[u16], unverified: &[u16]) -> Self {
+        let lag = PeerLag { missed: missed.to_vec(), unverified: unverified.to_vec() };
+        let vitals = self.vitals.entry(NAMES[node].to_owned()).or_default();
+        vitals.register_lag.insert(NAMES[peer].to_owned(), lag);
+        self
+    }
+
+    fn finds_slow(mut self, node: usize, slow: usize) -> Self {
+        self.vitals.entry(NAMES[node].to_owned()).or_default().slow.push(NAMES[slow].to_owned());
         self
     }
 
@@ -324,5 +336,40 @@ fn a_stated_cause_decides_whatever_the_text_says() {
         for vitals in [older, newer, stated("ring_change", "an earlier state")] {
             assert_eq!(decisions(released, vitals), expected, "{released}");
         }
+    }
+}
+
+#[test]
+fn a_replica_that_may_lack_register_writes_is_not_in_sync() {
+    let missed = Cluster::new().lag(B, A, &[0], &[]);
+    assert_eq!((missed.counts(), missed.spared()), ((1, 0), "ad".into()));
+    assert_eq!(missed.health().members[0].troubles, ["has missed register writes in 1 partition"]);
+    let unverified = Cluster::new().lag(B, A, &[], &[0]);
+    assert_eq!((unverified.counts(), unverified.spared()), ((1, 0), "abd".into()));
+    assert_eq!(unverified.health().summary, "DEGRADED: replicas are comparing their registers");
+}
+
+#[test]
+fn a_comparison_that_a_full_disk_holds_up_does_not_count_against_the_peer() {
+    let cluster = Cluster::new().state(A, |it| it.disk = Some(DiskFault::Full));
+    let cluster = cluster.lag(A, B, &[0], &[]).lag(C, A, &[], &[0]);
+    assert_eq!(cluster.availability().missing(0), ["a"]);
+    assert_eq!(cluster.spared(), "ad");
+}
+
+#[test]
+fn a_slow_node_is_named_and_no_restart_relies_on_it() {
+    let seen = || Cluster::new().finds_slow(B, A).finds_slow(C, A);
+    for (cluster, witnesses) in [
+        (seen(), "b, c"),
+        (seen().finds_slow(A, B).finds_slow(A, C), "b, c"),
+        (Cluster::new().finds_slow(A, A).finds_slow(A, B), "a"),
+    ] {
+        let health = cluster.health();
+        assert_eq!(health.summary, "DEGRADED: warnings on a; slow: a");
+        let warning = &health.members[0].troubles[0];
+        assert!(warning.starts_with(&format!("is slow according to {witnesses}, so")), "{warning}");
+        assert_eq!(cluster.restart("b").not_counted["a"], *warning);
+        assert_eq!(cluster.spared(), "ad");
     }
 }

@@ -3,10 +3,10 @@
 use super::availability::{Availability, Counts};
 use super::causes::Causes;
 use super::replicas::{Node, pending_hints, shares_placement};
-use super::skew;
 use super::tolerance::tolerance;
 use super::under_way::UnderWay;
 use super::vitals::DiskFault;
+use super::{skew, slow};
 use crate::proto::node_health::Grade;
 use crate::proto::{ClusterHealth, ClusterView, NodeHealth, NodeView, Repair, StatusResponse};
 use crate::protocol::control::Cause;
@@ -28,7 +28,7 @@ pub(crate) fn judge(view: ClusterView, availability: &Availability) -> ClusterHe
         let mut health = if is_outside_ring {
             outsider(node)
         } else {
-            member(&view, causes, node, replica, change.is_some())
+            member(&view, availability, node, replica, change.is_some())
         };
         health.clock_skew_ms = node.clock_offset_ms.map(|offset| offset.saturating_sub(median));
         let warning = health.clock_skew_ms.and_then(|ms| skew::warning(ms, view.max_skew_ms));
@@ -43,7 +43,7 @@ pub(crate) fn judge(view: ClusterView, availability: &Availability) -> ClusterHe
     let nodes: Vec<NodeHealth> = view.nodes.iter().map(judge_node).collect();
     let ((summary, healthy), (tolerance, can_lose_another)) = match availability.counts() {
         Some(counts) => (
-            summary(&view, causes, &nodes, change.as_ref(), counts),
+            summary(&view, availability, &nodes, change.as_ref(), counts),
             tolerance(&view, availability),
         ),
         None if causes.is_replacement(asked) => {
@@ -89,12 +89,12 @@ fn outsider(node: &NodeView) -> NodeHealth {
 /// `replica` is the ring member with the node's name, which the node may only be waiting to replace.
 fn member(
     view: &ClusterView,
-    causes: &Causes,
+    availability: &Availability,
     node: &NodeView,
     replica: Option<&Node>,
     is_changing: bool,
 ) -> NodeHealth {
-    let member = node.member();
+    let (member, causes) = (node.member(), availability.causes());
     let (mut warnings, mut notes) = (Vec::new(), Vec::new());
     match member.state.as_str() {
         "alive" => {}
@@ -129,8 +129,10 @@ fn member(
             if node.status().is_some_and(|status| status.ready) {
                 warnings.extend(replica_troubles(replica));
             }
+            warnings.extend(slow::warning(&replica.slow_according_to));
             let list = if expects_hints(view, is_changing) { &mut notes } else { &mut warnings };
             list.extend((replica.pending_hints > 0).then(|| pending_hints(replica.pending_hints)));
+            list.extend(availability.missed_writes(&replica.name));
         }
         Some(_) if !node.status().is_some_and(|it| causes.is_replacement(it)) => {
             warnings.push("has the name of a member, but another node ID".to_owned());
@@ -189,7 +191,7 @@ fn own_troubles(asked: &StatusResponse, status: &StatusResponse, causes: &Causes
 /// The summary, and whether the cluster is healthy.
 fn summary(
     view: &ClusterView,
-    causes: &Causes,
+    availability: &Availability,
     nodes: &[NodeHealth],
     change: Option<&UnderWay>,
     counts: Counts,
@@ -201,10 +203,12 @@ fn summary(
     let down = names(&|node| node.grade() == Grade::Down);
     let impaired = names(&|node| node.grade() == Grade::Impaired);
     let moving = names(&|node| view.ring_member(&node.name).is_none());
-    let groups = [("down: ", down), ("warnings on ", impaired)].into_iter();
+    let is_slow = |node: &Node| !node.slow_according_to.is_empty();
+    let slow = names(&|node| availability.node(&node.name).is_some_and(is_slow));
+    let groups = [("down: ", down), ("warnings on ", impaired), ("slow: ", slow)].into_iter();
     let groups = groups.filter(|(_, names)| !names.is_empty());
     let groups: Vec<String> = groups.map(|(label, names)| format!("{label}{names}")).collect();
-    let cause = needs_operator(view, causes)
+    let cause = needs_operator(view, availability.causes())
         .or_else(|| (!groups.is_empty()).then(|| groups.join("; ")))
         .or_else(|| (counts.unavailable > 0).then(|| "too few replicas are in sync".to_owned()));
     // The target of a hint is unknown if its holder was queried at its client address.
@@ -226,6 +230,10 @@ fn summary(
             format!("CHANGING: {all}, and hints from the ring change are being delivered")
         }
         (None, None) if has_hints => "DEGRADED: hints are pending".to_owned(),
+        (None, None) if counts.under_replicated > 0 && availability.lagging_partitions() > 0 => {
+            let word = if expects_hints(view, false) { "CHANGING" } else { "DEGRADED" };
+            format!("{word}: replicas are comparing their registers")
+        }
         (None, None) if counts.under_replicated > 0 => {
             "DEGRADED: some replicas are not in sync".to_owned()
         }

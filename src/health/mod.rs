@@ -23,11 +23,13 @@ mod headline;
 mod judge;
 #[cfg(test)]
 mod judge_tests;
+mod lag;
 mod only_copy;
 mod replicas;
 mod restart;
 mod security;
 mod skew;
+mod slow;
 mod tolerance;
 mod under_way;
 mod view;

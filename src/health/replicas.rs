@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::causes::Causes;
-use super::vitals::{DiskFault, ReplicaState, Vitals};
+use super::slow;
+use super::vitals::{DiskFault, PeerLag, ReplicaState, Vitals};
 use crate::proto::{ClusterView, MemberStatus, NodeView, RingResponse, StatusResponse};
 use crate::protocol::control::Cause;
 use crate::protocol::placement::Placement;
@@ -62,6 +63,10 @@ pub(super) struct Node {
     pub(super) is_dependable: bool,
     /// The hints that other nodes hold for it.
     pub(super) pending_hints: u64,
+    /// What it says about the registers of other nodes, each with its index.
+    pub(super) register_lag: Vec<(usize, PeerLag)>,
+    /// The names of the nodes that find it slow. Empty if it does not count as slow.
+    pub(super) slow_according_to: Vec<String>,
     pub(super) disk_fault: Option<DiskFault>,
     /// Whether it reaches each of the nodes, itself included.
     pub(super) reaches: Vec<bool>,
@@ -248,13 +253,17 @@ impl Reports<'_> {
     }
 
     fn add_report(&self, node: &mut Node, member: &NodeView, status: &StatusResponse) {
-        let state = self.vitals_of(member).and_then(|vitals| vitals.replica.as_ref());
+        let vitals = self.vitals_of(member);
+        node.register_lag = vitals.map(|it| self.register_lag(it)).unwrap_or_default();
+        node.slow_according_to = self.slow_according_to(member);
+        let state = vitals.and_then(|vitals| vitals.replica.as_ref());
         let has_refused = self.causes.of(status) == Some(Cause::DiskFull);
         let is_up = status.ready || has_refused;
         let is_replica = is_up || self.causes.waits_for_ring_change(status);
         node.disk_fault = state.and_then(|it| it.disk).or(has_refused.then_some(DiskFault::Full));
         node.is_confirmed = state.is_none_or(|state| state.is_confirmed);
-        node.rebuilding = Rebuilding::new(status, state);
+        let is_listed = vitals.is_some_and(|it| !it.is_brief);
+        node.rebuilding = Rebuilding::new(status, state.filter(|_| is_listed));
         node.coordinates = if is_up { self.role(node) } else { Coordinates::Nothing };
         node.serves = match node.disk_fault {
             None if is_replica => Serves::Everything,
@@ -266,7 +275,11 @@ impl Reports<'_> {
         let is_unreadable =
             node.disk_fault == Some(DiskFault::Unreadable) || (state.is_none() && failed_reads > 0);
         let is_placed = shares_placement(asked, status);
-        node.is_dependable = is_replica && !is_unreadable && is_placed && node.pending_hints == 0;
+        node.is_dependable = is_replica
+            && !is_unreadable
+            && is_placed
+            && node.pending_hints == 0
+            && node.slow_according_to.is_empty();
         node.problem = if !is_replica {
             Some(format!("is not ready: {}", status.not_ready_because))
         } else if node.disk_fault == Some(DiskFault::Full) {
@@ -281,6 +294,17 @@ impl Reports<'_> {
         } else {
             (node.pending_hints > 0).then(|| pending_hints(node.pending_hints))
         };
+    }
+
+    fn register_lag(&self, vitals: &Vitals) -> Vec<(usize, PeerLag)> {
+        let lag = |at: usize| vitals.register_lag.get(&self.members[at]?.member().node_id);
+        (0..self.members.len()).filter_map(|at| Some((at, lag(at)?.clone()))).collect()
+    }
+
+    fn slow_according_to(&self, node: &NodeView) -> Vec<String> {
+        let members = self.members.iter().flatten();
+        let reports = members.filter_map(|it| Some((it.member(), self.vitals_of(it)?)));
+        slow::witnesses(&node.member().node_id, &reports.collect::<Vec<_>>())
     }
 
     /// Whether a node sent no report only because the collecting node has no way to ask it.
@@ -326,9 +350,10 @@ impl Reports<'_> {
         self.view.nodes.iter().filter_map(held).sum()
     }
 
-    /// Vitals come only with a report over the internal port. Any others are from an earlier call.
+    /// Vitals come with a report, and are brief if it was direct. Any others are from an earlier call.
     fn vitals_of(&self, node: &NodeView) -> Option<&Vitals> {
-        self.vitals.get(&node.member().node_id).filter(|_| node.report.is_some() && !node.direct)
+        let vitals = self.vitals.get(&node.member().node_id);
+        vitals.filter(|it| node.report.is_some() && (!node.direct || it.is_brief))
     }
 }
 

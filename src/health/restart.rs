@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::availability::{Availability, narrow};
 use super::replicas::{Node, Rebuilding};
+use super::slow;
 use super::under_way::UnderWay;
 use crate::proto::{CanRestartResponse, ClusterView, NodeView};
 use crate::text::count;
@@ -24,7 +25,12 @@ pub(crate) fn can_restart(
         let cut_off: Vec<&str> =
             remaining.filter(|other| !other.reaches[at]).map(|it| it.name.as_str()).collect();
         let is_cut_off = || format!("is not reachable from {}", cut_off.join(", "));
-        let why = why_not_in_sync(&view, node).or_else(|| (!cut_off.is_empty()).then(is_cut_off));
+        let is_comparing = || "is comparing its registers with other replicas".to_owned();
+        let why = why_not_in_sync(&view, node)
+            .or_else(|| (!cut_off.is_empty()).then(is_cut_off))
+            .or_else(|| slow::warning(&node.slow_according_to))
+            .or_else(|| availability.missed_writes(&node.name))
+            .or_else(|| availability.is_behind(at, name).then(is_comparing));
         Some((node.name.clone(), why?))
     };
     let others = nodes.iter().enumerate().filter(|(_, node)| node.name != name);

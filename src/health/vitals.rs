@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::control::NotReady;
+use crate::protocol::worker::RegisterLag;
 
 /// One node's counters since it started, and its recent membership events.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -27,6 +28,15 @@ pub struct Vitals {
     pub(crate) gc_records: u64,
     /// The peers whose gossip arrives although they are not connected.
     pub(crate) hears: Vec<String>,
+    /// The IDs of the nodes that this node judges slow, possibly including its own.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) slow: Vec<String>,
+    /// By the node ID of the peer.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) register_lag: BTreeMap<String, PeerLag>,
+    /// Whether the events and the lists of partitions were left out.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_brief: bool,
     /// `None` if security is off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) security: Option<Posture>,
@@ -45,6 +55,34 @@ pub struct Vitals {
     /// Oldest first. The console's document has them in one timeline instead.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) events: Vec<Event>,
+}
+
+impl Vitals {
+    pub(crate) fn add_register_lag(&mut self, lag: Vec<RegisterLag>) {
+        let mut peers: BTreeMap<_, PeerLag> = BTreeMap::new();
+        for RegisterLag { peer, partition, is_missed } in lag {
+            let PeerLag { missed, unverified } = peers.entry(peer).or_default();
+            let list = if is_missed { missed } else { unverified };
+            list.push(partition.ordinary().0);
+        }
+        self.register_lag.extend(peers.into_iter().map(|(id, lag)| (id.to_string(), lag)));
+    }
+
+    /// The part that is small enough for response metadata.
+    pub(crate) fn brief(self) -> Self {
+        let replica = self.replica.map(|it| ReplicaState { rebuilding: Vec::new(), ..it });
+        Self { replica, register_lag: BTreeMap::new(), events: Vec::new(), is_brief: true, ..self }
+    }
+}
+
+/// The partitions whose registers are not known to be in sync with one peer.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct PeerLag {
+    /// The peer has missed a write.
+    pub(crate) missed: Vec<u16>,
+    /// Either node may have missed one.
+    pub(crate) unverified: Vec<u16>,
 }
 
 /// What an operator should know about a secured node's files.

@@ -51,7 +51,7 @@ use crate::protocol::register::{
 };
 use crate::protocol::scan::{ProbeQuery, ScanFilter, ScanQuery};
 use crate::protocol::step::{Conditions, MergedPage, Reach, RepairReport, Stats};
-use crate::protocol::worker::{RegisterStats, WorkerInput};
+use crate::protocol::worker::{RegisterLag, RegisterStats, WorkerInput};
 use crate::redis;
 use crate::sync::lock;
 use crate::telemetry::Traces;
@@ -398,6 +398,12 @@ impl<C: HostedWorker> Host<C> {
 
     pub(super) fn slow_nodes(&self) -> &SlowNodes {
         &self.0.slow
+    }
+
+    /// [`HostedWorker::register_lag`] of every worker.
+    pub(super) fn register_lag(&self) -> Vec<RegisterLag> {
+        let states = self.0.workers.iter().filter_map(|slot| slot.state.lock().ok());
+        states.flat_map(|state| state.core.register_lag()).collect()
     }
 
     /// The cluster as it was last told.

@@ -1,7 +1,7 @@
 //! What the host needs of a worker.
 
 use crate::protocol::step::{RepairReport, Stats};
-use crate::protocol::worker::{RegisterStats, WorkerEffect, WorkerInput};
+use crate::protocol::worker::{RegisterLag, RegisterStats, WorkerEffect, WorkerInput};
 use crate::types::{Mono, NodeName, Now, Partition};
 
 /// A worker that the host can drive. Other crates cannot name this trait: `compat` implements it for
@@ -19,6 +19,8 @@ pub trait HostedWorker: Send + 'static {
     fn stats(&self) -> Stats;
 
     fn register_stats(&self) -> RegisterStats;
+
+    fn register_lag(&self) -> Vec<RegisterLag>;
 
     fn repair_report(&mut self) -> RepairReport;
 

@@ -44,6 +44,7 @@ pub(super) fn read<W: HostedWorker, K: Reports>(
         gc_round_age_ms: stats.round_age_micros_max / 1000,
         gc_records: stats.records_collected,
         hears,
+        slow: node.host.slow_nodes().ids().iter().map(ToString::to_string).collect(),
         redis: settings.redis_address(),
         commit: own_commit().map(str::to_owned),
         events: node.collector.timeline.events(),
@@ -54,6 +55,7 @@ pub(super) fn read<W: HostedWorker, K: Reports>(
         sum.count += count;
         sum.bytes += bytes;
     }
+    vitals.add_register_lag(node.host.register_lag());
     vitals
 }
 

@@ -103,7 +103,10 @@ impl State {
                 warnings: health.warnings,
                 note: health.note,
                 report: Report::of(node, &commits),
-                vitals: vitals.remove(id).filter(|_| node.report.is_some() && !node.direct),
+                vitals: vitals
+                    .remove(id)
+                    .filter(|_| node.report.is_some() && !node.direct)
+                    .map(|it| Vitals { register_lag: BTreeMap::new(), ..it }),
                 sees: gossip::sights(&view, node, differences),
             }
         };

@@ -5,7 +5,7 @@ use crate::node::hosted::HostedWorker;
 use crate::protocol::compat::{Effect, Envelope, Input, step_released};
 use crate::protocol::message::Packet;
 use crate::protocol::step::{RepairReport, Stats};
-use crate::protocol::worker::{RegisterStats, Worker, WorkerEffect, WorkerInput};
+use crate::protocol::worker::{RegisterLag, RegisterStats, Worker, WorkerEffect, WorkerInput};
 use crate::types::{Mono, NodeName, Now, Partition};
 
 /// What the host needs of a worker.
@@ -34,6 +34,12 @@ pub trait DataCore: Send + 'static {
     /// What it has done for registers.
     fn register_stats(&self) -> RegisterStats {
         RegisterStats::default()
+    }
+
+    /// Its register partitions that are not known to be in sync with a peer.
+    #[doc(hidden)]
+    fn register_lag(&self) -> Vec<RegisterLag> {
+        Vec::new()
     }
 
     /// The number and the bytes of its hints for each target that has any.
@@ -73,6 +79,10 @@ impl DataCore for Worker {
         Worker::repair_report(self)
     }
 
+    fn register_lag(&self) -> Vec<RegisterLag> {
+        Worker::register_lag(self)
+    }
+
     fn register_stats(&self) -> RegisterStats {
         Worker::register_stats(self)
     }
@@ -101,6 +111,10 @@ impl<C: DataCore> HostedWorker for C {
 
     fn stats(&self) -> Stats {
         DataCore::stats(self)
+    }
+
+    fn register_lag(&self) -> Vec<RegisterLag> {
+        DataCore::register_lag(self)
     }
 
     fn register_stats(&self) -> RegisterStats {

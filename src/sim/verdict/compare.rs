@@ -58,17 +58,19 @@ pub(super) fn restart(
 ) -> Result<&'static str, String> {
     let Collected { view, availability, .. } = collected;
     let answer = health::can_restart(name, view.clone(), availability);
-    // A peer at its client address reports neither a full disk nor that it is unconfirmed.
+    // A peer at its client address does not report which partitions it rebuilds.
     let is_informed = collected.is_complete || collected.access == Access::Connected;
     if !is_informed || !collected.knows_ring || !answer.is_member || !answer.changing.is_empty() {
         return Ok("can-restart not compared for some view");
     }
     let short: BTreeSet<usize> = availability.short_without(name).into_iter().collect();
     let failed = failures.partitions(|it| availability.coordinators().any(|at| at == it.through));
-    // A replica with pending hints serves requests, but a restart must not rely on it.
+    // A replica with pending hints or missed writes serves requests, but a restart must not rely on it.
     let has_hints = view.statuses().any(|it| it.counters.unwrap_or_default().hints_held > 0);
     let is_exact = collected.is_complete && !has_hints;
-    let wrong = failed.difference(&short).chain(short.difference(&failed).filter(|_| is_exact));
+    let needless =
+        short.difference(&failed).filter(|it| is_exact && !collected.missed.contains(it));
+    let wrong = failed.difference(&short).chain(needless);
     if let Some(partition) = wrong.min() {
         let (has, truth) = (!short.contains(partition), failures.describe(*partition));
         let who = who(collected);

@@ -33,7 +33,7 @@ pub(super) struct Reports(pub(super) Vec<Report>);
 pub(super) enum Access {
     /// Only those that it is connected to, as in a secured cluster.
     Connected,
-    /// Also the others, at their client addresses. They send no vitals.
+    /// Also the others, at their client addresses. They send brief vitals.
     Direct,
 }
 
@@ -46,6 +46,8 @@ pub(super) struct Collected {
     pub(super) knows_ring: bool,
     /// Whether it also has everything that the members could have told it.
     pub(super) is_complete: bool,
+    /// The partitions in which a replica has missed a register write.
+    pub(super) missed: Vec<usize>,
 }
 
 impl Report {
@@ -78,6 +80,7 @@ impl Report {
         for (target, count, _) in process.workers.iter().flat_map(Worker::hint_usage) {
             vitals.hints.entry(target.to_string()).or_default().count += count;
         }
+        vitals.add_register_lag(world.register_lag(at));
         Some(Self { node: at, status, vitals, placements: control.live_placements() })
     }
 
@@ -89,9 +92,9 @@ impl Report {
         (self.node, self.status.ready, links, versions, self.vitals.replica.clone())
     }
 
-    /// Whether its vitals say nothing that its status does not.
+    /// Whether its brief vitals say all that affects requests.
     fn is_plain(&self) -> bool {
-        self.vitals.replica == Some(ReplicaState { is_confirmed: true, ..ReplicaState::default() })
+        self.vitals.replica.as_ref().is_some_and(|state| state.rebuilding.is_empty())
     }
 }
 
@@ -130,7 +133,8 @@ impl Reports {
             if let Some(peer) = peer.filter(|_| is_connected || node.direct) {
                 let status = Some(peer.status.clone());
                 node.report = Some(NodeReport { status, ..NodeReport::default() });
-                vitals.insert(id, peer.vitals.clone());
+                let sent = peer.vitals.clone();
+                vitals.insert(id, if node.direct { sent.brief() } else { sent });
             }
         }
         let is_heard = |peer: &Report| {
@@ -144,8 +148,10 @@ impl Reports {
         let mut ready = self.0.iter().filter(|it| it.status.ready);
         let knows_ring =
             ready.all(|it| it.placements.iter().all(|it| asked.placements.contains(it)));
+        let lag = vitals.values().flat_map(|it| it.register_lag.values());
         Collected {
             access,
+            missed: lag.flat_map(|it| &it.missed).map(|&it| it.into()).collect(),
             is_complete: knows_ring && self.0.iter().filter(is_member).all(is_heard),
             knows_ring,
             availability: Availability::with_placements(&view, &asked.placements, &vitals),
