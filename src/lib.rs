@@ -116,6 +116,10 @@ pub mod proto {
     /// The response metadata of `Health` and `CanRestart` with the counts of partitions.
     pub(crate) const UNDER_REPLICATED: &str = "coterie-under-replicated-partitions";
     pub(crate) const UNAVAILABLE: &str = "coterie-unavailable-partitions";
+    /// The response metadata of `Health` with the number of partitions whose registers may lag.
+    pub(crate) const LAGGING: &str = "coterie-lagging-register-partitions";
+    /// Request metadata of `Status` that asks for the node's vitals, and the response metadata with them.
+    pub(crate) const VITALS: &str = "coterie-vitals-bin";
     /// The response metadata of `Health` with the commit of each node.
     pub(crate) const COMMITS: &str = "coterie-commits";
 

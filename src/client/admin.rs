@@ -4,6 +4,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};
 
 use super::connection::Connection;
@@ -281,6 +282,19 @@ impl Client {
             report.hidden = hidden.into_iter().map(|at| at as u64).collect();
         }
         Ok(report)
+    }
+
+    /// The ID of the node at `address`, and its encoded vitals unless it runs an older build.
+    pub(crate) async fn vitals(&self, address: &str) -> Result<(String, Option<Bytes>), Error> {
+        let rpc = async |mut admin: AdminClient<Connection>,
+                         mut request: Request<proto::StatusRequest>| {
+            request.metadata_mut().insert_bin(proto::VITALS, MetadataValue::from_bytes(b"1"));
+            let response = admin.status(request).await?;
+            let vitals =
+                response.metadata().get_bin(proto::VITALS).and_then(|it| it.to_bytes().ok());
+            Ok(response.map(|status| (status.node_id, vitals)))
+        };
+        self.ask(address, proto::StatusRequest {}, rpc).await
     }
 
     pub(super) async fn ask<M, R, Called>(

@@ -195,7 +195,7 @@ async fn ask(node: impl LocalNode, member: MemberStatus, request: CollectRequest
         // This call is plaintext. A permissive node makes it only to a plaintext peer.
         _ if *mode == Mode::Off || (*mode == Mode::Permissive && member.reachable) => {
             let _permit = queries.acquire().await;
-            Reply { direct: true, report: ask_directly(&member, &request).await }
+            Reply { direct: true, report: ask_directly(&member, &request, calls).await }
         }
         _ => Reply { direct: false, report: Err("it is not connected".to_owned()) },
     }
@@ -204,10 +204,21 @@ async fn ask(node: impl LocalNode, member: MemberStatus, request: CollectRequest
 async fn ask_directly(
     member: &MemberStatus,
     request: &CollectRequest,
+    calls: &PeerCalls,
 ) -> Result<NodeReport, String> {
     let address = &member.client_address;
     let options = Options { timeout: ANSWER_WITHIN, pinned: true, ..Options::default() };
     let client = Client::connect([address.clone()], options);
     let client = client.map_err(|_| "its address is unknown".to_owned())?;
-    client.node_report(address, &member.node_id, request).await
+    let report = client.node_report(address, &member.node_id, request).await?;
+    let (id, vitals) = client.vitals(address).await.map_err(|it| it.message().to_owned())?;
+    if report.status.as_ref().is_some_and(|status| status.node_id != id) {
+        return Err("several nodes responded at its address".to_owned());
+    }
+    if id == member.node_id
+        && let (Ok(id), Some(vitals)) = (id.parse(), vitals)
+    {
+        calls.set_vitals(id, vitals);
+    }
+    Ok(report)
 }

@@ -130,7 +130,7 @@ impl PeerCalls {
     }
 
     /// Whether a peer answers calls. Waits for a probe in flight, because a peer that is mistaken for an
-    /// older build is queried without its vitals, which hides a full disk.
+    /// older build is queried at its client address, where it tells less.
     pub(super) async fn is_supported(&self, peer: NodeId) -> bool {
         loop {
             let answered = self.probe_answered.notified();
@@ -156,6 +156,11 @@ impl PeerCalls {
         let encoded = lock(&self.state).vitals.clone();
         let decode = |(id, json): (NodeId, Bytes)| Some((id, serde_json::from_slice(&json).ok()?));
         encoded.into_iter().filter_map(decode).collect()
+    }
+
+    /// Keeps the vitals that came with a direct query.
+    pub(super) fn set_vitals(&self, peer: NodeId, vitals: Bytes) {
+        lock(&self.state).vitals.insert(peer, vitals);
     }
 
     /// Forgets the vitals of all other peers.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::{changes, discovery, inspection, orders};
@@ -45,6 +46,12 @@ impl<B: Backend> Admin for AdminService<B> {
         let mut response = Response::new(if may_monitor { full } else { discovery::status(full) });
         if may_monitor {
             identity::add_all_node_ids(&self.0, request.metadata(), response.metadata_mut());
+            if request.metadata().get_bin(proto::VITALS).is_some()
+                && let Some(vitals) = self.0.vitals().remove(&response.get_ref().node_id)
+                && let Ok(json) = serde_json::to_vec(&vitals.brief())
+            {
+                response.metadata_mut().insert_bin(proto::VITALS, MetadataValue::from_bytes(&json));
+            }
         }
         Ok(response)
     }
