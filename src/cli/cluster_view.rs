@@ -44,6 +44,21 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
     ask_any(client, ask).await
 }
 
+/// How many partitions have registers that may lag. `None` if an older build answers.
+///
+/// # Errors
+/// If no node answers.
+pub(super) async fn lagging_partitions(client: &Client) -> anyhow::Result<Option<u32>> {
+    let ask = |client: Client, address: String| async move {
+        let request = ClusterHealthRequest::default();
+        let answer = client.ask_cluster(&address, request, async |mut it, request| {
+            it.health(request).await.map(|it| Response::new(number(&it, proto::LAGGING)))
+        });
+        answer.await.map(Option::flatten)
+    };
+    ask_any(client, ask).await
+}
+
 /// Whether the node `name` can be stopped now.
 ///
 /// # Errors
@@ -106,11 +121,15 @@ fn with_commits(response: Response<ClusterHealth>) -> Response<(ClusterHealth, C
 
 /// Adds the counts in a response's metadata to its message.
 fn with_counts<T>(response: Response<T>) -> Response<(T, Option<Counts>)> {
-    let number = |key: &str| response.metadata().get(key)?.to_str().ok()?.parse::<u32>().ok();
-    let counts = number(proto::UNDER_REPLICATED).zip(number(proto::UNAVAILABLE));
+    let counts =
+        number(&response, proto::UNDER_REPLICATED).zip(number(&response, proto::UNAVAILABLE));
     let counts =
         counts.map(|(under_replicated, unavailable)| Counts { under_replicated, unavailable });
     response.map(|message| (message, counts))
+}
+
+fn number<T>(response: &Response<T>, key: &str) -> Option<u32> {
+    response.metadata().get(key)?.to_str().ok()?.parse().ok()
 }
 
 /// The ring of the node at `address`. If that node has none, a member's is used if it can be had.

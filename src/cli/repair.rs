@@ -1,4 +1,4 @@
-//! `repair`: every key is read from all of its homes, which mends whatever differs.
+//! `repair`: reads every key from all its replicas, and waits for registers to catch up.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -24,6 +24,8 @@ const NAMED_MAX: usize = 10;
 const REST: Duration = Duration::from_millis(500);
 /// The counters are waited for this long at most.
 const REST_WITHIN: Duration = Duration::from_secs(10);
+/// The wait for registers ends after this long without progress.
+const STALLED_AFTER: Duration = Duration::from_secs(30);
 
 /// Repair replicas by reading every key at consistency ALL
 #[derive(Args, Debug)]
@@ -33,7 +35,11 @@ replicas. A key with an unavailable replica cannot be checked, and is counted. D
 not scanned. The `repaired` count includes every read repair in the cluster during the run, even
 those caused by other clients.
 
-Exit codes: 0 every key was read from all its replicas, 4 some keys could not be checked.
+The nodes repair registers by themselves. The command waits until all registers are in sync,
+whatever the prefix. It gives up if a node is down, or after 30 s without progress.
+
+Exit codes: 0 every key was read from all its replicas, 4 some keys could not be checked or some
+registers are not in sync.
 
 Examples:
   coterie repair
@@ -66,6 +72,8 @@ struct Summary {
     mended: Option<u64>,
     /// Members whose counters are not known.
     unknown: Vec<String>,
+    /// Partitions whose registers are not known to be in sync. `None` if an older build answered.
+    lagging_register_partitions: Option<u32>,
     seconds: f64,
 }
 
@@ -96,12 +104,19 @@ pub async fn repair(args: RepairArgs) -> anyhow::Result<Exit> {
     walk(&client, &args, &mut summary).await?;
     let after = rested(&asking).await?;
     summary.count_mended(&before, &after);
+    let patience = if after.values().all(Option::is_some) { STALLED_AFTER } else { Duration::ZERO };
+    let lagging = await_registers(&asking, patience).await?;
+    summary.lagging_register_partitions = lagging;
     summary.seconds = started.elapsed().as_secs_f64();
     exit::told(match args.show.output {
         Output::Json => term::json(&summary),
         Output::Text => print(&summary),
     })?;
-    Ok(if summary.not_checked == 0 { Exit::Ok } else { Exit::Degraded })
+    Ok(if summary.not_checked == 0 && lagging.unwrap_or(0) == 0 {
+        Exit::Ok
+    } else {
+        Exit::Degraded
+    })
 }
 
 /// Reads every key, so many at a time.
@@ -140,6 +155,21 @@ async fn read(client: &Client, key: Bytes) -> Option<(Bytes, String)> {
     let options = ReadOptions { consistency: Some(Consistency::All), ..ReadOptions::default() };
     let read = client.get_with(key.clone(), &options).await;
     read.err().map(|error| (key, error.message().to_owned()))
+}
+
+/// Returns the number of lagging partitions once it is zero, or has not fallen for `patience`.
+async fn await_registers(client: &Client, patience: Duration) -> anyhow::Result<Option<u32>> {
+    let (mut fewest, mut since) = (u32::MAX, Instant::now());
+    while let Some(left) = cluster_view::lagging_partitions(client).await? {
+        if left < fewest {
+            (fewest, since) = (left, Instant::now());
+        }
+        if left == 0 || since.elapsed() >= patience {
+            return Ok(Some(left));
+        }
+        tokio::time::sleep(REST).await;
+    }
+    Ok(None)
 }
 
 /// Each member's counters; none for one that does not answer.
@@ -228,6 +258,14 @@ fn print(summary: &Summary) -> anyhow::Result<()> {
             term::grouped(summary.not_checked - summary.examples.len() as u64)
         ))?;
     }
+    term::line(match summary.lagging_register_partitions {
+        Some(0) => "registers: in sync".to_owned(),
+        Some(left) => {
+            let partitions = term::count(left.into(), "partition");
+            format!("registers: not known to be in sync in {partitions}; see `coterie status`")
+        }
+        None => "registers: not checked, because the node runs an older release".to_owned(),
+    })?;
     Ok(())
 }
 

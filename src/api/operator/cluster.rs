@@ -57,6 +57,7 @@ impl<B: Backend> Cluster for ClusterService<B> {
         let commits = Commits::of(&vitals).encode(&view);
         let (verdict, availability) = verdict(&self.0, view, &vitals);
         let mut response = with_counts(verdict, &availability);
+        response.metadata_mut().insert(proto::LAGGING, availability.lagging_partitions().into());
         if let Ok(commits) = commits.parse() {
             response.metadata_mut().insert(proto::COMMITS, commits);
         }
