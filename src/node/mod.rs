@@ -48,6 +48,8 @@ mod read_failures;
 mod readers;
 mod readiness;
 mod rebuild_reports;
+#[cfg(test)]
+mod register_tests;
 mod reports;
 mod requests;
 mod run;
