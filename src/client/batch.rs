@@ -287,11 +287,18 @@ async fn run<K: Kind>(
         let tried =
             call::run(client, preference, K::METHOD, request, K::EFFECT, until, &K::send).await;
         rounds += 1;
-        let pause = PAUSE * (1 << (rounds - 1).min(5));
-        let again = rounds < client.shared.options.attempts && Instant::now() + pause < until;
+        let (options, pause) = (&client.shared.options, PAUSE * (1 << (rounds - 1).min(5)));
+        let has_attempts = rounds < options.attempts;
+        let pause = if has_attempts { pause } else { call::QUORUM_PAUSE_MAX };
+        let spare = call::time_until(until).saturating_sub(pause);
+        let again = |error: &Error| {
+            (has_attempts && !spare.is_zero())
+                || (call::waits_out(error, options) && spare > call::FURTHER_MIN)
+        };
         asked.push(tried.node.clone());
         let before = open.len();
-        let retries = |error: &Error| again && !client.leaves_to_throttle(error, asked.len());
+        let retries =
+            |error: &Error| again(error) && !client.leaves_to_throttle(error, asked.len());
         open = settle::<K>(open, tried, retries, &mut results);
         if open.iter().all(|open| open.attempts == 0) && open.len() < before {
             // Only the answer had no room: that is progress.

@@ -12,6 +12,7 @@ use super::error::Error;
 use super::follow::{self, Shared};
 use super::handle::Client;
 use super::nodes::{Node, pause_before_attempt};
+use super::options::Options;
 use super::trace::Attempt;
 use super::transport::{Effect, is_cut_off, silent};
 use crate::proto::kv_client::KvClient;
@@ -24,6 +25,8 @@ pub(super) const FURTHER_MIN_PART: u32 = 4;
 
 /// The time that an attempt gets for each byte of its message: nodes give up nobody who sends as fast.
 const SENDING_PER_BYTE: Duration = Duration::from_micros(16);
+/// The longest pause between two rounds over nodes that have no quorum.
+pub(super) const QUORUM_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// How a call ended, and what its attempts tell beside that.
 pub(super) struct Tried<R> {
@@ -128,10 +131,12 @@ where
         let mut error = if settled { error } else { error.or_more_telling(told.take()) };
         error.note_attempts(attempts, outcome_unknown);
         let pause = pause_before_attempt(all.len(), tried.len());
+        let waits = waits_out(&error, options);
+        let pause = if waits { pause.min(QUORUM_PAUSE_MAX) } else { pause };
         // Who takes no connection, or nothing on any more, was not asked, while there are others.
         let counts = so_far >= all.len() || !turned_away;
         unsent += usize::from(!counts);
-        let given_up = (last && counts) || client.leaves_to_throttle(&error, so_far);
+        let given_up = (last && counts && !waits) || client.leaves_to_throttle(&error, so_far);
         if given_up || settled || Instant::now() + pause + further_min >= until {
             break Tried { answer: Err(error), node, attempts, outcome_unknown };
         }
@@ -172,6 +177,12 @@ where
     };
     attempt.end(&answer);
     answer
+}
+
+/// Whether a call is retried until its timeout, however many attempts that takes. A node that has no
+/// quorum refuses at once, so the client does the waiting.
+pub(super) fn waits_out(error: &Error, options: &Options) -> bool {
+    error.lacks_quorum() && options.attempts > 1
 }
 
 /// When an attempt gives up: early if there is another node to ask.

@@ -184,6 +184,11 @@ impl Error {
         self.reason() == "UPGRADE_REQUIRED"
     }
 
+    /// Whether a node refused a call, without any effect, because too few replicas are available.
+    pub(super) fn lacks_quorum(&self) -> bool {
+        self.reason() == "QUORUM_NOT_REACHED" && self.inner.own_outcome_known
+    }
+
     /// A mistake that was found before anything was sent.
     pub(super) fn invalid(message: String) -> Self {
         let inner = Inner {

@@ -15,7 +15,7 @@ pub struct Options {
     pub attempt_timeout: Duration,
     /// A connection must be made within this.
     pub connect_timeout: Duration,
-    /// How often a call is tried in all; at least 1. If it is more, a register call that nodes
+    /// How often a call is tried in all; at least 1. If it is more, a call that nodes
     /// refuse at once for lack of a quorum is tried until the timeout.
     pub attempts: u32,
     /// Connections to each node; at least 1.

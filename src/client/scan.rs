@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Status, Streaming};
 
-use super::call::within;
+use super::call::{waits_out, within};
 use super::error::Error;
 use super::follow;
 use super::handle::Client;
@@ -137,11 +137,12 @@ impl Scan {
                 shared.nodes.failed(&node, &error);
                 shared.follow.hurry(shared.nodes.now());
             }
-            let given_up =
-                self.failures >= shared.options.attempts || stalled.elapsed() >= self.limit();
             let settled = !error.worth_another_node()
                 && !shared.nodes.dialer.was_outdated(self.credentials, &error);
             let error = if settled { error } else { error.or_more_telling(told.take()) };
+            let is_spent =
+                self.failures >= shared.options.attempts && !waits_out(&error, &shared.options);
+            let given_up = is_spent || stalled.elapsed() >= self.limit();
             if given_up || settled || self.client.leaves_to_throttle(&error, tried.len()) {
                 (self.failures, self.stalled) = (0, None);
                 return Err(error);

@@ -192,18 +192,32 @@ async fn what_a_node_has_said_is_told_rather_than_that_another_was_not_there() {
     let (server, gone) = (node.serve().await, nowhere());
     // Whichever is asked first, and last.
     for attempts in 2..6 {
-        let options = Options { attempts, ..Options::default() };
+        let options = Options { attempts, timeout: Duration::from_secs(1), ..Options::default() };
         let client = client(&[&server.address, &gone], options);
-        for error in [
-            client.set("k", "v").await.unwrap_err(),
-            client.get("k").await.unwrap_err(),
-            client.get_many(["k"]).await.remove(0).unwrap_err(),
-        ] {
+        let (set, get, mut many) =
+            tokio::join!(client.set("k", "v"), client.get("k"), client.get_many(["k"]));
+        for error in [set.unwrap_err(), get.unwrap_err(), many.remove(0).unwrap_err()] {
             assert_eq!(error.reason(), "QUORUM_NOT_REACHED", "{error}");
             assert_eq!(error.missing(), ["node-1", "node-2"], "{error}");
             assert_eq!((error.node(), error.is_an_answer()), (&server.address[..], true));
         }
     }
+}
+
+#[tokio::test]
+async fn a_missing_quorum_is_awaited_beyond_the_number_of_attempts() {
+    let node = Fake::failing(not_reached(false));
+    let server = node.serve().await;
+    let client = client(&[&server.address], Options { attempts: 2, ..Options::default() });
+    let recover = async {
+        while node.request_ids().len() < 4 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        node.state().fails_with = None;
+    };
+    let (set, many, _) =
+        tokio::join!(client.set("k", "v"), client.get_many(["k"]), timeout(PATIENCE, recover));
+    assert!(set.is_ok() && many[0].is_ok(), "{set:?} {many:?}");
 }
 
 #[tokio::test]

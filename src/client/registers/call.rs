@@ -6,7 +6,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::{Code, Request, Response, Status};
 
 use super::handle::Registers;
-use crate::client::call::{FURTHER_MIN, FURTHER_MIN_PART, time_until, within};
+use crate::client::call::{
+    FURTHER_MIN, FURTHER_MIN_PART, QUORUM_PAUSE_MAX, time_until, waits_out, within,
+};
 use crate::client::error::{Error, ErrorKind};
 use crate::client::follow::{self, Shared};
 use crate::client::handle::Client;
@@ -14,9 +16,6 @@ use crate::client::link::{Link, Stub};
 use crate::client::nodes::{Node, pause_before_attempt};
 use crate::client::trace::Attempt;
 use crate::client::transport::{is_cut_off, silent};
-
-/// The longest pause between two rounds over nodes that have no quorum.
-const QUORUM_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// What a call does, which decides whether it may be resent and how long an attempt may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,8 +103,8 @@ impl<'a> Call<'a> {
                     Ok(response) => break Ok(response),
                     Err(failed) => failed,
                 };
-            // A node that has no quorum refuses at once, so the client does the waiting.
-            let is_prompt = self.waits_out(&error) && sent.elapsed() < patience / 2;
+            // A late refusal counts, so that slow nodes get more patience.
+            let is_prompt = waits_out(&error, options) && sent.elapsed() < patience / 2;
             awaits_quorum |= is_prompt;
             if is_prompt || (is_turned_away && (awaits_quorum || free > 0)) {
                 free = free.saturating_sub(1);
@@ -167,11 +166,6 @@ impl<'a> Call<'a> {
         Ok(answered?.response)
     }
 
-    /// Whether the error is a missing quorum, which the call awaits until its timeout.
-    fn waits_out(&self, error: &Error) -> bool {
-        lacks_quorum(error) && self.kind != Kind::Scan && self.client.shared.options.attempts > 1
-    }
-
     /// How long the next attempt may take. It doubles with each attempt, in case all nodes are slow.
     fn patience(&self, attempts: u32, is_only_address: bool) -> Duration {
         let options = &self.client.shared.options;
@@ -218,7 +212,7 @@ impl<'a> Call<'a> {
         if let Some(error) = error.filter(|error| error.blames_the_node()) {
             nodes.failed(node, error);
             node.links.retire(&link);
-        } else if is_only_address && error.is_some_and(lacks_quorum) && !link.is_new() {
+        } else if is_only_address && error.is_some_and(Error::lacks_quorum) && !link.is_new() {
             node.links.retire(&link);
         }
         if node.broke() {
@@ -290,10 +284,6 @@ impl Failed {
         let is_starting = ["NOT_FOUNDED", "NOT_SERVING"].contains(&error.reason());
         Self { is_turned_away: is_refused || is_starting || error.was_turned_away(), error }
     }
-}
-
-fn lacks_quorum(error: &Error) -> bool {
-    error.reason() == "QUORUM_NOT_REACHED"
 }
 
 fn is_transient(error: &Error) -> bool {
