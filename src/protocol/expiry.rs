@@ -98,9 +98,21 @@ impl ExpiryClock {
         }
     }
 
+    /// Whether a starting node has yet to learn the time from the other members.
+    pub(crate) fn is_unknown(self) -> bool {
+        match self {
+            Self::Local => false,
+            Self::Unverified => true,
+            Self::Compared { local, earliest, latest, .. } => {
+                local == LocalClock::Checking && earliest < latest
+            }
+        }
+    }
+
     /// Whether only an unverified clock says that a value of the record has expired.
     pub(crate) fn cannot_judge(self, now: Now, record: &Record) -> bool {
-        self == Self::Unverified && record.visible(Wall(0)).iter().any(|it| !it.is_live(now.wall))
+        self.is_unknown()
+            && record.visible(self.earliest(now)).iter().any(|it| !it.is_live(self.expiry(now, 0)))
     }
 
     /// Whether the control core has yet to find out if the local clock is right. A step may be: the

@@ -196,6 +196,9 @@ impl Clocks {
             None => _ = self.doubted.get_or_insert(now.mono),
         }
         let has_new_dissent = dissenters > std::mem::replace(&mut self.dissenters, dissenters);
+        if has_new_dissent && self.time.is_none() {
+            self.probes.restart(now.mono);
+        }
         let is_unsure = self.trusted.is_none() || dissenters > 0 && !is_backed;
         self.wants_probe = is_unsure || has_new_dissent || self.wants_probe && dissenters > 0;
 
