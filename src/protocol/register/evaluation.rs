@@ -22,6 +22,8 @@ pub struct Queued {
     pub allowance: Allowance,
     /// It must not be applied from then on, because its sender may have given up.
     pub start_by: Mono,
+    /// Its job is given up then, so that the refusal arrives before the deadline.
+    pub ran_by: Mono,
     /// Until when a watch may wait.
     pub hold_until: Mono,
     pub trace: Option<TraceContext>,
@@ -135,7 +137,14 @@ impl Job {
     /// Runs a program on an empty state that is never stored.
     pub(crate) fn keyless(program: Program, time: Time, start_by: Mono) -> Self {
         let (operation, allowance) = (Operation::Run(program), Allowance::UNLIMITED);
-        let request = Queued { operation, allowance, start_by, hold_until: start_by, trace: None };
+        let request = Queued {
+            operation,
+            allowance,
+            start_by,
+            ran_by: start_by,
+            hold_until: start_by,
+            trace: None,
+        };
         let evaluation = Evaluation::new(State::default(), time, true);
         Self { key: None, evaluation, requests: vec![request], stamps: Stamps::default() }
     }

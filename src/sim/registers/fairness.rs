@@ -51,6 +51,15 @@ fn a_write_that_times_out_behind_a_script_never_runs() {
 }
 
 #[test]
+fn a_script_that_does_not_return_in_time_has_a_known_outcome() {
+    let (mut s, script) = running_script();
+    s.hold(|_, _, kind| kind == Kind::Job);
+    assert!(matches!(s.result(script), Some(Err(RegisterError::NotStarted(_)))));
+    s.release();
+    assert_eq!((s.value(A, get()), s.violation()), ("1".into(), None));
+}
+
+#[test]
 fn only_requests_that_move_a_large_value_need_a_larger_allowance() {
     let mut s = Script::new(false, Tuning::default(), None);
     for (via, bytes) in [(A, 5_000), (B, 5_000), (B, 20_000)] {

@@ -18,8 +18,8 @@ use super::round::{Round, Tally};
 use crate::protocol::message::{Grant, Question, Vote};
 use crate::protocol::record::Sealed;
 use crate::protocol::register::{
-    Ballot, Effort, Evaluation, Interpreter, Job, RegisterDefect, RegisterError, RegisterKey,
-    RegisterResult, State, Time,
+    Ballot, Effort, Evaluation, Interpreter, Job, Refusal, RegisterDefect, RegisterError,
+    RegisterKey, RegisterResult, State, Time,
 };
 pub(super) use crate::protocol::register::{Queued, Stamps};
 use crate::protocol::worker::continuation::OpId;
@@ -123,6 +123,14 @@ impl Batch {
         }
     }
 
+    /// A job that is late has changed nothing, so its requests are refused.
+    pub fn on_timer(&mut self, cx: &mut Context) {
+        let Some(job) = &mut self.job else { return self.round.on_timer(cx) };
+        let mut refused = Evaluation::new(job.base.state.clone(), time(&cx.env), false);
+        refused.results.resize(self.requests.len(), Err(RegisterError::NotStarted(Refusal::Stale)));
+        job.result = Some(refused);
+    }
+
     pub fn on_vote(&mut self, from: NodeId, mut vote: Vote, cx: &mut Context) {
         let partition = self.round.route().partition;
         if let (true, Vote::Granted(grant)) = (self.is_reading(), &vote) {
@@ -174,7 +182,8 @@ impl Batch {
         let job = Job { key: Some(self.key.clone()), evaluation, requests, stamps };
         let id = JobId(self.round.route().partition, self.round.call());
         cx.env.emit(WorkerEffect::Run(id, job.into()));
-        self.round.cancel(&mut cx.env);
+        let due = self.requests.values().map(|it| it.ran_by).min().unwrap_or_default();
+        self.round.set_timer(due, &mut cx.env);
         self.job = Some(AwaitedJob { base, result: None }.into());
         Tally::Pending
     }

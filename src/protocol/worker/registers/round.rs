@@ -136,6 +136,12 @@ impl Round {
         *self = round;
     }
 
+    /// Makes its timer fire at `due` instead.
+    pub fn set_timer(&mut self, due: Mono, env: &mut Env) {
+        self.cancel(env);
+        self.timer = arm(&self.route, self.call, due.micros_since(env.now.mono), env);
+    }
+
     pub fn cancel(&self, env: &mut Env) {
         env.timers.cancel(self.timer);
     }

@@ -478,8 +478,15 @@ impl Router {
         it.attempt = Attempt::Local;
         it.arm(op, start_by.after_micros(operation.hold()), &mut cx.env);
         let allowance = it.request.allowance;
-        let queued =
-            Queued { operation, allowance, start_by, hold_until: it.hold_until, trace: it.trace };
+        let ran_by = start_by.after_micros(it.deadline.micros_since(start_by) / 2);
+        let queued = Queued {
+            operation,
+            allowance,
+            start_by,
+            ran_by,
+            hold_until: it.hold_until,
+            trace: it.trace,
+        };
         proposer.submit(it.partition, &it.request.key, op, queued, cx);
     }
 

@@ -162,7 +162,7 @@ impl Term {
         }
         self.advance(call, shared, cx, |batch, cx| match vote {
             Some((from, vote)) => batch.on_vote(from, vote, cx),
-            None => batch.round.on_timer(cx),
+            None => batch.on_timer(cx),
         })
     }
 
@@ -218,6 +218,7 @@ impl Term {
         }
         self.keys.retain(|_, queue| {
             if let Some(mut batch) = queue.batch.take_if(|batch| batch.awaits_job()) {
+                batch.round.cancel(env);
                 self.rounds.remove(&batch.round.call());
                 queue.waiting.append(&mut batch.requests);
             }
