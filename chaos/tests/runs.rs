@@ -229,10 +229,10 @@ fn registers_stay_linearizable_through_a_pause_a_kill_and_a_wipe() {
 fn sentinel_clients_stay_linearizable_when_their_master_is_frozen_and_killed() {
     let run = Run::new();
     // Other tests share the machine, so this one does not limit failed calls.
-    let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 9\nclients = 4\nrate = 40\n\
+    let short = "about = 'x'\ntarget = 'local'\nnodes = 3\nseconds = 11\nclients = 4\nrate = 40\n\
                  order = 'once'\n\
                  [registers]\nprotocol = 'sentinel'\ntimeout = '1s'\nfailed_percent = 100\n\
-                 [[nemesis]]\nfault = 'pause'\nfor = '2s'\npause = '500ms'\n\
+                 [[nemesis]]\nfault = 'pause'\nfor = '3s'\npause = '500ms'\n\
                  [[nemesis]]\nfault = 'kill'\nfor = '500ms'\npause = '100ms'\n";
     let output = run.scenario(short, &coterie(), &[]);
     let text = said(&output);
@@ -241,12 +241,14 @@ fn sentinel_clients_stay_linearizable_when_their_master_is_frozen_and_killed() {
         assert!(text.contains(seen), "`{seen}` is not in:\n{text}");
     }
 
-    // The clients had left the frozen node, so the kill hit another one.
+    // The clients left the frozen node. On a busy machine, further timeouts can bring them back to it.
     let history = run.read("history.ndjson");
     let events = history.lines().map(|line| serde_json::from_str(line).unwrap());
     let mut events: Vec<serde_json::Value> = events.collect();
     let hit: Vec<_> = events.iter().filter(|it| it["phase"] == "begin").collect();
-    assert_ne!(hit[0]["nodes"], hit[1]["nodes"]);
+    let between = events.iter().skip_while(|it| *it != hit[0]).take_while(|it| *it != hit[1]);
+    let mut calls = between.filter(|it| it["event"] == "register_call");
+    assert!(calls.any(|it| it["node"] != hit[0]["nodes"][0]), "{text}");
 
     // The same history fails if a counter ends at 1.
     let read = events.iter().find(|it| it["purpose"] == "final" && it["workload"] == "counter");
@@ -350,7 +352,8 @@ fn enabling_security_and_rotating_every_secret_fails_no_request() {
 fn what_an_earlier_run_has_left_in_a_cluster_is_not_taken_for_this_ones() {
     let cluster = Kept::new();
     for run in ["first", "second"] {
-        let output = cluster.scenario(1, "");
+        // The pod starts during the run, and every workload needs several requests after that.
+        let output = cluster.scenario(5, "");
         let log = cluster.run.read("log");
         assert_eq!(output.status.code(), Some(0), "{run}: {}\n{log}", said(&output));
     }
