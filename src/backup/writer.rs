@@ -33,7 +33,7 @@ pub struct Writer {
     dir: PathBuf,
     visibility: Visibility,
     /// Held until the writer is dropped.
-    _lock: File,
+    _lock: Lock,
     manifest: Manifest,
     /// Where the source stood at the last checkpoint.
     position: Vec<u8>,
@@ -42,6 +42,15 @@ pub struct Writer {
     last: Option<(Partition, Key)>,
     block: BlockEncoder,
     file: Option<OpenFile>,
+}
+
+/// Closing a file does not release its lock while a child process that is starting shares the descriptor.
+struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
 }
 
 struct OpenFile {
@@ -138,7 +147,7 @@ impl Writer {
         let writer = Self {
             dir: dir.to_owned(),
             visibility,
-            _lock: lock,
+            _lock: Lock(lock),
             durable_bytes: manifest.totals.bytes,
             manifest,
             position,
