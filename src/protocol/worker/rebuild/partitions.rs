@@ -21,7 +21,7 @@ use crate::protocol::worker::anti_entropy::{AntiEntropy, CALL_TIMEOUT, MerkleTre
 use crate::protocol::worker::continuation::{Goal, Purpose, RebuildId, Timer, Waiter};
 use crate::protocol::worker::interface::WorkerEvent;
 use crate::protocol::worker::services::Context;
-use crate::types::{NodeId, Partition};
+use crate::types::{NodeId, Partition, RoundNumber};
 
 /// Loss notices in flight at a time. A new disk needs thousands, and a busy node that sent them all
 /// at once would not get to their answers before they timed out.
@@ -182,6 +182,12 @@ impl PartitionRebuild {
     pub fn on_unmarked(&mut self, partition: Partition, durable: bool, cx: &mut Context) {
         self.unmarking.remove(&partition);
         if durable {
+            // A rolled-back copy reports no GC state until now, so a replica that was rebuilt from it
+            // sooner has not learned which rounds it has missed.
+            let restored = cx.env.view().filter(|view| view.has_past);
+            for node in restored.map(|view| view.other_homes(partition)).unwrap_or_default() {
+                cx.notify_if_behind(node, partition, RoundNumber::default());
+            }
             // Operators see one partition for both key spaces.
             let arc = partition.ordinary();
             let is_unmarking = |it| self.unmarking.contains(&it);
