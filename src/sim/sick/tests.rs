@@ -2,6 +2,7 @@
 
 use super::run::Run;
 use super::{GRACE, MEASURED, NOISE, check};
+use crate::protocol::message::PeerMessage;
 use crate::protocol::op::{Action, Op};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{
@@ -11,14 +12,13 @@ use crate::sim::faults::sickness::Sickness;
 use crate::sim::model::clock::SECOND;
 use crate::sim::model::history::End;
 use crate::sim::model::trace::TraceMode;
-use crate::sim::world::state::World;
+use crate::sim::world::state::{Tap, World};
 use crate::types::{Key, RequestId};
 
-fn cluster(nodes: usize, has_zones: bool) -> Run {
+fn cluster(nodes: usize) -> Run {
     let fits = |run: &Run| {
         let placement = run.world.observer.placement();
         (placement.members.len(), placement.replicas) == (nodes, 3)
-            && placement.members[0].zone.is_empty() != has_zones
     };
     (0..200).map(|seed| Run::start(seed, TraceMode::Hash, None)).find(fits).unwrap()
 }
@@ -28,6 +28,13 @@ fn set(request: u8) -> Op {
     let Action::Put(put) = &mut op.action else { unreachable!() };
     put.request = Some(RequestId([request; 16]));
     op
+}
+
+fn replicas_and_other(run: &Run) -> (Vec<usize>, usize) {
+    let replicas = run.world.observer.homes(set(0).partition(16));
+    let replicas: Vec<usize> = replicas.iter().map(|name| run.world.names[name]).collect();
+    let other = (0..5).find(|node| !replicas.contains(node)).unwrap();
+    (replicas, other)
 }
 
 #[test]
@@ -46,7 +53,7 @@ fn a_slow_node_that_keeps_its_work_is_caught() {
 
 #[test]
 fn requests_avoid_a_single_slow_link() {
-    let mut run = cluster(3, false);
+    let mut run = cluster(3);
     run.sick = (0..2).max_by_key(|&node| run.world.nodes[node].id).unwrap();
     run.world.network.stretch(0, 1, SECOND / 5);
     run.load(GRACE, None).unwrap();
@@ -55,8 +62,8 @@ fn requests_avoid_a_single_slow_link() {
 }
 
 #[test]
-fn a_distant_zone_is_not_slow() {
-    let mut run = cluster(3, true);
+fn a_distant_node_is_not_slow() {
+    let mut run = cluster(3);
     run.world.kill(run.sick);
     run.world.sicken(run.sick, Sickness::SlowLinks(40_000));
     run.world.start(run.sick);
@@ -65,7 +72,7 @@ fn a_distant_zone_is_not_slow() {
 
 #[test]
 fn a_slow_node_serves_when_the_quorum_needs_it() {
-    let mut run = cluster(3, false);
+    let mut run = cluster(3);
     let slow = (run.sick + 1) % 3;
     run.world.sicken(slow, Sickness::SlowCommits(SECOND / 20));
     run.load(GRACE, None).unwrap();
@@ -75,22 +82,43 @@ fn a_slow_node_serves_when_the_quorum_needs_it() {
 }
 
 #[test]
+fn a_forwarded_write_moves_on_from_a_replica_that_turns_out_to_be_slow() {
+    let waits = [0, 1, 2].map(|slot| {
+        let mut run = cluster(5);
+        let (replicas, via) = replicas_and_other(&run);
+        run.world.submit(0, set(0), vec![via], 5 * SECOND);
+        run.pass(SECOND);
+        // It answers pings, but its reply to the write never comes.
+        let sick = replicas[slot];
+        run.world.sicken(sick, Sickness::SlowCommits(10 * SECOND));
+        run.world.tap = Some(Box::new(move |from, _, message| match message {
+            PeerMessage::PassReply(..) if from == sick => Tap::Drop,
+            _ => Tap::Pass,
+        }));
+        let op = run.world.submit(0, set(1), vec![via], 2 * GRACE);
+        run.pass(GRACE);
+        let op = &run.world.history.ops[op];
+        assert!(op.receipt().is_some(), "{op:?}");
+        op.ended.unwrap() - op.invoked
+    });
+    assert!(waits.iter().any(|&wait| wait > SECOND), "no write met the slow node: {waits:?}");
+}
+
+#[test]
 fn an_idle_cluster_stops_measuring() {
-    let mut run = cluster(3, false);
+    let mut run = cluster(3);
     run.pass(40 * SECOND);
     run.world.tap = Some(Box::new(|_, _, message| {
-        assert!(!matches!(message, crate::protocol::message::PeerMessage::Heartbeat(_)));
-        crate::sim::Tap::Pass
+        assert!(!matches!(message, PeerMessage::Heartbeat(_)));
+        Tap::Pass
     }));
     run.pass(10 * SECOND);
 }
 
 #[test]
 fn the_only_write_of_a_quiet_cluster_moves_on_from_a_frozen_replica() {
-    let mut run = cluster(5, false);
-    let replicas = run.world.observer.homes(set(0).partition(16));
-    let replicas: Vec<usize> = replicas.iter().map(|name| run.world.names[name]).collect();
-    let via = (0..5).find(|node| !replicas.contains(node)).unwrap();
+    let mut run = cluster(5);
+    let (replicas, via) = replicas_and_other(&run);
     let mut waits = Vec::new();
     for (request, &frozen) in (0..12).zip(replicas.iter().cycle()) {
         run.world.submit(0, set(100 + request), vec![via], 5 * SECOND);
@@ -114,7 +142,7 @@ fn a_node_that_knows_that_it_has_no_quorum_refuses_at_once() {
     let faults: [(fn(&mut World, usize), _); 2] =
         [(World::kill, SECOND), (World::pause, 5 * SECOND)];
     for (fault, known_after) in faults {
-        let mut run = cluster(3, false);
+        let mut run = cluster(3);
         (1..3).for_each(|node| fault(&mut run.world, node));
         run.pass(known_after);
         let request = Request::new(RegisterKey::new(b"r").unwrap(), Operation::Get);

@@ -301,7 +301,7 @@ impl Forwarder {
             let is_better =
                 |next| !peers.is_reachable(to) || peers.is_slow(to) && !peers.is_slow(next);
             let can_take_over = now >= forwarded.moves_on_at
-                && forwarded.next_candidate(cx).is_some_and(is_better)
+                && forwarded.candidates.iter().any(|&it| peers.is_reachable(it) && is_better(it))
                 && forwarded.survives_late_attempt(&cx.env);
             if !can_take_over && now < deadline {
                 cx.rpc.peers.check_alive(to, &mut cx.env);
@@ -440,7 +440,8 @@ impl Forwarder {
 
 impl ForwardedWrite {
     fn next_candidate(&self, cx: &Context) -> Option<NodeId> {
-        self.candidates.iter().copied().find(|&node| cx.rpc.peers.is_reachable(node))
+        let reachable = self.candidates.iter().copied().filter(|&it| cx.rpc.peers.is_reachable(it));
+        reachable.min_by_key(|&node| cx.rpc.peers.is_slow(node))
     }
 
     /// Whether write history recognises an attempt of this write that runs after its acknowledgement.
@@ -492,7 +493,8 @@ fn better_coordinators(
     let in_sync =
         route.own.is_some() && !cx.is_rebuilding(partition, key) && !cx.lacks_gc_state(partition);
     let is_clock_off = env.conditions.clock_suspect;
-    if in_sync && !is_clock_off && !coordinator.is_backlogged(cx) && !cx.store.is_stalled(env) {
+    let is_slow = cx.store.is_stalled(env) || cx.rpc.peers.is_slow(route.view.me);
+    if in_sync && !is_clock_off && !is_slow && !coordinator.is_backlogged(cx) {
         return vec![];
     }
     let mut live = other_replicas(partition, cx);

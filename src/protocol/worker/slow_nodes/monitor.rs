@@ -20,6 +20,8 @@ const BUSY_MS: u64 = 30_000;
 const AWAKE_MS: u64 = 3_000;
 /// A disk without commits for this long gets an empty one, so that no client has to discover a fault.
 const PROBE_MS: u64 = 1_000;
+/// The least time between two samples whose round trips overlap.
+const OVERLAP_MS: u64 = 500;
 /// A response is late if it takes this many times as long as those of the other nodes.
 const LATE_FACTOR: u64 = 4;
 /// It must also take this part of the replica timeout. Scheduling alone causes smaller differences.
@@ -98,6 +100,9 @@ impl Monitor {
             self.members.entry(node).or_default().ping(node, is_busy, cx);
         }
         let mut slow = slow_nodes(self.suspicions(&view, &cx.env), self.members.len());
+        if include_all_replicas(&slow, &view) {
+            slow.clear();
+        }
         slow.retain(|&node| node == view.me || !cx.rpc.peers.is_away(node));
         if slow != self.slow {
             self.slow.clone_from(&slow);
@@ -139,14 +144,13 @@ impl Monitor {
         let mut tails: Vec<(u64, NodeId)> = tails.collect();
         tails.sort_unstable();
         self.suspects.clear();
-        let own_zone = zone(view, view.me);
         for (&node, member) in &mut self.members {
             let others = || tails.iter().filter(|(_, other)| *other != node);
             let usual = others().nth(others().count() / 2).map_or(u64::MAX, |(tail, _)| *tail);
-            // The distance to another zone is no fault.
-            let distance = member.round_trip_min.filter(|_| zone(view, node) != own_zone);
-            let limit =
-                usual.saturating_mul(LATE_FACTOR).max(late_min(env) + 2 * distance.unwrap_or(0));
+            // A node that has always been far away has no fault.
+            let distance =
+                member.round_trip_min.unwrap_or(0).min(env.config.tuning.replica_timeout);
+            let limit = usual.saturating_mul(LATE_FACTOR).max(late_min(env) + 2 * distance);
             if member.history.judge(limit, now) {
                 self.suspects.push(node);
             }
@@ -175,9 +179,13 @@ impl Member {
     }
 
     fn on_pong(&mut self, pong: Pong, now: Mono) {
-        let Some(since) = self.pinged.take_if(|since| (*since..=now).contains(&pong.echo)) else {
-            return;
+        let since = match self.pinged {
+            Some(since) if (since..=now).contains(&pong.echo) => since,
+            // On a very slow link, many pings are under way. After a pause, their answers come all at once.
+            Some(since) if pong.echo < since && now >= since.after_millis(OVERLAP_MS) => pong.echo,
+            Some(_) | None => return,
         };
+        self.pinged = None;
         if self.boot != Some(pong.boot) {
             *self = Self { boot: Some(pong.boot), ..Self::default() };
         }
@@ -193,10 +201,12 @@ fn late_min(env: &Env) -> u64 {
     env.config.tuning.replica_timeout / LATE_DIVISOR
 }
 
-fn zone(view: &View, node: NodeId) -> Option<&str> {
-    let placement = &view.newest().placement;
-    let member = placement.member(view.name_of(node)?)?;
-    Some(&placement.members[usize::from(member)].zone)
+/// Whether some partition has only these replicas. They are then equally slow, as under a hot key.
+fn include_all_replicas(nodes: &[NodeId], view: &View) -> bool {
+    let version = view.reads();
+    let is_listed = |&member: &u16| version.id(member).is_some_and(|id| nodes.contains(&id));
+    nodes.len() >= usize::from(version.placement.replicas).max(2)
+        && (0..view.partitions()).any(|it| version.homes(Partition(it)).iter().all(is_listed))
 }
 
 /// The first partition belongs to the first worker on every node.
