@@ -418,7 +418,8 @@ impl<W: HostedWorker, K: ControlCore + Reports> Backend for NodeHandle<W, K> {
     }
 
     fn reaches_majority(&self) -> bool {
-        self.0.quorums.has_most(&self.placements(), self.members())
+        let vitals = || self.collector().calls.vitals();
+        self.0.quorums.has_most(&self.placements(), self.members(), vitals)
     }
 
     fn permissive_nodes(&self) -> Vec<String> {

@@ -2,14 +2,19 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use crate::api::backend::MemberStatus;
 use crate::gossip::ControlCore;
+use crate::health::vitals::Vitals;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{Member, Placement};
 use crate::protocol::quorum::majority;
 use crate::sync::lock;
-use crate::types::Partition;
+use crate::types::{NodeId, Partition};
+
+/// Vitals are costly to decode, and are collected at most once a second.
+const CACHED_FOR: Duration = Duration::from_millis(250);
 
 /// Whether this process has ever reached a majority of the members while it was ready.
 ///
@@ -30,23 +35,38 @@ impl MajorityLatch {
 
 /// Caches [`has_most_quorums`], because every refused Redis command asks.
 #[derive(Default)]
-pub(super) struct QuorumCache(Mutex<Option<(Reach, bool)>>);
+pub(super) struct QuorumCache(Mutex<Option<(Reach, Instant, bool)>>);
 
-/// The live placement versions, and the names of the reachable members.
+/// The live placement versions, and the node IDs of the reachable members.
 type Reach = (Vec<PlacementTag>, Vec<String>);
 
 impl QuorumCache {
-    pub(super) fn has_most(&self, live: &[Arc<Placement>], members: Vec<MemberStatus>) -> bool {
-        let reached = members.into_iter().filter(|member| member.home && member.reachable);
-        let reach: Reach =
-            (live.iter().map(|it| it.tag).collect(), reached.map(|it| it.name).collect());
+    pub(super) fn has_most(
+        &self,
+        live: &[Arc<Placement>],
+        members: Vec<MemberStatus>,
+        vitals: impl FnOnce() -> Vec<(NodeId, Vitals)>,
+    ) -> bool {
+        let (mut up, down): (Vec<_>, Vec<_>) =
+            members.into_iter().filter(|it| it.home).partition(|it| it.reachable);
+        let reach: Reach = (
+            live.iter().map(|it| it.tag).collect(),
+            up.iter().map(|it| it.node_id.clone()).collect(),
+        );
         let mut cached = lock(&self.0);
-        cached.take_if(|(before, _)| *before != reach);
+        cached.take_if(|(before, at, _)| *before != reach || at.elapsed() > CACHED_FOR);
         let compute = || {
-            let has_most = has_most_quorums(live, &reach.1);
-            (reach, has_most)
+            // A replica that restarts during an outage has no vote until a majority confirms it.
+            for (id, reported) in vitals() {
+                if !down.is_empty() && reported.replica.is_some_and(|it| !it.is_confirmed) {
+                    let id = id.to_string();
+                    up.retain(|member| member.node_id != id);
+                }
+            }
+            let voters: Vec<String> = up.into_iter().map(|it| it.name).collect();
+            (reach, Instant::now(), has_most_quorums(live, &voters))
         };
-        cached.get_or_insert_with(compute).1
+        cached.get_or_insert_with(compute).2
     }
 }
 
