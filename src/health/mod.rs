@@ -24,6 +24,7 @@ mod judge;
 #[cfg(test)]
 mod judge_tests;
 mod lag;
+pub(crate) mod lost_hints;
 mod only_copy;
 mod replicas;
 mod restart;

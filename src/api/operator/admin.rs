@@ -126,6 +126,10 @@ impl<B: Backend> Admin for AdminService<B> {
         let within = timeout(request.metadata(), orders::ANSWER_WITHIN);
         let proto::RemoveRequest { name, force, accept_loss } = request.into_inner();
         let order = Order::Remove { name: orders::name(&name)?, force, accept_loss };
+        if force && !accept_loss {
+            let newest = self.0.view().map(|it| ring(it.name.to_string(), &it.newest().placement));
+            orders::check_hints(&self.0, newest, &name).await?;
+        }
         orders::give(&self.0, order, within).await.map(Response::new)
     }
 

@@ -16,6 +16,7 @@ use tonic::{Code, Status};
 use crate::api::backend::Backend;
 use crate::api::error;
 use crate::api::request::Fields;
+use crate::health::lost_hints;
 use crate::proto;
 use crate::protocol::control::{Agreed, Order, Refusal};
 use crate::protocol::message::PlacementTag;
@@ -40,6 +41,26 @@ pub(super) async fn give<B: Backend>(
         }),
         Err(refusal) => Err(refused(&refusal)),
     }
+}
+
+/// Refuses a removal that may lose hinted writes. The control core cannot judge that, because it
+/// takes the reports of other nodes.
+pub(super) async fn check_hints<B: Backend>(
+    backend: &B,
+    ring: Option<proto::RingResponse>,
+    name: &str,
+) -> Result<(), Status> {
+    // A removed member still counts in the ring change, but is no longer listed.
+    let status = backend.status();
+    if status.change.members <= status.members.iter().filter(|member| member.home).count() {
+        return Ok(());
+    }
+    let view = backend.cluster_view(proto::CollectRequest::default(), None).await;
+    let risk = view.and_then(|view| lost_hints::risk(&proto::ClusterView { ring, ..view }, name));
+    let Some(risk) = risk else { return Ok(()) };
+    let message =
+        format!("{risk}: start {name}; if its disk is permanently lost, add --accept-loss");
+    Err(error::not_begun("REMOVAL_NOT_OVER", Code::FailedPrecondition, message))
 }
 
 /// The version that a plan was made on, which has to be the newest. Asked before anything else is judged: a plan that

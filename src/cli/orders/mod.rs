@@ -7,7 +7,6 @@
 //! An order is given to one node, once: given to a second one because the first is slow, it would be
 //! refused there as somebody else's.
 
-mod lost_hints;
 mod planned;
 mod wait;
 
@@ -315,10 +314,8 @@ async fn is_elsewhere(client: &Client, knows: &StatusResponse, name: &str) -> an
     if !knows.members.iter().any(dead) {
         return Ok(());
     }
-    let request = CollectRequest { ring: true, ..CollectRequest::default() };
-    let view = cluster_view::collect(client, request).await?;
-    let mut wanted = removal_risks(&view, knows, name);
-    wanted.extend(lost_hints::risk(&view, name));
+    let view = cluster_view::collect(client, CollectRequest::default()).await?;
+    let wanted = removal_risks(&view, knows, name);
     if wanted.is_empty() {
         return Ok(());
     }

@@ -6,13 +6,10 @@
 use crate::proto::{ClusterView, MemberStatus, StatusResponse};
 
 /// Why the dead member `name` and those that are being removed may have taken writes alone.
-pub(super) fn risk(view: &ClusterView, name: &str) -> Option<String> {
-    let (asked, ring) = (view.asked(), view.ring.as_ref()?);
-    // A removed member still counts in the ring change, but is no longer listed.
-    let listed = asked.members.iter().filter(|member| member.home).count();
-    if asked.change.as_ref()?.members as usize <= listed {
-        return None;
-    }
+pub(crate) fn risk(view: &ClusterView, name: &str) -> Option<String> {
+    // A name that is already removed is no longer listed.
+    view.asked().members.iter().find(|member| member.home && member.name == name)?;
+    let ring = view.ring.as_ref()?;
     let is_seen = |member: &MemberStatus| member.name == name && member.state != "unknown";
     let has_seen = |status: &&StatusResponse| status.members.iter().any(is_seen);
     let witnesses: Vec<&str> = view.statuses().filter(has_seen).map(|it| &*it.name).collect();
@@ -32,10 +29,10 @@ pub(super) fn risk(view: &ClusterView, name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::{Change, NodeReport, RingMember, RingResponse};
+    use crate::proto::{NodeReport, RingMember, RingResponse};
 
     /// `c` is dead, and `a` and `b` report these states for it.
-    fn is_risky(removed: u32, states: [&str; 2]) -> bool {
+    fn is_risky(states: [&str; 2]) -> bool {
         let status = |name: &str, state: &str| {
             let member = |name: &str| MemberStatus {
                 name: name.into(),
@@ -44,10 +41,9 @@ mod tests {
                 home: true,
                 ..MemberStatus::default()
             };
-            let change = Some(Change { members: 3 + removed, ..Change::default() });
             let (name, node_id, members) =
                 (name.into(), name.into(), ["a", "b", "c"].map(member).into());
-            StatusResponse { name, node_id, members, change, ..StatusResponse::default() }
+            StatusResponse { name, node_id, members, ..StatusResponse::default() }
         };
         let mut view = ClusterView::pending(status("a", states[0]));
         for (node, state) in view.nodes.iter_mut().zip(states) {
@@ -62,8 +58,7 @@ mod tests {
 
     #[test]
     fn a_second_removal_needs_a_replica_that_outlived_the_node() {
-        assert!(is_risky(1, ["unknown", "unknown"]));
-        assert!(!is_risky(1, ["unknown", "down"]));
-        assert!(!is_risky(0, ["unknown", "unknown"]));
+        assert!(is_risky(["unknown", "unknown"]));
+        assert!(!is_risky(["unknown", "down"]));
     }
 }
