@@ -27,6 +27,8 @@ pub(super) const FORMAT_KEYS: u32 = 1;
 pub(super) const FORMAT_REGISTERS: u32 = 2;
 /// Starts the position of a backup that has all ordinary keys. The register scan's token follows.
 pub(super) const REGISTERS_POSITION: &[u8] = b"registers:";
+/// Covers the takeovers after a backup, each of which raises a ballot by one.
+const BALLOT_HEADROOM: u32 = 1 << 20;
 /// Partition ranges that a warning names. The manifest lists all of them.
 const RANGES_NAMED_MAX: usize = 8;
 
@@ -122,11 +124,15 @@ pub(super) struct Checkpoint {
 }
 
 impl Manifest {
-    /// The ballot that a restore must exceed, if registers were used. For a backup that records none,
-    /// its time stands in, because ballots follow the clock.
-    pub fn ballot_floor(&self) -> Option<u32> {
-        let by_time = Ballot::default().next(Wall(self.finished_ms)).map(|ballot| ballot.0);
-        self.highest_ballot.or(by_time.filter(|_| self.totals.registers > 0))
+    /// The ballot that a restore at `now_ms` must exceed, if registers were used. It rises with the
+    /// backup's age, to stay above an earlier restore of the same backup.
+    pub fn ballot_floor(&self, now_ms: u64) -> Option<u32> {
+        let recorded = self.highest_ballot.or((self.totals.registers > 0).then_some(0))?;
+        // Older releases report no promises, but ballots follow the clock.
+        let by_time = |ms: u64| Ballot::default().next(Wall(ms)).map_or(0, |ballot| ballot.0);
+        let (then, now) = (by_time(self.finished_ms), by_time(now_ms));
+        let floor = recorded.max(then).saturating_add(now.saturating_sub(then) + BALLOT_HEADROOM);
+        Some(floor.min(Ballot::FLOOR_MAX.0))
     }
 
     /// The size of the data files.

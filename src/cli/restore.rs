@@ -121,7 +121,7 @@ async fn write(
     if !args.overwrite {
         refuse_other_data(&client, &view, backup, args.timeout).await?;
     }
-    if let Some(ballot) = backup.manifest().ballot_floor()
+    if let Some(ballot) = backup.manifest().ballot_floor(sent_ms)
         && !raise_ballots(&client, ballot, args.timeout).await?
     {
         term::note(format_args!(
