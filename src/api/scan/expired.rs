@@ -13,26 +13,40 @@ use crate::protocol::record::Record;
 use crate::protocol::register::{Operation, Refusal, RegisterError, RegisterKey, Request, State};
 use crate::types::{Key, Wall};
 
-/// The default `clock.max_skew`. No proposer disputes an older expiry, and writing tombstones for all
-/// of those would make a scan of a large cache take minutes.
-const RECENT_MS: u64 = 60_000;
+/// Beyond its margin, a proposer's time is at most this far behind.
+const DISPUTED_MS: u64 = 1_000;
+/// Older expiries return only if the cluster time goes back. A page settles up to this many, because
+/// tombstones for all would make a scan of a large cache take minutes.
+const OLDER_MAX: usize = 4;
 /// Concurrent reads for one page.
 const READS_MAX: usize = 128;
 
-/// Keeps the registers that exist. `now` alone decides if no proposer answers within `patience`.
+/// Keeps the registers that exist, or that may and whose proposer does not answer within `patience`.
 pub(super) async fn remove(
     backend: &impl Backend,
     entries: &mut Vec<(Key, Record)>,
     now: Wall,
     patience: Duration,
 ) {
-    let recent = entries.iter().filter_map(|(key, record)| {
-        now.0.checked_sub(record.siblings().last()?.expiry?.0).filter(|age| *age < RECENT_MS)?;
-        let version = Some(State::of(record).version()).filter(|version| *version != 0)?;
-        Some((RegisterKey::from_stored(key.clone())?, version))
-    });
-    let mut recent: Vec<_> = recent.collect();
+    let mut recent: Vec<(RegisterKey, u64)> = Vec::new();
+    for (key, record) in &*entries {
+        let expiry = record.siblings().last().and_then(|it| it.expiry);
+        if let Some(age_ms) = expiry.and_then(|at| now.0.checked_sub(at.0))
+            && State::of(record).value.is_some()
+        {
+            recent.extend(RegisterKey::from_stored(key.clone()).map(|key| (key, age_ms)));
+        }
+    }
+    recent.sort_by_key(|(_, age_ms)| *age_ms);
+    let margin_ms = backend.view().map_or(0, |view| view.expiry_clock().margin_ms());
+    let disputed = recent.partition_point(|(_, age_ms)| *age_ms < margin_ms + DISPUTED_MS);
+    recent.truncate(disputed + OLDER_MAX);
     let (began, mut live) = (Instant::now(), BTreeSet::new());
+    for (key, age_ms) in &recent {
+        if *age_ms < margin_ms {
+            live.insert(key.stored().clone());
+        }
+    }
     while !recent.is_empty() {
         let chunk = recent.split_off(recent.len().saturating_sub(READS_MAX));
         let time_left = patience.saturating_sub(began.elapsed());
@@ -44,13 +58,15 @@ pub(super) async fn remove(
             reads.push((Request::new(key.clone(), Operation::Get), None));
         }
         let results = backend.registers(reads, time_left).await;
-        for ((key, version), result) in chunk.into_iter().zip(results) {
+        for ((key, age_ms), result) in chunk.into_iter().zip(results) {
             // A Get fails on a collection that exists.
             let is_collection = result == Err(RegisterError::WrongType);
             if matches!(result, Err(RegisterError::NotStarted(Refusal::Oversized(_)))) {
-                recent.push((key, version));
-            } else if is_collection || result.is_ok_and(|answer| answer.version == version) {
+                recent.push((key, age_ms));
+            } else if is_collection || result.as_ref().is_ok_and(|answer| answer.version != 0) {
                 live.insert(key.stored().clone());
+            } else if result.is_ok() {
+                live.remove(key.stored());
             }
         }
     }
