@@ -11,6 +11,8 @@
 //! can confirm the local clock but not overrule it. Only [`Probes`] can, and none are sent while all
 //! clocks agree.
 
+use std::collections::BTreeMap;
+
 use super::clock_probes::{DRIFT_PARTS, Interval, Probes, Reading};
 use super::cluster::Cluster;
 use super::connections::peers::Peers;
@@ -30,6 +32,8 @@ const CHECK_MS: u64 = 1_000;
 const DRIFTED_MS_MAX: u64 = 1_000;
 /// A single node has nobody to ask, so it follows a step that has lasted this long.
 const BLIP_MS_MAX: u64 = 10_000;
+/// The leases that an older build has granted outlast its upgrade or removal, but rarely by this much.
+const LAG_KEPT_MS: u64 = 600_000;
 
 /// What is worth a line in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +77,8 @@ pub(crate) struct Clocks {
     /// How many connected members differed from the local clock in the last comparison.
     dissenters: usize,
     wants_probe: bool,
+    /// How far the clocks of older builds were behind when last known, and until when that counts.
+    lags_ms: BTreeMap<NodeId, (u64, Mono)>,
 }
 
 impl Clocks {
@@ -87,6 +93,7 @@ impl Clocks {
             doubted: None,
             dissenters: 0,
             wants_probe: false,
+            lags_ms: BTreeMap::new(),
         }
     }
 
@@ -204,6 +211,8 @@ impl Clocks {
 
         let time = self.time.filter(|_| self.trusted.is_none()).unwrap_or(local);
         let rivals = match self.time {
+            // A step forward may be the end of a suspension, which must not shorten new TTLs.
+            Some(_) if members.is_alone() && local > time => vec![local],
             Some(_) => poll.rival_times(time),
             None => members.heard.iter().map(|peer| peer.clock).collect(),
         };
@@ -215,13 +224,11 @@ impl Clocks {
         } else {
             LocalClock::Ignored
         };
-        let older = members.heard.iter().filter(|peer| peer.is_older_build);
-        let slowest = older.map(|peer| peer.clock).fold(time, Ord::min);
         ExpiryClock::Compared {
             local,
             earliest: rivals.iter().copied().fold(time, Ord::min),
             latest: rivals.iter().copied().fold(time, Ord::max),
-            lag_ms: (slowest.distance_ms(time).saturating_add(TOLERANCE_MS)).min(self.skew_ms_max),
+            lag_ms: self.lag_ms(now.mono, time, members),
         }
     }
 
@@ -230,8 +237,7 @@ impl Clocks {
         if self.trusted.is_none() {
             time = poll.without_drift(time);
         }
-        let is_alone = members.count == 1 && members.includes_me;
-        if !(is_alone && self.was_doubted_within(BLIP_MS_MAX, now)) {
+        if !(members.is_alone() && self.was_doubted_within(BLIP_MS_MAX, now)) {
             time = poll.median().map_or(time, |median| median.nearest(time));
         }
         // Trust is harder to gain than to keep, so that it does not flap.
@@ -239,6 +245,17 @@ impl Clocks {
         let is_right = time.distance_ms(ClockBase::of(now)) <= limit_ms;
         self.trusted = is_right.then(|| self.trusted.unwrap_or(now.mono));
         self.time = Some(time);
+    }
+
+    /// The margin for expiry times that older builds have set.
+    fn lag_ms(&mut self, now: Mono, time: ClockBase, members: &Members) -> u64 {
+        for peer in members.heard.iter().filter(|peer| peer.is_older_build) {
+            let lag_ms = peer.clock.min(time).distance_ms(time);
+            self.lags_ms.insert(peer.id, (lag_ms, now.after_millis(LAG_KEPT_MS)));
+        }
+        self.lags_ms.retain(|_, (_, until)| now < *until);
+        let highest = self.lags_ms.values().map(|(ms, _)| *ms).max().unwrap_or(0);
+        highest.saturating_add(TOLERANCE_MS).min(self.skew_ms_max)
     }
 
     fn was_doubted_within(&self, ms: u64, now: Now) -> bool {
@@ -314,6 +331,10 @@ impl Members {
         };
         let heard = cluster.ids.values().filter_map(heard).collect();
         Self { count: cluster.ids.len(), includes_me: cluster.is_voter(env.identity.id), heard }
+    }
+
+    fn is_alone(&self) -> bool {
+        self.count == 1 && self.includes_me
     }
 
     fn connected(&self) -> impl Iterator<Item = &Heard> {
@@ -417,10 +438,13 @@ mod tests {
     }
 
     #[test]
-    fn a_single_node_ignores_a_blip_and_follows_a_lasting_step() {
+    fn a_single_node_expires_nothing_in_a_blip_and_follows_a_lasting_step() {
         let mut node = Node::running(1);
         let clocks = [(1, 90), (4, 90), (5, 0), (20, 90), (30, 90)];
-        assert_eq!(clocks.map(|(at, local)| node.range(at, local, &[]).0), [0, 0, 0, 0, 90]);
+        assert_eq!(
+            clocks.map(|(at, local)| node.range(at, local, &[])),
+            [(0, 90), (0, 90), (0, 0), (0, 90), (90, 90)]
+        );
     }
 
     #[test]
