@@ -44,6 +44,8 @@ pub(crate) struct Evaluation {
     time: Time,
     /// Whether enough disks accept new values.
     has_room: bool,
+    /// Whether the time is too uncertain for a new expiry.
+    pub(crate) refuses_ttls: bool,
 }
 
 /// An evaluation that continues outside the worker.
@@ -85,7 +87,7 @@ impl Stamps {
 impl Evaluation {
     /// `state` must not have expired.
     pub(crate) fn new(state: State, time: Time, has_room: bool) -> Self {
-        Self { state, results: SmallVec::new(), time, has_room }
+        Self { state, results: SmallVec::new(), time, has_room, refuses_ttls: false }
     }
 
     /// Adds the result of the next request. Returns false, and changes nothing, if it needs more effort.
@@ -112,6 +114,12 @@ impl Evaluation {
                 Step::ConditionFailed => (Status::ConditionFailed, None),
                 Step::Store(Some(_)) if !self.has_room => {
                     return Err(RegisterError::NotStarted(Refusal::DiskFull));
+                }
+                Step::Store(Some(Value { expiry: Some(at), .. }))
+                    if self.refuses_ttls
+                        && self.state.value.as_ref().and_then(|it| it.expiry) != Some(at) =>
+                {
+                    return Err(RegisterError::NotStarted(Refusal::NoQuorum));
                 }
                 Step::Store(value) => {
                     request.admit(size(value.as_ref()))?;

@@ -235,6 +235,17 @@ fn repeated_takeovers_extend_a_lease_only_once() {
 }
 
 #[test]
+fn no_lease_begins_while_nothing_shows_which_clock_is_right() {
+    let mut s = cluster(true);
+    (A..=C).for_each(|node| s.world.kill(node));
+    s.world.nodes[B].clock.set_wall_offset(7_200_000, None);
+    (A..=B).for_each(|node| s.world.start(node));
+    s.run(5_000);
+    assert_eq!(s.value(A, add()), "2");
+    assert!(matches!(s.ask(A, set("held", Some(5_000))), Err(RegisterError::NotStarted(_))));
+}
+
+#[test]
 fn versions_stay_above_a_fence_under_load_and_after_a_restart() {
     let mut s = cluster(true);
     let floor = Ballot(1 << 30);

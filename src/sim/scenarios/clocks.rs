@@ -135,8 +135,12 @@ fn two_nodes_that_disagree_lose_no_key() {
         s.wall_clock(1, skew);
         (0..2).for_each(|node| s.start(node));
         s.run(NOTICE_MS);
-        set(&mut s, 0, "by-0", HOUR_MS);
-        set(&mut s, 1, "by-1", HOUR_MS);
+        for (via, name) in [(0, "by-0"), (1, "by-1")] {
+            let refused = try_set(&mut s, via, name, HOUR_MS, Consistency::Quorum);
+            assert!(is_unconfirmed(&refused), "{refused:?}");
+            let written = try_set(&mut s, via, name, HOUR_MS, Consistency::One);
+            assert!(matches!(written, Outcome::Written(_)), "{written:?}");
+        }
         for name in ["live", "by-0", "by-1"] {
             assert!(is_live(&mut s, 0, name) && is_live(&mut s, 1, name), "skew {skew}: {name}");
         }

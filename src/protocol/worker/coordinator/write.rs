@@ -67,9 +67,7 @@ impl ClientWrite {
         }
         let seen = digest.map_or(base.seen(), Digest::seen);
         let expiry = self.put.ttl_ms.map(|ttl| cx.env.expiry_clock().expiry(cx.env.now, ttl));
-        // A write that needs other nodes anyway must not take its expiry from an unverified clock.
-        let needs_peers = self.consistency != Consistency::One && route.slots.len() > 1;
-        if expiry.is_some() && needs_peers && cx.env.expiry_clock().is_unknown() {
+        if expiry.is_some() && self.consistency != Consistency::One && cx.env.refuses_ttls(route) {
             return Err(Reason::NotConfirmed);
         }
         let context = match &self.put.context {

@@ -97,7 +97,10 @@ impl Batch {
         let trace = requests.values().find_map(|it| it.trace.filter(TraceContext::is_sampled));
         let is_blind =
             |first: &Queued| first.operation.is_blind() && cx.env.now.mono < first.start_by;
-        if requests.values().next().is_some_and(is_blind) && term.expects_success(&route, cx) {
+        if requests.values().next().is_some_and(is_blind)
+            && !cx.env.refuses_ttls(&route)
+            && term.expects_success(&route, cx)
+        {
             let base = Base { state: State::default(), is_final: false, is_confirmed: false };
             let evaluation = evaluate(&requests, &base, &route, term, cx);
             if evaluation.results.len() == requests.len() {
@@ -317,6 +320,7 @@ fn evaluate(
         }
     }
     let mut evaluation = Evaluation::new(state, time, has_room);
+    evaluation.refuses_ttls = env.refuses_ttls(route);
     for request in requests.values() {
         if !evaluation.apply(request, term.stamps, term.interpreter, Effort::Inline, env.now.mono) {
             break;

@@ -183,6 +183,14 @@ impl Env {
         self.view().map_or(ExpiryClock::Unverified, |view| view.expiry_clock())
     }
 
+    /// Whether the time is too uncertain for a new TTL in a write that needs other replicas. Those
+    /// then include no majority whose clocks agree.
+    pub fn refuses_ttls(&self, route: &Route) -> bool {
+        let clock = self.expiry_clock();
+        let doubt_ms = clock.expiry(self.now, 0).0.saturating_sub(clock.earliest(self.now).0);
+        route.slots.len() > 1 && (clock.is_unknown() || doubt_ms > self.config.tuning.skew_ms_max)
+    }
+
     /// This worker's entries in a page of per-partition metadata under `prefix`.
     pub fn entries(&self, prefix: &[u8], page: &Page) -> Vec<(Partition, Bytes)> {
         let parse =
