@@ -220,8 +220,29 @@ async fn data_directories_of_format_6_open_without_loss() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_directories_of_format_7_open_without_loss_and_keep_their_registers() {
-    let fixture = Fixture::named("format-7");
-    let mut cluster = fixture.open(7).await;
+    open_with_registers(7).await.assert_running();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_directories_of_format_8_open_without_loss_and_recognise_retries_of_freed_values() {
+    let mut cluster = open_with_registers(8).await;
+    let (client, address) = (cluster.client_of(0), cluster.address(0));
+    let request_id = Some(0x0001_0203_0405_0607_0809_0a0b_0c0d_0e0f_u128.to_be_bytes());
+    let retry = WriteOptions { request_id, ..WriteOptions::default() };
+    for key in PREFIXES.map(|prefix| format!("{prefix}/freed")) {
+        client.set_with(key.clone(), "a value that is worth freeing", &retry).await.unwrap();
+        let own = client.inspect(&address, key.clone()).await.unwrap().own.unwrap();
+        let siblings: Vec<_> = own.siblings.iter().map(|it| (it.kind(), it.value_bytes)).collect();
+        assert_eq!(siblings, [(Kind::Expired, 0)], "{key}");
+        coterie(&["register", "get", &key, "--addr", &address]).await.exits(3);
+    }
+    cluster.assert_running();
+}
+
+/// Opens the fixture of a format that has registers, and checks those too.
+async fn open_with_registers(format: u32) -> Cluster {
+    let fixture = Fixture::named(&format!("format-{format}"));
+    let cluster = fixture.open(format).await;
     // `open` has compared the export.
     let export = std::fs::read_to_string(fixture.export()).unwrap();
     for part in [r#""type":"hash""#, r#""type":"set""#, r#""database":15,"type":"list""#] {
@@ -238,5 +259,5 @@ async fn data_directories_of_format_7_open_without_loss_and_keep_their_registers
             assert_eq!(sum.integer(), Some(3));
         }
     }
-    cluster.assert_running();
+    cluster
 }

@@ -135,6 +135,16 @@ fn collect(key: &Key, record: &Record, forgotten: bool) -> Vec<Change> {
 }
 
 #[test]
+fn freed_values_are_neither_salvaged_nor_taken_for_damage() {
+    let Salvaged { values, warnings, .. } =
+        Fixture::unpack("format-8").salvage(&["node-2", "node-0"]);
+    assert_eq!(warnings, "");
+    assert!(
+        values.contains_key("hinted/value") && !values.keys().any(|key| key.contains("/freed"))
+    );
+}
+
+#[test]
 fn a_stale_majority_gives_what_the_cluster_served_in_both_formats() {
     for format in ["22ef933", "format-5"] {
         let Salvaged { values, minority, warnings, .. } =
