@@ -13,12 +13,15 @@ use super::trees::MerkleTrees;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::worker::continuation::{Goal, Timer};
 use crate::protocol::worker::services::{Context, Env};
-use crate::types::{NodeId, Partition};
+use crate::types::{Mono, NodeId, Partition};
 
 /// The interval at which passes over the marked lanes start, in milliseconds.
 const PASS_EVERY_MS: u64 = 250;
 /// Sessions with one peer at a time. A slow peer must leave room for the others.
 const SESSIONS_PER_PEER: usize = 4;
+/// A node's pause between two sessions with a slow peer. Late votes keep renewing that peer's marks, so at
+/// full speed this node would read its registers without end.
+const SLOW_PAUSE_MS: u64 = 5_000;
 
 /// A register partition that is not known to be in sync with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +46,8 @@ struct Peer {
     pass: Vec<u16>,
     /// Whether the last session failed, as on a full disk. One session at a time then probes the peer.
     is_failing: bool,
+    /// When a session with it last ended.
+    last_session: Mono,
 }
 
 #[derive(Debug, Default)]
@@ -130,6 +135,7 @@ impl CatchUp {
                 peer.marks.remove(partition);
             }
         }
+        peer.last_session = cx.env.now.mono;
         peer.is_failing = claims.values().any(|is_synced| !is_synced);
         if !peer.is_failing {
             peer.request_sessions(node, schedule, cx);
@@ -157,7 +163,12 @@ impl Peer {
     }
 
     fn request_sessions(&mut self, node: NodeId, schedule: &mut Schedule, cx: &mut Context) {
-        let limit = if self.is_failing { 1 } else { SESSIONS_PER_PEER };
+        let is_slow = cx.rpc.peers.is_slow(node);
+        let pause_ms = SLOW_PAUSE_MS * cx.env.config.workers as u64;
+        if is_slow && cx.env.now.mono < self.last_session.after_millis(pause_ms) {
+            return;
+        }
+        let limit = if self.is_failing || is_slow { 1 } else { SESSIONS_PER_PEER };
         while cx.env.conditions.confirmed
             && may_answer(node, cx)
             && schedule.queue.catch_ups_with(node) < limit

@@ -185,7 +185,10 @@ impl Worker {
     pub(super) fn on_reachability(&mut self, node: NodeId, reach: Reach) {
         let Self { cx, anti_entropy, trees, .. } = self;
         let before = cx.rpc.peers.set_reach(node, reach, cx.env.now.mono);
-        anti_entropy.catch_up.verify(Some(node), trees, &mut cx.env);
+        // A slow peer often falls silent for a moment. It keeps its marks, and is reported anyway.
+        if !cx.rpc.peers.is_slow(node) || [before, reach].contains(&Reach::Away) {
+            anti_entropy.catch_up.verify(Some(node), trees, &mut cx.env);
+        }
         match reach {
             Reach::Answers => {
                 self.gc.on_peer_reachable(node, cx);
