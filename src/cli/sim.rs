@@ -247,7 +247,7 @@ fn cases(first: u64, count: u64, args: &SimArgs) -> anyhow::Result<Exit> {
         if args.sick { ("--sick", "failed") } else { ("--verdict", "with a wrong verdict") };
     let check = if args.sick { sim::check_sick_node } else { sim::check_verdict };
     let checked = sim::check_seeds(seeds, threads(args), &|seed| check(seed, trace), &|done| {
-        progress.show(done, "seeds")
+        progress.show(done, "seeds");
     });
     progress.finish();
     if args.output == Output::Json {

@@ -385,9 +385,10 @@ fn part(message: &PeerMessage) -> Part {
         }
         PeerMessage::Write(request) => Part::Question("peer write", request.call),
         PeerMessage::Limited(_, message) => part(message),
-        PeerMessage::Oversized(call, _) => Part::Answer(*call, true),
         PeerMessage::Pass(pass) => Part::Question("peer coordinate", pass.call),
-        PeerMessage::ReadReply(call, ..) => Part::Answer(*call, true),
+        PeerMessage::ReadReply(call, ..) | PeerMessage::Oversized(call, _) => {
+            Part::Answer(*call, true)
+        }
         PeerMessage::WriteReply(call, answer) => {
             Part::Answer(*call, matches!(answer, WriteAnswer::Stored(_)))
         }

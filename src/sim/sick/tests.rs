@@ -139,8 +139,8 @@ fn the_only_write_of_a_quiet_cluster_moves_on_from_a_frozen_replica() {
 
 #[test]
 fn a_node_that_knows_that_it_has_no_quorum_refuses_at_once() {
-    let faults: [(fn(&mut World, usize), _); 2] =
-        [(World::kill, SECOND), (World::pause, 5 * SECOND)];
+    type Fault = fn(&mut World, usize);
+    let faults: [(Fault, _); 2] = [(World::kill, SECOND), (World::pause, 5 * SECOND)];
     for (fault, known_after) in faults {
         let mut run = cluster(3);
         (1..3).for_each(|node| fault(&mut run.world, node));

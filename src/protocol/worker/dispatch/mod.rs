@@ -187,7 +187,7 @@ impl Worker {
                 self.registers.on_conditions(conditions.draining && !before.draining, cx);
             }
             WorkerInput::Activity(activity) => {
-                self.slow_nodes.monitor.on_activity(activity, &mut cx.env)
+                self.slow_nodes.monitor.on_activity(activity, &mut cx.env);
             }
             WorkerInput::SlowNodes(nodes) => cx.rpc.peers.set_slow(nodes, &cx.env),
             WorkerInput::Tick => {}
