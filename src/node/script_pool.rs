@@ -8,7 +8,7 @@
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::ending::Ending;
 use super::readers::Readers;
@@ -20,8 +20,10 @@ use crate::sync::lock;
 const GROUP_MAX: usize = 32;
 /// The slow keys that are remembered. A forgotten one costs one more slice.
 const SLOW_KEYS_MAX: usize = 4096;
-/// A slow script still gets a tenth of a busy CPU, so it reaches its time limit.
-const SLOW_NICE: i32 = 10;
+/// A slow script still gets a quarter of a busy CPU, so it ends before its watchdog fires.
+const SLOW_NICE: i32 = 5;
+/// A request can hold many scripts. Its key is slow if it takes this many slices, even if each script is quick.
+const REQUEST_SLICES_MAX: u32 = 4;
 
 pub(super) struct ScriptPool {
     interpreter: Interpreter,
@@ -73,7 +75,9 @@ impl ScriptPool {
     fn run_quickly(&self, job: &mut Job) -> bool {
         let key = key_hash(job);
         let is_known = key.is_some_and(|key| lock(&self.slow_keys).contains(&key));
-        if !is_known && self.run(job, Effort::Quick) {
+        let since = Instant::now();
+        let is_done = !is_known && self.run(job, Effort::Quick);
+        if is_done && since.elapsed() < REQUEST_SLICES_MAX * slices(job).max(Effort::SLICE) {
             return true;
         }
         let mut slow_keys = lock(&self.slow_keys);
@@ -81,14 +85,13 @@ impl ScriptPool {
             slow_keys.clear();
         }
         slow_keys.extend(key);
-        false
+        is_done
     }
 
     fn run_slowly(&self, mut job: Box<Job>) -> Box<Job> {
         let since = Instant::now();
         self.run(&mut job, Effort::Full);
-        let ran = job.evaluation.results.iter().flatten().count();
-        let is_quick = since.elapsed() < Effort::SLICE * u32::try_from(ran).unwrap_or(u32::MAX);
+        let is_quick = since.elapsed() < slices(&job);
         if let Some(key) = key_hash(&job).filter(|_| is_quick) {
             lock(&self.slow_keys).remove(&key);
         }
@@ -104,6 +107,12 @@ impl ScriptPool {
     }
 }
 
+/// One slice for each request that has run.
+fn slices(job: &Job) -> Duration {
+    let ran = job.evaluation.results.iter().flatten().count();
+    Effort::SLICE * u32::try_from(ran).unwrap_or(u32::MAX)
+}
+
 fn key_hash(job: &Job) -> Option<u64> {
     job.key.as_ref().map(|key| key.stored().hash())
 }
@@ -111,7 +120,6 @@ fn key_hash(job: &Job) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc::channel;
-    use std::time::Duration;
 
     use super::*;
     use crate::protocol::register::{Program, Step, Time};

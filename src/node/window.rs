@@ -94,7 +94,7 @@ impl Window {
             let room = async { (Caller::turn(cost).await, self.large.acquire_many(cost).await) };
             // A read that starts late risks no unknown outcome.
             let patience = if is_write { left() / 2 } else { left() * 9 / 10 };
-            let _room = wait(patience, room).await.ok_or(size)?;
+            let _room = wait(patience, room).await.filter(|_| !left().is_zero()).ok_or(size)?;
             match attempt(size.next_allowance(), left()).await {
                 Ok(reply) => return Ok(reply),
                 Err(larger) => size = larger,
