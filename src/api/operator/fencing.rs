@@ -43,15 +43,12 @@ impl<B: Backend> Fencing for FencingService<B> {
             let partition = Partition(index).registers();
             self.0.scan(partition, BEFORE_PROMISE, PAGE_BYTES, Consistency::Quorum, TIMEOUT)
         };
-        for page in join_all(window.clone().map(promise)).await {
-            for (_, record) in page.map_err(|it| error::failed(&it, &Action::Get))?.entries {
-                ballot = ballot.max(Ballot::of(record.seen().highest()).0);
-            }
+        let pages = join_all(window.clone().map(promise)).await;
+        let pages = until_failure(pages).map_err(|it| error::failed(&it, &Action::Get))?;
+        for (_, record) in pages.iter().flat_map(|page| &page.entries) {
+            ballot = ballot.max(Ballot::of(record.seen().highest()).0);
         }
-        Ok(Response::new(BallotsResponse {
-            next_partition: (window.end % partitions).into(),
-            ballot,
-        }))
+        Ok(response(window, pages.len(), partitions, ballot))
     }
 
     async fn raise_ballots(
@@ -69,13 +66,9 @@ impl<B: Backend> Fencing for FencingService<B> {
         let fence = |key| (register::Request::new(key, Operation::Fence(Ballot(ballot))), None);
         let requests =
             RegisterKey::one_in_each(&window, partitions).into_iter().map(fence).collect();
-        for result in self.0.registers(requests, TIMEOUT).await {
-            result.map_err(|failure| register_failed(failure, &self.0))?;
-        }
-        Ok(Response::new(BallotsResponse {
-            next_partition: (window.end % partitions).into(),
-            ballot,
-        }))
+        let fenced = until_failure(self.0.registers(requests, TIMEOUT).await);
+        let fenced = fenced.map_err(|failure| register_failed(failure, &self.0))?;
+        Ok(response(window, fenced.len(), partitions, ballot))
     }
 }
 
@@ -90,4 +83,21 @@ impl<B: Backend> FencingService<B> {
         let (first, partitions) = (u16::try_from(first).unwrap_or(u16::MAX), view.partitions());
         Ok((first..first.saturating_add(PARTITIONS_PER_CALL).min(partitions), partitions))
     }
+}
+
+/// The results before the first failure, or that failure if it comes first. A node that takes few requests
+/// at a time thus makes progress with each call.
+fn until_failure<T, E>(results: Vec<Result<T, E>>) -> Result<Vec<T>, E> {
+    let done = results.iter().take_while(|result| result.is_ok()).count();
+    results.into_iter().take(done.max(1)).collect()
+}
+
+fn response(
+    mut window: Range<u16>,
+    done: usize,
+    partitions: u16,
+    ballot: u32,
+) -> Response<BallotsResponse> {
+    let next = window.nth(done).unwrap_or(window.end);
+    Response::new(BallotsResponse { next_partition: (next % partitions).into(), ballot })
 }
