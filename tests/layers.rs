@@ -208,7 +208,9 @@ fn the_core_is_pure() {
         }
         let code = without_comments(text.split("#[cfg(test)]\nmod").next().unwrap());
         for line in code.lines() {
-            for impure in IMPURE.iter().filter(|impure| line.contains(**impure)) {
+            // Names can start like the keyword.
+            let words = line.replace(".awaited", "").replace(".awaits_", "");
+            for impure in IMPURE.iter().filter(|impure| words.contains(**impure)) {
                 wrong.push(format!("{}: `{impure}` in: {}", path.display(), line.trim()));
             }
         }

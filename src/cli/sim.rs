@@ -27,7 +27,7 @@ Examples:
   coterie sim --story riak-1754            run a scenario in which Riak lost data, with 100 seeds
   coterie sim --verdict --seeds 5000       check `status` and `can-restart` against real requests
   coterie sim --registers --seeds 5000     check that operations on registers are linearizable
-  coterie sim --sick --seeds 5000          check that one sick node does not hurt the others' clients")]
+  coterie sim --sick --seeds 5000          check that one sick node hurts no other node's clients")]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct SimArgs {
     /// Number of seeds to run

@@ -118,7 +118,9 @@ proptest! {
         let whole = Record::from_parts(records[0].seen().clone(), records[0].siblings().to_vec());
         let (whole, own) = (&whole.unwrap(), &records[1]);
         let crc = whole.seal(PARTITION, &key).crc();
-        let dots: Vec<Dot> = own.siblings().iter().map(|sibling| sibling.dot).collect();
+        // A reader does not offer its freed values, and a freed one counts as history.
+        let dots = own.siblings().iter().map(|sibling| sibling.dot);
+        let dots: Vec<Dot> = dots.filter(|&it| !own.is_freed(it) && !records[0].is_freed(it)).collect();
         let partial = PartialRecord::of(whole, crc, &dots);
         let filled = partial.clone().fill(PARTITION, &key, own);
         prop_assert_eq!(filled.as_ref(), Ok(whole));

@@ -47,8 +47,11 @@ async fn sentinel_clients_are_sent_away_from_a_node_without_a_majority() {
     redis.play("INCR n => -READONLY a majority\nGET m => -READONLY a majority\nPING => PONG").await;
 
     cluster.start_nodes([1, 2]).await;
+    wait_until(LONG, "the node does not name itself again", async || {
+        redis.call("SENTINEL get-master-addr-by-name any").await == master
+    })
+    .await;
     redis.play("INCR n => 2").await;
-    assert_eq!(redis.call("SENTINEL get-master-addr-by-name any").await, master);
 }
 
 #[tokio::test]
