@@ -334,7 +334,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: The clock of {{ $labels.instance }} differs from a majority of members by more than clock.max_skew.
-            description: Check time synchronization on its host. Values may outlive their TTL until the clocks agree.
+            description: Check time synchronization on its host. TTLs change if a majority of clocks is wrong.
         - alert: CoterieMemberSlow
           expr: max by (job, namespace, cluster, member) (coterie_member_slow) == 1
           for: 2m
