@@ -66,7 +66,8 @@ pub async fn run(job: &Job, ways: &[Way]) -> anyhow::Result<Verdict> {
 fn print(rows: &[Row], planned: usize) -> Verdict {
     let (verdict, text) = table::report(rows, planned);
     let (word, measured) = (verdict.word(), rows.len());
-    let _ = writeln!(std::io::stdout(), "\n{text}VERDICT: {word} ({measured} of {planned} rows)");
+    let _ =
+        writeln!(std::io::stdout(), "\n{text}VERDICT: {word} ({measured} of {planned} rows ran)");
     verdict
 }
 

@@ -7,6 +7,7 @@ use tonic::{Request, Response, Status};
 
 use super::admin::{self, AdminService};
 use super::discovery;
+use super::offload::offload;
 use super::upgrade::UpgradeService;
 use crate::api::admission::access::{Grant, Rule};
 use crate::api::backend::Backend;
@@ -55,7 +56,8 @@ impl<B: Backend> Cluster for ClusterService<B> {
         let view = self.view(CollectRequest::default(), Some(max_age)).await?;
         let vitals = self.0.vitals();
         let commits = Commits::of(&vitals).encode(&view);
-        let (verdict, availability) = verdict(&self.0, view, &vitals);
+        let backend = self.0.clone();
+        let (verdict, availability) = offload(move || verdict(&backend, view, &vitals)).await;
         let mut response = with_counts(verdict, &availability);
         response.metadata_mut().insert(proto::LAGGING, availability.lagging_partitions().into());
         if let Ok(commits) = commits.parse() {
@@ -69,10 +71,15 @@ impl<B: Backend> Cluster for ClusterService<B> {
         request: Request<proto::CanRestartRequest>,
     ) -> Result<Response<proto::CanRestartResponse>, Status> {
         let view = self.view(CollectRequest::replicas(), None).await?;
-        let availability =
-            Availability::with_placements(&view, &self.0.placements(), &self.0.vitals());
-        let answer = health::can_restart(&request.get_ref().name, view, &availability);
-        Ok(with_counts(answer, &availability))
+        let (placements, vitals) = (self.0.placements(), self.0.vitals());
+        let answer = offload(move || {
+            let availability = Availability::with_placements(&view, &placements, &vitals);
+            with_counts(
+                health::can_restart(&request.get_ref().name, view, &availability),
+                &availability,
+            )
+        });
+        Ok(answer.await)
     }
 
     async fn collect(
