@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::collector::{self, LocalNode};
 use super::gauges::Gauges;
-use crate::api::operator::offload::offload;
+use crate::api::operator::cluster::HEALTH_POOL;
 use crate::health::{Availability, Counts};
 use crate::proto::{ClusterView, NodeReport, StatusResponse};
 
@@ -27,13 +27,11 @@ pub(super) async fn watch(node: impl LocalNode, end: CancellationToken) {
         loop {
             let view = collector::connected_view(&node).await;
             let (placements, vitals) = (node.placements(), node.vitals());
-            let (gauges, view) = offload(move || {
-                (
-                    Gauges::new(&view, &Availability::with_placements(&view, &placements, &vitals)),
-                    view,
-                )
-            })
-            .await;
+            let judge = move || {
+                let availability = Availability::with_placements(&view, &placements, &vitals);
+                (Gauges::new(&view, &availability), view)
+            };
+            let (gauges, view) = HEALTH_POOL.run(judge).await;
             node.collector().gauges.set(view.asked(), gauges);
             let nodes = u32::try_from(view.nodes.len()).unwrap_or(u32::MAX);
             let is_healthy = gauges.is_some_and(|it| it.cluster == Counts::default());

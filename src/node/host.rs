@@ -10,7 +10,7 @@
 //!
 //! No task stands between a request and its worker: a hop costs as much as the rest of our work
 //! on it. Reads that the store can answer from memory or the page cache are answered on the spot.
-//! The others go to the readers (`readers.rs`), and their answers come in batches, in any order.
+//! The others go to a pool of readers, and their answers come in batches, in any order.
 //!
 //! Invariants:
 //! - the effects of a step are carried out in order, before the next step of that worker, under
@@ -34,7 +34,6 @@ pub(super) use self::turn::Attempt;
 use self::turn::{NEVER, Shared, Slot, State, Turn, Waiter};
 pub use super::compat::DataCore;
 use super::hosted::HostedWorker;
-use super::readers::Readers;
 use super::script_pool::ScriptPool;
 use super::slow_nodes::SlowNodes;
 use crate::api::backend::Reply;
@@ -54,6 +53,7 @@ use crate::protocol::step::{Conditions, MergedPage, Reach, RepairReport, Stats};
 use crate::protocol::worker::{RegisterLag, RegisterStats, WorkerInput};
 use crate::redis;
 use crate::sync::lock;
+use crate::sync::pool::ThreadPool;
 use crate::telemetry::Traces;
 use crate::types::{Mono, NodeId, NodeName, Partition, TraceContext};
 
@@ -102,7 +102,7 @@ impl<C: HostedWorker> Host<C> {
             armed: AtomicU64::new(NEVER),
             rearm: Notify::new(),
             queued: Notify::new(),
-            readers: Readers::new(readers),
+            readers: ThreadPool::for_reads(readers),
             quiet: Quiet::default(),
             slow: SlowNodes::default(),
             unchecked: AtomicU64::new(0),

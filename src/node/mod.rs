@@ -45,7 +45,6 @@ mod peer_answers;
 mod peer_calls;
 mod ports;
 mod read_failures;
-mod readers;
 mod readiness;
 mod rebuild_reports;
 #[cfg(test)]

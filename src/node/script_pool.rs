@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use super::ending::Ending;
-use super::readers::Readers;
 use crate::gossip::SystemClock;
 use crate::protocol::register::{Effort, Interpreter, Job};
 use crate::sync::lock;
+use crate::sync::pool::ThreadPool;
 
 /// The jobs that share one hand-off to the quick lane and back.
 const GROUP_MAX: usize = 32;
@@ -29,8 +29,8 @@ pub(super) struct ScriptPool {
     interpreter: Interpreter,
     clock: SystemClock,
     ending: Ending,
-    quick: Readers,
-    slow: Readers,
+    quick: ThreadPool,
+    slow: ThreadPool,
     /// The hashes of the keys whose last job was slow.
     slow_keys: Mutex<HashSet<u64>>,
 }
@@ -44,8 +44,8 @@ impl ScriptPool {
         clock: SystemClock,
         ending: Ending,
     ) -> Arc<Self> {
-        let quick = Readers::unbounded("quick-scripts", threads, 0);
-        let slow = Readers::unbounded("slow-scripts", threads, SLOW_NICE);
+        let quick = ThreadPool::unbounded("quick-scripts", threads, 0);
+        let slow = ThreadPool::unbounded("slow-scripts", threads, SLOW_NICE);
         Arc::new(Self { interpreter, clock, ending, quick, slow, slow_keys: Mutex::default() })
     }
 

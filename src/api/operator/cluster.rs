@@ -1,13 +1,13 @@
 //! The service that reports on the whole cluster, and this node's part in such a report.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use tonic::{Request, Response, Status};
 
 use super::admin::{self, AdminService};
 use super::discovery;
-use super::offload::offload;
 use super::upgrade::UpgradeService;
 use crate::api::admission::access::{Grant, Rule};
 use crate::api::backend::Backend;
@@ -17,11 +17,17 @@ use crate::proto::admin_server::Admin;
 use crate::proto::cluster_server::Cluster;
 use crate::proto::upgrade_server::Upgrade;
 use crate::proto::{self, ClusterView, CollectRequest, NodeReport};
+use crate::sync::pool::ThreadPool;
 
 /// The oldest view that a caller can accept.
 const AGE_MAX: Duration = Duration::from_secs(10);
 /// Counting hints stops early enough for the report to reach the collecting node in time.
 const COUNT_FOR: Duration = Duration::from_millis(1500);
+
+/// Judging every partition on a request thread would delay clients. Hung disk reads can fill both the
+/// pool for reads and the runtime's blocking pool. Each caller has at most one job here.
+pub(crate) static HEALTH_POOL: LazyLock<ThreadPool> =
+    LazyLock::new(|| ThreadPool::unbounded("health", 1, 0));
 
 pub(crate) struct ClusterService<B>(pub(crate) B);
 
@@ -56,8 +62,7 @@ impl<B: Backend> Cluster for ClusterService<B> {
         let view = self.view(CollectRequest::default(), Some(max_age)).await?;
         let vitals = self.0.vitals();
         let commits = Commits::of(&vitals).encode(&view);
-        let backend = self.0.clone();
-        let (verdict, availability) = offload(move || verdict(&backend, view, &vitals)).await;
+        let (verdict, availability) = verdict(&self.0, view, vitals).await;
         let mut response = with_counts(verdict, &availability);
         response.metadata_mut().insert(proto::LAGGING, availability.lagging_partitions().into());
         if let Ok(commits) = commits.parse() {
@@ -72,7 +77,7 @@ impl<B: Backend> Cluster for ClusterService<B> {
     ) -> Result<Response<proto::CanRestartResponse>, Status> {
         let view = self.view(CollectRequest::replicas(), None).await?;
         let (placements, vitals) = (self.0.placements(), self.0.vitals());
-        let answer = offload(move || {
+        let answer = HEALTH_POOL.run(move || {
             let availability = Availability::with_placements(&view, &placements, &vitals);
             with_counts(
                 health::can_restart(&request.get_ref().name, view, &availability),
@@ -99,15 +104,18 @@ impl<B: Backend> Cluster for ClusterService<B> {
 }
 
 /// Judges a view that this node has collected, and adds the security warnings.
-pub(crate) fn verdict(
+pub(crate) async fn verdict(
     backend: &impl Backend,
     view: ClusterView,
-    vitals: &BTreeMap<String, Vitals>,
+    vitals: BTreeMap<String, Vitals>,
 ) -> (proto::ClusterHealth, Availability) {
-    let availability = Availability::with_placements(&view, &backend.placements(), vitals);
-    let permissive = backend.permissive_nodes();
-    let security = health::SecurityNotes::new(&view.nodes, &permissive, vitals, health::now_ms());
-    (security.add_to(health::judge(view, &availability)), availability)
+    let (placements, permissive) = (backend.placements(), backend.permissive_nodes());
+    let security = health::SecurityNotes::new(&view.nodes, &permissive, &vitals, health::now_ms());
+    let judge = move || {
+        let availability = Availability::with_placements(&view, &placements, &vitals);
+        (security.add_to(health::judge(view, &availability)), availability)
+    };
+    HEALTH_POOL.run(judge).await
 }
 
 fn with_counts<T>(message: T, availability: &Availability) -> Response<T> {

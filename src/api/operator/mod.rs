@@ -7,7 +7,6 @@ mod discovery;
 pub(super) mod fencing;
 pub(super) mod health;
 mod inspection;
-pub(crate) mod offload;
 mod orders;
 pub(crate) mod register_admin;
 pub(super) mod upgrade;

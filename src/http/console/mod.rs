@@ -129,7 +129,8 @@ async fn encoded_state(backend: &impl Backend) -> Option<Bytes> {
         differences = relayed.and_then(|it| serde_json::from_value(it).ok()).unwrap_or_default();
     }
     let vitals = backend.vitals();
-    let (verdict, availability) = crate::api::operator::cluster::verdict(backend, view, &vitals);
+    let (verdict, availability) =
+        crate::api::operator::cluster::verdict(backend, view, vitals.clone()).await;
     let ring = backend.view();
     let state = console::State::new(
         verdict,

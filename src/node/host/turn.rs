@@ -15,7 +15,6 @@ use crate::api::backend::Reply;
 use crate::metrics::Limit;
 use crate::node::events;
 use crate::node::hosted::HostedWorker;
-use crate::node::readers::Readers;
 use crate::node::script_pool::ScriptPool;
 use crate::node::slow_nodes::SlowNodes;
 use crate::node::spans::Spans;
@@ -32,6 +31,7 @@ use crate::protocol::step::{MergedPage, Page, ReadFailed, Space, Ticket, Token};
 use crate::protocol::worker::{JobId, Sender, WorkerEffect, WorkerInput};
 use crate::store::{Store, StoreError};
 use crate::sync::lock;
+use crate::sync::pool::ThreadPool;
 use crate::telemetry::Traces;
 use crate::types::{CommitNumber, Mono, NodeId, Now, Partition, TraceContext};
 
@@ -53,7 +53,7 @@ pub(super) struct Shared<C> {
     pub rearm: Notify,
     /// Something was queued for commit.
     pub queued: Notify,
-    pub readers: Readers,
+    pub readers: ThreadPool,
     pub scripts: Arc<ScriptPool>,
     pub quiet: Quiet,
     pub slow: SlowNodes,

@@ -1,13 +1,16 @@
-//! The threads that carry out reads which must wait for the disk. Scripts have two such pools.
+//! A thread pool. Disk reads, scripts and health checks each have their own.
 //!
 //! At most one thread is being woken at a time, and a thread that takes a job wakes the next one if
 //! more are queued. So slow reads spread over many threads, while a few threads work off quick ones
 //! without a wake-up for each. Threads start on demand.
 
 use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
-use crate::sync::lock;
+use tokio::sync::oneshot;
+
+use super::lock;
 
 /// Two seconds of work for 32 threads and a disk that takes a millisecond. Peers keep sending to a
 /// slow node, so there must be a bound.
@@ -17,7 +20,7 @@ const QUEUED_MAX: usize = 65_536;
 type Job = Box<dyn FnOnce() + Send>;
 
 /// A pool of threads that end when it is dropped.
-pub(super) struct Readers(Arc<Shared>);
+pub(crate) struct ThreadPool(Arc<Shared>);
 
 struct Shared {
     name: &'static str,
@@ -40,8 +43,8 @@ struct State {
     is_closed: bool,
 }
 
-impl Readers {
-    pub fn new(threads_max: usize) -> Self {
+impl ThreadPool {
+    pub fn for_reads(threads_max: usize) -> Self {
         Self::with("read", threads_max, 0, QUEUED_MAX)
     }
 
@@ -71,13 +74,25 @@ impl Readers {
         self.0.wake(lock(&self.0.state));
     }
 
+    /// Runs `work` in an unbounded pool, unless the caller has left by then. A panic reaches the caller.
+    pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        let (sender, result) = oneshot::channel();
+        self.queue(move || {
+            if !sender.is_closed() {
+                let _ = sender.send(catch_unwind(AssertUnwindSafe(work)));
+            }
+        });
+        self.wake();
+        result.await.expect("the pool refuses no job").unwrap_or_else(|panic| resume_unwind(panic))
+    }
+
     /// How many jobs were ever queued.
     pub fn total(&self) -> u64 {
         lock(&self.0.state).total
     }
 }
 
-impl Drop for Readers {
+impl Drop for ThreadPool {
     fn drop(&mut self) {
         lock(&self.0.state).is_closed = true;
         self.0.work.notify_all();
@@ -146,28 +161,35 @@ mod tests {
 
     #[test]
     fn one_wake_up_spreads_waiting_jobs_over_all_threads() {
-        let (readers, all) = (Readers::new(THREADS_MAX), Arc::new(Barrier::new(THREADS_MAX)));
+        let (pool, all) = (ThreadPool::for_reads(THREADS_MAX), Arc::new(Barrier::new(THREADS_MAX)));
         let (done, finished) = channel();
         // The second round finds the threads idle.
         for _ in 0..2 {
             for _ in 0..2 * THREADS_MAX {
                 let (all, done) = (all.clone(), done.clone());
-                assert!(readers.queue(move || {
+                assert!(pool.queue(move || {
                     all.wait();
                     done.send(()).unwrap();
                 }));
             }
-            readers.wake();
+            pool.wake();
             for _ in 0..2 * THREADS_MAX {
                 finished.recv_timeout(Duration::from_secs(30)).unwrap();
             }
         }
-        assert_eq!(lock(&readers.0.state).threads, THREADS_MAX);
+        assert_eq!(lock(&pool.0.state).threads, THREADS_MAX);
+    }
+
+    #[tokio::test]
+    async fn the_calling_thread_serves_other_tasks_meanwhile() {
+        let (pool, (sender, receiver)) = (ThreadPool::unbounded("test", 1, 0), channel());
+        tokio::spawn(async move { sender.send(7) });
+        assert_eq!(pool.run(move || receiver.recv_timeout(Duration::from_secs(30))).await, Ok(7));
     }
 
     #[test]
     fn the_queue_is_bounded() {
-        let readers = Readers::new(THREADS_MAX);
-        assert_eq!((0..=QUEUED_MAX).filter(|_| readers.queue(|| ())).count(), QUEUED_MAX);
+        let pool = ThreadPool::for_reads(THREADS_MAX);
+        assert_eq!((0..=QUEUED_MAX).filter(|_| pool.queue(|| ())).count(), QUEUED_MAX);
     }
 }

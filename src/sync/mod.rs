@@ -1,4 +1,7 @@
-//! Locking that ignores poisoning.
+//! Locking that ignores poisoning, and a thread pool.
+
+#[cfg(feature = "server")]
+pub(crate) mod pool;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
