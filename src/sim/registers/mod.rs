@@ -22,12 +22,10 @@ mod summary;
 mod tests;
 
 use std::ops::Range;
-use std::sync::Mutex;
 
 use self::summary::RegisterRuns;
 use super::model::trace::TraceMode;
-use super::report::summary::FAILURES_MAX;
-use crate::sync::lock;
+use super::report::checked::check_seeds;
 
 /// Runs the seeds on several threads. `progress` gets the number of finished runs.
 pub(crate) fn check_registers(
@@ -36,22 +34,5 @@ pub(crate) fn check_registers(
     trace: TraceMode,
     progress: &(dyn Fn(u64) + Sync),
 ) -> RegisterRuns {
-    let shared = Mutex::new((seeds, RegisterRuns::default()));
-    let next = || {
-        let (seeds, all) = &mut *lock(&shared);
-        seeds.next().filter(|_| all.failures.len() < FAILURES_MAX)
-    };
-    std::thread::scope(|scope| {
-        for _ in 0..threads.max(1) {
-            scope.spawn(|| {
-                while let Some(seed) = next() {
-                    let one = run::run(seed, trace, None);
-                    let all = &mut lock(&shared).1;
-                    all.add(one);
-                    progress(all.seeds);
-                }
-            });
-        }
-    });
-    std::mem::take(&mut lock(&shared).1)
+    check_seeds(seeds, threads, &|seed| run::run(seed, trace, None), progress)
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use crate::sim::report::checked::Totals;
+
 /// The result of any number of runs.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct RegisterRuns {
@@ -22,8 +24,8 @@ pub(crate) struct RegisterRuns {
     pub(crate) trace: Vec<String>,
 }
 
-impl RegisterRuns {
-    pub(super) fn add(&mut self, other: Self) {
+impl Totals for RegisterRuns {
+    fn add(&mut self, other: Self) -> (u64, usize) {
         self.seeds += other.seeds;
         self.histories += other.histories;
         self.undecided += other.undecided;
@@ -35,5 +37,6 @@ impl RegisterRuns {
         }
         self.failures.extend(other.failures);
         self.trace.extend(other.trace);
+        (self.seeds, self.failures.len())
     }
 }
