@@ -208,9 +208,11 @@ fn the_core_is_pure() {
         }
         let code = without_comments(text.split("#[cfg(test)]\nmod").next().unwrap());
         for line in code.lines() {
-            // Names can start like the keyword.
-            let words = line.replace(".awaited", "").replace(".awaits_", "");
-            for impure in IMPURE.iter().filter(|impure| words.contains(**impure)) {
+            let is_in_word = |c: char| c.is_alphanumeric() || c == '_';
+            let has = |it: &str| {
+                line.split(it).skip(1).any(|rest| it != ".await" || !rest.starts_with(is_in_word))
+            };
+            for impure in IMPURE.iter().filter(|impure| has(impure)) {
                 wrong.push(format!("{}: `{impure}` in: {}", path.display(), line.trim()));
             }
         }
