@@ -80,7 +80,7 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
     }
 
     /// Returns the results in order. It repeats only the first few oversized requests, because the caller
-    /// gets all results at once. The others keep that refusal, as do those that get no room in time.
+    /// gets all results at once. The others keep that refusal, as do watches that get no room in time.
     pub async fn registers(self, requests: Vec<(Request, Trace)>) -> Vec<RegisterResult> {
         let mut results = self.attempt_registers(&requests).await;
         let (mut retries, mut bytes) = (Vec::new(), 0);
@@ -171,7 +171,11 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
                 oversized(&result).map_or(Ok(result), Err)
             }
         };
-        self.window.retry(size, request.operation.is_write(), self.deadline, attempt).await?
+        match self.window.retry(size, request.operation.is_write(), self.deadline, attempt).await {
+            Ok(result) => result,
+            Err(size) if request.operation.is_watch() => Err(size.into()),
+            Err(_) => Err(RegisterError::NotStarted(Refusal::Overloaded)),
+        }
     }
 
     fn left(self) -> Duration {
