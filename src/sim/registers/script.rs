@@ -97,18 +97,11 @@ impl Script {
     /// cores. Otherwise an oracle informs them, and three more nodes can join.
     pub(super) fn new(control: bool, tuning: Tuning, defect: Option<RegisterDefect>) -> Self {
         let mut world = World::new(WorldConfig {
-            seed: 1,
-            nodes: if control { 3 } else { 6 },
             founders: 3,
-            auto_join: false,
-            replicas: 3,
             partitions: PARTITIONS,
-            workers: 1,
-            pace: 1,
             control,
             tuning,
-            trace: TraceMode::Lines,
-            defect: None,
+            ..WorldConfig::new(1, if control { 3 } else { 6 }, TraceMode::Lines)
         });
         world.register_defect = defect;
         (0..world.config.nodes).for_each(|node| world.start(node));

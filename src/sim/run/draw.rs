@@ -10,7 +10,7 @@ use crate::sim::model::clock::{PACE, SECOND, Time};
 use crate::sim::model::trace::TraceMode;
 use crate::sim::report::shrunk::Limits;
 use crate::sim::story::Story;
-use crate::sim::world::state::WorldConfig;
+use crate::sim::world::state::{LevelLimit, WorldConfig};
 
 /// From one round of collection to the next; none in half of the worlds.
 const COLLECT: [Time; 6] = [0, 0, 0, 5 * SECOND, 15 * SECOND, 45 * SECOND];
@@ -102,6 +102,7 @@ pub(crate) fn draw_world(seed: u64, options: &RunOptions) -> WorldConfig {
         workers: rng.random_range(1..=2),
         pace: if rng.random_ratio(1, 100) { 1 } else { PACE },
         control,
+        level_limit: LevelLimit::draw(seed),
         tuning: Tuning {
             recent_bytes_max,
             sync_interval: ROUND,

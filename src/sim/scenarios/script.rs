@@ -29,7 +29,7 @@ use crate::sim::model::place::Place;
 use crate::sim::model::tally::FaultKind;
 use crate::sim::model::trace::TraceMode;
 use crate::sim::observer::violation::Violation;
-use crate::sim::world::state::{Tap, World, WorldConfig};
+use crate::sim::world::state::{LevelLimit, Tap, World, WorldConfig};
 use crate::types::{Dot, Key, NodeId};
 
 /// A cluster has come up after this long.
@@ -71,7 +71,8 @@ impl Scenario {
     /// The same in another world: chance falls out otherwise.
     #[must_use]
     pub fn in_world(nodes: usize, seed: u64) -> Self {
-        Self::made(WorldConfig { seed, ..Self::plan(nodes, Tuning::default()) })
+        let level_limit = LevelLimit::draw(seed);
+        Self::made(WorldConfig { seed, level_limit, ..Self::plan(nodes, Tuning::default()) })
     }
 
     /// The same with real control cores: the cluster has been founded.
@@ -84,6 +85,16 @@ impl Scenario {
     #[cfg(test)]
     pub(crate) fn governed_with(nodes: usize, tuning: Tuning) -> Self {
         Self::made(WorldConfig { control: true, ..Self::plan(nodes, tuning) })
+    }
+
+    /// Like [`Scenario::governed`], held at a feature level.
+    #[cfg(test)]
+    pub(crate) fn at_feature_level(
+        nodes: usize,
+        level: crate::protocol::feature::FeatureLevel,
+    ) -> Self {
+        let level_limit = LevelLimit::Always(level);
+        Self::made(WorldConfig { level_limit, ..WorldConfig::new(1, nodes, TraceMode::Lines) })
     }
 
     /// Like [`Scenario::governed_with`], with another replication factor.
@@ -115,21 +126,7 @@ impl Scenario {
     }
 
     fn plan(nodes: usize, tuning: Tuning) -> WorldConfig {
-        WorldConfig {
-            seed: 1,
-            nodes,
-            founders: nodes,
-            auto_join: false,
-            replicas: 3,
-            partitions: 16,
-            workers: 1,
-            pace: 1,
-            control: false,
-            tuning,
-            trace: TraceMode::Lines,
-            #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-            defect: None,
-        }
+        WorldConfig { control: false, tuning, ..WorldConfig::new(1, nodes, TraceMode::Lines) }
     }
 
     fn made(config: WorldConfig) -> Self {

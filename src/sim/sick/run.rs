@@ -8,7 +8,6 @@ use rand::{RngExt, SeedableRng};
 use crate::protocol::op::Op;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Operation, RegisterDefect, RegisterKey, Request, Write};
-use crate::protocol::step::Tuning;
 use crate::sim::checks::registers::Guarantees;
 use crate::sim::model::clock::{SECOND, Time};
 use crate::sim::model::history::End;
@@ -39,20 +38,9 @@ impl Run {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let nodes = [3, 3, 3, 4, 5, 6][rng.random_range(0..6)];
         let mut world = World::new(WorldConfig {
-            // Some other seeds hold the feature level down.
-            seed: seed % (u64::MAX / 5) * 5,
-            nodes,
-            founders: nodes,
-            auto_join: false,
             replicas: if nodes >= 5 && rng.random_ratio(1, 4) { 5 } else { 3 },
-            partitions: 16,
             workers: 1 << rng.random_range(0..3),
-            pace: 1,
-            control: true,
-            tuning: Tuning::default(),
-            trace,
-            #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-            defect: None,
+            ..WorldConfig::new(seed, nodes, trace)
         });
         world.register_defect = defect;
         (0..nodes).for_each(|node| world.start(node));

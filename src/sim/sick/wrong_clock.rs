@@ -3,16 +3,16 @@
 
 use rand::RngExt as _;
 
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::op::{Action, Op, Put};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::register::{Operation, RegisterDefect, RegisterKey, Request, Write};
-use crate::protocol::step::Tuning;
 use crate::sim::faults::inject::Fault;
 use crate::sim::model::clock::{NodeClock, SECOND, Time};
 use crate::sim::model::history::End;
 use crate::sim::model::tally::FaultKind;
 use crate::sim::model::trace::TraceMode;
-use crate::sim::world::state::{World, WorldConfig};
+use crate::sim::world::state::{LevelLimit, World, WorldConfig};
 use crate::types::Key;
 
 /// A clock is trusted within 100 ms, and a new proposer adds as much. The rest is for measuring.
@@ -55,7 +55,8 @@ pub(super) fn check_wrong_clock(
 ) -> (Result<usize, String>, Vec<String>) {
     let mut world = cluster(seed, trace, defect);
     let faults = draw_faults(&mut world);
-    let plan = format!("{} nodes, {faults:?}", world.config.nodes);
+    let level = feature_level(seed);
+    let plan = format!("{} nodes, feature level {level}, {faults:?}", world.config.nodes);
     let mut steps: Vec<_> = faults.into_iter().map(|(at, it)| (at, Step::Inflict(it))).collect();
     steps.extend(draw_traffic(&mut world));
     steps.sort_by_key(|(at, _)| *at);
@@ -65,7 +66,7 @@ pub(super) fn check_wrong_clock(
         match step {
             Step::Inflict(fault) => world.inflict(&fault),
             Step::Write { ttl } => {
-                let is_register = world.rng.random();
+                let is_register = level >= FeatureLevel::REGISTERS && world.rng.random::<bool>();
                 let write = call(&mut world, values.len(), is_register, Some(ttl / 1000));
                 values.push(Value { is_register, ttl, write, reads: Vec::new() });
             }
@@ -83,24 +84,21 @@ pub(super) fn check_wrong_clock(
     (checked.map_err(|what| format!("{what} ({plan})")), world.trace.take_lines())
 }
 
+/// The modulus is coprime to those that select a wrong clock and the cluster's size.
+fn feature_level(seed: u64) -> FeatureLevel {
+    match seed % 7 {
+        0 => FeatureLevel::BASE,
+        1 => FeatureLevel::WRITE_HISTORY,
+        2 => FeatureLevel::LARGE_DATA,
+        3 | 4 => FeatureLevel::REGISTERS,
+        _ => FeatureLevel::NEWEST,
+    }
+}
+
 fn cluster(seed: u64, trace: TraceMode, defect: Option<RegisterDefect>) -> World {
     let nodes = if seed.is_multiple_of(5) { 5 } else { 3 };
-    let mut world = World::new(WorldConfig {
-        // Some other seeds hold the feature level below registers and a shared cluster time.
-        seed: seed % (u64::MAX / 5) * 5,
-        nodes,
-        founders: nodes,
-        auto_join: false,
-        replicas: 3,
-        partitions: 16,
-        workers: 1,
-        pace: 1,
-        control: true,
-        tuning: Tuning::default(),
-        trace,
-        #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-        defect: None,
-    });
+    let level_limit = LevelLimit::Always(feature_level(seed));
+    let mut world = World::new(WorldConfig { level_limit, ..WorldConfig::new(seed, nodes, trace) });
     world.register_defect = defect;
     for node in 0..nodes {
         world.nodes[node].clock = NodeClock::new(world.rng.random_range(-500..=500), 1);
@@ -240,7 +238,7 @@ mod tests {
             check_wrong_clock(seed, TraceMode::Hash, Some(RegisterDefect::TrustLocalClock)).0.err()
         };
         for noun in ["a key", "a register"] {
-            assert!((0..16).filter_map(run).any(|it| it.starts_with(noun)), "{noun}");
+            assert!((0..32).filter_map(run).any(|it| it.starts_with(noun)), "{noun}");
         }
     }
 }

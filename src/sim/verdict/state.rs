@@ -4,12 +4,11 @@ use rand::RngExt;
 use rand::rngs::ChaCha8Rng;
 
 use super::reports::Reports;
-use crate::protocol::step::Tuning;
 use crate::sim::faults::inject::Fault;
 use crate::sim::model::clock::{PACE, SECOND, Time};
 use crate::sim::model::ring::Move;
 use crate::sim::model::trace::TraceMode;
-use crate::sim::world::state::{World, WorldConfig};
+use crate::sim::world::state::{LevelLimit, World, WorldConfig};
 
 /// A state is settled if the reports stay the same for this long, in the nodes' time. That is longer
 /// than a cut stream takes to break, and than a replacement waits for its predecessor.
@@ -26,19 +25,12 @@ pub(super) fn draw(seed: u64, trace: TraceMode, rng: &mut ChaCha8Rng) -> World {
         _ => 3,
     };
     let mut world = World::new(WorldConfig {
-        seed,
-        nodes: founders + 1,
         founders,
-        auto_join: false,
         replicas,
-        partitions: 16,
         workers: rng.random_range(1..=2),
         pace: PACE,
-        control: true,
-        tuning: Tuning::default(),
-        trace,
-        #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
-        defect: None,
+        level_limit: LevelLimit::draw(seed),
+        ..WorldConfig::new(seed, founders + 1, trace)
     });
     (0..founders).for_each(|node| world.start(node));
     world.begin_streams();

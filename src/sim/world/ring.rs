@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use rand::RngExt;
 
-use super::state::World;
+use super::state::{LevelLimit, World};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::{LIVE_MAX, Placement, View};
@@ -148,10 +148,14 @@ impl World {
         Arc::new(view.fencing(fenced).removing(removed).at_feature_level(level))
     }
 
-    /// In one run of five, node 0 is held at feature level 1 until it restarts. With control cores,
-    /// that holds the cluster. With the oracle, it is a node that has not heard of the rise.
+    /// The feature level at which a node's present process is held.
     pub(crate) fn level_limit(&self, at: usize) -> Option<FeatureLevel> {
-        let is_held = self.config.seed % 5 == 4 && at == 0 && self.nodes[at].starts == 1;
-        is_held.then_some(FeatureLevel::WRITE_HISTORY)
+        match self.config.level_limit {
+            LevelLimit::None => None,
+            LevelLimit::UntilRestart => {
+                (at == 0 && self.nodes[at].starts == 1).then_some(FeatureLevel::WRITE_HISTORY)
+            }
+            LevelLimit::Always(level) => Some(level),
+        }
     }
 }

@@ -23,6 +23,7 @@ use rand::rngs::ChaCha8Rng;
 use rand::{RngExt, SeedableRng};
 
 use crate::protocol::control::{Consent, ControlEffect};
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{Body, Packet, PeerMessage, PlacementTag};
 use crate::protocol::placement::{Member as Named, Placement};
 use crate::protocol::register::RegisterDefect;
@@ -85,11 +86,52 @@ pub(crate) struct WorldConfig {
     pub(crate) pace: u64,
     /// Whether nodes run the real control core, or an oracle tells them of the cluster.
     pub(crate) control: bool,
+    pub(crate) level_limit: LevelLimit,
     pub(crate) tuning: Tuning,
     pub(crate) trace: TraceMode,
     /// The mistake that the cores are to make.
     #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
     pub(crate) defect: Option<crate::protocol::defect::Defect>,
+}
+
+impl WorldConfig {
+    /// Founders with control cores and default settings, N = 3 and one worker each.
+    pub(crate) fn new(seed: u64, nodes: usize, trace: TraceMode) -> Self {
+        Self {
+            seed,
+            nodes,
+            founders: nodes,
+            auto_join: false,
+            replicas: 3,
+            partitions: 16,
+            workers: 1,
+            pace: 1,
+            control: true,
+            level_limit: LevelLimit::None,
+            tuning: Tuning::default(),
+            trace,
+            #[cfg(any(test, debug_assertions, feature = "seeded-defects"))]
+            defect: None,
+        }
+    }
+}
+
+/// What keeps a cluster below the newest feature level.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum LevelLimit {
+    None,
+    /// Node 0 is held at level 1 until it restarts. With control cores, that holds the cluster. With
+    /// the oracle, it is a node that has not heard of the rise.
+    UntilRestart,
+    /// Every node is held at this level.
+    Always(FeatureLevel),
+}
+
+impl LevelLimit {
+    /// One random run in five includes an upgrade.
+    pub(crate) fn draw(seed: u64) -> Self {
+        if seed % 5 == 4 { Self::UntilRestart } else { Self::None }
+    }
 }
 
 /// Counts of what happened.
