@@ -3,7 +3,7 @@
 //! The control core compares the members' clocks (`control/clocks.rs`) and publishes the result in
 //! the view. The result is a range of times, which is a single time unless nothing shows which clock
 //! is right. A value has expired once the earliest time has passed it, and a new TTL counts from the
-//! latest. Doubt can therefore extend a value's life, but never shorten it.
+//! latest. A value that expires within the range may be gone on another node, so a read of it fails.
 //!
 //! The range advances with the monotonic clock, so a step of the local wall clock does not move it.
 
@@ -45,6 +45,8 @@ pub(crate) enum LocalClock {
     Trusted,
     /// It has just been stepped or contradicted, and the other members are being asked.
     Checking,
+    /// The members' clocks differ, and nothing shows which is right.
+    Disputed,
     Ignored,
 }
 
@@ -98,21 +100,24 @@ impl ExpiryClock {
         }
     }
 
-    /// Whether a starting node has yet to learn the time from the other members.
+    /// Whether other members may go by a time that this node does not know.
     pub(crate) fn is_unknown(self) -> bool {
         match self {
             Self::Local => false,
             Self::Unverified => true,
             Self::Compared { local, earliest, latest, .. } => {
-                local == LocalClock::Checking && earliest < latest
+                matches!(local, LocalClock::Checking | LocalClock::Disputed) && earliest < latest
             }
         }
     }
 
-    /// Whether only an unverified clock says that a value of the record has expired.
+    /// Whether a value of the record may or may not have expired, depending on which clock is right.
     pub(crate) fn cannot_judge(self, now: Now, record: &Record) -> bool {
-        self.is_unknown()
-            && record.visible(self.earliest(now)).iter().any(|it| !it.is_live(self.expiry(now, 0)))
+        if !self.is_unknown() {
+            return false;
+        }
+        let (earliest, latest) = self.range(now).unwrap_or((Wall(0), Wall(u64::MAX)));
+        record.visible(earliest).iter().any(|it| !it.is_live(latest))
     }
 
     /// Whether the control core has yet to find out if the local clock is right. A step may be: the

@@ -161,13 +161,14 @@ impl Clocks {
     fn log_verdict(&mut self, env: &mut Env, clock: ExpiryClock) {
         let ExpiryClock::Compared { local, earliest, latest, .. } = clock else { return };
         let lead_ms = i128::from(env.now.wall.0) - i128::from(earliest.read(env.now).0);
-        let verdict = if earliest.distance_ms(latest) > DRIFTED_MS_MAX {
-            Verdict::Disputed
-        } else if lead_ms.unsigned_abs() > self.skew_ms_max.into() {
-            Verdict::Suspect
-        } else {
-            Verdict::Agrees
-        };
+        let verdict =
+            if local == LocalClock::Disputed || earliest.distance_ms(latest) > DRIFTED_MS_MAX {
+                Verdict::Disputed
+            } else if lead_ms.unsigned_abs() > self.skew_ms_max.into() {
+                Verdict::Suspect
+            } else {
+                Verdict::Agrees
+            };
         if local == LocalClock::Checking || verdict == self.verdict {
             return;
         }
@@ -181,7 +182,7 @@ impl Clocks {
                 lead_ms / 1000
             ),
             Verdict::Disputed => "the members' clocks differ, and no majority is known to agree: \
-                 values expire by the slowest clock; check time synchronization on all nodes"
+                 requests that depend on a TTL may fail; check time synchronization on all nodes"
                 .to_owned(),
         };
         env.log(Level::Warn, line);
@@ -214,20 +215,28 @@ impl Clocks {
             // A step forward may be the end of a suspension, which must not shorten new TTLs.
             Some(_) if members.is_alone() && local > time => vec![local],
             Some(_) => poll.rival_times(time),
-            None => members.heard.iter().map(|peer| peer.clock).collect(),
+            None => {
+                // Only a probe bounds a peer's clock from above.
+                let highs = poll.readings.iter().map(|it| it.wall.high);
+                members.heard.iter().map(|peer| peer.clock).chain(highs).collect()
+            }
         };
+        let earliest = rivals.iter().copied().fold(time, Ord::min);
+        let latest = rivals.iter().copied().fold(time, Ord::max);
         let is_checked = self.time.is_some() && (poll.is_complete || poll.median().is_some());
         let local = if self.trusted.is_some() && rivals.is_empty() {
             LocalClock::Trusted
         } else if !is_checked && self.was_doubted_within(CHECK_MS, now) {
             LocalClock::Checking
+        } else if !members.is_alone() && earliest.distance_ms(latest) > TOLERANCE_MS {
+            LocalClock::Disputed
         } else {
             LocalClock::Ignored
         };
         ExpiryClock::Compared {
             local,
-            earliest: rivals.iter().copied().fold(time, Ord::min),
-            latest: rivals.iter().copied().fold(time, Ord::max),
+            earliest,
+            latest,
             lag_ms: self.lag_ms(now.mono, time, members),
         }
     }
@@ -294,11 +303,22 @@ impl Poll {
         Some(Interval { low: lows[spare], high: highs[self.majority - 1] })
     }
 
+    /// Whether the clocks that may be the median differ by more than delays explain.
+    fn is_split(&self) -> bool {
+        let is_at_median = |clock: &Interval| {
+            let below = self.clocks.iter().filter(|it| it.low <= clock.high.plus(TOLERANCE_MS));
+            let above = self.clocks.iter().filter(|it| it.high >= clock.low.minus(TOLERANCE_MS));
+            below.count().min(above.count()) >= self.majority
+        };
+        !self.clocks.iter().any(is_at_median)
+    }
+
     /// The cluster time for a node that has none yet.
     fn first_time(&self, local: ClockBase) -> Option<ClockBase> {
         let told = self.readings.iter().filter_map(|it| it.cluster_time);
         let is_narrow = |it: &Interval| it.low.distance_ms(it.high) <= DRIFTED_MS_MAX;
-        let bounds = self.median().into_iter().chain(told).filter(is_narrow);
+        let median = self.median().filter(|_| !self.is_split());
+        let bounds = median.into_iter().chain(told).filter(is_narrow);
         let best = bounds.min_by_key(|it| it.low.distance_ms(it.high))?;
         Some(if best.distance_ms(local) <= JITTER_MS { local } else { best.middle() })
     }
@@ -413,6 +433,26 @@ mod tests {
         assert_eq!(range(&[-90], 2), (-90, 0));
         assert_eq!(range(&[90], 3), (0, 90));
         assert_eq!(range(&[0, 90, 90], 4), (0, 90));
+    }
+
+    #[test]
+    fn the_time_is_unknown_only_if_members_disagree_without_a_majority() {
+        let is_unknown = |count, peers_ms: &[u64]| {
+            let mut clocks = Clocks::new(60_000);
+            let compare = |ms: u64| {
+                let now = Now { mono: Mono(ms * 1000), wall: Wall(START_MS + ms) };
+                let mut heard = Vec::new();
+                for (id, &ahead) in (0..).map(NodeId).zip(peers_ms) {
+                    let clock = ClockBase::of(now).plus(ahead);
+                    clocks.probes.on_answer(id, now.mono, now.mono, clock.read(now), None);
+                    heard.push(Heard { id, is_connected: true, is_older_build: false, clock });
+                }
+                clocks.compare(now, &Members { count, includes_me: true, heard })
+            };
+            [0, 2 * CHECK_MS].map(compare)[1].is_unknown()
+        };
+        assert!(is_unknown(3, &[400]) && is_unknown(3, &[90_000]));
+        assert!(!is_unknown(1, &[]) && !is_unknown(3, &[50]) && !is_unknown(3, &[400, 800]));
     }
 
     #[test]

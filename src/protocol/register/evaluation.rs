@@ -46,6 +46,8 @@ pub(crate) struct Evaluation {
     has_room: bool,
     /// Whether the time is too uncertain for a new expiry.
     pub(crate) refuses_ttls: bool,
+    /// Whether it is too uncertain to tell if a value has expired, or how long it has left.
+    pub(crate) is_time_unknown: bool,
 }
 
 /// An evaluation that continues outside the worker.
@@ -87,7 +89,14 @@ impl Stamps {
 impl Evaluation {
     /// `state` must not have expired.
     pub(crate) fn new(state: State, time: Time, has_room: bool) -> Self {
-        Self { state, results: SmallVec::new(), time, has_room, refuses_ttls: false }
+        Self {
+            state,
+            results: SmallVec::new(),
+            time,
+            has_room,
+            refuses_ttls: false,
+            is_time_unknown: false,
+        }
     }
 
     /// Adds the result of the next request. Returns false, and changes nothing, if it needs more effort.
@@ -105,6 +114,13 @@ impl Evaluation {
         let mut run = || {
             if now >= request.start_by && !may_be_late {
                 return Err(RegisterError::NotStarted(Refusal::Stale));
+            }
+            if self.is_time_unknown
+                && self.state.has_ttl()
+                && !operation.is_blind()
+                && !matches!(operation, Operation::Fence(_))
+            {
+                return Err(RegisterError::NotStarted(Refusal::NoQuorum));
             }
             request.admit(size(self.state.value.as_ref()))?;
             let evaluated = operation.evaluate(&self.state, self.time, interpreter, effort)?;

@@ -101,6 +101,10 @@ impl Value {
 }
 
 impl State {
+    pub(crate) fn has_ttl(&self) -> bool {
+        self.value.as_ref().is_some_and(|value| value.expiry.is_some())
+    }
+
     /// Reads a record of a register partition.
     pub(crate) fn of(record: &Record) -> Self {
         let stamp = record.seen().highest();

@@ -246,6 +246,23 @@ fn no_lease_begins_while_nothing_shows_which_clock_is_right() {
 }
 
 #[test]
+fn a_slow_clock_shows_no_expired_register_while_nothing_shows_which_clock_is_right() {
+    let mut s = cluster(true);
+    s.answer(A, set("5", Some(2_000)));
+    (A..=C).for_each(|node| s.world.kill(node));
+    s.world.nodes[B].clock.set_wall_offset(-30_000, None);
+    (A..=B).for_each(|node| s.world.start(node));
+    s.run(5_000);
+    for (via, operation) in [(A, get()), (B, get()), (A, add())] {
+        let result = s.ask(via, operation);
+        assert!(matches!(result, Err(RegisterError::NotStarted(_))), "{result:?}");
+    }
+    s.world.start(C);
+    s.run(5_000);
+    assert_eq!(s.answer(B, get()).version, 0);
+}
+
+#[test]
 fn versions_stay_above_a_fence_under_load_and_after_a_restart() {
     let mut s = cluster(true);
     let floor = Ballot(1 << 30);

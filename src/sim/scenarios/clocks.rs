@@ -2,6 +2,7 @@
 //! control core, which compares the clocks.
 
 use super::support::{key, write};
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::op::{Op, Outcome, Put, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::step::Tuning;
@@ -127,6 +128,39 @@ fn a_node_that_starts_alone_does_not_trust_its_clock() {
 }
 
 #[test]
+fn a_node_that_starts_alone_with_a_slow_clock_shows_no_expired_key() {
+    let mut s = cluster(3);
+    (0..3).for_each(|node| s.kill(node));
+    s.wall_clock(2, -SKEW_MS);
+    s.start(2);
+    s.run(NOTICE_MS);
+    let read = s.ask(2, Op::get(key("expired"), Consistency::One));
+    assert!(is_unconfirmed(&read), "{read:?}");
+}
+
+#[test]
+fn below_level_4_a_restart_with_a_slow_clock_brings_no_expired_key_back() {
+    for level in [FeatureLevel::WRITE_HISTORY, FeatureLevel::REGISTERS] {
+        let mut s = Scenario::at_feature_level(3, level);
+        set(&mut s, 0, "live", HOUR_MS);
+        set(&mut s, 0, "expired", 100);
+        s.run(1_000);
+        assert!(!is_live(&mut s, 2, "expired"));
+        (1..3).for_each(|node| s.kill(node));
+        s.wall_clock(2, -30_000);
+        s.start(2);
+        s.run(NOTICE_MS);
+        let read = s.ask(2, Op::get(key("expired"), Consistency::Quorum));
+        assert!(is_unconfirmed(&read), "level {level}: {read:?}");
+        assert!(is_live(&mut s, 2, "live") && !is_live(&mut s, 0, "expired"), "level {level}");
+        set(&mut s, 0, "new", HOUR_MS);
+        s.start(1);
+        s.run(NOTICE_MS);
+        assert!(is_live(&mut s, 2, "new") && !is_live(&mut s, 2, "expired"), "level {level}");
+    }
+}
+
+#[test]
 fn two_nodes_that_disagree_lose_no_key() {
     for skew in [SKEW_MS, -SKEW_MS] {
         let mut s = cluster(3);
@@ -141,10 +175,17 @@ fn two_nodes_that_disagree_lose_no_key() {
             let written = try_set(&mut s, via, name, HOUR_MS, Consistency::One);
             assert!(matches!(written, Outcome::Written(_)), "{written:?}");
         }
-        for name in ["live", "by-0", "by-1"] {
+        // The two clocks are on either side of this key's expiry.
+        let disputed = if skew > 0 { "live" } else { "expired" };
+        for via in 0..2 {
+            let read = s.ask(via, Op::get(key(disputed), Consistency::Quorum));
+            assert!(is_unconfirmed(&read), "skew {skew}: {read:?}");
+        }
+        for name in ["live", "by-0", "by-1"].into_iter().filter(|&name| name != disputed) {
             assert!(is_live(&mut s, 0, name) && is_live(&mut s, 1, name), "skew {skew}: {name}");
         }
         s.settle();
+        assert!(is_live(&mut s, 2, "live"), "skew {skew}");
         assert!(is_live(&mut s, 2, "by-0") && is_live(&mut s, 2, "by-1"), "skew {skew}");
     }
 }

@@ -230,8 +230,7 @@ impl GetRequest {
     }
 }
 
-/// What the client sees of a record. The read fails if only an unverified clock says that a value
-/// has expired.
+/// What the client sees of a record. The read fails if it is unknown whether a value has expired.
 fn read_outcome(record: &Record, env: &Env) -> Outcome {
     let clock = env.expiry_clock();
     if clock.cannot_judge(env.now, record) {

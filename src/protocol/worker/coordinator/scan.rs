@@ -303,7 +303,7 @@ impl PageScan {
     }
 }
 
-/// Fails the scan if only an unverified clock says that a value has expired.
+/// Fails the scan if it is unknown whether a value has expired.
 fn check_expiry(page: MergedPage, env: &Env) -> Result<MergedPage, Failure> {
     let clock = env.expiry_clock();
     let in_doubt = page.entries.iter().any(|(_, record)| clock.cannot_judge(env.now, record));

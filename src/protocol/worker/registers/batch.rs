@@ -321,6 +321,7 @@ fn evaluate(
     }
     let mut evaluation = Evaluation::new(state, time, has_room);
     evaluation.refuses_ttls = env.refuses_ttls(route);
+    evaluation.is_time_unknown = env.expiry_clock().is_unknown();
     for request in requests.values() {
         if !evaluation.apply(request, term.stamps, term.interpreter, Effort::Inline, env.now.mono) {
             break;

@@ -48,7 +48,8 @@ pub fn read_cached(
     let (mut state, time) = (State::of(&record), time(&cx.env));
     let is_final = [Ballot::of(state.stamp), settled].contains(&ballot)
         || cx.env.has_register_defect(RegisterDefect::TrustColdCopy);
-    if !is_final || has_expired(&mut state, ballot, time.earliest, &cx.env) {
+    let is_in_doubt = state.has_ttl() && cx.env.expiry_clock().is_unknown();
+    if !is_final || is_in_doubt || has_expired(&mut state, ballot, time.earliest, &cx.env) {
         return None;
     }
     let operation = &request.operation;

@@ -136,7 +136,7 @@ fn a_digest_does_not_count_as_the_answer_to_a_get() {
 }
 
 #[test]
-fn a_scan_fails_if_only_an_unverified_clock_says_that_a_value_has_expired() {
+fn a_scan_of_a_value_with_a_ttl_fails_whatever_an_unverified_clock_says() {
     let mut cluster = Cluster::new(3, 3);
     let key = key("k");
     let put = Put { value: Some("v".into()), ttl_ms: Some(3_000), context: None, request: None };
@@ -145,7 +145,7 @@ fn a_scan_fails_if_only_an_unverified_clock_says_that_a_value_has_expired() {
     let view = View::clone(cluster.workers[0].cx.env.view().unwrap());
     let view = view.with_expiry_clock(crate::protocol::expiry::ExpiryClock::Unverified);
     cluster.input(0, WorkerInput::View(Arc::new(view)));
-    assert_eq!(cluster.scan(0, key.partition(64), Consistency::One), Some(vec![key.clone()]));
+    assert_eq!(cluster.scan(0, key.partition(64), Consistency::One), None);
     cluster.pass(2 * SECOND);
     assert_eq!(cluster.scan(0, key.partition(64), Consistency::One), None);
 }
