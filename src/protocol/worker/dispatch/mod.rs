@@ -175,10 +175,7 @@ impl Worker {
                 cx.store.commit_watch.on_report(id, cx.env.now.mono);
                 self.on_refused(id);
             }
-            WorkerInput::DiskFull(is_full) => {
-                self.registers.on_disk_full(is_full);
-                self.gc.expired.on_disk_full(is_full);
-            }
+            WorkerInput::DiskFull(is_full) => cx.store.is_full = is_full,
             WorkerInput::Reachability(node, reach) => self.on_reachability(node, reach),
             WorkerInput::View(view) => self.on_view(view),
             WorkerInput::Conditions(conditions) => {

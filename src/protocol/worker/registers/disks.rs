@@ -17,7 +17,6 @@ const REFUSED_MS: u64 = 2_000;
 
 #[derive(Debug, Default)]
 pub struct Disks {
-    is_full: bool,
     refused_until: Mono,
     faulty_until: Mono,
     /// What each node's last vote said, unless its disk was good.
@@ -27,7 +26,7 @@ pub struct Disks {
 impl Disks {
     pub fn own(&self, cx: &Context) -> Disk {
         let now = cx.env.now.mono;
-        if self.is_full || now < self.refused_until {
+        if cx.store.is_full || now < self.refused_until {
             Disk::Full
         } else if now < self.faulty_until || cx.store.is_stalled(&cx.env) {
             Disk::Faulty
@@ -38,6 +37,11 @@ impl Disks {
 
     pub fn of(&self, peer: NodeId) -> Disk {
         self.reported.get(&peer).copied().unwrap_or(Disk::Good)
+    }
+
+    /// The disk of a replica, which may be this node.
+    pub fn of_replica(&self, node: NodeId, route: &Route, cx: &Context) -> Disk {
+        if node == route.view.me { self.own(cx) } else { self.of(node) }
     }
 
     /// Whether a quorum is expected to store a new value.
@@ -51,12 +55,7 @@ impl Disks {
 
     /// Whether so many disks are full that every quorum has one.
     pub fn block_quorum(&self, route: &Route, cx: &Context) -> bool {
-        let disk = |node| if node == route.view.me { self.own(cx) } else { self.of(node) };
-        !is_majority(route, |node| disk(node) != Disk::Full, &cx.env)
-    }
-
-    pub fn set_full(&mut self, is_full: bool) {
-        self.is_full = is_full;
+        !is_majority(route, |node| self.of_replica(node, route, cx) != Disk::Full, &cx.env)
     }
 
     pub fn on_refusal(&mut self, env: &Env) {

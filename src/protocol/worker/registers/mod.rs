@@ -223,16 +223,11 @@ impl Registers {
 
     /// The node's conditions have changed. `drains` says that it has just begun to shut down.
     pub fn on_conditions(&mut self, drains: bool, cx: &mut Context) {
-        self.router.note_start(cx.env.now.mono);
         if drains {
             self.router.close_sessions(cx);
         }
         self.proposer.review(cx);
         self.settle(cx);
-    }
-
-    pub fn on_disk_full(&mut self, is_full: bool) {
-        self.proposer.disks.set_full(is_full);
     }
 
     pub fn on_connected(&mut self, node: NodeId) {

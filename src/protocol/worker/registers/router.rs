@@ -50,8 +50,6 @@ pub struct Router {
     calls: FxHashMap<CallId, OpId>,
     inbound: InboundSessions,
     outbound: OutboundSessions,
-    /// A time by which this process was running.
-    started: Option<Mono>,
     last_op: u64,
     watches: usize,
     unknown_outcomes: u64,
@@ -112,7 +110,6 @@ impl Default for Router {
             calls: FxHashMap::default(),
             inbound: InboundSessions::default(),
             outbound: OutboundSessions::allowing_for_drift(),
-            started: None,
             last_op: 0,
             watches: 0,
             unknown_outcomes: 0,
@@ -179,7 +176,7 @@ impl Router {
             // The first delivery was or will be answered.
             Delivery::Duplicate => return,
             Delivery::UnknownSession => {
-                let uptime = now.micros_since(self.started.unwrap_or(now));
+                let uptime = cx.rpc.peers.uptime(now);
                 let reply = RegisterMessage::UnknownSession(call, uptime);
                 return cx.env.send_register(from, partition, trace, reply);
             }
@@ -241,10 +238,6 @@ impl Router {
             }
         }
         self.on_result(op, result, proposer, cx);
-    }
-
-    pub fn note_start(&mut self, now: Mono) {
-        self.started.get_or_insert(now);
     }
 
     /// A peer has restarted since it issued the session of a forward. If it has done so since the forward
@@ -424,8 +417,7 @@ impl Router {
             {
                 it.candidates.retain(|node| !peers.is_slow(*node));
             }
-            let disk =
-                |node| if node == me { proposer.disks.own(cx) } else { proposer.disks.of(node) };
+            let disk = |node| proposer.disks.of_replica(node, &route, cx);
             it.candidates
                 .sort_by_key(|&node| std::cmp::Reverse(rank(node, disk(node), &route, cx)));
             it.lacks_quorum = it.candidates.len() == route.slots.len()

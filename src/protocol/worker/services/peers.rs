@@ -94,6 +94,11 @@ impl Peers {
         self.started.get_or_insert(now);
     }
 
+    /// A time for which this process has been running at least, in microseconds.
+    pub fn uptime(&self, now: Mono) -> u64 {
+        now.micros_since(self.started.unwrap_or(now))
+    }
+
     pub fn is_slow(&self, node: NodeId) -> bool {
         self.slow.contains(&node)
     }

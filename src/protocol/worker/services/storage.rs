@@ -55,6 +55,8 @@ pub struct Storage {
     pub cache: RecordCache,
     pub prefetch: Prefetch,
     pub commit_watch: CommitWatch,
+    /// Whether the driver has reported a full disk.
+    pub is_full: bool,
     /// The newest commit that changes records without loading them.
     last_bypass: CommitId,
     records: HashMap<RecordId, Entry, Seeded>,
@@ -158,6 +160,7 @@ impl Storage {
             cache: RecordCache::new(env.config.tuning.recent_bytes_max, env.hasher()),
             prefetch: Prefetch::new(env.hasher()),
             commit_watch: CommitWatch::default(),
+            is_full: false,
             last_bypass: CommitId::default(),
             records: HashMap::with_hasher(env.hasher()),
             tasks: VecDeque::new(),

@@ -56,7 +56,6 @@ pub struct ExpirySweep {
     /// Their cost, since none was pending.
     window_bytes: u64,
     has_failed: bool,
-    is_disk_full: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -88,10 +87,6 @@ impl ExpirySweep {
         self.schedule(PASS_PAUSE_MS * 1_000, env);
     }
 
-    pub fn on_disk_full(&mut self, is_full: bool) {
-        self.is_disk_full = is_full;
-    }
-
     /// Notes a record that is stored, or is about to be.
     pub fn note(&mut self, id: &RecordId, record: &Record, env: &mut Env) {
         if let Some(expiry) = record.first_freeable() {
@@ -108,7 +103,7 @@ impl ExpirySweep {
             return self.schedule(FAILURE_PAUSE_MS * 1_000, &mut cx.env);
         }
         let interval = cx.env.config.tuning.collect_interval;
-        let is_urgent = interval == 0 || self.is_disk_full || has_hints || !all_reachable(cx);
+        let is_urgent = interval == 0 || cx.store.is_full || has_hints || !all_reachable(cx);
         self.grace_ms =
             if is_urgent { 0 } else { (interval / 1_000 * 2).clamp(GRACE_MS_MIN, GRACE_MS_MAX) };
         if self.current.is_none() {
@@ -160,7 +155,7 @@ impl ExpirySweep {
         let pause = if self.current.is_none() && self.queue.is_empty() {
             PASS_PAUSE_MS * 1_000
         } else {
-            let speedup = if self.is_disk_full { FULL_DISK_SPEEDUP } else { 1 };
+            let speedup = if cx.store.is_full { FULL_DISK_SPEEDUP } else { 1 };
             rest_after(page_cost(read, dead), &cx.env) / speedup
         };
         self.schedule(pause, &mut cx.env);
