@@ -81,7 +81,7 @@ pub enum Vote {
     Granted(Grant),
     /// The voter has this promise, which is too high.
     Rejected(Ballot),
-    /// The voter's disk has refused the commit.
+    /// The voter's disk has refused the commit, or too few members are up to confirm the voter.
     Refused,
     /// The voter cannot vote now, but may soon.
     Abstained,

@@ -159,3 +159,18 @@ fn a_node_that_knows_that_it_has_no_quorum_refuses_at_once() {
         }
     }
 }
+
+#[test]
+fn registers_are_refused_promptly_if_the_quorum_needs_an_unconfirmed_replica() {
+    let mut run = cluster(5);
+    (1..5).for_each(|node| run.world.kill(node));
+    run.world.start(1);
+    run.pass(5 * SECOND);
+    for key in 0..40 {
+        let request = Request::new(RegisterKey::new(&[b'r', key]).unwrap(), Operation::Get);
+        let call = run.world.call_register(usize::from(key % 2), request, 5 * SECOND);
+        run.pass(SECOND / 5);
+        let result = run.world.history.registers[call].end.clone().and_then(|(_, result)| result);
+        assert_eq!(result, Some(Err(RegisterError::NotStarted(Refusal::NoQuorum))), "key {key}");
+    }
+}

@@ -21,6 +21,8 @@ use crate::types::{Mono, NodeId, Partition, RoundNumber};
 
 /// For how many replica timeouts after its last question a proposer counts as active.
 const ACTIVE_TIMEOUTS: u64 = 2;
+/// Within this many replica timeouts, the other members confirm a node that has started, if they can.
+const CONFIRM_TIMEOUTS: u64 = 12;
 
 #[derive(Debug, Default)]
 pub struct Acceptor {
@@ -46,6 +48,9 @@ impl Acceptor {
             view.name_of(sender.from).is_some_and(is_member)
                 && !sender.placement.lacks(view.newest().tag())
         });
+        if is_stranded(cx) {
+            return vote(&asked, Vote::Refused, disks, cx);
+        }
         let key = asked.question.key();
         let is_misplaced = key.is_some_and(|key| !cx.env.key_belongs_to(partition, key.stored()));
         if !knows_ring || is_misplaced || !may_vote(&asked, cx) {
@@ -203,6 +208,12 @@ impl Promise {
 pub fn vote(asked: &Asked, vote: Vote, disks: &Disks, cx: &mut Context) {
     let message = RegisterMessage::Vote(asked.call, disks.own(cx), vote);
     cx.env.send_register(asked.sender.from, asked.partition, asked.sender.trace, message);
+}
+
+/// Whether this node is still not confirmed long after its start, so that nothing should wait for its vote.
+pub fn is_stranded(cx: &Context) -> bool {
+    let patience = CONFIRM_TIMEOUTS * cx.env.config.tuning.replica_timeout;
+    !cx.env.conditions.confirmed && cx.rpc.peers.uptime(cx.env.now.mono) >= patience
 }
 
 /// Whether the question comes from a proposer that has won its ballot.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
+use super::acceptor::is_stranded;
 use super::batch::Queued;
 use super::disks::Disks;
 use super::round::is_quorum;
@@ -141,6 +142,9 @@ impl Proposer {
         vote: Vote,
         cx: &mut Context,
     ) {
+        if vote == Vote::Refused && self.needs_stranded(partition, from, cx) {
+            return self.end(partition, Refusal::NoQuorum, cx);
+        }
         let promise = if let Vote::Rejected(promise) = vote { promise } else { Ballot::default() };
         match self.takeovers.get_mut(&partition) {
             Some(takeover) if takeover.round.call() == call => {
@@ -264,6 +268,15 @@ impl Proposer {
         partitions
     }
 
+    /// Whether a node that has refused a vote did so for being stranded, and no quorum is up without it.
+    fn needs_stranded(&self, partition: Partition, voter: NodeId, cx: &Context) -> bool {
+        let route = self.terms.get(&partition).map(Term::route);
+        route.filter(|_| self.disks.of(voter) != Disk::Full).is_some_and(|route| {
+            let is_up = |node| node == route.view.me || !cx.rpc.peers.is_down(node, &cx.env);
+            !is_quorum(route, |node| node != voter && is_up(node), &cx.env)
+        })
+    }
+
     /// Returns the partition's route if this node can run the request, or can try to take over.
     fn admit(
         &mut self,
@@ -287,7 +300,7 @@ impl Proposer {
         let may_propose = is_eligible(partition, cx)
             && term
                 .map_or_else(|| self.pause(partition, &cx.env).is_none(), |it| !it.is_yielding());
-        if !reaches_quorum(&route, cx) {
+        if !reaches_quorum(&route, cx) || is_stranded(cx) {
             Err(Refusal::NoQuorum)
         } else if !may_propose {
             Err(Refusal::NotProposer)

@@ -2,7 +2,7 @@
 //!
 //! A request goes to the reachable replicas in order of preference, until one starts it. A replica
 //! that has stood back for another relays the request to it, once. If all refuse, the coordinator starts
-//! over after a pause, until the deadline or until it knows that a majority is down.
+//! over after a pause, until the deadline or until it knows that there is no quorum.
 //!
 //! Each attempt has a *start deadline*, after which it is refused. Invariants:
 //! - A write is sent again only on proof that it was not started.
@@ -38,7 +38,7 @@ const START_TIMEOUTS: u64 = 3;
 const RESERVE_DIVISOR: u64 = 10;
 /// The pause after all replicas have refused starts at this and doubles, in microseconds.
 const PAUSE_MIN: u64 = 5_000;
-/// Overload or a full disk is reported after this many passes. By then a better replica has taken over.
+/// A refusal by reachable replicas is final after this many passes. By then a better replica has taken over.
 const PASSES_MIN: u32 = 4;
 /// Slow replicas are left out of this many passes, because the others refuse briefly during a takeover.
 const PASSES_WITHOUT_SLOW: u32 = 2;
@@ -71,8 +71,8 @@ struct Routed {
     passes: u32,
     /// The best reason that any replica has given.
     refusal: Refusal,
-    /// Whether a majority is down, and no replica has shown in this pass that it may still reach one.
-    lacks_quorum: bool,
+    /// Whether this pass tries every replica, and all that have answered lack a quorum.
+    all_lack_quorum: bool,
     attempt: Attempt,
     timer: Option<TimerKey>,
 }
@@ -400,7 +400,7 @@ impl Router {
             candidates: SmallVec::new(),
             passes: 0,
             refusal: Refusal::Stale,
-            lacks_quorum: false,
+            all_lack_quorum: false,
             attempt: Attempt::Paused,
             timer: None,
         };
@@ -412,7 +412,7 @@ impl Router {
         let Some(it) = self.requests.get_mut(&op) else { return };
         if let Some(route) = cx.env.route(it.partition) {
             it.candidates.extend(route.slots.iter().filter_map(|slot| slot.1));
-            let (peers, me) = (&cx.rpc.peers, route.view.me);
+            let peers = &cx.rpc.peers;
             if it.passes < PASSES_WITHOUT_SLOW && !it.candidates.iter().all(|&it| peers.is_slow(it))
             {
                 it.candidates.retain(|node| !peers.is_slow(*node));
@@ -420,12 +420,7 @@ impl Router {
             let disk = |node| proposer.disks.of_replica(node, &route, cx);
             it.candidates
                 .sort_by_key(|&node| std::cmp::Reverse(rank(node, disk(node), &route, cx)));
-            it.lacks_quorum = it.candidates.len() == route.slots.len()
-                && !is_majority(
-                    &route,
-                    |node| node == me || !peers.is_down(node, &cx.env),
-                    &cx.env,
-                );
+            it.all_lack_quorum = it.candidates.len() == route.slots.len();
         }
         it.passes += 1;
         self.try_next(op, proposer, cx);
@@ -452,7 +447,7 @@ impl Router {
         let resume = now.after_micros(pause / 2 + cx.env.random() % pause.max(1));
         let is_client = matches!(it.origin, Origin::Client(_));
         let is_final =
-            it.lacks_quorum || it.refusal >= Refusal::Overloaded && it.passes >= PASSES_MIN;
+            it.has_no_quorum(cx) || it.refusal >= Refusal::Overloaded && it.passes >= PASSES_MIN;
         if is_client && !is_final && resume < it.last_start {
             return it.arm(op, resume, &mut cx.env);
         }
@@ -541,7 +536,7 @@ impl Router {
             }
             Err(RegisterError::NotStarted(refusal)) => {
                 it.refusal = it.refusal.max(refusal);
-                it.lacks_quorum &= refusal == Refusal::NoQuorum;
+                it.all_lack_quorum &= refusal == Refusal::NoQuorum;
                 self.try_next(op, proposer, cx);
             }
             Err(RegisterError::Unknown)
@@ -581,6 +576,18 @@ impl Routed {
     fn start_deadline(&self, env: &Env) -> Mono {
         let micros = START_TIMEOUTS * env.config.tuning.replica_timeout;
         env.now.mono.after_micros(micros).min(self.last_start)
+    }
+
+    /// Whether the pass that has just failed shows that waiting is useless: a majority is down, or the
+    /// replicas that are up keep finding no quorum.
+    fn has_no_quorum(&self, cx: &mut Context) -> bool {
+        let route = cx.env.route(self.partition).filter(|_| self.all_lack_quorum);
+        route.is_some_and(|route| {
+            let is_up = |node| node == route.view.me || !cx.rpc.peers.is_down(node, &cx.env);
+            let is_known = |node| !is_up(node) || cx.rpc.peers.is_reachable(node);
+            !is_majority(&route, is_up, &cx.env)
+                || self.passes >= PASSES_MIN && route.others().flatten().all(is_known)
+        })
     }
 
     /// Whether to stop waiting for the reply to a forward.
