@@ -138,6 +138,28 @@ fn the_only_write_of_a_quiet_cluster_moves_on_from_a_frozen_replica() {
 }
 
 #[test]
+fn a_write_without_a_request_id_is_not_sent_to_a_replica_that_has_just_frozen() {
+    let mut run = cluster(5);
+    let (replicas, via) = replicas_and_other(&run);
+    let set = |value: u8| Op::set(Key::new("k").unwrap(), vec![value].into(), Consistency::Quorum);
+    let mut waits = Vec::new();
+    for (value, &frozen) in (0..12).zip(replicas.iter().cycle()) {
+        run.world.submit(0, set(100 + value), vec![via], 5 * SECOND);
+        run.pass(SECOND / 10);
+        run.world.pause(frozen);
+        let op = run.world.submit(0, set(value), vec![via], 5 * SECOND);
+        run.pass(SECOND);
+        let op = &run.world.history.ops[op];
+        assert!(op.receipt().is_some(), "{op:?}");
+        waits.push(op.ended.unwrap() - op.invoked);
+        run.world.resume(frozen);
+        run.pass(20 * SECOND);
+    }
+    assert!(waits.iter().any(|&wait| wait > SECOND / 5), "no write met the frozen node: {waits:?}");
+    run.check_safety().unwrap();
+}
+
+#[test]
 fn a_node_that_knows_that_it_has_no_quorum_refuses_at_once() {
     type Fault = fn(&mut World, usize);
     let faults: [(Fault, _); 2] = [(World::kill, SECOND), (World::pause, 5 * SECOND)];

@@ -11,7 +11,8 @@
 //! that receiver is gone and the write has a request ID: the client would retry in the same way. The
 //! next coordinator looks for the first attempt before it writes. A receiver that is only silent or slow
 //! may still run the write later, so the write is forwarded again only if write history makes that
-//! harmless. Otherwise the receiver is awaited until the deadline.
+//! harmless. Otherwise the receiver is awaited until the deadline. Such a write therefore goes only to a
+//! node that is answering now: without other traffic to show that, it requests its session again.
 
 use rustc_hash::FxHashMap;
 
@@ -50,6 +51,8 @@ struct ForwardedWrite {
     partition: Partition,
     /// The coordinators that are left to try, best first.
     candidates: Vec<NodeId>,
+    /// The last node that has issued a session while this write waited.
+    answered: Option<NodeId>,
     /// The attempt in flight.
     sent: Option<(NodeId, CallId)>,
     /// From when that attempt may be given up.
@@ -143,6 +146,7 @@ impl Forwarder {
             write,
             partition,
             candidates,
+            answered: None,
             sent: None,
             moves_on_at: deadline,
             silent: vec![],
@@ -219,12 +223,14 @@ impl Forwarder {
         // Each sequence number is used by one call, so none exceeds the number of calls.
         let (link, last_sequence) = ((from, partition.lane()), cx.rpc.calls_made());
         for op in self.outbound.open(link, session, last_sequence, cx.env.now.mono) {
+            self.writes.entry(op).and_modify(|write| write.answered = Some(from));
             self.forward(op, coordinator, cx);
         }
     }
 
-    pub fn is_opening_session(&self, node: NodeId, lane: u16) -> bool {
-        self.outbound.is_requested((node, lane))
+    pub fn is_session_overdue(&self, node: NodeId, lane: u16, env: &Env) -> bool {
+        let is_overdue = |at| env.now.mono.micros_since(at) >= env.config.tuning.replica_timeout;
+        self.outbound.requested_at((node, lane)).is_some_and(is_overdue)
     }
 
     /// A session request was not answered. The writes that waited for it try another node.
@@ -267,10 +273,7 @@ impl Forwarder {
             PassAnswer::Unchecked(receipt) => (Outcome::Written(receipt), true),
             PassAnswer::NotBegun => return self.forward_elsewhere(op, node, coordinator, cx),
             PassAnswer::NoSession => {
-                let link = (node, forwarded.partition.lane());
-                if !self.outbound.is_requested(link) {
-                    self.outbound.close(link);
-                }
+                self.outbound.expire_link((node, forwarded.partition.lane()));
                 return self.forward(op, coordinator, cx);
             }
         };
@@ -350,12 +353,19 @@ impl Forwarder {
 
     /// Forwards to the first reachable candidate.
     fn forward(&mut self, op: OpId, coordinator: &mut Coordinator, cx: &mut Context) {
+        let is_busy = self.writes.len() > 1;
         let Some(forwarded) = self.writes.get_mut(&op) else { return };
         let Some(to) = forwarded.next_candidate(cx) else {
             return self.coordinate_here(op, coordinator, cx);
         };
         let (partition, now) = (forwarded.partition, cx.env.now.mono);
         let deadline = forwarded_deadline(forwarded.write.deadline, now);
+        let silence = now.micros_since(cx.rpc.peers.last_heard(to));
+        let is_answering =
+            forwarded.answered == Some(to) || is_busy && silence < cx.env.config.tuning.hedge_min;
+        if !is_answering && !forwarded.survives_late_attempt(&cx.env) {
+            self.outbound.expire_link((to, partition.lane()));
+        }
         match self.outbound.acquire((to, partition.lane()), op, deadline, now) {
             Permit::Granted { session, sequence, deadline } => {
                 forwarded.moves_on_at =

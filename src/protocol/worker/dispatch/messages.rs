@@ -252,7 +252,7 @@ impl Worker {
     }
 
     pub(super) fn on_session_timeout(&mut self, node: NodeId, lane: u16) {
-        if self.forwarder.is_opening_session(node, lane) {
+        if self.forwarder.is_session_overdue(node, lane, &self.cx.env) {
             self.count_timeout(node);
             self.forwarder.on_session_failed(node, lane, &mut self.coordinator, &mut self.cx);
         }

@@ -232,9 +232,8 @@ impl Router {
                 proposer.on_refused_by(it.partition, from);
             }
             // A new session also brings a new reading of the receiver's clock.
-            let link = (from, it.partition.lane());
-            if refusal == Refusal::Stale && !self.outbound.is_requested(link) {
-                self.outbound.close(link);
+            if refusal == Refusal::Stale {
+                self.outbound.expire_link((from, it.partition.lane()));
             }
         }
         self.on_result(op, result, proposer, cx);

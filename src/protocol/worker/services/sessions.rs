@@ -94,7 +94,7 @@ pub struct OutboundSessions {
 
 #[derive(Debug)]
 enum Outbound {
-    Requested { waiting: Vec<OpId> },
+    Requested { at: Mono, waiting: Vec<OpId> },
     Open { nonce: u64, issued: Mono, received: Mono, last_sequence: u64 },
 }
 
@@ -130,12 +130,12 @@ impl OutboundSessions {
                 *last_sequence += 1;
                 Permit::Granted { session: *nonce, sequence: *last_sequence, deadline }
             }
-            Some(Outbound::Requested { waiting }) => {
+            Some(Outbound::Requested { waiting, .. }) => {
                 waiting.push(op);
                 Permit::Queued
             }
             Some(Outbound::Open { .. }) | None => {
-                self.links.insert(link, Outbound::Requested { waiting: vec![op] });
+                self.links.insert(link, Outbound::Requested { at: now, waiting: vec![op] });
                 Permit::SessionNeeded
             }
         }
@@ -150,7 +150,7 @@ impl OutboundSessions {
         last_sequence: u64,
         now: Mono,
     ) -> Vec<OpId> {
-        let Some(Outbound::Requested { waiting }) = self.links.get_mut(&link) else {
+        let Some(Outbound::Requested { waiting, .. }) = self.links.get_mut(&link) else {
             return vec![];
         };
         let waiting = std::mem::take(waiting);
@@ -162,7 +162,7 @@ impl OutboundSessions {
     /// Forgets a session and returns the writes that waited for it.
     pub fn close(&mut self, link: Link) -> Vec<OpId> {
         match self.links.remove(&link) {
-            Some(Outbound::Requested { waiting }) => waiting,
+            Some(Outbound::Requested { waiting, .. }) => waiting,
             Some(Outbound::Open { .. }) | None => vec![],
         }
     }
@@ -173,14 +173,25 @@ impl OutboundSessions {
         self.links.retain(|link, it| link.0 != node || matches!(it, Outbound::Requested { .. }));
     }
 
-    pub fn is_requested(&self, link: Link) -> bool {
-        matches!(self.links.get(&link), Some(Outbound::Requested { .. }))
+    /// The same for one lane.
+    pub fn expire_link(&mut self, link: Link) {
+        if self.requested_at(link).is_none() {
+            self.links.remove(&link);
+        }
+    }
+
+    /// When a session that is not open yet was requested.
+    pub fn requested_at(&self, link: Link) -> Option<Mono> {
+        match self.links.get(&link)? {
+            Outbound::Requested { at, .. } => Some(*at),
+            Outbound::Open { .. } => None,
+        }
     }
 
     /// The lanes in which a session with `node` was requested and is not open yet.
     pub fn requested_lanes(&self, node: NodeId) -> Vec<u16> {
         let links = self.links.range((node, 0)..=(node, u16::MAX)).map(|(link, _)| *link);
-        links.filter(|link| self.is_requested(*link)).map(|(_, lane)| lane).collect()
+        links.filter(|link| self.requested_at(*link).is_some()).map(|(_, lane)| lane).collect()
     }
 }
 
