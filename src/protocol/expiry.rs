@@ -100,6 +100,14 @@ impl ExpiryClock {
         }
     }
 
+    /// How far apart the compared clocks that may be right are.
+    pub(crate) fn doubt_ms(self) -> u64 {
+        match self {
+            Self::Local | Self::Unverified => 0,
+            Self::Compared { earliest, latest, .. } => earliest.distance_ms(latest),
+        }
+    }
+
     /// Whether other members may go by a time that this node does not know.
     pub(crate) fn is_unknown(self) -> bool {
         match self {

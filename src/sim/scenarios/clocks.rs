@@ -161,6 +161,25 @@ fn below_level_4_a_restart_with_a_slow_clock_brings_no_expired_key_back() {
 }
 
 #[test]
+fn a_single_node_refuses_ttls_until_a_step_forward_ends_or_lasts() {
+    for later_skew in [0, SKEW_MS] {
+        let mut s = Scenario::replicated(1, 1, Tuning::default());
+        s.wall_clock(0, SKEW_MS);
+        s.run(3_000);
+        for level in [Consistency::One, Consistency::Quorum] {
+            let outcome = try_set(&mut s, 0, "lock", 5_000, level);
+            assert!(is_unconfirmed(&outcome), "{outcome:?}");
+        }
+        s.wall_clock(0, later_skew);
+        s.run(12_000);
+        set(&mut s, 0, "lock", 5_000);
+        assert!(is_live(&mut s, 0, "lock"));
+        s.run(6_000);
+        assert!(!is_live(&mut s, 0, "lock"));
+    }
+}
+
+#[test]
 fn two_nodes_that_disagree_lose_no_key() {
     for skew in [SKEW_MS, -SKEW_MS] {
         let mut s = cluster(3);

@@ -67,7 +67,8 @@ impl ClientWrite {
         }
         let seen = digest.map_or(base.seen(), Digest::seen);
         let expiry = self.put.ttl_ms.map(|ttl| cx.env.expiry_clock().expiry(cx.env.now, ttl));
-        if expiry.is_some() && self.consistency != Consistency::One && cx.env.refuses_ttls(route) {
+        let waives_quorum = self.consistency == Consistency::One && route.slots.len() > 1;
+        if expiry.is_some() && !waives_quorum && cx.env.refuses_ttls(route) {
             return Err(Reason::NotConfirmed);
         }
         let context = match &self.put.context {

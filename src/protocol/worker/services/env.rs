@@ -183,12 +183,12 @@ impl Env {
         self.view().map_or(ExpiryClock::Unverified, |view| view.expiry_clock())
     }
 
-    /// Whether the time is too uncertain for a new TTL in a write that needs other replicas. Those
-    /// then include no majority whose clocks agree.
+    /// Whether the time is too uncertain for a new TTL. A single node is in doubt after a step forward,
+    /// which may be a blip or the end of a suspension.
     pub fn refuses_ttls(&self, route: &Route) -> bool {
+        const DOUBT_MS_MAX: u64 = 1_000;
         let clock = self.expiry_clock();
-        let doubt_ms = clock.expiry(self.now, 0).0.saturating_sub(clock.earliest(self.now).0);
-        route.slots.len() > 1 && (clock.is_unknown() || doubt_ms > self.config.tuning.skew_ms_max)
+        clock.doubt_ms() > DOUBT_MS_MAX || route.slots.len() > 1 && clock.is_unknown()
     }
 
     /// This worker's entries in a page of per-partition metadata under `prefix`.
