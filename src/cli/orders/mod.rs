@@ -186,6 +186,13 @@ pub async fn remove(args: RemoveArgs) -> anyhow::Result<Exit> {
     }
     let asked = RemoveRequest { name: name.clone(), force, accept_loss };
     let agreed = client.remove(&taker.address, asked).await.map_err(unless_unknown)?;
+    if taker.member(name).is_some() && taker.is_removal_running() {
+        term::note(format_args!(
+            "warning: if {name} and another removed node kept running while cut off, they may have \
+             acknowledged unchecked writes on a sloppy quorum; those are lost, and the remaining \
+             nodes cannot detect that"
+        ));
+    }
     let goal = Goal::version(&agreed.tag).without(name, None);
     let order = Order { show: &args.show, wait: &args.wait, taker: &taker, agreed: &agreed };
     order.follow(None, &goal).await
@@ -208,6 +215,12 @@ struct Taker {
 impl Taker {
     fn member(&self, name: &str) -> Option<MemberStatus> {
         self.knows.members.iter().find(|member| member.home && member.name == name).cloned()
+    }
+
+    /// A removed member still counts in the ring change, but is no longer listed.
+    fn is_removal_running(&self) -> bool {
+        let listed = self.knows.members.iter().filter(|member| member.home).count();
+        self.knows.change.as_ref().is_some_and(|change| change.members as usize > listed)
     }
 
     /// Another ready member, if one responds at its advertised address with the expected identity.
