@@ -11,7 +11,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A new cluster reaches its feature level within seconds.
 const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(10);
 
-/// A ballot that no version has exceeded. `None` if the cluster is too old to tell.
+/// A ballot that no version has exceeded. `None` if no known node can tell, or the user may not ask.
 pub(super) async fn highest_ballot(
     client: &Client,
     patience: Duration,
@@ -37,24 +37,32 @@ async fn visit_partitions(
 ) -> Result<Option<u32>, Error> {
     let mut request = BallotsRequest { first_partition: 0, ballot: raise_above.unwrap_or(0) };
     let (mut node, mut progressed) = (0, Instant::now());
+    let (mut failures, mut met_older) = (0, false);
     loop {
         let error = match client.ballots(node, raise_above.is_some(), request).await {
             Ok(done) if done.next_partition == 0 => return Ok(Some(done.ballot)),
             Ok(done) => {
                 request =
                     BallotsRequest { first_partition: done.next_partition, ballot: done.ballot };
-                progressed = Instant::now();
+                (progressed, failures, met_older) = (Instant::now(), 0, false);
                 continue;
             }
             Err(error) => error,
         };
         let waited = progressed.elapsed();
-        if error.lacks_registers() {
-            if raise_above.is_none() || waited >= patience.min(LEVEL_RISES_WITHIN) {
+        failures += 1;
+        if error.lacks_registers() && raise_above.is_some() {
+            if waited >= patience.min(LEVEL_RISES_WITHIN) {
                 return Ok(None);
             }
-        } else if matches!(error.code(), Code::Unimplemented | Code::PermissionDenied) {
+        } else if error.code() == Code::PermissionDenied {
             return Ok(None);
+        } else if met_older || error.lacks_registers() || error.code() == Code::Unimplemented {
+            // In a mixed cluster, another node may have the service.
+            met_older = true;
+            if failures >= client.known_node_count() || waited >= patience {
+                return Ok(None);
+            }
         } else if error.kind() == ErrorKind::Invalid || error.is_denial() || waited >= patience {
             return Err(error);
         }

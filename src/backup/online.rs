@@ -17,6 +17,8 @@ use crate::types::Stamp;
 
 /// The pause between attempts while the cluster is unavailable.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const NO_PROMISES: &str = "no node reported the registers' promises, which older releases cannot do: \
+    if a clock was ever ahead, fencing tokens may be lower after a restore";
 
 /// Every key with all its siblings, and then every register. It outlasts node failures and ring
 /// changes.
@@ -138,7 +140,11 @@ pub async fn back_up(
             Ok(None) => {
                 let ballot = highest_ballot(client, patience).await;
                 let ballot = ballot.map_err(|error| unfinished(error, "backup", advice))?;
-                writer.note_ballot(ballot.unwrap_or(0));
+                if let Some(ballot) = ballot {
+                    writer.note_ballot(ballot);
+                } else if !scan.scan.lacks_registers() {
+                    writer.warn(NO_PROMISES.to_owned());
+                }
                 return spawn_blocking(move || writer.finish(Incomplete::default())).await?;
             }
             Err(error) => {

@@ -81,7 +81,7 @@ impl Writer {
         &self.position
     }
 
-    /// Records a reason why writes may be missing.
+    /// Records a reason why writes or promises may be missing.
     pub fn warn(&mut self, warning: String) {
         self.manifest.warnings.push(warning);
     }
