@@ -8,13 +8,13 @@
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::ending::Ending;
 use crate::gossip::SystemClock;
 use crate::protocol::register::{Effort, Interpreter, Job};
 use crate::sync::lock;
-use crate::sync::pool::ThreadPool;
+use crate::sync::pool::{ThreadPool, cpu_time};
 
 /// The jobs that share one hand-off to the quick lane and back.
 const GROUP_MAX: usize = 32;
@@ -75,9 +75,12 @@ impl ScriptPool {
     fn run_quickly(&self, job: &mut Job) -> bool {
         let key = key_hash(job);
         let is_known = key.is_some_and(|key| lock(&self.slow_keys).contains(&key));
-        let since = Instant::now();
+        let since = cpu_time();
         let is_done = !is_known && self.run(job, Effort::Quick);
-        if is_done && since.elapsed() < REQUEST_SLICES_MAX * slices(job).max(Effort::SLICE) {
+        if is_done
+            && cpu_time().saturating_sub(since)
+                < REQUEST_SLICES_MAX * slices(job).max(Effort::SLICE)
+        {
             return true;
         }
         let mut slow_keys = lock(&self.slow_keys);
@@ -89,9 +92,9 @@ impl ScriptPool {
     }
 
     fn run_slowly(&self, mut job: Box<Job>) -> Box<Job> {
-        let since = Instant::now();
+        let since = cpu_time();
         self.run(&mut job, Effort::Full);
-        let is_quick = since.elapsed() < slices(&job);
+        let is_quick = cpu_time().saturating_sub(since) < slices(&job);
         if let Some(key) = key_hash(&job).filter(|_| is_quick) {
             lock(&self.slow_keys).remove(&key);
         }

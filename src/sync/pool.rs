@@ -7,7 +7,9 @@
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
+use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::oneshot;
 
 use super::lock;
@@ -149,11 +151,15 @@ impl Shared {
     }
 }
 
+/// The CPU time that the calling thread has used.
+pub(crate) fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Barrier;
     use std::sync::mpsc::channel;
-    use std::time::Duration;
 
     use super::*;
 

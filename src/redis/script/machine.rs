@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value, VmState};
-use rustix::time::{ClockId, clock_gettime};
 
 use super::convert::{error_text, to_argument, to_lua, to_reply};
 use super::timeout::stopped;
 use crate::redis::commands::Entry;
 use crate::redis::reply::{Error, Outcome, Reply};
 use crate::redis::table::{Command, Run, script_keys};
+use crate::sync::pool::cpu_time;
 use crate::text::hex;
 
 /// Compiling cannot be interrupted. This much takes about ten milliseconds.
@@ -233,8 +233,4 @@ fn is_out_of_memory(raised: &Value) -> bool {
         }
         _ => false,
     }
-}
-
-fn cpu_time() -> Duration {
-    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
