@@ -19,9 +19,11 @@ use crate::types::{Mono, NodeId, Partition};
 const PASS_EVERY_MS: u64 = 250;
 /// Sessions with one peer at a time. A slow peer must leave room for the others.
 const SESSIONS_PER_PEER: usize = 4;
-/// A node's pause between two sessions with a slow peer. Late votes keep renewing that peer's marks, so at
+/// A node's pause between two sessions if either end is slow. Late votes keep renewing the marks, so at
 /// full speed this node would read its registers without end.
 const SLOW_PAUSE_MS: u64 = 5_000;
+/// The longest pause between passes whose marks keep being renewed.
+const BACKOFF_MS_MAX: u64 = 16_000;
 
 /// A register partition that is not known to be in sync with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +50,10 @@ struct Peer {
     is_failing: bool,
     /// When a session with it last ended.
     last_session: Mono,
+    /// When a session of this pass last succeeded, but found a mark set again.
+    renewed: Option<Mono>,
+    /// The pause after such a pass. It grows from zero until the peer is in sync or away.
+    backoff_ms: u64,
 }
 
 #[derive(Debug, Default)]
@@ -96,8 +102,10 @@ impl CatchUp {
         cx: &mut Context,
     ) {
         self.is_armed = false;
-        for (&node, peer) in self.peers.iter_mut().filter(|(_, peer)| peer.pass.is_empty()) {
-            if !cx.rpc.peers.is_away(node) {
+        for (&node, peer) in &mut self.peers {
+            if cx.rpc.peers.is_away(node) {
+                (peer.renewed, peer.backoff_ms) = (None, 0);
+            } else if peer.is_pass_due(cx.env.now.mono) {
                 peer.marks.retain(|&it, mark| mark.lag(node, it).applies(trees, &cx.env));
                 peer.plan_pass(&mut cx.env);
             }
@@ -133,6 +141,8 @@ impl CatchUp {
         for (partition, &is_synced) in claims {
             if is_synced && peer.marks.get(partition).is_some_and(|mark| mark.is_claimed) {
                 peer.marks.remove(partition);
+            } else if is_synced && peer.marks.contains_key(partition) {
+                peer.renewed = Some(cx.env.now.mono);
             }
         }
         peer.last_session = cx.env.now.mono;
@@ -155,15 +165,23 @@ impl CatchUp {
 }
 
 impl Peer {
+    fn is_pass_due(&self, now: Mono) -> bool {
+        self.pass.is_empty()
+            && self.renewed.is_none_or(|at| now >= at.after_millis(self.backoff_ms))
+    }
+
     /// The order is random, so that several replicas seldom send the same records at once.
     fn plan_pass(&mut self, env: &mut Env) {
+        if self.renewed.take().is_some() {
+            self.backoff_ms = (self.backoff_ms * 2).clamp(2 * PASS_EVERY_MS, BACKOFF_MS_MAX);
+        }
         let lanes = self.marks.keys().map(|it| Partition(it.lane()).registers().0);
         self.pass.extend(lanes.collect::<BTreeSet<_>>());
         self.pass.sort_by_cached_key(|_| env.random());
     }
 
     fn request_sessions(&mut self, node: NodeId, schedule: &mut Schedule, cx: &mut Context) {
-        let is_slow = cx.rpc.peers.is_slow(node);
+        let is_slow = cx.rpc.peers.is_either_slow(node, &cx.env);
         let pause_ms = SLOW_PAUSE_MS * cx.env.config.workers as u64;
         if is_slow && cx.env.now.mono < self.last_session.after_millis(pause_ms) {
             return;

@@ -103,6 +103,11 @@ impl Peers {
         self.slow.contains(&node)
     }
 
+    /// Whether a peer or this node is slow. To a node on a lossy link, every peer seems to flap.
+    pub fn is_either_slow(&self, node: NodeId, env: &Env) -> bool {
+        self.is_slow(node) || env.view().is_some_and(|view| self.is_slow(view.me))
+    }
+
     pub fn set_slow(&mut self, nodes: Vec<NodeId>, env: &Env) {
         if !env.has_register_defect(RegisterDefect::SlowNodeKeepsWork) {
             self.slow = nodes;
