@@ -27,6 +27,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::vec::Drain;
 
 use bytes::Bytes;
+use futures_util::TryFutureExt as _;
 use tokio::sync::{Notify, oneshot};
 
 pub use self::surroundings::{Commits, Surroundings};
@@ -170,16 +171,16 @@ impl<C: HostedWorker> Host<C> {
         allowance: Allowance,
         timeout_micros: u64,
         trace: Option<TraceContext>,
-    ) -> Vec<impl Future<Output = Attempt> + use<C>> {
+    ) -> Vec<impl Future<Output = Attempt> + Unpin + use<C>> {
         let partitions = self.partitions();
         let mut replies = Vec::with_capacity(ops.len());
         let mut groups: Vec<Vec<_>> = self.0.workers.iter().map(|_| Vec::new()).collect();
         for op in ops {
             let (answer, answered) = oneshot::channel();
             let is_put = op.action.is_write();
-            replies.push(async move {
-                answered.await.unwrap_or_else(|_| Ok(Outcome::Failed(cut_off(is_put)).into()))
-            });
+            replies.push(answered.unwrap_or_else(move |_| -> Attempt {
+                Ok(Outcome::Failed(cut_off(is_put)).into())
+            }));
             match partitions {
                 Some(partitions) => groups[self.index(op.partition(partitions))].push((op, answer)),
                 // The placement may arrive at any moment, so each request finds its own worker.

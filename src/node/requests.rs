@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
+use futures_util::future::{Either, join_all, ready};
 
 use super::host::{Attempt, Host, overloaded};
 use super::hosted::HostedWorker;
@@ -15,6 +15,9 @@ use crate::protocol::register::{
     Operation, REPEATED_BYTES_MAX, Refusal, RegisterError, RegisterResult, Request,
 };
 use crate::types::TraceContext;
+
+/// For this long, a batch awaits its first attempts in order, which is cheaper than tracking each.
+const IN_ORDER_FOR: Duration = Duration::from_millis(50);
 
 type Trace = Option<TraceContext>;
 
@@ -46,17 +49,23 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
             return ops.iter().map(|_| overloaded()).collect();
         };
         let mut attempts = Vec::with_capacity(ops.len());
-        for first in
-            self.host.begin_all(ops.clone(), turn.allowance, micros(self.left()), trace).await
-        {
-            attempts.push(first.await);
-        }
-        drop(turn);
-        if attempts.iter().all(Result::is_ok) {
+        let mut begun =
+            self.host.begin_all(ops.clone(), turn.allowance, micros(self.left()), trace).await;
+        let in_order = async {
+            for first in &mut begun {
+                attempts.push(first.await);
+            }
+        };
+        let have_ended =
+            tokio::time::timeout(IN_ORDER_FOR.min(self.left() / 4), in_order).await.is_ok();
+        if have_ended && attempts.iter().all(Result::is_ok) {
             return attempts.into_iter().flatten().collect();
         }
-        join_all(ops.into_iter().zip(attempts).map(|(op, first)| self.finish(op, first, trace)))
-            .await
+        let firsts: Vec<_> = {
+            let pending = begun.into_iter().skip(attempts.len()).map(Either::Right);
+            attempts.into_iter().map(ready).map(Either::Left).chain(pending).collect()
+        };
+        join_all(self.finish_each(ops, firsts, turn, trace)).await
     }
 
     /// Starts reads together, and returns their future replies in order.
@@ -65,9 +74,21 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
         ops: Vec<Op>,
         trace: Trace,
     ) -> Vec<impl Future<Output = Reply> + use<'a, W>> {
-        let turn = std::sync::Arc::new(self.window.enter_reads(ops.len()));
+        let turn = self.window.enter_reads(ops.len());
         let begun =
             self.host.begin_all(ops.clone(), turn.allowance, micros(self.left()), trace).await;
+        self.finish_each(ops, begun, turn, trace)
+    }
+
+    /// Chains each retry to its own first attempt. The turn ends with the last of those attempts.
+    fn finish_each<F: Future<Output = Attempt>>(
+        self,
+        ops: Vec<Op>,
+        begun: Vec<F>,
+        turn: Turn<'a>,
+        trace: Trace,
+    ) -> Vec<impl Future<Output = Reply> + use<'a, W, F>> {
+        let turn = std::sync::Arc::new(turn);
         let replies = ops.into_iter().zip(begun).map(|(op, first)| {
             let turn = turn.clone();
             async move {
