@@ -13,11 +13,26 @@ use crate::types::Wall;
 
 /// A shorter value takes about as much space as its fingerprint would.
 pub(crate) const FREED_BYTES_MIN: usize = 16;
+/// The bytes of values that a full disk accepts beside a freed one. It cannot tell if they are new.
+const KEPT_BYTES_MAX: usize = 4 << 10;
 
 impl Record {
     /// The earliest expiry of the values that are worth freeing.
     pub(crate) fn first_freeable(&self) -> Option<Wall> {
         self.siblings.iter().filter_map(freeable_expiry).min()
+    }
+
+    /// Whether the values that remain after freeing up to `cutoff`, if any, may use the disk's reserve.
+    pub(crate) fn fits_reserve(&self, cutoff: Option<Wall>) -> bool {
+        let kept = self.siblings.iter().map(|sibling| match &sibling.content {
+            Content::Value(value)
+                if freeable_expiry(sibling).is_none_or(|at| Some(at) > cutoff) =>
+            {
+                value.len()
+            }
+            _ => 0,
+        });
+        kept.sum::<usize>() <= KEPT_BYTES_MAX
     }
 
     /// The record without the bytes of the values that expired at or before `cutoff`.

@@ -40,7 +40,7 @@ const BALLAST_STEP: u64 = 4 << 20;
 pub(super) enum Demand {
     /// Removals and metadata.
     Nothing,
-    /// Tombstones, and records with a freed value.
+    /// Tombstones, and small records with a freed value.
     Reserve,
     /// Values.
     Growth,
@@ -68,7 +68,11 @@ impl Demand {
             };
         }
         let is_delete = record.siblings().last().is_some_and(|newest| newest.value().is_none());
-        if is_delete || record.has_freed() { Self::Reserve } else { Self::Growth }
+        if is_delete || record.has_freed() && record.fits_reserve(None) {
+            Self::Reserve
+        } else {
+            Self::Growth
+        }
     }
 }
 
@@ -371,6 +375,12 @@ mod tests {
         let record = (1..=2).fold(Record::default(), write);
         let demand = |cutoff| Demand::of_record(&record.free_expired(Wall(cutoff)));
         assert_eq!([0, 1, 2].map(demand), [Demand::Growth, Demand::Reserve, Demand::Reserve]);
+
+        let (dot, content) =
+            (Dot::new(Actor(1), Stamp(3)), Content::Value(vec![0; 1 << 20].into()));
+        let large = Sibling { dot, content, expiry: None, request: None };
+        let put = record.free_expired(Wall(2)).write(&VersionVector::default(), large);
+        assert_eq!(Demand::of_record(&put), Demand::Growth);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::members::all_reachable;
 use super::stored::data_prefix;
-use super::sweep::{PAGE_BYTES, page_cost, rest_after};
+use super::sweep::{DEAD_CREDIT, PAGE_BYTES, rest_after};
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::record::Record;
 use crate::protocol::register::RegisterDefect;
@@ -34,6 +34,8 @@ const WINDOW_BYTES: u64 = 2 << 20;
 const OVERHEAD_BYTES: u64 = 4 << 10;
 /// A full disk refuses writes, so its scan may be this many times faster.
 const FULL_DISK_SPEEDUP: u64 = 16;
+/// The most live bytes that earlier pages' dead ones let the scan read without a pause.
+const CREDIT_BYTES_MAX: u64 = 16 << 20;
 
 /// A partition's records, or its hints for one target.
 type Range = (Partition, Option<NodeName>);
@@ -56,6 +58,8 @@ pub struct ExpirySweep {
     /// Their cost, since none was pending.
     window_bytes: u64,
     has_failed: bool,
+    /// Bytes of reading that freed records have paid for.
+    credit_bytes: u64,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -142,7 +146,9 @@ impl ExpirySweep {
             (read, last) = (read + bytes, Some(key));
             // Reads, hint replay and the scrub deal with corruption.
             let Some((Ok(record), id)) = id.map(|id| (id.open(stored), id)) else { continue };
-            if record.first_freeable().is_some_and(|expiry| Some(expiry) <= cutoff) {
+            // A record that a full disk refuses would fail the others in its commit.
+            let has_room = !cx.store.is_full || record.fits_reserve(cutoff);
+            if has_room && record.first_freeable().is_some_and(|expiry| Some(expiry) <= cutoff) {
                 dead += bytes;
                 self.pending += 1;
                 self.window_bytes += bytes + OVERHEAD_BYTES;
@@ -152,11 +158,12 @@ impl ExpirySweep {
             }
         }
         self.current = last.filter(|_| !is_done).map(|after| (range, after));
+        let cost = self.charge(read, dead);
         let pause = if self.current.is_none() && self.queue.is_empty() {
             PASS_PAUSE_MS * 1_000
         } else {
             let speedup = if cx.store.is_full { FULL_DISK_SPEEDUP } else { 1 };
-            rest_after(page_cost(read, dead), &cx.env) / speedup
+            rest_after(cost, &cx.env) / speedup
         };
         self.schedule(pause, &mut cx.env);
     }
@@ -180,6 +187,13 @@ impl ExpirySweep {
                 self.schedule(0, env);
             }
         }
+    }
+
+    /// The cost of a page of `read` bytes, of which `dead` are about to go. Unused credit carries over.
+    fn charge(&mut self, read: u64, dead: u64) -> u64 {
+        let credit = self.credit_bytes + dead * DEAD_CREDIT;
+        self.credit_bytes = credit.saturating_sub(read).min(CREDIT_BYTES_MAX);
+        read.saturating_sub(credit).min(PAGE_BYTES.into())
     }
 
     /// Moves to the next range of this pass, or of a new pass if one is due.
@@ -228,4 +242,17 @@ fn cutoff(grace_ms: u64, env: &Env) -> Option<Wall> {
     let now = if is_local { env.now.wall } else { env.expiry_clock().earliest(env.now) };
     let cutoff = now.0.checked_sub(env.config.tuning.skew_ms_max.saturating_add(grace_ms))?;
     env.has_level(FeatureLevel::RESILIENCE).then_some(Wall(cutoff))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dead_bytes_pay_for_later_pages_up_to_a_bound() {
+        let mut sweep = ExpirySweep::default();
+        assert_eq!([100, 0, 0, 0, 0].map(|dead| sweep.charge(100, dead)), [0, 0, 0, 0, 100]);
+        sweep.charge(CREDIT_BYTES_MAX, CREDIT_BYTES_MAX);
+        assert_eq!(sweep.charge(CREDIT_BYTES_MAX + 7, 0), 7);
+    }
 }

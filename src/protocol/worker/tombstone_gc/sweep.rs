@@ -22,7 +22,7 @@ pub const PAGE_BYTES: u32 = 256 << 10;
 /// What a page costs besides its bytes. It spreads out the rounds of nearly empty partitions.
 const PAGE_OVERHEAD_BYTES: u64 = 16 << 10;
 /// Bytes that a dead byte pays for: a page that is a quarter dead needs no pause.
-const DEAD_CREDIT: u64 = 4;
+pub const DEAD_CREDIT: u64 = 4;
 /// How long a pass waits before it checks again whether a round can start.
 const WAIT_MS: u64 = 1_000;
 
@@ -179,7 +179,7 @@ impl Sweep {
 }
 
 /// The cost of a page of `read` bytes, of which `dead` are about to go.
-pub fn page_cost(read: u64, dead: u64) -> u64 {
+fn page_cost(read: u64, dead: u64) -> u64 {
     read.saturating_sub(dead * DEAD_CREDIT).min(PAGE_BYTES.into())
 }
 
