@@ -221,7 +221,7 @@ impl<C: HostedWorker> Host<C> {
         &self,
         requests: Vec<(Request, Option<TraceContext>)>,
         timeout_micros: u64,
-    ) -> Vec<impl Future<Output = RegisterResult> + use<C>> {
+    ) -> Vec<impl Future<Output = RegisterResult> + Unpin + use<C>> {
         let partitions = self.partitions();
         let mut results = Vec::with_capacity(requests.len());
         let mut unstarted = Vec::with_capacity(requests.len());
@@ -232,7 +232,7 @@ impl<C: HostedWorker> Host<C> {
                 Some(_) if request.operation.is_write() => RegisterError::Unknown,
                 Some(_) => RegisterError::NotStarted(Refusal::ShuttingDown),
             };
-            results.push(async move { answered.await.unwrap_or(Err(cut_off)) });
+            results.push(answered.unwrap_or_else(move |_| -> RegisterResult { Err(cut_off) }));
             let index = partitions.map(|it| self.index(request.key.partition(it)));
             unstarted.extend(index.map(|index| (index, request, trace, answer)));
         }

@@ -1,8 +1,10 @@
 //! Takes the requests of a call through the [`Window`] to the workers, and repeats oversized ones.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use futures_util::future::{Either, join_all, ready};
+use futures_util::future::{Either, Ready, join_all, ready};
 
 use super::host::{Attempt, Host, overloaded};
 use super::hosted::HostedWorker;
@@ -48,24 +50,13 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
         let Some(turn) = self.enter(&ops).await else {
             return ops.iter().map(|_| overloaded()).collect();
         };
-        let mut attempts = Vec::with_capacity(ops.len());
         let mut begun =
             self.host.begin_all(ops.clone(), turn.allowance, micros(self.left()), trace).await;
-        let in_order = async {
-            for first in &mut begun {
-                attempts.push(first.await);
-            }
-        };
-        let have_ended =
-            tokio::time::timeout(IN_ORDER_FOR.min(self.left() / 4), in_order).await.is_ok();
-        if have_ended && attempts.iter().all(Result::is_ok) {
+        let attempts = self.await_prompt(&mut begun).await;
+        if attempts.len() == ops.len() && attempts.iter().all(Result::is_ok) {
             return attempts.into_iter().flatten().collect();
         }
-        let firsts: Vec<_> = {
-            let pending = begun.into_iter().skip(attempts.len()).map(Either::Right);
-            attempts.into_iter().map(ready).map(Either::Left).chain(pending).collect()
-        };
-        join_all(self.finish_each(ops, firsts, turn, trace)).await
+        join_all(self.finish_each(ops, resume(attempts, begun), turn, trace)).await
     }
 
     /// Starts reads together, and returns their future replies in order.
@@ -88,7 +79,7 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
         turn: Turn<'a>,
         trace: Trace,
     ) -> Vec<impl Future<Output = Reply> + use<'a, W, F>> {
-        let turn = std::sync::Arc::new(turn);
+        let turn = Arc::new(turn);
         let replies = ops.into_iter().zip(begun).map(|(op, first)| {
             let turn = turn.clone();
             async move {
@@ -103,17 +94,44 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
     /// Returns the results in order. It repeats only the first few oversized requests, because the caller
     /// gets all results at once. The others keep that refusal, as do watches that get no room in time.
     pub async fn registers(self, requests: Vec<(Request, Trace)>) -> Vec<RegisterResult> {
-        let mut results = self.attempt_registers(&requests).await;
-        let (mut retries, mut bytes) = (Vec::new(), 0);
-        for (request, result) in requests.into_iter().zip(&mut results) {
-            if let Some(size) = oversized(result).filter(|_| bytes < CALL_BYTES_MAX) {
-                bytes += size.bytes();
-                retries.push(async move { *result = self.retry_register(request, size).await });
+        let (turn, mut begun) = self.begin_registers(&requests).await;
+        let mut results = self.await_prompt(&mut begun).await;
+        if results.len() < requests.len() || results.iter().any(|it| oversized(it).is_some()) {
+            let (turn, bytes) = (Arc::new(turn), &AtomicUsize::new(0));
+            let mut chained = Vec::with_capacity(requests.len());
+            for (request, first) in requests.into_iter().zip(resume(results, begun)) {
+                let turn = turn.clone();
+                chained.push(async move {
+                    let result = first.await;
+                    drop(turn);
+                    match oversized(&result) {
+                        Some(size) if bytes.fetch_add(size.bytes(), Relaxed) < CALL_BYTES_MAX => {
+                            Box::pin(self.retry_register(request, size)).await
+                        }
+                        _ => result,
+                    }
+                });
             }
+            drop(turn);
+            results = join_all(chained).await;
         }
-        join_all(retries).await;
         Caller::note_read(results.iter().flatten().map(|answer| answer.value.len()).sum());
         results
+    }
+
+    /// Awaits first attempts in order, until one holds up the others.
+    async fn await_prompt<T, F: Future<Output = T> + Unpin>(self, begun: &mut [F]) -> Vec<T> {
+        if let [only] = begun {
+            return vec![only.await];
+        }
+        let mut ended = Vec::with_capacity(begun.len());
+        let in_order = async {
+            for first in begun {
+                ended.push(first.await);
+            }
+        };
+        let _ = tokio::time::timeout(IN_ORDER_FOR.min(self.left() / 4), in_order).await;
+        ended
     }
 
     async fn enter(self, ops: &[Op]) -> Option<Turn<'a>> {
@@ -144,7 +162,10 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
     }
 
     /// If the writes get no room, the reads still run.
-    async fn attempt_registers(self, requests: &[(Request, Trace)]) -> Vec<RegisterResult> {
+    async fn begin_registers(
+        self,
+        requests: &[(Request, Trace)],
+    ) -> (Turn<'a>, Vec<impl Future<Output = RegisterResult> + Unpin + use<W>>) {
         let count = requests.iter().filter(|it| !it.0.operation.is_watch()).count();
         let writes = total(
             (requests.iter().filter(|it| it.0.operation.is_write()))
@@ -169,11 +190,13 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
         let mut results = Vec::with_capacity(requests.len());
         for (request, _) in requests {
             results.push(match runs(request).then(|| begun.next()).flatten() {
-                Some(result) => result.await,
-                None => Err(RegisterError::NotStarted(Refusal::Overloaded)),
+                Some(result) => Either::Left(result),
+                None => Either::Right(ready::<RegisterResult>(Err(RegisterError::NotStarted(
+                    Refusal::Overloaded,
+                )))),
             });
         }
-        results
+        (turn, results)
     }
 
     async fn retry_register(
@@ -206,6 +229,12 @@ impl<'a, W: HostedWorker> Requests<'a, W> {
 
 pub(super) fn micros(timeout: Duration) -> u64 {
     u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// Replaces the leading attempts, which have ended, with their results.
+fn resume<T, F>(ended: Vec<T>, begun: Vec<F>) -> Vec<Either<Ready<T>, F>> {
+    let pending = begun.into_iter().skip(ended.len()).map(Either::Right);
+    ended.into_iter().map(ready).map(Either::Left).chain(pending).collect()
 }
 
 /// The number and the sum of the sizes.
