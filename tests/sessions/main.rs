@@ -40,4 +40,5 @@ mod session;
 mod transfer;
 #[path = "../processes/turn.rs"]
 mod turn;
+mod tutorial;
 mod unchecked;
