@@ -82,6 +82,7 @@ impl Worker {
                 | WorkerInput::Register { .. }
                 | WorkerInput::ScanPage { .. }
         );
+        self.cx.rpc.peers.note_start(now.mono);
         let mut next = self.clock_gate.admit(input, now.mono);
         while let Some(input) = next.take().or_else(|| self.clock_gate.release(now.mono)) {
             let view_epoch = self.cx.env.view_epoch();
@@ -179,7 +180,6 @@ impl Worker {
             WorkerInput::Reachability(node, reach) => self.on_reachability(node, reach),
             WorkerInput::View(view) => self.on_view(view),
             WorkerInput::Conditions(conditions) => {
-                cx.rpc.peers.note_start(cx.env.now.mono);
                 let before = std::mem::replace(&mut cx.env.conditions, conditions);
                 self.registers.on_conditions(conditions.draining && !before.draining, cx);
             }
