@@ -240,7 +240,8 @@ fn a_session_is_asked_for_again_before_what_it_tells_of_the_other_clock_is_old()
     let (mut cluster, key, _, gateway) = Cluster::new(5, 3).with_roles();
     let asks = |cluster: &mut Cluster| {
         cluster.sent.clear();
-        cluster.set(gateway, &key, "v");
+        let ticket = cluster.start(gateway, put(&key, "v", None, Some(7)));
+        cluster.assert_written(ticket);
         cluster.sent.iter().any(|sent| matches!(sent.2, PeerMessage::OpenSession(_)))
     };
     assert_eq!([asks(&mut cluster), asks(&mut cluster)], [true, false]);
