@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 /// Configurations that one step may visit before the history counts as undecided.
-const VISITS_MAX: usize = 50_000;
+const VISITS_MAX: usize = 250_000;
 
 /// One request. Leave out those that failed with a known outcome, and reads that failed.
 #[derive(Clone, Debug)]
