@@ -217,15 +217,14 @@ impl Forwarder {
         coordinator: &mut Coordinator,
         cx: &mut Context,
     ) {
-        if session.boot != cx.env.config.boot {
-            return;
-        }
-        // Each sequence number is used by one call, so none exceeds the number of calls.
-        let (link, last_sequence) = ((from, partition.lane()), cx.rpc.calls_made());
-        for op in self.outbound.open(link, session, last_sequence, cx.env.now.mono) {
+        for op in self.outbound.on_session((from, partition.lane()), session, cx) {
             self.writes.entry(op).and_modify(|write| write.answered = Some(from));
             self.forward(op, coordinator, cx);
         }
+    }
+
+    pub fn renew_sessions(&mut self, cx: &mut Context) {
+        self.outbound.renew(cx);
     }
 
     pub fn is_session_overdue(&self, node: NodeId, lane: u16, env: &Env) -> bool {
@@ -402,6 +401,9 @@ impl Forwarder {
                 cx.env.arm(due, Timer::ForwardSession(to, partition.lane()));
             }
         }
+        if cx.rpc.peers.is_distant(to) {
+            self.outbound.keep_warm(cx);
+        }
     }
 
     /// No candidate is left. Unless one may have started the write, this node coordinates it as soon
@@ -515,11 +517,11 @@ fn better_coordinators(
     live
 }
 
-/// The other replicas that are reachable, fastest first.
+/// The other replicas that are reachable, nearest first.
 fn other_replicas(partition: Partition, cx: &mut Context) -> Vec<NodeId> {
     let Some(route) = cx.env.route(partition) else { return vec![] };
     let mut live: Vec<NodeId> = cx.rpc.peers.live_replicas(&route).collect();
-    live.sort_by_key(|&node| cx.rpc.peers.speed_rank(node));
+    live.sort_by_key(|&node| cx.rpc.peers.replica_rank(node, &route));
     live
 }
 

@@ -1,7 +1,7 @@
 //! Reading one key from R replicas.
 //!
 //! The coordinator reads its own copy first, if it is a replica and its reads are not stalled. It asks
-//! the others fastest first.
+//! the others next: those in its own zone first, and then the fastest.
 //!
 //! Each request carries the hash and the dots of the local copy, so a replica with the same
 //! record answers in one word. A fallback that stores a hint answers for an unreachable replica; a
@@ -476,7 +476,7 @@ fn candidates(route: &Route, key: &Key, strict: bool, cx: &Context) -> Candidate
     let others = others.filter_map(|(slot, &(_, node))| Some(replica(slot, node?)));
     let (mut up, down): (Candidates, Candidates) =
         others.partition(|who| peers.is_reachable(who.node));
-    up.sort_by_key(|who| (peers.speed_rank(who.node), who.slot));
+    up.sort_by_key(|who| (peers.replica_rank(who.node, route), who.slot));
     let mut all = up;
     if let Some(slot) = own {
         all.insert(cx.store.local_rank(all.len(), &cx.env), replica(slot, route.view.me));
@@ -485,7 +485,9 @@ fn candidates(route: &Route, key: &Key, strict: bool, cx: &Context) -> Candidate
     if !strict && !down.is_empty() {
         let fallbacks = peers.live_fallbacks(route, route.view.reads_place());
         for &Candidate { slot, .. } in &down {
+            let first = all.len();
             all.extend(fallbacks.iter().map(|&node| Candidate { slot, node, hint: true }));
+            all[first..].sort_by_key(|who| peers.fallback_rank(who.node, slot, route));
         }
     }
     all.extend(down);

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use rustc_hash::FxHashMap;
 
 use super::env::Env;
-use super::route::Route;
+use super::route::{Route, Target};
 use crate::protocol::message::{OpenSession, PeerMessage};
 use crate::protocol::register::RegisterDefect;
 use crate::protocol::step::Reach;
@@ -29,6 +29,10 @@ const PROBE_MS: u64 = 500;
 const READS_PER_HEDGE: u32 = 50;
 /// Hedged reads that may come in one burst.
 const HEDGE_BURST: u32 = 100;
+/// A peer is distant if no round trip is shorter than this, in microseconds.
+const DISTANT_MIN: u64 = 10_000;
+/// The shortest round trip is taken over two windows of this many milliseconds.
+const DISTANCE_WINDOW_MS: u64 = 10_000;
 /// Distinct warnings that are logged: enough for several about every peer of a cluster.
 const WARNINGS_MAX: usize = 1024;
 
@@ -60,6 +64,9 @@ struct Peer {
     /// The mean and mean deviation of the round-trip time, in microseconds.
     mean: u64,
     deviation: u64,
+    /// The shortest round trip in the last two windows that had any, the newer one first.
+    shortest: [Option<u64>; 2],
+    window_ends: Mono,
 }
 
 impl Peers {
@@ -116,12 +123,36 @@ impl Peers {
 
     /// Orders peers by how soon they answer: by their mean round trip in milliseconds, and slow ones last.
     pub fn speed_rank(&self, node: NodeId) -> (bool, u64) {
-        (self.is_slow(node), self.by_id.get(&node).map_or(0, |peer| peer.mean / 1024))
+        let micros = self.by_id.get(&node).map_or(0, |peer| peer.mean.max(peer.distance()));
+        (self.is_slow(node), micros / 1024)
+    }
+
+    /// Orders replicas: slow ones last, those in this node's zone first, and then by speed.
+    pub fn replica_rank(&self, node: NodeId, route: &Route) -> (bool, bool, u64) {
+        let (is_slow, millis) = self.speed_rank(node);
+        (is_slow, !route.in_own_zone.contains(&node), millis)
+    }
+
+    /// The shortest recent round trip to a distant peer in microseconds, and zero for any other.
+    /// Unlike the mean, it does not grow with load.
+    pub fn distance(&self, node: NodeId) -> u64 {
+        self.by_id.get(&node).map_or(0, Peer::distance)
+    }
+
+    pub fn is_distant(&self, node: NodeId) -> bool {
+        self.distance(node) > 0
+    }
+
+    /// Whether any reachable peer is distant.
+    pub fn has_distant(&self) -> bool {
+        self.by_id.iter().any(|(&node, peer)| peer.distance() > 0 && self.is_reachable(node))
     }
 
     /// The time within which almost every answer of a peer arrives, in microseconds.
     pub fn patience(&self, node: NodeId) -> u64 {
-        self.by_id.get(&node).map_or(0, |peer| peer.mean + 4 * peer.deviation)
+        // The mean starts at zero, and on a steady link the deviation leaves no margin.
+        let of = |peer: &Peer| (peer.mean + 4 * peer.deviation).max(peer.distance() * 9 / 8);
+        self.by_id.get(&node).map_or(0, of)
     }
 
     /// The other replicas of a partition that are reachable.
@@ -140,6 +171,15 @@ impl Peers {
             nodes.filter(|&node| node == route.view.me || self.is_reachable(node)).collect();
         live.sort_by_key(|&node| self.is_slow(node));
         live
+    }
+
+    /// Orders the fallbacks for a target: slow ones last, those in the target's zone first, and then
+    /// those in zones without a replica.
+    pub fn fallback_rank(&self, node: NodeId, target: usize, route: &Route) -> (bool, bool, bool) {
+        let zone = route.view.name_of(node).and_then(|name| route.zone_of(name));
+        let shares_zone = |it: &Target| route.zone_of(&it.name) == zone;
+        let has_replica = route.targets.iter().any(shares_zone);
+        (self.is_slow(node), !shares_zone(&route.targets[target]), has_replica)
     }
 
     /// Records the control core's report, and returns the previous one.
@@ -161,6 +201,16 @@ impl Peers {
         let error = peer.mean.abs_diff(micros);
         peer.mean = (peer.mean * 7 + micros) / 8;
         peer.deviation = (peer.deviation * 3 + error) / 4;
+    }
+
+    /// Records a completed round trip as a bound on the peer's distance.
+    pub fn observe_distance(&mut self, node: NodeId, sent: Mono, now: Mono) {
+        let (peer, micros) = (self.by_id.entry(node).or_default(), now.micros_since(sent));
+        if now >= peer.window_ends {
+            peer.shortest = [None, peer.shortest[0]];
+            peer.window_ends = now.after_millis(DISTANCE_WINDOW_MS);
+        }
+        peer.shortest[0] = Some(peer.shortest[0].map_or(micros, |least| least.min(micros)));
     }
 
     /// Adds one read to the hedge budget.
@@ -270,6 +320,10 @@ impl Peers {
 }
 
 impl Peer {
+    fn distance(&self) -> u64 {
+        self.shortest.into_iter().flatten().min().filter(|&it| it >= DISTANT_MIN).unwrap_or(0)
+    }
+
     fn note_loss(&mut self, now: Mono) {
         if self.reported.answers() && !self.silent {
             self.lost_at = Some(now);
@@ -278,7 +332,7 @@ impl Peer {
 }
 
 /// Sends a peer a request that it answers at once.
-fn ping(node: NodeId, env: &mut Env) {
+pub fn ping(node: NodeId, env: &mut Env) {
     let message = PeerMessage::OpenSession(OpenSession { boot: env.config.boot });
     #[expect(clippy::cast_possible_truncation, reason = "a worker's index is below LANES")]
     let partition = Partition(env.config.index as u16);

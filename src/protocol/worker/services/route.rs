@@ -33,6 +33,8 @@ pub struct Route {
     pub slots: SmallVec<[(u16, Option<NodeId>); 3]>,
     /// Which slot is this node's.
     pub own: Option<usize>,
+    /// The nodes of `slots` that are in this node's zone, if it has one.
+    pub in_own_zone: SmallVec<[NodeId; 1]>,
     /// The replicas in all live versions; those of `slots` first, in the same order.
     pub targets: SmallVec<[Target; 3]>,
     /// Which target is this node.
@@ -59,11 +61,15 @@ impl Route {
         let homes = reads.homes(partition);
         let slots = homes.iter().map(|&member| (member, reads.id(member))).collect();
         let own = homes.iter().position(|&member| Some(member) == reads.my_member());
+        let zone = |member: u16| reads.placement.members[usize::from(member)].zone.as_str();
+        let own_zone = reads.my_member().map(zone).filter(|zone| !zone.is_empty());
+        let near = homes.iter().filter(|&&member| Some(zone(member)) == own_zone);
         let mut route = Self {
             partition,
             epoch,
             slots,
             own,
+            in_own_zone: near.filter_map(|&member| reads.id(member)).collect(),
             targets: SmallVec::new(),
             own_target: None,
             sizes: [0; LIVE_MAX],
@@ -110,6 +116,12 @@ impl Route {
     pub fn before(&self, tag: PlacementTag) -> Versions {
         let place = self.view.live().iter().position(|version| version.tag() == tag);
         (0..place.unwrap_or(0)).fold(Versions::NONE, Versions::with)
+    }
+
+    /// A member's zone, in the newest version that lists it.
+    pub fn zone_of(&self, name: &NodeName) -> Option<&str> {
+        let mut placements = self.view.live().iter().rev().map(|version| &version.placement);
+        placements.find_map(|it| Some(it.members[usize::from(it.member(name)?)].zone.as_str()))
     }
 
     /// The node IDs of the other targets, without force-removed members. `None` is an unknown ID.

@@ -103,7 +103,11 @@ impl Rpc {
             return None;
         }
         let call = self.cancel(call, env)?;
-        self.peers.observe(from, env.now.mono.micros_since(call.sent));
+        // A forwarded write includes the receiver's own round trips.
+        if !matches!(call.purpose, Purpose::Forward { .. }) {
+            self.peers.observe(from, env.now.mono.micros_since(call.sent));
+            self.peers.observe_distance(from, call.sent, env.now.mono);
+        }
         Some(call.purpose)
     }
 
