@@ -5,8 +5,9 @@
 //!   every worker ◀─ SlowNodes ─────┘
 //! ```
 //!
-//! A node's *response time* is the round trip of a ping plus its current wait for the disk. Each monitor
-//! *suspects* the nodes whose times stand out, and all derive one verdict from everyone's suspects.
+//! A node's *response time* is the round trip of a ping beyond the shortest one, plus its current wait
+//! for the disk. Each monitor *suspects* the nodes whose times stand out, and all derive
+//! one verdict from everyone's suspects.
 //!
 //! A slow node remains a replica and gets every write. It is the last choice as a proposer, a coordinator
 //! and a source of reads, and nothing waits for it that can do without it. Safety does not depend on this.

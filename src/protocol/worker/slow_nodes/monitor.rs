@@ -49,7 +49,8 @@ struct Member {
     history: History,
     /// When its oldest unanswered ping was sent. A pause of any length therefore makes one sample.
     pinged: Option<Mono>,
-    round_trip: Option<u64>,
+    /// By how much its last round trip exceeded its distance.
+    delay: Option<u64>,
     round_trip_min: Option<u64>,
     suspects: Vec<NodeId>,
 }
@@ -79,7 +80,7 @@ impl Monitor {
             }
             Heartbeat::Pong(pong) => {
                 if let Some(member) = self.members.get_mut(&from) {
-                    member.on_pong(pong, env.now.mono);
+                    member.on_pong(pong, env);
                 }
             }
         }
@@ -132,7 +133,7 @@ impl Monitor {
             }
         }
         let reachable = self.members.iter().filter(|(id, _)| cx.rpc.peers.is_reachable(**id));
-        let nearest = reachable.filter_map(|(_, member)| member.round_trip).min().unwrap_or(0);
+        let nearest = reachable.filter_map(|(_, member)| member.delay).min().unwrap_or(0);
         self.members.entry(me).or_default().history.add(now, nearest + self.disk_micros);
     }
 
@@ -143,14 +144,17 @@ impl Monitor {
         let tails = self.members.iter().filter_map(|(id, it)| Some((it.history.tail()?, *id)));
         let mut tails: Vec<(u64, NodeId)> = tails.collect();
         tails.sort_unstable();
+        let mut distances: Vec<u64> =
+            self.members.values().filter_map(|it| it.distance(env)).collect();
+        distances.sort_unstable();
+        let detour = distances.get(distances.len() / 2).copied().unwrap_or(0);
         self.suspects.clear();
         for (&node, member) in &mut self.members {
             let others = || tails.iter().filter(|(_, other)| *other != node);
             let usual = others().nth(others().count() / 2).map_or(u64::MAX, |(tail, _)| *tail);
-            // A node that has always been far away has no fault.
-            let distance =
-                member.round_trip_min.unwrap_or(0).min(env.config.tuning.replica_timeout);
-            let limit = usual.saturating_mul(LATE_FACTOR).max(late_min(env) + 2 * distance);
+            // Long links vary more, and avoiding a node must be worth the way to another.
+            let margin = member.distance(env).unwrap_or(0).max(detour);
+            let limit = usual.saturating_mul(LATE_FACTOR).max(late_min(env) + margin);
             if member.history.judge(limit, now) {
                 self.suspects.push(node);
             }
@@ -178,7 +182,13 @@ impl Member {
         send(node, Heartbeat::Ping { sent: now, is_busy }, &mut cx.env);
     }
 
-    fn on_pong(&mut self, pong: Pong, now: Mono) {
+    /// The part of each round trip that is no fault, because the node has always been that far away.
+    fn distance(&self, env: &Env) -> Option<u64> {
+        self.round_trip_min.map(|min| min.min(env.config.tuning.replica_timeout))
+    }
+
+    fn on_pong(&mut self, pong: Pong, env: &Env) {
+        let now = env.now.mono;
         let since = match self.pinged {
             Some(since) if (since..=now).contains(&pong.echo) => since,
             // On a very slow link, many pings are under way. After a pause, their answers come all at once.
@@ -190,9 +200,10 @@ impl Member {
             *self = Self { boot: Some(pong.boot), ..Self::default() };
         }
         let micros = now.micros_since(since);
-        self.round_trip = Some(micros);
         self.round_trip_min = Some(self.round_trip_min.map_or(micros, |min| min.min(micros)));
-        self.history.add(now, micros.saturating_add(pong.disk_micros));
+        let delay = micros - self.distance(env).unwrap_or(0);
+        self.delay = Some(delay);
+        self.history.add(now, delay.saturating_add(pong.disk_micros));
         self.suspects = pong.suspects;
     }
 }
