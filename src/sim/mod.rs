@@ -39,6 +39,8 @@ mod model;
 mod observer;
 mod registers;
 mod report;
+#[cfg(test)]
+mod round_trips;
 mod run;
 mod scenarios;
 mod sick;

@@ -370,6 +370,12 @@ impl World {
                 self.start(node);
             }
         }
+        let has_zones = self.observer.founded().members.iter().any(|it| !it.zone.is_empty());
+        if has_zones && self.config.seed % 4 == 3 {
+            let way: Time = self.rng.random_range(30_000..=100_000);
+            self.trace.say(self.time, None, || format!("zones are {way} µs apart each way"));
+            self.network.separate_zones(way / pace);
+        }
         if self.config.control {
             self.begin_streams();
         }

@@ -134,6 +134,15 @@ impl Network {
         self.far[link] = micros;
     }
 
+    /// Puts node `i` in zone `i % 3`, with so many microseconds each way between the zones.
+    pub(crate) fn separate_zones(&mut self, micros: Time) {
+        for from in 0..self.nodes {
+            for to in 0..self.nodes {
+                self.stretch(from, to, if from % 3 == to % 3 { 0 } else { micros });
+            }
+        }
+    }
+
     /// Cuts or mends one direction.
     pub(crate) fn set_cut(&mut self, from: usize, to: usize, cut: bool) {
         let link = self.link(from, to);
