@@ -122,6 +122,11 @@ pub mod proto {
     pub(crate) const VITALS: &str = "coterie-vitals-bin";
     /// The response metadata of `Health` with the commit of each node.
     pub(crate) const COMMITS: &str = "coterie-commits";
+    /// Request metadata of `Health` that asks about zones, and the response metadata with the answer.
+    pub(crate) const ZONES: &str = "coterie-zones-bin";
+    /// The request metadata of `CanRestart` that names a zone, and the response metadata for one.
+    pub(crate) const ZONE: &str = "coterie-zone-bin";
+    pub(crate) const KEEPS_MAJORITY: &str = "coterie-keeps-majority";
 
     /// The request metadata that asks for a partial scan. A node that supports those echoes it.
     pub(crate) const ALLOW_PARTIAL: &str = "coterie-allow-partial";

@@ -1,6 +1,6 @@
-//! `can-restart`: may a node be stopped now, with nobody refused?
+//! `can-restart`: may a node or a zone be stopped now, with nobody refused?
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use serde::Serialize;
@@ -12,25 +12,30 @@ use super::nodes::client;
 use crate::proto::RingResponse;
 use crate::term::{self, Output};
 
-/// Check whether a node can be stopped without any partition losing its quorum
+/// Check whether a node or zone can stop without any partition losing its quorum
 #[derive(Args, Debug)]
 #[command(after_help = "\
 The command queries every member. The answer is yes if, without this node, every other live node
 still reaches a majority of in-sync replicas for every partition. A replica counts only if its node
 responds, is ready, has a working disk with free space, is not slow, is not rebuilding it, has no
 pending hints, has caught up on its registers, and has the same placement version as the others.
-During a ring change the answer is always no.
+During a ring change the answer is always no. With --zone, most members must also remain.
 
-Exit codes: 0 the node can be stopped, 3 no such member, 4 it cannot be stopped, or too few nodes
+Exit codes: 0 it can be stopped, 3 no such member or zone, 4 it cannot be stopped, or too few nodes
 responded to decide.
 
 Examples:
   coterie can-restart node-1 && systemctl restart coterie
   until coterie can-restart $POD; do sleep 5; done
+  coterie can-restart --zone eu-west-1a
   coterie can-restart node-1 -o json")]
 pub struct CanRestartArgs {
     /// Name of the node
-    name: String,
+    #[arg(required_unless_present = "zone")]
+    name: Option<String>,
+    /// Check all nodes of this zone together
+    #[arg(long, conflicts_with = "name", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    zone: Option<String>,
     #[command(flatten)]
     show: Show,
 }
@@ -40,6 +45,9 @@ pub struct CanRestartArgs {
 struct Verdict {
     name: String,
     can_restart: bool,
+    /// Whether most members would remain. Only for a zone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keeps_majority: Option<bool>,
     /// The change of the ring that is under way, if one is.
     changing: Option<String>,
     /// Partitions that would be left without a majority of live, whole copies.
@@ -55,15 +63,30 @@ struct Verdict {
 /// If no node answers, there is no such member, or standard output is closed.
 pub async fn can_restart(args: CanRestartArgs) -> anyhow::Result<Exit> {
     let client = client(&args.show.target)?;
-    let answer = cluster_view::can_restart(&client, &args.name).await?;
+    let is_zone = args.zone.is_some();
+    let name = args.zone.or(args.name).unwrap_or_default();
+    let (answer, keeps_majority) = if is_zone {
+        let (answer, keeps_majority) = cluster_view::can_restart_zone(&client, &name).await?;
+        (answer, Some(keeps_majority))
+    } else {
+        (cluster_view::can_restart(&client, &name).await?, None)
+    };
     let ring = &answer.view.and_then(|view| view.ring).unwrap_or_default();
+    if !answer.is_member && is_zone {
+        let zones = ring.members.iter().map(|it| it.zone.as_str()).filter(|it| !it.is_empty());
+        let zones: Vec<&str> = zones.collect::<BTreeSet<_>>().into_iter().collect();
+        let zones = if zones.is_empty() { "not set".to_owned() } else { zones.join(", ") };
+        let told = format!("no member is in zone {name}; the zones are {zones}");
+        return Err(Coded::error(Exit::NotFound, told));
+    }
     if !answer.is_member {
         let names: Vec<&str> = ring.members.iter().map(|member| member.name.as_str()).collect();
-        let told = format!("{} is not a member; the members are {}", args.name, names.join(", "));
+        let told = format!("{name} is not a member; the members are {}", names.join(", "));
         return Err(Coded::error(Exit::NotFound, told));
     }
     let verdict = Verdict {
-        name: args.name,
+        name,
+        keeps_majority,
         can_restart: answer.can_restart,
         changing: Some(answer.changing).filter(|change| !change.is_empty()),
         short: answer.short_partitions,
@@ -79,6 +102,7 @@ pub async fn can_restart(args: CanRestartArgs) -> anyhow::Result<Exit> {
 
 fn print(verdict: &Verdict, ring: &RingResponse) -> anyhow::Result<()> {
     let Verdict { name, short, partitions, .. } = verdict;
+    let name = if verdict.keeps_majority.is_some() { format!("zone {name}") } else { name.clone() };
     let majority = ring.replicas / 2 + 1;
     if verdict.can_restart {
         term::line(format_args!(
@@ -90,10 +114,14 @@ fn print(verdict: &Verdict, ring: &RingResponse) -> anyhow::Result<()> {
         term::line(format_args!(
             "no: a ring change {from_to} is in progress; see `coterie status`"
         ))?;
+    } else if *short == 0 && verdict.keeps_majority == Some(false) {
+        term::line(format_args!("no: without {name}, no majority of the members would remain"))?;
     } else {
+        let has_zones = ring.members.iter().any(|member| !member.zone.is_empty());
+        let rule = if has_zones { ", or too few zones for replication.min_zones" } else { "" };
         term::line(format_args!(
             "no: without {name}, {} of {} would have fewer than {majority} replicas reachable and \
-             in sync",
+             in sync{rule}",
             term::grouped((*short).into()),
             term::count((*partitions).into(), "partition")
         ))?;

@@ -4,11 +4,17 @@
 //! no counts of partitions, or if it could not query a connected peer. The CLI dials advertised
 //! addresses only to get what such a node could not provide.
 
+use std::collections::BTreeMap;
+
 use tonic::Response;
+use tonic::metadata::MetadataValue;
 
 use super::nodes::ask_any;
 use crate::client::{Client, Error};
-use crate::health::{self, Availability, Commits, Counts, Health, Reply, SecurityNotes};
+use crate::health::{
+    self, Availability, Commits, Counts, Health, Reply, Scope, SecurityNotes, UnderWay,
+    ZoneTolerance,
+};
 use crate::proto::{
     self, CanRestartRequest, CanRestartResponse, ClusterHealth, ClusterHealthRequest, ClusterView,
     CollectRequest, MemberStatus, NodeView, RingResponse,
@@ -23,25 +29,51 @@ pub(super) async fn health(client: &Client) -> anyhow::Result<Health> {
         let answer = client.ask_cluster(
             &address,
             ClusterHealthRequest::default(),
-            async |mut it, request| it.health(request).await.map(with_commits).map(with_counts),
+            async |mut it, mut request| {
+                request.metadata_mut().insert_bin(proto::ZONES, MetadataValue::from_bytes(b"1"));
+                let response = it.health(request).await;
+                response.map(with_commits).map(with_counts).map(with_zones)
+            },
         );
         let (verdict, commits) = match answer.await? {
-            Some(((verdict, commits), Some(counts)))
+            Some((((verdict, commits), Some(counts)), zones))
                 if verdict.view.as_ref().is_some_and(is_complete) =>
             {
-                return Ok(Health::new(verdict, Some(counts), &commits));
+                let zones = match zones.and_then(|json| serde_json::from_slice(&json).ok()) {
+                    Some(zones) => zones,
+                    None => judge_zones(&client, &address, &verdict, counts).await,
+                };
+                return Ok(Health { zones, ..Health::new(verdict, Some(counts), &commits) });
             }
-            answer => answer.map(|(answer, _)| answer).unzip(),
+            answer => answer.map(|((answer, _), _)| answer).unzip(),
         };
         let security = verdict.as_ref().map(SecurityNotes::of).unwrap_or_default();
         let view = verdict.and_then(|verdict| verdict.view);
         let view = complete(&client, &address, &CollectRequest::default(), view).await?;
         let ring = ring(&client, &address, &view).await?;
         let availability = Availability::with_ring(&view, ring.as_ref());
+        let zones = ZoneTolerance::new(&view, &availability, &BTreeMap::new());
         let verdict = security.add_to(health::judge(view, &availability));
-        Ok(Health::new(verdict, availability.counts(), &commits.unwrap_or_default()))
+        let health = Health::new(verdict, availability.counts(), &commits.unwrap_or_default());
+        Ok(Health { zones, ..health })
     };
     ask_any(client, ask).await
+}
+
+/// Adds to the verdict of an older build. That node also knows of full disks and older placement
+/// versions, so a yes stands only if its `counts` can be reproduced here.
+async fn judge_zones(
+    client: &Client,
+    address: &str,
+    verdict: &ClusterHealth,
+    counts: Counts,
+) -> Option<ZoneTolerance> {
+    let view = verdict.view.as_ref()?;
+    let ring = client.ring(address).await.ok()?;
+    let availability = Availability::with_ring(view, Some(&ring));
+    let differs = availability.counts() != Some(counts) || UnderWay::in_view(view).is_some();
+    let zones = ZoneTolerance::new(view, &availability, &BTreeMap::new())?;
+    Some(zones.doubted_if(differs, "the node that answered runs an older build"))
 }
 
 /// How many partitions have registers that may lag. `None` if an older build answers.
@@ -80,6 +112,47 @@ pub(super) async fn can_restart(client: &Client, name: &str) -> anyhow::Result<C
             let view = complete(&client, &address, &CollectRequest::replicas(), view).await?;
             let availability = Availability::with_ring(&view, view.ring.as_ref());
             Ok(health::can_restart(&name, view, &availability))
+        }
+    };
+    ask_any(client, ask).await
+}
+
+/// Whether all nodes of a zone can be stopped now, and whether most members would remain.
+///
+/// # Errors
+/// If no node answers.
+pub(super) async fn can_restart_zone(
+    client: &Client,
+    zone: &str,
+) -> anyhow::Result<(CanRestartResponse, bool)> {
+    let ask = |client: Client, address: String| {
+        let zone = zone.to_owned();
+        async move {
+            let (request, value) =
+                (CanRestartRequest::default(), MetadataValue::from_bytes(zone.as_bytes()));
+            let answer = client.ask_cluster(&address, request, |mut it, mut request| {
+                request.metadata_mut().insert_bin(proto::ZONE, value);
+                async move { it.can_restart(request).await.map(Response::new) }
+            });
+            let answer = answer.await?;
+            let majority = answer.as_ref().and_then(|it| number(it, proto::KEEPS_MAJORITY));
+            let mut verdict = answer.map(Response::into_inner).unwrap_or_default();
+            if let Some(majority) = majority
+                && verdict.view.as_ref().is_some_and(is_complete)
+            {
+                return Ok((verdict, majority == 1));
+            }
+            for node in verdict.view.iter().flat_map(|it| &it.nodes).filter(|it| it.is_unverified())
+            {
+                verdict.not_counted.remove(&node.member().name);
+            }
+            let view =
+                complete(&client, &address, &CollectRequest::replicas(), verdict.view).await?;
+            let mut availability = Availability::with_ring(&view, view.ring.as_ref());
+            // An older build ignores the zone, but still reports the problems that only it can see.
+            availability.exclude(verdict.not_counted);
+            let verdict = health::can_stop(Scope::Zone(&zone), view, &availability);
+            Ok((verdict, availability.keeps_majority(&zone)))
         }
     };
     ask_any(client, ask).await
@@ -126,6 +199,12 @@ fn with_counts<T>(response: Response<T>) -> Response<(T, Option<Counts>)> {
     let counts =
         counts.map(|(under_replicated, unavailable)| Counts { under_replicated, unavailable });
     response.map(|message| (message, counts))
+}
+
+/// Adds the JSON about zones in a response's metadata to its message.
+fn with_zones<T>(response: Response<T>) -> Response<(T, Option<bytes::Bytes>)> {
+    let json = response.metadata().get_bin(proto::ZONES).and_then(|value| value.to_bytes().ok());
+    response.map(|message| (message, json))
 }
 
 fn number<T>(response: &Response<T>, key: &str) -> Option<u32> {

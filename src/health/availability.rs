@@ -9,6 +9,7 @@
 //!   reads a majority, and then writes to a majority in every live placement version.
 //! - A register needs a majority of replicas that both accept writes and are not rebuilding registers.
 //!   Links are not considered for that, because its requests can be relayed.
+//!   With `replication.min_zones = 2`, those replicas must also be in two zones.
 //!
 //! Hints are ignored. A request that is not strict may still succeed on a sloppy quorum.
 //! `coterie sim --verdict` compares this model with the core.
@@ -16,6 +17,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rustc_hash::FxHashMap;
 use serde::Serialize;
 
 use super::causes::Causes;
@@ -67,13 +69,13 @@ enum Standard {
     InSync,
 }
 
-/// The quorums of one partition, optionally with one node stopped.
+/// The quorums of one partition, without the stopped nodes.
 #[derive(Clone, Copy)]
 struct Quorums<'a> {
     cluster: &'a Availability,
     partition: usize,
     standard: Standard,
-    stopped: Option<usize>,
+    stopped: &'a [usize],
 }
 
 impl Availability {
@@ -104,8 +106,7 @@ impl Availability {
         let causes = Causes::new(view, vitals);
         let Nodes { nodes, versions } = Nodes::new(view, layouts, vitals, &causes);
         let mut this = Self { lag: Lag::new(&nodes), nodes, versions, causes, ..Self::default() };
-        let spares: Vec<isize> =
-            this.quorums(Standard::Serving, None).map(Quorums::spare).collect();
+        let spares: Vec<isize> = this.quorums(Standard::Serving, &[]).map(Quorums::spare).collect();
         let state = |(partition, &spare): (usize, &isize)| {
             if spare < 0 {
                 PartitionState::Unavailable
@@ -148,7 +149,7 @@ impl Availability {
                 node.rebuilding.has_keys(partition) || node.rebuilding.has_registers(partition);
             (node.problem.is_none() || is_assumed)
                 && !is_rebuilding
-                && !self.lag.is_behind(&self.nodes, at, partition, None)
+                && !self.lag.is_behind(&self.nodes, at, partition, &[])
         };
         let is_cut_off = |at: usize| {
             let mut others = replicas.iter().map(|&other| &self.nodes[other]);
@@ -161,7 +162,7 @@ impl Availability {
     /// The partitions for which quorum reads or strict writes may fail through the member `name`.
     pub(crate) fn unavailable_through(&self, name: &str) -> Vec<usize> {
         let Some(node) = self.position(name) else { return Vec::new() };
-        let short = self.quorums(Standard::Serving, None).filter(|it| it.spare_through(node) < 0);
+        let short = self.quorums(Standard::Serving, &[]).filter(|it| it.spare_through(node) < 0);
         short.map(|it| it.partition).collect()
     }
 
@@ -172,8 +173,55 @@ impl Availability {
 
     /// The partitions that would lack a quorum of in-sync replicas if the node `name` stopped.
     pub(crate) fn short_without(&self, name: &str) -> Vec<usize> {
-        let short = self.quorums(Standard::InSync, self.position(name)).filter(|it| it.spare() < 0);
+        self.short_without_all(self.position(name).as_slice())
+    }
+
+    /// The same for several nodes.
+    pub(super) fn short_without_all(&self, stopped: &[usize]) -> Vec<usize> {
+        let short = self.quorums(Standard::InSync, stopped).filter(|it| it.spare() < 0);
         short.map(|it| it.partition).collect()
+    }
+
+    /// How many partitions would be unavailable if the `lost` nodes failed.
+    pub(super) fn unavailable_without(&self, lost: &[usize]) -> u32 {
+        // Every node runs this in the background, so healthy partitions take shortcuts.
+        let mut by_replicas = FxHashMap::default();
+        let unavailable = self.quorums(Standard::Serving, lost).filter(|it| {
+            if self.versions.len() > 1
+                || self.states[it.partition] != PartitionState::FullyReplicated
+            {
+                return it.spare() < 0;
+            }
+            let replicas = self.versions[0].replicas(it.partition);
+            replicas.iter().any(|at| lost.contains(at))
+                && *by_replicas.entry(replicas).or_insert_with(|| it.spare() < 0)
+        });
+        narrow(unavailable.count())
+    }
+
+    /// Whether some node would still reach a majority of the members without a zone.
+    pub(crate) fn keeps_majority(&self, zone: &str) -> bool {
+        let remains = |node: &Node| {
+            node.zone != zone && (node.takes_requests() || node.serves != Serves::Nothing)
+        };
+        self.nodes.iter().filter(|node| remains(node)).any(|node| {
+            let others = self.nodes.iter().zip(&node.reaches);
+            others.filter(|&(it, &reached)| reached && remains(it)).count()
+                >= majority(self.nodes.len())
+        })
+    }
+
+    /// Keeps a restart from relying on the members for which `reasons` has an entry.
+    pub(crate) fn exclude(&mut self, reasons: impl IntoIterator<Item = (String, String)>) {
+        for (name, reason) in reasons {
+            if let Some(node) = self.nodes.iter_mut().find(|node| node.name == name) {
+                (node.is_dependable, node.problem) = (false, Some(reason));
+            }
+        }
+    }
+
+    pub(super) fn positions(&self, select: impl Fn(&Node) -> bool) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|&at| select(&self.nodes[at])).collect()
     }
 
     /// How many partitions have registers that are not known to be on all replicas.
@@ -187,8 +235,8 @@ impl Availability {
     }
 
     /// Whether a restart of `stopped` must wait for the registers of the node `at`.
-    pub(super) fn is_behind(&self, at: usize, stopped: &str) -> bool {
-        self.quorums(Standard::InSync, self.position(stopped)).any(|it| it.is_behind(at))
+    pub(super) fn is_behind(&self, at: usize, stopped: &[usize]) -> bool {
+        self.quorums(Standard::InSync, stopped).any(|it| it.is_behind(at))
     }
 
     /// How many nodes of any choice can fail before a partition becomes unavailable.
@@ -201,7 +249,7 @@ impl Availability {
         if self.unverified().next().is_none() {
             return self.spare_nodes();
         }
-        let spare = self.quorums(Standard::Reported, None).map(Quorums::spare).min();
+        let spare = self.quorums(Standard::Reported, &[]).map(Quorums::spare).min();
         spare.and_then(|spare| usize::try_from(spare).ok()).unwrap_or(0)
     }
 
@@ -210,6 +258,11 @@ impl Availability {
         let assumed =
             self.nodes.iter().filter(|it| it.takes_requests() && it.evidence != Evidence::Report);
         assumed.map(|node| node.name.as_str())
+    }
+
+    /// Whether any member is known to have `replication.min_zones = 2`.
+    pub(super) fn needs_two_zones(&self) -> bool {
+        self.nodes.iter().any(|node| node.needs_two_zones == Some(true))
     }
 
     /// The smallest replication factor of any live version.
@@ -234,11 +287,11 @@ impl Availability {
         self.nodes.iter().position(|node| node.name == name)
     }
 
-    fn quorums(
-        &self,
+    fn quorums<'a>(
+        &'a self,
         standard: Standard,
-        stopped: Option<usize>,
-    ) -> impl Iterator<Item = Quorums<'_>> {
+        stopped: &'a [usize],
+    ) -> impl Iterator<Item = Quorums<'a>> {
         let partitions = self.versions.iter().map(Version::partitions).min().unwrap_or(0);
         (0..partitions).map(move |partition| Quorums {
             cluster: self,
@@ -254,7 +307,7 @@ impl Quorums<'_> {
     /// The smallest spare of any live node.
     fn spare(self) -> isize {
         let live = (0..self.cluster.nodes.len())
-            .filter(|&at| Some(at) != self.stopped && self.node(at).takes_requests());
+            .filter(|&at| !self.stopped.contains(&at) && self.node(at).takes_requests());
         live.map(|at| self.spare_through(at)).min().unwrap_or(-1)
     }
 
@@ -268,7 +321,8 @@ impl Quorums<'_> {
         if !node.is_confirmed {
             return -1;
         }
-        let read = node.writes.iter().map(|&it| self.register_spare(it)).fold(read, isize::min);
+        let read =
+            node.writes.iter().map(|&it| self.register_spare(it, node)).fold(read, isize::min);
         let replicas = self.cluster.versions[node.reads].replicas(self.partition);
         if replicas.contains(&at) && self.is_readable(node) {
             return read.min(self.write_spare(at));
@@ -293,13 +347,24 @@ impl Quorums<'_> {
         node.writes.iter().map(write).fold(read, isize::min)
     }
 
-    /// Any replica can be the proposer, so this does not depend on the client's node.
-    fn register_spare(self, version: usize) -> isize {
-        self.spare_of(version, |at, replica| {
+    /// Any replica can be the proposer, so this does not depend on the links of the `called` node.
+    fn register_spare(self, version: usize, called: &Node) -> isize {
+        let votes = |at: usize, replica: &Node| {
             self.answers(at, at)
                 && replica.serves == Serves::Everything
                 && !replica.rebuilding.has_registers(self.partition)
-        })
+        };
+        let spare = self.spare_of(version, votes);
+        if called.needs_two_zones != Some(true) {
+            return spare;
+        }
+        // One replica must remain outside of each zone.
+        let version = &self.cluster.versions[version];
+        let voters =
+            version.replicas(self.partition).iter().filter(|&&at| votes(at, self.node(at)));
+        let zones = voters.filter_map(|&at| version.zones[at]);
+        let outside = zones.clone().map(|zone| zones.clone().filter(|&it| it != zone).count());
+        spare.min(outside.min().unwrap_or(0).cast_signed() - 1)
     }
 
     fn spare_in(self, version: usize, from: usize, serves: impl Fn(&Node) -> bool) -> isize {
@@ -322,14 +387,14 @@ impl Quorums<'_> {
                 replica.is_dependable && replica.reaches[from] && !self.is_behind(to)
             }
         };
-        counts && Some(to) != self.stopped && self.node(from).reaches[to]
+        counts && !self.stopped.contains(&to) && self.node(from).reaches[to]
     }
 
-    /// Lagging registers matter only if the stopped node holds one of the copies.
+    /// Lagging registers matter only if a stopped node holds one of the copies.
     fn is_behind(self, at: usize) -> bool {
         let Availability { lag, nodes, versions, .. } = self.cluster;
         let mut replicas = versions.iter().flat_map(|it| it.replicas(self.partition));
-        replicas.any(|&it| Some(it) == self.stopped)
+        replicas.any(|it| self.stopped.contains(it))
             && lag.is_behind(nodes, at, self.partition, self.stopped)
     }
 

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use super::replicas::Layout;
 use super::vitals::{DiskFault, Hints, PeerLag, ReplicaState, Vitals};
-use super::{Availability, Health, PartitionState, can_restart, judge};
+use super::{
+    Availability, Health, PartitionState, Scope, ZoneTolerance, can_restart, can_stop, judge,
+};
 use crate::proto::{
     CanRestartResponse, Change, ClusterView, Counters, HintsResponse, MemberStatus, NodeReport,
     RingMember, RingResponse, StatusResponse, TargetHints,
@@ -135,6 +137,19 @@ impl Cluster {
 
     fn restart(&self, name: &str) -> CanRestartResponse {
         can_restart(name, self.view(), &self.availability())
+    }
+
+    /// Gives each member the zone with one letter, and `min_zones = 2` to the first `enforcing`.
+    fn zoned(mut self, zones: &str, enforcing: usize) -> Self {
+        for (at, zone) in zones.char_indices() {
+            self.rings[0].members[at].zone = zone.into();
+            self.vitals.entry(NAMES[at].to_owned()).or_default().needs_two_zones = at < enforcing;
+        }
+        self
+    }
+
+    fn zones(&self) -> Option<ZoneTolerance> {
+        ZoneTolerance::new(&self.view(), &self.availability(), &self.vitals)
     }
 
     /// The nodes that may be stopped.
@@ -372,4 +387,35 @@ fn a_slow_node_is_named_and_no_restart_relies_on_it() {
         assert_eq!(cluster.restart("b").not_counted["a"], *warning);
         assert_eq!(cluster.spared(), "ad");
     }
+}
+
+#[test]
+fn the_loss_of_a_zone_is_judged_for_partitions_and_for_membership() {
+    assert!(Cluster::new().zones().is_none());
+    let zoned = |zones| Cluster::new().zoned(zones, 0);
+    let registers = vec![crate::types::Partition(1).registers().0];
+    let rebuilding = zoned("wxyz").state(D, |it| it.rebuilding = registers);
+    for (cluster, answer, spared) in [
+        (zoned("wxyz"), "Yes", "wxyz"),
+        (zoned("xyzx"), "No: without zone x, membership would", "yz"),
+        (zoned("xxyz"), "No: without zone x, 1 partition and membership would", "yz"),
+        (zoned("wxyz").kill(D), "No: without zone w, membership would", "z"),
+        (rebuilding, "No: without zone x, 1 partition would", "wz"),
+    ] {
+        let (zones, all) = (cluster.zones().unwrap(), cluster.availability());
+        assert!(zones.availability.starts_with(answer), "{zones:?}");
+        assert_eq!(zones.can_lose_zone, answer == "Yes");
+        let stops = |zone: &&str| can_stop(Scope::Zone(zone), cluster.view(), &all).can_restart;
+        assert_eq!(["w", "x", "y", "z"].into_iter().filter(stops).collect::<String>(), spared);
+    }
+}
+
+#[test]
+fn min_zones_is_reported_for_every_node_and_limits_restarts() {
+    let zoned = |zones, enforcing| Cluster::new().zoned(zones, enforcing);
+    assert!(zoned("wxyz", 4).zones().unwrap().min_zones_enforced);
+    assert!(!zoned("wxyz", 4).kill(D).zones().unwrap().min_zones_enforced);
+    assert_eq!(zoned("wxyz", 3).zones().unwrap().not_enforcing, ["d"]);
+    assert_eq!([0, 4].map(|enforcing| zoned("xxyx", enforcing).spared()), ["abcd", "abd"]);
+    assert!(zoned("xxxx", 1).health().summary.contains("replication.min_zones"));
 }

@@ -7,6 +7,7 @@ use super::builds::{Build, ClusterLevel};
 use super::commits::Commits;
 use super::security::{Note, SecurityWarning};
 use super::under_way::UnderWay;
+use super::zones::ZoneTolerance;
 use crate::proto::{ClusterHealth, NodeHealth, NodeView, StatusResponse, node_health};
 
 /// The health of a cluster.
@@ -34,6 +35,9 @@ pub struct Health {
     pub summary: String,
     /// The second, in a sentence.
     pub tolerance: String,
+    /// `None` if no member has a zone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) zones: Option<ZoneTolerance>,
     /// The change of the ring that is under way.
     pub change: Option<UnderWay>,
     /// The members whose `security.mode` is permissive.
@@ -171,6 +175,7 @@ impl Health {
             can_lose_another: verdict.can_lose_another,
             summary: verdict.summary,
             tolerance: verdict.tolerance,
+            zones: None,
             change: UnderWay::in_view(&view),
             permissive: flagged.map(|row| row.name.clone()).collect(),
             security_warnings: SecurityWarning::collect(

@@ -208,9 +208,13 @@ fn summary(
     let groups = [("down: ", down), ("warnings on ", impaired), ("slow: ", slow)].into_iter();
     let groups = groups.filter(|(_, names)| !names.is_empty());
     let groups: Vec<String> = groups.map(|(label, names)| format!("{label}{names}")).collect();
+    let rule =
+        if availability.needs_two_zones() { " in two zones (replication.min_zones)" } else { "" };
     let cause = needs_operator(view, availability.causes())
         .or_else(|| (!groups.is_empty()).then(|| groups.join("; ")))
-        .or_else(|| (counts.unavailable > 0).then(|| "too few replicas are in sync".to_owned()));
+        .or_else(|| {
+            (counts.unavailable > 0).then(|| format!("too few replicas are in sync{rule}"))
+        });
     // The target of a hint is unknown if its holder was queried at its client address.
     let has_hints = view.statuses().any(|it| it.counters.unwrap_or_default().hints_held > 0)
         || nodes.iter().any(|node| !node.note.is_empty());

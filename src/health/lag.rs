@@ -50,13 +50,13 @@ impl Lag {
         nodes: &[Node],
         at: usize,
         partition: usize,
-        stopped: Option<usize>,
+        stopped: &[usize],
     ) -> bool {
         let has_missed = |node| self.missed.contains(&(node, partition));
         let mut peers = self.unverified.range((at, partition, 0)..(at, partition + 1, 0));
         has_missed(at)
             || peers.any(|&(_, _, peer)| {
-                Some(peer) != stopped
+                !stopped.contains(&peer)
                     && is_sound(&nodes[peer])
                     && nodes[peer].reaches[at]
                     && !nodes[peer].rebuilding.has_registers(partition)

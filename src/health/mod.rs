@@ -3,6 +3,7 @@
 //! ```text
 //!   collect ──▶ ClusterView ──▶ replicas ──▶ Availability ──▶ metrics, console
 //!                                             ├──▶ judge ──▶ ClusterHealth ──▶ document (CLI and HTTP)
+//!                                             ├──▶ zones ──▶ ZoneTolerance
 //!                                             └──▶ restart ──▶ CanRestartResponse
 //! ```
 //!
@@ -35,6 +36,7 @@ mod tolerance;
 mod under_way;
 mod view;
 pub(crate) mod vitals;
+mod zones;
 
 pub(crate) use availability::{Availability, Counts, PartitionState};
 pub(crate) use builds::Build;
@@ -43,8 +45,9 @@ pub(crate) use commits::{Commits, own_commit};
 pub(crate) use document::{Grade, Health, Row};
 pub(crate) use judge::{has_no_room, judge};
 pub(crate) use only_copy::{in_sync_without, removal_risks};
-pub(crate) use restart::{can_restart, not_in_sync};
+pub(crate) use restart::{Scope, can_restart, can_stop, not_in_sync};
 pub(crate) use security::SecurityNotes;
 pub(crate) use skew::label as skew_label;
 pub(crate) use under_way::UnderWay;
 pub(crate) use view::{Answer, is_present};
+pub(crate) use zones::ZoneTolerance;

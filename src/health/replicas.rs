@@ -8,6 +8,7 @@ use super::slow;
 use super::vitals::{DiskFault, PeerLag, ReplicaState, Vitals};
 use crate::proto::{ClusterView, MemberStatus, NodeView, RingResponse, StatusResponse};
 use crate::protocol::control::Cause;
+use crate::protocol::feature::FeatureLevel;
 use crate::protocol::placement::Placement;
 use crate::text::count;
 use crate::types::Partition;
@@ -18,6 +19,8 @@ pub(crate) struct Layout {
     /// `number:hash`.
     tag: String,
     members: Vec<String>,
+    /// The zone of each member.
+    zones: Vec<String>,
     factor: usize,
     /// For each partition, `factor` indexes into `members`.
     table: Vec<usize>,
@@ -27,6 +30,8 @@ pub(crate) struct Layout {
 #[derive(Debug)]
 pub(super) struct Version {
     pub(super) factor: usize,
+    /// A number for the zone of each node, if it has one in this version.
+    pub(super) zones: Vec<Option<usize>>,
     table: Vec<usize>,
 }
 
@@ -50,6 +55,10 @@ pub(super) enum Evidence {
 #[derive(Debug, Default)]
 pub(super) struct Node {
     pub(super) name: String,
+    /// From the newest version that has it. `coterie apply` can override what the node reports.
+    pub(super) zone: String,
+    /// Whether the writes of its clients must reach two zones.
+    pub(super) needs_two_zones: Option<bool>,
     pub(super) evidence: Evidence,
     pub(super) coordinates: Coordinates,
     pub(super) serves: Serves,
@@ -113,6 +122,7 @@ impl Layout {
         Self {
             tag: placement.tag.to_string(),
             members: placement.members.iter().map(|member| member.name.to_string()).collect(),
+            zones: placement.members.iter().map(|member| member.zone.clone()).collect(),
             factor: placement.replicas.into(),
             table: placement.table.iter().map(|&member| member.into()).collect(),
         }
@@ -128,9 +138,14 @@ impl Layout {
         is_valid.then(|| Self {
             tag: format!("{}:{}", ring.number, ring.hash),
             members: ring.members.iter().map(|member| member.name.clone()).collect(),
+            zones: ring.members.iter().map(|member| member.zone.clone()).collect(),
             factor,
             table,
         })
+    }
+
+    fn zone_of(&self, name: &str) -> Option<&String> {
+        self.members.iter().position(|it| it == name).map(|at| &self.zones[at])
     }
 }
 
@@ -189,7 +204,11 @@ impl Nodes {
             let position = |name: &String| names.partition_point(|it| *it < name.as_str());
             let positions: Vec<usize> = layout.members.iter().map(position).collect();
             let table = layout.table.iter().map(|&member| positions[member]).collect();
-            Version { factor: layout.factor, table }
+            let zones = names.iter().map(|name| {
+                let zone = layout.zone_of(name).filter(|zone| !zone.is_empty())?;
+                layout.zones.iter().position(|it| it == zone)
+            });
+            Version { factor: layout.factor, zones: zones.collect(), table }
         };
         let members: Vec<_> = names.iter().map(|name| view.ring_member(name)).collect();
         let reports = Reports { view, layouts, vitals, causes, members: &members };
@@ -221,8 +240,11 @@ impl Reports<'_> {
         let own = member.and_then(NodeView::status);
         let (reads, writes) = self.versions_of(own.unwrap_or(self.view.asked()));
         let reaches = |other: Option<&NodeView>| member.zip(other).is_some_and(reaches);
+        let zone = self.layouts.iter().rev().find_map(|layout| layout.zone_of(name));
         let mut node = Node {
             name: name.to_owned(),
+            zone: zone.cloned().unwrap_or_default(),
+            needs_two_zones: member.and_then(|it| needs_two_zones(it, self.vitals)),
             evidence: match member {
                 _ if own.is_some() => Evidence::Report,
                 Some(member) if member.is_unverified() => Evidence::Connection,
@@ -355,6 +377,15 @@ impl Reports<'_> {
         let vitals = self.vitals.get(&node.member().node_id);
         vitals.filter(|it| node.report.is_some() && (!node.direct || it.is_brief))
     }
+}
+
+/// Whether a node has `replication.min_zones = 2`, if that is known.
+pub(super) fn needs_two_zones(node: &NodeView, vitals: &BTreeMap<String, Vitals>) -> Option<bool> {
+    let features = node.report.as_ref()?.features.as_ref();
+    if features.is_some_and(|it| it.supported_level < u32::from(FeatureLevel::RESILIENCE.0)) {
+        return Some(false);
+    }
+    vitals.get(&node.member().node_id).map(|it| it.needs_two_zones)
 }
 
 /// Whether one node reaches another. If it has not reported, the other end's view of the link is

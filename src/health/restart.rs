@@ -1,4 +1,4 @@
-//! Decides whether a node can be stopped without any partition losing its quorum.
+//! Decides whether a node or a zone can be stopped without any partition losing its quorum.
 
 use std::collections::BTreeMap;
 
@@ -10,18 +10,43 @@ use crate::proto::{CanRestartResponse, ClusterView, NodeView};
 use crate::text::count;
 use crate::types::Partition;
 
-/// Judges a view that includes the ring and the hints.
+/// What is to be stopped, by name.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope<'a> {
+    Node(&'a str),
+    /// A majority of the members must remain too, or no other node could restart or be replaced.
+    Zone(&'a str),
+}
+
+/// [`can_stop`] for one node.
 pub(crate) fn can_restart(
     name: &str,
     view: ClusterView,
     availability: &Availability,
 ) -> CanRestartResponse {
-    let is_member = view.ring.iter().flat_map(|ring| &ring.members).any(|it| it.name == name);
-    let short = availability.short_without(name).len();
+    can_stop(Scope::Node(name), view, availability)
+}
+
+/// Judges a view that includes the ring and the hints.
+pub(crate) fn can_stop(
+    scope: Scope<'_>,
+    view: ClusterView,
+    availability: &Availability,
+) -> CanRestartResponse {
+    let includes = |name: &str, zone: &str| match scope {
+        Scope::Node(it) => it == name,
+        Scope::Zone(it) => it == zone,
+    };
+    let stops = |node: &Node| includes(&node.name, &node.zone);
+    let is_member =
+        view.ring.iter().flat_map(|ring| &ring.members).any(|it| includes(&it.name, &it.zone));
+    let loses_majority = matches!(scope, Scope::Zone(zone) if !availability.keeps_majority(zone));
+    let stopped = availability.positions(stops);
+    let short = availability.short_without_all(&stopped).len();
     let changing = UnderWay::in_view(&view);
     let nodes = availability.nodes();
     let why = |(at, node): (usize, &Node)| {
-        let remaining = nodes.iter().filter(|other| other.name != name && other.takes_requests());
+        let remaining = nodes.iter().filter(|other| !stops(other) && other.takes_requests());
         let cut_off: Vec<&str> =
             remaining.filter(|other| !other.reaches[at]).map(|it| it.name.as_str()).collect();
         let is_cut_off = || format!("is not reachable from {}", cut_off.join(", "));
@@ -30,13 +55,13 @@ pub(crate) fn can_restart(
             .or_else(|| (!cut_off.is_empty()).then(is_cut_off))
             .or_else(|| slow::warning(&node.slow_according_to))
             .or_else(|| availability.missed_writes(&node.name))
-            .or_else(|| availability.is_behind(at, name).then(is_comparing));
+            .or_else(|| availability.is_behind(at, &stopped).then(is_comparing));
         Some((node.name.clone(), why?))
     };
-    let others = nodes.iter().enumerate().filter(|(_, node)| node.name != name);
+    let others = nodes.iter().enumerate().filter(|(_, node)| !stops(node));
     let is_known = availability.counts().is_some();
     CanRestartResponse {
-        can_restart: is_member && is_known && short == 0 && changing.is_none(),
+        can_restart: is_member && is_known && short == 0 && !loses_majority && changing.is_none(),
         is_member,
         changing: changing.map(|change| change.way()).unwrap_or_default(),
         short_partitions: narrow(short),

@@ -13,6 +13,7 @@ pub(super) fn tolerance(view: &ClusterView, availability: &Availability) -> (Str
     }
     let replicas = availability.replication_factor();
     let (quorum, spare) = (majority(replicas), availability.verified_spare_nodes());
+    let rule = if availability.needs_two_zones() { ", or only one zone" } else { "" };
     let sentence = match spare {
         0 if availability.spare_nodes() > 0 => {
             let unverified: Vec<&str> = availability.unverified().collect();
@@ -21,7 +22,7 @@ pub(super) fn tolerance(view: &ClusterView, availability: &Availability) -> (Str
         0 if replicas == 1 => "No: each key has only one replica (N = 1).".to_owned(),
         0 => format!(
             "No: if another node fails, some keys will have fewer than {quorum} of their \
-             {replicas} replicas."
+             {replicas} replicas{rule}."
         ),
         _ => {
             let nodes =

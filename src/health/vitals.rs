@@ -52,6 +52,9 @@ pub struct Vitals {
     /// `None` if its build does not know its commit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) commit: Option<String>,
+    /// Whether its `replication.min_zones` is 2.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) needs_two_zones: bool,
     /// Oldest first. The console's document has them in one timeline instead.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) events: Vec<Event>,

@@ -181,9 +181,10 @@ async fn cluster_status<B: Backend>(State(backend): State<B>, asked: AskedFormat
     match backend.cluster_view(CollectRequest::default(), Some(VIEW_AGE_MAX)).await {
         Some(view) => {
             let vitals = backend.vitals();
-            let (verdict, availability) = cluster::verdict(&backend, view, vitals.clone()).await;
+            let (verdict, availability, zones) =
+                cluster::verdict(&backend, view, vitals.clone()).await;
             let health = Health::new(verdict, availability.counts(), &Commits::of(&vitals));
-            written(&serde_json::json!(health), asked)
+            written(&serde_json::json!(Health { zones, ..health }), asked)
         }
         None => unavailable(NO_PEERS),
     }

@@ -29,12 +29,12 @@ pub(super) async fn watch(node: impl LocalNode, end: CancellationToken) {
             let (placements, vitals) = (node.placements(), node.vitals());
             let judge = move || {
                 let availability = Availability::with_placements(&view, &placements, &vitals);
-                (Gauges::new(&view, &availability), view)
+                (Gauges::new(&view, &availability, &vitals), view)
             };
             let (gauges, view) = HEALTH_POOL.run(judge).await;
-            node.collector().gauges.set(view.asked(), gauges);
             let nodes = u32::try_from(view.nodes.len()).unwrap_or(u32::MAX);
-            let is_healthy = gauges.is_some_and(|it| it.cluster == Counts::default());
+            let is_healthy = gauges.as_ref().is_some_and(|it| it.cluster == Counts::default());
+            node.collector().gauges.set(view.asked(), gauges);
             let factor = if is_healthy { HEALTHY_FACTOR } else { 1 };
             tokio::time::sleep(REST_MIN.max(REST_PER_NODE * nodes) * factor).await;
         }
@@ -58,5 +58,5 @@ pub(super) fn gauges(node: &impl LocalNode, status: StatusResponse) -> Option<Ga
             peer.direct = true;
         }
     }
-    Gauges::new(&view, &Availability::with_placements(&view, &node.placements(), &vitals))
+    Gauges::new(&view, &Availability::with_placements(&view, &node.placements(), &vitals), &vitals)
 }

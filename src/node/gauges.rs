@@ -1,17 +1,20 @@
 //! The partition counts of the last collection, and whether they still apply.
 
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use crate::health::{Availability, Counts};
+use crate::health::vitals::Vitals;
+use crate::health::{Availability, Counts, ZoneTolerance};
 use crate::proto::{ClusterView, StatusResponse};
 use crate::sync::lock;
 
 /// What a scrape exports.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct Gauges {
     pub(super) cluster: Counts,
     /// The partitions that are unavailable through this node.
     pub(super) without_quorum: usize,
+    pub(super) zones: Option<ZoneTolerance>,
 }
 
 /// The result of the last collection.
@@ -36,14 +39,19 @@ impl LastGauges {
     pub(super) fn get(&self, status: &StatusResponse) -> Option<Gauges> {
         let last = lock(&self.0);
         let (state, gauges) = last.as_ref()?;
-        (*state == OwnState::new(status)).then_some(*gauges)
+        (*state == OwnState::new(status)).then(|| gauges.clone())
     }
 }
 
 impl Gauges {
-    pub(super) fn new(view: &ClusterView, availability: &Availability) -> Option<Self> {
+    pub(super) fn new(
+        view: &ClusterView,
+        availability: &Availability,
+        vitals: &BTreeMap<String, Vitals>,
+    ) -> Option<Self> {
         let without_quorum = availability.unavailable_through(&view.asked().name).len();
-        Some(Self { cluster: availability.counts()?, without_quorum })
+        let zones = ZoneTolerance::new(view, availability, vitals);
+        Some(Self { cluster: availability.counts()?, without_quorum, zones })
     }
 }
 

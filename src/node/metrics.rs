@@ -112,6 +112,17 @@ pub(super) fn availability(gauges: Gauges, page: &mut Page) {
     page.gauge("coterie_partitions_unavailable", help, gauges.cluster.unavailable);
     let help = "Partitions for which this node cannot reach a quorum of in-sync replicas.";
     page.gauge("coterie_partitions_without_quorum", help, gauges.without_quorum);
+    let Some(zones) = gauges.zones else { return };
+    let help =
+        "1 if keys, registers and membership are known to keep a quorum without any one zone.";
+    page.gauge("coterie_zone_loss_tolerated", help, u8::from(zones.can_lose_zone));
+    let help = "1 if every node is known to have replication.min_zones = 2.";
+    page.gauge("coterie_min_zones_enforced", help, u8::from(zones.min_zones_enforced));
+    let help = "Partitions that would be unavailable without a zone.";
+    let family = page.family("coterie_zone_loss_unavailable_partitions", Kind::Gauge, help);
+    for loss in &zones.if_lost {
+        family.sample(&[("lost_zone", loss.name.as_str())], loss.unavailable_partitions);
+    }
 }
 
 /// The security mode, certificate expiry and reloads.

@@ -47,6 +47,7 @@ pub(super) fn read<W: HostedWorker, K: Reports>(
         slow: node.host.slow_nodes().ids().iter().map(ToString::to_string).collect(),
         redis: settings.redis_address(),
         commit: own_commit().map(str::to_owned),
+        needs_two_zones: settings.min_zones.count() > 1,
         events: node.collector.timeline.events(),
         ..Vitals::default()
     };

@@ -49,6 +49,7 @@ function grown(real, second) {
     summary: "DEGRADED: 411 under-replicated and 0 unavailable partitions; down: node-7",
     security_warnings: [{ nodes: ["node-1", "node-2"], message: `a certificate expires soon ${MARKUP}` }],
     tolerance: "No: if another node fails, some keys will have fewer than 2 of their 3 replicas.",
+    zones: { availability: `No: without zone ${MARKUP}, 411 partitions would have no quorum.`, durability: "Unknown: could not read the setting of node-7." },
     nodes: numbers.map(node),
     events: [DOWN, JOINING].map((at) => ({
       at_ms: real.events[0].at_ms - 1000 * at,
@@ -74,6 +75,7 @@ for (const [name, options] of Object.entries({
     await sees(".card:has(.chart)", "Read requests/s26,100p50 0.5 ms · p99 3.8 ms");
     await sees("tbody tr:first-child", "node-7✕ down");
     await sees("td", MARKUP);
+    await sees(".verdict", `without zone ${MARKUP}`);
     await sees("td", "at least 10 min");
     await sees("li", `node-1, node-2: a certificate expires soon ${MARKUP}`);
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::admin::{self, AdminService};
@@ -12,7 +13,7 @@ use super::upgrade::UpgradeService;
 use crate::api::admission::access::{Grant, Rule};
 use crate::api::backend::Backend;
 use crate::health::vitals::Vitals;
-use crate::health::{self, Availability, Commits};
+use crate::health::{self, Availability, Commits, Scope, ZoneTolerance};
 use crate::proto::admin_server::Admin;
 use crate::proto::cluster_server::Cluster;
 use crate::proto::upgrade_server::Upgrade;
@@ -62,8 +63,13 @@ impl<B: Backend> Cluster for ClusterService<B> {
         let view = self.view(CollectRequest::default(), Some(max_age)).await?;
         let vitals = self.0.vitals();
         let commits = Commits::of(&vitals).encode(&view);
-        let (verdict, availability) = verdict(&self.0, view, vitals).await;
+        let (verdict, availability, zones) = verdict(&self.0, view, vitals).await;
         let mut response = with_counts(verdict, &availability);
+        if request.metadata().get_bin(proto::ZONES).is_some()
+            && let Ok(json) = serde_json::to_vec(&zones)
+        {
+            response.metadata_mut().insert_bin(proto::ZONES, MetadataValue::from_bytes(&json));
+        }
         response.metadata_mut().insert(proto::LAGGING, availability.lagging_partitions().into());
         if let Ok(commits) = commits.parse() {
             response.metadata_mut().insert(proto::COMMITS, commits);
@@ -75,14 +81,24 @@ impl<B: Backend> Cluster for ClusterService<B> {
         &self,
         request: Request<proto::CanRestartRequest>,
     ) -> Result<Response<proto::CanRestartResponse>, Status> {
+        let zone = request.metadata().get_bin(proto::ZONE).map(|value| {
+            let text = value.to_bytes().ok().and_then(|it| String::from_utf8(it.to_vec()).ok());
+            text.filter(|_| request.get_ref().name.is_empty())
+                .ok_or("give a node's name or a zone in UTF-8, but not both")
+        });
+        let zone = zone.transpose().map_err(Status::invalid_argument)?;
         let view = self.view(CollectRequest::replicas(), None).await?;
         let (placements, vitals) = (self.0.placements(), self.0.vitals());
         let answer = HEALTH_POOL.run(move || {
             let availability = Availability::with_placements(&view, &placements, &vitals);
-            with_counts(
-                health::can_restart(&request.get_ref().name, view, &availability),
-                &availability,
-            )
+            let scope = zone.as_deref().map_or(Scope::Node(&request.get_ref().name), Scope::Zone);
+            let mut response =
+                with_counts(health::can_stop(scope, view, &availability), &availability);
+            if let Some(zone) = &zone {
+                let keeps = u32::from(availability.keeps_majority(zone));
+                response.metadata_mut().insert(proto::KEEPS_MAJORITY, keeps.into());
+            }
+            response
         });
         Ok(answer.await)
     }
@@ -108,12 +124,13 @@ pub(crate) async fn verdict(
     backend: &impl Backend,
     view: ClusterView,
     vitals: BTreeMap<String, Vitals>,
-) -> (proto::ClusterHealth, Availability) {
+) -> (proto::ClusterHealth, Availability, Option<ZoneTolerance>) {
     let (placements, permissive) = (backend.placements(), backend.permissive_nodes());
     let security = health::SecurityNotes::new(&view.nodes, &permissive, &vitals, health::now_ms());
     let judge = move || {
         let availability = Availability::with_placements(&view, &placements, &vitals);
-        (security.add_to(health::judge(view, &availability)), availability)
+        let zones = ZoneTolerance::new(&view, &availability, &vitals);
+        (security.add_to(health::judge(view, &availability)), availability, zones)
     };
     HEALTH_POOL.run(judge).await
 }

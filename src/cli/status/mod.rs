@@ -168,6 +168,10 @@ fn print_status(health: &Health) -> anyhow::Result<()> {
     let level = &health.level;
     term::line(health.headline())?;
     term::line(format_args!("Can the cluster tolerate a node failure? {}", health.tolerance))?;
+    if let Some(zones) = &health.zones {
+        term::line(format_args!("Can it tolerate a zone failure? {}", zones.availability))?;
+        term::line(format_args!("Must quorum writes reach two zones? {}", zones.durability))?;
+    }
     term::line(format_args!(
         "\ncluster {} ({})  placement {}  N = {}  Q = {}  durability {}  feature level {}",
         health.cluster_name,

@@ -19,6 +19,7 @@ use super::commits::Commits;
 use super::document::Grade;
 use super::security::{Note, SecurityWarning};
 use super::vitals::Vitals;
+use super::zones::ZoneTolerance;
 use crate::proto::{ClusterHealth, NodeHealth, NodeView, Repair};
 use crate::protocol::control::Difference;
 use crate::protocol::placement::View;
@@ -31,6 +32,9 @@ pub(crate) struct State {
     /// The first line of `coterie status`.
     summary: String,
     tolerance: String,
+    /// `None` if no member has a zone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    zones: Option<ZoneTolerance>,
     security_warnings: Vec<SecurityWarning>,
     /// The bounds of the latency buckets.
     latency_bounds_micros: &'static [u64],
@@ -79,6 +83,7 @@ impl State {
     pub(crate) fn new(
         verdict: ClusterHealth,
         availability: &Availability,
+        zones: Option<ZoneTolerance>,
         mut vitals: BTreeMap<String, Vitals>,
         differences: &[Difference],
         ring: Option<&View>,
@@ -95,7 +100,10 @@ impl State {
             let own = node.status().and_then(|it| it.members.iter().find(|own| own.node_id == *id));
             Node {
                 process: format!("{id}/{}", own.unwrap_or(node.member()).generation),
-                zone: node.member().zone.clone(),
+                zone: availability
+                    .node(&health.name)
+                    .map_or(&node.member().zone, |it| &it.zone)
+                    .clone(),
                 address: node.member().client_address.clone(),
                 downtime: Downtime::of(&view, node),
                 grade: health.grade().into(),
@@ -119,6 +127,7 @@ impl State {
                 None => verdict.summary,
             },
             tolerance: verdict.tolerance,
+            zones,
             security_warnings,
             latency_bounds_micros,
             events,

@@ -46,7 +46,7 @@ fn state(view: ClusterView, events: &[(&str, u64, &str, &str)], differences: Val
     let differences: Vec<Difference> = serde_json::from_value(differences).unwrap();
     let availability = Availability::default();
     let verdict = judge(view, &availability);
-    json!(State::new(verdict, &availability, vitals, &differences, None, &[]))
+    json!(State::new(verdict, &availability, None, vitals, &differences, None, &[]))
 }
 
 fn column(state: &Value, field: &str) -> Value {

@@ -129,12 +129,13 @@ async fn encoded_state(backend: &impl Backend) -> Option<Bytes> {
         differences = relayed.and_then(|it| serde_json::from_value(it).ok()).unwrap_or_default();
     }
     let vitals = backend.vitals();
-    let (verdict, availability) =
+    let (verdict, availability, zones) =
         crate::api::operator::cluster::verdict(backend, view, vitals.clone()).await;
     let ring = backend.view();
     let state = console::State::new(
         verdict,
         &availability,
+        zones,
         vitals,
         &differences,
         ring.as_deref(),

@@ -27,6 +27,8 @@ export function overview(state, history) {
       { class: "columns" },
       card("Status", verdict(state.summary)),
       card("Can another node be lost?", verdict(state.tolerance)),
+      state.zones && card("Can a zone be lost?", verdict(state.zones.availability)),
+      state.zones && card("Must quorum writes reach two zones?", verdict(state.zones.durability)),
     ),
     downNodes(state),
     security(state),

@@ -5,6 +5,7 @@ export interface State {
   cluster: string;
   summary: string;
   tolerance: string;
+  zones?: { availability: string; durability: string };
   security_warnings: { nodes: string[]; message: string }[];
   latency_bounds_micros: number[];
   nodes: ClusterNode[];
