@@ -40,11 +40,15 @@ Examples:
   coterie local                                  three nodes on ports 7400 to 7423
   coterie local --secure                         with TLS and a token; prints how to connect
   coterie local --nodes 5 --data /tmp/five
+  COTERIE__REPLICATION__MIN_ZONES=2 coterie local --nodes 6 --zones 3
   coterie set greeting hello                     in another terminal")]
 pub struct LocalArgs {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=25))]
     nodes: u16,
+    /// Spread the nodes of a new cluster over this many zones, named a, b, c and so on
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=25))]
+    zones: Option<u16>,
     /// Directory for configuration, data and logs
     #[arg(long, value_name = "DIR", default_value = "./coterie-data")]
     data: PathBuf,
@@ -71,6 +75,8 @@ struct NodeDocument {
     internal: String,
     admin: String,
     #[serde(skip_serializing_if = "Option::is_none")]
+    zone: Option<char>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     redis: Option<SocketAddr>,
     #[serde(skip_serializing_if = "Option::is_none")]
     ca_file: Option<PathBuf>,
@@ -92,6 +98,9 @@ struct RedisAddresses {
 /// # Errors
 /// If a port is in use, a folder cannot be written or a node does not start.
 pub async fn local(args: LocalArgs) -> anyhow::Result<Exit> {
+    if args.zones > Some(args.nodes) {
+        return Err(Coded::error(Exit::Usage, "--zones cannot exceed --nodes"));
+    }
     let dir = std::path::absolute(&args.data)?;
     let mut plan = Plan::new(args.nodes, dir, args.port, args.durability)?;
     plan.secure = is_secure(&plan, args.secure)?;
@@ -99,6 +108,7 @@ pub async fn local(args: LocalArgs) -> anyhow::Result<Exit> {
     if let Some(warning) = plan.check_size()? {
         term::note(warning);
     }
+    plan.set_zones(args.zones)?;
     let mut stop = shutdown::Signals::install()?;
     // Once the nodes run, their own Redis ports would look taken.
     let redis = RedisAddresses::probe(&plan)?;
@@ -236,6 +246,7 @@ fn print_addresses(
     output: Output,
 ) -> anyhow::Result<()> {
     let files = cluster.layout().secure.then(|| cluster.layout().security_files());
+    let zone = |node: usize| cluster.layout().zone(u16::try_from(node).ok()?);
     if output == Output::Json {
         let document = |(node, (place, process)): (usize, (&Place, Option<u32>))| NodeDocument {
             name: place.name.clone(),
@@ -243,6 +254,7 @@ fn print_addresses(
             client: place.client.to_string(),
             internal: place.internal.to_string(),
             admin: place.admin.to_string(),
+            zone: zone(node),
             redis: redis.of(node),
             ca_file: files.as_ref().map(SecurityFiles::ca_file),
             token_file: files.as_ref().map(SecurityFiles::token_file),
@@ -252,9 +264,10 @@ fn print_addresses(
     let scheme = if files.is_some() { "https" } else { "http" };
     for (node, (place, process)) in cluster.places().enumerate() {
         let process = process.map_or_else(|| "-".to_owned(), |id| id.to_string());
+        let zone = zone(node).map(|zone| format!("  zone {zone}")).unwrap_or_default();
         let redis = redis.of(node).map(|address| format!("  redis {address}")).unwrap_or_default();
         term::line(format_args!(
-            "{}  process {process}  clients {}  internal {}  admin {scheme}://{}{redis}",
+            "{}{zone}  process {process}  clients {}  internal {}  admin {scheme}://{}{redis}",
             place.name, place.client, place.internal, place.admin
         ))?;
     }

@@ -111,3 +111,26 @@ async fn a_copy_of_the_binary_runs_the_demo_from_any_directory() {
     }
     assert_eq!(std::fs::read_dir(folder.path().join("empty")).unwrap().count(), 0);
 }
+
+#[tokio::test]
+async fn a_local_cluster_in_three_zones_can_lose_one() {
+    let _turn = turn::shared().await;
+    let (folder, port) = (folder(), free_port());
+    let session = Session::new(folder.path(), format!("127.0.0.1:{port}"));
+    let line = format!(
+        "COTERIE__REPLICATION__MIN_ZONES=2 coterie local --zones 3 --port {port} > log 2>&1 & \
+         coterie status --exit-when-healthy; coterie can-restart --zone b; \
+         coterie can-restart --zone d 2>&1; kill -TERM $!; wait $!; \
+         coterie local --zones 2 --port {port} 2>&1"
+    );
+    let said = session.unrecorded(&line).await;
+    for part in [
+        "zone failure? Yes",
+        "two zones? Yes",
+        "yes: without zone b",
+        "are a, b, c",
+        "with 3 zones",
+    ] {
+        assert!(said.out.contains(part), "{part}: {}\n{}", said.out, said.err);
+    }
+}

@@ -46,6 +46,8 @@ pub struct Plan {
     /// Whether the nodes require TLS and credentials.
     pub secure: bool,
     pub(crate) redis: RedisPorts,
+    /// The number of zones, or 0 for none.
+    pub(crate) zones: u16,
 }
 
 impl Durability {
@@ -82,7 +84,7 @@ impl Plan {
         }
         let first = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let (program, redis) = (this_program()?, RedisPorts::Closed);
-        Ok(Self { nodes, dir, first, program, durability, secure: false, redis })
+        Ok(Self { nodes, dir, first, program, durability, secure: false, redis, zones: 0 })
     }
 
     /// All nodes, in order.
@@ -95,7 +97,8 @@ impl Plan {
             expect: self.nodes.into(),
             threads: threads_of(self.nodes),
             more: format!(
-                "{}[storage]\ndurability = \"{}\"\n{security}",
+                "{}{}[storage]\ndurability = \"{}\"\n{security}",
+                self.zone(index).map(|it| format!("[node]\nzone = \"{it}\"\n")).unwrap_or_default(),
                 self.redis.settings(self.first, index),
                 self.durability.as_str()
             ),
@@ -182,6 +185,11 @@ impl Plan {
         let made = std::fs::create_dir_all(&self.dir);
         made.with_context(|| format!("cannot create the directory {}", self.dir.display()))?;
         self.places().iter().try_for_each(Place::write)
+    }
+
+    /// The zone of a node. The zones `a`, `b` and so on take turns.
+    pub(crate) fn zone(&self, node: u16) -> Option<char> {
+        ('a'..='z').nth(node.checked_rem(self.zones)?.into())
     }
 
     /// The Redis address of a node, if it has one.

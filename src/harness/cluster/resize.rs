@@ -3,11 +3,14 @@
 //! The nodes of a local cluster are all initial members, so extra ones would wait forever for a
 //! bootstrap that is over. Too few have no quorum. Both are refused before anything is written.
 
+use std::collections::BTreeSet;
+
 use anyhow::bail;
 
 use super::plan::{NODES_MAX, Plan};
 use crate::config::Config;
 use crate::store::DataFolder;
+use crate::text::count;
 
 impl Plan {
     /// Checks the number of nodes against the cluster in the directory. Returns a warning if some
@@ -32,6 +35,22 @@ impl Plan {
              {nodes}. Use --nodes {existing}, or create a new cluster in another directory with \
              --data"
         )
+    }
+
+    /// Sets the number of zones. It is fixed at bootstrap, so an existing cluster keeps its own.
+    pub(crate) fn set_zones(&mut self, asked: Option<u16>) -> anyhow::Result<()> {
+        self.zones = asked.unwrap_or(0);
+        let Some(nodes) = self.existing_nodes() else { return Ok(()) };
+        let load = |node| Config::load(&[self.dir.join(format!("node-{node}.toml"))], [], &[]).ok();
+        let zones: BTreeSet<String> = (0..nodes).filter_map(load).map(|it| it.node.zone).collect();
+        self.zones = u16::try_from(zones.iter().filter(|zone| !zone.is_empty()).count())?;
+        anyhow::ensure!(
+            asked.is_none_or(|asked| asked == self.zones),
+            "{} holds a cluster with {}. Omit --zones, or choose another directory with --data",
+            self.dir.display(),
+            count(self.zones.into(), "zone")
+        );
+        Ok(())
     }
 
     /// The size of the cluster in the directory, or `None` if no node has data there.
