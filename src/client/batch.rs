@@ -345,6 +345,7 @@ fn settle<K: Kind>(
             Err(error) => error,
         };
         let error = Error::from_key_error(error, &node.address, K::EFFECT == Effect::Writes);
+        node.note_error(&error);
         entry.attempts += attempts;
         entry.outcome_unknown |= !error.outcome_is_known();
         let settled = !error.worth_another_node();

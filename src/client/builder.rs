@@ -16,6 +16,7 @@ use super::options::Options;
 use super::ring::Router;
 use super::tls::Tls;
 use super::transport::{self, HTTPS, without_scheme};
+use super::zone::Zone;
 use crate::security::{NODE_DOMAIN, node_server_name};
 
 /// The options and credentials of a [`Client`].
@@ -48,6 +49,7 @@ pub struct ClientBuilder {
     allows_plaintext: bool,
     ignores_ring: bool,
     auto_batch: bool,
+    zone: String,
 }
 
 impl Client {
@@ -95,6 +97,13 @@ impl ClientBuilder {
     /// [pinned](Options::pinned) client never uses the ring.
     pub fn ring_aware(mut self, enabled: bool) -> Self {
         self.ignores_ring = !enabled;
+        self
+    }
+
+    /// Prefers the nodes in this zone, as `coterie ring` shows it. The client uses other zones while
+    /// those nodes fail or are cut off, and if there are none. An empty name means no preference.
+    pub fn zone(mut self, zone: impl Into<String>) -> Self {
+        self.zone = zone.into();
         self
     }
 
@@ -202,9 +211,10 @@ impl ClientBuilder {
     fn build(&self, dialer: Dialer, addresses: Vec<String>) -> Result<Client, Error> {
         let options = self.options.clone();
         let nodes = Nodes::new(addresses.into_iter(), dialer, &options)?;
-        let router = (!self.ignores_ring).then(Router::default);
+        let router = (!self.ignores_ring && !options.pinned).then(Router::default);
+        let zone = (!self.zone.is_empty()).then(|| Zone::new(self.zone.clone()));
         let batching = self.auto_batch.then(Handle::current);
-        let shared = Shared { nodes, options, follow: Follow::default(), router, batching };
+        let shared = Shared { nodes, options, follow: Follow::default(), router, zone, batching };
         Ok(Client { shared: Arc::new(shared), throttle: None })
     }
 

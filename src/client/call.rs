@@ -15,6 +15,7 @@ use super::nodes::{Node, pause_before_attempt};
 use super::options::Options;
 use super::trace::Attempt;
 use super::transport::{Effect, is_cut_off, silent};
+use crate::proto::UNCHECKED;
 use crate::proto::kv_client::KvClient;
 
 /// A further attempt gets this much time, or it is not begun: a node keeps a part of it for its
@@ -101,7 +102,7 @@ where
         options.attempt_timeout.max(options.attempt_timeout.saturating_add(sending).min(whole / 2));
     let mut first = replica.and_then(place).filter(|&at| all[at].may_be_asked(nodes.now()));
     let end = loop {
-        let at = first.take().unwrap_or_else(|| nodes.pick(&all, &tried));
+        let at = first.take().unwrap_or_else(|| shared.pick(&all, &tried));
         let node = all[at].clone();
         tried.push(at);
         let so_far = tried.len() - before;
@@ -119,6 +120,7 @@ where
             }
             Err(status) => Error::from_status(status, &node.address, effect == Effect::Writes),
         };
+        node.note_error(&error);
         if error.blames_the_node() {
             nodes.failed(&node, &error);
             shared.follow.hurry(nodes.now());
@@ -168,6 +170,9 @@ where
     let answer = match timeout_at(end, send(node.kv(), request)).await {
         Ok(Ok(answer)) => {
             node.answered();
+            if answer.metadata().contains_key(UNCHECKED) {
+                node.set_suspect(true);
+            }
             node.cluster.learn(answer.metadata());
             Ok(answer.into_inner())
         }

@@ -186,7 +186,8 @@ impl Error {
 
     /// Whether a node refused a call, without any effect, because too few replicas are available.
     pub(super) fn lacks_quorum(&self) -> bool {
-        self.reason() == "QUORUM_NOT_REACHED" && self.inner.own_outcome_known
+        ["QUORUM_NOT_REACHED", "ZONES_NOT_REACHED"].contains(&self.reason())
+            && self.inner.own_outcome_known
     }
 
     /// A mistake that was found before anything was sent.

@@ -22,6 +22,7 @@ use super::identity::{ClusterIdentity, Membership, Report};
 use super::nodes::{All, Node, Nodes};
 use super::options::Options;
 use super::ring::Router;
+use super::zone::Zone;
 use crate::proto::StatusResponse;
 
 /// How often the members are asked for: they change when an operator wants it.
@@ -41,11 +42,21 @@ pub(super) struct Shared {
     pub(super) follow: Follow,
     /// `None` if the client ignores the ring.
     pub(super) router: Option<Router>,
+    pub(super) zone: Option<Zone>,
     /// The runtime that sends automatic batches. `None` if they are off.
     pub(super) batching: Option<Handle>,
 }
 
 impl Shared {
+    /// Like [`Nodes::pick`], but prefers the client's zone.
+    pub(super) fn pick(&self, all: &[Arc<Node>], tried: &[usize]) -> usize {
+        if let (Some(zone), [only]) = (&self.zone, all) {
+            zone.fail_over(only, &self.nodes, &self.options);
+        }
+        let preferred = self.zone.as_ref().and_then(|_| Zone::pick(all, tried));
+        preferred.unwrap_or_else(|| self.nodes.pick(all, tried))
+    }
+
     /// A random replica of a key, if the client knows a usable one.
     pub(super) fn replica(&self, key: &Bytes) -> Option<Arc<Node>> {
         self.router.as_ref()?.routes().as_ref()?.replica(key, rand::random(), self.nodes.now())
@@ -81,7 +92,11 @@ impl Follow {
 
 /// Looks for members beside the caller, if it is time.
 pub(super) fn look_around(shared: &Arc<Shared>) {
-    if !shared.options.pinned && shared.follow.is_due(shared.nodes.now()) {
+    let has_zone = shared.zone.is_some();
+    if has_zone && shared.nodes.all().iter().any(|node| node.is_demoted()) {
+        shared.follow.hurry(shared.nodes.now());
+    }
+    if (has_zone || !shared.options.pinned) && shared.follow.is_due(shared.nodes.now()) {
         let shared = shared.clone();
         tokio::spawn(async move { refresh(&shared).await }.boxed());
     }
@@ -102,13 +117,16 @@ async fn refresh(shared: &Arc<Shared>) {
     for node in kept.iter().filter(|node| node.id().is_none() || node.broke()) {
         asking.spawn(ask(node.clone(), cluster.clone()).boxed());
     }
+    // A node may be known by a name of the caller's: its ID tells. With a zone, that is not enough,
+    // because the name may be a load balancer's, whose next connection leads to another zone.
+    let is_alias =
+        |node: &Node, id: &str| shared.zone.is_none() && node.has_id(id) && !node.broke();
     for member in &seen.members {
         let address = &member.client_address;
-        // A node may be known by a name of the caller's: its id tells.
-        let is_known = |node: &Arc<Node>| {
-            node.address == *address || (node.has_id(&member.node_id) && !node.broke())
-        };
-        if !kept.iter().any(is_known)
+        let is_known =
+            |node: &Arc<Node>| node.address == *address || is_alias(node, &member.node_id);
+        if !shared.options.pinned
+            && !kept.iter().any(is_known)
             && can_be_asked(address)
             && let Ok(node) = Node::new(address.clone(), false, cluster, dialer, &shared.options)
         {
@@ -125,7 +143,7 @@ async fn refresh(shared: &Arc<Shared>) {
     }
     learned.sort_by(|(a, _), (b, _)| a.address.cmp(&b.address));
     for (node, id) in learned {
-        let is_new = !kept.iter().any(|kept| kept.has_id(&id) && !kept.broke());
+        let is_new = !kept.iter().any(|kept| is_alias(kept, &id));
         if is_new && kept.len() < NODES_MAX {
             kept.push(node);
         }
@@ -134,6 +152,9 @@ async fn refresh(shared: &Arc<Shared>) {
         node.set_relay(seen.members.iter().any(|m| m.relay && node.has_id(&m.node_id)));
     }
     shared.nodes.replace(kept.clone());
+    if let Some(zone) = &shared.zone {
+        zone.update(&source, &seen, &shared.nodes, &shared.options).await;
+    }
     if let Some(router) = &shared.router {
         router.update(&source, &seen, &kept).await;
     }

@@ -77,6 +77,7 @@ mod tls;
 mod tls_tests;
 mod trace;
 mod transport;
+mod zone;
 
 pub use self::batch::SetEntry;
 pub use self::builder::ClientBuilder;

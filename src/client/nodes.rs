@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
 use super::connection::{Connection, Dialer};
-use super::error::Error;
+use super::error::{Error, ErrorKind};
 use super::identity::ClusterIdentity;
 use super::lanes::Lanes;
 use super::link::Links;
@@ -51,7 +51,7 @@ pub(super) struct Node {
     /// Once it has said it.
     id: RwLock<Option<AsciiMetadataValue>>,
     pub(super) cluster: Arc<ClusterIdentity>,
-    channels: Vec<Connection>,
+    channels: RwLock<Vec<Connection>>,
     pub(super) links: Links,
     pub(super) lanes: Lanes,
     turn: AtomicUsize,
@@ -61,6 +61,12 @@ pub(super) struct Node {
     broke: AtomicBool,
     /// Never true of one that was given: so there is always one that has a turn.
     reserve: AtomicBool,
+    /// Whether it is in the client's zone.
+    local: AtomicBool,
+    /// Whether this is a second address of a node. It may be a load balancer, and so has no zone.
+    pub(super) alias: AtomicBool,
+    /// Whether it may be cut off. Only a client with a zone acts on this.
+    suspect: AtomicBool,
 }
 
 impl Nodes {
@@ -163,20 +169,24 @@ impl Node {
         let channels = (0..options.channels_per_node.max(1))
             .map(|_| dialer.checked_connection(endpoint.clone(), timeout, Some(check.clone())))
             .collect();
-        let (id, lanes, turn, out_until, broke, reserve) = Default::default();
+        let (id, lanes, turn, out_until, broke, reserve, local, alias, suspect) =
+            Default::default();
         let (cluster, links) = (cluster.clone(), Links::new(endpoint, dialer, options));
         Ok(Self {
             address,
             given,
             id,
             cluster,
-            channels,
+            channels: RwLock::new(channels),
             links,
             lanes,
             turn,
             out_until,
             broke,
             reserve,
+            local,
+            alias,
+            suspect,
         })
     }
 
@@ -216,11 +226,49 @@ impl Node {
     }
 
     pub(super) fn channel(&self) -> Connection {
-        let turn = match self.channels.len() {
+        let channels = self.channels.read().unwrap_or_else(PoisonError::into_inner);
+        let turn = match channels.len() {
             1 => 0,
             count => self.turn.fetch_add(1, Ordering::Relaxed) % count,
         };
-        self.channels[turn].clone()
+        channels[turn].clone()
+    }
+
+    /// Switches to the connections of `other`, which has the same address.
+    pub(super) fn adopt(&self, other: Self) {
+        let channels = other.channels.into_inner().unwrap_or_else(PoisonError::into_inner);
+        *self.channels.write().unwrap_or_else(PoisonError::into_inner) = channels;
+        self.set_id("");
+        self.set_suspect(false);
+    }
+
+    pub(super) fn is_local(&self) -> bool {
+        self.local.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_local(&self, is_local: bool) {
+        self.local.store(is_local, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_suspect(&self) -> bool {
+        self.suspect.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_suspect(&self, is_suspect: bool) {
+        self.suspect.store(is_suspect, Ordering::Relaxed);
+    }
+
+    /// Whether it is in the client's zone, but has lost its preference.
+    pub(super) fn is_demoted(&self) -> bool {
+        self.is_local() && self.is_suspect()
+    }
+
+    /// Suspects the node if a cut between zones could explain the error.
+    pub(super) fn note_error(&self, error: &Error) {
+        let kinds = [ErrorKind::Unreachable, ErrorKind::Unavailable, ErrorKind::Timeout];
+        if kinds.contains(&error.kind()) && error.reason() != "OVERLOADED" {
+            self.set_suspect(true);
+        }
     }
 
     pub(super) fn kv(&self) -> KvClient<Connection> {
@@ -242,7 +290,7 @@ impl Node {
         self.reserve.store(is_relay && !self.given, Ordering::Relaxed);
     }
 
-    fn is_reserve(&self) -> bool {
+    pub(super) fn is_reserve(&self) -> bool {
         self.reserve.load(Ordering::Relaxed)
     }
 

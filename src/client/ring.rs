@@ -53,7 +53,11 @@ impl Router {
         // A node that would deny the ring to this user also leaves out the hash.
         let is_outdated = !status.placement_hash.is_empty()
             && old.as_ref().is_none_or(|old| old.hash != status.placement_hash);
-        let new = if is_outdated && known.len() > 1 { Ring::fetch(source).await } else { None };
+        let new = if is_outdated && known.len() > 1 {
+            fetch_ring(source).await.and_then(Ring::parse)
+        } else {
+            None
+        };
         let routes = new.map(Arc::new).or(old).map(|ring| Routes::new(ring, status, known));
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = routes;
     }
@@ -61,11 +65,16 @@ impl Router {
 
 impl Routes {
     fn new(ring: Arc<Ring>, status: &StatusResponse, known: &[Arc<Node>]) -> Self {
+        // A node in the client's zone is never further from a quorum than a distant replica.
+        let has_local = known.iter().any(|node| node.is_local());
         let node = |name: &String| {
             let mut members = status.members.iter();
             let member = members.find(|it| it.name == *name && it.home && !it.relay)?;
             let addresses = known.iter().filter(|node| node.has_id(&member.node_id));
-            addresses.min_by_key(|node| node.broke()).cloned()
+            addresses
+                .filter(|node| node.is_local() == has_local)
+                .min_by_key(|node| node.broke())
+                .cloned()
         };
         // If every member has every key, taking turns spreads the load best.
         let is_useful = ring.members.len() > ring.replicas;
@@ -85,30 +94,30 @@ impl Routes {
         let partition = usize::from(Key::new(key.clone()).ok()?.partition(*partitions).0);
         let members = table[partition * replicas..][..*replicas].iter();
         let nodes = members.filter_map(|&member| self.nodes[usize::from(member)].as_ref());
-        let mut usable = nodes.filter(|node| !node.is_left_out(now));
+        let mut usable = nodes.filter(|node| !node.is_left_out(now) && !node.is_demoted());
         let chosen = (usize::from(turn) + partition).checked_rem(usable.clone().count())?;
         usable.nth(chosen).cloned()
     }
 }
 
-impl Ring {
-    async fn fetch(node: &Node) -> Option<Self> {
-        let (channel, message) = (node.channel(), RingRequest {});
-        let response = transport::ask(
-            channel,
-            &node.address,
-            RING_WITHIN,
-            message,
-            Effect::Reads,
-            |mut admin, mut request| {
-                node.expect_for_admin(request.metadata_mut());
-                request.metadata_mut().insert(DISCOVERY, AsciiMetadataValue::from_static("true"));
-                async move { admin.ring(request).await }
-            },
-        );
-        Self::parse(response.await.ok()?)
-    }
+pub(super) async fn fetch_ring(node: &Node) -> Option<RingResponse> {
+    let (channel, message) = (node.channel(), RingRequest {});
+    let response = transport::ask(
+        channel,
+        &node.address,
+        RING_WITHIN,
+        message,
+        Effect::Reads,
+        |mut admin, mut request| {
+            node.expect_for_admin(request.metadata_mut());
+            request.metadata_mut().insert(DISCOVERY, AsciiMetadataValue::from_static("true"));
+            async move { admin.ring(request).await }
+        },
+    );
+    response.await.ok()
+}
 
+impl Ring {
     /// Returns `None` if the table does not fit the members and partitions.
     fn parse(response: RingResponse) -> Option<Self> {
         let RingResponse { hash, replicas, partitions, members, homes, .. } = response;

@@ -112,7 +112,7 @@ impl Scan {
                 Some((node, _)) => node.clone(),
                 None => {
                     self.credentials = shared.nodes.dialer.version();
-                    tried.push(shared.nodes.pick(&all, &tried));
+                    tried.push(shared.pick(&all, &tried));
                     all[tried[tried.len() - 1]].clone()
                 }
             };
@@ -133,6 +133,7 @@ impl Scan {
             // Who takes no connection was not asked, while there are others.
             let counts = tried.len() >= all.len() || !error.was_turned_away();
             self.failures += u32::from(counts);
+            node.note_error(&error);
             if error.blames_the_node() {
                 shared.nodes.failed(&node, &error);
                 shared.follow.hurry(shared.nodes.now());

@@ -36,6 +36,7 @@ async fn cluster(edit: impl Fn(&mut [MemberStatus])) -> Vec<Node> {
     for (at, (fake, _)) in nodes.iter().enumerate() {
         let placement_hash = format!("{:016x}", fake.view().unwrap().newest().tag().hash);
         fake.state().status = Some(NodeStatus {
+            name: format!("node-{at}"),
             node_id: format!("id-{at}"),
             cluster_id: "cluster".to_owned(),
             placement_hash,
@@ -161,4 +162,26 @@ async fn a_large_batch_is_split_by_replica_and_a_small_one_is_not() {
     let read = client.get_many(keys(600)).await;
     let values: Vec<Bytes> = read.into_iter().map(|got| got.unwrap().unwrap().value).collect();
     assert_eq!(values, keys(600).collect::<Vec<_>>(), "results keep the order of the keys");
+}
+
+#[tokio::test]
+async fn a_client_prefers_its_zone_unless_that_is_cut_off() {
+    for (local, pinned) in [(replicas(KEY)[0], false), (outsider(), true)] {
+        let nodes = cluster(|_| ()).await;
+        let builder = Client::builder().options(Options { pinned, ..Options::default() });
+        let addresses = nodes.iter().map(|(_, server)| &server.address);
+        let client = builder.zone(format!("zone-node-{local}")).connect(addresses).unwrap();
+        for is_cut in [false, true, false] {
+            {
+                let mut state = nodes[local].0.state();
+                state.fails_with = is_cut.then(|| not_reached(false));
+                for (at, member) in state.status.as_mut().unwrap().members.iter_mut().enumerate() {
+                    member.reachable = at == local || !is_cut;
+                }
+            }
+            let share = if is_cut { 0 } else { 30 };
+            let has_share = async || reads(&client, &nodes, 30).await[local] == share;
+            wait_until(WITHIN, &format!("pinned: {pinned}, cut off: {is_cut}"), has_share).await;
+        }
+    }
 }

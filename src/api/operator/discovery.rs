@@ -18,9 +18,9 @@ pub(super) fn status(full: StatusResponse) -> StatusResponse {
     }
 }
 
-/// Keeps what a client needs to find the replicas of a key.
+/// Keeps what a client needs to find the replicas of a key, and the nodes in its zone.
 pub(super) fn ring(full: RingResponse) -> RingResponse {
-    let member = |RingMember { name, .. }| RingMember { name, ..RingMember::default() };
+    let member = |RingMember { name, zone, .. }| RingMember { name, zone, ..RingMember::default() };
     RingResponse { members: full.members.into_iter().map(member).collect(), ..full }
 }
 
@@ -45,6 +45,14 @@ pub(super) fn view(full: ClusterView) -> ClusterView {
 }
 
 fn member(full: MemberStatus) -> MemberStatus {
-    let MemberStatus { name, node_id, client_address, home, relay, .. } = full;
-    MemberStatus { name, node_id, client_address, home, relay, ..MemberStatus::default() }
+    let MemberStatus { name, node_id, client_address, home, relay, reachable, .. } = full;
+    MemberStatus {
+        name,
+        node_id,
+        client_address,
+        home,
+        relay,
+        reachable,
+        ..MemberStatus::default()
+    }
 }

@@ -93,7 +93,7 @@ impl<'a> Call<'a> {
         let (mut told, mut doubt) = (None::<Error>, None::<Error>);
         let further_min = FURTHER_MIN.min(self.timeout / FURTHER_MIN_PART);
         let result = loop {
-            let at = nodes.pick(&all, &tried);
+            let at = self.client.shared.pick(&all, &tried);
             tried.push(at);
             let (credentials, patience) =
                 (nodes.dialer.version(), self.patience(attempts, is_only_address));
@@ -103,6 +103,7 @@ impl<'a> Call<'a> {
                     Ok(response) => break Ok(response),
                     Err(failed) => failed,
                 };
+            all[at].note_error(&error);
             // A late refusal counts, so that slow nodes get more patience.
             let is_prompt = waits_out(&error, options) && sent.elapsed() < patience / 2;
             awaits_quorum |= is_prompt;

@@ -1,0 +1,130 @@
+//! Prefers the nodes in the client's zone.
+//!
+//! A node that is cut off from the other zones still answers, with refusals or unchecked writes. Either
+//! demotes it. Only the background refresh restores it, so no call is spent on a probe.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+
+use futures_util::FutureExt as _;
+
+use super::identity::Report;
+use super::nodes::{Node, Nodes};
+use super::options::Options;
+use super::ring::fetch_ring;
+use crate::proto::StatusResponse;
+use crate::sync::lock;
+
+/// Calls that fail within this time share one new connection to a load balancer.
+const RECONNECT_MS: u64 = 200;
+/// How many connections a refresh opens to a load balancer to find a node in the zone.
+const DIALS_MAX: usize = 8;
+
+#[derive(Debug)]
+pub(super) struct Zone {
+    name: String,
+    /// The hash of a ring, and its members in this zone. A status has only the configured zones,
+    /// which `coterie apply` can override.
+    members: Mutex<(String, Vec<String>)>,
+    reconnected: AtomicU64,
+}
+
+impl Zone {
+    pub(super) fn new(name: String) -> Self {
+        Self { name, members: Mutex::default(), reconnected: AtomicU64::new(0) }
+    }
+
+    /// The best working node that a call has not `tried`. Retries alternate between this zone and the
+    /// others, because the client cannot tell on which side of a cut it is.
+    pub(super) fn pick(all: &[Arc<Node>], tried: &[usize]) -> Option<usize> {
+        let was_local = tried.last().map(|&at| all[at].is_local());
+        let is_usable =
+            |node: &Node| !(node.broke() || node.is_reserve() || node.alias.load(Relaxed));
+        (0..all.len()).filter(|&at| !tried.contains(&at) && is_usable(&all[at])).min_by_key(|&at| {
+            let is_local = all[at].is_local();
+            (Some(is_local) == was_local, all[at].is_demoted(), !is_local, rand::random::<u16>())
+        })
+    }
+
+    /// Lets a load balancer replace a suspect node.
+    pub(super) fn fail_over(&self, only: &Node, nodes: &Nodes, options: &Options) {
+        let period = nodes.now() / RECONNECT_MS + 1;
+        if only.is_suspect()
+            && self.reconnected.fetch_max(period, Relaxed) < period
+            && let Some(new) = redial(only, nodes, options)
+        {
+            only.adopt(new);
+        }
+    }
+
+    /// Marks the nodes in this zone, given the status that `source` has reported, and checks them.
+    pub(super) async fn update(
+        &self,
+        source: &Node,
+        seen: &StatusResponse,
+        nodes: &Nodes,
+        options: &Options,
+    ) {
+        let is_outdated = lock(&self.members).0 != seen.placement_hash;
+        let ring = if is_outdated { fetch_ring(source).await } else { None };
+        // An older build hides the zones from most users, so the next refresh asks again.
+        if let Some(ring) = ring.filter(|ring| ring.members.iter().any(|it| !it.zone.is_empty())) {
+            let local = ring.members.into_iter().filter(|member| member.zone == self.name);
+            *lock(&self.members) = (ring.hash, local.map(|member| member.name).collect());
+        }
+        let names = lock(&self.members).1.clone();
+        let all = nodes.all();
+        if let [only] = &*all {
+            let is_direct = seen
+                .members
+                .iter()
+                .any(|it| it.name == seen.name && it.client_address == only.address);
+            if !is_direct && !names.is_empty() && !is_preferred(seen, &names) {
+                search(only, &names, nodes, options).await;
+            }
+            return;
+        }
+        let mut checks = tokio::task::JoinSet::new();
+        for node in &*all {
+            let member = seen.members.iter().find(|it| node.has_id(&it.node_id));
+            let direct =
+                member.and_then(|it| all.iter().find(|other| other.address == it.client_address));
+            let is_alias = direct.is_some_and(|direct| !Arc::ptr_eq(direct, node));
+            node.alias.store(is_alias, Relaxed);
+            node.set_local(!is_alias && member.is_some_and(|it| names.contains(&it.name)));
+            if node.is_local() {
+                let (node, names) = (node.clone(), names.clone());
+                checks.spawn(async move { node.set_suspect(!check(&node, &names).await) }.boxed());
+            }
+        }
+        while checks.join_next().await.is_some() {}
+    }
+}
+
+/// Reconnects to a load balancer until it gives a preferred node.
+async fn search(only: &Node, local: &[String], nodes: &Nodes, options: &Options) {
+    for _ in 0..DIALS_MAX {
+        let Some(new) = redial(only, nodes, options) else { return };
+        if check(&new, local).await {
+            return only.adopt(new);
+        }
+    }
+}
+
+fn redial(node: &Node, nodes: &Nodes, options: &Options) -> Option<Node> {
+    Node::new(node.address.clone(), true, &nodes.cluster, &nodes.dialer, options).ok()
+}
+
+async fn check(node: &Node, local: &[String]) -> bool {
+    let report = Report::ask(node.channel(), &node.address).await;
+    report.is_some_and(|report| is_preferred(&report.status, local))
+}
+
+/// Whether a node is one of the `local` members, and reaches another zone if there is one.
+fn is_preferred(status: &StatusResponse, local: &[String]) -> bool {
+    let distant = status.members.iter().filter(|it| it.home && !local.contains(&it.name));
+    // An older build hides `reachable` from most users, even for itself.
+    let is_known = status.members.iter().any(|it| it.reachable);
+    let is_cut_off = is_known && distant.map(|it| it.reachable).max() == Some(false);
+    local.contains(&status.name) && !is_cut_off
+}
