@@ -19,6 +19,7 @@ class FakeNode(grpc.GenericRpcHandler):
 
     def __init__(self, *script):
         self.requests = []
+        self.admin = {}  # The response of each admin method.
         self._script = script
         self._server = grpc.server(ThreadPoolExecutor(128), [self])
         self.address = f"127.0.0.1:{self._server.add_insecure_port('127.0.0.1:0')}"
@@ -31,6 +32,9 @@ class FakeNode(grpc.GenericRpcHandler):
         _, service, name = details.method.split("/")
         if not service.startswith("coterie."):
             return None
+        if name in self.admin:
+            response = self.admin[name].SerializeToString()
+            return grpc.unary_unary_rpc_method_handler(lambda *_: response)
         prefix = "Register" if service.endswith("Registers") else ""
         handler = grpc.unary_unary_rpc_method_handler
         if name == "Scan":

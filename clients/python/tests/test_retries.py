@@ -442,3 +442,32 @@ def test_a_wait_ends_at_a_refusal_at_its_limit_and_at_a_wrong_address(connect, f
     assert time.monotonic() - started >= 1
     with pytest.raises(UnavailableError):
         connect(refusing).registers.watch("k", 0, timeout=0.2)
+
+
+def unchecked(request, context):
+    context.send_initial_metadata([("coterie-unchecked", "true")])
+    return OK
+
+
+@pytest.mark.parametrize("balanced", [False, True])
+@pytest.mark.parametrize("symptom", [NO_QUORUM, unchecked, broken])
+def test_a_client_prefers_its_zone_unless_it_is_cut_off(connect, fake, closing, balanced, symptom):
+    step = None
+    nodes = [fake(OK), fake(OK), local := fake(lambda *call: step(*call) if step else OK)]
+    ring = [{"name": it, "zone": it} for it in "abc"]
+    for name, node in zip("abc", nodes, strict=True):
+        node.admin["Ring"] = proto.RingResponse(name=name, members=ring)
+    addresses = [it.address for it in nodes]
+    client = connect(closing(Balancer(addresses)).address if balanced else addresses, zone="c")
+
+    def local_share():
+        local.requests.clear()
+        for _ in range(20):
+            client.set("key", "value")
+        return len(local.requests)
+
+    local.admin["Status"] = proto.StatusResponse()
+    eventually(lambda: local_share() == 20)
+    local.admin["Status"].members.add(name="a", home=True, reachable=False)
+    step = symptom
+    assert [local_share(), local_share()] == [1, 0]

@@ -86,6 +86,7 @@ class Failure:
 
 
 STALLED = Failure(StatusCode.DEADLINE_EXCEEDED, "the scan made no progress in time")
+CUT_OFF = Failure(StatusCode.UNAVAILABLE, "the node reaches no other zone", outcome_known=True)
 NO_REGISTERS = Failure(
     StatusCode.FAILED_PRECONDITION,
     "this node does not serve registers and needs an upgrade; they work once all are upgraded",

@@ -41,6 +41,7 @@ class Operations(Generic[ChannelT, SlotsT]):
         addresses: str | Iterable[str],
         *,
         credentials: Credentials | None = None,
+        zone: str | None = None,
         attempt_timeout: Duration = 1.5,
         max_in_flight: int = 64,
         channel_options: Mapping[str, int | str] | None = None,
@@ -51,6 +52,7 @@ class Operations(Generic[ChannelT, SlotsT]):
         Args:
             addresses: The client addresses of some nodes, as a list or separated by commas.
             credentials: TLS, and a token or a client certificate. The default is plaintext.
+            zone: Prefers the nodes in this zone, unless they are down or cut off.
             attempt_timeout: How long to wait for one node before trying another.
             max_in_flight: How many requests run at once. Others wait before their timeout starts.
             channel_options: gRPC channel arguments, which override the client's own.
@@ -58,11 +60,13 @@ class Operations(Generic[ChannelT, SlotsT]):
         """
         if credentials is not None and not isinstance(credentials, Credentials):
             raise TypeError("credentials must be coterie_client.Credentials")
+        if zone is not None and not isinstance(zone, str):
+            raise TypeError("zone must be a string")
         self._defaults = arguments.Settings().override(defaults)
         self._attempt_timeout = arguments.seconds("attempt_timeout", attempt_timeout)
         self._slots = self._slots_type(arguments.count("max_in_flight", max_in_flight))
         self._pool: Pool[ChannelT] = Pool(
-            arguments.addresses(addresses), credentials, channel_options or {}, self._dial
+            arguments.addresses(addresses), credentials, channel_options or {}, self._dial, zone
         )
 
     def __repr__(self) -> str:

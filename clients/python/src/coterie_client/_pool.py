@@ -3,7 +3,7 @@
 import random
 import threading
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
@@ -22,6 +22,10 @@ Dial = Callable[[str, grpc.ChannelCredentials | None, ChannelOptions], ChannelT]
 # costs one call an attempt timeout, so the maximum is much longer than that.
 AVOID_SECONDS_MIN = 1.0
 AVOID_SECONDS_MAX = 16.0
+# How often a client with a zone checks where a connection leads.
+LOCATE_SECONDS = 30.0
+# How many connections to a load balancer it gives up in that time, to find a node in its zone.
+REDIALS_MAX = 16
 
 CHANNEL_OPTIONS: dict[str, int | str] = {
     # The largest record that a node can be configured for makes a response of just over 64 MiB.
@@ -45,6 +49,7 @@ class Link(Generic[ChannelT]):
     secrets: Secrets | None
     users: int = 0
     has_answered: bool = False
+    locate_at: float = 0.0
     streams: WeakSet[Any] = field(default_factory=WeakSet)
 
 
@@ -61,7 +66,9 @@ class Pool(Generic[ChannelT]):
         credentials: Credentials | None,
         options: Mapping[str, int | str],
         dial: Dial[ChannelT],
+        zone: str | None = None,
     ) -> None:
+        self.zone = zone
         self.addresses = tuple(addresses)
         # Whether a node has ever answered. Until then, a failure may mean a wrong address.
         self.has_contact = False
@@ -76,6 +83,9 @@ class Pool(Generic[ChannelT]):
         self._retired: list[Link[ChannelT]] = []
         self._avoid_seconds: dict[str, float] = {}
         self._avoid_until: dict[str, float] = {}
+        self._names: dict[str, str] = {}  # The node that last answered at each address.
+        self._local: set[str] = set()  # The names of the members in the zone.
+        self._redials: deque[float] = deque(maxlen=REDIALS_MAX)
         self._cluster = "any"
         self._closed = False
 
@@ -85,9 +95,14 @@ class Pool(Generic[ChannelT]):
             if self._closed:
                 raise ClientClosedError("the client is closed")
             now = time.monotonic()
-            address = min(
-                self._turns, key=lambda it: (tried[it], max(now, self._avoid_until.get(it, now)))
-            )
+            # Retries alternate between the zone and the others, as either side may be cut off.
+            wants_distant = 2 * sum(map(self._is_distant, tried)) < len(tried)
+
+            def rank(it: str) -> tuple[int, float, bool]:
+                usable_at = max(now, self._avoid_until.get(it, now))
+                return tried[it], usable_at, self._is_distant(it) != wants_distant
+
+            address = min(self._turns, key=rank)
             self._turns.remove(address)
             self._turns.append(address)
             if address in self._avoid_seconds:
@@ -133,6 +148,48 @@ class Pool(Generic[ChannelT]):
                 seconds = min(max(doubled, AVOID_SECONDS_MIN), AVOID_SECONDS_MAX)
                 self._avoid_seconds[link.address] = seconds
                 self._avoid_until[link.address] = time.monotonic() + seconds
+
+    def located(self, link: Link[ChannelT], name: str, local: set[str]) -> None:
+        """Records which node a link leads to, and which members are in the zone."""
+        with self._lock:
+            self._names[link.address] = name
+            # An older build hides the zones from most users.
+            self._local = local or self._local
+            searches = len(self.addresses) == 1 and self._is_distant(link.address)
+            # The other half is kept for leaving a node that is cut off.
+            searches = searches and self._take_redial(REDIALS_MAX // 2)
+        if searches:
+            self.failed(link)
+
+    def leave(self, link: Link[ChannelT]) -> bool:
+        """Gives up a preferred link, if the client has another zone to turn to."""
+        with self._lock:
+            now = time.monotonic()
+            if not self._local:
+                return False
+            if self._links.get(link.address) is not link:
+                return True
+            if len(self.addresses) == 1:
+                if not self._take_redial(REDIALS_MAX):
+                    return False
+            elif self._is_distant(link.address) or all(
+                self._names.get(it) in self._local or self._avoid_until.get(it, now) > now
+                for it in self.addresses
+            ):
+                return False
+        self.failed(link)
+        return True
+
+    def _take_redial(self, limit: int) -> bool:
+        now = time.monotonic()
+        if allowed := sum(now < it + LOCATE_SECONDS for it in self._redials) < limit:
+            self._redials.append(now)
+        return allowed
+
+    def _is_distant(self, address: str) -> bool:
+        """An unknown address is not, so that it gets a call and becomes known."""
+        name = self._names.get(address)
+        return bool(self._local) and name is not None and name not in self._local
 
     def has_outdated_secrets(self, link: Link[ChannelT]) -> bool:
         return self._credentials is not None and self._credentials._current() != link.secrets

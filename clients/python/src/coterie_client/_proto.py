@@ -187,10 +187,19 @@ _pool.AddSerializedFile(
     b'MetadataEntry\x12\x10\n\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n\x05value\x18\x02 \x01(\tR\x05'
     b'value:\x028\x01"D\n\tRetryInfo\x127\n\x0bretry_delay\x18\x01 \x01(\x0b2\x16.co'
     b'terie.details.DelayR\nretryDelay"7\n\x05Delay\x12\x18\n\x07seco'
-    b'nds\x18\x01 \x01(\x03R\x07seconds\x12\x14\n\x05nanos\x18\x02 \x01(\x05R\x05nanosb\x06proto3'
+    b'nds\x18\x01 \x01(\x03R\x07seconds\x12\x14\n\x05nanos\x18\x02 \x01(\x05R\x05nanos"\x94\x01\n\x0cRin'
+    b'gResponse\x12\x12\n\x04name\x18\x01 \x01(\tR\x04name\x12>\n\x07members\x18\x06 \x03(\x0b2$'
+    b'.coterie.details.RingResponse.MemberR\x07members\x1a0\n'
+    b'\x06Member\x12\x12\n\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n\x04zone\x18\x02 \x01(\tR\x04zone"'
+    b'\xa2\x01\n\x0eStatusResponse\x12@\n\x07members\x18\r \x03(\x0b2&.coterie.de'
+    b'tails.StatusResponse.MemberR\x07members\x1aN\n\x06Member\x12\x12'
+    b'\n\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n\treachable\x18\x04 \x01(\x08R\treachable'
+    b'\x12\x12\n\x04home\x18\x0b \x01(\x08R\x04homeb\x06proto3'
 )
 Status = _message("coterie.details.Status")
 Detail = _message("coterie.details.Detail")
 ErrorInfo = _message("coterie.details.ErrorInfo")
 RetryInfo = _message("coterie.details.RetryInfo")
 Delay = _message("coterie.details.Delay")
+RingResponse = _message("coterie.details.RingResponse")
+StatusResponse = _message("coterie.details.StatusResponse")

@@ -492,3 +492,33 @@ class Delay(_message.Message):
     seconds: int
     nanos: int
     def __init__(self, seconds: _Optional[int] = ..., nanos: _Optional[int] = ...) -> None: ...
+
+class RingResponse(_message.Message):
+    __slots__ = ("name", "members")
+    class Member(_message.Message):
+        __slots__ = ("name", "zone")
+        NAME_FIELD_NUMBER: _ClassVar[int]
+        ZONE_FIELD_NUMBER: _ClassVar[int]
+        name: str
+        zone: str
+        def __init__(self, name: _Optional[str] = ..., zone: _Optional[str] = ...) -> None: ...
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    members: _containers.RepeatedCompositeFieldContainer[RingResponse.Member]
+    def __init__(self, name: _Optional[str] = ..., members: _Optional[_Iterable[_Union[RingResponse.Member, _Mapping]]] = ...) -> None: ...
+
+class StatusResponse(_message.Message):
+    __slots__ = ("members",)
+    class Member(_message.Message):
+        __slots__ = ("name", "reachable", "home")
+        NAME_FIELD_NUMBER: _ClassVar[int]
+        REACHABLE_FIELD_NUMBER: _ClassVar[int]
+        HOME_FIELD_NUMBER: _ClassVar[int]
+        name: str
+        reachable: bool
+        home: bool
+        def __init__(self, name: _Optional[str] = ..., reachable: _Optional[bool] = ..., home: _Optional[bool] = ...) -> None: ...
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    members: _containers.RepeatedCompositeFieldContainer[StatusResponse.Member]
+    def __init__(self, members: _Optional[_Iterable[_Union[StatusResponse.Member, _Mapping]]] = ...) -> None: ...

@@ -16,10 +16,11 @@ from typing import Any, Generic, TypeAlias, TypeVar
 from google.protobuf.message import Message
 from grpc import StatusCode
 
+from . import _proto as proto
 from ._arguments import Write
 from ._errors import ClientClosedError, CoterieError, OutcomeUnknownError, UnavailableError
-from ._failure import NO_REGISTERS, Failure, Metadata
-from ._pool import Link, Pool
+from ._failure import CUT_OFF, NO_REGISTERS, Failure, Metadata
+from ._pool import LOCATE_SECONDS, Link, Pool
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -256,6 +257,8 @@ class Call:
     def _attempt(
         self, method: Method[T, R], entries: list[T], link: Link[Any]
     ) -> Steps[Sequence[R | Failure]]:
+        if self._pool.zone and (failure := (yield from self._locate(link))):
+            return [failure] * len(entries)
         if method.resend and not link.has_answered and (failure := (yield from self._probe(link))):
             return [failure] * len(entries)
         request = method.request(entries).SerializeToString()
@@ -288,7 +291,36 @@ class Call:
             incomplete = Failure(StatusCode.INTERNAL, "the response is incomplete")
             return [send.failure or incomplete] * len(entries)
         self._pool.answered(link, send.headers.get("coterie-cluster"))
+        if "coterie-unchecked" in send.headers:
+            self._pool.leave(link)
         return results
+
+    def _locate(self, link: Link[Any]) -> Steps[Failure | None]:
+        """Learns a node's zone. Fails if the node does not answer, or is local and cut off."""
+        if time.monotonic() < link.locate_at:
+            return None
+        link.locate_at = time.monotonic() + LOCATE_SECONDS
+        send = yield from self._discover(link, "Ring", proto.RingResponse)
+        for ring in send.responses:
+            local = {it.name for it in ring.members if it.zone == self._pool.zone}
+            self._pool.located(link, ring.name, local)
+            if ring.name in local:
+                send = yield from self._discover(link, "Status", proto.StatusResponse)
+                members = [it for status in send.responses for it in status.members if it.home]
+                distant = [it.reachable for it in members if it.name not in local]
+                if distant and not any(distant) and self._pool.leave(link):
+                    return CUT_OFF
+        if send.failure and send.failure.blames_node:
+            return replace(send.failure, outcome_known=True)
+        return None
+
+    def _discover(self, link: Link[Any], name: str, response: type[Message]) -> Steps[Send]:
+        metadata = (*self._pool.metadata(link), ("coterie-discovery", "true"))
+        timeout = min(self._attempt_timeout, self._remaining() / 2)
+        path = f"/coterie.v1.Admin/{name}"
+        send = Send(link, path, b"", metadata, timeout, response.FromString, None, bool)
+        yield send
+        return send
 
     def _probe(self, link: Link[Any]) -> Steps[Failure | None]:
         """Checks that a node answers. A write to a frozen one would have an unknown outcome."""
@@ -331,6 +363,8 @@ class Call:
         stuck = len(self._pool.addresses) == 1 and any(it.reason != "OVERLOADED" for it in retried)
         if rotated or stuck or any(it.blames_node for it in failures):
             self._pool.failed(link)
+        elif any(it.transient and it.code is not StatusCode.RESOURCE_EXHAUSTED for it in failures):
+            self._pool.leave(link)
         return retried
 
     def _backoff(self, tried: Counter[str]) -> float:
