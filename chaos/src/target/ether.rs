@@ -7,7 +7,7 @@
 //!   clients:            tun  ── socat ──┘
 //! ```
 //!
-//! As with netem, packets that vary in their delay overtake each other.
+//! As with netem, packets that vary in their delay overtake each other. Without jitter, they keep their order.
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
@@ -16,6 +16,7 @@ use std::os::unix::net::UnixDatagram as StdDatagram;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -28,7 +29,11 @@ use tokio::time::Instant;
 use crate::scenario::Network;
 
 /// Larger than any packet of these interfaces.
-const PACKET_BYTES: usize = 4096;
+const PACKET_BYTES: usize = 16_384;
+/// A delay line drops packets beyond this many, as a router's queue does.
+const LINE_PACKETS: usize = 16_384;
+/// An end's queue holds only about ten packets, so a longer wait for room would limit the bandwidth.
+const LINE_PAUSE: Duration = Duration::from_micros(100);
 /// How long socat may take to make an interface.
 const UP_WITHIN: Duration = Duration::from_secs(5);
 /// How often it is looked for.
@@ -184,6 +189,7 @@ fn socat(place: &Place, to: &Path, from: &Path) -> anyhow::Result<Child> {
 
 async fn run(socket: Socket, ends: HashMap<Ipv4Addr, End>, shared: Arc<Shared>) {
     let mut buffer = vec![0; PACKET_BYTES];
+    let mut lines = HashMap::new();
     loop {
         // An error is told when an end has gone: the others go on.
         let Ok((length, _)) = socket.incoming.recv_from(&mut buffer).await else { continue };
@@ -204,6 +210,11 @@ async fn run(socket: Socket, ends: HashMap<Ipv4Addr, End>, shared: Arc<Shared>) 
             continue;
         }
         shared.passed.fetch_add(1, Relaxed);
+        if jitter.is_zero() {
+            let line = lines.entry(to.clone()).or_insert_with(|| delay_line(outgoing, to));
+            let _ = line.try_send((Instant::now() + delay, packet));
+            continue;
+        }
         let later = delay.saturating_sub(jitter) + jitter.mul_f64(rand::random_range(0.0..2.0));
         let at = Instant::now() + later;
         tokio::spawn(async move {
@@ -211,6 +222,21 @@ async fn run(socket: Socket, ends: HashMap<Ipv4Addr, End>, shared: Arc<Shared>) 
             hand_over(&outgoing, &packet, &to).await;
         });
     }
+}
+
+/// Delivers packets in order, each when it is due. It uses a thread, because tokio's timers round up to
+/// milliseconds. The thread ends after the sender is dropped.
+fn delay_line(socket: Arc<StdDatagram>, to: Arc<Path>) -> SyncSender<(Instant, Vec<u8>)> {
+    let (line, packets) = sync_channel::<(Instant, Vec<u8>)>(LINE_PACKETS);
+    std::thread::spawn(move || {
+        for (due, packet) in packets {
+            std::thread::sleep(due.saturating_duration_since(Instant::now()));
+            while !passed_on(&socket, &packet, &to) {
+                std::thread::sleep(LINE_PAUSE);
+            }
+        }
+    });
+    line
 }
 
 /// Whether an end has taken a packet, or has gone and loses it, as a host that is off does. If not, its
@@ -250,6 +276,19 @@ mod tests {
         assert_eq!(addresses(&packet[..19]), None);
         packet[0] = 0x60;
         assert_eq!(addresses(&packet), None);
+    }
+
+    #[tokio::test]
+    async fn a_delay_line_delivers_a_burst_in_order_and_not_early() {
+        let dir = tempfile::tempdir().unwrap();
+        let [switch, end] = ["switch", "end"].map(|it| Socket::bind(&dir.path().join(it)).unwrap());
+        let line = delay_line(switch.outgoing, dir.path().join("end").into());
+        let (due, mut buffer) = (Instant::now() + Duration::from_millis(20), [0_u8]);
+        (0..10).for_each(|number| line.send((due, vec![number])).unwrap());
+        for number in 0..10 {
+            end.incoming.recv(&mut buffer).await.unwrap();
+            assert_eq!((buffer[0], Instant::now() >= due), (number, true));
+        }
     }
 
     #[tokio::test]
