@@ -168,6 +168,18 @@ impl Nodes {
         Ok(Self { began: Instant::now(), all: nodes, credentials: OnceLock::new() })
     }
 
+    /// The members of one zone, for clients that never leave it.
+    pub fn in_zone(&self, zone: usize, zones: usize) -> anyhow::Result<Arc<Self>> {
+        let members = self.members().into_iter().filter(|at| at % zones == zone);
+        let named: Vec<_> =
+            members.map(|at| (self.all[at].name.clone(), self.all[at].address.clone())).collect();
+        let nodes = Self::new(&named, named.len())?;
+        if let Some(credentials) = self.credentials() {
+            nodes.use_credentials(credentials)?;
+        }
+        Ok(Arc::new(nodes))
+    }
+
     /// Makes every further attempt use TLS and these credentials. Only the first call has an effect.
     ///
     /// # Errors

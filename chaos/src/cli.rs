@@ -93,6 +93,9 @@ struct RunArgs {
     /// Override the number of nodes
     #[arg(long)]
     nodes: Option<usize>,
+    /// Override the number of zones that a write must reach
+    #[arg(long)]
+    min_zones: Option<usize>,
     /// Override the duration of the load
     #[arg(long)]
     seconds: Option<u32>,
@@ -203,6 +206,7 @@ fn job(args: &RunArgs) -> anyhow::Result<Job> {
     let mut scenario = Scenario::read(&args.scenario)?;
     scenario.target = args.target.unwrap_or(scenario.target);
     scenario.nodes = args.nodes.unwrap_or(scenario.nodes);
+    scenario.min_zones = args.min_zones.or(scenario.min_zones);
     scenario.seconds = args.seconds.unwrap_or(scenario.seconds);
     scenario.clients = args.clients.unwrap_or(scenario.clients);
     scenario.rate = args.rate.unwrap_or(scenario.rate);
@@ -272,6 +276,7 @@ fn repeating(args: &RunArgs, scenario: &Scenario, seed: u64) -> String {
     };
     say("target", args.target.map(|_| scenario.target.to_string()));
     say("nodes", args.nodes.map(|nodes| nodes.to_string()));
+    say("min-zones", args.min_zones.map(|zones| zones.to_string()));
     say("seconds", args.seconds.map(|seconds| seconds.to_string()));
     say("clients", args.clients.map(|clients| clients.to_string()));
     say("rate", args.rate.map(|rate| rate.to_string()));

@@ -27,6 +27,8 @@ pub enum Fault {
     ClockJump,
     /// SIGKILL, and a new start on an empty disk.
     Wipe,
+    /// A zone is cut off together with its clients, and then all its nodes are wiped. It happens once.
+    ZoneLoss,
     /// Every node is asked to stop and started again, one after the other.
     RollingRestart,
     /// A rolling restart from the old binary to the new one, with one rollback. It happens once.
@@ -55,6 +57,7 @@ impl fmt::Display for Fault {
             Self::SlowDisk => "slow-disk",
             Self::ClockJump => "clock-jump",
             Self::Wipe => "wipe",
+            Self::ZoneLoss => "zone-loss",
             Self::RollingRestart => "rolling-restart",
             Self::Upgrade => "upgrade",
             Self::Join => "join",

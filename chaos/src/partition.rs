@@ -49,6 +49,11 @@ impl Shape {
             // The last one is the bridge.
             Self::Bridge => order[..count - 1].split_at((count - 1) / 2),
         };
+        self.between(apart, rest)
+    }
+
+    /// Cuts the nodes `apart` off from the `rest`.
+    pub fn between(self, apart: &[usize], rest: &[usize]) -> Cut {
         let mut wires = Vec::new();
         for &from in apart {
             for &to in rest {

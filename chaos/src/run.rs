@@ -72,6 +72,8 @@ pub async fn run(job: &Job) -> anyhow::Result<()> {
         nodes: scenario.nodes,
         spares: scenario.spares,
         replicas: scenario.replicas(),
+        zones: scenario.zones,
+        min_zones: scenario.min_zones,
         threads: scenario.threads.clone(),
         own_disks: scenario.has(Fault::FullDisk) || scenario.has(Fault::SlowDisk),
         volume_mib: scenario.volume_mib(),
@@ -216,7 +218,7 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
         weights: scenario.workloads.clone(),
         seed: job.seed,
     };
-    let load = Load::start(&mix, &nodes, &recorder);
+    let load = Load::start(&mix, &client_groups(scenario, &nodes)?, &recorder);
     let until = tokio::time::Instant::now() + Duration::from_secs(u64::from(scenario.seconds));
     tokio::time::sleep(CALM).await;
     let choices = (scenario.replicas(), job.seed);
@@ -247,6 +249,14 @@ async fn on(job: &Job, valkey: Option<ValkeyRun>, target: &mut impl Target) -> a
     let replicas = scenario.replicas();
     let settle = Settle { nodes, watch, recorder, registers: caller, replicas, compares_every };
     verify(job, target, &settle, crashes).await
+}
+
+/// Clients must keep writing to a zone that is cut off, so they then know only their own zone.
+fn client_groups(scenario: &Scenario, nodes: &Arc<Nodes>) -> anyhow::Result<Vec<Arc<Nodes>>> {
+    match scenario.zones.filter(|_| scenario.has(Fault::ZoneLoss)) {
+        Some(zones) => (0..zones).map(|zone| nodes.in_zone(zone, zones)).collect(),
+        None => Ok(vec![nodes.clone()]),
+    }
 }
 
 /// `None` if the register clients use gRPC. Every Coterie node is also a sentinel.
@@ -290,6 +300,10 @@ async fn start(job: &Job, target: &mut impl Target) -> anyhow::Result<Arc<Nodes>
     if job.scenario.secure {
         credentials = Some(target.security_tool()?.init(&target.nodes()).await?);
         target.set_security_mode("enforced")?;
+    }
+    // Nodes remember their shortest round trips, so zones are distant from the start.
+    if job.scenario.zones.is_some() {
+        target.shape(job.scenario.network).await?;
     }
     target.start_all().await?;
     let nodes = Nodes::new(&target.nodes(), job.scenario.nodes)?;

@@ -46,6 +46,10 @@ pub struct Scenario {
     /// How many more there is a place for, that may join.
     #[serde(default)]
     pub spares: usize,
+    /// Puts node `n` in zone `n % zones`. `network` then applies only between zones.
+    pub zones: Option<usize>,
+    /// `replication.min_zones`.
+    pub min_zones: Option<usize>,
     /// Whether the harness sets up the cluster with TLS and authentication.
     #[serde(default)]
     pub secure: bool,
@@ -248,7 +252,29 @@ impl Scenario {
         }
         self.check_security()?;
         self.check_redis()?;
+        self.check_zones()?;
         self.check_ring()
+    }
+
+    fn check_zones(&self) -> anyhow::Result<()> {
+        let Some(zones) = self.zones else {
+            if self.min_zones.is_some() || self.has(Fault::ZoneLoss) {
+                bail!("min_zones and zone-loss require `zones`");
+            }
+            return Ok(());
+        };
+        if !(REPLICAS..=self.nodes).contains(&zones)
+            || !matches!(self.min_zones, None | Some(1 | 2))
+        {
+            bail!("zones must be from {REPLICAS} to the number of nodes, and min_zones 1 or 2");
+        }
+        if self.has(Fault::ZoneLoss) && self.nemesis.len() > 1 {
+            bail!("zone-loss must be the only fault");
+        }
+        if self.target != TargetKind::Netns || self.has(Fault::Network) {
+            bail!("zones require the netns target, and do not allow the network fault");
+        }
+        Ok(())
     }
 
     fn check_redis(&self) -> anyhow::Result<()> {
@@ -493,6 +519,9 @@ mod tests {
         for (more, why) in [
             ("color = 'red'", "color"),
             ("clients = 0", "clients"),
+            ("zones = 0", "zones must be"),
+            ("zones = 3", "netns"),
+            ("[[nemesis]]\nfault = 'zone-loss'", "require `zones`"),
             ("threads = []", "threads"),
             ("threads = [1, 257]", "threads"),
             ("[workloads]\nset = 0", "workload"),

@@ -90,12 +90,12 @@ struct Worker {
 }
 
 impl Load {
-    /// Starts the clients.
-    pub fn start(mix: &Mix, nodes: &Arc<Nodes>, recorder: &Arc<Recorder>) -> Self {
+    /// Starts the clients. Each one stays with one of the `groups` of nodes.
+    pub fn start(mix: &Mix, groups: &[Arc<Nodes>], recorder: &Arc<Recorder>) -> Self {
         let shared = Arc::new(Shared::default());
         let mut clients = JoinSet::new();
         let pace = Duration::from_secs(1).mul_f64(f64::from(mix.clients) / f64::from(mix.rate));
-        for number in 0..mix.clients {
+        for (number, nodes) in (0..mix.clients).zip(groups.iter().cycle()) {
             let worker = Worker {
                 run: mix.run.clone(),
                 number,

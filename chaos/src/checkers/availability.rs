@@ -3,14 +3,15 @@
 //! one key. What the harness's own clients reach by further attempts is not counted as an answer.
 //!
 //! A quorum lives while fewer nodes are impaired than a key can lose of its homes. Impaired is a node
-//! from the beginning of a fault that takes it away until it is ready again.
+//! from the beginning of a fault that takes it away until it is ready again. The loss of a zone leaves
+//! a quorum, but not for that zone's own clients.
 
 use std::collections::HashMap;
 
 use serde::Serialize;
 
 use super::judgement::Judgement;
-use crate::history::{History, Op, Outcome, faults};
+use crate::history::{Fault, History, Op, Outcome, faults};
 
 /// How requests fared while a quorum lived.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
@@ -106,15 +107,36 @@ pub fn judge(history: &History) -> Judgement {
             format!("one key was unavailable for {seconds:.1} s; the limit is {limit} ms"),
         );
     }
+    if let Some(loss) = faults(history).into_iter().find(Fault::is_zone_loss) {
+        let cut = loss.begin.t_us..loss.held.map_or(u64::MAX, |held| held.t_us);
+        let writes = history.ops.iter().filter(|op| op.writes() && cut.contains(&op.invoke.t_us));
+        let sent = writes.filter(|op| is_stranded(op, &loss)).count();
+        judgement.note = format!("clients sent {sent} writes to the zone while it was cut off");
+        if sent == 0 {
+            judgement.inconclusive.push(judgement.note.clone());
+        }
+    }
     judgement
+}
+
+/// Whether a request went to the lost zone before that was replaced.
+fn is_stranded(op: &Op, loss: &Fault<'_>) -> bool {
+    let (node, ended_us) = match &op.outcome {
+        Outcome::Ok(answer) => (&answer.node, answer.t_us),
+        Outcome::Fail(failure) | Outcome::Unknown(failure) => (&failure.node, failure.t_us),
+        Outcome::Open => return false,
+    };
+    loss.overlaps(op.invoke.t_us, ended_us) && loss.begin.nodes.contains(node)
 }
 
 /// Counts the requests that began and ended while a quorum lived.
 pub fn availability(history: &History) -> Availability {
     let without = without_quorum(history);
+    let loss = faults(history).into_iter().find(Fault::is_zone_loss);
     let overlaps = |op: &Op| {
         let (from, to) = (op.invoke.t_us, op.ended_us().unwrap_or(u64::MAX));
         without.iter().any(|(begin, end)| from < *end && to > *begin)
+            || loss.as_ref().is_some_and(|loss| is_stranded(op, loss))
     };
     let mut found = Availability::default();
     let mut moments = Vec::new();
@@ -169,6 +191,17 @@ mod tests {
         let two = fault(&["n1", "n2"], 25, 50, Some("dead"));
         let found = availability(&history([ops, two]));
         assert_eq!(found, Availability { requests: 1, failed: 0, silence_us, key_silence_us });
+    }
+
+    #[test]
+    fn the_loss_of_a_zone_excuses_only_its_own_clients() {
+        // The request goes to n0.
+        let found = |zone: [&str; 2], at: u64| {
+            let loss = of_kind("zone-loss", fault(&zone, 25, 50, Some("wiped")));
+            availability(&history([failed(0, "set/a", "v", at, at + 10), loss])).failed
+        };
+        let (own, other) = (["n0", "n3"], ["n1", "n4"]);
+        assert_eq!([found(own, 30), found(other, 30), found(own, 60)], [0, 1, 1]);
     }
 
     #[test]

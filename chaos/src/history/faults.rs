@@ -29,9 +29,13 @@ impl Fault<'_> {
         self.held.and_then(|held| Some(held.down_since_us?..held.t_us))
     }
 
-    /// Whether every key keeps a majority of its replicas.
+    pub fn is_zone_loss(&self) -> bool {
+        self.begin.kind == "zone-loss"
+    }
+
+    /// Whether every key keeps a majority of its replicas. A zone holds at most one of them.
     pub fn leaves_quorum(&self, replicas: usize) -> bool {
-        self.begin.impaired.len() <= replicas.saturating_sub(1) / 2
+        self.is_zone_loss() || self.begin.impaired.len() <= replicas.saturating_sub(1) / 2
     }
 }
 

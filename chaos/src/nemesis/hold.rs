@@ -33,6 +33,13 @@ impl<T: Target> Director<'_, T> {
             }
             Fault::Pause => self.hold_pause(nodes, until).await,
             Fault::Partition => self.hold_partition(&strike.wires, until).await,
+            Fault::ZoneLoss => {
+                let mut seen = vec![self.hold_partition(&strike.wires, until).await?];
+                for &node in nodes {
+                    seen.push(self.target.wipe(node).await?);
+                }
+                Ok(seen.join("; "))
+            }
             Fault::Network => self.hold_network(strike, until).await,
             Fault::FullDisk => {
                 let seen = self.target.fill(nodes[0]).await?;

@@ -44,6 +44,7 @@ impl Fault {
             self,
             Self::Kill
                 | Self::Wipe
+                | Self::ZoneLoss
                 | Self::RollingRestart
                 | Self::Upgrade
                 | Self::FillVolumes
@@ -55,7 +56,7 @@ impl Fault {
     /// How well the cluster must be again after it.
     fn leads_to(self) -> Health {
         match self {
-            Self::Wipe | Self::Join | Self::Leave => Health::Whole,
+            Self::Wipe | Self::ZoneLoss | Self::Join | Self::Leave => Health::Whole,
             Self::Kill
             | Self::Pause
             | Self::Partition
@@ -82,9 +83,11 @@ pub struct Director<'a, T> {
     random: ChaCha8Rng,
     /// How many copies of each key there are: no fewer nodes may be members.
     replicas: usize,
+    /// Node `n` is in zone `n % zones`.
+    zones: usize,
     next_fault: u32,
-    /// When the upgrade or the filling of the volumes ended, whether or not it succeeded. A scenario
-    /// cannot have both.
+    /// When the upgrade, the filling of the volumes or the loss of a zone ended, whether or not it
+    /// succeeded. A scenario has at most one of them.
     pub long_fault_ended: Option<Instant>,
     /// Whether the backup was attempted.
     has_backed_up: bool,
@@ -148,6 +151,7 @@ impl<'a, T: Target> Director<'a, T> {
             recorder,
             random,
             replicas,
+            zones: 1,
             next_fault,
             long_fault_ended: None,
             has_backed_up: false,
@@ -163,6 +167,7 @@ impl<'a, T: Target> Director<'a, T> {
     /// Brings faults about until `until`; one that has begun is healed first.
     pub async fn run(&mut self, scenario: &Scenario, mut until: Instant) {
         self.network = scenario.network;
+        self.zones = scenario.zones.unwrap_or(1);
         self.has_registers = scenario.registers.is_some();
         let mut round: Vec<&Nemesis> = Vec::new();
         loop {
@@ -199,7 +204,9 @@ impl<'a, T: Target> Director<'a, T> {
         let members = self.nodes.members().len();
         match fault {
             Fault::Join => members < self.nodes.len(),
-            Fault::Upgrade | Fault::FillVolumes => self.long_fault_ended.is_none(),
+            Fault::Upgrade | Fault::FillVolumes | Fault::ZoneLoss => {
+                self.long_fault_ended.is_none()
+            }
             Fault::Backup => !self.has_backed_up,
             Fault::EnableSecurity => !self.has_enabled_security,
             Fault::RotateSecrets => self.nodes.credentials().is_some(),
@@ -251,7 +258,7 @@ impl<'a, T: Target> Director<'a, T> {
             healed = restarted.and(healed);
         }
         self.tell(number, &strike, Phase::End, healed);
-        if matches!(nemesis.fault, Fault::Upgrade | Fault::FillVolumes) {
+        if matches!(nemesis.fault, Fault::Upgrade | Fault::FillVolumes | Fault::ZoneLoss) {
             self.long_fault_ended = Some(Instant::now());
         }
         self.crashes.extend(self.target.unasked_ends());
@@ -287,6 +294,13 @@ impl<'a, T: Target> Director<'a, T> {
                 wires = cut.wires;
                 nodes.clone_from(&cut.apart);
                 cut.apart
+            }
+            Fault::ZoneLoss => {
+                let (zone, rest): (Vec<usize>, Vec<usize>) =
+                    members.iter().partition(|&&node| node % self.zones == nodes[0] % self.zones);
+                wires = Shape::Isolate.between(&zone, &rest).wires;
+                nodes.clone_from(&zone);
+                zone
             }
             Fault::Network | Fault::RotateSecrets => {
                 nodes = members;
@@ -349,7 +363,7 @@ impl<'a, T: Target> Director<'a, T> {
                 }
                 Ok(())
             }
-            Fault::Partition => self.target.mend().await,
+            Fault::Partition | Fault::ZoneLoss => self.target.mend().await,
             Fault::Network => self.target.shape(self.network).await,
             Fault::FullDisk => self.target.unfill(nodes[0]).await,
             Fault::ClockJump => self.target.set_clock(nodes[0], 0).await,

@@ -79,6 +79,8 @@ fn plan(job: &Job, number: usize, way: Way) -> Plan {
         nodes: SICK + 1,
         spares: 0,
         replicas: SICK + 1,
+        zones: None,
+        min_zones: None,
         threads: vec![0],
         own_disks: way == Way::FullDisk,
         volume_mib: None,

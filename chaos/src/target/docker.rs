@@ -178,6 +178,7 @@ impl Target for Docker {
             Fault::Upgrade | Fault::Backup | Fault::EnableSecurity | Fault::RotateSecrets => {
                 Err("use the local or netns target".to_owned())
             }
+            Fault::ZoneLoss => Err("use the netns target".to_owned()),
             Fault::Partition if is_root() => Ok(()),
             Fault::Network if is_root() => self.worse.clone(),
             Fault::Partition | Fault::Network => Err("nsenter requires root".to_owned()),

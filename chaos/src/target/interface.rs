@@ -39,6 +39,10 @@ pub struct Plan {
     pub spares: usize,
     /// N.
     pub replicas: usize,
+    /// Node `n` is in zone `n % zones`.
+    pub zones: Option<usize>,
+    /// `replication.min_zones`.
+    pub min_zones: Option<usize>,
     /// `runtime.threads` of the first nodes; the list repeats and is never empty.
     pub threads: Vec<u16>,
     /// Whether disks must be able to fill up and to stall.

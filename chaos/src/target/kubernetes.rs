@@ -284,6 +284,7 @@ impl Target for Kubernetes {
             | Fault::EnableSecurity
             | Fault::RotateSecrets
             | Fault::Partition
+            | Fault::ZoneLoss
             | Fault::Network
             | Fault::FullDisk
             | Fault::FillVolumes

@@ -41,6 +41,8 @@ fn plan() -> Plan {
         nodes: 3,
         spares: 0,
         replicas: 3,
+        zones: None,
+        min_zones: None,
         threads: vec![1],
         own_disks: false,
         volume_mib: None,

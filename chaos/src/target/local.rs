@@ -86,7 +86,7 @@ impl Target for Local {
             | Fault::Wipe
             | Fault::Join
             | Fault::Leave => Ok(()),
-            Fault::Partition | Fault::Network => match &self.netns {
+            Fault::Partition | Fault::ZoneLoss | Fault::Network => match &self.netns {
                 Some(netns) if fault == Fault::Network => netns.worse.clone(),
                 Some(_) => Ok(()),
                 None => {

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! A network that delays and loses is made by the kernel's netem or, where it has none, by
-//! [`super::ether`], which then stands in the place of bridge and veths.
+//! [`super::ether`], which then stands in the place of bridge and veths. With zones, it carries only
+//! the links between them.
 
 use std::path::Path;
 
@@ -26,6 +27,8 @@ use crate::scenario::Network;
 const NAMES: &str = "coterie-chaos-";
 /// The interface that carries diverted links.
 const DETOUR: &str = "detour";
+/// Jumbo frames, as cloud networks have between zones. Each packet costs the harness CPU time.
+const ZONE_MTU: &str = "9000";
 
 /// See the module.
 #[derive(Debug)]
@@ -121,12 +124,16 @@ impl Netns {
     /// Routes the packets between one node and its peers through [`Ether`], in both directions. All
     /// other packets stay on the bridge, so their latency does not change.
     pub async fn divert_links(&mut self, node: usize) -> anyhow::Result<()> {
+        self.divert(|from, to| (from == node) != (to == node)).await
+    }
+
+    async fn divert(&mut self, is_diverted: impl Fn(usize, usize) -> bool) -> anyhow::Result<()> {
         ether::can_be_had().map_err(anyhow::Error::msg)?;
         // The new interfaces repeat the addresses of eth0, whose older subnet route takes precedence.
         self.ether = Some(Ether::make(&self.plan.dir, &self.ether_places(DETOUR)).await?);
-        for &peer in self.ports.keys().filter(|&&peer| peer != node) {
-            for (from, to) in [(node, peer), (peer, node)] {
-                let (name, address) = (&self.ports[&from].prefix[3], &self.addresses[to]);
+        for (&from, port) in &self.ports {
+            for to in (0..self.ports.len()).filter(|&to| is_diverted(from, to)) {
+                let (name, address) = (&port.prefix[3], &self.addresses[to]);
                 run(&["ip", "-n", name, "route", "add", address, "dev", DETOUR]).await?;
             }
         }
@@ -144,6 +151,14 @@ impl Netns {
             let name = &port.prefix[3];
             run(&["ip", "netns", "add", name]).await?;
             run(&["ip", "-n", name, "link", "set", "lo", "up"]).await?;
+        }
+        if let Some(zones) = self.plan.zones.filter(|_| self.plan.own_network) {
+            self.add_bridge().await?;
+            self.divert(|from, to| from % zones != to % zones).await?;
+            for port in self.ports.values() {
+                run(&["ip", "-n", &port.prefix[3], "link", "set", DETOUR, "mtu", ZONE_MTU]).await?;
+            }
+            return Ok(());
         }
         if self.plan.own_network
             && let Err(error) = netem_is_there(&self.ports[&0].prefix).await

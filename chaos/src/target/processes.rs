@@ -198,10 +198,11 @@ impl Processes {
         } else {
             String::new()
         };
+        let zone = self.plan.zones.map(|zones| format!("zone = \"zone-{}\"\n", number % zones));
         let mut text = String::new();
         let _ = write!(
             text,
-            "[node]\nname = \"{name}\"\ndata = {data:?}\n\
+            "[node]\nname = \"{name}\"\ndata = {data:?}\n{zone}\
              [cluster]\nname = \"chaos\"\n\
              [listen]\nclient = \"{client}\"\ninternal = \"{internal}\"\n\
              admin = \"{admin}\"\n{redis}insecure = true\n\
@@ -212,7 +213,12 @@ impl Processes {
             admin = place.admin(),
             expect = self.plan.nodes,
             replicas = self.plan.replicas,
+            zone = zone.unwrap_or_default(),
         );
+        // Older releases refuse the setting, even with its default value.
+        if let Some(min_zones) = self.plan.min_zones.filter(|&it| it > 1) {
+            let _ = writeln!(text, "min_zones = {min_zones}");
+        }
         if !self.plan.default_settings {
             let _ = write!(
                 text,
