@@ -40,11 +40,20 @@ impl Excuse {
     }
 }
 
-/// Whether `write` began while the cluster was still to be upgraded, or was being upgraded.
+/// Whether registers worked before the first fault. A release that has them also gives the write
+/// guarantee, so an upgrade from it excuses nothing.
+pub fn began_with_registers(history: &History) -> bool {
+    let first_us = history.faults.first().map_or(0, |event| event.t_us);
+    let mut before = history.registers.iter().take_while(|op| op.call.t_us < first_us);
+    before.any(|op| op.answer().is_some())
+}
+
+/// Whether `write` began before the end of an upgrade from a release that may lack the guarantee.
 pub fn is_before_upgrade(history: &History, write: &Op) -> bool {
     let mut ends = history.faults.iter().filter(|event| event.phase == Phase::End);
     history.header.nemeses.contains("upgrade")
         && !ends.any(|end| end.kind == "upgrade" && end.t_us <= write.invoke.t_us)
+        && !began_with_registers(history)
 }
 
 /// Whether more than eight of a key's operations may have written between `write` and `until_us`.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::calls::{Keys, describe, final_read};
 use crate::checkers::Judgement;
+use crate::checkers::guarantee::began_with_registers;
 use crate::history::registers::{Op, Outcome, Purpose, Setup};
 use crate::history::{Fault, History, faults};
 
@@ -14,8 +15,9 @@ pub fn judge(history: &History, setup: &Setup, keys: &Keys<'_>) -> Judgement {
     let promise = "while a quorum is up, register calls through healthy nodes succeed";
     let mut judgement = Judgement::new("R5", promise);
     let faults = faults(history);
-    // Registers do not exist before an upgrade has ended.
-    let start = faults.iter().find(|it| it.begin.kind == "upgrade").map_or(0, Fault::end_us);
+    // If the old release has no registers, they exist only once the upgrade has ended.
+    let upgrade = faults.iter().find(|it| it.begin.kind == "upgrade");
+    let start = upgrade.filter(|_| !began_with_registers(history)).map_or(0, Fault::end_us);
     let load = history.registers.iter().filter(|op| op.call.purpose != Purpose::Final);
     let load: Vec<&Op> = load.filter(|op| op.call.t_us >= start).collect();
     let is_excused = |op: &Op| {
