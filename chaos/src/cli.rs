@@ -3,6 +3,7 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::{Args, Parser, Subcommand};
@@ -14,7 +15,9 @@ use crate::report;
 use crate::run::{self, Job};
 use crate::scenario::{Scenario, TargetKind};
 use crate::sick_node::{self, Way};
+use crate::spelling::parse_span;
 use crate::verdict::{Judged, Verdict};
+use crate::zones;
 
 /// Wrong usage; clap uses the same code.
 const USAGE: u8 = 2;
@@ -52,6 +55,8 @@ enum Command {
     Run(Box<RunArgs>),
     /// Make one node sick in each way, and compare the service with that while it is dead
     SickNode(SickNodeArgs),
+    /// Measure latency across three zones in round trips, beside etcd (requires root and socat)
+    Zones(ZonesArgs),
     /// List the scenarios in a directory
     List {
         /// The directory of scenario files
@@ -156,6 +161,19 @@ struct SickNodeArgs {
     keep: Option<PathBuf>,
 }
 
+#[derive(Args)]
+struct ZonesArgs {
+    /// The round-trip time between two zones
+    #[arg(long, default_value = "60ms", value_parser = parse_span, value_name = "DURATION")]
+    round_trip: Duration,
+    /// The `coterie` binary to measure [default: the one next to this program]
+    #[arg(long, env = "COTERIE_BIN", value_name = "FILE")]
+    program: Option<PathBuf>,
+    /// Create this directory and keep each cluster's data and logs in it
+    #[arg(long, value_name = "DIRECTORY")]
+    keep: Option<PathBuf>,
+}
+
 /// Runs the command line; the exit code is the verdict.
 pub fn main() -> ExitCode {
     match act(Cli::parse().command) {
@@ -194,6 +212,11 @@ fn act(command: Command) -> anyhow::Result<Verdict> {
             let job = sick_node::Job { program, dir: folder.path.clone(), seconds: args.seconds };
             let runtime = tokio::runtime::Runtime::new().context("cannot start a runtime")?;
             runtime.block_on(sick_node::run(&job, &args.ways))
+        }
+        Command::Zones(args) => {
+            let (program, folder) = (program(args.program.as_ref())?, Folder::make(args.keep)?);
+            let runtime = tokio::runtime::Runtime::new().context("cannot start a runtime")?;
+            runtime.block_on(zones::run(program, folder.path.clone(), args.round_trip))
         }
         Command::List { folder } => list(&folder).map(|()| Verdict::Pass),
         Command::Check { history, report, json } => {

@@ -19,7 +19,8 @@
 //! The harness knows the store only as a client does. A run is judged from its history alone, so
 //! `coterie-chaos check` comes to the same verdict again.
 //!
-//! `sick_node` uses the same parts to compare several clusters, each with one sick node.
+//! `sick_node` uses the same parts to compare several clusters, each with one sick node. `zones` uses
+//! them to measure latency across zones.
 
 mod bulk;
 mod bulk_value;
@@ -47,5 +48,6 @@ mod stock;
 mod target;
 mod verdict;
 mod workload;
+mod zones;
 
 pub use cli::main;

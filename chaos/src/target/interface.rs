@@ -24,7 +24,7 @@ pub const LEFT_WITHIN: Duration = Duration::from_secs(180);
 pub(super) const MEMORY_BUDGET: &str = "COTERIE__MEMORY__BUDGET";
 
 /// What a target is made from.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent needs of a scenario")]
 pub struct Plan {
     /// The `coterie` binary.

@@ -24,6 +24,8 @@ pub use self::docker::Docker;
 pub use self::interface::{Build, Plan, Target};
 pub use self::kubernetes::Kubernetes;
 pub use self::local::Local;
+pub use self::netns::Netns;
+pub use self::processes::{Place, Processes};
 pub use self::security_tool::{CERTIFICATE_USER, TOKEN_USER};
 pub use self::slow_io::SlowIo;
 pub use self::valkey::Valkey;
