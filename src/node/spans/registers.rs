@@ -84,6 +84,7 @@ fn part(message: &RegisterMessage) -> Part {
                 Question::Handover { .. } => "register handover",
                 Question::Prepare => "register prepare",
                 Question::Confirm => "register confirm",
+                Question::Compare => return Part::Other,
                 Question::Read { .. } => "register read",
                 Question::Accept { .. } => "register accept",
             };
@@ -93,6 +94,6 @@ fn part(message: &RegisterMessage) -> Part {
             Part::Answer(*call, matches!(vote, Vote::Granted(_) | Vote::Deferred(_)))
         }
         RegisterMessage::UnknownSession(call, _) => Part::Answer(*call, false),
-        RegisterMessage::SessionClosed => Part::Other,
+        RegisterMessage::SessionClosed | RegisterMessage::InUse { .. } => Part::Other,
     }
 }

@@ -41,7 +41,9 @@ use bytes::Bytes;
 pub(crate) use self::heartbeat::{Heartbeat, Pong};
 pub(crate) use self::packet::{Body, Header, Packet};
 pub(crate) use self::peer::PeerMessage;
-pub(crate) use self::register::{Disk, Forward, Grant, Question, RegisterMessage, Vote};
+pub(crate) use self::register::{
+    Confirmation, Disk, Forward, Grant, Question, RegisterMessage, Vote,
+};
 pub use self::round::{Reached, RoundMessage};
 pub use self::scan::{ProbeAnswer, ProbeRequest};
 pub use self::sync::{SyncAnswer, SyncAsk, SyncDifference, SyncRange};

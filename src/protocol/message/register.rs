@@ -9,8 +9,8 @@
 //!      │◀───────────── Reply │◀──────────────────────── Vote │
 //! ```
 
-use super::CallId;
 use super::fields::{decode_key, decode_sealed, encode_sealed, list, option};
+use super::{CallId, PlacementTag};
 use crate::protocol::allowance::{Allowance, Oversized};
 use crate::protocol::codec::{DecodeError, Reader, Write};
 use crate::protocol::record::Sealed;
@@ -22,9 +22,11 @@ use crate::types::{Mono, NodeId, RoundNumber, Stamp};
 
 /// Tags from this one on are those of [`RegisterMessage`]. `PeerMessage` has the lower ones.
 pub(super) const FIRST_TAG: u8 = 64;
-/// These two are sent from feature level 4.
+/// These are sent from feature level 4.
 const LIMITED_FORWARD: u8 = 17;
 const OVERSIZED: u8 = 18;
+const CONFIRMING_FORWARD: u8 = 19;
+const IN_USE: u8 = 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegisterMessage {
@@ -36,6 +38,10 @@ pub enum RegisterMessage {
     UnknownSession(CallId, u64),
     Ask(CallId, Ballot, Question),
     Vote(CallId, Disk, Vote),
+    /// Clients use registers over distant links. An echo tells the sender's other workers.
+    InUse {
+        wants_echo: bool,
+    },
 }
 
 /// A request for the receiver to run at most once.
@@ -51,6 +57,14 @@ pub struct Forward {
     /// Whether the receiver may forward it to the proposer.
     pub(crate) may_relay: bool,
     pub(crate) request: Request,
+    pub(crate) confirmation: Option<Confirmation>,
+}
+
+/// A replica's promise and its only live placement version, as they were after a read had arrived there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Confirmation {
+    pub(crate) promise: Ballot,
+    pub(crate) placement: PlacementTag,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +77,8 @@ pub enum Question {
     Prepare,
     /// Is the ballot still current?
     Confirm,
+    /// What is the partition's Merkle root? Sent from feature level 4.
+    Compare,
     /// The sender has the state with the stamp `known`, so only a later or a freed one must travel.
     Read {
         key: RegisterKey,
@@ -87,6 +103,8 @@ pub enum Vote {
     Abstained,
     /// Answers a handover: this node should remain the proposer.
     Deferred(NodeId),
+    /// Answers a comparison.
+    Root(u128),
 }
 
 /// For a Read, the key's stamp and state, and the GC round in which they were read. For a handover,
@@ -137,7 +155,13 @@ impl RegisterMessage {
         match self {
             Self::Forward(forward) => {
                 let allowance = forward.request.allowance;
-                if allowance == Allowance::UNLIMITED {
+                if let Some(Confirmation { promise, placement }) = forward.confirmation {
+                    begin(CONFIRMING_FORWARD, &forward.call);
+                    out.put_u32_le(promise.0);
+                    out.put_u32_le(placement.number);
+                    out.put_u64_le(placement.hash);
+                    out.put_u32_le(allowance.0);
+                } else if allowance == Allowance::UNLIMITED {
                     begin(0, &forward.call);
                 } else {
                     begin(LIMITED_FORWARD, &forward.call);
@@ -176,6 +200,10 @@ impl RegisterMessage {
                 encode_listed(&DISKS, *disk, out);
                 vote.encode(out);
             }
+            Self::InUse { wants_echo } => {
+                out.put_u8(FIRST_TAG + IN_USE);
+                out.bool(*wants_echo);
+            }
             Self::SessionClosed => out.put_u8(FIRST_TAG + 5),
             Self::UnknownSession(call, uptime) => {
                 begin(6, call);
@@ -189,6 +217,14 @@ impl RegisterMessage {
         Ok(match tag.wrapping_sub(FIRST_TAG) {
             0 => Self::Forward(decode_forward(call(r)?, Allowance::UNLIMITED, r)?),
             LIMITED_FORWARD => Self::Forward(decode_forward(call(r)?, Allowance(r.u32()?), r)?),
+            CONFIRMING_FORWARD => {
+                let (call, promise) = (call(r)?, Ballot(r.u32()?));
+                let placement = PlacementTag { number: r.u32()?, hash: r.u64()? };
+                let mut forward = decode_forward(call, Allowance(r.u32()?), r)?;
+                forward.confirmation = Some(Confirmation { promise, placement });
+                Self::Forward(forward)
+            }
+            IN_USE => Self::InUse { wants_echo: r.bool()? },
             OVERSIZED => Self::Reply(call(r)?, Err(Oversized(r.u32()?).into())),
             1 => {
                 let (call, status) = (call(r)?, decode_listed(&STATUSES, r)?);
@@ -209,7 +245,7 @@ impl Question {
     /// The register that it is about, if any.
     pub(crate) fn key(&self) -> Option<&RegisterKey> {
         match self {
-            Self::Handover { .. } | Self::Prepare | Self::Confirm => None,
+            Self::Handover { .. } | Self::Prepare | Self::Confirm | Self::Compare => None,
             Self::Read { key, .. } | Self::Accept { key, .. } => Some(key),
         }
     }
@@ -224,6 +260,7 @@ impl Question {
             }
             Self::Prepare => out.put_u8(1),
             Self::Confirm => out.put_u8(2),
+            Self::Compare => out.put_u8(5),
             Self::Read { key, known } => {
                 out.put_u8(3);
                 out.bytes(key.stored().bytes());
@@ -252,6 +289,7 @@ impl Question {
                 state: decode_sealed(r)?,
                 round: RoundNumber(r.varint()?),
             },
+            5 => Self::Compare,
             _ => return Err(DecodeError::Malformed("question")),
         })
     }
@@ -274,6 +312,10 @@ impl Vote {
             }
             Self::Refused => out.put_u8(2),
             Self::Abstained => out.put_u8(3),
+            Self::Root(root) => {
+                out.put_u8(5);
+                out.put_u128_le(*root);
+            }
             Self::Deferred(node) => {
                 out.put_u8(4);
                 out.put_u128_le(node.0);
@@ -293,6 +335,7 @@ impl Vote {
             2 => Self::Refused,
             3 => Self::Abstained,
             4 => Self::Deferred(NodeId(r.u128()?)),
+            5 => Self::Root(r.u128()?),
             _ => return Err(DecodeError::Malformed("vote")),
         })
     }
@@ -315,6 +358,7 @@ fn decode_forward(
             operation: decode_operation(r)?,
             allowance,
         },
+        confirmation: None,
     })
 }
 
@@ -442,15 +486,19 @@ mod tests {
             Operation::Write(register::Write::Delete, Some(Condition::Value("w".into()))),
             Operation::Write(register::Write::Expire { ttl_ms: Some(1) }, None),
         ];
-        let forward = |operation| {
+        let placement = PlacementTag { number: 2, hash: 3 };
+        let forward = |operation: Operation| {
+            let confirmation = (operation == Operation::Get)
+                .then_some(Confirmation { promise: Ballot(4), placement });
             let (start_by, request) = (Mono(3), Request::new(key.clone(), operation));
             let (session, sequence, timeout, may_relay) = (1, 2, 4, true);
-            Forward { call, session, sequence, start_by, timeout, may_relay, request }
+            Forward { call, session, sequence, start_by, timeout, may_relay, request, confirmation }
         };
         let questions = [
             Question::Handover { disk: Disk::Full, reaches: vec![NodeId(3)] },
             Question::Prepare,
             Question::Confirm,
+            Question::Compare,
             Question::Read { key: key.clone(), known: Stamp(8) },
             Question::Accept { key: key.clone(), state: state.clone(), round: RoundNumber(2) },
         ];
@@ -465,6 +513,7 @@ mod tests {
             Vote::Refused,
             Vote::Abstained,
             Vote::Deferred(NodeId(3)),
+            Vote::Root(6),
         ];
         let answer = |status| Ok(Answer { status, version: 5, value: "v".into(), ttl_ms: Some(1) });
         let results = STATUSES.map(answer).into_iter().chain(ERRORS.map(Err));
@@ -472,6 +521,7 @@ mod tests {
             .chain(questions.map(|it| RegisterMessage::Ask(call, Ballot(4), it)))
             .chain(votes.map(|it| RegisterMessage::Vote(call, Disk::Faulty, it)))
             .chain(results.map(|it| RegisterMessage::Reply(call, it)))
+            .chain([RegisterMessage::InUse { wants_echo: true }])
             .chain([RegisterMessage::SessionClosed, RegisterMessage::UnknownSession(call, 9)])
             .collect()
     }

@@ -18,6 +18,20 @@ pub(crate) enum RegisterDefect {
     ReadWithoutCheck,
     /// A read is answered after a check that began before the read arrived.
     JoinRunningCheck,
+    /// Any promise that comes with a forwarded read counts as a vote.
+    AnyPromiseConfirms,
+    /// Such a vote also counts for the other requests of its batch.
+    ConfirmationShared,
+    /// Such a vote is cast while several placement versions are live.
+    ConfirmDuringRingChange,
+    /// Equal Merkle roots on a majority settle a partition.
+    MajoritySettles,
+    /// A replica reports its Merkle root while commits are queued.
+    RootIgnoresQueue,
+    /// A partition stays settled when a repair or GC changes the proposer's copy.
+    SettledSurvivesRepair,
+    /// A partition stays settled when its replicas change or lose data.
+    SettledSurvivesView,
     /// The proposer trusts its own copy from an earlier ballot.
     TrustColdCopy,
     /// Equal copies on a majority count as final.

@@ -27,6 +27,8 @@ pub struct Queued {
     /// Until when a watch may wait.
     pub hold_until: Mono,
     pub trace: Option<TraceContext>,
+    /// The ballot that a quorum has confirmed since this read arrived, if any.
+    pub confirmed: Option<Ballot>,
 }
 
 /// Hands out the stamps of a ballot.
@@ -168,6 +170,7 @@ impl Job {
             ran_by: start_by,
             hold_until: start_by,
             trace: None,
+            confirmed: None,
         };
         let evaluation = Evaluation::new(State::default(), time, true);
         Self { key: None, evaluation, requests: vec![request], stamps: Stamps::default() }

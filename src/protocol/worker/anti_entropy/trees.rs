@@ -25,6 +25,7 @@ use super::rescan::{Completed, RescanReason, Rescans};
 use crate::protocol::codec::{Checked, DecodeError, Reader, checked};
 use crate::protocol::defect::Defect;
 use crate::protocol::meta::partition_key;
+use crate::protocol::register::RegisterDefect;
 use crate::protocol::step::{Change, Page, ReadFailed, Space};
 use crate::protocol::tree::Tree;
 use crate::protocol::worker::continuation::{Reading, RecordId, Signal, Timer, TreeChange, Waiter};
@@ -122,6 +123,14 @@ impl MerkleTrees {
     pub fn roots(&self, partitions: &[Partition]) -> Option<Vec<(Partition, u128)>> {
         let root = |&partition: &Partition| Some((partition, self.known(partition)?.root()));
         partitions.iter().filter(|it| !self.rescans.is_unreadable(**it)).map(root).collect()
+    }
+
+    /// The root of a readable partition that has no commit outstanding.
+    pub fn root_at_rest(&self, partition: Partition, cx: &Context) -> Option<u128> {
+        let is_at_rest = !self.has_outstanding(partition)
+            || cx.env.has_register_defect(RegisterDefect::RootIgnoresQueue);
+        let tree = self.known(partition)?;
+        (is_at_rest && !self.rescans.is_unreadable(partition)).then(|| tree.root())
     }
 
     /// When every record of a partition was last verified.
@@ -331,6 +340,7 @@ impl MerkleTrees {
         let is_current = !self.rescans.is_due(partition) && !cx.gc.is_late(partition);
         if is_current && self.install(partition, tree, scrubbed, cx) {
             cx.env.stats.trees_rebuilt += 1;
+            cx.env.signal(Signal::TreeCorrected(partition));
             cx.env.event(WorkerEvent::TreeRebuilt(partition));
         }
         if pause > 0 {

@@ -67,6 +67,7 @@ pub enum Timer {
     /// The sweep for expired values continues.
     Expired,
     Register(RegisterTimer),
+    RenewSessions,
 }
 
 /// Who waits for a peer's answer.
@@ -224,6 +225,10 @@ pub enum Signal {
     Quarantined(Partition),
     /// A register message from this node to itself.
     Register(Partition, Option<TraceContext>, RegisterMessage),
+    /// A proposer asks for the Merkle root of its partition.
+    RootWanted(Box<Asked>),
+    /// A rescan has found that a Merkle tree did not match the store.
+    TreeCorrected(Partition),
     /// A peer has left a register message unanswered for a replica timeout.
     TimedOut(NodeId),
     /// A peer has not answered a ping.

@@ -10,6 +10,7 @@ use crate::types::Partition;
 pub enum RegisterTimer {
     /// Look for Accepts that a replica has left unanswered.
     Accepts,
+    Warming,
     Request(OpId),
     Round(Partition, CallId),
     /// A watch has waited long enough, or its register may have expired.

@@ -306,6 +306,10 @@ impl Worker {
                 self.with_gc(|gc, data, cx| gc.on_round_timer(partition, data, cx));
             }
             Timer::Register(timer) => self.registers.on_timer(timer, cx),
+            Timer::RenewSessions => {
+                self.forwarder.renew_sessions(cx);
+                self.registers.renew_sessions(cx);
+            }
         }
     }
 
@@ -370,6 +374,10 @@ impl Worker {
                     Sender { from, placement, confirmed: cx.env.conditions.confirmed, trace };
                 self.registers.on_message(sender, partition, message, cx);
             }
+            Signal::RootWanted(asked) => {
+                self.registers.on_root(&asked, trees.root_at_rest(asked.partition, cx), cx);
+            }
+            Signal::TreeCorrected(partition) => self.registers.on_replica_loss(partition, cx),
             Signal::TimedOut(node) => self.count_timeout(node),
             Signal::Silent(node) => {
                 if cx.rpc.peers.on_silence(node, &mut cx.env) {

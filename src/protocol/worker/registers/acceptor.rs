@@ -12,10 +12,11 @@ use std::sync::Arc;
 use rustc_hash::FxHashMap;
 
 use super::disks::Disks;
-use crate::protocol::message::{Grant, Question, RegisterMessage, Vote};
+use crate::protocol::feature::FeatureLevel;
+use crate::protocol::message::{Confirmation, Grant, Question, RegisterMessage, Vote};
 use crate::protocol::record::Record;
-use crate::protocol::register::{Ballot, RegisterDefect, RegisterKey};
-use crate::protocol::worker::continuation::{Asked, Incoming, Task, Waiter};
+use crate::protocol::register::{Ballot, Operation, RegisterDefect, RegisterKey};
+use crate::protocol::worker::continuation::{Asked, Incoming, Signal, Task, Waiter};
 use crate::protocol::worker::services::{Context, RecordId};
 use crate::types::{Mono, NodeId, Partition, RoundNumber};
 
@@ -53,7 +54,7 @@ impl Acceptor {
         }
         let key = asked.question.key();
         let is_misplaced = key.is_some_and(|key| !cx.env.key_belongs_to(partition, key.stored()));
-        if !knows_ring || is_misplaced || !may_vote(&asked, cx) {
+        if !knows_ring || is_misplaced || !may_vote(partition, key, cx) {
             cx.ask_sender_for_gc_state(sender.from, partition);
             return vote(&asked, Vote::Abstained, disks, cx);
         }
@@ -82,7 +83,7 @@ impl Acceptor {
         disks: &Disks,
         cx: &mut Context,
     ) -> Option<(Incoming, Waiter)> {
-        let written = if !may_vote(&asked, cx) {
+        let written = if !may_vote(asked.partition, asked.question.key(), cx) {
             Err(Vote::Abstained)
         } else if RegisterKey::is_promise(&id.key) {
             self.raise_promise(held, &asked, cx)
@@ -111,8 +112,8 @@ impl Acceptor {
         disks: &Disks,
         cx: &mut Context,
     ) {
-        let Some(promise) = self.promises.get_mut(&id.partition).filter(|_| may_vote(&asked, cx))
-        else {
+        let is_voter = may_vote(asked.partition, asked.question.key(), cx);
+        let Some(promise) = self.promises.get_mut(&id.partition).filter(|_| is_voter) else {
             return vote(&asked, Vote::Abstained, disks, cx);
         };
         if RegisterKey::is_promise(&id.key) {
@@ -124,6 +125,37 @@ impl Acceptor {
         let mut grant = std::mem::take(&mut asked.grant);
         grant.round = grant.round.min(cx.gc.own_round(id.partition));
         vote(&asked, Vote::Granted(grant), disks, cx);
+    }
+
+    /// Votes on a read that has just arrived, without being asked.
+    ///
+    /// A watch needs a new vote for each of its reads. During a ring change, a new replica may still lack
+    /// the promise, and its vote could be counted after the old version has retired.
+    pub fn confirm(
+        &self,
+        partition: Partition,
+        operation: &Operation,
+        cx: &Context,
+    ) -> Option<Confirmation> {
+        if operation.is_write() || operation.is_watch() {
+            return None;
+        }
+        let (promise, view) = (self.promises.get(&partition)?.highest, cx.env.view()?);
+        let is_stable = !view.is_changing()
+            || cx.env.has_register_defect(RegisterDefect::ConfirmDuringRingChange);
+        let is_understood = cx.env.has_level(FeatureLevel::RESILIENCE);
+        (is_stable && is_understood && may_vote(partition, None, cx))
+            .then(|| Confirmation { promise, placement: view.newest().tag() })
+    }
+
+    /// A forward has succeeded. That may be the only sign that the proposer is active. Other nodes
+    /// answer only as relays.
+    pub fn on_answered_by(&mut self, partition: Partition, node: NodeId, now: Mono) {
+        if let Some(promise) = self.promises.get_mut(&partition)
+            && promise.proposer.is_none_or(|(proposer, _)| proposer == node)
+        {
+            promise.proposer = Some((node, now));
+        }
     }
 
     /// Repairs, rebuilds and transfers raise the promise too.
@@ -140,7 +172,7 @@ impl Acceptor {
         self.promises.retain(|partition, _| !is_gone(*partition));
     }
 
-    /// The promise is durably at least the ballot of a Confirm, Read or Accept.
+    /// The promise is durably at least the ballot of a question within a term.
     fn on_promised(&mut self, asked: Asked, disks: &Disks, cx: &mut Context) {
         if let Err(answer) = self.check_ballot(&asked, cx) {
             return vote(&asked, answer, disks, cx);
@@ -150,6 +182,9 @@ impl Acceptor {
         }
         match asked.question.key().map(|key| RecordId::own(asked.partition, key.stored())) {
             Some(id) => cx.store.submit(id, Task::Vote(Box::new(asked))),
+            None if matches!(asked.question, Question::Compare) => {
+                cx.env.signal(Signal::RootWanted(Box::new(asked)));
+            }
             None => vote(&asked, Vote::Granted(Grant::default()), disks, cx),
         }
     }
@@ -220,15 +255,16 @@ pub fn is_stranded(cx: &Context) -> bool {
 fn is_in_term(asked: &Asked) -> bool {
     match asked.question {
         Question::Handover { .. } | Question::Prepare => false,
-        Question::Confirm | Question::Read { .. } | Question::Accept { .. } => true,
+        Question::Confirm | Question::Compare | Question::Read { .. } | Question::Accept { .. } => {
+            true
+        }
     }
 }
 
 /// Whether the local copy has every promise and state that it has voted for.
-fn may_vote(asked: &Asked, cx: &Context) -> bool {
-    let partition = asked.partition;
+fn may_vote(partition: Partition, key: Option<&RegisterKey>, cx: &Context) -> bool {
     let is_rebuilding = cx.is_rebuilding(partition, &RegisterKey::promise())
-        || asked.question.key().is_some_and(|key| cx.is_rebuilding(partition, key.stored()));
+        || key.is_some_and(|key| cx.is_rebuilding(partition, key.stored()));
     cx.env.conditions.confirmed
         && cx.env.is_replica(partition)
         && !cx.lacks_gc_state(partition)
@@ -265,7 +301,9 @@ fn read_or_accept(
             }
             Ok(Incoming { record: Arc::new(record), sealed: Some(state.clone()), round })
         }
-        Question::Handover { .. } | Question::Prepare | Question::Confirm => Err(Vote::Abstained),
+        Question::Handover { .. } | Question::Prepare | Question::Confirm | Question::Compare => {
+            Err(Vote::Abstained)
+        }
     }
 }
 
@@ -278,7 +316,9 @@ fn skips_sync(id: &RecordId, asked: &Asked, cx: &Context) -> bool {
     let defect = match asked.question {
         Question::Accept { .. } => RegisterDefect::AckBeforeSync,
         Question::Read { .. } => RegisterDefect::ReadIgnoresQueue,
-        Question::Handover { .. } | Question::Prepare | Question::Confirm => return false,
+        Question::Handover { .. } | Question::Prepare | Question::Confirm | Question::Compare => {
+            return false;
+        }
     };
     cx.env.has_register_defect(defect) && !RegisterKey::is_promise(&id.key)
 }

@@ -1,13 +1,13 @@
 //! A batch: the operations on one key that share one Read and one Accept.
 //!
-//! 1. It finds the *base*, the state to start from. That is the proposer's own record if it carries
-//!    the current ballot, and otherwise the highest state of a quorum. A blind Set needs no base.
+//! 1. It finds the *base*, the state to start from. That is the proposer's own record if that is
+//!    known to be final, and otherwise the highest state of a quorum. A blind Set needs no base.
 //! 2. It applies the operations in order. Each change takes the next stamp as its version.
 //!    From the first script on, that is a [`Job`] outside the worker. Its requests count as started.
 //! 3. If the state has changed or the base is not *final*, a quorum must accept the result. Otherwise
-//!    a quorum must confirm the ballot after the batch has formed.
+//!    a quorum must confirm the ballot after each request has arrived.
 //!
-//! A base is final if it carries the current ballot, or if all replicas returned the same stamp.
+//! A base is final if it carries the current ballot, or if all replicas returned the same stamp or Merkle root.
 //! Otherwise some replica may hold a write of an earlier proposer, which a higher stamp must settle.
 
 use std::collections::BTreeMap;
@@ -58,6 +58,8 @@ pub struct Proposing<'a> {
     pub interpreter: Interpreter,
     /// Whether another replica may have taken over unnoticed.
     pub is_in_doubt: bool,
+    /// Whether the proposer's copy of every key is final.
+    pub is_settled: bool,
 }
 
 /// The state that a batch starts from.
@@ -65,7 +67,7 @@ pub struct Proposing<'a> {
 struct Base {
     state: State,
     is_final: bool,
-    /// Whether a quorum has confirmed the ballot since the batch formed.
+    /// Whether a quorum has confirmed the ballot since each request arrived.
     is_confirmed: bool,
 }
 
@@ -242,8 +244,14 @@ impl Batch {
             let is_cold = Ballot::of(own.stamp) < ballot && own.state.is_some();
             let is_current =
                 Ballot::of(own.stamp) == ballot || is_cold && has(RegisterDefect::TrustColdCopy);
-            if is_current && (!writes || term.expects_success(round.route(), cx)) {
-                let is_confirmed = has(RegisterDefect::ReadWithoutCheck);
+            if (is_current || term.is_settled)
+                && (!writes || term.expects_success(round.route(), cx))
+            {
+                let has_votes = |request: &Queued| request.confirmed == Some(ballot);
+                let is_confirmed = self.requests.values().all(has_votes)
+                    || has(RegisterDefect::ConfirmationShared)
+                        && self.requests.values().any(has_votes)
+                    || has(RegisterDefect::ReadWithoutCheck);
                 return self.base(own, true, is_confirmed);
             }
             let question = read(&self.key, own.stamp);

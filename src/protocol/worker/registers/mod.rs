@@ -19,10 +19,12 @@ mod proposer;
 mod reads;
 mod round;
 mod router;
+mod settlement;
 mod shared;
 mod stats;
 mod takeover;
 mod term;
+mod warming;
 
 use std::sync::Arc;
 
@@ -31,6 +33,7 @@ use self::accepts::Accepts;
 use self::proposer::Proposer;
 use self::router::Router;
 pub use self::stats::RegisterStats;
+use self::warming::Warming;
 use super::continuation::{Asked, Incoming, RegisterTimer, Signal, Waiter};
 use super::interface::JobId;
 use super::services::{Context, RecordId, Sender};
@@ -49,6 +52,7 @@ pub struct Registers {
     proposer: Proposer,
     acceptor: Acceptor,
     accepts: Accepts,
+    warming: Warming,
 }
 
 impl Registers {
@@ -64,7 +68,9 @@ impl Registers {
         trace: Option<TraceContext>,
         cx: &mut Context,
     ) {
-        self.router.on_request(ticket, request, deadline, trace, &mut self.proposer, cx);
+        let Self { router, proposer, acceptor, warming, .. } = self;
+        warming.on_request(&mut cx.env);
+        router.on_request(ticket, request, deadline, trace, acceptor, proposer, cx);
         self.settle(cx);
     }
 
@@ -76,12 +82,15 @@ impl Registers {
         message: RegisterMessage,
         cx: &mut Context,
     ) {
-        let Self { router, proposer, acceptor, accepts } = self;
+        let Self { router, proposer, acceptor, accepts, warming } = self;
         match message {
             RegisterMessage::Forward(forward) => {
-                router.on_forward(sender, partition, forward, proposer, cx);
+                router.on_forward(sender, partition, forward, acceptor, proposer, cx);
             }
             RegisterMessage::Reply(call, result) => {
+                if result.is_ok() {
+                    acceptor.on_answered_by(partition, sender.from, cx.env.now.mono);
+                }
                 router.on_reply(sender.from, call, result, proposer, cx);
             }
             RegisterMessage::UnknownSession(call, uptime) => {
@@ -89,6 +98,14 @@ impl Registers {
             }
             RegisterMessage::SessionClosed => {
                 router.on_session_closed(sender.from, partition.lane(), proposer, cx);
+            }
+            RegisterMessage::InUse { wants_echo } => {
+                warming.on_announcement(&mut cx.env);
+                router.outbound.keep_warm(cx);
+                if wants_echo {
+                    let echo = RegisterMessage::InUse { wants_echo: false };
+                    cx.env.send_register(sender.from, partition, None, echo);
+                }
             }
             RegisterMessage::Ask(call, ballot, question) => {
                 if matches!(question, Question::Accept { .. })
@@ -143,9 +160,18 @@ impl Registers {
         self.settle(cx);
     }
 
+    pub fn renew_sessions(&mut self, cx: &mut Context) {
+        self.router.outbound.renew(cx);
+    }
+
     pub fn on_timer(&mut self, timer: RegisterTimer, cx: &mut Context) {
         match timer {
             RegisterTimer::Accepts => self.accepts.on_timer(&mut cx.env),
+            RegisterTimer::Warming => {
+                // The distance may have been unknown when the request came.
+                self.renew_sessions(cx);
+                self.warming.on_timer(&mut self.proposer, cx);
+            }
             RegisterTimer::Request(op) => self.router.on_timer(op, &mut self.proposer, cx),
             RegisterTimer::Round(partition, call) => self.proposer.on_timer(partition, call, cx),
             RegisterTimer::Watch(partition, key, op) => self.proposer.wake(partition, &key, op, cx),
@@ -167,6 +193,12 @@ impl Registers {
         cx: &mut Context,
     ) -> Option<(Incoming, Waiter)> {
         self.acceptor.on_loaded(id, held, asked, &self.proposer.disks, cx)
+    }
+
+    /// Answers a comparison, if the local copy is complete and has a `root` that covers all its commits.
+    pub fn on_root(&self, asked: &Asked, root: Option<u128>, cx: &mut Context) {
+        let root = root.filter(|_| !cx.is_any_rebuilding(asked.partition));
+        acceptor::vote(asked, root.map_or(Vote::Abstained, Vote::Root), &self.proposer.disks, cx);
     }
 
     /// The record that a question waits for cannot be read.
@@ -193,7 +225,7 @@ impl Registers {
     pub fn on_record_changed(&mut self, id: &RecordId, record: &Record, cx: &mut Context) {
         let ballot = Ballot::of(record.seen().highest());
         self.acceptor.on_record_changed(id, ballot);
-        self.proposer.on_ballot_seen(id.partition, ballot, cx);
+        self.proposer.on_record_changed(id.partition, ballot, cx);
         self.settle(cx);
     }
 
@@ -206,7 +238,7 @@ impl Registers {
         self.settle(cx);
     }
 
-    /// Another replica has lost data of a partition, and with it perhaps what it has voted for.
+    /// A replica has lost data of a partition, and with it perhaps what it has voted for.
     pub fn on_replica_loss(&mut self, partition: Partition, cx: &mut Context) {
         if !cx.env.has_register_defect(RegisterDefect::LossNoticeIgnored) {
             self.proposer.discard_votes(partition, cx);
@@ -232,6 +264,7 @@ impl Registers {
 
     pub fn on_connected(&mut self, node: NodeId) {
         self.router.on_connected(node);
+        self.proposer.on_connected(node);
     }
 
     pub fn on_unreachable(&mut self, node: NodeId, reach: Reach, cx: &mut Context) {

@@ -1,9 +1,9 @@
 //! The proposer: begins and ends this worker's terms.
 //!
-//! A takeover starts with a partition's first request. A term *yields* by finishing its running batches
-//! and refusing all other requests, so that a planned change leaves no outcome unknown. It does so for a
-//! better replica, at shutdown and when its node leaves the ring. It ends at once if a round is lost,
-//! if the local copy has lost data, or if reads have moved to other replicas.
+//! A takeover starts with a partition's first request, or to warm it. A term *yields* by finishing its
+//! running batches and refusing all other requests, so that a planned change leaves no outcome unknown. It
+//! does so for a better replica, at shutdown and when its node leaves the ring. It ends at once if a round
+//! is lost, if the local copy has lost data, or if reads have moved to other replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use super::acceptor::is_stranded;
 use super::batch::Queued;
 use super::disks::Disks;
 use super::round::is_quorum;
+use super::settlement::can_settle;
 use super::shared::{Results, Shared};
 use super::stats::RegisterStats;
 use super::takeover::{Progress, Takeover, rank};
@@ -26,7 +27,7 @@ use crate::protocol::register::{
 };
 use crate::protocol::worker::continuation::OpId;
 use crate::protocol::worker::services::{Context, Env, Route};
-use crate::types::{Mono, NodeId, Partition, RoundNumber};
+use crate::types::{Mono, NodeId, Partition, RoundNumber, TraceContext};
 
 /// A failed takeover is repeated after this long, or up to twice as long, in microseconds. At that
 /// rate, the ballots last for years of continuous failure.
@@ -75,15 +76,37 @@ impl Proposer {
             }
         };
         if !self.terms.contains_key(&partition) {
-            let takeover =
-                Takeover::start(route.clone(), self.disks.own(cx), self.floor, request.trace, cx);
-            self.takeovers.insert(partition, takeover);
-            self.terms.insert(partition, Term::new(route));
+            self.take_over(route, request.trace, cx);
         }
+        self.stats.confirmed_reads += u64::from(request.confirmed.is_some());
         self.with_term(partition, cx, |term, shared, cx| {
             term.submit(key, op, request, shared, cx);
             Ok(())
         });
+    }
+
+    /// Settles a partition, or takes it over if no replica can suit better. Returns whether either began.
+    pub fn warm(&mut self, partition: Partition, cx: &mut Context) -> bool {
+        if let Some(term) = self.terms.get_mut(&partition) {
+            return term.try_to_settle(cx);
+        }
+        let Some(route) = cx.env.route(partition) else { return false };
+        let is_due = route.own == Some(0)
+            && self.disks.own(cx) == Disk::Good
+            && !cx.rpc.peers.is_slow(route.view.me)
+            && !cx.store.is_backlogged(&cx.env)
+            && self.pause(partition, &cx.env).is_none()
+            && can_settle(&route, cx)
+            && is_eligible(partition, cx);
+        if is_due {
+            self.take_over(route, None, cx);
+        }
+        is_due
+    }
+
+    /// How many takeovers are running.
+    pub fn takeovers(&self) -> usize {
+        self.takeovers.len()
     }
 
     pub fn next_done(&mut self) -> Option<(OpId, RegisterResult)> {
@@ -185,8 +208,26 @@ impl Proposer {
         });
     }
 
+    /// The local copy of a key changes to a state of this ballot, or to none. Unless the term has made that
+    /// state, other replicas may lack it: it comes from a late repair, from GC or from freeing a value.
+    pub fn on_record_changed(&mut self, partition: Partition, ballot: Ballot, cx: &mut Context) {
+        let Some(term) = self.terms.get_mut(&partition) else { return };
+        if term.ballot() != Some(ballot) {
+            if !cx.env.has_register_defect(RegisterDefect::SettledSurvivesRepair) {
+                term.settlement.clear();
+            }
+            self.on_ballot_seen(partition, ballot, cx);
+        }
+    }
+
+    /// A peer may have restarted. The next comparison makes it load the promise that it attaches to reads.
+    pub fn on_connected(&mut self, node: NodeId) {
+        let is_shared = |term: &Term| term.route().others().any(|other| other == Some(node));
+        self.terms.values_mut().filter(|it| is_shared(it)).for_each(|it| it.settlement.clear());
+    }
+
     /// A higher ballot means that another replica is taking over.
-    pub fn on_ballot_seen(&mut self, partition: Partition, ballot: Ballot, cx: &mut Context) {
+    fn on_ballot_seen(&mut self, partition: Partition, ballot: Ballot, cx: &mut Context) {
         let preparing = self.takeovers.get(&partition).map(|takeover| takeover.ballot);
         let own = preparing.or_else(|| self.terms.get(&partition)?.ballot());
         if own.is_some_and(|own| own != Ballot::default() && own < ballot) {
@@ -258,7 +299,16 @@ impl Proposer {
     }
 
     pub fn stats(&self) -> RegisterStats {
-        RegisterStats { proposing: (self.terms.len() - self.takeovers.len()) as u64, ..self.stats }
+        let proposing = (self.terms.len() - self.takeovers.len()) as u64;
+        let settled =
+            self.terms.values().filter(|term| term.settlement.is_settled()).count() as u64;
+        RegisterStats { proposing, settled, ..self.stats }
+    }
+
+    fn take_over(&mut self, route: Arc<Route>, trace: Option<TraceContext>, cx: &mut Context) {
+        let takeover = Takeover::start(route.clone(), self.disks.own(cx), self.floor, trace, cx);
+        self.takeovers.insert(route.partition, takeover);
+        self.terms.insert(route.partition, Term::new(route));
     }
 
     /// The partitions that have a term, in order.

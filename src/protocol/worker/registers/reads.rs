@@ -3,7 +3,8 @@
 //! The copy is the register's state if no batch of its key is running, and if it either carries the
 //! current ballot or was found on all replicas during it. The answer is held back until a quorum has
 //! confirmed the ballot in a round that began after the read arrived. A partition runs one such *check*
-//! at a time, and all reads that arrive meanwhile share the next one.
+//! at a time, and all reads that arrive meanwhile share the next one. A read that a replica has forwarded
+//! needs no check if that replica and the proposer are a quorum, and both had the ballot as their promise.
 
 use std::sync::Arc;
 
@@ -39,6 +40,7 @@ pub fn read_cached(
     key: &RegisterKey,
     request: &Queued,
     ballot: Ballot,
+    is_partition_settled: bool,
     interpreter: Interpreter,
     cx: &mut Context,
 ) -> Option<RegisterResult> {
@@ -46,7 +48,8 @@ pub fn read_cached(
     let (stored, settled) = cx.store.cached_at_rest(&id)?;
     let record = id.open(stored).ok().filter(|record| !record.has_freed())?;
     let (mut state, time) = (State::of(&record), time(&cx.env));
-    let is_final = [Ballot::of(state.stamp), settled].contains(&ballot)
+    let is_final = is_partition_settled
+        || [Ballot::of(state.stamp), settled].contains(&ballot)
         || cx.env.has_register_defect(RegisterDefect::TrustColdCopy);
     let is_in_doubt = state.has_ttl() && cx.env.expiry_clock().is_unknown();
     if !is_final || is_in_doubt || has_expired(&mut state, ballot, time.earliest, &cx.env) {

@@ -236,7 +236,7 @@ impl Round {
         let may_grant = |node| match self.vote(node) {
             Some(Vote::Granted(_)) => true,
             None | Some(Vote::Abstained) => is_awaited(node),
-            Some(Vote::Rejected(_) | Vote::Refused | Vote::Deferred(_)) => false,
+            Some(Vote::Rejected(_) | Vote::Refused | Vote::Deferred(_) | Vote::Root(_)) => false,
         };
         let env = &cx.env;
         if is_quorum(&self.route, |node| self.grant(node).is_some(), env) {

@@ -12,16 +12,17 @@
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 
+use super::acceptor::Acceptor;
 use super::batch::Queued;
 use super::proposer::Proposer;
-use super::round::is_majority;
+use super::round::{is_majority, is_quorum};
 use super::takeover::rank;
 use crate::protocol::feature::FeatureLevel;
 use crate::protocol::message::{
-    CallId, Forward, OpenSession, PeerMessage, RegisterMessage, Session,
+    CallId, Confirmation, Forward, OpenSession, PeerMessage, RegisterMessage, Session,
 };
 use crate::protocol::register::{
-    Operation, Refusal, RegisterDefect, RegisterError, RegisterResult, Request,
+    Ballot, Operation, Refusal, RegisterDefect, RegisterError, RegisterResult, Request,
 };
 use crate::protocol::step::{Reach, Ticket};
 use crate::protocol::timers::TimerKey;
@@ -49,7 +50,7 @@ pub struct Router {
     /// The request of each forward that awaits its reply.
     calls: FxHashMap<CallId, OpId>,
     inbound: InboundSessions,
-    outbound: OutboundSessions,
+    pub outbound: OutboundSessions,
     last_op: u64,
     watches: usize,
     unknown_outcomes: u64,
@@ -59,6 +60,7 @@ pub struct Router {
 struct Routed {
     origin: Origin,
     request: Request,
+    votes: Votes,
     partition: Partition,
     trace: Option<TraceContext>,
     deadline: Mono,
@@ -75,6 +77,15 @@ struct Routed {
     all_lack_quorum: bool,
     attempt: Attempt,
     timer: Option<TimerKey>,
+}
+
+/// The votes that a read has collected on its way. They count for no other request.
+#[derive(Clone, Copy, Debug)]
+struct Votes {
+    /// This node's, which goes with every forward.
+    own: Option<Confirmation>,
+    /// The ballot that this node and the sender confirm, if they are a quorum.
+    confirmed: Option<Ballot>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -133,6 +144,7 @@ impl Router {
         request: Request,
         deadline: Mono,
         trace: Option<TraceContext>,
+        acceptor: &Acceptor,
         proposer: &mut Proposer,
         cx: &mut Context,
     ) {
@@ -148,8 +160,12 @@ impl Router {
                 let left = deadline.micros_since(cx.env.now.mono);
                 let last_start = cx.env.now.mono.after_micros(left - left / RESERVE_DIVISOR);
                 let origin = Origin::Client(ticket);
-                let op =
-                    self.insert(origin, request, partition, trace, deadline, last_start, &cx.env);
+                let own = acceptor.confirm(partition, &request.operation, cx);
+                let votes = Votes { own, confirmed: None };
+                self.outbound.keep_warm(cx);
+                let op = self.insert(
+                    origin, request, votes, partition, trace, deadline, last_start, &cx.env,
+                );
                 self.start_pass(op, proposer, cx);
             }
             Err(refusal) => {
@@ -166,11 +182,13 @@ impl Router {
         sender: Sender,
         partition: Partition,
         forward: Forward,
+        acceptor: &Acceptor,
         proposer: &mut Proposer,
         cx: &mut Context,
     ) {
         let Sender { from, trace, .. } = sender;
-        let Forward { call, session, sequence, start_by, timeout, may_relay, request } = forward;
+        let Forward { call, session, sequence, start_by, timeout, may_relay, request, .. } =
+            forward;
         let now = cx.env.now.mono;
         let refusal = match self.inbound.receive((from, partition.lane()), session, sequence) {
             // The first delivery was or will be answered.
@@ -189,8 +207,13 @@ impl Router {
             Delivery::First => {
                 let (origin, deadline) =
                     (Origin::Peer { from, call, may_relay }, now.after_micros(timeout));
-                let op =
-                    self.insert(origin, request, partition, trace, deadline, start_by, &cx.env);
+                let own = acceptor.confirm(partition, &request.operation, cx);
+                let agrees = own == forward.confirmation
+                    || cx.env.has_register_defect(RegisterDefect::AnyPromiseConfirms);
+                let won = own.filter(|_| agrees && is_quorum_with(from, partition, &mut cx.env));
+                let votes = Votes { own, confirmed: won.map(|it| it.promise) };
+                let op = self
+                    .insert(origin, request, votes, partition, trace, deadline, start_by, &cx.env);
                 return self.run_locally(op, proposer, cx);
             }
         };
@@ -291,13 +314,9 @@ impl Router {
         proposer: &mut Proposer,
         cx: &mut Context,
     ) {
-        if session.boot == cx.env.config.boot {
-            // Each sequence number is used by one call, so none exceeds the number of calls.
-            let (last_sequence, now) = (cx.rpc.calls_made(), cx.env.now.mono);
-            for op in self.outbound.open((from, lane), session, last_sequence, now) {
-                if self.requests.get(&op).is_some_and(|it| it.attempt == Attempt::Opening(from)) {
-                    self.forward(op, from, proposer, cx);
-                }
+        for op in self.outbound.on_session((from, lane), session, cx) {
+            if self.requests.get(&op).is_some_and(|it| it.attempt == Attempt::Opening(from)) {
+                self.forward(op, from, proposer, cx);
             }
         }
     }
@@ -380,6 +399,7 @@ impl Router {
         &mut self,
         origin: Origin,
         request: Request,
+        votes: Votes,
         partition: Partition,
         trace: Option<TraceContext>,
         deadline: Mono,
@@ -392,6 +412,7 @@ impl Router {
             hold_until: env.now.mono.after_micros(request.operation.hold()),
             origin,
             request,
+            votes,
             partition,
             trace,
             deadline,
@@ -472,6 +493,7 @@ impl Router {
             ran_by,
             hold_until: it.hold_until,
             trace: it.trace,
+            confirmed: it.votes.confirmed,
         };
         proposer.submit(it.partition, &it.request.key, op, queued, cx);
     }
@@ -499,6 +521,7 @@ impl Router {
                     timeout: it.deadline.micros_since(now),
                     may_relay: matches!(it.origin, Origin::Client(_)),
                     request: Request { allowance, ..it.request.clone() },
+                    confirmation: it.votes.own,
                 };
                 cx.env.send_register(to, partition, it.trace, RegisterMessage::Forward(forward));
             }
@@ -569,6 +592,12 @@ impl Router {
             }
         }
     }
+}
+
+/// Whether this node and `peer` are a quorum.
+fn is_quorum_with(peer: NodeId, partition: Partition, env: &mut Env) -> bool {
+    let Some(route) = env.route(partition) else { return false };
+    is_quorum(&route, |node| node == peer || node == route.view.me, env)
 }
 
 impl Routed {

@@ -19,7 +19,18 @@ pub struct Shared<'a> {
 }
 
 impl Shared<'_> {
-    pub fn proposing<'a>(&'a self, stamps: &'a mut Stamps, is_in_doubt: bool) -> Proposing<'a> {
-        Proposing { stamps, disks: self.disks, interpreter: self.interpreter, is_in_doubt }
+    pub fn proposing<'a>(
+        &'a self,
+        stamps: &'a mut Stamps,
+        is_in_doubt: bool,
+        is_settled: bool,
+    ) -> Proposing<'a> {
+        Proposing {
+            stamps,
+            disks: self.disks,
+            interpreter: self.interpreter,
+            is_in_doubt,
+            is_settled,
+        }
     }
 }

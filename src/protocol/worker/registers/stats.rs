@@ -9,6 +9,10 @@ pub struct RegisterStats {
     /// Partitions of which this node is the proposer.
     pub proposing: u64,
     pub watches: u64,
+    /// Reads that arrived with the votes of a quorum.
+    pub confirmed_reads: u64,
+    /// Partitions that are settled in this node's term.
+    pub settled: u64,
 }
 
 impl std::ops::Add for RegisterStats {
@@ -21,6 +25,8 @@ impl std::ops::Add for RegisterStats {
             unknown_outcomes: self.unknown_outcomes + other.unknown_outcomes,
             proposing: self.proposing + other.proposing,
             watches: self.watches + other.watches,
+            confirmed_reads: self.confirmed_reads + other.confirmed_reads,
+            settled: self.settled + other.settled,
         }
     }
 }

@@ -11,7 +11,7 @@ use super::round::{Round, Tally};
 use crate::protocol::message::{Disk, Question, Vote};
 use crate::protocol::register::Ballot;
 use crate::protocol::worker::services::{Context, Route};
-use crate::types::{NodeId, TraceContext};
+use crate::types::{Mono, NodeId, TraceContext};
 
 /// For how many replica timeouts a candidate waits for a reachable replica, which may be a busy proposer.
 const HANDOVER_TIMEOUTS: u64 = 2;
@@ -24,6 +24,7 @@ pub struct Takeover {
     /// The ballot must be higher than this.
     pub floor: Ballot,
     trace: Option<TraceContext>,
+    started: Mono,
 }
 
 pub enum Progress {
@@ -44,7 +45,8 @@ impl Takeover {
         let reaches = route.others().flatten().filter(|&node| cx.rpc.peers.is_reachable(node));
         let (ballot, question) =
             (Ballot::default(), Question::Handover { disk, reaches: reaches.collect() });
-        Self { round: Round::start(ballot, question, route, trace, cx), ballot, floor, trace }
+        let round = Round::start(ballot, question, route, trace, cx);
+        Self { round, ballot, floor, trace, started: cx.env.now.mono }
     }
 
     pub fn on_vote(
@@ -54,6 +56,9 @@ impl Takeover {
         disks: &Disks,
         cx: &mut Context,
     ) -> Progress {
+        if self.ballot == Ballot::default() && from != self.round.route().view.me {
+            cx.rpc.peers.observe_distance(from, self.started, cx.env.now.mono);
+        }
         if let Vote::Deferred(node) = vote {
             return Progress::Failed(Some(node));
         }

@@ -14,6 +14,7 @@ use super::batch::{Batch, Queued, Requests, Stamps};
 use super::contact::Contact;
 use super::reads::{Check, read_cached};
 use super::round::{Round, Tally};
+use super::settlement::Settlement;
 use super::shared::{Results, Shared};
 use crate::protocol::message::{CallId, Question, Vote};
 use crate::protocol::register::{
@@ -41,6 +42,7 @@ pub struct Term {
     /// Whether it only finishes its running batches.
     is_yielding: bool,
     contact: Contact,
+    pub settlement: Settlement,
 }
 
 #[derive(Debug, Default)]
@@ -57,7 +59,8 @@ pub struct Lost;
 impl Term {
     pub fn new(route: Arc<Route>) -> Self {
         let (keys, rounds, contact) = (BTreeMap::new(), FxHashMap::default(), Contact::default());
-        Self { route, stamps: None, keys, rounds, check: None, is_yielding: false, contact }
+        let (stamps, check, settlement) = (None, None, Settlement::default());
+        Self { route, stamps, keys, rounds, check, is_yielding: false, contact, settlement }
     }
 
     pub fn route(&self) -> &Arc<Route> {
@@ -84,10 +87,17 @@ impl Term {
         self.keys.values().flat_map(|queue| &queue.batch).any(|batch| batch.gc_round < round)
     }
 
+    /// Returns whether a comparison has started. A running batch could make the roots differ.
+    pub fn try_to_settle(&mut self, cx: &mut Context) -> bool {
+        let ballot = self.ballot().filter(|_| !self.is_busy());
+        ballot.is_some_and(|ballot| self.settlement.compare(ballot, &self.route, cx))
+    }
+
     /// The takeover is won.
     pub fn begin(&mut self, ballot: Ballot, shared: &mut Shared<'_>, cx: &mut Context) {
         self.stamps = Some(Stamps { ballot, used: 0 });
         self.contact.on_win(&self.route, cx);
+        self.try_to_settle(cx);
         for key in self.keys.keys().cloned().collect::<Vec<_>>() {
             self.start_batch(&key, shared, cx);
         }
@@ -105,12 +115,17 @@ impl Term {
         if let Err(error) = request.admit(stored_bytes) {
             return shared.results.push_back((op, Err(error)));
         }
+        self.try_to_settle(cx);
+        let (partition, is_settled) = (self.route.partition, self.settlement.is_settled());
         if let Some(ballot) = self.ballot().filter(|_| self.may_skip_batch(key, &request))
             && let Some(result) =
-                read_cached(self.route.partition, key, &request, ballot, shared.interpreter, cx)
+                read_cached(partition, key, &request, ballot, is_settled, shared.interpreter, cx)
         {
             let (answer, trace) = ((op, result), request.trace);
-            if cx.env.has_register_defect(RegisterDefect::ReadWithoutCheck) {
+            if request.confirmed == Some(ballot)
+                || cx.env.has_register_defect(RegisterDefect::ReadWithoutCheck)
+            {
+                self.contact.on_win(&self.route, cx);
                 shared.results.push_back(answer);
             } else if let Some(check) = &mut self.check {
                 check.add(answer, trace, &cx.env);
@@ -153,6 +168,12 @@ impl Term {
         shared: &mut Shared<'_>,
         cx: &mut Context,
     ) -> Result<(), Lost> {
+        if let Some((from, Vote::Root(root))) = vote {
+            if self.settlement.on_root(call, (from, root), &self.route, &cx.env) {
+                self.contact.on_win(&self.route, cx);
+            }
+            return Ok(());
+        }
         if let Some(check) = self.check.as_mut().filter(|check| check.is(call)) {
             match vote {
                 Some((from, vote)) => check.round.on_timed_vote(from, vote, cx),
@@ -197,6 +218,9 @@ impl Term {
     pub fn set_route(&mut self, route: Arc<Route>, restart: bool, cx: &mut Context) {
         self.route = route;
         if restart {
+            if !cx.env.has_register_defect(RegisterDefect::SettledSurvivesView) {
+                self.settlement.clear();
+            }
             if let Some(check) = &mut self.check {
                 check.round.restart(Question::Confirm, self.route.clone(), cx);
             }
@@ -277,7 +301,7 @@ impl Term {
             *shared.batches += 1;
             let (requests, route) = (std::mem::take(&mut queue.waiting), self.route.clone());
             let is_in_doubt = self.contact.is_in_doubt(&route, cx);
-            let mut term = shared.proposing(stamps, is_in_doubt);
+            let mut term = shared.proposing(stamps, is_in_doubt, self.settlement.is_settled());
             let batch = Batch::start(key.clone(), requests, route, &mut term, cx);
             self.rounds.insert(batch.round.call(), key.clone());
             queue.batch = Some(batch);
@@ -298,7 +322,8 @@ impl Term {
         let Some(batch) = &mut queue.batch else { unreachable!("a round belongs to a batch") };
         update(batch, cx);
         let is_in_doubt = self.contact.is_in_doubt(&self.route, cx);
-        match batch.advance(&mut shared.proposing(stamps, is_in_doubt), cx) {
+        let is_settled = self.settlement.is_settled();
+        match batch.advance(&mut shared.proposing(stamps, is_in_doubt, is_settled), cx) {
             Tally::Pending => _ = self.rounds.insert(batch.round.call(), key),
             Tally::Lost => {
                 if batch.round.lacks_own_vote() {
