@@ -20,6 +20,8 @@ mod script;
 mod summary;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod warming;
 
 use std::ops::Range;
 

@@ -1,8 +1,9 @@
-//! What reads of a cached register cost.
+//! What reads of a register cost.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use super::run::stats;
 use super::script::{A, B, C, Kind, Script, add, get};
 use crate::protocol::step::Tuning;
 use crate::sim::faults::inject::Fault;
@@ -12,17 +13,25 @@ fn cluster() -> Script {
     Script::new(false, Tuning { hedge_min, ..Tuning::default() }, None)
 }
 
-/// The Confirm and Read questions that peers receive during `run`.
-fn questions(s: &mut Script, run: impl FnOnce(&mut Script)) -> Vec<Kind> {
+/// The Confirm and Read questions that peers receive during `run`. Comparisons are lost meanwhile.
+pub(super) fn questions(s: &mut Script, run: impl FnOnce(&mut Script)) -> Vec<Kind> {
     let seen = Rc::new(RefCell::new(Vec::new()));
     let noted = seen.clone();
     s.hold(move |_, _, kind| {
         noted.borrow_mut().extend(matches!(kind, Kind::Confirm | Kind::Read).then_some(kind));
-        false
+        kind == Kind::Compare
     });
     run(s);
-    s.release();
+    s.discard();
     seen.take()
+}
+
+/// Lets A compare the partition, if it has to.
+pub(super) fn settle(s: &mut Script) {
+    s.run(20_000);
+    s.answer(A, get());
+    s.run(100);
+    assert_eq!(stats(&s.world).settled, 1);
 }
 
 fn read(s: &mut Script, expected: &'static str) -> Vec<Kind> {
@@ -59,6 +68,21 @@ fn a_key_of_an_earlier_ballot_is_compared_on_all_replicas_once_in_each_term() {
     }
     assert_eq!(s.value(B, add()), "2");
     assert_eq!((read(&mut s, "2"), s.violation()), (vec![Kind::Confirm], None));
+}
+
+#[test]
+fn a_replica_reads_any_key_of_a_settled_partition_without_a_question() {
+    let mut s = cluster();
+    s.restart(A);
+    let key = s.use_absent_key();
+    settle(&mut s);
+    // Absent, on disk from an earlier ballot, and cached.
+    for (key, value) in [(s.key.clone(), ""), (key.clone(), "1"), (key, "1")] {
+        s.key = key;
+        assert_eq!(questions(&mut s, |s| assert_eq!(s.value(B, get()), value)), []);
+    }
+    assert_eq!(questions(&mut s, |s| assert_eq!(s.value(C, add()), "2")), []);
+    assert_eq!(s.violation(), None);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use rand::RngExt;
 use super::clients::Clients;
 use super::summary::RegisterRuns;
 use crate::protocol::register::{Operation, RegisterDefect, RegisterError, RegisterKey, Request};
+use crate::protocol::worker::RegisterStats;
 use crate::sim::checks::registers::Guarantees;
 use crate::sim::faults::inject::Fault;
 use crate::sim::faults::plan::{Cast, Kind, Moves, Plan, Span};
@@ -46,6 +47,13 @@ pub(super) fn run(seed: u64, trace: TraceMode, defect: Option<RegisterDefect>) -
     run.report(seed, ended)
 }
 
+/// The sum over all running processes.
+pub(super) fn stats(world: &World) -> RegisterStats {
+    let processes = world.nodes.iter().filter_map(|node| node.process.as_ref());
+    let workers = processes.flat_map(|process| &process.workers);
+    workers.fold(RegisterStats::default(), |sum, worker| sum + worker.register_stats())
+}
+
 impl Run {
     fn new(seed: u64, trace: TraceMode) -> Self {
         let options = RunOptions { trace, ..RunOptions::default() };
@@ -76,6 +84,12 @@ impl Run {
 
     fn run(&mut self) -> Result<(), String> {
         self.world.begin_run(&self.plan);
+        // Most drawn networks have a distant link. Without one, terms begin only on demand.
+        if self.world.config.seed.is_multiple_of(2) {
+            let nodes = self.world.config.nodes;
+            (0..nodes * nodes)
+                .for_each(|link| self.world.network.stretch(link / nodes, link % nodes, 0));
+        }
         self.world.schedule(self.plan.span.begin, Event::Planned(TURN));
         self.until(self.plan.span.heal);
         if self.world.level_limit(0).is_some() {
@@ -175,8 +189,11 @@ impl Run {
         });
         let observed = self.world.observer.violations().iter().map(ToString::to_string);
         let failure = histories.violations.into_iter().chain(observed).chain(ended.err()).next();
+        let RegisterStats { settled, confirmed_reads, .. } = stats(&self.world);
         let mut runs = RegisterRuns {
             seeds: 1,
+            settled,
+            confirmed_reads,
             histories: histories.checked,
             undecided: histories.undecided,
             faults: self

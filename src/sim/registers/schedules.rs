@@ -1,10 +1,11 @@
 //! One schedule for each seeded defect. It must pass without the defect, and be caught with it.
 
+use super::reads::{questions, settle};
+use super::run::stats;
 use super::script::{A, B, C, D, E, F, Kind, Script, add, delete, get, replicas, set};
 use crate::protocol::lost::Mark;
-use crate::protocol::register::{
-    Operation, RegisterDefect, RegisterError, RegisterKey, Status, Write,
-};
+use crate::protocol::record::Sealed;
+use crate::protocol::register::{Operation, RegisterDefect, RegisterError, Status, Write};
 use crate::protocol::step::{Reach, Tuning};
 use crate::protocol::worker::WorkerInput;
 use crate::sim::faults::sickness::Sickness;
@@ -36,6 +37,13 @@ schedules! {
     GrantEqualBallot: a_ballot_has_one_winner,
     ReadWithoutCheck: a_deposed_proposer_cannot_read,
     JoinRunningCheck: a_read_waits_for_a_check_that_begins_after_it,
+    AnyPromiseConfirms: an_attached_promise_must_equal_the_ballot,
+    ConfirmationShared: a_delayed_vote_counts_only_for_its_own_read,
+    ConfirmDuringRingChange: no_promise_is_attached_during_a_ring_change,
+    MajoritySettles: a_write_on_the_third_replica_prevents_settling,
+    RootIgnoresQueue: a_queued_repair_prevents_settling,
+    SettledSurvivesRepair: a_late_repair_unsettles_a_partition,
+    SettledSurvivesView: a_ring_change_unsettles_a_partition,
     TrustColdCopy: a_new_proposer_reads_a_quorum,
     EqualMeansChosen: a_read_settles_an_unknown_write,
     BallotSurvivesLoss: a_corrupt_record_ends_the_ballot,
@@ -226,6 +234,124 @@ fn a_deposed_proposer_cannot_read(s: &mut Script) {
     get_from(s, &[A, C]);
 }
 
+fn an_attached_promise_must_equal_the_ballot(s: &mut Script) {
+    add_with(s, &[B, C]);
+    get_from(s, &[C, A]);
+}
+
+fn a_delayed_vote_counts_only_for_its_own_read(s: &mut Script) {
+    s.answer(C, get());
+    s.hold(|from, to, _| (from, to) == (C, A));
+    s.begin(C, get());
+    s.begin(C, get());
+    let forwards = s.take_held();
+    add_with(s, &[B, C]);
+    s.only(&[A, C]);
+    // The first read waits for the disk, so the second shares a batch with the new one.
+    s.hold(|node, _, kind| (node, kind) == (A, Kind::Load));
+    forwards.into_iter().for_each(|event| _ = s.world.dispatch(event));
+    let call = s.begin(A, get());
+    s.release();
+    s.result(call);
+}
+
+/// Reads during a ring change in which A and C remain a quorum. A must ask its peers this question.
+fn ask_during_ring_change(s: &mut Script, question: Kind) {
+    s.world.add_version(s.plan(&[A, C, D]));
+    s.run(5_000);
+    if !questions(s, |s| _ = s.answer(C, get())).contains(&question) {
+        s.faults.push(format!("a read needed no {question:?}"));
+    }
+}
+
+fn no_promise_is_attached_during_a_ring_change(s: &mut Script) {
+    ask_during_ring_change(s, Kind::Confirm);
+}
+
+fn a_ring_change_unsettles_a_partition(s: &mut Script) {
+    settle(s);
+    s.use_absent_key();
+    ask_during_ring_change(s, Kind::Read);
+}
+
+fn a_write_on_the_third_replica_prevents_settling(s: &mut Script) {
+    compare_beside_unknown_write(s, &[Kind::Accept]);
+}
+
+#[test]
+fn a_queued_write_on_the_third_replica_prevents_settling() {
+    let mut s = Script::new(false, Tuning::default(), None);
+    s.repairs = false;
+    compare_beside_unknown_write(&mut s, &[Kind::Accept, Kind::Commit]);
+    assert_eq!(s.violation(), None);
+}
+
+/// Only A has a write, because these events of it are held back. B compares and reads, and then A reads.
+fn compare_beside_unknown_write(s: &mut Script, held: &'static [Kind]) {
+    s.hold(move |from, _, kind| from == A && held.contains(&kind));
+    assert_eq!(s.ask(A, add()), Err(RegisterError::Unknown));
+    let key = s.use_absent_key();
+    s.only(&[B, C]);
+    s.answer(B, get());
+    // D reaches only B, which remains the proposer.
+    s.cut(|from, to| from == D && to != B);
+    s.begin(D, get());
+    s.key = key;
+    get_from(s, &[B, C]);
+    get_from(s, &[A, C]);
+}
+
+/// Destroys the only copy of an unknown write. Returns it as a repair that is still under way.
+fn lose_unknown_write(s: &mut Script) -> Sealed {
+    strand_write(s);
+    let late = s.sealed(A);
+    (s.guarantees.settling, s.repairs, s.compares) = (false, true, false);
+    s.connect_all();
+    s.damage(A);
+    s.run(10_000);
+    assert_eq!(s.stored(A), s.stored(B));
+    late
+}
+
+fn a_late_repair_unsettles_a_partition(s: &mut Script) {
+    let late = lose_unknown_write(s);
+    settle(s);
+    s.push(B, A, late);
+    assert_eq!(s.value(A, get()), "2");
+    get_from(s, &[B, C]);
+}
+
+fn a_queued_repair_prevents_settling(s: &mut Script) {
+    let late = lose_unknown_write(s);
+    // A takes over, and its first comparison is lost.
+    questions(s, |s| _ = s.answer(A, get()));
+    s.run(10_000);
+    s.hold(|node, _, kind| (node, kind) == (A, Kind::Commit));
+    s.push(B, A, late);
+    let call = s.begin(A, get());
+    s.release();
+    assert_eq!(s.result(call).unwrap().unwrap().value, "2");
+    get_from(s, &[B, C]);
+}
+
+#[test]
+fn a_partition_is_compared_again_after_corruption_or_gc() {
+    let (collect_interval, collect_rest, skew_ms_max) = (2 * SECOND, 1_000, 1_000);
+    let uncached = Tuning { recent_bytes_max: 0, ..Tuning::default() };
+    let tuning = Tuning { collect_interval, collect_rest, skew_ms_max, ..uncached };
+    let mut s = Script::new(false, tuning, None);
+    for damaged in [Some(A), Some(B), None] {
+        settle(&mut s);
+        match damaged {
+            Some(node) => s.damage(node),
+            None => delete_and_collect(&mut s),
+        }
+        assert_eq!(stats(&s.world).settled, 0, "damaged: {damaged:?}");
+    }
+    settle(&mut s);
+    assert_eq!((s.value(C, add()), s.violation()), ("1".into(), None));
+}
+
 fn a_new_proposer_reads_a_quorum(s: &mut Script) {
     add_with(s, &[A, C]);
     get_from(s, &[B, C]);
@@ -392,8 +518,7 @@ fn a_miss_settles_an_unknown_write(s: &mut Script) {
 
 fn a_read_reports_only_what_is_durable(s: &mut Script) {
     strand_write(s);
-    let other = RegisterKey::new(&[&s.key.name()[..], b"-other"].concat()).unwrap();
-    let key = std::mem::replace(&mut s.key, other);
+    let key = s.use_absent_key();
     get_from(s, &[B, C]);
     s.key = key;
     s.hold(|node, _, kind| kind == Kind::Commit && node != A);

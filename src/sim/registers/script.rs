@@ -6,6 +6,7 @@ use crate::protocol::message::{
     Body, CallId, Packet, PeerMessage, Question, RegisterMessage, SyncAsk,
 };
 use crate::protocol::placement::{Change, Member, Placement};
+use crate::protocol::record::Sealed;
 use crate::protocol::register::{
     Answer, Operation, RegisterDefect, RegisterKey, RegisterResult, Request, State, Write,
 };
@@ -39,6 +40,7 @@ pub(super) enum Kind {
     Prepare,
     Accept,
     Confirm,
+    Compare,
     Read,
     Vote,
     /// The first request of a comparison or a catch-up.
@@ -96,6 +98,16 @@ impl Script {
     /// Three members, whose register is 1 with A as its proposer. With `control`, the nodes run control
     /// cores. Otherwise an oracle informs them, and three more nodes can join.
     pub(super) fn new(control: bool, tuning: Tuning, defect: Option<RegisterDefect>) -> Self {
+        Self::apart(0, control, tuning, defect)
+    }
+
+    /// The same with this one-way delay between A, B and C.
+    pub(super) fn apart(
+        delay: Time,
+        control: bool,
+        tuning: Tuning,
+        defect: Option<RegisterDefect>,
+    ) -> Self {
         let mut world = World::new(WorldConfig {
             founders: 3,
             partitions: PARTITIONS,
@@ -104,6 +116,7 @@ impl Script {
             ..WorldConfig::new(1, if control { 3 } else { 6 }, TraceMode::Lines)
         });
         world.register_defect = defect;
+        world.network.separate_zones(delay);
         (0..world.config.nodes).for_each(|node| world.start(node));
         if control {
             world.begin_streams();
@@ -137,6 +150,12 @@ impl Script {
             .unwrap();
         assert_eq!(self.value(A, add()), "1");
         self.run(1_000);
+    }
+
+    /// Goes on with an absent register of the same partition, and returns the previous one.
+    pub(super) fn use_absent_key(&mut self) -> RegisterKey {
+        let other = RegisterKey::new(&[&self.key.name()[..], b"-other"].concat()).unwrap();
+        std::mem::replace(&mut self.key, other)
     }
 
     pub(super) fn run(&mut self, millis: u64) {
@@ -256,8 +275,16 @@ impl Script {
 
     /// Delivers one node's record to another, as a repair would.
     pub(super) fn repair(&mut self, from: usize, to: usize) {
-        let Place { partition, key, .. } = self.place();
-        let sealed = held_at(&self.world.nodes[from], &self.place()).unwrap().seal(partition, &key);
+        self.push(from, to, self.sealed(from));
+    }
+
+    pub(super) fn sealed(&self, node: usize) -> Sealed {
+        let place = self.place();
+        held_at(&self.world.nodes[node], &place).unwrap().seal(place.partition, &place.key)
+    }
+
+    pub(super) fn push(&mut self, from: usize, to: usize, sealed: Sealed) {
+        let key = self.key.stored().clone();
         self.sync(from, to, SyncAsk::Push(RoundNumber::default(), vec![(key, sealed)]));
         self.run(100);
     }
@@ -372,6 +399,7 @@ fn message_kind(bytes: &Bytes) -> Option<Kind> {
         PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Prepare)) => Kind::Prepare,
         PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Accept { .. })) => Kind::Accept,
         PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Confirm)) => Kind::Confirm,
+        PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Compare)) => Kind::Compare,
         PeerMessage::Register(RegisterMessage::Ask(_, _, Question::Read { .. })) => Kind::Read,
         PeerMessage::Register(RegisterMessage::Vote(..)) => Kind::Vote,
         _ => Kind::Data,

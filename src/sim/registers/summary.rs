@@ -16,6 +16,9 @@ pub(crate) struct RegisterRuns {
     pub(crate) answered: u64,
     pub(crate) not_started: u64,
     pub(crate) unknown: u64,
+    /// Settled partitions and reads without a check, in the processes that ran last.
+    pub(crate) settled: u64,
+    pub(crate) confirmed_reads: u64,
     /// How often each kind of fault took effect.
     pub(crate) faults: BTreeMap<&'static str, u64>,
     /// By seed, the first violation.
@@ -32,6 +35,8 @@ impl Totals for RegisterRuns {
         self.answered += other.answered;
         self.not_started += other.not_started;
         self.unknown += other.unknown;
+        self.settled += other.settled;
+        self.confirmed_reads += other.confirmed_reads;
         for (kind, count) in other.faults {
             *self.faults.entry(kind).or_default() += count;
         }

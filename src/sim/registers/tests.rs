@@ -10,6 +10,8 @@ fn histories_are_linearizable_under_random_faults() {
     assert_eq!(runs.failures, BTreeMap::new());
     assert!(runs.undecided * 100 <= runs.histories, "{runs:?}");
     assert!(runs.unknown > 0 && runs.answered > runs.not_started, "{runs:?}");
+    // Only warming settles more partitions than there are registers.
+    assert!(runs.settled > runs.histories && runs.confirmed_reads > 40, "{runs:?}");
 }
 
 #[test]
