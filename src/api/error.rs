@@ -23,6 +23,7 @@ use crate::protocol::context::ContextError;
 use crate::protocol::op::{Action, Failure, Outcome, Reason};
 use crate::protocol::placement::PlanRefused;
 use crate::protocol::step::ReadFailed;
+use crate::protocol::zones::ZoneShortage;
 use crate::types::NodeName;
 
 /// Timeouts that the client causes: it sent or read too slowly, or gave a scan too little time.
@@ -39,14 +40,28 @@ struct Told {
 
 /// The status of an op that failed.
 pub(crate) fn failed(failure: &Failure, action: &Action) -> Status {
-    let told = told(failure.reason);
+    failed_as(&told(failure.reason), failure.reason.to_string(), failure, action)
+}
+
+/// The status of a write that failed because of `replication.min_zones`.
+pub(super) fn lacks_zones(why: ZoneShortage, failure: &Failure, action: &Action) -> Status {
+    failed_as(&told_of_zones(why), why.to_string(), failure, action)
+}
+
+/// The same for a register write, which was not started.
+pub(super) fn refused_for_zones(why: ZoneShortage, message: String) -> Status {
+    let Told { name, code, retry_after } = told_of_zones(why);
+    status(name, code, message, nothing_begun(), retry_after)
+}
+
+fn failed_as(told: &Told, cause: String, failure: &Failure, action: &Action) -> Status {
     let code = match (failure.maybe_applied, told.code) {
         (true, Code::Unavailable) => Code::DeadlineExceeded,
         (_, code) => code,
     };
     let safe = failure.retry_is_safe(action);
     let delay = told.retry_after.filter(|_| safe);
-    status(told.name, code, sentence(failure, safe), metadata(failure, safe), delay)
+    status(told.name, code, sentence(cause, failure, safe), metadata(failure, safe), delay)
 }
 
 /// The status of a request that was refused before anything was begun.
@@ -191,8 +206,7 @@ fn metadata(failure: &Failure, safe: bool) -> HashMap<String, String> {
 }
 
 /// What happened and what it means, for people.
-fn sentence(failure: &Failure, safe: bool) -> String {
-    let mut text = failure.reason.to_string();
+fn sentence(mut text: String, failure: &Failure, safe: bool) -> String {
     if failure.needed > 0 {
         let names = |names: &[NodeName]| match names {
             [] => "nobody".to_owned(),
@@ -304,6 +318,17 @@ fn told(reason: Reason) -> Told {
         }
     };
     Told { name, code, retry_after }
+}
+
+fn told_of_zones(why: ZoneShortage) -> Told {
+    match why {
+        ZoneShortage::Unreachable => {
+            Told { name: "ZONES_NOT_REACHED", ..told(Reason::QuorumNotReached) }
+        }
+        ZoneShortage::Layout => {
+            Told { name: "TOO_FEW_ZONES", code: Code::FailedPrecondition, retry_after: None }
+        }
+    }
 }
 
 fn context(error: ContextError) -> (&'static str, Code) {

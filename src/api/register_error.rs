@@ -56,6 +56,13 @@ pub(crate) fn register_failed_as(
                 ),
             )
         }
+        RegisterError::NotStarted(Refusal::Zones(why)) => {
+            error::refused_for_zones(why, format!("{why}{NOTHING_CHANGED}"))
+        }
+        RegisterError::NotStarted(Refusal::ZonesNeedUpgrade) => rejected(
+            "UPGRADE_REQUIRED",
+            "one zone has a majority of replicas, so replication.min_zones = 2 needs feature level 4",
+        ),
         RegisterError::NotStarted(Refusal::DiskFull) => refused(
             Reason::StoreRefused,
             &format!(

@@ -13,6 +13,7 @@ use super::sections::{
 use super::settings::Config;
 use crate::protocol::control::{Consent, ControlConfig};
 use crate::protocol::step::Tuning;
+use crate::protocol::zones::MinZones;
 use crate::security::SecuritySettings;
 
 /// The settings of one node.
@@ -71,6 +72,7 @@ pub struct Upgrade {
     // `Settings` cannot gain a field, so the sections that it lacks travel here.
     recovery: Consent,
     redis: Redis,
+    min_zones: MinZones,
 }
 
 impl Settings {
@@ -158,8 +160,9 @@ impl Settings {
             redis,
             recovery,
             max_feature_level,
+            min_zones,
         } = config;
-        let upgrade = Upgrade { max_feature_level, recovery, redis };
+        let upgrade = Upgrade { max_feature_level, recovery, redis, min_zones };
         Self {
             node,
             cluster,
@@ -209,7 +212,7 @@ impl Settings {
             upgrade,
             security,
         } = self.clone();
-        let Upgrade { max_feature_level, recovery, redis } = upgrade;
+        let Upgrade { max_feature_level, recovery, redis, min_zones } = upgrade;
         Config {
             node,
             cluster,
@@ -234,6 +237,7 @@ impl Settings {
             redis,
             recovery,
             max_feature_level,
+            min_zones,
         }
     }
 }

@@ -52,6 +52,7 @@ use self::values::{
 };
 pub use self::values::{HostPort, LogFormat, Seed};
 use crate::protocol::control::Consent;
+use crate::protocol::zones::MinZones;
 use crate::security::secrets::redact_setting;
 pub use crate::security::{Mode as SecurityMode, SecuritySettings};
 use crate::types::NodeName;
@@ -162,6 +163,10 @@ impl Config {
             advertise,
             bootstrap,
             replication,
+            min_zones: match layers.number("replication.min_zones", 1_u8, 2) {
+                1 => MinZones::One,
+                _ => MinZones::Two,
+            },
             storage: Storage::of(layers, &memory),
             memory,
             limits: Limits::of(layers),

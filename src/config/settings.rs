@@ -8,6 +8,7 @@ use super::sections::{
     Timeouts,
 };
 use crate::protocol::control::Consent;
+use crate::protocol::zones::MinZones;
 use crate::security::SecuritySettings;
 
 /// The settings of one node, by section.
@@ -19,6 +20,8 @@ pub(crate) struct Config {
     pub advertise: Advertise,
     pub bootstrap: Bootstrap,
     pub replication: Replication,
+    /// `replication.min_zones`.
+    pub min_zones: MinZones,
     pub storage: Storage,
     pub memory: Memory,
     pub limits: Limits,

@@ -179,6 +179,8 @@ fn a_wrong_value_is_named_with_its_origin_and_what_is_allowed() {
         ("bootstrap.seeds = [\"dns://x:1\"]", "\"host:port\" or \"dns:///name:port\""),
         ("bootstrap.seeds = [1]", "\"host:port\" or \"dns:///name:port\""),
         ("storage.durability = \"maybe\"", "\"fsync\" or \"buffered\""),
+        ("replication.min_zones = 0", "expected 1 to 2"),
+        ("replication.min_zones = 3", "expected 1 to 2"),
         ("replication.partitions = 16385", "expected 1 to 16384"),
         ("limits.value_bytes = \"17MiB\"", "expected 1B to 16MiB"),
         ("limits.record_bytes = \"1MiB\"", "expected 1088KiB to 48MiB"),

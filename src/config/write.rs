@@ -63,6 +63,7 @@ impl Config {
             ("membership.settle", quoted(&duration_text(self.membership.settle))),
             ("replication.replicas", self.replication.replicas.to_string()),
             ("replication.partitions", self.replication.partitions.to_string()),
+            ("replication.min_zones", self.min_zones.count().to_string()),
             ("storage.durability", quoted(self.storage.durability.name())),
             ("storage.min_free", size(self.storage.min_free)),
             ("storage.cache", unless(shares.block_cache, self.storage.cache)),

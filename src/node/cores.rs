@@ -73,6 +73,7 @@ pub(super) fn worker(
         defect: seeded_defect(),
     })
     .with_interpreter(redis::INTERPRETER)
+    .with_min_zones(settings.min_zones)
 }
 
 pub(super) fn control(

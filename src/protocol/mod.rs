@@ -9,7 +9,7 @@
 //!                 scan       requests for pages and prefix probes
 //!                 message    what nodes say to each other
 //!                 compat     released inputs, effects and messages, and their conversions
-//!   arithmetic    clock · expiry · record · quorum · tree · rounds · placement · progress · context · timers
+//!   arithmetic    clock · expiry · record · quorum · zones · tree · rounds · placement · progress · context · timers
 //!   bytes         codec · lost (marks of lost partitions) · meta (names of what is no record)
 //! ```
 //!
@@ -44,3 +44,4 @@ pub mod step;
 mod timers;
 pub mod tree;
 pub mod worker;
+pub(crate) mod zones;

@@ -20,6 +20,7 @@ use tonic_types::StatusExt;
 
 use super::convert::{self, Answering};
 use crate::api::admission::access::Grant;
+use crate::api::backend::Reply;
 use crate::api::error;
 use crate::api::request::Fields;
 use crate::proto;
@@ -159,13 +160,13 @@ impl Batch {
 
     pub(crate) fn written(
         self,
-        outcomes: Vec<Outcome>,
+        replies: Vec<Reply>,
         cluster: ClusterId,
     ) -> Vec<proto::BatchSetResult> {
         use proto::batch_set_result::Result as Is;
         let unanswered = || error::defect("a key of the batch has no result");
-        let written = |asked: Answering, outcome| convert::written(outcome, cluster, &asked);
-        let results = self.results(outcomes.into_iter().map(Some), unanswered, written);
+        let written = |asked: Answering, reply| convert::written(reply, cluster, &asked);
+        let results = self.results(replies.into_iter().map(Some), unanswered, written);
         let result = |result| match result {
             Ok((context, receipt)) => {
                 Is::Ok(proto::SetResponse { context, receipt: Some(receipt) })
@@ -175,11 +176,11 @@ impl Batch {
         results.map(|one| proto::BatchSetResult { result: Some(result(one)) }).collect()
     }
 
-    fn results<T>(
+    fn results<O, T>(
         self,
-        mut outcomes: impl Iterator<Item = Option<Outcome>>,
+        mut outcomes: impl Iterator<Item = Option<O>>,
         unanswered: impl Fn() -> Status,
-        mut answer: impl FnMut(Answering, Outcome) -> Result<T, Status>,
+        mut answer: impl FnMut(Answering, O) -> Result<T, Status>,
     ) -> impl Iterator<Item = Result<T, Status>> {
         self.slots.into_iter().map(move |slot| {
             let asked = slot?;

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use tonic::Status;
 
+use crate::api::backend::Reply;
 use crate::api::error;
 use crate::api::request::Fields;
 use crate::proto;
@@ -119,15 +120,18 @@ pub(super) fn shown(
 
 /// The context and the receipt of a write.
 pub(super) fn written(
-    outcome: Outcome,
+    reply: Reply,
     cluster: ClusterId,
     asked: &Answering,
 ) -> Result<(Bytes, proto::Receipt), Status> {
-    match outcome {
+    match reply.outcome {
         Outcome::Written(written) => {
             Ok((written.context(cluster, &asked.key).encode(), receipt(written)))
         }
-        Outcome::Failed(failure) => Err(error::failed(&failure, &asked.action)),
+        Outcome::Failed(failure) => Err(match reply.zone_shortage {
+            Some(why) => error::lacks_zones(why, &failure, &asked.action),
+            None => error::failed(&failure, &asked.action),
+        }),
         Outcome::Read(_) => Err(error::defect("a write produced the result of a read")),
     }
 }

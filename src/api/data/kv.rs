@@ -15,7 +15,7 @@ use super::convert::{Answering, PutParts, get, put, shown, written};
 use crate::api::admission::access::Grant;
 use crate::api::admission::gate::{Gate, Place};
 use crate::api::admission::usage::Usage;
-use crate::api::backend::{Backend, Reply};
+use crate::api::backend::Backend;
 use crate::api::error;
 use crate::api::request::{self, Fields};
 use crate::api::scan::walk::{Scope, Walk};
@@ -156,7 +156,7 @@ impl<B: Backend> KvService<B> {
         let reply = self.backend.write(op, call.timeout, call.traced.context()).await;
         call.traced.note_outcomes([&reply.outcome]);
         call.unchecked = reply.unchecked.then(|| MetadataValue::from_static("true"));
-        let (context, receipt) = written(reply.outcome, cluster, &asked)?;
+        let (context, receipt) = written(reply, cluster, &asked)?;
         Ok((context, Some(receipt)))
     }
 
@@ -203,9 +203,8 @@ impl<B: Backend> KvService<B> {
         let replies = self.backend.write_many(ops, call.timeout, call.traced.context()).await;
         let unchecked = replies.iter().filter(|reply| reply.unchecked).count();
         call.unchecked = (unchecked > 0).then(|| unchecked.into());
-        let outcomes: Vec<Outcome> = replies.into_iter().map(|it: Reply| it.outcome).collect();
-        call.note_batch(outcomes.iter());
-        let results = batch.written(outcomes, common.cluster);
+        call.note_batch(replies.iter().map(|reply| &reply.outcome));
+        let results = batch.written(replies, common.cluster);
         Ok(proto::BatchSetResponse { results })
     }
 

@@ -267,10 +267,12 @@ impl<'a, C: HostedWorker> Turn<'a, C> {
         match effect {
             WorkerEffect::UncheckedReply(ticket, receipt) => {
                 self.host.unchecked.fetch_add(1, Ordering::Relaxed);
-                self.reply(
-                    ticket,
-                    Ok(Reply { outcome: Outcome::Written(receipt), unchecked: true }),
-                );
+                let reply = Reply::from(Outcome::Written(receipt));
+                self.reply(ticket, Ok(Reply { unchecked: true, ..reply }));
+            }
+            WorkerEffect::ZoneFailure(ticket, why, failure) => {
+                let reply = Reply::from(Outcome::Failed(failure));
+                self.reply(ticket, Ok(Reply { zone_shortage: Some(why), ..reply }));
             }
             WorkerEffect::RegisterReply(ticket, result) => {
                 if result == Err(RegisterError::NotStarted(Refusal::Overloaded)) {

@@ -7,7 +7,9 @@ use super::{
     RoundMessage, ScanAnswer, ScanRequest, Session, SyncAnswer, SyncAsk, WriteAnswer, WriteRequest,
 };
 use crate::protocol::allowance::{Allowance, Oversized};
+use crate::protocol::op::Failure;
 use crate::protocol::scan::ScanFilter;
+use crate::protocol::zones::ZoneShortage;
 use crate::types::RoundNumber;
 
 /// What one worker sends to another about a partition.
@@ -28,6 +30,12 @@ pub enum PeerMessage {
     Session(Session),
     Pass(Pass),
     PassReply(CallId, PassAnswer),
+
+    // Zones. Sent from feature level 4.
+    /// A `Pass` from a node with `replication.min_zones = 2`.
+    TwoZonePass(Pass),
+    /// Fails such a call for lack of a second zone.
+    ZoneFailure(CallId, ZoneShortage, Failure),
 
     // Admission. Sent from feature level 4.
     /// A `Read` or a `Pass` with its request's allowance.

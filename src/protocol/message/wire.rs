@@ -18,6 +18,7 @@ use crate::protocol::op::{Failure, Outcome, Put, Reason, Receipt};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Sibling, VersionVector};
 use crate::protocol::scan::ScanFilter;
+use crate::protocol::zones::ZoneShortage;
 use crate::types::{Actor, Boot, Dot, Mono, NodeName, RecordHash, RequestId, RoundNumber, Stamp};
 
 pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
@@ -60,10 +61,9 @@ pub(super) fn encode_data(message: &PeerMessage, out: &mut impl Write) {
             out.put_u64_le(session.nonce);
             out.put_u64_le(session.now.0);
         }
-        PeerMessage::Pass(pass) => {
-            out.put_u8(7);
-            encode_pass(pass, out);
-        }
+        PeerMessage::Pass(pass) => encode_pass(7, pass, out),
+        PeerMessage::TwoZonePass(pass) => encode_pass(45, pass, out),
+        PeerMessage::ZoneFailure(call, why, it) => encode_zone_failure(*call, *why, it, out),
         PeerMessage::PassReply(call, answer) => {
             out.put_u8(8);
             out.put_u64_le(call.0);
@@ -139,6 +139,12 @@ pub(super) fn decode_data(tag: u8, r: &mut Reader) -> Result<PeerMessage, Decode
         Heartbeat::TAG => PeerMessage::Heartbeat(Heartbeat::decode(r)?),
         43 => PeerMessage::Limited(Allowance(r.u32()?), decode_limited(r)?.into()),
         44 => PeerMessage::Oversized(CallId(r.u64()?), Oversized(r.u32()?)),
+        45 => PeerMessage::TwoZonePass(decode_pass(r)?),
+        46 => PeerMessage::ZoneFailure(
+            CallId(r.u64()?),
+            if r.bool()? { ZoneShortage::Layout } else { ZoneShortage::Unreachable },
+            decode_failure(r)?,
+        ),
         FIRST_TAG.. => PeerMessage::Register(RegisterMessage::decode(tag, r)?),
         _ => return Err(DecodeError::Malformed("message")),
     })
@@ -152,7 +158,7 @@ fn encode_limited(allowance: Allowance, message: &PeerMessage, out: &mut impl Wr
 
 fn decode_limited(r: &mut Reader) -> Result<PeerMessage, DecodeError> {
     match r.u8()? {
-        tag @ (1 | 7) => decode_data(tag, r),
+        tag @ (1 | 7 | 45) => decode_data(tag, r),
         _ => Err(DecodeError::Malformed("limited message")),
     }
 }
@@ -161,6 +167,13 @@ fn encode_oversized(call: CallId, size: Oversized, out: &mut impl Write) {
     out.put_u8(44);
     out.put_u64_le(call.0);
     out.put_u32_le(size.0);
+}
+
+fn encode_zone_failure(call: CallId, why: ZoneShortage, failure: &Failure, out: &mut impl Write) {
+    out.put_u8(46);
+    out.put_u64_le(call.0);
+    out.bool(why == ZoneShortage::Layout);
+    encode_failure(failure, out);
 }
 
 fn encode_read(read: &ReadRequest, out: &mut impl Write) {
@@ -347,7 +360,8 @@ fn decode_read_answer(r: &mut Reader) -> Result<ReadAnswer, DecodeError> {
     })
 }
 
-fn encode_pass(pass: &Pass, out: &mut impl Write) {
+fn encode_pass(tag: u8, pass: &Pass, out: &mut impl Write) {
+    out.put_u8(tag);
     out.put_u64_le(pass.call.0);
     out.put_u64_le(pass.session);
     out.put_u64_le(pass.sequence);

@@ -25,6 +25,7 @@ use crate::protocol::scan::{ProbeQuery, ScanQuery};
 use crate::protocol::step::{
     Change, CommitId, Conditions, MergedPage, Page, Reach, ReadFailed, Space, Ticket, Token,
 };
+use crate::protocol::zones::ZoneShortage;
 use crate::types::{Key, Mono, NodeId, NodeName, Partition, RequestId, Stamp, TraceContext};
 
 /// The envelope of a peer's message.
@@ -115,6 +116,8 @@ pub enum WorkerEffect {
     Reply(Ticket, Outcome),
     /// Acknowledge a write without a context that did not read, or was not stored by, a majority.
     UncheckedReply(Ticket, Receipt),
+    /// Fail a write because of `replication.min_zones`.
+    ZoneFailure(Ticket, ZoneShortage, Failure),
     /// Refuse a [`WorkerInput::Client`] that exceeds its allowance.
     Oversized(Ticket, Oversized),
     /// Answer [`WorkerInput::Register`].

@@ -3,7 +3,7 @@
 //! Each replica is a *target*, with a slot to fill in every live placement version that lists it.
 //! Two tallies are kept per version: who *stores* the record, and who *counts* toward W. A strict
 //! request counts no hints, and no request counts a hint while its replica is still awaited. Both
-//! tallies count distinct nodes in distinct slots.
+//! tallies count distinct nodes in distinct slots. Every stored copy counts toward `min_zones`.
 
 use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
@@ -15,7 +15,9 @@ use crate::protocol::defect::Defect;
 use crate::protocol::message::PlacementTag;
 use crate::protocol::placement::Versions;
 use crate::protocol::quorum::{Consistency, Tally};
-use crate::protocol::worker::services::{Env, Needed, Route};
+use crate::protocol::register::RegisterDefect;
+use crate::protocol::worker::services::{Env, Needed, Route, zones};
+use crate::protocol::zones::{MinZones, fatal_zone};
 use crate::types::{NodeId, NodeName};
 
 /// Who was asked to store a record, and who has. It is indexed by ask number.
@@ -24,6 +26,7 @@ pub struct Acks {
     route: Arc<Route>,
     needed: Needed,
     strict: bool,
+    min_zones: MinZones,
     /// The route's versions that have since retired. Nobody reads them, so they need no quorum.
     retired: Versions,
     asks: SmallVec<[Ask; 3]>,
@@ -84,7 +87,12 @@ impl AskState {
 }
 
 impl Acks {
-    pub fn new(route: Arc<Route>, consistency: Consistency, strict: bool) -> Self {
+    pub fn new(
+        route: Arc<Route>,
+        consistency: Consistency,
+        strict: bool,
+        min_zones: MinZones,
+    ) -> Self {
         let tallies = || smallvec![Tally::default(); route.view.live().len()];
         Self {
             needed: route.needed(consistency, strict),
@@ -92,6 +100,7 @@ impl Acks {
             counted: tallies(),
             route,
             strict,
+            min_zones,
             retired: Versions::NONE,
             asks: SmallVec::new(),
             total: 0,
@@ -210,13 +219,34 @@ impl Acks {
                 self.counted[place].count(|slot| self.route.targets[slot].node)
             }
         };
-        if self.needed.met(count) {
+        if self.needed.met(count) && !self.lacks_zone(env) {
             WriteProgress::Quorum
         } else if self.is_idle() {
             WriteProgress::Exhausted
         } else {
             WriteProgress::Waiting
         }
+    }
+
+    /// Whether the record must survive the loss of any zone, and would not yet.
+    pub fn lacks_zone(&self, env: &Env) -> bool {
+        let mut places = 0..self.stored.len();
+        places.any(|place| self.fatal_zone(place, &[AskState::Stored], env).is_some())
+    }
+
+    /// A zone whose loss the record must survive in a version, but would not with the asks in `states`.
+    pub fn fatal_zone(&self, place: usize, states: &[AskState], env: &Env) -> Option<&str> {
+        if self.min_zones == MinZones::One || self.retired.contains(place) {
+            return None;
+        }
+        let counts = |ask: &&Ask| ask.versions.contains(place) && states.contains(&ask.state);
+        fatal_zone(self.asks.iter().filter(counts).map(|ask| {
+            let holder = zones::of_node(&self.route, place, ask.node);
+            if !ask.hint || env.has_register_defect(RegisterDefect::HintStaysInZone) {
+                return [holder; 2];
+            }
+            [holder, zones::of_name(&self.route, place, &self.route.targets[ask.target].name)]
+        }))
     }
 
     /// The largest W of any live version.

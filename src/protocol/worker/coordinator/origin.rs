@@ -7,6 +7,7 @@ use crate::protocol::op::{Failure, Outcome, Reason, Receipt};
 use crate::protocol::step::Ticket;
 use crate::protocol::worker::interface::WorkerEffect;
 use crate::protocol::worker::services::Env;
+use crate::protocol::zones::ZoneShortage;
 use crate::types::{NodeId, Partition};
 
 /// Who is told the outcome of a request, and how many bytes they have admitted.
@@ -61,6 +62,17 @@ impl Origin {
     /// Fails a request that has changed nothing.
     pub fn reject(self, reason: Reason, env: &mut Env) {
         self.reply(Outcome::Failed(Failure::before(reason)), env);
+    }
+
+    /// Fails a write that had to reach two zones.
+    pub fn fail_for_zones(self, why: ZoneShortage, failure: Failure, env: &mut Env) {
+        env.stats.failures += 1;
+        match self {
+            Self::Client(ticket, _) => env.emit(WorkerEffect::ZoneFailure(ticket, why, failure)),
+            Self::Peer { from, call, partition, .. } => {
+                env.send(from, partition, None, PeerMessage::ZoneFailure(call, why, failure));
+            }
+        }
     }
 
     /// Acknowledges a write that missed its majority check, and says so if the receiver can

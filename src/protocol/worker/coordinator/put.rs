@@ -39,6 +39,7 @@ use crate::protocol::record::digest::Digest;
 use crate::protocol::record::{Record, VersionVector};
 use crate::protocol::worker::continuation::{Incoming, OpId, Purpose, RecordId, Task, Waiter};
 use crate::protocol::worker::services::{Context, Env, Route};
+use crate::protocol::zones::MinZones;
 use crate::types::{Dot, Key, Mono, NodeId, RoundNumber};
 
 /// A put request in progress.
@@ -133,12 +134,15 @@ impl PutRequest {
         let is_far = |it: &VersionVector| cx.env.clock.is_far(cx.env.now.wall, it.highest());
         let required =
             write.strict || write.again || write.put.context.as_ref().is_some_and(is_far);
+        let in_sync = route.own.is_some() && !cx.is_rebuilding(route.partition, &write.key);
         let (check, majority_due) = if write.needs_majority_check() {
             (MajorityCheck::NotPassed, majority_read_due(&route, &write.key, write.deadline, cx))
+        } else if write.min_zones == MinZones::Two && !in_sync {
+            // Such a write is not forwarded during an upgrade, but still needs the key's history.
+            (MajorityCheck::NotRequired, majority_read_due(&route, &write.key, write.deadline, cx))
         } else {
             (MajorityCheck::NotRequired, None)
         };
-        let in_sync = route.own.is_some() && !cx.is_rebuilding(route.partition, &write.key);
         let reads_first = required || !in_sync || check != MajorityCheck::NotRequired;
         let mut put = Self {
             op,
@@ -300,9 +304,7 @@ impl PutRequest {
                 }
                 WriteProgress::Quorum => self.acknowledge(origin, written, env),
                 WriteProgress::Waiting => return Status::Running,
-                WriteProgress::Exhausted => {
-                    origin.reply(Outcome::Failed(written.replication.failure()), env);
-                }
+                WriteProgress::Exhausted => written.replication.fail(origin, env),
             }
             self.origin = None;
         }
@@ -356,7 +358,9 @@ impl PutRequest {
     }
 
     fn abort(&mut self, failure: Failure, env: &mut Env) -> Status {
-        self.fail(failure, env);
+        if let Some(origin) = self.origin.take() {
+            origin.reply(Outcome::Failed(failure), env);
+        }
         self.timer.cancel(env);
         Status::Done
     }
@@ -366,7 +370,9 @@ impl PutRequest {
             Stage::ReadingHints(_) | Stage::Applying => self.reject(Reason::QuorumNotReached, env),
             Stage::Reading(read) => self.abort(read.failure(), env),
             Stage::Replicating(written) => {
-                self.fail(written.replication.failure(), env);
+                if let Some(origin) = self.origin.take() {
+                    written.replication.fail(origin, env);
+                }
                 self.on_write_progress(env)
             }
         }
@@ -515,6 +521,7 @@ impl PutRequest {
             round: self.round,
             consistency,
             strict,
+            min_zones: self.write.min_zones,
             deadline,
             trace,
         };
@@ -538,12 +545,6 @@ impl PutRequest {
             origin.reply_unchecked(receipt, env);
         } else {
             origin.reply(Outcome::Written(receipt), env);
-        }
-    }
-
-    fn fail(&mut self, failure: Failure, env: &mut Env) {
-        if let Some(origin) = self.origin.take() {
-            origin.reply(Outcome::Failed(failure), env);
         }
     }
 }

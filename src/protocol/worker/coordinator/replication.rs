@@ -21,22 +21,23 @@
 //! the deadline. A replica with a backlogged disk or stream drops records, so one that is still
 //! needed is sent the record again.
 
-use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 
 use super::acks::{Acks, Ask, AskState, WriteProgress};
+use super::origin::Origin;
 use super::timing::{SILENCE_MAX, silence_ends};
 use crate::protocol::defect::Defect;
 use crate::protocol::message::{PlacementTag, Refusal, WriteAnswer};
-use crate::protocol::op::{Failure, Reason};
+use crate::protocol::op::{Failure, Outcome, Reason};
 use crate::protocol::placement::Versions;
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::{Record, Sealed, VersionVector};
 use crate::protocol::worker::continuation::{
     Incoming, OpId, Purpose, RecordId, Signal, Task, Timer, Waiter,
 };
-use crate::protocol::worker::services::{Context, Env, Route, write_message};
+use crate::protocol::worker::services::{Context, Env, Route, write_message, zones};
+use crate::protocol::zones::{MinZones, ZoneShortage};
 use crate::types::{Key, Mono, NodeId, RecordHash, RoundNumber, TraceContext};
 
 /// A replica learns of a new placement version within one or two disk syncs. Until then it is asked
@@ -57,6 +58,7 @@ pub struct ReplicationPlan {
     pub consistency: Consistency,
     /// Whether hints do not count toward W.
     pub strict: bool,
+    pub min_zones: MinZones,
     pub deadline: Mono,
     pub trace: Option<TraceContext>,
 }
@@ -68,7 +70,7 @@ pub struct Replication {
     sealed: Sealed,
     acks: Acks,
     /// The fallbacks that were not asked yet, by live version. Computed for the first hint.
-    fallbacks: Option<Vec<VecDeque<NodeId>>>,
+    fallbacks: Option<Vec<Vec<NodeId>>>,
     /// Whether a hint was refused for lack of space.
     hints_full: bool,
     /// Whether the store of this node or of a peer refused the record.
@@ -82,7 +84,7 @@ impl Replication {
         let route = plan.route.clone();
         let mut this = Self {
             sealed: plan.record.seal(route.partition, &plan.key),
-            acks: Acks::new(route.clone(), plan.consistency, plan.strict),
+            acks: Acks::new(route.clone(), plan.consistency, plan.strict, plan.min_zones),
             plan,
             fallbacks: None,
             hints_full: false,
@@ -111,7 +113,17 @@ impl Replication {
                 _ => this.store_hint(at, cx),
             }
         }
+        this.seek_second_zone(cx);
         this
+    }
+
+    /// Asks for more hints while the stored and outstanding copies would not meet `min_zones`.
+    pub fn seek_second_zone(&mut self, cx: &mut Context) {
+        for place in 0..self.plan.route.view.live().len() {
+            while let Some((target, node)) = self.hint_in_second_zone(place, cx) {
+                self.ask_for_hint(target, node, cx);
+            }
+        }
     }
 
     /// What to write to the local copy, if this node is a replica.
@@ -133,19 +145,24 @@ impl Replication {
         self.plan.round = self.plan.round.min(round);
     }
 
-    /// The error for a missed quorum. Whatever was stored stays stored.
-    pub fn failure(&self) -> Failure {
+    /// Reports a missed quorum. Whatever was stored stays stored.
+    pub fn fail(&self, origin: Origin, env: &mut Env) {
         let reason = match (self.store_refused, self.hints_full) {
             (true, _) => Reason::StoreRefused,
             (false, true) => Reason::HintsFull,
             (false, false) => Reason::QuorumNotReached,
         };
-        Failure {
+        let failure = Failure {
             reason,
             needed: u32::try_from(self.acks.needed()).unwrap_or(u32::MAX),
             reached: self.acks.holders(|_| true),
             missing: self.acks.missing(),
             maybe_applied: true,
+        };
+        if reason == Reason::QuorumNotReached && self.acks.lacks_zone(env) {
+            origin.fail_for_zones(ZoneShortage::Unreachable, failure, env);
+        } else {
+            origin.reply(Outcome::Failed(failure), env);
         }
     }
 
@@ -384,39 +401,62 @@ impl Replication {
     /// Has a hint stored for the target in each version in which its slot is unfilled: by the
     /// version's next live fallback, or by this node if none is left.
     fn store_hint(&mut self, target: usize, cx: &mut Context) {
-        let route = self.plan.route.clone();
+        let me = self.plan.route.view.me;
         let mut done = Versions::NONE;
         // Each iteration uses up a fallback or finishes a version, so the loop ends.
         while let Some(place) = self.acks.unfilled(target).without(done).places().next() {
-            let Some(node) = self.next_fallback(place, cx).filter(|&node| node != route.view.me)
-            else {
-                self.store_hint_locally(target, cx);
+            let node = self.next_fallback(target, place, cx).unwrap_or(me);
+            self.ask_for_hint(target, node, cx);
+            if node == me {
                 done = done.with(place);
-                continue;
-            };
-            let name = route.view.name_of(node);
-            let versions = name.map_or(Versions::NONE, |name| route.view.versions_of(name));
-            let versions = versions.and(route.targets[target].versions);
-            let ask = self.acks.add(target, node, true, versions);
-            self.send(ask, cx);
+            }
         }
     }
 
-    /// The next live fallback of a version. Each is asked once, however many versions list it.
-    fn next_fallback(&mut self, place: usize, cx: &Context) -> Option<NodeId> {
+    fn ask_for_hint(&mut self, target: usize, node: NodeId, cx: &mut Context) {
         let route = &self.plan.route;
-        let newest = &route.view.newest().placement;
-        let stays = |node: &NodeId| {
-            route.view.name_of(*node).is_some_and(|name| newest.member(name).is_some())
+        if node == route.view.me {
+            return self.store_hint_locally(target, cx);
+        }
+        let name = route.view.name_of(node);
+        let versions = name.map_or(Versions::NONE, |name| route.view.versions_of(name));
+        let ask = self.acks.add(target, node, true, versions.and(route.targets[target].versions));
+        self.send(ask, cx);
+    }
+
+    /// The best live fallback of a version: in the target's zone, or else in one without a copy. Each
+    /// is taken once, however many versions list it.
+    fn next_fallback(&mut self, target: usize, place: usize, cx: &Context) -> Option<NodeId> {
+        let route = &self.plan.route;
+        let all = || (0..route.view.live().len()).map(|at| hint_holders(route, at, cx)).collect();
+        let fallbacks: &mut Vec<Vec<NodeId>> = self.fallbacks.get_or_insert_with(all);
+        let rank = |&node: &NodeId| {
+            let zone = zones::of_node(route, place, node);
+            let mut replicas = zones::replicas(route, place);
+            let has_copy = replicas.any(|it| it.1 == zone && zones::is_up(it.0, route, cx));
+            (cx.rpc.peers.fallback_rank(node, target, route), has_copy)
         };
-        let live = |place| cx.rpc.peers.live_fallbacks(route, place).into_iter().filter(stays);
-        let all = || (0..route.view.live().len()).map(|place| live(place).collect()).collect();
-        let fallbacks: &mut Vec<VecDeque<NodeId>> = self.fallbacks.get_or_insert_with(all);
-        let mut queue = std::iter::from_fn(|| fallbacks[place].pop_front());
         // The node may have been replaced since the request began.
-        let node = queue.find(|&node| !cx.env.is_unknown_peer(node))?;
+        let known = fallbacks[place].iter().copied().filter(|&node| !cx.env.is_unknown_peer(node));
+        let node = known.min_by_key(rank)?;
         fallbacks.iter_mut().for_each(|others| others.retain(|&other| other != node));
         Some(node)
+    }
+
+    /// A target and a fallback outside the zone that all copies depend on. No pair is asked twice.
+    fn hint_in_second_zone(&self, place: usize, cx: &Context) -> Option<(usize, NodeId)> {
+        let states = [AskState::Stored, AskState::Outstanding];
+        let (route, fatal) = (&self.plan.route, self.acks.fatal_zone(place, &states, &cx.env)?);
+        let is_outside = |zone: &str| !zone.is_empty() && zone != fatal;
+        let helps = |&(target, node): &(usize, NodeId)| {
+            self.acks.wanted(target).contains(place)
+                && is_outside(zones::of_name(route, place, &route.targets[target].name))
+                && is_outside(zones::of_node(route, place, node))
+                && !self.acks.asks().iter().any(|ask| (ask.target, ask.node) == (target, node))
+        };
+        let holders = hint_holders(route, place, cx).into_iter();
+        let pairs = holders.flat_map(|node| (0..route.targets.len()).map(move |at| (at, node)));
+        pairs.filter(helps).min_by_key(|&(at, node)| cx.rpc.peers.fallback_rank(node, at, route))
     }
 
     /// Stores the hint on this node, for all versions of which it is a member.
@@ -444,6 +484,15 @@ impl Replication {
         let sealed = Some(self.sealed.clone());
         (Incoming { record: record.clone(), sealed, round }, Waiter::Replicate { op, ask })
     }
+}
+
+/// The live fallbacks of a version, without those that are leaving or were replaced.
+fn hint_holders(route: &Route, place: usize, cx: &Context) -> Vec<NodeId> {
+    let newest = &route.view.newest().placement;
+    let stays = |node| route.view.name_of(node).is_some_and(|name| newest.member(name).is_some());
+    let mut nodes = cx.rpc.peers.live_fallbacks(route, place);
+    nodes.retain(|&node| stays(node) && !cx.env.is_unknown_peer(node));
+    nodes
 }
 
 fn newest_placement(env: &Env) -> PlacementTag {

@@ -109,6 +109,9 @@ impl Coordinator {
             cx.ask_members_for_gc_state(partition);
             return origin.reject(Reason::RoundsUnknown, &mut cx.env);
         }
+        if let Some((why, failure)) = write.zone_refusal(&route, cx) {
+            return origin.fail_for_zones(why, failure, &mut cx.env);
+        }
         if origin.refuse_above(cx.store.cache.size_hint(partition, &write.key), &mut cx.env) {
             return;
         }
@@ -595,6 +598,9 @@ impl Request {
     }
 
     fn on_write_progress(&mut self, cx: &mut Context) -> Status {
+        if let Some(replication) = self.replication_mut() {
+            replication.seek_second_zone(cx);
+        }
         match self {
             Self::Get(get) => get.on_write_progress(&mut cx.env),
             Self::Put(put) => put.on_write_progress(&mut cx.env),

@@ -6,12 +6,13 @@ use super::majority_check::MajorityCheck;
 use crate::protocol::context::ContextError;
 use crate::protocol::defect::Defect;
 use crate::protocol::feature::FeatureLevel;
-use crate::protocol::op::{Put, Reason};
+use crate::protocol::op::{Failure, Put, Reason};
 use crate::protocol::quorum::Consistency;
 use crate::protocol::record::digest::Digest;
 use crate::protocol::record::{Content, Fingerprint, Record, Sibling, VersionVector};
 use crate::protocol::step::Tuning;
-use crate::protocol::worker::services::{Context, Env, Route};
+use crate::protocol::worker::services::{Context, Env, Route, zones};
+use crate::protocol::zones::{MinZones, ZoneShortage};
 use crate::types::{Actor, Dot, Key, Mono, Stamp, TraceContext};
 
 /// A write as the client requested it.
@@ -21,6 +22,7 @@ pub struct ClientWrite {
     pub put: Put,
     pub consistency: Consistency,
     pub strict: bool,
+    pub min_zones: MinZones,
     /// Whether another coordinator may already have started it.
     pub again: bool,
     /// Whether no other node took it, so that this one must wait for its own disk.
@@ -42,6 +44,25 @@ impl ClientWrite {
     /// Whether the write is meant to replace every earlier write of its key.
     pub fn needs_majority_check(&self) -> bool {
         self.put.context.is_none() && (self.strict || self.consistency != Consistency::One)
+    }
+
+    /// Why the write cannot reach enough zones, if that is known before it starts.
+    pub fn zone_refusal(&self, route: &Route, cx: &Context) -> Option<(ZoneShortage, Failure)> {
+        if self.min_zones == MinZones::One || zones::can_reach_two(route, cx) {
+            return None;
+        }
+        let mut failure = Failure::before(Reason::QuorumNotReached);
+        if !zones::span_two(route, |_| true) {
+            return Some((ZoneShortage::Layout, failure));
+        }
+        let needed = route.needed(self.consistency, self.strict).most();
+        failure.needed = u32::try_from(needed).unwrap_or(u32::MAX);
+        for target in &route.targets {
+            let is_up = zones::is_up(target, route, cx);
+            let names = if is_up { &mut failure.reached } else { &mut failure.missing };
+            names.push(target.name.clone());
+        }
+        Some((ZoneShortage::Unreachable, failure))
     }
 
     /// Whether `digest` shows an earlier attempt of this write.

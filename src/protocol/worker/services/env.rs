@@ -23,6 +23,7 @@ use crate::protocol::step::{Conditions, Page, Stats, Tuning};
 use crate::protocol::timers::Timers;
 use crate::protocol::worker::continuation::{Signal, Timer};
 use crate::protocol::worker::interface::{WorkerEffect, WorkerEvent};
+use crate::protocol::zones::MinZones;
 use crate::types::{Boot, Key, Mono, NodeId, Now, Partition, Stamp, TraceContext, Wall};
 
 /// The delay before retrying work that was refused, unanswered or unreadable, in milliseconds.
@@ -54,6 +55,8 @@ pub struct Env {
     /// The time of the current step.
     pub now: Now,
     pub config: WorkerConfig,
+    /// The setting for the writes of this node's own clients.
+    pub min_zones: MinZones,
     pub clock: Clock,
     pub stats: Stats,
     pub conditions: Conditions,
@@ -77,6 +80,7 @@ impl Env {
         Self {
             now: Now { mono: Mono::default(), wall: Wall(0) },
             clock: Clock::starting_above(last, config.tuning.skew_ms_max),
+            min_zones: MinZones::One,
             stats: Stats::default(),
             conditions: Conditions::default(),
             timers: Timers::default(),

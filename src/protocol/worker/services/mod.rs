@@ -21,6 +21,7 @@ mod storage;
 #[cfg(test)]
 pub mod testing;
 mod transfer;
+pub mod zones;
 
 pub use self::context::*;
 pub use self::env::*;

@@ -1,0 +1,58 @@
+//! The zones of a partition's replicas. A member may have another zone in each live placement version.
+
+use super::context::Context;
+use super::route::{Route, Target};
+use crate::protocol::quorum::majority;
+use crate::protocol::zones::fatal_zone;
+use crate::types::{NodeId, NodeName};
+
+/// The zone of a member in a live version. It is empty if there is none.
+pub fn of_name<'a>(route: &'a Route, place: usize, name: &NodeName) -> &'a str {
+    let placement = &route.view.live()[place].placement;
+    placement.member(name).map_or("", |at| placement.members[usize::from(at)].zone.as_str())
+}
+
+pub fn of_node(route: &Route, place: usize, node: NodeId) -> &str {
+    route.view.name_of(node).map_or("", |name| of_name(route, place, name))
+}
+
+/// Whether the replicas that `counts` selects are in two zones, in every live version.
+pub fn span_two(route: &Route, counts: impl Fn(&Target) -> bool) -> bool {
+    (0..route.view.live().len()).all(|place| {
+        fatal_zone(replicas(route, place).filter(|it| counts(it.0)).map(|it| [it.1; 2])).is_none()
+    })
+}
+
+/// Whether a majority of the replicas could be in one zone, in some live version.
+pub fn one_has_majority(route: &Route) -> bool {
+    (0..route.view.live().len()).any(|place| {
+        let zones = || replicas(route, place).map(|it| it.1);
+        let needed = majority(zones().count());
+        zones().any(|zone| zones().filter(|&it| it == zone || it.is_empty()).count() >= needed)
+    })
+}
+
+/// Whether the replicas and fallbacks that are up could store a write in two zones.
+pub fn can_reach_two(route: &Route, cx: &Context) -> bool {
+    let with_hints = |place: usize| {
+        let holders = cx.rpc.peers.live_fallbacks(route, place);
+        let copies = replicas(route, place).flat_map(|(target, zone)| {
+            let hints = holders.iter().map(move |&node| [of_node(route, place, node), zone]);
+            hints.chain(is_up(target, route, cx).then_some([zone; 2]))
+        });
+        fatal_zone(copies).is_none()
+    };
+    span_two(route, |it| is_up(it, route, cx)) || (0..route.view.live().len()).all(with_hints)
+}
+
+/// Whether a replica is worth waiting for.
+pub fn is_up(target: &Target, route: &Route, cx: &Context) -> bool {
+    let is_gone = |node| cx.rpc.peers.is_away(node) || cx.rpc.peers.is_down(node, &cx.env);
+    target.node.is_some_and(|node| node == route.view.me || !is_gone(node))
+}
+
+/// The replicas of a live version, with their zones.
+pub fn replicas(route: &Route, place: usize) -> impl Iterator<Item = (&Target, &str)> {
+    let targets = route.targets.iter().filter(move |it| it.versions.contains(place));
+    targets.map(move |it| (it, of_name(route, place, &it.name)))
+}
