@@ -30,3 +30,5 @@ mod seeds;
 mod support;
 #[cfg(test)]
 mod writes;
+#[cfg(test)]
+mod zones;

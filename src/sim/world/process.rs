@@ -61,7 +61,8 @@ impl World {
         let workers = (0..self.config.workers).map(|index| {
             let seed = seed.wrapping_add(index as u64);
             let mut worker = Worker::new(self.worker_config(index, Boot(boot), clock, seed))
-                .with_interpreter(program::INTERPRETER);
+                .with_interpreter(program::INTERPRETER)
+                .with_min_zones(self.min_zones.get(at).copied().unwrap_or_default());
             worker.seed_defect(self.register_defect);
             worker
         });
@@ -282,6 +283,10 @@ impl World {
                 self.trace.say(self.time, Some(at), || "skips a majority check".into());
                 self.unchecked(ticket);
                 self.reply(at, ticket, Outcome::Written(receipt));
+            }
+            WorkerEffect::ZoneFailure(ticket, why, failure) => {
+                self.zone_failures.push(why);
+                self.reply(at, ticket, Outcome::Failed(failure));
             }
             WorkerEffect::RegisterReply(ticket, result) => self.register_reply(at, ticket, result),
             WorkerEffect::Run(id, job) => self.begin_job(at, id, job),

@@ -29,6 +29,7 @@ use crate::protocol::placement::{Member as Named, Placement};
 use crate::protocol::register::RegisterDefect;
 use crate::protocol::step::Tuning;
 use crate::protocol::worker::WorkerEffect;
+use crate::protocol::zones::{MinZones, ZoneShortage};
 use crate::sim::model::agenda::Agenda;
 use crate::sim::model::clock::Time;
 use crate::sim::model::event::{Event, Frame};
@@ -80,6 +81,8 @@ pub(crate) struct WorldConfig {
     /// Whether nodes that appear become members by themselves.
     pub(crate) auto_join: bool,
     pub(crate) replicas: u8,
+    /// The founders are dealt into this many zones, with equal weights. `None` draws a layout.
+    pub(crate) zones: Option<usize>,
     pub(crate) partitions: u16,
     pub(crate) workers: usize,
     /// How much faster than the world the nodes live: their time constants are divided by it.
@@ -103,6 +106,7 @@ impl WorldConfig {
             founders: nodes,
             auto_join: false,
             replicas: 3,
+            zones: None,
             partitions: 16,
             workers: 1,
             pace: 1,
@@ -171,6 +175,10 @@ pub(crate) struct World {
     pub(crate) tap: Option<Tapper>,
     /// The mistake that the workers of processes that start from now on are to make.
     pub(crate) register_defect: Option<RegisterDefect>,
+    /// `replication.min_zones` by node, for processes that start from now on. It is 1 for those left out.
+    pub(crate) min_zones: Vec<MinZones>,
+    /// Why writes have failed because of that setting.
+    pub(crate) zone_failures: Vec<ZoneShortage>,
     /// From a process of a node, to a node.
     pub(crate) parked: Vec<(usize, u64, usize, Bytes)>,
     pub(crate) streams: Streams,
@@ -275,6 +283,8 @@ impl World {
             took_effect: FaultCounts::default(),
             tap: None,
             register_defect: None,
+            min_zones: Vec::new(),
+            zone_failures: Vec::new(),
             parked: Vec::new(),
             streams: Streams::default(),
             scratch: Default::default(),
@@ -373,9 +383,10 @@ impl World {
 /// A placement for the world, as its founders would make it; some worlds have zones or weights.
 fn placement(config: &WorldConfig, members: &[Member], rng: &mut ChaCha8Rng) -> Arc<Placement> {
     let (zones, weights) = (rng.random_ratio(1, 3), rng.random_ratio(1, 4));
+    let (zones, weights) = (config.zones.or(zones.then_some(3)), weights && config.zones.is_none());
     let named = members.iter().enumerate().map(|(at, member)| Named {
         name: member.name.clone(),
-        zone: if zones { format!("zone-{}", at % 3) } else { String::new() },
+        zone: zones.map_or_else(String::new, |zones| format!("zone-{}", at % zones)),
         weight: if weights { rng.random_range(1..=3) } else { 1 },
     });
     Arc::new(Placement::found(named.collect(), config.replicas, config.partitions))
